@@ -1,4 +1,11 @@
 //! Injects the faults of a plan, and records the evidence that they took effect.
+//!
+//! `inject_all` starts one task for each fault. The task waits for the fault's *cue* (the start of
+//! the run, an acquire of client 0, or its grant), and then for the planned delay. The submodule
+//! `injection` causes the fault itself.
+//!
+//! *Evidence* is a phrase for the report, such as "n1 lost its keys". A run whose faults had no
+//! effect proves nothing about the client.
 
 mod injection;
 
@@ -28,9 +35,13 @@ const LOCKING: [&str; 3] = ["SET", "EVAL", "EVALSHA"];
 /// them.
 const READING: [&str; 7] = ["GET", "EXISTS", "TTL", "PTTL", "WATCH", "HGET", "HEXISTS"];
 
+const MILLION: i128 = 1_000_000;
+const NANOS_PER_MICRO: i128 = 1_000;
+
+/// A predicate that selects commands.
 pub(super) type Filter = Arc<dyn Fn(&Command) -> bool + Send + Sync>;
 
-/// The targets of faults.
+/// The faults of a run, and everything that they act on.
 pub(super) struct Field {
     pub(super) faults: Vec<Fault>,
     /// The nodes, followed by the replica if the plan has a failover.
@@ -55,13 +66,13 @@ pub(super) struct Field {
 }
 
 impl Field {
-    /// Creates a field whose faults never wait for a client, pause it or kill it.
+    /// Prepares faults that never wait for a client, pause it or kill it.
     pub(super) fn without_clients(
         faults: Vec<Fault>,
         nodes: &[Arc<dyn Node>],
         network: &Arc<Network>,
         keys: &[String],
-        ways: usize,
+        links_per_node: usize,
     ) -> Self {
         Self {
             faults,
@@ -72,25 +83,25 @@ impl Field {
             filter: None,
             database: 0,
             cues: Arc::new(Cues::given()),
-            clients: ways,
+            clients: links_per_node,
             orders: Vec::new(),
             recorder: Arc::new(Recorder::new(Instant::now())),
             in_effect: None,
         }
     }
 
+    /// Whether the harness drives the clients' processes, so that faults can pause and kill them.
+    fn controls_clients(&self) -> bool {
+        !self.orders.is_empty()
+    }
+
     /// Returns a predicate for lock commands, which are those that may write a lock's key.
-    fn is_of_lock(&self) -> impl Fn(&Command) -> bool + Send + use<> {
+    fn lock_command_predicate(&self) -> impl Fn(&Command) -> bool + Send + use<> {
         let keys: Vec<Vec<u8>> = self.keys.iter().map(|key| key.as_bytes().to_vec()).collect();
         let filter = self.filter.clone();
-        move |command| {
-            if let Some(filter) = &filter {
-                return filter(command);
-            }
-
-            let may_lock = keys.is_empty() && LOCKING.iter().any(|name| command.is(name));
-            let names_key = command.args().iter().skip(1).any(|argument| keys.contains(argument));
-            may_lock || (names_key && !is_reading(command))
+        move |command| match &filter {
+            Some(filter) => filter(command),
+            None => may_write_lock_key(command, &keys),
         }
     }
 
@@ -100,26 +111,38 @@ impl Field {
     }
 }
 
+/// Whether `command` may write one of `keys`. If the keys are unknown, its name decides.
+fn may_write_lock_key(command: &Command, keys: &[Vec<u8>]) -> bool {
+    if keys.is_empty() {
+        return LOCKING.iter().any(|name| command.is(name));
+    }
+
+    let names_key = command.args().iter().skip(1).any(|argument| keys.contains(argument));
+    names_key && !is_reading(command)
+}
+
+/// Whether `command` only reads a key.
 pub(super) fn is_reading(command: &Command) -> bool {
     READING.iter().any(|name| command.is(name))
 }
 
 /// Whether any of these faults took effect, assuming that commands were sent to its target.
 pub(super) fn has_fired(faults: &[Fault], records: &[FaultRecord]) -> bool {
-    // These faults record no evidence: only the command log shows their effect.
-    let is_silent = |it: &Fault| {
-        matches!(it.kind, FaultKind::Pause | FaultKind::Cut { .. } | FaultKind::Slow { .. })
-    };
-    records.iter().any(|it| it.evidence.is_some()) || faults.iter().any(is_silent)
+    let has_evidence = records.iter().any(|record| record.evidence.is_some());
+    has_evidence || faults.iter().any(never_records_evidence)
+}
+
+/// Whether only the command log shows the effect of this fault.
+fn never_records_evidence(fault: &Fault) -> bool {
+    matches!(fault.kind, FaultKind::Pause | FaultKind::Cut { .. } | FaultKind::Slow { .. })
 }
 
 /// Injects each fault when it is due, and waits for all to end. Returns the records in plan order.
 pub(super) async fn inject_all(field: &Arc<Field>) -> Vec<FaultRecord> {
-    let faults = (0..).zip(&field.faults);
-    let inject = |(number, fault): (u16, &Fault)| {
-        tokio::spawn(inject_when_due(Arc::clone(field), number, *fault))
-    };
-    let tasks: Vec<_> = faults.map(inject).collect();
+    let mut tasks = Vec::new();
+    for (index, fault) in (0..).zip(&field.faults) {
+        tasks.push(tokio::spawn(inject_when_due(Arc::clone(field), index, *fault)));
+    }
 
     let mut records = Vec::new();
     for task in tasks {
@@ -128,7 +151,8 @@ pub(super) async fn inject_all(field: &Arc<Field>) -> Vec<FaultRecord> {
     records
 }
 
-async fn inject_when_due(field: Arc<Field>, number: u16, fault: Fault) -> FaultRecord {
+/// Runs one fault from its cue to its end. Returns an empty record if the cue never comes.
+async fn inject_when_due(field: Arc<Field>, index: u16, fault: Fault) -> FaultRecord {
     let is_cued = match fault.when {
         Cue::Start => true,
         Cue::Asking => field.cues.asked().await,
@@ -140,44 +164,44 @@ async fn inject_when_due(field: Arc<Field>, number: u16, fault: Fault) -> FaultR
     sleep(Duration::from_millis(fault.at_ms.into())).await;
 
     let began = field.recorder.now();
-    let injection = Injection::new(&field, number, fault);
-    let injected = injection.run().await;
+    let injection = Injection::new(&field, index, fault);
+    let result = injection.run().await;
+    // A fault that is instant, or has failed, has not announced itself yet.
     injection.announce();
     let ended = field.recorder.now();
-    note(&field.recorder, number, &fault, (began, ended));
+    record_events(&field.recorder, index, &fault, began, ended);
 
     let mut record =
         FaultRecord { began: Some(began), ended: Some(ended), ..FaultRecord::default() };
-    match injected {
-        Ok(evidence) => record.evidence = (!evidence.is_empty()).then(|| evidence.join(", ")),
+    match result {
+        Ok(evidence) if evidence.is_empty() => {}
+        Ok(evidence) => record.evidence = Some(evidence.join(", ")),
         Err(error) => record.trouble = Some(error.to_string()),
     }
     record
 }
 
-/// Records the events of a fault in the history.
-fn note(recorder: &Recorder, fault: u16, of: &Fault, (began, ended): (Duration, Duration)) {
-    let process = match of.target {
+/// Adds a fault to the history, along with the restart or the change of a clock that it caused.
+fn record_events(recorder: &Recorder, index: u16, fault: &Fault, began: Duration, ended: Duration) {
+    let process = match fault.target {
         Target::Node(node) => Process::Node(node),
         Target::Client(client) | Target::Link(client, _) => client_of(client.into()),
         Target::All => Process::Harness,
     };
-    recorder.note(began, process, What::FaultBegan { fault });
-    recorder.note(ended, process, What::FaultEnded { fault });
+    recorder.note(began, process, What::FaultBegan { fault: index });
+    recorder.note(ended, process, What::FaultEnded { fault: index });
 
-    let clock = |at, ahead: i128, ppm| {
-        let ahead = i64::try_from(ahead).unwrap_or(0);
-        recorder.note(at, process, What::Clock { ahead, ppm });
-    };
-    if let (FaultKind::Crash { .. }, Target::Node(_)) = (of.kind, of.target) {
+    if let (FaultKind::Crash { .. }, Target::Node(_)) = (fault.kind, fault.target) {
         recorder.note(began, process, What::Crashed);
         recorder.note(ended, process, What::Restarted);
-    } else if let FaultKind::Rate { ppm } = of.kind {
-        let gained_nanos = (ended - began).as_nanos() as i128 * i128::from(ppm) / 1_000_000;
-        clock(began, 0, ppm);
-        clock(ended, gained_nanos, 0);
-    } else if let FaultKind::Jump { by_us } = of.kind {
-        clock(began, 0, 0);
-        clock(ended, i128::from(by_us) * 1_000, 0);
+    } else if let FaultKind::Rate { ppm } = fault.kind {
+        let gained_nanos = (ended - began).as_nanos() as i128 * i128::from(ppm) / MILLION;
+        let ahead = i64::try_from(gained_nanos).unwrap_or(0);
+        recorder.note(began, process, What::Clock { ahead: 0, ppm });
+        recorder.note(ended, process, What::Clock { ahead, ppm: 0 });
+    } else if let FaultKind::Jump { by_us } = fault.kind {
+        let ahead = i64::try_from(i128::from(by_us) * NANOS_PER_MICRO).unwrap_or(0);
+        recorder.note(began, process, What::Clock { ahead: 0, ppm: 0 });
+        recorder.note(ended, process, What::Clock { ahead, ppm: 0 });
     }
 }

@@ -1,4 +1,7 @@
-//! The links between clients and nodes.
+//! The network of a live run: a TCP proxy, or *link*, between each client and each node.
+//!
+//! Clients get the URLs of their own links in place of the nodes' URLs. So a fault can cut off one
+//! client from one node, and the log shows which client sent each command.
 
 use std::io;
 use std::sync::Arc;
@@ -6,7 +9,7 @@ use std::time::Instant;
 
 use super::host::Host;
 use super::node::Node;
-use super::proxy::{Link, Log, Place, Recorder};
+use super::proxy::{Link, LinkId, Log, Recorder};
 
 /// One [`Link`] for each client and node, all on one dedicated thread, and the log of their
 /// commands.
@@ -28,14 +31,18 @@ impl Network {
         let host = Host::start("network")?;
         let recorder = Recorder::new(origin);
 
-        let link = |client: usize, (node, to): (usize, &Arc<dyn Node>)| {
-            let place = Place { client, node };
-            Link::start(Arc::clone(&host), place, &to.url(), to.addr(), recorder.clone())
-        };
-        let links: io::Result<Vec<Vec<Link>>> = (0..clients)
-            .map(|client| nodes.iter().enumerate().map(|node| link(client, node)).collect())
-            .collect();
-        Ok(Self { links: links?, recorder })
+        let mut links = Vec::new();
+        for client in 0..clients {
+            let mut client_links = Vec::new();
+            for (index, node) in nodes.iter().enumerate() {
+                let id = LinkId { client, node: index };
+                let host = Arc::clone(&host);
+                let link = Link::start(host, id, &node.url(), node.addr(), recorder.clone())?;
+                client_links.push(link);
+            }
+            links.push(client_links);
+        }
+        Ok(Self { links, recorder })
     }
 
     /// The URLs by which this client reaches the nodes, in their order.

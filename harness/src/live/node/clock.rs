@@ -23,16 +23,17 @@ pub(super) struct WallClock {
 }
 
 impl WallClock {
-    pub(super) fn right() -> Self {
+    pub(super) fn accurate() -> Self {
         Self { since: SystemTime::UNIX_EPOCH, ahead_us: 0, rate_ppm: 0 }
     }
 
-    pub(super) fn set(ahead_ms: i64, rate_ppm: i32) -> Self {
+    /// Creates a clock that is `ahead_ms` ahead now, and drifts from there.
+    pub(super) fn skewed(ahead_ms: i64, rate_ppm: i32) -> Self {
         Self { since: SystemTime::now(), ahead_us: ahead_ms.saturating_mul(1_000), rate_ppm }
     }
 
     /// Reads the clock at `now`.
-    pub(super) fn shows(&self, now: SystemTime) -> SystemTime {
+    pub(super) fn time_at(&self, now: SystemTime) -> SystemTime {
         let ahead_us = self.ahead_us_at(now);
         let offset = Duration::from_micros(ahead_us.unsigned_abs());
         let shown = if ahead_us < 0 { now.checked_sub(offset) } else { now.checked_add(offset) };
@@ -46,6 +47,7 @@ impl WallClock {
     /// Writes libfaketime's clock file for a process that began at `start`.
     pub(super) fn write(&self, folder: &Path, start: SystemTime) -> io::Result<()> {
         let now = SystemTime::now();
+        // libfaketime applies the rate from `start` on, so the offset has to cancel that drift.
         let offset_us = self.ahead_us_at(now).saturating_sub(drift_us(start, now, self.rate_ppm));
 
         let sign = if offset_us < 0 { '-' } else { '+' };
@@ -97,15 +99,20 @@ pub(super) fn environment(preload: &str, file: &Path) -> [(&'static str, String)
 /// libc is listed right after libfaketime. Otherwise a server with the system's jemalloc hangs,
 /// because jemalloc reads the time during startup, before libfaketime is initialized.
 pub(super) fn preload() -> Option<String> {
-    let folders = ["/usr/lib", "/usr/lib64", "/usr/local/lib"].map(PathBuf::from);
-    let nested = fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut folders = ["/usr/lib", "/usr/lib64", "/usr/local/lib"].map(PathBuf::from).to_vec();
+    // Debian has a folder for each architecture, such as `/usr/lib/x86_64-linux-gnu`.
+    if let Ok(entries) = fs::read_dir("/usr/lib") {
+        folders.extend(entries.flatten().map(|entry| entry.path()));
+    }
 
-    folders.into_iter().chain(nested).find_map(|folder| {
+    for folder in folders {
         let faketime = folder.join("faketime/libfaketime.so.1");
         let libc = folder.join("libc.so.6");
-        let has_both = faketime.exists() && libc.exists();
-        has_both.then(|| format!("{}:{}", faketime.display(), libc.display()))
-    })
+        if faketime.exists() && libc.exists() {
+            return Some(format!("{}:{}", faketime.display(), libc.display()));
+        }
+    }
+    None
 }
 
 /// Unlinks libfaketime's shared memory, which would outlive a killed process. A running process

@@ -1,4 +1,8 @@
 //! Faults that work on every node, because they need only commands.
+//!
+//! These methods of `dyn Node` connect directly to the Redis server, bypassing the proxies, and
+//! block until it answers. The faults fail on a user's own server, unless it is declared
+//! disposable.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -17,7 +21,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_EVICTIONS: usize = 200;
 
 /// Shifts the remaining ttl of every key atomically, as a jump of the wall clock does.
-const JUMP: &str = "
+const SHIFT_EXPIRIES: &str = "
     local by = tonumber(ARGV[1])
     for database in string.gmatch(redis.call('INFO', 'keyspace'), 'db(%d+):') do
         redis.call('SELECT', database)
@@ -107,18 +111,18 @@ impl dyn Node + '_ {
 
     /// Deletes all keys on the node, with `FLUSHALL`.
     pub fn flush(&self) -> Result<(), NodeError> {
-        self.configure(&["FLUSHALL", "SYNC"])
+        self.run_admin_command(&["FLUSHALL", "SYNC"])
     }
 
     /// Empties the node's script cache, with `SCRIPT FLUSH`.
     pub fn flush_scripts(&self) -> Result<(), NodeError> {
-        self.configure(&["SCRIPT", "FLUSH", "SYNC"])
+        self.run_admin_command(&["SCRIPT", "FLUSH", "SYNC"])
     }
 
     /// Sets the node's fsync policy.
     pub fn set_fsync(&self, fsync: Fsync) -> Result<(), NodeError> {
         for (name, value) in fsync.settings() {
-            self.configure(&["CONFIG", "SET", name, value])?;
+            self.run_admin_command(&["CONFIG", "SET", name, value])?;
         }
         self.wait_for_rewrite()?;
 
@@ -130,8 +134,8 @@ impl dyn Node + '_ {
 
     /// Sets the node's `maxmemory` and eviction policy. `None` removes the limit.
     pub fn limit_memory(&self, bytes: Option<u64>, eviction: Eviction) -> Result<(), NodeError> {
-        self.set("maxmemory-policy", eviction.policy())?;
-        self.set("maxmemory", &bytes.unwrap_or(0).to_string())
+        self.set_config("maxmemory-policy", eviction.policy())?;
+        self.set_config("maxmemory", &bytes.unwrap_or(0).to_string())
     }
 
     /// Lowers `maxmemory` until the server has evicted all of `keys`, then removes the limit.
@@ -148,22 +152,22 @@ impl dyn Node + '_ {
         database: u32,
         keys: &[&str],
     ) -> Result<u64, NodeError> {
-        let before = self.evicted()?;
-        self.set("maxmemory-policy", policy)?;
+        let before = self.eviction_count()?;
+        self.set_config("maxmemory-policy", policy)?;
 
-        let lowered = self.lower_until_gone(database, keys);
+        let lowered = self.lower_limit_until_evicted(database, keys);
         // Lift the limit even if the eviction failed.
         self.limit_memory(None, Eviction::Refuse)?;
         lowered?;
 
-        Ok(self.evicted()? - before)
+        Ok(self.eviction_count()? - before)
     }
 
     /// Shifts all expiries, as if the wall clock had jumped ahead by `by_ms` (back, if negative).
     ///
     /// This works on any server, but does not change the result of `TIME`.
     pub fn jump(&self, by_ms: i64) -> Result<(), NodeError> {
-        self.configure(&["EVAL", JUMP, "0", &by_ms.to_string()])
+        self.run_admin_command(&["EVAL", SHIFT_EXPIRIES, "0", &by_ms.to_string()])
     }
 
     /// Waits until the server has copied its data to a new append-only file, in the background.
@@ -184,13 +188,15 @@ impl dyn Node + '_ {
         Ok(is_set("aof_rewrite_in_progress")? || is_set("aof_rewrite_scheduled")?)
     }
 
-    fn set(&self, name: &str, value: &str) -> Result<(), NodeError> {
-        self.configure(&["CONFIG", "SET", name, value])?;
+    /// Changes a setting, both now and for later restarts.
+    fn set_config(&self, name: &str, value: &str) -> Result<(), NodeError> {
+        self.run_admin_command(&["CONFIG", "SET", name, value])?;
         self.remember(name, value);
         Ok(())
     }
 
-    fn configure(&self, args: &[&str]) -> Result<(), NodeError> {
+    /// Runs a command that affects the whole server, if the harness may change that server.
+    fn run_admin_command(&self, args: &[&str]) -> Result<(), NodeError> {
         if !self.can(Ability::Command) {
             let why = "the harness may not change this server; `--disposable` allows it";
             return Err(NodeError::unable(self.name(), Ability::Command, why));
@@ -198,12 +204,13 @@ impl dyn Node + '_ {
         self.query::<Value>(args).map(drop)
     }
 
-    fn lower_until_gone(&self, database: u32, keys: &[&str]) -> Result<(), NodeError> {
+    /// Lowers `maxmemory` in small steps until `keys` are gone, to evict few other keys.
+    fn lower_limit_until_evicted(&self, database: u32, keys: &[&str]) -> Result<(), NodeError> {
         let exists = [&["EXISTS"], keys].concat();
         // With more samples, Redis is more likely to find the keys that expire first.
-        self.set("maxmemory-samples", "64")?;
+        self.set_config("maxmemory-samples", "64")?;
 
-        let mut evicted_before = self.evicted()?;
+        let mut evicted_before = self.eviction_count()?;
         let mut step_bytes = 1;
         for _ in 0..MAX_EVICTIONS {
             if self.query_in::<u64>(database, &exists)? == 0 {
@@ -213,11 +220,11 @@ impl dyn Node + '_ {
             let used = self.statistic("memory", "used_memory")?;
             // 0 would be no limit.
             let limit = used.saturating_sub(step_bytes).max(1);
-            self.set("maxmemory", &limit.to_string())?;
+            self.set_config("maxmemory", &limit.to_string())?;
 
             // The memory use of connections varies, so a limit just below the last reading may be
             // met without an eviction.
-            let evicted = self.evicted()?;
+            let evicted = self.eviction_count()?;
             step_bytes = if evicted == evicted_before { step_bytes.saturating_mul(2) } else { 1 };
             evicted_before = evicted;
         }
@@ -226,10 +233,11 @@ impl dyn Node + '_ {
         Err(NodeError::failed(self.name(), "evict keys", why))
     }
 
-    fn evicted(&self) -> Result<u64, NodeError> {
+    fn eviction_count(&self) -> Result<u64, NodeError> {
         self.statistic("stats", "evicted_keys")
     }
 
+    /// Reads a number from a section of `INFO`.
     fn statistic(&self, section: &str, name: &str) -> Result<u64, NodeError> {
         let info: String = self.query(&["INFO", section])?;
         let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));

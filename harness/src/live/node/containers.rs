@@ -1,4 +1,8 @@
-//! Nodes that are containers.
+//! The backend that runs each Redis node in a Docker container.
+//!
+//! testcontainers creates and removes a container. In between, faults kill, pause and restart it
+//! through the Docker API (`Engine`). The server's files (`Home`) are in a folder of the host that
+//! is mounted into the container, so the harness can change them while the server is down.
 
 mod engine;
 
@@ -16,7 +20,7 @@ use testcontainers::core::{IntoContainerPort, Mount};
 use testcontainers::runners::AsyncRunner;
 use testcontainers::{ContainerAsync, ContainerRequest, GenericImage, ImageExt};
 
-use self::engine::{ENGINE_PATIENCE, Engine, Image};
+use self::engine::{ENGINE_TIMEOUT, Engine, Image};
 use super::clock;
 use super::home::{CONFIGURATION, Home};
 use super::launch::{last_lines, ping, wait_for};
@@ -35,7 +39,7 @@ pub const BUILT_IMAGE: &str = "redlatch-live-redis:latest";
 pub const KNOWN_IMAGE: &str = "redis:8";
 
 /// The path at which the node's folder is mounted in its container.
-const SEEN_AS: &str = "/redlatch";
+const MOUNT_PATH: &str = "/redlatch";
 
 /// Where a server listens within its container.
 const PORT: u16 = 6379;
@@ -96,7 +100,7 @@ impl Backend for Containers {
     fn start(&self, count: usize) -> Result<Vec<Arc<dyn Node>>, NodeError> {
         let failed = |what: &str, why: String| NodeError::failed("containers", what, why);
         let engine = Engine::connect().map_err(|why| failed("reach the engine", why))?;
-        engine.sweep().map_err(|why| failed("remove what dead processes left", why))?;
+        engine.remove_abandoned().map_err(|why| failed("remove what dead processes left", why))?;
         let image = engine.image(self.image.as_deref());
         let image = image.map_err(|why| failed("find an image", why))?;
 
@@ -116,6 +120,7 @@ struct ContainerNode {
     name: String,
     id: String,
     port: Port,
+    /// The value of `LD_PRELOAD` that loads libfaketime, or `None` if the image lacks it.
     preload: Option<String>,
     engine: Engine,
     state: Mutex<State>,
@@ -129,11 +134,11 @@ struct ContainerNode {
 #[derive(Debug)]
 struct State {
     home: Home,
-    life: Life,
+    status: Status,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Life {
+enum Status {
     Running,
     Paused,
     Down,
@@ -163,14 +168,14 @@ impl ContainerNode {
         let port = Port::reserve().map_err(not_prepared)?;
         let label = workspace.label_for_containers().map_err(not_prepared)?;
 
-        let listen = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), PORT);
-        let mut home = Home::new(folder.path(), Path::new(SEEN_AS), listen, fsync);
+        let listen = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), PORT);
+        let mut home = Home::new(folder.path(), Path::new(MOUNT_PATH), listen, fsync);
         home.prepare(Keep::All).map_err(not_prepared)?;
 
-        let request = request(image, folder.path(), &port, &label);
+        let request = container_request(image, folder.path(), &port, &label);
         let container =
-            engine.ask(|_| request.start()).map_err(|why| failed("start a container", why))?;
-        let state = State { home, life: Life::Running };
+            engine.call(|_| request.start()).map_err(|why| failed("start a container", why))?;
+        let state = State { home, status: Status::Running };
         let node = Self {
             id: container.id().to_owned(),
             port,
@@ -183,7 +188,7 @@ impl ContainerNode {
             name: name.clone(),
         };
 
-        node.note_start(&mut node.state())?;
+        node.record_start_time(&mut node.state())?;
         node.wait_ready()?;
         Ok(node)
     }
@@ -196,38 +201,43 @@ impl ContainerNode {
         NodeError::failed(&self.name, what, why)
     }
 
-    /// Asks the engine about this container.
-    fn ask<T: Send + 'static, F>(
+    /// Calls the Docker API with this container's id. `what` names the action in an error.
+    fn call<T: Send + 'static, F>(
         &self,
         what: &str,
-        question: impl FnOnce(Docker, String) -> F,
+        make_request: impl FnOnce(Docker, String) -> F,
     ) -> Result<T, NodeError>
     where
         F: Future<Output = Result<T, EngineError>> + Send + 'static,
     {
         let id = self.id.clone();
-        let answer = self.engine.ask(|docker| question(docker, id));
+        let answer = self.engine.call(|docker| make_request(docker, id));
         answer.map_err(|error| self.failed(what, error))
     }
 
     fn inspect(&self) -> Result<ContainerInspectResponse, NodeError> {
-        self.ask("look at the container", |docker, id| async move {
+        self.call("look at the container", |docker, id| async move {
             docker.inspect_container(&id, None).await
         })
     }
 
     fn signal(&self, signal: &'static str) -> Result<(), NodeError> {
         let options = KillContainerOptionsBuilder::new().signal(signal).build();
-        self.ask(
+        self.call(
             signal,
             |docker, id| async move { docker.kill_container(&id, Some(options)).await },
         )
     }
 
+    /// Undoes `docker pause`.
+    fn unfreeze(&self) -> Result<(), NodeError> {
+        self.call("unfreeze", |docker, id| async move { docker.unpause_container(&id).await })
+    }
+
     /// Records the process's start time from the engine. libfaketime measures drift from that time.
-    fn note_start(&self, state: &mut State) -> Result<(), NodeError> {
-        let found = self.inspect()?;
-        let started = found.state.and_then(|state| state.started_at);
+    fn record_start_time(&self, state: &mut State) -> Result<(), NodeError> {
+        let details = self.inspect()?;
+        let started = details.state.and_then(|state| state.started_at);
         if let Some(started) = started.and_then(|at| humantime::parse_rfc3339_weak(&at).ok()) {
             state.home.started = started;
         }
@@ -240,19 +250,21 @@ impl ContainerNode {
     }
 
     fn is_running(&self) -> Result<bool, NodeError> {
-        let found = self.inspect()?;
-        Ok(found.state.and_then(|state| state.running).unwrap_or(false))
+        let details = self.inspect()?;
+        Ok(details.state.and_then(|state| state.running).unwrap_or(false))
     }
 
-    fn end(&self, state: &mut State, signal: &'static str) -> Result<(), NodeError> {
+    /// Sends `signal`, and waits until the container has exited.
+    fn terminate(&self, state: &mut State, signal: &'static str) -> Result<(), NodeError> {
         // The engine refuses to signal a container that has already exited.
         if self.is_running()? {
             self.signal(signal)?;
-            wait_for(|| self.ensure_ended(), || true)?;
+            let always_retry = || true;
+            wait_for(|| self.ensure_ended(), always_retry)?;
         }
 
-        state.life = Life::Down;
-        state.home.note_end();
+        state.status = Status::Down;
+        state.home.record_stop();
         Ok(())
     }
 
@@ -268,7 +280,7 @@ impl ContainerNode {
         let container = self.container.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(container) = container else { return String::new() };
 
-        let output = self.engine.host.run(ENGINE_PATIENCE, async move {
+        let output = self.engine.host.run(ENGINE_TIMEOUT, async move {
             let output = container.stdout_to_vec().await.unwrap_or_default();
             let errors = container.stderr_to_vec().await.unwrap_or_default();
             (container, [output, errors].concat())
@@ -280,7 +292,8 @@ impl ContainerNode {
     }
 }
 
-fn request(
+/// Describes a container that runs Redis as the current user, with `folder` mounted.
+fn container_request(
     image: &Image,
     folder: &Path,
     port: &Port,
@@ -292,29 +305,31 @@ fn request(
         host_ip: Some(Ipv4Addr::LOCALHOST.to_string()),
         host_port: Some(port.number().to_string()),
     };
-    let mount = Mount::bind_mount(folder.display().to_string(), SEEN_AS);
+    let mount = Mount::bind_mount(folder.display().to_string(), MOUNT_PATH);
 
     // Skip the image's entry point. It would change the user, and then the harness could not
     // delete the server's files.
-    let request = GenericImage::new(&image.name, &image.tag)
+    let mut request = GenericImage::new(&image.name, &image.tag)
         .with_entrypoint("redis-server")
         .with_exposed_port(PORT.tcp())
-        .with_cmd([format!("{SEEN_AS}/{CONFIGURATION}")])
+        .with_cmd([format!("{MOUNT_PATH}/{CONFIGURATION}")])
         .with_mount(mount)
         .with_user(user)
         .with_label(workspace::LABEL, label)
-        .with_startup_timeout(ENGINE_PATIENCE)
+        .with_startup_timeout(ENGINE_TIMEOUT)
         .with_host_config_modifier(move |config| {
             let bindings = [(format!("{PORT}/tcp"), Some(vec![binding.clone()]))];
             config.publish_all_ports = Some(false);
             config.port_bindings = Some(bindings.into());
         });
 
-    let Some(preload) = &image.preload else { return request };
-    let file = Path::new(SEEN_AS).join(clock::FILE);
-    clock::environment(preload, &file)
-        .into_iter()
-        .fold(request, |request, (name, value)| request.with_env_var(name, value))
+    if let Some(preload) = &image.preload {
+        let clock_file = Path::new(MOUNT_PATH).join(clock::FILE);
+        for (name, value) in clock::environment(preload, &clock_file) {
+            request = request.with_env_var(name, value);
+        }
+    }
+    request
 }
 
 impl Node for ContainerNode {
@@ -328,15 +343,17 @@ impl Node for ContainerNode {
 
     /// Returns the address in Docker's network. The published port is reachable only from the host.
     fn addr_among_nodes(&self) -> Result<SocketAddr, NodeError> {
-        let found = self.inspect()?;
-        let networks = found.network_settings.and_then(|settings| settings.networks);
-        let mut addresses =
-            networks.into_iter().flatten().filter_map(|(_, network)| network.ip_address);
+        let details = self.inspect()?;
+        let networks = details.network_settings.and_then(|settings| settings.networks);
 
-        let ip = addresses.find_map(|address| address.parse().ok());
-        let ip: IpAddr =
-            ip.ok_or_else(|| self.failed("tell its address", "it has none; is it down?"))?;
-        Ok((ip, PORT).into())
+        for network in networks.unwrap_or_default().into_values() {
+            if let Some(address) = network.ip_address
+                && let Ok(ip) = address.parse()
+            {
+                return Ok(SocketAddr::new(ip, PORT));
+            }
+        }
+        Err(self.failed("tell its address", "it has none; is it down?"))
     }
 
     fn url(&self) -> String {
@@ -356,26 +373,21 @@ impl Node for ContainerNode {
 
     fn kill(&self) -> Result<(), NodeError> {
         let mut state = self.state();
-        match state.life {
-            Life::Down => return Ok(()),
-            Life::Running => {}
+        match state.status {
+            Status::Down => return Ok(()),
+            Status::Running => {}
             // SIGSTOP is still in effect, so the server does nothing before it dies.
-            Life::Paused => {
-                self.ask(
-                    "unfreeze",
-                    |docker, id| async move { docker.unpause_container(&id).await },
-                )?;
-            }
+            Status::Paused => self.unfreeze()?,
         }
-        self.end(&mut state, "SIGKILL")
+        self.terminate(&mut state, "SIGKILL")
     }
 
     fn stop(&self) -> Result<(), NodeError> {
         let mut state = self.state();
-        match state.life {
-            Life::Down => Ok(()),
-            Life::Running => self.end(&mut state, "SIGTERM"),
-            Life::Paused => {
+        match state.status {
+            Status::Down => Ok(()),
+            Status::Running => self.terminate(&mut state, "SIGTERM"),
+            Status::Paused => {
                 Err(self.failed("stop", "it is paused, so that it cannot end by itself"))
             }
         }
@@ -386,40 +398,43 @@ impl Node for ContainerNode {
         {
             let mut state = self.state();
             state.home.prepare(keep).map_err(|error| self.failed("write its files", error))?;
-            self.ask("start", |docker, id| async move { docker.start_container(&id, None).await })?;
-            state.life = Life::Running;
-            self.note_start(&mut state)?;
+            self.call(
+                "start",
+                |docker, id| async move { docker.start_container(&id, None).await },
+            )?;
+            state.status = Status::Running;
+            self.record_start_time(&mut state)?;
         }
         self.wait_ready()
     }
 
     fn pause(&self) -> Result<(), NodeError> {
         let mut state = self.state();
-        match state.life {
-            Life::Running => {}
-            Life::Paused => return Ok(()),
-            Life::Down => return Err(self.failed("pause", "it is down")),
+        match state.status {
+            Status::Running => {}
+            Status::Paused => return Ok(()),
+            Status::Down => return Err(self.failed("pause", "it is down")),
         }
 
         // Pause in both ways: the signal lasts until the server is killed, and the engine's pause
         // has taken effect when the call returns.
         self.signal("SIGSTOP")?;
-        self.ask("freeze", |docker, id| async move { docker.pause_container(&id).await })?;
-        state.life = Life::Paused;
+        self.call("freeze", |docker, id| async move { docker.pause_container(&id).await })?;
+        state.status = Status::Paused;
         Ok(())
     }
 
     fn resume(&self) -> Result<(), NodeError> {
         let mut state = self.state();
-        match state.life {
-            Life::Running => return Ok(()),
-            Life::Paused => {}
-            Life::Down => return Err(self.failed("resume", "it is down")),
+        match state.status {
+            Status::Running => return Ok(()),
+            Status::Paused => {}
+            Status::Down => return Err(self.failed("resume", "it is down")),
         }
 
-        self.ask("unfreeze", |docker, id| async move { docker.unpause_container(&id).await })?;
+        self.unfreeze()?;
         self.signal("SIGCONT")?;
-        state.life = Life::Running;
+        state.status = Status::Running;
         Ok(())
     }
 
@@ -442,7 +457,7 @@ impl Drop for ContainerNode {
         let container = self.container.get_mut().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(container) = container {
             // If the engine does not answer, the next harness process removes the container.
-            let _ = self.engine.host.run(ENGINE_PATIENCE, async move { container.rm().await });
+            let _ = self.engine.host.run(ENGINE_TIMEOUT, async move { container.rm().await });
         }
     }
 }

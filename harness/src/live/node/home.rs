@@ -1,10 +1,13 @@
-//! The files of a server: its configuration, its append-only file, its clock. The same for a
-//! process and for a container, which sees the folder under another name.
+//! A server's home folder, with its configuration, its append-only file (AOF) and its clock file.
+//!
+//! Nodes that are processes or containers call `Home::prepare` before each start. That is where a
+//! restart loses data: a power loss truncates the AOF, and a total loss selects an empty AOF
+//! folder.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -24,8 +27,8 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Home {
     folder: PathBuf,
     /// The path under which the server sees `folder`. It differs inside a container.
-    seen_as: PathBuf,
-    listen: (IpAddr, u16),
+    server_path: PathBuf,
+    listen: SocketAddr,
     settings: BTreeMap<String, String>,
     clock: WallClock,
     /// When the server last started.
@@ -41,14 +44,14 @@ pub(super) struct Home {
 }
 
 impl Home {
-    pub(super) fn new(folder: &Path, seen_as: &Path, listen: (IpAddr, u16), fsync: Fsync) -> Self {
+    pub(super) fn new(folder: &Path, server_path: &Path, listen: SocketAddr, fsync: Fsync) -> Self {
         let settings = fsync.settings().map(|(name, value)| (name.to_owned(), value.to_owned()));
         Self {
             folder: folder.to_owned(),
-            seen_as: seen_as.to_owned(),
+            server_path: server_path.to_owned(),
             listen,
             settings: settings.into(),
-            clock: WallClock::right(),
+            clock: WallClock::accurate(),
             started: SystemTime::now(),
             generation: 0,
             bytes_at_start: 0,
@@ -69,8 +72,8 @@ impl Home {
     }
 
     /// Records when the server stopped, which decides the writes that a power loss drops.
-    pub(super) fn note_end(&mut self) {
-        self.ended = Some(self.clock.shows(SystemTime::now()));
+    pub(super) fn record_stop(&mut self) {
+        self.ended = Some(self.clock.time_at(SystemTime::now()));
     }
 
     /// Prepares the files for a server that starts now.
@@ -89,18 +92,17 @@ impl Home {
     }
 
     pub(super) fn set_clock(&mut self, ahead_ms: i64, rate_ppm: i32) -> io::Result<()> {
-        self.clock = WallClock::set(ahead_ms, rate_ppm);
+        self.clock = WallClock::skewed(ahead_ms, rate_ppm);
         self.clock.write(&self.folder, self.started)
     }
 
     fn configuration(&self) -> String {
-        let (address, port) = self.listen;
         let mut lines = vec![
-            format!("bind {address}"),
-            format!("port {port}"),
+            format!("bind {}", self.listen.ip()),
+            format!("port {}", self.listen.port()),
             // Only this machine can reach the address.
             "protected-mode no".to_owned(),
-            format!("dir \"{}\"", self.seen_as.display()),
+            format!("dir \"{}\"", self.server_path.display()),
             format!("appenddirname aof-{}", self.generation),
             // The timestamps show when each command was written.
             "aof-timestamp-enabled yes".to_owned(),
@@ -120,12 +122,8 @@ impl Home {
     fn append_only_file(&self) -> Option<PathBuf> {
         let folder = self.folder.join(format!("aof-{}", self.generation));
         let files = fs::read_dir(folder).ok()?.flatten().map(|entry| entry.path());
-        let number = |file: &PathBuf| {
-            let name = file.file_name()?.to_str()?;
-            name.strip_suffix(".incr.aof")?.rsplit('.').next()?.parse::<u32>().ok()
-        };
 
-        let numbered = files.filter_map(|file| Some((number(&file)?, file)));
+        let numbered = files.filter_map(|file| Some((sequence_number(&file)?, file)));
         numbered.max().map(|(_, file)| file)
     }
 
@@ -142,15 +140,20 @@ impl Home {
         let kept = match self.setting("appendfsync") {
             "always" => return Ok(()),
             "everysec" => {
-                let ended = self.ended.unwrap_or_else(|| self.clock.shows(SystemTime::now()));
-                let synced = ended.checked_sub(SYNC_INTERVAL).unwrap_or(UNIX_EPOCH);
-                let seconds = synced.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-                synced_bytes(&fs::read(&file)?, seconds)
+                let second = self.first_unsynced_second();
+                synced_bytes(&fs::read(&file)?, second)
             }
             _ => self.bytes_at_start,
         };
 
         File::options().write(true).open(file)?.set_len(kept)
+    }
+
+    /// Returns the Unix time from which `everysec` may not have synced the server's writes.
+    fn first_unsynced_second(&self) -> u64 {
+        let ended = self.ended.unwrap_or_else(|| self.clock.time_at(SystemTime::now()));
+        let last_sync = ended.checked_sub(SYNC_INTERVAL).unwrap_or(UNIX_EPOCH);
+        last_sync.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
     }
 }
 
@@ -167,15 +170,29 @@ impl Fsync {
     }
 }
 
+/// Returns 3 for `appendonly.aof.3.incr.aof`, and `None` for the other kinds of files beside it.
+fn sequence_number(file: &Path) -> Option<u32> {
+    let name = file.file_name()?.to_str()?;
+    let stem = name.strip_suffix(".incr.aof")?;
+    stem.rsplit('.').next()?.parse().ok()
+}
+
 /// How much of an append-only file had been written before `second`, by its timestamps.
 fn synced_bytes(mut file: &[u8], second: u64) -> u64 {
-    let is_late = |frame: &[u8]| {
-        let time = str::from_utf8(frame).ok().and_then(|line| line.strip_prefix("#TS:"));
-        time.is_some_and(|time| time.trim_end().parse().is_ok_and(|time: u64| time >= second))
-    };
+    let mut bytes = 0;
+    while let Ok(Some(frame)) = resp::frame(&mut file) {
+        if parse_timestamp(frame).is_some_and(|written| written >= second) {
+            break;
+        }
+        bytes += frame.len() as u64;
+    }
+    bytes
+}
 
-    let frames = std::iter::from_fn(|| resp::frame(&mut file).ok().flatten());
-    frames.take_while(|frame| !is_late(frame)).map(|frame| frame.len() as u64).sum()
+/// Parses a line such as `#TS:1700000000`, which precedes the commands of that second.
+fn parse_timestamp(frame: &[u8]) -> Option<u64> {
+    let line = str::from_utf8(frame).ok()?;
+    line.strip_prefix("#TS:")?.trim_end().parse().ok()
 }
 
 #[cfg(test)]

@@ -31,6 +31,7 @@ pub fn launch<T, E: Display>(
     command.stdin(Stdio::null()).stderr(output.try_clone()?).stdout(output);
 
     let mut process = Process::start(command).map_err(|error| cannot_run(&program, &error))?;
+    // If the harness is killed, its cleanup finds the server through this file.
     fs::write(folder.join(workspace::PROCESS), format!("{}\n", process.id()))?;
 
     let answered = wait_for(probe, || process.is_running());

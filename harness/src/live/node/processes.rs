@@ -1,4 +1,7 @@
-//! Nodes that are processes of this machine.
+//! The default backend, which runs each Redis node as a child process.
+//!
+//! Signals kill and pause a server. Its port and its files (`Home`) outlive the process, so that it
+//! can restart at the same address, with or without its data.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -27,6 +30,7 @@ const NO_FAKETIME: &str = "libfaketime is not installed, or was switched off; on
 pub struct Processes {
     program: OsString,
     fsync: Fsync,
+    /// The value of `LD_PRELOAD` that loads libfaketime. `None` disables clock faults.
     preload: Option<String>,
     args: Vec<String>,
 }
@@ -124,7 +128,7 @@ impl ProcessNode {
         let folder = workspace.part(&name).map_err(failed)?;
         let port = Port::reserve().map_err(failed)?;
 
-        let listen = (IpAddr::V4(Ipv4Addr::LOCALHOST), port.number());
+        let listen = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port.number());
         let home = Home::new(folder.path(), folder.path(), listen, config.fsync);
         let state = Mutex::new(State { process: None, home });
         let config = config.clone();
@@ -178,7 +182,7 @@ impl Node for ProcessNode {
         let mut state = self.state();
         if let Some(mut process) = state.process.take() {
             process.kill();
-            state.home.note_end();
+            state.home.record_stop();
             clock::forget_shared_memory(process.id());
         }
         Ok(())
@@ -189,7 +193,7 @@ impl Node for ProcessNode {
         if let Some(process) = &mut state.process {
             process.terminate().map_err(|error| self.failed("stop", error))?;
             state.process = None;
-            state.home.note_end();
+            state.home.record_stop();
         }
         Ok(())
     }

@@ -5,6 +5,15 @@
 //! requests when they are due and reads replies. When the client is gone the client side ends, and
 //! the server side first delivers what is still on its way. Each socket has one owner, so that
 //! ending the task closes it.
+//!
+//! ```text
+//! client -> read_requests -- Request --> write_requests -> server
+//!                                             | PendingReply
+//! client <- write_replies <- Delivery -- read_replies   <- server
+//! ```
+//!
+//! A *frame* is one complete message of the Redis protocol. A *rule* is a fault that a test has
+//! injected for certain commands.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,7 +29,7 @@ use tokio::time::{self, Instant};
 use super::log::{Entry, Fate};
 use super::reply;
 use super::rule::{Command, Fault, RuleShared, Then};
-use super::shared::{Connections, Shared, Way};
+use super::shared::{Connections, MessageKind, Shared};
 use crate::frames::Frames;
 use crate::live::PATIENCE;
 
@@ -32,43 +41,50 @@ const MAX_FRAMES: usize = 1024;
 struct Request {
     frame: Vec<u8>,
     due: Due,
-    expected: Expected,
+    pending: PendingReply,
 }
 
 /// A reply that is still expected from the server. These are queued in request order.
-struct Expected {
+struct PendingReply {
     entry: Entry,
-    outcome: Outcome,
+    action: ReplyAction,
     /// The rule that counts the reply when it arrives.
     rule: Option<Arc<RuleShared>>,
 }
 
 /// The treatment of a reply.
-enum Outcome {
+enum ReplyAction {
     Pass,
     Delay(Duration),
+    /// Holds the reply back until this rule is released.
     Hold(Arc<RuleShared>),
-    Swallow,
+    /// Discards the reply to a duplicate, which the client does not expect.
+    Discard,
+    /// Drops this reply and all later ones.
     Lose(Then),
 }
 
 /// An item in the ordered queue from the server side to the client.
 enum Delivery {
-    Frame { frame: Vec<u8>, due: Due, answers: Option<Entry> },
+    /// A reply with the log entry of its command, or a push, which has none.
+    Frame { frame: Vec<u8>, due: Due, entry: Option<Entry> },
+    /// The reply was discarded.
     Nothing,
+    /// No more frames reach the client, and its connection hangs or is reset.
     Lost(Then),
 }
 
+/// When a frame may be forwarded.
 enum Due {
     Now,
     At(Instant),
+    /// When the test releases this rule.
     Released(Arc<RuleShared>),
 }
 
 impl Due {
-    /// Returns the due time after the rule's delay plus the link's delay.
-    fn after(rule: Duration, link: Duration) -> Self {
-        match rule + link {
+    fn after(delay: Duration) -> Self {
+        match delay {
             Duration::ZERO => Self::Now,
             delay => Self::At(Instant::now() + delay),
         }
@@ -83,7 +99,7 @@ impl Due {
     }
 }
 
-/// How one half of the client side has ended.
+/// How one half of the client side, `read_requests` or `write_replies`, has ended.
 enum End {
     /// This half has closed. The other half may continue.
     Closed,
@@ -104,15 +120,17 @@ pub(super) async fn serve(
 ) {
     let _ = client.set_nodelay(true);
 
+    let relaying = async {
+        // A connection that is meant to hang waits here.
+        if modes.wait_for(|mode| *mode == Connections::Pass).await.is_err() {
+            return End::Closed;
+        }
+        relay(&mut client, connection, upstream, &shared).await
+    };
     let end = tokio::select! {
         biased;
         _ = resets.changed() => End::Reset,
-        end = async {
-            if modes.wait_for(|mode| *mode == Connections::Pass).await.is_err() {
-                return End::Closed;
-            }
-            relay(&mut client, connection, upstream, &shared).await
-        } => end,
+        end = relaying => end,
     };
 
     if matches!(end, End::Reset) {
@@ -154,13 +172,14 @@ async fn join_halves(reads: impl Future<Output = End>, writes: impl Future<Outpu
     }
 }
 
+/// Reads the client's commands, applies the rules, and queues the commands for the server side.
 async fn read_requests(
     mut frames: Frames<impl AsyncRead + Unpin>,
     connection: usize,
     shared: &Shared,
     requests: mpsc::Sender<Request>,
 ) -> End {
-    let mut is_lost = false;
+    let mut has_lost_request = false;
     loop {
         let frame = match frames.next().await {
             Ok(Some(frame)) => frame,
@@ -171,8 +190,9 @@ async fn read_requests(
         let Ok(args) = resp::arguments(&frame) else { return End::Reset };
         let args: Vec<_> = args.into_iter().map(<[u8]>::to_vec).collect();
         let command = Command::new(connection, args);
-        if is_lost {
-            shared.lose(command);
+        if has_lost_request {
+            // TCP delivers nothing after lost data.
+            shared.log_command(command, Fate::Lost);
             continue;
         }
 
@@ -185,11 +205,12 @@ async fn read_requests(
             }
             Route::Lost(Then::Reset) => return End::Reset,
             // Keep the queue open: dropping it would close the client's connection.
-            Route::Lost(Then::Hang) => is_lost = true,
+            Route::Lost(Then::Hang) => has_lost_request = true,
         }
     }
 }
 
+/// How often the server receives a command.
 enum Route {
     Once(Request),
     Twice(Request, Request),
@@ -199,38 +220,38 @@ enum Route {
 /// Routes a command's frame by the rule that matches it.
 fn route(frame: Vec<u8>, command: Command, shared: &Shared) -> Route {
     let copy = command.clone();
-    let (entry, rule) = shared.fire(command);
+    let (entry, rule) = shared.apply_rules(command);
 
     let link_delay = shared.request_delay();
-    let late = |delay| Due::after(delay, link_delay);
-    let due = late(Duration::ZERO);
+    let due = Due::after(link_delay);
     let Some(rule) = rule else {
-        let expected = Expected { entry, outcome: Outcome::Pass, rule: None };
-        return Route::Once(Request { frame, due, expected });
+        let pending = PendingReply { entry, action: ReplyAction::Pass, rule: None };
+        return Route::Once(Request { frame, due, pending });
     };
 
-    let (due, outcome) = match rule.fault {
-        Fault::DelayRequest(delay) => (late(delay), Outcome::Pass),
-        Fault::HoldRequest => (Due::Released(Arc::clone(&rule)), Outcome::Pass),
-        Fault::DelayReply(delay) => (due, Outcome::Delay(delay)),
-        Fault::HoldReply => (due, Outcome::Hold(Arc::clone(&rule))),
-        Fault::DropReply(then) => (due, Outcome::Lose(then)),
+    let (due, action) = match rule.fault {
+        Fault::DelayRequest(delay) => (Due::after(delay + link_delay), ReplyAction::Pass),
+        Fault::HoldRequest => (Due::Released(Arc::clone(&rule)), ReplyAction::Pass),
+        Fault::DelayReply(delay) => (due, ReplyAction::Delay(delay)),
+        Fault::HoldReply => (due, ReplyAction::Hold(Arc::clone(&rule))),
+        Fault::DropReply(then) => (due, ReplyAction::Lose(then)),
         Fault::DropRequest(then) => return Route::Lost(then),
         Fault::Duplicate => {
-            let first = Expected { entry, outcome: Outcome::Pass, rule: None };
-            let entry = shared.note(copy, Fate::Copied);
-            let second = Expected { entry, outcome: Outcome::Swallow, rule: Some(rule) };
+            let first = PendingReply { entry, action: ReplyAction::Pass, rule: None };
+            let entry = shared.log_command(copy, Fate::Copied);
+            let second = PendingReply { entry, action: ReplyAction::Discard, rule: Some(rule) };
             return Route::Twice(
-                Request { frame: frame.clone(), due, expected: first },
-                Request { frame, due: late(Duration::ZERO), expected: second },
+                Request { frame: frame.clone(), due, pending: first },
+                Request { frame, due: Due::after(link_delay), pending: second },
             );
         }
     };
 
-    let expected = Expected { entry, outcome, rule: Some(rule) };
-    Route::Once(Request { frame, due, expected })
+    let pending = PendingReply { entry, action, rule: Some(rule) };
+    Route::Once(Request { frame, due, pending })
 }
 
+/// Writes each queued reply to the client, when it is due and the link is not cut.
 async fn write_replies(
     mut writer: impl AsyncWrite + Unpin,
     shared: &Shared,
@@ -238,12 +259,12 @@ async fn write_replies(
 ) -> End {
     while let Some(delivery) = deliveries.recv().await {
         match delivery {
-            Delivery::Frame { frame, due, answers } => {
+            Delivery::Frame { frame, due, entry } => {
                 due.wait().await;
-                shared.wait_until_open(Way::Reply).await;
+                shared.wait_until_open(MessageKind::Reply).await;
 
-                if let Some(entry) = answers {
-                    shared.delivered(entry);
+                if let Some(entry) = entry {
+                    shared.recorder.mark_delivered(entry);
                 }
                 if writer.write_all(&frame).await.is_err() {
                     return End::Closed;
@@ -273,10 +294,11 @@ async fn run_server_side(
     let _ = server.set_nodelay(true);
 
     let (reader, writer) = server.split();
-    let (expect, expected) = mpsc::unbounded_channel();
-    let forwarding = write_requests(writer, &shared, requests, expect);
-    let answering = read_replies(Frames::new(reader), &shared, expected, deliveries);
+    let (pending_sender, pending) = mpsc::unbounded_channel();
+    let forwarding = write_requests(writer, &shared, requests, pending_sender);
+    let answering = read_replies(Frames::new(reader), &shared, pending, deliveries);
 
+    // After the last request, its reply is still to come. After the last reply, nothing is left.
     tokio::pin!(forwarding, answering);
     tokio::select! {
         () = &mut forwarding => drop(answering.await),
@@ -284,23 +306,24 @@ async fn run_server_side(
     }
 }
 
+/// Writes each queued command to the server, when it is due and the link is not cut.
 async fn write_requests(
     mut writer: impl AsyncWrite + Unpin,
     shared: &Shared,
     mut requests: mpsc::Receiver<Request>,
-    expect: mpsc::UnboundedSender<Expected>,
+    pending_sender: mpsc::UnboundedSender<PendingReply>,
 ) {
-    while let Some(Request { frame, due, expected }) = requests.recv().await {
+    while let Some(Request { frame, due, pending }) = requests.recv().await {
         due.wait().await;
-        shared.wait_until_open(Way::Request).await;
+        shared.wait_until_open(MessageKind::Request).await;
 
-        let entry = expected.entry;
+        let entry = pending.entry;
         // Register the expected reply before writing, or it could be mistaken for a push.
-        if expect.send(expected).is_err() {
+        if pending_sender.send(pending).is_err() {
             return;
         }
 
-        shared.forwarded(entry);
+        shared.recorder.mark_forwarded(entry);
         if writer.write_all(&frame).await.is_err() {
             return;
         }
@@ -311,19 +334,19 @@ async fn write_requests(
 async fn read_replies(
     mut frames: Frames<impl AsyncRead + Unpin>,
     shared: &Shared,
-    mut expected: mpsc::UnboundedReceiver<Expected>,
+    mut pending: mpsc::UnboundedReceiver<PendingReply>,
     deliveries: mpsc::Sender<Delivery>,
 ) -> io::Result<()> {
     loop {
         let delivery = tokio::select! {
             biased;
-            next = expected.recv() => match next {
+            next = pending.recv() => match next {
                 None => return Ok(()),
-                Some(expected) => {
+                Some(pending) => {
                     let Some(frame) = next_reply(&mut frames, &deliveries).await? else {
                         return Ok(());
                     };
-                    expected.delivery(frame, shared)
+                    pending.into_delivery(frame, shared)
                 }
             },
             // No reply is expected, so this is a push or a pub/sub message.
@@ -354,26 +377,26 @@ async fn next_reply(
 
 impl Delivery {
     fn push(frame: Vec<u8>) -> Self {
-        Self::Frame { frame, due: Due::Now, answers: None }
+        Self::Frame { frame, due: Due::Now, entry: None }
     }
 }
 
-impl Expected {
-    fn delivery(self, frame: Vec<u8>, shared: &Shared) -> Delivery {
-        shared.answered(self.entry, reply::answer(&frame));
+impl PendingReply {
+    /// Logs the reply that has arrived, and decides whether and when the client gets it.
+    fn into_delivery(self, frame: Vec<u8>, shared: &Shared) -> Delivery {
+        shared.recorder.mark_answered(self.entry, reply::answer(&frame));
         if let Some(rule) = &self.rule {
             rule.note_answer();
         }
 
         let link_delay = shared.reply_delay();
-        let late = |delay| Due::after(delay, link_delay);
-        let due = match self.outcome {
-            Outcome::Pass => late(Duration::ZERO),
-            Outcome::Delay(delay) => late(delay),
-            Outcome::Hold(rule) => Due::Released(rule),
-            Outcome::Swallow => return Delivery::Nothing,
-            Outcome::Lose(then) => return Delivery::Lost(then),
+        let due = match self.action {
+            ReplyAction::Pass => Due::after(link_delay),
+            ReplyAction::Delay(delay) => Due::after(delay + link_delay),
+            ReplyAction::Hold(rule) => Due::Released(rule),
+            ReplyAction::Discard => return Delivery::Nothing,
+            ReplyAction::Lose(then) => return Delivery::Lost(then),
         };
-        Delivery::Frame { frame, due, answers: Some(self.entry) }
+        Delivery::Frame { frame, due, entry: Some(self.entry) }
     }
 }

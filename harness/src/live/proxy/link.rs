@@ -1,4 +1,8 @@
 //! The proxy between one client and one node.
+//!
+//! `Link` is the handle that a test uses, from any thread. The sockets belong to its `Acceptor`, a
+//! task on the network's background thread. Most faults only change state that the two share. For
+//! those that open or close sockets, the handle sends the task a `Control` and waits for it.
 
 use std::fmt;
 use std::future;
@@ -16,14 +20,14 @@ use tokio::time;
 use super::connection;
 use super::log::{Log, Recorder};
 use super::rule::{Fault, Match, Rule};
-use super::shared::{Connections, Place, Shared};
+use super::shared::{Connections, LinkId, Shared};
 use crate::live::PATIENCE;
 use crate::live::host::Host;
 use crate::plan::Direction;
 use crate::port::{self, Port};
 
 /// How long to wait after `accept` has failed, for example for lack of file descriptors.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(10);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// A TCP proxy between one client and one node that injects network faults into single commands.
 ///
@@ -43,7 +47,7 @@ pub struct Link {
     port: Port,
     url: String,
     shared: Arc<Shared>,
-    controls: mpsc::UnboundedSender<Order>,
+    controls: mpsc::UnboundedSender<ControlRequest>,
     /// Dropped last. The network's thread ends with its last link.
     _host: Arc<Host>,
 }
@@ -51,12 +55,12 @@ pub struct Link {
 /// Omits the URL, which may contain credentials.
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Place { client, node } = self.shared.place;
+        let LinkId { client, node } = self.shared.id;
         write!(f, "Link(c{client}–n{node} by {})", self.addr())
     }
 }
 
-struct Order {
+struct ControlRequest {
     control: Control,
     done: std::sync::mpsc::SyncSender<io::Result<()>>,
 }
@@ -65,7 +69,7 @@ struct Order {
 enum Control {
     Connections(Connections),
     ResetAll,
-    Nothing,
+    Ping,
 }
 
 impl Link {
@@ -76,13 +80,13 @@ impl Link {
     /// If no port is free, or the thread cannot be started.
     pub fn alone(url: &str, upstream: SocketAddr) -> io::Result<Self> {
         let recorder = Recorder::new(std::time::Instant::now());
-        Self::start(Host::start("link")?, Place::default(), url, upstream, recorder)
+        Self::start(Host::start("link")?, LinkId::default(), url, upstream, recorder)
     }
 
     /// Starts a link on `host`. Its URL is the node's `url` with the address of the proxy.
     pub(crate) fn start(
         host: Arc<Host>,
-        place: Place,
+        id: LinkId,
         url: &str,
         upstream: SocketAddr,
         recorder: Recorder,
@@ -90,17 +94,20 @@ impl Link {
         let port = Port::reserve()?;
         let url = with_address(url, port.addr());
         let state = Mutex::default();
-        let shared = Arc::new(Shared { place, recorder, state, cut: watch::Sender::new(None) });
+        let shared = Arc::new(Shared { id, recorder, state, cut: watch::Sender::new(None) });
 
-        let (controls, orders) = mpsc::unbounded_channel();
-        let gate = Gate {
+        let (controls, requests) = mpsc::unbounded_channel();
+        let acceptor = Acceptor {
+            connections: JoinSet::new(),
+            listener: None,
+            accepted: 0,
             addr: port.addr(),
             upstream,
             shared: Arc::clone(&shared),
             modes: watch::Sender::new(Connections::Refuse),
             resets: watch::Sender::default(),
         };
-        host.spawn(gate.run(orders));
+        host.spawn(acceptor.run(requests));
 
         let link = Self { port, url, shared, controls, _host: host };
         link.connections(Connections::Pass)?;
@@ -154,7 +161,7 @@ impl Link {
     ///
     /// If the port cannot be listened on, or the network's thread does not answer.
     pub fn connections(&self, mode: Connections) -> io::Result<()> {
-        self.order(Control::Connections(mode))
+        self.send_control(Control::Connections(mode))
     }
 
     /// Resets (RST) all connections of the client, including hung ones, and waits until they close.
@@ -165,7 +172,7 @@ impl Link {
     ///
     /// If the network's thread does not answer.
     pub fn reset_all(&self) -> io::Result<()> {
-        self.order(Control::ResetAll)
+        self.send_control(Control::ResetAll)
     }
 
     /// Ends all faults: rules are released, delays and cuts are gone, and new and hanging
@@ -189,7 +196,7 @@ impl Link {
     /// command is there twice.
     #[must_use]
     pub fn log(&self) -> Log {
-        let Place { client, node } = self.shared.place;
+        let LinkId { client, node } = self.shared.id;
         self.shared.recorder.of_link(client, node)
     }
 
@@ -210,18 +217,18 @@ impl Link {
     /// If it does not answer.
     #[doc(hidden)]
     pub fn ping(&self) -> io::Result<()> {
-        self.order(Control::Nothing)
+        self.send_control(Control::Ping)
     }
 
     /// Sends `control` to the network's thread, and waits for the result.
-    fn order(&self, control: Control) -> io::Result<()> {
-        let (done, is_done) = std::sync::mpsc::sync_channel(1);
+    fn send_control(&self, control: Control) -> io::Result<()> {
+        let (done, result) = std::sync::mpsc::sync_channel(1);
         let ended = |_| io::Error::other("the network's thread ended");
-        self.controls.send(Order { control, done }).map_err(ended)?;
+        self.controls.send(ControlRequest { control, done }).map_err(ended)?;
 
         let silent =
             |_| io::Error::new(io::ErrorKind::TimedOut, "the network's thread does not answer");
-        is_done.recv_timeout(PATIENCE).map_err(silent)?
+        result.recv_timeout(PATIENCE).map_err(silent)?
     }
 }
 
@@ -236,66 +243,79 @@ pub(crate) fn with_address(url: &str, addr: SocketAddr) -> String {
     }
 }
 
-/// The task of a link on the network's thread. It accepts connections and handles `Order`s.
-struct Gate {
+/// The task of a link on the network's thread. It accepts connections and handles `Control`s.
+struct Acceptor {
+    connections: JoinSet<()>,
+    /// `None` while connections are refused.
+    listener: Option<Listener>,
+    /// How many connections have been accepted, which is also the number of the newest.
+    accepted: usize,
+    /// The address to listen on.
     addr: SocketAddr,
+    /// The address of the original server.
     upstream: SocketAddr,
     shared: Arc<Shared>,
+    /// Notifies hanging connections when they may pass.
     modes: watch::Sender<Connections>,
+    /// Makes all connections reset themselves.
     resets: watch::Sender<()>,
 }
 
-impl Gate {
-    async fn run(self, mut orders: mpsc::UnboundedReceiver<Order>) {
-        let mut listener: Option<Listener> = None;
-        let mut clients = JoinSet::new();
-        let mut accepted = 0;
-
+impl Acceptor {
+    /// Runs until the link is dropped.
+    async fn run(mut self, mut requests: mpsc::UnboundedReceiver<ControlRequest>) {
         loop {
-            let order = tokio::select! {
+            tokio::select! {
                 biased;
-                order = orders.recv() => order,
-                Some(_) = clients.join_next() => continue,
-                client = accept(listener.as_ref()) => {
-                    accepted += 1;
-                    clients.spawn(connection::serve(
-                        client,
-                        accepted,
-                        self.shared.upstream().unwrap_or(self.upstream),
-                        Arc::clone(&self.shared),
-                        self.modes.subscribe(),
-                        self.resets.subscribe(),
-                    ));
-                    continue;
+                request = requests.recv() => {
+                    let Some(ControlRequest { control, done }) = request else { return };
+                    let result = self.handle(control).await;
+                    let _ = done.send(result);
                 }
-            };
-            let Some(Order { control, done }) = order else { return };
-
-            let result = match control {
-                Control::Connections(mode) => {
-                    let listens = listen(&mut listener, mode, self.addr);
-                    self.modes.send_replace(mode);
-                    listens
-                }
-                Control::Nothing => Ok(()),
-                Control::ResetAll => {
-                    self.resets.send_replace(());
-                    while clients.join_next().await.is_some() {}
-                    Ok(())
-                }
-            };
-            let _ = done.send(result);
+                // Free the tasks of closed connections.
+                Some(_) = self.connections.join_next() => {}
+                client = accept(self.listener.as_ref()) => self.spawn_connection(client),
+            }
         }
     }
-}
 
-fn listen(listener: &mut Option<Listener>, mode: Connections, addr: SocketAddr) -> io::Result<()> {
-    if mode == Connections::Refuse {
-        *listener = None;
-    } else if listener.is_none() {
-        *listener = Some(Listener(port::listen(addr)?));
+    fn spawn_connection(&mut self, client: TcpStream) {
+        self.accepted += 1;
+        self.connections.spawn(connection::serve(
+            client,
+            self.accepted,
+            self.shared.upstream().unwrap_or(self.upstream),
+            Arc::clone(&self.shared),
+            self.modes.subscribe(),
+            self.resets.subscribe(),
+        ));
     }
-    Ok(())
+
+    async fn handle(&mut self, control: Control) -> io::Result<()> {
+        match control {
+            Control::Connections(mode) => {
+                let result = self.update_listener(mode);
+                self.modes.send_replace(mode);
+                result
+            }
+            Control::ResetAll => {
+                self.resets.send_replace(());
+                while self.connections.join_next().await.is_some() {}
+                Ok(())
+            }
+            Control::Ping => Ok(()),
+        }
+    }
+
+    /// Opens or closes the listener. Without one, the kernel refuses connections.
+    fn update_listener(&mut self, mode: Connections) -> io::Result<()> {
+        if mode == Connections::Refuse {
+            self.listener = None;
+        } else if self.listener.is_none() {
+            self.listener = Some(Listener(port::listen(self.addr)?));
+        }
+        Ok(())
+    }
 }
 
 /// Accepts the next connection. Never completes if there is no listener.
@@ -306,7 +326,7 @@ async fn accept(listener: Option<&Listener>) -> TcpStream {
             Ok((client, _)) => return client,
             // The client closed the connection before it was accepted.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
-            Err(_) => time::sleep(ACCEPT_AGAIN).await,
+            Err(_) => time::sleep(ACCEPT_RETRY_DELAY).await,
         }
     }
 }

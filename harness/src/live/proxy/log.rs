@@ -1,4 +1,7 @@
 //! The commands that each node received, in order and with times.
+//!
+//! The proxies append an entry for each command that they receive, and complete it as they forward
+//! the command and its reply. After a run, the checks read this log to see what the clients did.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -28,14 +31,23 @@ impl Log {
     /// Replaces each batch of Redlatch by its commands, so that a command is about one lock. Those
     /// that the node has not run are left out: the client sends them again.
     pub(in crate::live) fn without_batches(self) -> Self {
-        let split = |logged: LoggedCommand| logged.split().unwrap_or_else(|| vec![logged]);
-        Self { commands: self.commands.into_iter().flat_map(split).collect(), ..self }
+        let mut commands = Vec::new();
+        for logged in self.commands {
+            match logged.split_batch() {
+                Some(members) => commands.extend(members),
+                None => commands.push(logged),
+            }
+        }
+        Self { commands, ..self }
     }
 }
 
 impl LoggedCommand {
     /// Returns the commands of a batch, or `None` if this is not a batch.
-    fn split(&self) -> Option<Vec<Self>> {
+    ///
+    /// A batch is one script call that carries the commands of several locks. Its reply has one
+    /// element for each, which is `ALONE` if the client has to send that command separately.
+    fn split_batch(&self) -> Option<Vec<Self>> {
         let args: Vec<&[u8]> = self.command.args().iter().map(Vec::as_slice).collect();
 
         let mut commands = Vec::new();
@@ -146,9 +158,12 @@ struct Record {
     cleared: usize,
 }
 
-/// The number of an entry, or `None` if the log was full. Clearing the log does not reuse numbers.
+/// A handle by which the proxy completes the entry of a command.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Entry(Option<usize>);
+pub(super) struct Entry {
+    /// `None` if the log was full. Clearing the log does not reuse numbers.
+    number: Option<usize>,
+}
 
 impl Recorder {
     pub(crate) fn new(origin: Instant) -> Self {
@@ -178,14 +193,15 @@ impl Recorder {
         record.bytes = 0;
     }
 
-    pub(super) fn note(&self, client: usize, node: usize, command: Command, fate: Fate) -> Entry {
+    /// Adds a command that has just arrived. If the log is full, only counts it as missed.
+    pub(super) fn append(&self, client: usize, node: usize, command: Command, fate: Fate) -> Entry {
         let seen = self.origin.elapsed();
         let mut record = self.record();
 
         let bytes = command.args().iter().map(Vec::len).sum::<usize>() + ENTRY_BYTES;
         if record.bytes + bytes > record.max_bytes {
             record.log.missed += 1;
-            return Entry(None);
+            return Entry { number: None };
         }
         record.bytes += bytes;
 
@@ -202,31 +218,32 @@ impl Recorder {
             answer: None,
             fate,
         });
-        Entry(Some(record.cleared + record.log.commands.len() - 1))
+        Entry { number: Some(record.cleared + record.log.commands.len() - 1) }
     }
 
-    pub(super) fn forwarded(&self, entry: Entry) {
-        self.change(entry, |logged, now| logged.at = Some(now));
+    pub(super) fn mark_forwarded(&self, entry: Entry) {
+        self.update_entry(entry, |logged, now| logged.at = Some(now));
     }
 
-    pub(super) fn answered(&self, entry: Entry, answer: Answer) {
-        self.change(entry, |logged, now| {
+    pub(super) fn mark_answered(&self, entry: Entry, answer: Answer) {
+        self.update_entry(entry, |logged, now| {
             logged.answered = Some(now);
             logged.answer = Some(answer);
         });
     }
 
-    pub(super) fn delivered(&self, entry: Entry) {
-        self.change(entry, |logged, now| logged.delivered = Some(now));
+    pub(super) fn mark_delivered(&self, entry: Entry) {
+        self.update_entry(entry, |logged, now| logged.delivered = Some(now));
     }
 
-    fn change(&self, entry: Entry, change: impl FnOnce(&mut LoggedCommand, Duration)) {
+    /// Calls `change` with the entry and the current time, unless the entry is not in the log.
+    fn update_entry(&self, entry: Entry, change: impl FnOnce(&mut LoggedCommand, Duration)) {
         let now = self.origin.elapsed();
         let mut record = self.record();
 
-        let cleared = record.cleared;
-        let place = entry.0.and_then(|number| number.checked_sub(cleared));
-        if let Some(logged) = place.and_then(|place| record.log.commands.get_mut(place)) {
+        let Some(number) = entry.number else { return };
+        let Some(index) = number.checked_sub(record.cleared) else { return };
+        if let Some(logged) = record.log.commands.get_mut(index) {
             change(logged, now);
         }
     }
@@ -247,7 +264,7 @@ mod tests {
         pub(in crate::live) fn passed(at: Duration, text: &str) -> Self {
             let recorder = Recorder::new(Instant::now());
             let command = Command::new(1, text.split(' ').map(Vec::from).collect());
-            recorder.note(0, 0, command, Fate::Passed);
+            recorder.append(0, 0, command, Fate::Passed);
             let logged = recorder.log().commands.remove(0);
             Self { seen: at, at: Some(at), answered: Some(at), delivered: Some(at), ..logged }
         }
@@ -260,11 +277,11 @@ mod tests {
     #[test]
     fn a_full_log_says_so_and_a_cleared_one_begins_anew() {
         let recorder = Recorder::bounded(Instant::now(), 2 * (ENTRY_BYTES + 110));
-        let first = recorder.note(0, 0, command("SET"), Fate::Passed);
-        recorder.note(1, 0, command("GET"), Fate::Passed);
-        let third = recorder.note(0, 1, command("DEL"), Fate::Passed);
-        recorder.answered(third, Answer::Nil);
-        recorder.answered(first, Answer::Integer(1));
+        let first = recorder.append(0, 0, command("SET"), Fate::Passed);
+        recorder.append(1, 0, command("GET"), Fate::Passed);
+        let third = recorder.append(0, 1, command("DEL"), Fate::Passed);
+        recorder.mark_answered(third, Answer::Nil);
+        recorder.mark_answered(first, Answer::Integer(1));
         let log = recorder.log();
         assert_eq!((log.commands.len(), log.missed), (2, 1));
         assert_eq!(log.commands[0].answer, Some(Answer::Integer(1)));
@@ -272,10 +289,10 @@ mod tests {
         assert_eq!(recorder.of_link(0, 1).missed, 1, "any of them may be missing");
 
         recorder.clear();
-        let again = recorder.note(0, 0, command("PING"), Fate::Passed);
-        recorder.answered(first, Answer::Nil);
+        let again = recorder.append(0, 0, command("PING"), Fate::Passed);
+        recorder.mark_answered(first, Answer::Nil);
         assert_eq!(recorder.log().commands[0].answer, None, "of one that was cleared away");
-        recorder.forwarded(again);
+        recorder.mark_forwarded(again);
         assert!(recorder.log().commands[0].at.is_some() && recorder.log().missed == 0);
     }
 
@@ -284,8 +301,8 @@ mod tests {
         let recorder = Recorder::new(Instant::now());
         let batch = format!("EVALSHA {} 4 a b queue c ere ta 500 tb tc 500", BATCH.sha1);
         let batch = Command::new(1, batch.split(' ').map(Vec::from).collect());
-        let entry = recorder.note(0, 0, batch, Fate::Passed);
-        recorder.answered(entry, Answer::Array([1, ALONE, 0].map(Answer::Integer).into()));
+        let entry = recorder.append(0, 0, batch, Fate::Passed);
+        recorder.mark_answered(entry, Answer::Array([1, ALONE, 0].map(Answer::Integer).into()));
         let commands = recorder.log().without_batches().commands;
         let seen: Vec<_> = commands
             .iter()
@@ -306,9 +323,10 @@ mod tests {
     fn no_token_is_shown() {
         let recorder = Recorder::new(Instant::now());
         let login = Command::new(1, vec![b"AUTH".into(), b"s3cret".into()]);
-        let entry = recorder.note(0, 0, login, Fate::Passed);
+        let entry = recorder.append(0, 0, login, Fate::Passed);
         let text = || Answer::Text(b"s3cret".into());
-        recorder.answered(entry, Answer::Array(vec![text(), Answer::Error("NO s3cret".into())]));
+        recorder
+            .mark_answered(entry, Answer::Array(vec![text(), Answer::Error("NO s3cret".into())]));
         let shown = format!("{recorder:?} {:?}", recorder.log());
         assert!(shown.contains("AUTH") && !shown.contains("s3cret"), "{shown}");
     }

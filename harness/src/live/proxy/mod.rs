@@ -1,4 +1,7 @@
 //! A TCP proxy that understands Redis commands, for faults of the network.
+//!
+//! A [`Link`] is the proxy between one client and one node. It can delay or cut all traffic, or
+//! apply a [`Fault`] to the commands that a [`Match`] selects. Its [`Log`] records every command.
 
 mod connection;
 mod link;
@@ -12,4 +15,4 @@ pub(crate) use self::log::Recorder;
 pub use self::log::{Answer, Fate, Log, LoggedCommand};
 pub use self::rule::{Command, Fault, Match, NoEffect, Rule, Then};
 pub use self::shared::Connections;
-pub(crate) use self::shared::Place;
+pub(crate) use self::shared::LinkId;

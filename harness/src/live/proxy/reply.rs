@@ -1,4 +1,7 @@
-//! Reads a frame from a server, as far as the log needs it.
+//! Parses a server's replies for the proxy's command log.
+//!
+//! A *frame* is one complete message of RESP, the Redis protocol. Its first byte gives its type. A
+//! *push* is a frame that answers no command, such as a pub/sub message.
 
 use redlatch_node::resp::{Item, item};
 
@@ -14,16 +17,20 @@ const MAX_ITEMS: usize = 1_000;
 /// Whether a frame is a push rather than a reply. In RESP3, the reply to `SUBSCRIBE` has the type
 /// of a push, but counts as a reply.
 pub(super) fn is_push(mut frame: &[u8]) -> bool {
-    let mut next = || item(&mut frame).ok().flatten();
-    let has_push_header = next().is_some_and(|header| header.kind == b'>');
-    has_push_header && !next().is_some_and(|first| first.text.ends_with(b"subscribe"))
+    let Ok(Some(Item { kind: b'>', .. })) = item(&mut frame) else { return false };
+    let Ok(Some(push_name)) = item(&mut frame) else { return true };
+
+    // This also covers `unsubscribe`, `psubscribe` and the like.
+    !push_name.text.ends_with(b"subscribe")
 }
 
+/// Parses a reply. One that is malformed, too large or of a rare type becomes `Answer::Other`.
 pub(in crate::live) fn answer(mut frame: &[u8]) -> Answer {
-    value(&mut frame, 0).unwrap_or(Answer::Other)
+    parse_value(&mut frame, 0).unwrap_or(Answer::Other)
 }
 
-fn value(rest: &mut &[u8], depth: usize) -> Option<Answer> {
+/// Parses the next value, which is nested in `depth` arrays, and advances `rest` past it.
+fn parse_value(rest: &mut &[u8], depth: usize) -> Option<Answer> {
     let Item { kind, text, children, .. } = item(rest).ok()??;
     let string = || String::from_utf8_lossy(text).into_owned();
 
@@ -32,10 +39,15 @@ fn value(rest: &mut &[u8], depth: usize) -> Option<Answer> {
         b'-' | b'!' => Answer::Error(string()),
         b':' => Answer::Integer(string().parse().ok()?),
         b'_' => Answer::Nil,
+        // A boolean, which RESP2 sends as 0 or 1.
         b'#' => Answer::Integer(i64::from(text == b"t")),
         b'$' | b'=' => Answer::Text(text[..text.len().min(MAX_TEXT_BYTES)].to_vec()),
         b'*' | b'~' if children <= MAX_ITEMS && depth < MAX_DEPTH => {
-            Answer::Array((0..children).map(|_| value(rest, depth + 1)).collect::<Option<_>>()?)
+            let mut elements = Vec::new();
+            for _ in 0..children {
+                elements.push(parse_value(rest, depth + 1)?);
+            }
+            Answer::Array(elements)
         }
         _ => return None,
     })

@@ -1,4 +1,7 @@
-//! Which commands a fault applies to, and the handle by which a test follows and ends it.
+//! Rules, by which the proxy injects faults into single commands.
+//!
+//! A rule pairs a `Match`, which selects commands, with a `Fault`, such as a delay. It *fires* each
+//! time that it applies its fault, until the test *releases* it through its `Rule` handle.
 
 use std::borrow::Cow;
 use std::error::Error;
@@ -157,8 +160,10 @@ pub struct Rule {
     shared: Arc<RuleShared>,
 }
 
+/// The part of a rule that its handles share with the proxy's connections.
 #[derive(Debug)]
 pub(super) struct RuleShared {
+    /// A description of the rule, for errors.
     what: String,
     pub(super) fault: Fault,
     progress: watch::Sender<Progress>,
@@ -166,7 +171,9 @@ pub(super) struct RuleShared {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
+    /// How many commands the rule has fired on.
     struck: usize,
+    /// How many of those the server has answered.
     answered: usize,
     is_released: bool,
 }
@@ -214,10 +221,10 @@ impl Rule {
     async fn wait(
         &self,
         goal: &str,
-        mut is_met: impl FnMut(&Progress) -> bool,
+        mut is_reached: impl FnMut(&Progress) -> bool,
     ) -> Result<(), NoEffect> {
         let mut progress = self.shared.progress.subscribe();
-        let waiting = progress.wait_for(|now| is_met(now));
+        let waiting = progress.wait_for(|now| is_reached(now));
         if tokio::time::timeout(PATIENCE, waiting).await.is_ok() {
             return Ok(());
         }
@@ -266,13 +273,13 @@ impl RuleShared {
 /// The rules in force; of those that match, the first injected decides.
 #[derive(Debug, Default)]
 pub(super) struct Rules {
-    armed: Vec<Armed>,
+    active: Vec<ActiveRule>,
 }
 
 #[derive(Debug)]
-struct Armed {
+struct ActiveRule {
     matcher: Match,
-    matches: usize,
+    match_count: usize,
     shared: Arc<RuleShared>,
 }
 
@@ -280,28 +287,28 @@ impl Rules {
     pub(super) fn add(&mut self, matcher: Match, fault: Fault) -> Rule {
         let what = format!("{matcher:?}: {fault:?}");
         let shared = Arc::new(RuleShared { what, fault, progress: watch::Sender::default() });
-        self.armed.push(Armed { matcher, matches: 0, shared: Arc::clone(&shared) });
+        self.active.push(ActiveRule { matcher, match_count: 0, shared: Arc::clone(&shared) });
         Rule { shared }
     }
 
     pub(super) fn release_all(&mut self) {
-        for armed in self.armed.drain(..) {
-            Rule { shared: armed.shared }.release();
+        for active in self.active.drain(..) {
+            Rule { shared: active.shared }.release();
         }
     }
 
     /// Returns the first rule that fires on this command.
     pub(super) fn fire(&mut self, command: &Command) -> Option<Arc<RuleShared>> {
-        self.armed.retain(|armed| !armed.shared.is_released());
+        self.active.retain(|active| !active.shared.is_released());
 
-        for armed in &mut self.armed {
-            if !armed.matcher.matches(command) {
+        for active in &mut self.active {
+            if !active.matcher.matches(command) {
                 continue;
             }
 
-            armed.matches += 1;
-            if armed.matcher.nth.is_none_or(|n| n == armed.matches) {
-                return Some(Arc::clone(&armed.shared));
+            active.match_count += 1;
+            if active.matcher.nth.is_none_or(|n| n == active.match_count) {
+                return Some(Arc::clone(&active.shared));
             }
         }
         None

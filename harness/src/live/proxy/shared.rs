@@ -1,4 +1,7 @@
 //! The state that a link shares with its connections.
+//!
+//! A *link* is the proxy between one client and one node. A test sets its faults from any thread,
+//! and the connections' tasks look them up here for each command and each reply.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -6,7 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::log::{Answer, Entry, Fate, Recorder};
+use super::log::{Entry, Fate, Recorder};
 use super::rule::{Command, RuleShared, Rules};
 use crate::plan::Direction;
 
@@ -24,7 +27,7 @@ pub enum Connections {
 
 /// The indices of the client and the node that a link connects.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Place {
+pub(crate) struct LinkId {
     pub(crate) client: usize,
     pub(crate) node: usize,
 }
@@ -32,9 +35,10 @@ pub(crate) struct Place {
 /// State that the API's threads and the network's thread share.
 #[derive(Debug)]
 pub(super) struct Shared {
-    pub(super) place: Place,
+    pub(super) id: LinkId,
     pub(super) recorder: Recorder,
     pub(super) state: Mutex<State>,
+    /// The directions in which all traffic is held back. `None` if the link is not cut.
     pub(super) cut: watch::Sender<Option<Direction>>,
 }
 
@@ -54,40 +58,23 @@ impl Shared {
         self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// Logs a command that is dropped because an earlier one on its connection was.
-    pub(super) fn lose(&self, command: Command) {
-        self.note(command, Fate::Lost);
-    }
-
-    pub(super) fn note(&self, command: Command, fate: Fate) -> Entry {
+    /// Appends a command to the log. `fate` says which fault affects it.
+    pub(super) fn log_command(&self, command: Command, fate: Fate) -> Entry {
         self.state().uses += 1;
-        let Place { client, node } = self.place;
-        self.recorder.note(client, node, command, fate)
+        self.recorder.append(self.id.client, self.id.node, command, fate)
     }
 
-    /// Logs a command, and returns the rule that fires on it.
-    pub(super) fn fire(&self, command: Command) -> (Entry, Option<Arc<RuleShared>>) {
+    /// Logs a command. Returns its entry, and the rule whose fault applies to it, if any.
+    pub(super) fn apply_rules(&self, command: Command) -> (Entry, Option<Arc<RuleShared>>) {
         let rule = self.state().rules.fire(&command);
         let fate = rule.as_ref().map_or(Fate::Passed, |rule| Fate::Struck(rule.fault));
-        let entry = self.note(command, fate);
+        let entry = self.log_command(command, fate);
 
         // This comes last, because it wakes a test that may then read the log.
         if let Some(rule) = &rule {
             rule.note_fired();
         }
         (entry, rule)
-    }
-
-    pub(super) fn forwarded(&self, entry: Entry) {
-        self.recorder.forwarded(entry);
-    }
-
-    pub(super) fn answered(&self, entry: Entry, answer: Answer) {
-        self.recorder.answered(entry, answer);
-    }
-
-    pub(super) fn delivered(&self, entry: Entry) {
-        self.recorder.delivered(entry);
     }
 
     pub(super) fn upstream(&self) -> Option<SocketAddr> {
@@ -102,12 +89,12 @@ impl Shared {
         self.state().reply_delay
     }
 
-    /// Waits until messages pass in this direction.
-    pub(super) async fn wait_until_open(&self, way: Way) {
+    /// Waits until no cut holds back messages of this kind.
+    pub(super) async fn wait_until_open(&self, kind: MessageKind) {
         let is_open = |cut: &Option<Direction>| match cut {
             None => true,
-            Some(Direction::Requests) => matches!(way, Way::Reply),
-            Some(Direction::Replies) => matches!(way, Way::Request),
+            Some(Direction::Requests) => matches!(kind, MessageKind::Reply),
+            Some(Direction::Replies) => matches!(kind, MessageKind::Request),
             Some(Direction::Both) => false,
         };
 
@@ -118,7 +105,7 @@ impl Shared {
 
 /// The direction of a message.
 #[derive(Clone, Copy)]
-pub(super) enum Way {
+pub(super) enum MessageKind {
     Request,
     Reply,
 }

@@ -1,4 +1,11 @@
-//! Draws plans, and shrinks them.
+//! A proptest strategy that draws random plans for live runs, and shrinks those that fail.
+//!
+//! A *plan* describes one run: its *shape* (the numbers of nodes and clients, and their timeouts),
+//! the workload, and the faults. To draw one, the strategy lists candidate faults, shuffles them,
+//! and takes the first few that have different targets.
+//!
+//! A client's *claims* are the features that it says it has, such as fencing tokens. They decide
+//! which faults it has to survive.
 
 use std::ops::RangeInclusive;
 
@@ -22,6 +29,8 @@ const MIN_CLIENTS: u8 = 2;
 const DELAY_PERMILLE: RangeInclusive<u32> = 100..=1_000;
 /// The jump of a clock, in thousandths of the ttl.
 const JUMP_PERMILLE: RangeInclusive<i64> = 500..=4_000;
+/// The share of lock commands that a duplicating network delivers twice.
+const DUPLICATE_PERMILLE: u16 = 500;
 const DIRECTIONS: [Direction; 3] = [Direction::Both, Direction::Requests, Direction::Replies];
 
 /// Returns plans of two to four faults that overlap, which every Redlock client should survive.
@@ -41,6 +50,7 @@ pub struct Plans {
     sizes: Sizes,
     /// The abilities that the client claims, which limit the faults. `None` lifts that limit.
     claims: Option<Vec<Ability>>,
+    /// The faults that the nodes support.
     nodes: Vec<NodeAbility>,
 }
 
@@ -66,12 +76,13 @@ impl Plans {
 
     fn draw(&self, seed: u64) -> Plan {
         let wants_hang = seed % 2 == 1;
-        let hung =
-            Scenario::named("node-hung").filter(|it| wants_hang && it.fits(self.sizes.nodes));
-        match hung {
-            Some(scenario) => self.add_to_hang(scenario.plan(seed, self.sizes)),
-            None => self.draw_freely(seed),
+        if wants_hang
+            && let Some(scenario) = Scenario::named("node-hung")
+            && scenario.fits(self.sizes.nodes)
+        {
+            return self.add_to_hang(scenario.plan(seed, self.sizes));
         }
+        self.draw_freely(seed)
     }
 
     /// Adds faults that last as long as the hang, and leave the clients a majority.
@@ -84,20 +95,21 @@ impl Plans {
             hang.kind = FaultKind::Cut { direction: Direction::Both };
         }
         let mut plan = Plan { scenario: RANDOM.name.to_owned(), faults: vec![hang], ..plan };
-        let goes_on = RANDOM.under(&plan).goes_on;
+        let hang_requires_grants = requires_grants(&plan);
 
-        let mut choices = self.choices(plan.shape, &mut rng);
-        choices.retain(|fault| {
+        let mut candidates = self.candidates(plan.shape, &mut rng);
+        candidates.retain(|fault| {
             let is_lasting = fault.for_ms > plan.shape.ttl_ms;
             is_lasting && !matches!(fault.target, Target::Client(_))
         });
-        rng.shuffle(&mut choices);
+        rng.shuffle(&mut candidates);
         let count = rng.usize(FAULTS_PER_PLAN);
 
-        for fault in choices {
+        for fault in candidates {
             if plan.faults.len() < count && has_free_target(&fault, &plan) {
                 plan.faults.push(Fault { for_ms: hang.for_ms - fault.at_ms, ..fault });
-                if RANDOM.under(&plan).goes_on != goes_on {
+                // Take back a fault that would excuse the client from getting locks.
+                if requires_grants(&plan) != hang_requires_grants {
                     plan.faults.pop();
                 }
             }
@@ -107,17 +119,19 @@ impl Plans {
         plan
     }
 
+    /// Draws faults without regard to whether they leave the clients a majority.
     fn draw_freely(&self, seed: u64) -> Plan {
         let mut plan = RANDOM.plan(seed, self.sizes);
         // Long enough for a fault at a random time to meet a holder.
-        plan.work = Work { hold_ms: (MIN_HOLD_MS, plan.shape.ttl_ms / 4), ..plan.work };
+        let max_hold_ms = plan.shape.ttl_ms / 4;
+        plan.work = Work { hold_ms: (MIN_HOLD_MS, max_hold_ms), ..plan.work };
 
         let mut rng = Rng::with_seed(seed);
-        let mut choices = self.choices(plan.shape, &mut rng);
+        let mut candidates = self.candidates(plan.shape, &mut rng);
         let count = rng.usize(FAULTS_PER_PLAN);
-        rng.shuffle(&mut choices);
+        rng.shuffle(&mut candidates);
 
-        for fault in choices {
+        for fault in candidates {
             if plan.faults.len() < count && has_free_target(&fault, &plan) {
                 plan.faults.push(fault);
             }
@@ -128,109 +142,200 @@ impl Plans {
     }
 
     /// Returns the candidate faults for a plan. Common kinds appear twice, to be chosen more often.
-    fn choices(&self, shape: Shape, rng: &mut Rng) -> Vec<Fault> {
-        use FaultKind::{Crash, Cut, Pause, Rate};
-        use NodeAbility::{ClockRate, Command, Process, Wipe};
+    fn candidates(&self, shape: Shape, rng: &mut Rng) -> Vec<Fault> {
+        let tolerated = self.draw_tolerated(rng);
 
-        // Fencing cannot survive data loss combined with wrong clocks, so pick one of the two.
-        let forgets = rng.bool();
-        let allows = |claim, is_its_turn: bool| {
-            self.claims.as_ref().is_none_or(|claims| claims.contains(&claim) && is_its_turn)
-        };
-        let may_forget = allows(Ability::Guard, forgets);
-        let may_expire = allows(Ability::Fence, !forgets);
-        let may_lag = may_expire || !may_forget;
-
-        let direction = DIRECTIONS[rng.usize(..DIRECTIONS.len())];
+        let cut = FaultKind::Cut { direction: DIRECTIONS[rng.usize(..DIRECTIONS.len())] };
+        // Milliseconds times thousandths are microseconds.
         let slow = FaultKind::Slow { by_us: shape.node_timeout_ms * rng.u32(DELAY_PERMILLE) };
         let jump = FaultKind::Jump { by_us: i64::from(shape.ttl_ms) * rng.i64(JUMP_PERMILLE) };
-        let late = FaultKind::HoldRequest { reset: rng.bool() };
+        let late_request = FaultKind::HoldRequest { reset: rng.bool() };
         let lost_reply = if rng.bool() { FaultKind::DropReply } else { FaultKind::ResetReply };
 
-        let can = |ability| self.nodes.contains(&ability);
-        let table = [
-            (Place::Node, Crash { keep: Keep::All }, can(Process)),
-            (Place::Node, Crash { keep: Keep::All }, can(Process)),
-            (Place::Node, Pause, can(NodeAbility::Pause)),
-            (Place::Node, FaultKind::ReadOnly, can(Process) && can(Command)),
-            (Place::Node, FaultKind::ReadOnly, can(Process) && can(Command)),
-            (Place::Node, FaultKind::ForgetScripts, can(Command)),
-            (Place::Node, Cut { direction }, true),
-            (Place::Node, FaultKind::Refuse, true),
-            (Place::Node, slow, true),
-            (Place::Node, Rate { ppm: DRIFT_PPM }, can(ClockRate)),
-            (Place::Node, Rate { ppm: HALF_SPEED_PPM }, can(ClockRate) && may_lag),
-            (Place::Node, Crash { keep: Keep::Nothing }, can(Process) && can(Wipe) && may_forget),
-            (Place::Node, FaultKind::Flush, can(Command) && may_forget),
-            (Place::Node, Rate { ppm: DOUBLE_SPEED_PPM }, can(ClockRate) && may_expire),
-            (Place::Node, jump, can(Command) && may_expire),
-            (Place::Node, FaultKind::Evict, can(Command) && may_expire),
-            (Place::Link, Cut { direction }, true),
-            (Place::Link, late, true),
-            (Place::Link, lost_reply, true),
-            (Place::Client, Cut { direction }, true),
-            (Place::Client, Crash { keep: Keep::Nothing }, true),
-            (Place::Client, Pause, allows(Ability::Fence, true)),
-            (Place::All, FaultKind::Duplicate { permille: 500 }, true),
-        ];
+        let mut node_faults = self.server_outages();
+        node_faults.extend([cut, FaultKind::Refuse, slow]);
+        node_faults.extend(self.clock_and_data_faults(tolerated, jump));
 
-        let allowed = table.into_iter().filter(|(.., is_allowed)| *is_allowed);
-        allowed.map(|(place, kind, _)| fault(shape, place, kind, rng)).collect()
+        let mut client_faults = vec![cut, FaultKind::Crash { keep: Keep::Nothing }];
+        if tolerated.client_pauses {
+            client_faults.push(FaultKind::Pause);
+        }
+
+        let mut faults = Vec::new();
+        for (target_kind, kinds) in [
+            (TargetKind::Node, node_faults),
+            (TargetKind::Link, vec![cut, late_request, lost_reply]),
+            (TargetKind::Client, client_faults),
+            (TargetKind::All, vec![FaultKind::Duplicate { permille: DUPLICATE_PERMILLE }]),
+        ] {
+            for kind in kinds {
+                faults.push(draw_fault(shape, target_kind, kind, rng));
+            }
+        }
+        faults
     }
+
+    /// Decides from the client's claims which of the harsher faults one plan may have.
+    fn draw_tolerated(&self, rng: &mut Rng) -> Tolerated {
+        // Fencing cannot survive data loss combined with wrong clocks, so pick one of the two.
+        let prefers_data_loss = rng.bool();
+        let Some(claims) = &self.claims else { return Tolerated::ALL };
+
+        let has_fencing = claims.contains(&Ability::Fence);
+        let has_restart_guard = claims.contains(&Ability::Guard);
+        let data_loss = has_restart_guard && prefers_data_loss;
+        Tolerated {
+            data_loss,
+            early_expiry: has_fencing && !prefers_data_loss,
+            slow_clocks: !data_loss,
+            client_pauses: has_fencing,
+        }
+    }
+
+    /// Returns the supported faults that make commands fail, but leave a server's keys intact.
+    fn server_outages(&self) -> Vec<FaultKind> {
+        let can_restart = self.nodes.contains(&NodeAbility::Process);
+        let can_configure = self.nodes.contains(&NodeAbility::Command);
+
+        let mut kinds = Vec::new();
+        if can_restart {
+            kinds.extend([FaultKind::Crash { keep: Keep::All }; 2]);
+        }
+        if self.nodes.contains(&NodeAbility::Pause) {
+            kinds.push(FaultKind::Pause);
+        }
+        if can_restart && can_configure {
+            kinds.extend([FaultKind::ReadOnly; 2]);
+        }
+        if can_configure {
+            kinds.push(FaultKind::ForgetScripts);
+        }
+        kinds
+    }
+
+    /// Returns the supported and tolerated faults that change how long a server keeps its keys.
+    fn clock_and_data_faults(&self, tolerated: Tolerated, jump: FaultKind) -> Vec<FaultKind> {
+        let can_drift = self.nodes.contains(&NodeAbility::ClockRate);
+        let can_configure = self.nodes.contains(&NodeAbility::Command);
+        let can_wipe =
+            self.nodes.contains(&NodeAbility::Process) && self.nodes.contains(&NodeAbility::Wipe);
+
+        let mut kinds = Vec::new();
+        if can_drift {
+            kinds.push(FaultKind::Rate { ppm: DRIFT_PPM });
+        }
+        if tolerated.slow_clocks && can_drift {
+            kinds.push(FaultKind::Rate { ppm: HALF_SPEED_PPM });
+        }
+
+        if tolerated.data_loss && can_wipe {
+            kinds.push(FaultKind::Crash { keep: Keep::Nothing });
+        }
+        if tolerated.data_loss && can_configure {
+            kinds.push(FaultKind::Flush);
+        }
+
+        if tolerated.early_expiry && can_drift {
+            kinds.push(FaultKind::Rate { ppm: DOUBLE_SPEED_PPM });
+        }
+        if tolerated.early_expiry && can_configure {
+            kinds.extend([jump, FaultKind::Evict]);
+        }
+        kinds
+    }
+}
+
+/// The harsher classes of faults that the client has to survive in one plan.
+#[derive(Clone, Copy)]
+struct Tolerated {
+    data_loss: bool,
+    early_expiry: bool,
+    slow_clocks: bool,
+    client_pauses: bool,
+}
+
+impl Tolerated {
+    const ALL: Self =
+        Self { data_loss: true, early_expiry: true, slow_clocks: true, client_pauses: true };
 }
 
 /// The kind of a fault's target.
 #[derive(Clone, Copy)]
-enum Place {
+enum TargetKind {
     Node,
     Link,
     Client,
     All,
 }
 
-fn fault(shape: Shape, place: Place, kind: FaultKind, rng: &mut Rng) -> Fault {
+/// Draws the target, the start and the duration for a fault of this kind.
+fn draw_fault(shape: Shape, target_kind: TargetKind, kind: FaultKind, rng: &mut Rng) -> Fault {
     let node = rng.u8(..shape.nodes);
     let client = rng.u8(..shape.clients);
-    let target = match place {
-        Place::Node => Target::Node(node),
-        Place::Link => Target::Link(client, node),
-        Place::Client => Target::Client(client),
-        Place::All => Target::All,
+    let target = match target_kind {
+        TargetKind::Node => Target::Node(node),
+        TargetKind::Link => Target::Link(client, node),
+        TargetKind::Client => Target::Client(client),
+        TargetKind::All => Target::All,
     };
 
-    // Lasting faults overlap for two ttls, and the short ones fall into that time.
+    // Long faults overlap for two ttls, and the short ones fall into that time.
     let ttl_ms = shape.ttl_ms;
-    let short_at_ms = rng.u32(ttl_ms / 3..=ttl_ms * 2);
-    let (at_ms, for_ms) = match (kind, place) {
-        _ if kind.is_instant() => (short_at_ms, 0),
-        (FaultKind::Crash { .. }, Place::Client) => (short_at_ms, 0),
-        (FaultKind::HoldRequest { .. } | FaultKind::DropReply | FaultKind::ResetReply, _) => {
-            (short_at_ms, shape.node_timeout_ms * 2)
-        }
-        _ => (rng.u32(0..=ttl_ms / 3), rng.u32(ttl_ms * 5 / 2..=ttl_ms * 3)),
-    };
-    Fault { when: Cue::Start, at_ms, for_ms, target, kind }
+    let overlap_start_ms = ttl_ms / 3;
+    let short_start_ms = overlap_start_ms..=ttl_ms * 2;
+    let long_duration_ms = ttl_ms * 5 / 2..=ttl_ms * 3;
+
+    let at_ms = rng.u32(short_start_ms);
+    let mut fault = Fault { when: Cue::Start, at_ms, for_ms: 0, target, kind };
+    let kills_client = matches!((kind, target), (FaultKind::Crash { .. }, Target::Client(_)));
+    if kind.is_instant() || kills_client {
+        return fault;
+    }
+
+    if affects_one_command(kind) {
+        // Long enough for the client to give up on the command.
+        fault.for_ms = shape.node_timeout_ms * 2;
+    } else {
+        fault.at_ms = rng.u32(0..=overlap_start_ms);
+        fault.for_ms = rng.u32(long_duration_ms);
+    }
+    fault
+}
+
+fn affects_one_command(kind: FaultKind) -> bool {
+    matches!(kind, FaultKind::HoldRequest { .. } | FaultKind::DropReply | FaultKind::ResetReply)
+}
+
+/// Whether clients must still get locks during the faults of `plan`, because a majority is healthy.
+fn requires_grants(plan: &Plan) -> bool {
+    RANDOM.under(plan).goes_on
 }
 
 /// Whether `plan` has no fault on the same node or client yet. Two such faults would interfere: for
 /// example, a node that is down cannot be paused.
 fn has_free_target(fault: &Fault, plan: &Plan) -> bool {
-    !plan.faults.iter().any(|planned| collide(planned, fault))
+    let client = targeted_client(fault);
+    let node = targeted_node(fault);
+
+    !plan.faults.iter().any(|planned| {
+        let is_same_client = client.is_some() && client == targeted_client(planned);
+        let is_same_node = node.is_some() && node == targeted_node(planned);
+        is_same_client || is_same_node
+    })
 }
 
-fn collide(one: &Fault, other: &Fault) -> bool {
-    let parts = |target| match target {
-        Target::Node(node) => (None, Some(node)),
-        Target::Client(client) => (Some(client), None),
-        Target::Link(client, node) => (Some(client), Some(node)),
-        Target::All => (None, None),
-    };
-    let (client, node) = parts(one.target);
-    let (other_client, other_node) = parts(other.target);
+fn targeted_client(fault: &Fault) -> Option<u8> {
+    match fault.target {
+        Target::Client(client) | Target::Link(client, _) => Some(client),
+        Target::Node(_) | Target::All => None,
+    }
+}
 
-    let is_same_client = client.is_some() && client == other_client;
-    let is_same_node = node.is_some() && node == other_node;
-    is_same_client || is_same_node
+fn targeted_node(fault: &Fault) -> Option<u8> {
+    match fault.target {
+        Target::Node(node) | Target::Link(_, node) => Some(node),
+        Target::Client(_) | Target::All => None,
+    }
 }
 
 impl Strategy for Plans {
@@ -243,22 +348,21 @@ impl Strategy for Plans {
     }
 }
 
-/// Returns the plans that are simpler by one step.
+/// Returns the plans that are simpler by one step: without one fault, or without the last client.
 fn simpler(plan: &Plan) -> Vec<Plan> {
-    let without = |index| {
-        let mut plan = plan.clone();
-        plan.faults.remove(index);
-        plan
-    };
-    let mut plans: Vec<Plan> = (0..plan.faults.len()).map(without).collect();
+    let mut plans = Vec::new();
+    for index in 0..plan.faults.len() {
+        let mut without_fault = plan.clone();
+        without_fault.faults.remove(index);
+        plans.push(without_fault);
+    }
 
-    let last = plan.shape.clients - 1;
-    let is_of_last = |fault: &Fault| match fault.target {
-        Target::Client(client) | Target::Link(client, _) => client == last,
-        Target::Node(_) | Target::All => false,
-    };
-    if last >= MIN_CLIENTS && !plan.faults.iter().any(is_of_last) {
-        plans.push(Plan { shape: Shape { clients: last, ..plan.shape }, ..plan.clone() });
+    let last_client = plan.shape.clients - 1;
+    let is_targeted = plan.faults.iter().any(|fault| targeted_client(fault) == Some(last_client));
+    if plan.shape.clients > MIN_CLIENTS && !is_targeted {
+        let mut without_client = plan.clone();
+        without_client.shape.clients -= 1;
+        plans.push(without_client);
     }
     plans
 }

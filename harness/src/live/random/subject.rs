@@ -1,4 +1,8 @@
-//! A lock client under test in `cargo test`.
+//! Tests a lock client on real servers from within `cargo test`.
+//!
+//! The client runs as a child process, its *adapter*. A *plan* lists the faults of one run, and is
+//! either random or drawn from a named *scenario*. A run passes, shows a violation, or is
+//! *unknown*: it has proved nothing, for example because its faults missed the client.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -35,7 +39,9 @@ const MAX_TRIES: usize = 4;
 pub struct Subject {
     setup: Arc<Setup>,
     sizes: Sizes,
+    /// The factor by which the times of a plan are stretched to suit the client.
     scale: Scale,
+    /// The features that the client says it has, such as fencing tokens.
     claims: Vec<Ability>,
     possible_faults: Vec<node::Ability>,
     /// A plan has shown a violation, so proptest is trying simpler ones.
@@ -100,15 +106,16 @@ impl Subject {
             verdict = self.judge(plan);
         }
 
-        verdict.map_err(|error| {
-            if matches!(error, RunError::Violated(_)) {
+        match verdict {
+            Ok(run) => Ok(run),
+            Err(error @ RunError::Violated(_)) => {
                 self.is_shrinking.store(true, Ordering::Relaxed);
-            } else if is_shrinking {
-                // Reject the plan: if it failed, it would replace the one with the violation.
-                return TestCaseError::reject(error.to_string());
+                Err(TestCaseError::fail(error.to_string()))
             }
-            TestCaseError::fail(error.to_string())
-        })
+            // Reject the plan: if it failed, it would replace the one with the violation.
+            Err(error) if is_shrinking => Err(TestCaseError::reject(error.to_string())),
+            Err(error) => Err(TestCaseError::fail(error.to_string())),
+        }
     }
 
     /// Runs a named scenario. `calm` also tries the rules that random plans do not reach.
@@ -117,7 +124,7 @@ impl Subject {
     /// As [`check`](Self::check), and if these servers cannot have the scenario's fault.
     pub fn check_scenario(&self, name: &str, seed: u64) -> Result<Run, RunError> {
         let scenario = run::scenario(name)?;
-        match self.obstacle(scenario) {
+        match self.reason_to_skip(scenario) {
             Some(why) => Err(RunError::Plan(format!("{name} {why}"))),
             None => self.judge(&scenario.plan(seed, self.sizes)),
         }
@@ -130,41 +137,40 @@ impl Subject {
     /// # Errors
     /// As [`check`](Self::check). The error lists each scenario that has not passed.
     pub fn check_all_scenarios(&self, seed: u64) -> Result<Vec<Run>, RunError> {
-        let next = AtomicUsize::new(0);
-        let work = || -> Vec<_> {
-            let scenarios = iter::from_fn(|| SCENARIOS.get(next.fetch_add(1, Ordering::Relaxed)));
-            scenarios.filter_map(|scenario| self.judge_and_report(scenario, seed)).collect()
-        };
-        let halves = thread::scope(|scope| {
-            let other = scope.spawn(work);
-            [work(), other.join().unwrap_or_else(|cause| panic::resume_unwind(cause))]
+        let next_index = AtomicUsize::new(0);
+        let verdicts = thread::scope(|scope| {
+            let helper = scope.spawn(|| self.judge_remaining(&next_index, seed));
+            let mut verdicts = self.judge_remaining(&next_index, seed);
+            verdicts.extend(helper.join().unwrap_or_else(|cause| panic::resume_unwind(cause)));
+            verdicts
         });
+        combine_verdicts(verdicts)
+    }
 
-        let verdicts: Vec<_> = halves.into_iter().flatten().collect();
-        let mut errors = verdicts.iter().filter_map(|verdict| verdict.as_ref().err());
-        let texts: Vec<_> = errors.clone().map(RunError::to_string).collect();
-        if errors.any(|error| matches!(error, RunError::Violated(_))) {
-            return Err(RunError::Violated(texts.join("\n")));
+    /// Runs scenarios until none is left. Threads divide the work by sharing `next_index`.
+    fn judge_remaining(&self, next_index: &AtomicUsize, seed: u64) -> Vec<Result<Run, RunError>> {
+        let mut verdicts = Vec::new();
+        while let Some(scenario) = SCENARIOS.get(next_index.fetch_add(1, Ordering::Relaxed)) {
+            if let Some(verdict) = self.judge_and_report(scenario, seed) {
+                verdicts.push(verdict);
+            }
         }
-        if !texts.is_empty() {
-            return Err(RunError::Unknown(texts.join("\n")));
-        }
-        verdicts.into_iter().collect()
+        verdicts
     }
 
     /// Returns why `scenario` cannot run on these servers, or `None` if it can.
-    fn obstacle(&self, scenario: &Scenario) -> Option<String> {
+    fn reason_to_skip(&self, scenario: &Scenario) -> Option<String> {
         if !scenario.fits(self.sizes.nodes) {
             return Some("needs more nodes".to_owned());
         }
-        let need = scenario.needs.iter().find(|it| !self.possible_faults.contains(it))?;
+        let need = scenario.needs.iter().find(|need| !self.possible_faults.contains(need))?;
         Some(format!("needs nodes that can {need}"))
     }
 
     /// Runs a scenario if it applies, and shows the result.
     fn judge_and_report(&self, scenario: &Scenario, seed: u64) -> Option<Result<Run, RunError>> {
         let name = scenario.name;
-        if let Some(why) = self.obstacle(scenario) {
+        if let Some(why) = self.reason_to_skip(scenario) {
             show_progress(&format!("{name}: left out, because it {why}"));
             return None;
         }
@@ -179,47 +185,48 @@ impl Subject {
         Some(verdict)
     }
 
+    /// Runs a plan, and turns a violation or an unknown result into an error.
     fn judge(&self, plan: &Plan) -> Result<Run, RunError> {
         let title = format!("{}, seed {:#x}", plan.scenario, plan.seed);
-        let not_made = |error| RunError::Unknown(format!("{title} could not be run: {error}"));
-        let (run, scale) = self.run(plan).map_err(not_made)?;
+        let cannot_run = |error| RunError::Unknown(format!("{title} could not be run: {error}"));
+        let (run, scale) = self.run(plan).map_err(cannot_run)?;
 
         if let Some(finding) = run.violations.first() {
             let cause = format!("{}: {}", finding.headline(), finding.story);
-            let details = self.details(&run, scale, "failed");
+            let details = self.write_details(&run, scale, "failed");
             return Err(RunError::Violated(format!("{title}: {cause}\n{details}")));
         }
         if let Some(why) = &run.unknown {
-            let details = self.details(&run, scale, "unknown");
+            let details = self.write_details(&run, scale, "unknown");
             return Err(RunError::Unknown(format!("{title} proved nothing: {why}\n{details}")));
         }
         Ok(run)
     }
 
+    /// Runs a plan, and repeats it if its faults miss. Returns the last run, and its time scale.
     fn run(&self, plan: &Plan) -> Result<(Run, Scale), RunError> {
         let job = Job { setup: Arc::clone(&self.setup), plan: plan.clone() };
-        let once = || {
-            let (scale, run) = on_own_thread(|| run_until_it_tells(&job, self.scale));
-            run.map(|run| (run, scale))
-        };
 
-        for _ in 1..MAX_TRIES {
-            let (run, scale) = once()?;
-            let is_missed = run.unknown.as_ref().is_some_and(|why| why.starts_with(MISSED));
-            if !is_missed || !run.violations.is_empty() {
+        let mut tries = 0;
+        loop {
+            let (scale, result) = on_own_thread(|| run_until_it_tells(&job, self.scale));
+            let run = result?;
+            tries += 1;
+
+            let should_retry = have_faults_missed(&run) && run.violations.is_empty();
+            if !should_retry || tries == MAX_TRIES {
                 return Ok((run, scale));
             }
         }
-        once()
     }
 
     /// Writes the timeline of a run. Returns a line for each fault, and one with the path.
-    fn details(&self, run: &Run, scale: Scale, verdict: &str) -> String {
+    fn write_details(&self, run: &Run, scale: Scale, verdict: &str) -> String {
         let Plan { scenario, seed, faults, .. } = &run.plan;
         let name = format!("{}-{scenario}-{seed:#x}-{verdict}", self.setup.prefix);
         let folder = target_folder().join("redlatch-harness").join(name);
 
-        let case = Case { replay: self.replay(&folder, scale), ..run.case.clone() };
+        let case = Case { replay: self.replay_command(&folder, scale), ..run.case.clone() };
         let timeline = match report::write(&folder, &case) {
             Ok(files) => format!("timeline: {}", files.html.display()),
             Err(error) => format!("no timeline: cannot write {}: {error}", folder.display()),
@@ -230,30 +237,64 @@ impl Subject {
     }
 
     /// Returns the command that runs the plan in `folder` again, on the backend's default servers.
-    fn replay(&self, folder: &Path, scale: Scale) -> String {
+    fn replay_command(&self, folder: &Path, scale: Scale) -> String {
         let Setup { backend, adapter, .. } = &*self.setup;
         let plan = folder.join("plan.json").display().to_string();
         let ttl = scale.ttl().map(|ttl| format!("{}ms", ttl.as_millis()));
 
-        let mut words = vec!["redlatch-harness", "live", "--plan", &plan];
-        words.extend(["--backend", backend.name()]);
+        let mut argv = vec!["redlatch-harness", "live", "--plan", &plan];
+        argv.extend(["--backend", backend.name()]);
         if let Some(ttl) = &ttl {
-            words.extend(["--ttl", ttl]);
+            argv.extend(["--ttl", ttl]);
         }
-        words.push("--");
-        words.extend(adapter.argv.iter().map(String::as_str));
+        argv.push("--");
+        argv.extend(adapter.argv.iter().map(String::as_str));
 
         // Only a zero byte cannot be quoted, and the adapter would not have started with one.
-        shlex::try_join(words).unwrap_or_default()
+        shlex::try_join(argv).unwrap_or_default()
     }
 }
 
+/// Whether a run is unknown because its faults had no effect on the client.
+fn have_faults_missed(run: &Run) -> bool {
+    run.unknown.as_ref().is_some_and(|why| why.starts_with(MISSED))
+}
+
+/// Returns the runs if all have passed, or else one error that lists all the others.
+fn combine_verdicts(verdicts: Vec<Result<Run, RunError>>) -> Result<Vec<Run>, RunError> {
+    let mut runs = Vec::new();
+    let mut errors = Vec::new();
+    for verdict in verdicts {
+        match verdict {
+            Ok(run) => runs.push(run),
+            Err(error) => errors.push(error),
+        }
+    }
+    if errors.is_empty() {
+        return Ok(runs);
+    }
+
+    let messages: Vec<_> = errors.iter().map(RunError::to_string).collect();
+    if errors.iter().any(|error| matches!(error, RunError::Violated(_))) {
+        return Err(RunError::Violated(messages.join("\n")));
+    }
+    Err(RunError::Unknown(messages.join("\n")))
+}
+
 /// Returns the first warning of each kind, and the rules that a run has skipped.
-fn remarks(run: &Run) -> impl Iterator<Item = String> {
-    let mut kinds = HashSet::new();
-    let warnings = run.warnings.iter().filter(move |it| kinds.insert(it.headline()));
-    let lines = warnings.map(|it| format!("warning: {}: {}", it.headline(), it.story));
-    lines.chain(run.case.proven.iter().flat_map(|it| it.lines()).map(str::to_owned))
+fn remarks(run: &Run) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut seen_headlines = HashSet::new();
+    for warning in &run.warnings {
+        if seen_headlines.insert(warning.headline()) {
+            lines.push(format!("warning: {}: {}", warning.headline(), warning.story));
+        }
+    }
+
+    if let Some(skipped_rules) = &run.case.proven {
+        lines.extend(skipped_rules.lines().map(str::to_owned));
+    }
+    lines
 }
 
 /// Returns the folder in which cargo has built this test. In a workspace, that is not `./target`.

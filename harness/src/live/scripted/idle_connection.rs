@@ -1,10 +1,14 @@
 //! A load balancer that forgets idle connections, and tells neither end.
+//!
+//! A proxy (`Link`) before each server plays the load balancer. The servers stay healthy, so a
+//! client passes this scenario if it repeats its call on a new connection.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::NODES;
+use super::{NO_WAIT, NODES};
 use crate::live::PATIENCE;
 use crate::live::adapter::{Ability, Adapter, AdapterCommand, Init, Options};
 use crate::live::node::{Backend, Processes};
@@ -29,38 +33,42 @@ pub async fn idle_connection_dropped(adapter: &AdapterCommand) -> Result<Option<
     let options = Options { node_timeout: Some(NODE_TIMEOUT), ..Options::default() };
     let init = Init { nodes: links.iter().map(Link::url).collect(), client: "c0".into(), options };
     let (mut client, hello) = Adapter::start(adapter, &init, MAX_START).await?;
-    if let Err(failure) = client.acquire("first", TTL, Duration::ZERO, PATIENCE).await?.outcome {
+    if let Err(failure) = client.acquire("first", TTL, NO_WAIT, PATIENCE).await?.outcome {
         return Err(RunError::Plan(format!("c0 got no lock on healthy nodes: {failure}")));
     }
 
-    let violation = |call, failure| {
-        Some(format!(
-            "{call} failed although all nodes were healthy: {failure}. If an idle connection stays \
-             silent while a new one answers, repeat the call on the new one"
-        ))
-    };
     forget_connections(&links).await;
-    let grant = match client.acquire("report", TTL, Duration::ZERO, PATIENCE).await?.outcome {
+    let grant = match client.acquire("report", TTL, NO_WAIT, PATIENCE).await?.outcome {
         Ok(grant) => grant,
-        Err(failure) => return Ok(violation("an acquire", failure)),
+        Err(failure) => return Ok(Some(describe_violation("an acquire", failure))),
     };
 
     if hello.abilities.contains(&Ability::Extend) {
         forget_connections(&links).await;
         if let Err(failure) = client.extend(&grant.handle, TTL, PATIENCE).await?.outcome {
-            return Ok(violation("an extension", failure));
+            return Ok(Some(describe_violation("an extension", failure)));
         }
     }
 
     forget_connections(&links).await;
-    let released = client.release(&grant.handle, PATIENCE).await?.outcome;
-    Ok(released.err().and_then(|failure| violation("a release", failure)))
+    if let Err(failure) = client.release(&grant.handle, PATIENCE).await?.outcome {
+        return Ok(Some(describe_violation("a release", failure)));
+    }
+    Ok(None)
+}
+
+fn describe_violation(call: &str, failure: impl Display) -> String {
+    format!(
+        "{call} failed although all nodes were healthy: {failure}. If an idle connection stays \
+         silent while a new one answers, repeat the call on the new one"
+    )
 }
 
 /// Lets the existing connections idle, and then drops all requests on them.
 async fn forget_connections(links: &[Link]) {
     sleep(IDLE).await;
     for link in links {
+        // A link numbers its connections in order, so later ones do not match.
         let last = link.log().commands.iter().map(|command| command.connection).max().unwrap_or(0);
         let old = Match::any().when(move |command| command.connection() <= last);
         link.inject(old, Fault::DropRequest(Then::Hang));

@@ -1,5 +1,9 @@
 //! An HTTP proxy that gives one client the answers to another, as Webdis before 0.1.20 does after
 //! an aborted request.
+//!
+//! Webdis serves Redis over HTTP: `GET /SET/key/value` returns `{"SET":[true,"OK"]}`. This scenario
+//! puts an imitation before each server. A client passes if it rejects the answers to other
+//! requests.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
-use super::NODES;
+use super::{NO_WAIT, NODES, generous_node_timeout};
 use crate::live::PATIENCE;
 use crate::live::adapter::{Adapter, AdapterCommand, Init, Options};
 use crate::live::node::{Backend, Node, Processes};
@@ -37,30 +41,35 @@ pub async fn mixed_answers(adapter: &AdapterCommand) -> Result<Option<String>, R
     for node in Processes::new().without_clocks().start(NODES)? {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         nodes.push(format!("http://{}", listener.local_addr()?));
-        let proxy = Proxy { node, is_mixing: is_mixing.clone(), earlier: Mutex::default() };
+        let proxy = Proxy { node, is_mixing: is_mixing.clone(), recorded: Mutex::default() };
         proxies.spawn(Arc::new(proxy).serve(listener));
     }
 
-    let options = Options { node_timeout: Some(PATIENCE / 2), ..Options::default() };
+    let options = Options { node_timeout: Some(generous_node_timeout()), ..Options::default() };
     let init = |client: &str| Init { nodes: nodes.clone(), client: client.to_owned(), options };
     let (mut first, _) = Adapter::start(adapter, &init("c0"), MAX_START).await?;
-    if let Err(failure) = first.acquire("report", TTL, Duration::ZERO, PATIENCE).await?.outcome {
+    if let Err(failure) = first.acquire("report", TTL, NO_WAIT, PATIENCE).await?.outcome {
         return Err(RunError::Plan(format!("c0 got no lock through healthy proxies: {failure}")));
     }
 
     let (mut second, _) = Adapter::start(adapter, &init("c1"), MAX_START).await?;
     is_mixing.store(true, Ordering::Relaxed);
-    let outcome = second.acquire("report", TTL, Duration::ZERO, PATIENCE).await?.outcome;
+    let outcome = second.acquire("report", TTL, NO_WAIT, PATIENCE).await?.outcome;
+    if outcome.is_err() {
+        return Ok(None);
+    }
+
     let violation = "c0 and c1 hold the lock at once: c1 counted the answers to c0 as votes. Give \
                      each request a random name (`?callback=NAME`), and check it in the answer";
-    Ok(outcome.is_ok().then(|| violation.to_owned()))
+    Ok(Some(violation.to_owned()))
 }
 
+/// An imitation of Webdis for one node.
 struct Proxy {
     node: Arc<dyn Node>,
     is_mixing: Arc<AtomicBool>,
     /// The recorded answers, which the proxy replays once `is_mixing` is set.
-    earlier: Mutex<VecDeque<String>>,
+    recorded: Mutex<VecDeque<String>>,
 }
 
 impl Proxy {
@@ -71,15 +80,16 @@ impl Proxy {
         }
     }
 
+    /// Handles one request. The node always runs the command, even if the answer is replaced.
     async fn answer(self: Arc<Self>, mut stream: TcpStream) -> io::Result<()> {
-        let (target, body) = read_request(&mut stream).await?;
-        let mut answer = self.execute(&target, &body);
+        let request = read_request(&mut stream).await?;
+        let mut answer = self.execute(&request);
 
-        let mut earlier = self.earlier.lock().await;
+        let mut recorded = self.recorded.lock().await;
         if self.is_mixing.load(Ordering::Relaxed) {
-            answer = earlier.pop_front().unwrap_or(answer);
+            answer = recorded.pop_front().unwrap_or(answer);
         } else {
-            earlier.push_back(answer.clone());
+            recorded.push_back(answer.clone());
         }
 
         let head = "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length";
@@ -87,7 +97,8 @@ impl Proxy {
     }
 
     /// Runs the command in the body of a request, or in its path.
-    fn execute(&self, target: &str, body: &str) -> String {
+    fn execute(&self, request: &Request) -> String {
+        let Request { target, body } = request;
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let command = if body.is_empty() { path.trim_start_matches('/') } else { body };
         let args: Vec<_> =
@@ -98,6 +109,7 @@ impl Proxy {
         let result = result.map_or_else(|error| json!([false, error.to_string()]), to_json);
         let answer = json!({ args[0]: result });
 
+        // With JSONP, the answer repeats a name from the request, which a client can check.
         let mut parameters = query.split('&').filter_map(|parameter| parameter.split_once('='));
         match parameters.find(|(name, _)| matches!(*name, "callback" | "jsonp")) {
             Some((_, callback)) => format!("{callback}({answer});\n"),
@@ -106,23 +118,34 @@ impl Proxy {
     }
 }
 
-/// Returns the target and the body of a request.
-async fn read_request(stream: &mut TcpStream) -> io::Result<(String, String)> {
+struct Request {
+    /// The path and the query.
+    target: String,
+    body: String,
+}
+
+async fn read_request(stream: &mut TcpStream) -> io::Result<Request> {
     let mut reader = BufReader::new(stream.take(MAX_REQUEST));
     let mut head = String::new();
     // An empty line ends the head.
     while reader.read_line(&mut head).await? > "\r\n".len() {}
 
-    let mut headers = head.lines().filter_map(|line| line.split_once(':'));
-    let length = headers.find(|(name, _)| name.eq_ignore_ascii_case("content-length"));
-    let length = length.and_then(|(_, length)| length.trim().parse().ok()).unwrap_or(0);
+    let length = content_length(&head).unwrap_or(0);
     let mut body = String::new();
     reader.take(length).read_to_string(&mut body).await?;
 
+    // The head begins with `METHOD TARGET VERSION`.
     let target = head.split(' ').nth(1).ok_or(io::ErrorKind::InvalidData)?;
-    Ok((target.to_owned(), body))
+    Ok(Request { target: target.to_owned(), body })
 }
 
+fn content_length(head: &str) -> Option<u64> {
+    let mut headers = head.lines().filter_map(|line| line.split_once(':'));
+    let (_, value) = headers.find(|(name, _)| name.eq_ignore_ascii_case("content-length"))?;
+    value.trim().parse().ok()
+}
+
+/// Encodes a Redis reply as Webdis does.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other values are of RESP3")]
 fn to_json(value: redis::Value) -> Value {
     match value {

@@ -1,4 +1,7 @@
 //! Scenarios with fixed steps, for faults around a lock that a plan cannot express.
+//!
+//! Each function is a subcommand of `redlatch-harness scripted`. It starts its own servers, and
+//! returns a description of the violation, or `None` if the client under test has passed.
 
 mod different_lists;
 mod idle_connection;
@@ -7,6 +10,8 @@ mod orphans;
 mod readers;
 mod renewal;
 mod wrapper;
+
+use std::time::Duration;
 
 pub use different_lists::different_lists;
 pub use idle_connection::idle_connection_dropped;
@@ -17,3 +22,12 @@ pub use renewal::{renewal_gone, renewal_silent, renewal_taken};
 
 /// How many servers these scenarios start.
 const NODES: usize = 3;
+
+/// The wait of an acquire that fails at once if another client has the lock.
+const NO_WAIT: Duration = Duration::ZERO;
+
+/// Returns a node timeout that suits a busy machine, but ends before the harness gives up on a
+/// call.
+fn generous_node_timeout() -> Duration {
+    super::PATIENCE / 2
+}

@@ -1,4 +1,8 @@
 //! Children that outlive their parent, under a program that runs a command while it holds a lock.
+//!
+//! That program is the *wrapper*, for example `redlatch run`. If it releases the lock as soon as
+//! the command exits, the command's children go on working without it. The commands here are shell
+//! scripts, which signal through files in the folder `$0`.
 
 use std::time::Duration;
 
@@ -16,7 +20,7 @@ const PARENT: &str = r#"(trap '' TERM
 const SECOND: &str = r#"rm "$0/beat"; sleep 0.3; [ ! -e "$0/beat" ] || touch "$0/overlap"
     touch "$0/done""#;
 /// How long the child works on after its parent has ended.
-const CHILD_WORKS: Duration = Duration::from_secs(2);
+const ORPHAN_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Checks that a lock is held until a command's orphaned child has exited.
 ///
@@ -28,23 +32,10 @@ const CHILD_WORKS: Duration = Duration::from_secs(2);
 /// # Errors
 /// [`RunError`] if the wrapper does not run a command.
 pub fn orphans(wrapper: &[String]) -> Result<Option<String>, RunError> {
-    for (is_stopped, how) in [(false, "had ended"), (true, "was stopped with SIGTERM")] {
-        let scripts = Scripts::new()?;
-        let parent = format!("{PARENT} {}", if is_stopped { "wait" } else { "" });
-        let mut first = scripts.start(wrapper, &parent)?;
-        scripts.wait_for("beat", "first command")?;
-        if is_stopped {
-            let pid = Pid::from_child(first.child());
-            kill_process(pid, Signal::TERM).map_err(std::io::Error::from)?;
-        }
-
-        // A correct wrapper runs the second command only after the child has stopped.
-        let _second = scripts.start(wrapper, SECOND)?;
-        scripts.appears("done", CHILD_WORKS);
-        scripts.touch("stop")?;
-        scripts.wait_for("done", "second command")?;
-
-        if scripts.appears("overlap", Duration::ZERO) {
+    for (parent_end, how) in
+        [(ParentEnd::Exit, "had ended"), (ParentEnd::Sigterm, "was stopped with SIGTERM")]
+    {
+        if orphan_overlaps_next_holder(wrapper, parent_end)? {
             return Ok(Some(format!(
                 "the second command ran beside a child of the first, which {how}. Hold the lock \
                  until all that a command has started has ended"
@@ -52,4 +43,38 @@ pub fn orphans(wrapper: &[String]) -> Result<Option<String>, RunError> {
         }
     }
     Ok(None)
+}
+
+/// How the first command leaves its child behind.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ParentEnd {
+    Exit,
+    Sigterm,
+}
+
+/// Returns whether a second command gets the lock while the child of the first is still running.
+fn orphan_overlaps_next_holder(
+    wrapper: &[String],
+    parent_end: ParentEnd,
+) -> Result<bool, RunError> {
+    let scripts = Scripts::new()?;
+    let last_step = match parent_end {
+        ParentEnd::Exit => "",
+        ParentEnd::Sigterm => "wait",
+    };
+
+    let mut first = scripts.start(wrapper, &format!("{PARENT} {last_step}"))?;
+    scripts.wait_for("beat", "first command")?;
+    if parent_end == ParentEnd::Sigterm {
+        let pid = Pid::from_child(first.child());
+        kill_process(pid, Signal::TERM).map_err(std::io::Error::from)?;
+    }
+
+    // Give a faulty wrapper time to run the second command. A correct one waits for the child.
+    let _second = scripts.start(wrapper, SECOND)?;
+    scripts.appears_within("done", ORPHAN_LIFETIME);
+
+    scripts.touch("stop")?;
+    scripts.wait_for("done", "second command")?;
+    Ok(scripts.appears_within("overlap", Duration::ZERO))
 }

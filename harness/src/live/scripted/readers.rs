@@ -1,4 +1,7 @@
-//! Readers and a writer, while a node fails.
+//! Checks that readers share a lock and exclude a writer, while a node fails.
+//!
+//! The program under test is a *wrapper*, such as `redlatch run`, which holds a lock while it runs
+//! a command. The commands here are shell scripts, which signal through files in the folder `$0`.
 
 use std::time::Duration;
 
@@ -8,7 +11,7 @@ use crate::live::run::RunError;
 /// The flag that makes a reader.
 const SHARED: &str = "--shared";
 /// How long to watch a waiting command, to confirm that it does not start.
-const WATCHED: Duration = Duration::from_secs(1);
+const WATCH_TIME: Duration = Duration::from_secs(1);
 
 /// Lets two readers share a lock while a node is killed. A writer has to wait for both, and a third
 /// reader for the writer. Returns the violation, if there is one.
@@ -39,7 +42,7 @@ pub fn readers(reader: &[String]) -> Result<Option<String>, RunError> {
 
     let _writer = start(&writer, "writer")?;
     for name in ["first", "second"] {
-        if scripts.appears("writer", WATCHED) {
+        if scripts.appears_within("writer", WATCH_TIME) {
             return Ok(Some(format!("the writer ran beside the {name} reader")));
         }
         scripts.touch(&format!("{name}.stop"))?;
@@ -47,7 +50,7 @@ pub fn readers(reader: &[String]) -> Result<Option<String>, RunError> {
     scripts.wait_for("writer", "writer")?;
 
     let _third = start(reader, "third")?;
-    if scripts.appears("third", WATCHED) {
+    if scripts.appears_within("third", WATCH_TIME) {
         return Ok(Some("a reader ran beside the writer".to_owned()));
     }
     scripts.touch("writer.stop")?;

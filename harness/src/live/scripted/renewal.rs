@@ -1,4 +1,7 @@
 //! A holder that renews its lock in the background, and has to notice that it has lost it.
+//!
+//! The three scenarios differ in how the lock is lost. `run::renewal::Trial` has their steps; this
+//! module starts the servers, and translates the outcome for `redlatch-harness scripted`.
 
 use super::NODES;
 use crate::live::adapter::AdapterCommand;

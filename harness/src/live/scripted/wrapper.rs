@@ -1,4 +1,7 @@
 //! Runs shell scripts under a program that holds a lock for them. They signal through files.
+//!
+//! That program is the *wrapper*, for example `redlatch run`. The scenarios `orphans` and `readers`
+//! test it by watching which scripts run at the same time.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -13,6 +16,7 @@ use crate::live::process::Process;
 use crate::live::run::RunError;
 use crate::live::{LOOK_EVERY, PATIENCE};
 
+/// The servers and the folder that the scripts of one scenario share.
 pub(super) struct Scripts {
     pub(super) nodes: Vec<Arc<dyn Node>>,
     folder: TempDir,
@@ -42,7 +46,7 @@ impl Scripts {
     }
 
     /// Waits for a file, and returns whether it exists.
-    pub(super) fn appears(&self, file: &str, within: Duration) -> bool {
+    pub(super) fn appears_within(&self, file: &str, within: Duration) -> bool {
         let file = self.folder.path().join(file);
         let deadline = Instant::now() + within;
         while !file.exists() && Instant::now() < deadline {
@@ -53,7 +57,9 @@ impl Scripts {
 
     /// Waits for a command to create `file`. On a timeout, the error refers to it as `name`.
     pub(super) fn wait_for(&self, file: &str, name: &str) -> Result<(), RunError> {
-        let error = || RunError::Plan(format!("the program did not run the {name}"));
-        self.appears(file, PATIENCE).then_some(()).ok_or_else(error)
+        if !self.appears_within(file, PATIENCE) {
+            return Err(RunError::Plan(format!("the program did not run the {name}")));
+        }
+        Ok(())
     }
 }

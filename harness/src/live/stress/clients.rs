@@ -1,7 +1,12 @@
 //! Runs all clients in one child process, where leaks can be measured and locks checked at once.
 //!
-//! The parent sends one instruction per line to standard input, and reads JSON lines from standard
-//! output.
+//! This is the child's side of the stress test. The parent injects the faults, and controls the
+//! child with lines on standard input. The child answers with JSON lines on standard output:
+//!
+//! 1. The parent sends `Init`, and the child answers `Ready`.
+//! 2. On `go`, the child starts a worker for each client, and reports `Counts` periodically.
+//! 3. On `stop`, it ends the workers, and sends its `Report`.
+//! 4. It exits when standard input is closed.
 
 mod worker;
 
@@ -16,19 +21,24 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::worker::Worker;
-use super::judge::Judge;
+use super::judge::{Findings, Judge};
 use super::{Counts, Finding, StressBug, heap, witness};
 
 /// How long an operation may take, beyond the ttl, before it counts as hung.
 ///
 /// This allows for 200 clients on a busy machine, and for pauses of several seconds.
-const PATIENCE: Duration = Duration::from_secs(20);
+const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 /// The interval between progress reports.
 const REPORT_EVERY: Duration = Duration::from_millis(200);
 /// How long tasks may take to end after shutdown before they count as leaked.
-const MAX_ENDED: Duration = Duration::from_secs(5);
+const TASK_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval for polling the number of live tasks.
 const COUNT_TASKS_EVERY: Duration = Duration::from_millis(5);
+
+/// How many ttls the final acquires wait, so that old keys and restart guards can expire.
+const FINAL_WAIT_TTLS: u32 = 3;
+/// The client that makes the final acquires. It is odd, so it never gets a planted key prefix.
+const FINAL_CLIENT: usize = 1;
 
 /// The configuration that the parent sends as the first line of input.
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,6 +51,7 @@ pub(super) struct Init {
     pub(super) resources: Vec<String>,
     pub(super) ttl_ms: u64,
     pub(super) seed: u64,
+    /// A deliberate bug, which shows that the test can fail.
     pub(super) plant: Option<StressBug>,
 }
 
@@ -73,11 +84,11 @@ pub(super) const STOP: &str = "stop";
 /// # Errors
 /// If stdout is closed, or the input is invalid.
 pub fn run() -> io::Result<()> {
-    let mut first = String::new();
-    io::stdin().lock().read_line(&mut first)?;
-    let init: Init = serde_json::from_str(&first)?;
+    let mut init_line = String::new();
+    io::stdin().lock().read_line(&mut init_line)?;
+    let init: Init = serde_json::from_str(&init_line)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(play(init))
+    runtime.block_on(run_clients(init))
 }
 
 fn send(line: &Line) -> io::Result<()> {
@@ -88,22 +99,22 @@ fn send(line: &Line) -> io::Result<()> {
 }
 
 /// Returns the lines of stdin. A thread reads them, because a runtime cannot wait for stdin.
-fn steps() -> mpsc::UnboundedReceiver<String> {
-    let (step, steps) = mpsc::unbounded_channel();
+fn spawn_stdin_reader() -> mpsc::UnboundedReceiver<String> {
+    let (sender, instructions) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
         for line in io::stdin().lock().lines().map_while(Result::ok) {
-            if step.send(line).is_err() {
+            if sender.send(line).is_err() {
                 break;
             }
         }
     });
-    steps
+    instructions
 }
 
-async fn play(init: Init) -> io::Result<()> {
-    let mut steps = steps();
+async fn run_clients(init: Init) -> io::Result<()> {
+    let mut instructions = spawn_stdin_reader();
     send(&Line::Ready)?;
-    expect_step(steps.recv().await, GO)?;
+    expect_instruction(instructions.recv().await, GO)?;
 
     let shared = Arc::new(Shared::new(init));
     let (stop, is_stopped) = watch::channel(false);
@@ -112,15 +123,11 @@ async fn play(init: Init) -> io::Result<()> {
         workers.spawn(Worker::new(client, &shared, &is_stopped).run());
     }
 
-    let watched = Arc::clone(&shared);
-    let witness = tokio::spawn(async move {
-        let Shared { init, judge, .. } = &*watched;
-        witness::watch(judge, &init.nodes, &init.resources, || watched.counts().looks += 1).await;
-    });
+    let witness = tokio::spawn(watch_nodes(Arc::clone(&shared)));
 
     loop {
         tokio::select! {
-            step = steps.recv() => break expect_step(step, STOP)?,
+            instruction = instructions.recv() => break expect_instruction(instruction, STOP)?,
             () = sleep(REPORT_EVERY) => send(&Line::Counts(shared.snapshot()))?,
         }
     }
@@ -128,7 +135,7 @@ async fn play(init: Init) -> io::Result<()> {
     stop.send_replace(true);
     while let Some(worker) = workers.join_next().await {
         if let Err(error) = worker {
-            shared.judge.found("panic", error.to_string());
+            shared.judge.add_finding("panic", error.to_string());
         }
     }
     witness.abort();
@@ -139,28 +146,35 @@ async fn play(init: Init) -> io::Result<()> {
         shared.leave_a_key().await;
     }
 
-    let (findings, found) = shared.judge.findings();
-    let tasks = tasks_left().await;
+    let Findings { kept: findings, total: found } = shared.judge.findings();
+    let tasks = count_leaked_tasks().await;
     send(&Line::Report(Report { counts: shared.snapshot(), findings, found, tasks }))?;
 
     // Stay alive while the parent checks for leaks. It closes stdin when it is done.
-    while steps.recv().await.is_some() {}
+    while instructions.recv().await.is_some() {}
     Ok(())
 }
 
-fn expect_step(step: Option<String>, expected: &str) -> io::Result<()> {
-    match step {
-        Some(step) if step == expected => Ok(()),
+/// Keeps checking that the nodes store the locks that clients hold, and counts these checks.
+async fn watch_nodes(shared: Arc<Shared>) {
+    let Init { nodes, resources, .. } = &shared.init;
+    let count_check = || shared.counts().looks += 1;
+    witness::watch(&shared.judge, nodes, resources, count_check).await;
+}
+
+fn expect_instruction(instruction: Option<String>, expected: &str) -> io::Result<()> {
+    match instruction {
+        Some(instruction) if instruction == expected => Ok(()),
         Some(_) => Err(io::Error::other("unknown step")),
         None => Err(io::Error::other("stdin was closed")),
     }
 }
 
-/// Returns the number of leaked tasks, after giving tasks up to `MAX_ENDED` to end.
-async fn tasks_left() -> usize {
+/// Returns the number of leaked tasks, after giving tasks up to `TASK_EXIT_TIMEOUT` to end.
+async fn count_leaked_tasks() -> usize {
     let metrics = tokio::runtime::Handle::current().metrics();
-    let due = Instant::now() + MAX_ENDED;
-    while metrics.num_alive_tasks() > 0 && Instant::now() < due {
+    let deadline = Instant::now() + TASK_EXIT_TIMEOUT;
+    while metrics.num_alive_tasks() > 0 && Instant::now() < deadline {
         sleep(COUNT_TASKS_EVERY).await;
     }
     metrics.num_alive_tasks()
@@ -205,12 +219,13 @@ impl Shared {
         match builder.restart_guard(self.ttl()).build() {
             Ok(redlatch) => Some(redlatch),
             Err(error) => {
-                self.judge.found("client", format!("c{client} cannot be created: {error}"));
+                self.judge.add_finding("client", format!("c{client} cannot be created: {error}"));
                 None
             }
         }
     }
 
+    /// Plants `StressBug::Key`: sets a lock key that never expires.
     async fn leave_a_key(&self) {
         let Some(url) = self.init.nodes.first() else { return };
         let Some(name) = self.init.resources.first() else { return };
@@ -224,15 +239,18 @@ impl Shared {
 
     /// Checks that each lock can be acquired, after all faults and workers have ended.
     async fn check_progress(&self) {
-        let Some(redlatch) = self.connect(1) else { return };
-        for (place, resource) in self.init.resources.iter().enumerate() {
-            let options = Options::new(self.ttl()).wait(self.ttl() * 3);
-            match timeout(PATIENCE, redlatch.acquire(resource, options)).await {
+        let Some(redlatch) = self.connect(FINAL_CLIENT) else { return };
+        for (index, resource) in self.init.resources.iter().enumerate() {
+            let options = Options::new(self.ttl()).wait(self.ttl() * FINAL_WAIT_TTLS);
+            match timeout(HANG_TIMEOUT, redlatch.acquire(resource, options)).await {
                 Ok(Ok(guard)) => drop(guard.release().await),
                 Ok(Err(error)) => {
-                    self.judge.found("progress", format!("r{place} cannot be acquired: {error}"));
+                    let message = format!("r{index} cannot be acquired: {error}");
+                    self.judge.add_finding("progress", message);
                 }
-                Err(_) => self.judge.found("termination", format!("acquiring r{place} hangs")),
+                Err(_) => {
+                    self.judge.add_finding("termination", format!("acquiring r{index} hangs"));
+                }
             }
         }
         redlatch.shutdown().await;

@@ -1,4 +1,4 @@
-//! Injects random sets of faults until the run ends.
+//! Injects random sets of faults until the stress test ends, with a calm period before each set.
 //!
 //! Locks must stay exclusive under all of them: the restart guard keeps nodes that lose data from
 //! voting, and there are no clock faults.
@@ -12,7 +12,7 @@ use fastrand::Rng;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::{TTL, WAYS};
+use super::{LINKS_PER_NODE, TTL};
 use crate::live::inject::{self, Field};
 use crate::live::network::Network;
 use crate::live::node::Node;
@@ -61,46 +61,61 @@ impl<'a> Faults<'a> {
         loop {
             let calm = Duration::from_millis(self.rng.u64(CALM_MS));
             sleep(calm.min(end.saturating_duration_since(Instant::now()))).await;
-            let left = end.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = end.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 break;
             }
 
-            let faults = self.draw(u32::try_from(left.as_millis()).unwrap_or(u32::MAX));
+            let faults = self.draw_set(u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX));
             if self.rng.u8(..100) < PAUSE_PERCENT {
                 *injected.entry("clients paused").or_default() += 1;
                 // Sending cannot fail, because the receiver outlives this future.
                 let _ = pause.send(TTL.mul_f64(self.rng.f64() * MAX_PAUSE_TTLS));
             }
 
-            let field = Field::without_clients(faults, self.nodes, &self.network, self.keys, WAYS);
-            let field = Arc::new(field);
-            for (fault, record) in field.faults.iter().zip(inject::inject_all(&field).await) {
-                if let Some(problem) = record.trouble {
-                    return Err(RunError::Plan(format!("{fault}: {problem}")));
-                }
+            self.inject_set(&faults).await?;
+            for fault in &faults {
                 *injected.entry(fault.kind.name()).or_default() += 1;
             }
         }
         Ok(injected)
     }
 
+    /// Injects these faults together, and waits until all have ended.
+    async fn inject_set(&self, faults: &[Fault]) -> Result<(), RunError> {
+        let targets = Field::without_clients(
+            faults.to_vec(),
+            self.nodes,
+            &self.network,
+            self.keys,
+            LINKS_PER_NODE,
+        );
+        let records = inject::inject_all(&Arc::new(targets)).await;
+
+        for (fault, record) in faults.iter().zip(records) {
+            if let Some(error) = record.trouble {
+                return Err(RunError::Plan(format!("{fault}: {error}")));
+            }
+        }
+        Ok(())
+    }
+
     /// Draws a set of faults that start at about the same time, each on a different node.
-    fn draw(&mut self, left_ms: u32) -> Vec<Fault> {
+    fn draw_set(&mut self, remaining_ms: u32) -> Vec<Fault> {
         let mut nodes: Vec<u8> = (0..self.nodes.len() as u8).collect();
         self.rng.shuffle(&mut nodes);
         nodes.truncate(self.rng.usize(1..=MAX_FAULTS));
-        nodes.into_iter().map(|node| draw(&mut self.rng, node, left_ms)).collect()
+        nodes.into_iter().map(|node| draw_fault(&mut self.rng, node, remaining_ms)).collect()
     }
 }
 
 /// Draws a fault for one node, or for one of its proxies.
-fn draw(rng: &mut Rng, node: u8, left_ms: u32) -> Fault {
-    let way = Target::Link(rng.u8(..WAYS as u8), node);
+fn draw_fault(rng: &mut Rng, node: u8, remaining_ms: u32) -> Fault {
+    let link = Target::Link(rng.u8(..LINKS_PER_NODE as u8), node);
     let node = Target::Node(node);
-    let all = [Direction::Both, Direction::Requests, Direction::Replies];
-    let direction = rng.choice(all).unwrap_or(Direction::Both);
-    let somewhere = if rng.bool() { node } else { way };
+    let directions = [Direction::Both, Direction::Requests, Direction::Replies];
+    let direction = rng.choice(directions).unwrap_or(Direction::Both);
+    let node_or_link = if rng.bool() { node } else { link };
 
     // The width of a range is the weight of its fault.
     let (target, kind) = match rng.u8(..15) {
@@ -108,17 +123,18 @@ fn draw(rng: &mut Rng, node: u8, left_ms: u32) -> Fault {
         1 => (node, FaultKind::Crash { keep: Keep::Nothing }),
         2..=3 => (node, FaultKind::Pause),
         4 => (node, FaultKind::Flush),
-        5..=6 => (somewhere, FaultKind::Cut { direction }),
-        7..=8 => (somewhere, FaultKind::Slow { by_us: rng.u32(SLOW_BY_US) }),
-        9 => (somewhere, FaultKind::Refuse),
-        10 => (way, FaultKind::HoldRequest { reset: true }),
-        11 => (somewhere, FaultKind::Duplicate { permille: 1_000 }),
-        12 => (way, FaultKind::DropReply),
-        13 => (way, FaultKind::ResetReply),
+        5..=6 => (node_or_link, FaultKind::Cut { direction }),
+        7..=8 => (node_or_link, FaultKind::Slow { by_us: rng.u32(SLOW_BY_US) }),
+        9 => (node_or_link, FaultKind::Refuse),
+        10 => (link, FaultKind::HoldRequest { reset: true }),
+        11 => (node_or_link, FaultKind::Duplicate { permille: 1_000 }),
+        12 => (link, FaultKind::DropReply),
+        13 => (link, FaultKind::ResetReply),
         _ => (node, FaultKind::ForgetScripts),
     };
 
-    let at_ms = rng.u32(..MAX_DELAY_MS).min(left_ms);
-    let for_ms = rng.u32(LENGTH_MS).min(left_ms.max(LENGTH_MS.start));
+    // Shorten the last faults, so that the run ends about on time.
+    let at_ms = rng.u32(..MAX_DELAY_MS).min(remaining_ms);
+    let for_ms = rng.u32(LENGTH_MS).min(remaining_ms.max(LENGTH_MS.start));
     Fault { when: Cue::Start, at_ms, for_ms, target, kind }
 }

@@ -38,6 +38,8 @@ pub(super) fn in_use() -> u64 {
         let mallinfo2: extern "C" fn() -> Mallinfo2 = std::mem::transmute(found);
         mallinfo2()
     };
+
+    // The bytes in ordinary allocations, plus those in large ones that have their own mapping.
     (info.uordblks + info.hblkhd) as u64
 }
 

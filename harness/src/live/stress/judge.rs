@@ -1,5 +1,8 @@
 //! Checks each grant and each access to a resource as it happens.
 //!
+//! The workers of the stress test report their steps here. The rules are in `crate::judge`; this
+//! module applies them to each resource, and collects the violations as *findings*.
+//!
 //! All clients run in one process, so the checks need no tolerance for delays in pipes or
 //! scheduling.
 
@@ -17,8 +20,14 @@ const MAX_FINDINGS: usize = 20;
 pub(super) struct Judge {
     origin: Instant,
     locks: Vec<Mutex<Entry>>,
-    /// The first findings, and how many there are in all.
-    findings: Mutex<(Vec<Finding>, u64)>,
+    findings: Mutex<Findings>,
+}
+
+/// The first findings, and how many there are in all.
+#[derive(Clone, Default)]
+pub(super) struct Findings {
+    pub(super) kept: Vec<Finding>,
+    pub(super) total: u64,
 }
 
 /// A lock, and the resource that it protects.
@@ -27,8 +36,12 @@ struct Entry {
     protected: Resource,
 }
 
-/// A client that relies on a lock: its number, and its fencing token.
-pub(super) type Holder = (usize, Option<u64>);
+/// A client that relies on a lock.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Holder {
+    pub(super) client: usize,
+    pub(super) fence: Option<u64>,
+}
 
 impl Judge {
     pub(super) fn new(resources: usize) -> Self {
@@ -49,12 +62,12 @@ impl Judge {
     }
 
     /// Records that `client` is about to request the lock.
-    pub(super) fn ask(&self, resource: usize, client: usize) {
+    pub(super) fn begin_acquire(&self, resource: usize, client: usize) {
         self.entry(resource).lock.ask(self.now(), client);
     }
 
     /// Records that `client` did not get the lock.
-    pub(super) fn reject(&self, resource: usize, client: usize) {
+    pub(super) fn fail_acquire(&self, resource: usize, client: usize) {
         self.entry(resource).lock.reject(client);
     }
 
@@ -68,6 +81,7 @@ impl Judge {
         self.report(broken);
     }
 
+    /// Records that `client` has stopped relying on the lock.
     pub(super) fn give_up(&self, resource: usize, client: usize) {
         self.entry(resource).lock.give_up(client);
     }
@@ -98,29 +112,29 @@ impl Judge {
 
     /// Returns a client that relies on this lock now.
     pub(super) fn holder(&self, resource: usize) -> Option<Holder> {
-        self.entry(resource).lock.holder(self.now())
+        let (client, fence) = self.entry(resource).lock.holder(self.now())?;
+        Some(Holder { client, fence })
     }
 
+    /// Adds a finding for each broken invariant.
     pub(super) fn report(&self, broken: impl IntoIterator<Item = Broken>) {
         for Broken { invariant, story } in broken {
-            self.found(invariant.name(), story);
+            self.add_finding(invariant.name(), story);
         }
     }
 
-    pub(super) fn found(&self, what: &str, story: String) {
+    pub(super) fn add_finding(&self, kind: &str, description: String) {
         let mut findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
-        let (kept, total) = &mut *findings;
-        *total += 1;
+        findings.total += 1;
 
         // Many violations of one invariant must not hide that of another.
-        let is_new_kind = kept.iter().all(|finding| finding.what != what);
-        if kept.len() < MAX_FINDINGS || is_new_kind {
-            kept.push(Finding { what: what.to_owned(), story });
+        let is_new_kind = findings.kept.iter().all(|finding| finding.what != kind);
+        if findings.kept.len() < MAX_FINDINGS || is_new_kind {
+            findings.kept.push(Finding { what: kind.to_owned(), story: description });
         }
     }
 
-    /// Returns the first findings, and how many there are in all.
-    pub(super) fn findings(&self) -> (Vec<Finding>, u64) {
+    pub(super) fn findings(&self) -> Findings {
         self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -1,4 +1,8 @@
-//! Checks that nothing has leaked after all clients have ended.
+//! Checks that nothing has leaked after all clients of the stress test have ended.
+//!
+//! Their process must be back at its *baseline* of threads and file descriptors, and the nodes must
+//! have no connections or lock keys left. Cleanup runs in the background, so the checks wait for
+//! it.
 
 use std::sync::Arc;
 use std::thread;
@@ -11,21 +15,21 @@ use crate::live::run::RunError;
 use crate::live::{LOOK_EVERY, count};
 
 /// How long threads, files and connections may outlive the clients before they count as leaked.
-const MAX_GONE: Duration = Duration::from_secs(15);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The process's numbers of file descriptors and threads before the clients started.
-pub(super) struct Leftovers {
+pub(super) struct Baseline {
     descriptors: usize,
     threads: usize,
 }
 
-impl Leftovers {
-    pub(super) fn begin(clients: &Clients) -> Result<Self, RunError> {
+impl Baseline {
+    pub(super) fn measure(clients: &Clients) -> Result<Self, RunError> {
         Ok(Self { descriptors: clients.descriptors()?, threads: clients.threads()? })
     }
 
     /// Returns the leaks, after the clients have had time to end.
-    pub(super) fn after(
+    pub(super) fn find_leaks(
         &self,
         clients: &Clients,
         tasks: usize,
@@ -33,59 +37,79 @@ impl Leftovers {
         resources: &[String],
         ttl: Duration,
     ) -> Result<Vec<Finding>, RunError> {
-        let deadline = Instant::now() + MAX_GONE;
+        let deadline = Instant::now() + CLEANUP_TIMEOUT;
         let mut findings = Vec::new();
-        let mut found = |what: &str, story: String| findings.push(Finding::of(what, &story));
         if tasks > 0 {
-            found("task", format!("{} did not end", count(tasks, "task")));
+            findings.push(Finding::new("task", &format!("{} did not end", count(tasks, "task"))));
         }
+        findings.extend(self.find_process_leaks(clients, deadline)?);
+
+        // Keys that could not be released expire in this time.
+        thread::sleep(ttl);
+        for node in nodes {
+            findings.extend(find_node_leaks(node.as_ref(), resources, deadline)?);
+        }
+        Ok(findings)
+    }
+
+    /// Reports threads and file descriptors beyond the baseline.
+    fn find_process_leaks(
+        &self,
+        clients: &Clients,
+        deadline: Instant,
+    ) -> Result<Vec<Finding>, RunError> {
+        let mut findings = Vec::new();
 
         let threads = wait_for_decline(deadline, self.threads, || clients.threads())?;
         if threads > self.threads {
-            let before = self.threads;
-            found(
-                "thread",
-                format!("the process had {}, and now has {threads}", count(before, "thread")),
-            );
+            let before = count(self.threads, "thread");
+            let message = format!("the process had {before}, and now has {threads}");
+            findings.push(Finding::new("thread", &message));
         }
 
         let descriptors = wait_for_decline(deadline, self.descriptors, || clients.descriptors())?;
         if descriptors > self.descriptors {
             let before = self.descriptors;
-            let story = format!(
+            let message = format!(
                 "the process had {before} open files and sockets, and now has {descriptors}"
             );
-            found("descriptor", story);
-        }
-
-        // Keys that could not be released expire in this time.
-        thread::sleep(ttl);
-        for node in nodes {
-            let connections = wait_for_decline(deadline, 0, || connections(&**node))?;
-            if connections > 0 {
-                let story =
-                    format!("{} still has {}", node.name(), count(connections, "connection"));
-                found("connection", story);
-            }
-
-            let keys = keys(&**node, resources)?;
-            if keys > 0 {
-                found("key", format!("{} still has {}", node.name(), count(keys, "lock key")));
-            }
+            findings.push(Finding::new("descriptor", &message));
         }
         Ok(findings)
     }
 }
 
-/// Polls `count` until it is at most `least` or the deadline passes. Returns its last value.
+/// Reports the connections and lock keys that remain on a node.
+fn find_node_leaks(
+    node: &dyn Node,
+    resources: &[String],
+    deadline: Instant,
+) -> Result<Vec<Finding>, RunError> {
+    let mut findings = Vec::new();
+
+    let connections = wait_for_decline(deadline, 0, || count_connections(node))?;
+    if connections > 0 {
+        let message = format!("{} still has {}", node.name(), count(connections, "connection"));
+        findings.push(Finding::new("connection", &message));
+    }
+
+    let keys = count_keys(node, resources)?;
+    if keys > 0 {
+        let message = format!("{} still has {}", node.name(), count(keys, "lock key"));
+        findings.push(Finding::new("key", &message));
+    }
+    Ok(findings)
+}
+
+/// Polls `count` until it is at most `target` or the deadline passes. Returns its last value.
 fn wait_for_decline(
     deadline: Instant,
-    least: usize,
+    target: usize,
     count: impl Fn() -> Result<usize, RunError>,
 ) -> Result<usize, RunError> {
     loop {
         let now = count()?;
-        if now <= least || Instant::now() > deadline {
+        if now <= target || Instant::now() > deadline {
             return Ok(now);
         }
         thread::sleep(LOOK_EVERY);
@@ -93,15 +117,15 @@ fn wait_for_decline(
 }
 
 /// Returns the number of connections to a node, excluding the one that asks.
-fn connections(node: &(dyn Node + 'static)) -> Result<usize, RunError> {
+fn count_connections(node: &dyn Node) -> Result<usize, RunError> {
     let list: String = node.query(&["CLIENT", "LIST"])?;
     Ok(list.lines().count().saturating_sub(1))
 }
 
 /// Returns how many of these lock keys a node has.
-fn keys(node: &(dyn Node + 'static), resources: &[String]) -> Result<usize, RunError> {
+fn count_keys(node: &dyn Node, resources: &[String]) -> Result<usize, RunError> {
     let names = resources.iter().map(String::as_str);
-    let mut question = vec!["EXISTS"];
-    question.extend(names);
-    Ok(node.query(&question)?)
+    let mut command = vec!["EXISTS"];
+    command.extend(names);
+    Ok(node.query(&command)?)
 }

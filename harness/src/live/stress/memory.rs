@@ -1,10 +1,13 @@
 //! Distinguishes a memory leak from one-time growth.
+//!
+//! The stress test samples the memory of its clients' process several times a second. This module
+//! reduces those samples to a rate of growth, and compares that with a tolerance.
 
 use std::fmt;
 use std::time::Duration;
 
 /// The share of a run that is ignored as warm-up, while connections and buffers are created.
-const WARM_PERCENT: u32 = 40;
+const WARM_UP_PERCENT: u32 = 40;
 /// The number of equal intervals (stretches) into which the time after the warm-up is divided.
 const STRETCHES: u32 = 6;
 
@@ -44,30 +47,20 @@ impl Memory {
     /// This is the buffer of one connection, because a client opens up to two for each node.
     pub const FOR_CLIENT: u64 = 8 << 10;
 
-    pub(super) fn of(samples: &[Sample], lasts: Duration, clients: u16) -> Self {
-        let warm = lasts * WARM_PERCENT / 100;
-        let stretch = (lasts - warm) / STRETCHES;
-        let stretches: Vec<Sample> = (0..STRETCHES)
-            .filter_map(|number| {
-                let from = warm + stretch * number;
-                Sample::lowest(samples, from, from + stretch)
-            })
-            .collect();
+    pub(super) fn from_samples(samples: &[Sample], lasts: Duration, clients: u16) -> Self {
+        let stretches = lowest_per_stretch(samples, lasts);
         let (Some(first), Some(last)) = (stretches.first(), stretches.last()) else {
             return Self::default();
         };
 
-        let mut steps: Vec<u64> =
-            stretches.windows(2).map(|pair| pair[1].heap.saturating_sub(pair[0].heap)).collect();
-        steps.sort_unstable();
-        let median = steps.get(steps.len() / 2).copied().unwrap_or(0);
-        let average = last.heap.saturating_sub(first.heap) / u64::from(STRETCHES - 1);
+        let steps = u64::from(STRETCHES - 1);
+        let mean_growth = last.heap.saturating_sub(first.heap) / steps;
 
         Self {
             resident: (first.resident, last.resident),
             heap: (first.heap, last.heap),
-            growth: median.min(average),
-            acquires: (last.acquires - first.acquires) / u64::from(STRETCHES - 1),
+            growth: median_growth(&stretches).min(mean_growth),
+            acquires: (last.acquires - first.acquires) / steps,
             clients,
             is_long: lasts >= Self::LONG,
         }
@@ -83,8 +76,11 @@ impl Memory {
     /// stayed within the tolerance.
     #[must_use]
     pub const fn is_flat(&self) -> bool {
-        let (warm, end) = self.resident;
-        let is_resident_flat = end <= warm + warm / 2;
+        let (first_resident, last_resident) = self.resident;
+        // This limit is loose, because the allocator keeps freed memory.
+        let max_resident = first_resident + first_resident / 2;
+
+        let is_resident_flat = last_resident <= max_resident;
         let is_heap_flat = !self.is_long || self.growth <= self.tolerance();
         is_heap_flat && is_resident_flat
     }
@@ -93,19 +89,43 @@ impl Memory {
 impl fmt::Display for Memory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kib = |bytes: u64| bytes >> 10;
+        let (first_heap, last_heap) = self.heap;
+        let (first_resident, last_resident) = self.resident;
+
         write!(
             f,
             "{} KiB allocated when warm, {} KiB at the end: {} KiB more in each of {STRETCHES} stretches of {} \
              acquires, {} KiB tolerated; resident {} KiB and {} KiB",
-            kib(self.heap.0),
-            kib(self.heap.1),
+            kib(first_heap),
+            kib(last_heap),
             kib(self.growth),
             self.acquires,
             kib(self.tolerance()),
-            kib(self.resident.0),
-            kib(self.resident.1)
+            kib(first_resident),
+            kib(last_resident)
         )
     }
+}
+
+/// Skips the warm-up, and returns the lowest values of each stretch that has samples.
+fn lowest_per_stretch(samples: &[Sample], run_length: Duration) -> Vec<Sample> {
+    let warm_up = run_length * WARM_UP_PERCENT / 100;
+    let stretch_length = (run_length - warm_up) / STRETCHES;
+
+    let mut stretches = Vec::new();
+    for index in 0..STRETCHES {
+        let start = warm_up + stretch_length * index;
+        stretches.extend(Sample::lowest(samples, start, start + stretch_length));
+    }
+    stretches
+}
+
+/// Returns the median growth of the heap from one stretch to the next, in bytes.
+fn median_growth(stretches: &[Sample]) -> u64 {
+    let mut growths: Vec<u64> =
+        stretches.windows(2).map(|pair| pair[1].heap.saturating_sub(pair[0].heap)).collect();
+    growths.sort_unstable();
+    growths.get(growths.len() / 2).copied().unwrap_or(0)
 }
 
 /// A measurement of the clients' process. `resident` and `heap` are in bytes.
@@ -143,7 +163,7 @@ mod tests {
             let bytes = bytes(at.as_secs());
             Sample { at, resident: bytes, heap: bytes, acquires: quarter * 50 }
         };
-        Memory::of(&(0..1200).map(look).collect::<Vec<_>>(), LASTS, 200)
+        Memory::from_samples(&(0..1200).map(look).collect::<Vec<_>>(), LASTS, 200)
     }
 
     #[test]

@@ -27,13 +27,13 @@ use super::network::Network;
 use super::node::{Ability, Backend, Fsync, Node, Processes};
 use super::run::RunError;
 use faults::Faults;
-use leftovers::Leftovers;
+use leftovers::Baseline;
 pub use memory::Memory;
 use memory::Sample;
 use process::Clients;
 
-/// How many proxies, or *ways*, lead to each node. A fault of one affects only its clients.
-const WAYS: usize = 4;
+/// How many proxies lead to each node. A fault of one affects only its clients.
+const LINKS_PER_NODE: usize = 4;
 /// The ttl of locks. A node that may have lost its keys does not vote for as long.
 const TTL: Duration = Duration::from_secs(2);
 /// The interval between memory samples of the clients' process.
@@ -101,7 +101,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    fn of(what: &str, story: &str) -> Self {
+    fn new(what: &str, story: &str) -> Self {
         Self { what: what.to_owned(), story: story.to_owned() }
     }
 }
@@ -188,12 +188,12 @@ pub fn stress_on(
         return Err(RunError::Plan("stress kills servers: use processes or containers".to_owned()));
     }
     nodes.iter().try_for_each(|node| node.set_fsync(Fsync::EverySecond))?;
-    let network = Arc::new(Network::start(&nodes, WAYS, origin)?);
+    let network = Arc::new(Network::start(&nodes, LINKS_PER_NODE, origin)?);
 
     let resources: Vec<String> =
-        (0..stress.resources).map(|place| format!("stress-{:x}-{place}", stress.seed)).collect();
+        (0..stress.resources).map(|index| format!("stress-{:x}-{index}", stress.seed)).collect();
     let mut clients = Clients::start(stress, &nodes, &network, &resources)?;
-    let leftovers = Leftovers::begin(&clients)?;
+    let baseline = Baseline::measure(&clients)?;
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut run = Run {
@@ -207,10 +207,10 @@ pub fn stress_on(
     let injected = runtime.block_on(run.inject_and_sample(&mut clients))?;
     let report = clients.stop()?;
 
-    let memory = Memory::of(&run.samples, stress.lasts, stress.clients);
-    let mut leaks = leftovers.after(&clients, report.tasks, &nodes, &resources, TTL)?;
+    let memory = Memory::from_samples(&run.samples, stress.lasts, stress.clients);
+    let mut leaks = baseline.find_leaks(&clients, report.tasks, &nodes, &resources, TTL)?;
     if !memory.is_flat() {
-        leaks.push(Finding::of("memory", &memory.to_string()));
+        leaks.push(Finding::new("memory", &memory.to_string()));
     }
     clients.quit();
 
@@ -220,6 +220,7 @@ pub fn stress_on(
     Ok(Outcome { counts: report.counts, struck: injected, memory, findings, found })
 }
 
+/// The main phase of a stress test, in which the clients work under faults.
 struct Run<'a, T> {
     stress: &'a Stress,
     nodes: &'a [Arc<dyn Node>],
@@ -245,7 +246,7 @@ impl<T: FnMut(&Counts)> Run<'_, T> {
         let injected = loop {
             tokio::select! {
                 injected = &mut faults => break injected?,
-                Some(lasts) = pauses.recv() => clients.stand_still(lasts).await?,
+                Some(lasts) = pauses.recv() => clients.pause_for(lasts).await?,
                 () = tokio::time::sleep(SAMPLE_EVERY) => self.sample(clients, began)?,
             }
         };
@@ -264,7 +265,7 @@ impl<T: FnMut(&Counts)> Run<'_, T> {
         let Counts { heap, acquires, .. } = counts;
         self.samples.push(Sample { at: began.elapsed(), resident, heap, acquires });
 
-        // The log would otherwise keep growing.
+        // All links share one command log, which would otherwise keep growing.
         self.network.link(0, 0).clear_log();
         Ok(())
     }

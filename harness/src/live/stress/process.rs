@@ -1,4 +1,7 @@
 //! Starts, controls and measures the child process that runs the clients.
+//!
+//! This is the parent's side of the stress test. The module `clients` has the child's side, and
+//! describes the lines that they exchange. Measurements come from `/proc`, so they need Linux.
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
@@ -16,12 +19,12 @@ use crate::live::process::Process;
 use crate::live::run::RunError;
 
 /// How long the child may take to answer. Stopping is slow, as 200 clients release their locks.
-const MAX_STEP: Duration = Duration::from_secs(90);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A handle to the clients' process. Dropping it ends the process.
 pub(super) struct Clients {
     process: Process,
-    steps: Option<ChildStdin>,
+    stdin: Option<ChildStdin>,
     /// The latest counters that the process has reported.
     counts: Arc<Mutex<Counts>>,
     /// The process's output, except for the counters.
@@ -37,7 +40,7 @@ impl Clients {
         resources: &[String],
     ) -> Result<Self, RunError> {
         let init = Init {
-            ways: (0..super::WAYS).map(|way| network.urls(way)).collect(),
+            ways: (0..super::LINKS_PER_NODE).map(|route| network.urls(route)).collect(),
             nodes: nodes.iter().map(|node| node.url()).collect(),
             clients: stress.clients,
             resources: resources.to_vec(),
@@ -48,46 +51,46 @@ impl Clients {
 
         let mut process = Process::start(command(stress)?)?;
         let no_pipes = || RunError::Plan("the clients' process has no pipes".to_owned());
-        let mut steps = process.child().stdin.take().ok_or_else(no_pipes)?;
+        let mut stdin = process.child().stdin.take().ok_or_else(no_pipes)?;
         let stdout = process.child().stdout.take().ok_or_else(no_pipes)?;
         let counts = Arc::new(Mutex::new(Counts::default()));
         let lines = spawn_reader(stdout, Arc::clone(&counts));
 
-        serde_json::to_writer(&mut steps, &init).map_err(io::Error::from)?;
-        steps.write_all(b"\n")?;
+        serde_json::to_writer(&mut stdin, &init).map_err(io::Error::from)?;
+        stdin.write_all(b"\n")?;
 
-        let mut this = Self { process, steps: Some(steps), counts, lines };
-        match this.next()? {
-            Line::Ready => Ok(this),
+        let mut clients = Self { process, stdin: Some(stdin), counts, lines };
+        match clients.receive()? {
+            Line::Ready => Ok(clients),
             Line::Counts(_) | Line::Report(_) => Err(unexpected_output()),
         }
     }
 
-    fn next(&mut self) -> Result<Line, RunError> {
-        self.lines.recv_timeout(MAX_STEP).map_err(|error| {
+    fn receive(&mut self) -> Result<Line, RunError> {
+        self.lines.recv_timeout(REPLY_TIMEOUT).map_err(|error| {
             RunError::Plan(match error {
                 RecvTimeoutError::Timeout => {
-                    format!("the clients' process did not answer for {MAX_STEP:?}")
+                    format!("the clients' process did not answer for {REPLY_TIMEOUT:?}")
                 }
                 RecvTimeoutError::Disconnected => "the clients' process ended".to_owned(),
             })
         })
     }
 
-    fn step(&mut self, step: &str) -> Result<(), RunError> {
-        let steps = self.steps.as_mut().ok_or_else(unexpected_output)?;
-        Ok(steps.write_all(format!("{step}\n").as_bytes())?)
+    fn send(&mut self, instruction: &str) -> Result<(), RunError> {
+        let stdin = self.stdin.as_mut().ok_or_else(unexpected_output)?;
+        Ok(stdin.write_all(format!("{instruction}\n").as_bytes())?)
     }
 
     /// Starts the clients.
     pub(super) fn go(&mut self) -> Result<(), RunError> {
-        self.step(GO)
+        self.send(GO)
     }
 
     /// Stops the clients, and waits until they have released everything.
     pub(super) fn stop(&mut self) -> Result<Report, RunError> {
-        self.step(STOP)?;
-        match self.next()? {
+        self.send(STOP)?;
+        match self.receive()? {
             Line::Report(report) => Ok(report),
             Line::Ready | Line::Counts(_) => Err(unexpected_output()),
         }
@@ -95,11 +98,11 @@ impl Clients {
 
     /// Ends the process.
     pub(super) fn quit(mut self) {
-        drop(self.steps.take());
+        drop(self.stdin.take());
     }
 
     /// Pauses all clients, as a stalled machine would, and then resumes them.
-    pub(super) async fn stand_still(&mut self, lasts: Duration) -> Result<(), RunError> {
+    pub(super) async fn pause_for(&mut self, lasts: Duration) -> Result<(), RunError> {
         self.process.pause()?;
         tokio::time::sleep(lasts).await;
         Ok(self.process.resume()?)
@@ -112,7 +115,7 @@ impl Clients {
 
     /// Returns the resident memory of the process, in bytes.
     pub(super) fn resident(&self) -> Result<u64, RunError> {
-        let status = fs::read_to_string(self.file("status")).map_err(only_linux)?;
+        let status = fs::read_to_string(self.proc_path("status")).map_err(only_linux)?;
         let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
         let kib = resident.and_then(|text| text.trim().strip_suffix(" kB")?.parse::<u64>().ok());
         kib.map(|kib| kib << 10).ok_or_else(unexpected_output)
@@ -120,25 +123,25 @@ impl Clients {
 
     /// Returns the number of files and sockets that the process has open.
     pub(super) fn descriptors(&self) -> Result<usize, RunError> {
-        Ok(fs::read_dir(self.file("fd")).map_err(only_linux)?.count())
+        Ok(fs::read_dir(self.proc_path("fd")).map_err(only_linux)?.count())
     }
 
     /// Returns the number of threads in the process.
     pub(super) fn threads(&self) -> Result<usize, RunError> {
-        Ok(fs::read_dir(self.file("task")).map_err(only_linux)?.count())
+        Ok(fs::read_dir(self.proc_path("task")).map_err(only_linux)?.count())
     }
 
-    fn file(&self, name: &str) -> String {
+    fn proc_path(&self, name: &str) -> String {
         format!("/proc/{}/{name}", self.process.id())
     }
 }
 
 fn command(stress: &Stress) -> Result<Command, RunError> {
     let missing = || RunError::Plan("no command for the clients' process".to_owned());
-    let (program, words) = stress.command.split_first().ok_or_else(missing)?;
+    let (program, args) = stress.command.split_first().ok_or_else(missing)?;
 
     let mut command = Command::new(program);
-    command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped());
+    command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped());
     // Use one arena, so that memory use does not depend on how threads are spread over arenas.
     command.env("MALLOC_ARENA_MAX", "1");
     Ok(command)

@@ -1,9 +1,15 @@
 //! Checks that each held lock is backed by a majority of nodes that no other client can lock.
 //!
-//! The lease's token is the one on a node that stores its fence: if the key had changed owner, the
-//! fence would be larger. (Other nodes with that token count too, whatever their fence, since no
-//! other client can lock them.) Each node is polled twice. A removed token never returns, so all
-//! nodes that lack it in both answers lacked it at the same moment.
+//! During the stress test, this task reads the keys of held locks directly from the nodes. So it
+//! detects an unsafe lock even if no second client happens to take it.
+//!
+//! A lock key contains its holder's random *token*, but the test knows only the holder's *fence*,
+//! the number that grows with each grant. It learns the token from a node that stores that fence:
+//! if the key had changed owner there, the fence would be larger. Any node with that token backs
+//! the lock.
+//!
+//! The nodes answer at different times, so each is polled twice. A removed token never returns, so
+//! all nodes that lack it in both answers lacked it at the same moment.
 
 use std::time::Duration;
 
@@ -16,14 +22,15 @@ use super::judge::Judge;
 use crate::judge::judge_backing;
 
 /// How long a node may take to answer. A node that times out does not count against the holder.
-const MAX_ANSWER: Duration = Duration::from_millis(100);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(100);
 /// The delay before each resource is checked.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A script that returns the lock's token, its fence, and whether the node withholds all locks.
 ///
-/// A node withholds locks if it is quarantined, or its marker does not match its current `run_id`.
-const LOOK: &str = "
+/// A node withholds locks while it may have lost data: if its quarantine key exists, or its marker
+/// key does not match the `run_id` of the current server process.
+const READ_STATE: &str = "
     local marker = redis.call('GET', KEYS[3])
     local is_known = marker and string.find(redis.call('INFO', 'server'), 'run_id:' .. marker, 1, true)
     local is_withheld = not is_known or redis.call('EXISTS', KEYS[4]) == 1
@@ -31,29 +38,47 @@ const LOOK: &str = "
 
 /// A node's answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Seen {
+enum NodeState {
     /// The node is silent, or grants no locks.
     Withheld,
     /// There is no key.
-    Nothing,
+    Free,
     /// The token in the lock key, and the fence that the node stores.
-    Token(String, u64),
+    Locked { token: String, fence: u64 },
 }
 
-/// Counts the nodes that certainly lack the lease with this fence in both polls.
-fn count_bare(fence: u64, first: &[Seen], second: &[Seen]) -> usize {
-    let token = first.iter().chain(second).find_map(|seen| match seen {
-        Seen::Token(token, number) => (*number == fence).then_some(token),
-        Seen::Withheld | Seen::Nothing => None,
-    });
-    let is_bare = |seen: &Seen| match (seen, token) {
-        (Seen::Withheld, _) => false,
-        (Seen::Nothing, _) => true,
-        (Seen::Token(it, _), Some(token)) => it != token,
-        // No node showed the holder's fence, so this token may be the holder's.
-        (Seen::Token(..), None) => false,
-    };
-    first.iter().zip(second).filter(|(one, two)| is_bare(one) && is_bare(two)).count()
+impl NodeState {
+    /// Whether it is certain that this node does not protect the holder from other clients.
+    fn is_unprotected(&self, holder_token: Option<&str>) -> bool {
+        match self {
+            Self::Withheld => false,
+            Self::Free => true,
+            // If the holder's token is unknown, this one may be it.
+            Self::Locked { token, .. } => holder_token.is_some_and(|expected| token != expected),
+        }
+    }
+}
+
+/// Counts the nodes that certainly lack the lock with this fence in both polls.
+fn count_unprotected(fence: u64, first_poll: &[NodeState], second_poll: &[NodeState]) -> usize {
+    let token = find_token(fence, first_poll).or_else(|| find_token(fence, second_poll));
+
+    let answers = first_poll.iter().zip(second_poll);
+    answers
+        .filter(|(first, second)| first.is_unprotected(token) && second.is_unprotected(token))
+        .count()
+}
+
+/// Returns the holder's token, if a node stores it along with the holder's fence.
+fn find_token(holder_fence: u64, poll: &[NodeState]) -> Option<&str> {
+    for state in poll {
+        if let NodeState::Locked { token, fence } = state
+            && *fence == holder_fence
+        {
+            return Some(token);
+        }
+    }
+    None
 }
 
 /// Checks the resources' locks in turn, until the task is aborted.
@@ -61,23 +86,29 @@ pub(super) async fn watch(
     judge: &Judge,
     nodes: &[String],
     resources: &[String],
-    on_look: impl Fn(),
+    on_check: impl Fn(),
 ) {
     let mut observers: Vec<Observer> = nodes.iter().cloned().map(Observer::new).collect();
     for (resource, name) in resources.iter().enumerate().cycle() {
-        sleep(LOOK_EVERY).await;
-        let Some(holder @ (client, Some(fence))) = judge.holder(resource) else { continue };
+        sleep(CHECK_INTERVAL).await;
+        let Some(holder) = judge.holder(resource) else { continue };
+        let Some(fence) = holder.fence else { continue };
 
-        let first = join_all(observers.iter_mut().map(|observer| observer.look(name))).await;
-        let second = join_all(observers.iter_mut().map(|observer| observer.look(name))).await;
+        let first_poll = poll_all(&mut observers, name).await;
+        let second_poll = poll_all(&mut observers, name).await;
 
         // The answers count only if the client has held the lock all the time.
         if judge.holder(resource) == Some(holder) {
-            on_look();
-            let bare = count_bare(fence, &first, &second);
-            judge.report(judge_backing(resource, client, bare, observers.len()));
+            on_check();
+            let unprotected = count_unprotected(fence, &first_poll, &second_poll);
+            judge.report(judge_backing(resource, holder.client, unprotected, observers.len()));
         }
     }
+}
+
+/// Reads the state of a lock from all nodes at once.
+async fn poll_all(observers: &mut [Observer], key: &str) -> Vec<NodeState> {
+    join_all(observers.iter_mut().map(|observer| observer.poll(key))).await
 }
 
 /// A direct connection to a node.
@@ -91,20 +122,18 @@ impl Observer {
         Self { url, connection: None }
     }
 
-    async fn look(&mut self, name: &str) -> Seen {
-        match timeout(MAX_ANSWER, self.ask(name)).await {
-            Ok(Ok((_, _, 1))) => Seen::Withheld,
-            Ok(Ok((token, ..))) if token.is_empty() => Seen::Nothing,
-            Ok(Ok((token, number, _))) => Seen::Token(token, number),
+    async fn poll(&mut self, key: &str) -> NodeState {
+        match timeout(REPLY_TIMEOUT, self.read_state(key)).await {
+            Ok(Ok(state)) => state,
             Ok(Err(_)) | Err(_) => {
                 self.connection = None;
-                Seen::Withheld
+                NodeState::Withheld
             }
         }
     }
 
-    /// Runs [`LOOK`]. Returns the token, the fence, and 1 if the node grants no locks.
-    async fn ask(&mut self, name: &str) -> redis::RedisResult<(String, u64, u64)> {
+    /// Runs the script on the node, and connects first if necessary.
+    async fn read_state(&mut self, key: &str) -> redis::RedisResult<NodeState> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => {
@@ -113,12 +142,20 @@ impl Observer {
             }
         };
 
-        let fence = format!("redlatch:fence:{{{name}}}");
-        let mut question = redis::cmd("EVAL");
-        question.arg(LOOK).arg(4).arg(name).arg(fence).arg(MARKER).arg(QUARANTINE);
-        let answer = question.query_async(&mut connection).await?;
+        let fence_key = format!("redlatch:fence:{{{key}}}");
+        let mut command = redis::cmd("EVAL");
+        command.arg(READ_STATE).arg(4).arg(key).arg(fence_key).arg(MARKER).arg(QUARANTINE);
+        let (token, fence, is_withheld): (String, u64, bool) =
+            command.query_async(&mut connection).await?;
         self.connection = Some(connection);
-        Ok(answer)
+
+        if is_withheld {
+            Ok(NodeState::Withheld)
+        } else if token.is_empty() {
+            Ok(NodeState::Free)
+        } else {
+            Ok(NodeState::Locked { token, fence })
+        }
     }
 }
 
@@ -126,15 +163,18 @@ impl Observer {
 mod tests {
     use super::*;
 
-    fn token(token: &str, number: u64) -> Seen {
-        Seen::Token(token.to_owned(), number)
+    fn token(token: &str, fence: u64) -> NodeState {
+        NodeState::Locked { token: token.to_owned(), fence }
     }
 
     #[test]
     fn only_a_node_that_surely_has_not_the_token_is_bare() {
-        let twice = |seen: &[Seen]| count_bare(7, seen, seen);
-        let nothing = || Seen::Nothing;
-        assert_eq!(twice(&[token("a", 7), token("a", 7), nothing(), nothing(), Seen::Withheld]), 2);
+        let twice = |seen: &[NodeState]| count_unprotected(7, seen, seen);
+        let nothing = || NodeState::Free;
+        assert_eq!(
+            twice(&[token("a", 7), token("a", 7), nothing(), nothing(), NodeState::Withheld]),
+            2
+        );
         // A node with the token counts, regardless of its fence.
         assert_eq!(twice(&[token("a", 7), token("a", 9), token("a", 3)]), 0);
         assert_eq!(twice(&[token("a", 7), token("b", 8), token("b", 8)]), 2);
@@ -142,6 +182,9 @@ mod tests {
         // No node stores the holder's fence, so only the node without a key counts.
         assert_eq!(twice(&[token("b", 8), token("b", 8), nothing()]), 1);
         // A token that appears between two polls may have been in flight.
-        assert_eq!(count_bare(7, &[nothing(), token("a", 7)], &[token("a", 7), nothing()]), 0);
+        assert_eq!(
+            count_unprotected(7, &[nothing(), token("a", 7)], &[token("a", 7), nothing()]),
+            0
+        );
     }
 }

@@ -1,4 +1,7 @@
 //! Blocking calls to the Docker engine, each with a deadline.
+//!
+//! The Docker client is async, but the methods of a node block. So the container backend runs its
+//! calls on a `Host`, a background thread with a Tokio runtime.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -17,13 +20,13 @@ use crate::live::host::Host;
 use crate::live::workspace;
 
 /// The label in which an image with libfaketime gives the value for `LD_PRELOAD`.
-const PRELOAD: &str = "redlatch.preload";
+const PRELOAD_LABEL: &str = "redlatch.preload";
 
 /// The timeout for Docker calls. A container starts in 0.5 s, but much later on a busy engine.
-pub(super) const ENGINE_PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const ENGINE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The timeout for pulling an image, which is about 50 MB.
-const PULL_PATIENCE: Duration = Duration::from_secs(300);
+const PULL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Advice for a machine without an engine.
 const NO_ENGINE: &str = "no Docker engine answers; install and start one (Debian: sudo apt-get install docker.io), or set DOCKER_HOST";
@@ -33,6 +36,7 @@ const NO_ENGINE: &str = "no Docker engine answers; install and start one (Debian
 pub(super) struct Image {
     pub(super) name: String,
     pub(super) tag: String,
+    /// The value of `LD_PRELOAD` that loads libfaketime, or `None` if the image lacks it.
     pub(super) preload: Option<String>,
 }
 
@@ -46,7 +50,7 @@ pub(super) struct Engine {
 impl Engine {
     pub(super) fn connect() -> Result<Self, String> {
         let host = Host::start("containers").map_err(|error| error.to_string())?;
-        let connecting = host.run(ENGINE_PATIENCE, async {
+        let connecting = host.run(ENGINE_TIMEOUT, async {
             let docker = docker_client_instance().await.map_err(|error| error.to_string())?;
             docker.ping().await.map_err(|error| error.to_string())?;
             Ok::<_, String>(docker)
@@ -57,26 +61,27 @@ impl Engine {
         Ok(Self { host, docker })
     }
 
-    /// Runs a Docker API call, and blocks for at most `ENGINE_PATIENCE`.
-    pub(super) fn ask<T: Send + 'static, E: Display, F>(
+    /// Runs a Docker API call, and blocks for at most `ENGINE_TIMEOUT`.
+    pub(super) fn call<T: Send + 'static, E: Display, F>(
         &self,
-        question: impl FnOnce(Docker) -> F,
+        make_request: impl FnOnce(Docker) -> F,
     ) -> Result<T, String>
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
-        let answer = question(self.docker.clone());
+        let answer = make_request(self.docker.clone());
         let answer = async { answer.await.map_err(|error| error.to_string()) };
-        self.host.run(ENGINE_PATIENCE, answer).map_err(|error| error.to_string())?
+        self.host.run(ENGINE_TIMEOUT, answer).map_err(|error| error.to_string())?
     }
 
-    /// Removes containers whose workspace has no owner any more.
-    pub(super) fn sweep(&self) -> Result<(), String> {
+    /// Removes the containers that killed harness processes have left behind.
+    pub(super) fn remove_abandoned(&self) -> Result<(), String> {
         let filters = [("label", vec![workspace::LABEL])].into();
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
-        let ours = self.ask(|docker| async move { docker.list_containers(Some(options)).await })?;
+        let containers =
+            self.call(|docker| async move { docker.list_containers(Some(options)).await })?;
 
-        for container in ours {
+        for container in containers {
             let owner = container.labels.and_then(|labels| labels.get(workspace::LABEL).cloned());
             if let Some(id) = container.id
                 && let Some(owner) = owner
@@ -91,7 +96,7 @@ impl Engine {
 
     fn remove(&self, id: String) -> Result<(), String> {
         let options = RemoveContainerOptionsBuilder::new().force(true).v(true).build();
-        self.ask(|docker| async move { docker.remove_container(&id, Some(options)).await })
+        self.call(|docker| async move { docker.remove_container(&id, Some(options)).await })
     }
 
     /// Returns the image of this name, or else the default one. Pulls it if necessary.
@@ -111,7 +116,7 @@ impl Engine {
         }
 
         let (name, tag) = name_and_tag(wanted);
-        let pulling = self.host.run(PULL_PATIENCE, async move {
+        let pulling = self.host.run(PULL_TIMEOUT, async move {
             GenericImage::new(name, tag).pull_image().await.map(drop).map_err(|e| e.to_string())
         });
         pulling.unwrap_or_else(|error| Err(error.to_string())).map_err(|error| {
@@ -129,8 +134,9 @@ impl Engine {
         let options = ListImagesOptionsBuilder::new().filters(&filters).build();
 
         // `inspect_image` takes other arguments in testcontainers 0.29 than in 0.28.
-        let found = self.ask(|docker| async move { docker.list_images(Some(options)).await })?;
-        Ok(found.first().map(|it| Image { name, tag, preload: it.labels.get(PRELOAD).cloned() }))
+        let found = self.call(|docker| async move { docker.list_images(Some(options)).await })?;
+        let Some(summary) = found.first() else { return Ok(None) };
+        Ok(Some(Image { name, tag, preload: summary.labels.get(PRELOAD_LABEL).cloned() }))
     }
 }
 

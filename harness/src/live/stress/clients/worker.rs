@@ -1,4 +1,8 @@
-//! One client, which takes locks and uses them in random ways.
+//! One client of the stress test, which takes locks and uses them in random ways.
+//!
+//! In each *turn*, the worker acquires a lock, reads the resource that it protects, holds the lock
+//! for a while, writes, and releases. It reports each step to the *judge*, which all workers share
+//! and which detects violations. A *planted* bug is a deliberate one that the test must detect.
 
 use std::ops::{Range, RangeTo};
 use std::sync::Arc;
@@ -9,7 +13,7 @@ use redlatch::{Error, Guard, Options, Redlatch};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::{PATIENCE, Shared};
+use super::{HANG_TIMEOUT, Shared};
 use crate::live::stress::StressBug;
 
 /// How long a node may take to answer.
@@ -37,6 +41,11 @@ const CANCEL_PERCENT: u8 = 5;
 /// The share of guards that are dropped, and so released in the background.
 const DROP_PERCENT: u8 = 10;
 
+/// The limit of background renewal, in ttls. It is well above the longest hold.
+const MAX_RENEWAL_TTLS: u32 = 3;
+/// Spreads the seeds of runs apart, before a client's number is added.
+const SEED_MULTIPLIER: u64 = 31;
+
 /// One client at work.
 pub(super) struct Worker {
     client: usize,
@@ -51,7 +60,7 @@ impl Worker {
         shared: &Arc<Shared>,
         is_stopped: &watch::Receiver<bool>,
     ) -> Self {
-        let seed = shared.init.seed.wrapping_mul(31).wrapping_add(client as u64);
+        let seed = shared.init.seed.wrapping_mul(SEED_MULTIPLIER).wrapping_add(client as u64);
         let rng = Rng::with_seed(seed);
         Self { client, shared: Arc::clone(shared), is_stopped: is_stopped.clone(), rng }
     }
@@ -73,7 +82,7 @@ impl Worker {
                 break;
             }
 
-            self.turn(&redlatch).await;
+            self.take_turn(&redlatch).await;
 
             if self.rng.u16(..1_000) < REPLACE_PERMILLE {
                 self.shared.counts().replaced += 1;
@@ -90,14 +99,14 @@ impl Worker {
     }
 
     /// Asks for one lock, works under it, and gives it up, in one of many ways.
-    async fn turn(&mut self, redlatch: &Redlatch) {
+    async fn take_turn(&mut self, redlatch: &Redlatch) {
         let shared = Arc::clone(&self.shared);
         let resource = self.rng.usize(..shared.init.resources.len());
         let wait = Duration::from_millis(self.rng.u64(WAIT_MS));
         let mut options = Options::new(shared.ttl()).node_timeout(NODE_TIMEOUT).wait(wait);
         let is_renewed = self.chance(RENEW_PERCENT);
         if is_renewed {
-            options = options.renew_up_to(shared.ttl() * 3);
+            options = options.renew_up_to(shared.ttl() * MAX_RENEWAL_TTLS);
         }
 
         let Some(guard) = self.acquire(redlatch, resource, &options).await else { return };
@@ -105,14 +114,16 @@ impl Worker {
         let fence = guard.fence();
         shared.judge.grant(resource, self.client, &guard);
 
-        let read = shared.judge.read(resource, self.client, fence);
+        let value_read = shared.judge.read(resource, self.client, fence);
         let held = self.hold(redlatch, guard, resource, &options, is_renewed).await;
-        if let Some(read) = read
-            && held.writes
+        if let Some(value_read) = value_read
+            && held.should_write
         {
-            match shared.judge.write(resource, self.client, fence, read) {
-                true => shared.counts().writes += 1,
-                false => shared.counts().rejected_writes += 1,
+            let is_accepted = shared.judge.write(resource, self.client, fence, value_read);
+            if is_accepted {
+                shared.counts().writes += 1;
+            } else {
+                shared.counts().rejected_writes += 1;
             }
         }
 
@@ -120,7 +131,7 @@ impl Worker {
         if let Some(guard) = held.guard
             && !self.chance(DROP_PERCENT)
         {
-            self.in_time("release", resource, guard.release()).await;
+            self.detect_hang("release", resource, guard.release()).await;
         }
     }
 
@@ -137,24 +148,27 @@ impl Worker {
             std::mem::forget(std::hint::black_box(vec![1_u8; STATE_BYTES]));
         }
 
-        shared.judge.ask(resource, self.client);
+        shared.judge.begin_acquire(resource, self.client);
         let acquire = redlatch.acquire(&*shared.init.resources[resource], options.clone());
         let result = if self.chance(CANCEL_PERCENT) {
             let cancel_after = Duration::from_millis(self.rng.u64(CANCEL_AFTER_MS));
             let result = timeout(cancel_after, acquire).await.ok();
-            shared.counts().dropped += u64::from(result.is_none());
+            if result.is_none() {
+                shared.counts().dropped += 1;
+            }
             result
         } else {
-            self.in_time("acquire", resource, acquire).await
+            self.detect_hang("acquire", resource, acquire).await
         };
         if let Some(Ok(guard)) = result {
             return Some(guard);
         }
 
-        shared.judge.reject(resource, self.client);
+        shared.judge.fail_acquire(resource, self.client);
         match result {
             Some(Err(Error::Contended { .. })) => shared.counts().contended += 1,
             Some(_) => shared.counts().unavailable += 1,
+            // The acquire was cancelled or has hung, which is recorded above.
             None => {}
         }
         None
@@ -173,56 +187,62 @@ impl Worker {
         let ttl = shared.ttl();
         let work = Duration::from_millis(self.rng.u64(WORK_MS));
 
-        match Usage::draw(&mut self.rng) {
-            _ if is_renewed => {
-                let lost = timeout(ttl + work, guard.lost()).await;
-                self.after_work(guard, lost.is_ok()).await
-            }
-            Usage::Overrun => match self.in_time("wait for the loss", resource, guard.lost()).await
-            {
-                Some(_) => self.after_work(guard, true).await,
-                None => Held::NOTHING,
-            },
+        let is_lost = match Usage::draw(&mut self.rng) {
+            // Work beyond the ttl, so that the lock depends on its renewal.
+            _ if is_renewed => is_lost_within(&guard, ttl + work).await,
+            Usage::Plain => is_lost_within(&guard, work).await,
             Usage::Extend => {
-                let lost = timeout(work, guard.lost()).await;
-                if let Some(Ok(())) = self.in_time("extension", resource, guard.extend()).await {
+                let is_lost = is_lost_within(&guard, work).await;
+                let extension = self.detect_hang("extension", resource, guard.extend()).await;
+                if let Some(Ok(())) = extension {
                     shared.counts().extensions += 1;
                 }
-                self.after_work(guard, lost.is_ok()).await
+                is_lost
             }
-            Usage::HandOver => {
-                // No client relies on the lock during the handover.
-                shared.judge.give_up(resource, self.client);
-                let Ok(parts) = guard.into_parts() else {
+            Usage::Overrun => {
+                let loss = self.detect_hang("wait for the loss", resource, guard.lost()).await;
+                if loss.is_none() {
                     return Held::NOTHING;
-                };
-                let Ok(guard) = redlatch.adopt(&parts, options) else {
-                    return Held::NOTHING;
-                };
-                shared.counts().handovers += 1;
-                Held { writes: guard.is_valid(), guard: Some(guard) }
+                }
+                true
             }
-            Usage::Plain => {
-                let lost = timeout(work, guard.lost()).await;
-                self.after_work(guard, lost.is_ok()).await
-            }
+            Usage::HandOver => return self.hand_over(redlatch, guard, resource, options),
+        };
+
+        if is_lost {
+            return self.prepare_late_write(guard).await;
         }
+        Held { should_write: guard.is_valid(), guard: Some(guard) }
     }
 
-    /// Decides whether to write. A client that has lost its lock writes anyway, to test fencing.
-    async fn after_work(&mut self, guard: Guard, is_lost: bool) -> Held {
-        if is_lost {
-            self.shared.counts().losses += 1;
-            if guard.is_valid() {
-                let story =
-                    format!("c{} was notified of a loss, but its lock is still valid", self.client);
-                self.shared.judge.found("api", story);
-            }
+    /// Exports the lock and adopts it again, as if it moved to another process.
+    fn hand_over(
+        &self,
+        redlatch: &Redlatch,
+        guard: Guard,
+        resource: usize,
+        options: &Options,
+    ) -> Held {
+        // No client relies on the lock during the handover.
+        self.shared.judge.give_up(resource, self.client);
+        let Ok(parts) = guard.into_parts() else { return Held::NOTHING };
+        let Ok(guard) = redlatch.adopt(&parts, options) else { return Held::NOTHING };
 
-            sleep(Duration::from_millis(self.rng.u64(LATE_WRITE_DELAY_MS))).await;
-            return Held { guard: Some(guard), writes: true };
+        self.shared.counts().handovers += 1;
+        Held { should_write: guard.is_valid(), guard: Some(guard) }
+    }
+
+    /// Records a lost lock. The worker then writes anyway, to test fencing.
+    async fn prepare_late_write(&mut self, guard: Guard) -> Held {
+        self.shared.counts().losses += 1;
+        if guard.is_valid() {
+            let story =
+                format!("c{} was notified of a loss, but its lock is still valid", self.client);
+            self.shared.judge.add_finding("api", story);
         }
-        Held { writes: guard.is_valid(), guard: Some(guard) }
+
+        sleep(Duration::from_millis(self.rng.u64(LATE_WRITE_DELAY_MS))).await;
+        Held { guard: Some(guard), should_write: true }
     }
 
     fn chance(&mut self, percent: u8) -> bool {
@@ -230,19 +250,24 @@ impl Worker {
     }
 
     /// Waits for an operation, and reports it if it hangs.
-    async fn in_time<T>(
+    async fn detect_hang<T>(
         &self,
         name: &str,
         resource: usize,
         operation: impl IntoFuture<Output = T>,
     ) -> Option<T> {
-        let result = timeout(self.shared.ttl() + PATIENCE, operation).await.ok();
+        let result = timeout(self.shared.ttl() + HANG_TIMEOUT, operation).await.ok();
         if result.is_none() {
             let story = format!("c{}'s {name} of r{resource} hangs", self.client);
-            self.shared.judge.found("termination", story);
+            self.shared.judge.add_finding("termination", story);
         }
         result
     }
+}
+
+/// Waits for `duration`, or until the lock is lost. Returns whether it was lost.
+async fn is_lost_within(guard: &Guard, duration: Duration) -> bool {
+    timeout(duration, guard.lost()).await.is_ok()
 }
 
 /// A way to use a lock that is not renewed.
@@ -256,6 +281,7 @@ enum Usage {
 
 impl Usage {
     fn draw(rng: &mut Rng) -> Self {
+        // The width of a range is its share in percent. Overruns are rare, as each takes a ttl.
         match rng.u8(..100) {
             ..=2 => Self::Overrun,
             3..=17 => Self::Extend,
@@ -269,9 +295,9 @@ impl Usage {
 struct Held {
     guard: Option<Guard>,
     /// Whether the worker goes on to write to the resource.
-    writes: bool,
+    should_write: bool,
 }
 
 impl Held {
-    const NOTHING: Self = Self { guard: None, writes: false };
+    const NOTHING: Self = Self { guard: None, should_write: false };
 }

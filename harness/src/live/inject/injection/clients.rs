@@ -1,0 +1,54 @@
+//! Faults that kill or pause the processes of lock clients.
+//!
+//! Each process belongs to a worker of the workload, so these faults send that worker an `Order`.
+//! They return evidence of an effect only if the client held a lock at that moment.
+
+use tokio::sync::oneshot;
+
+use super::{Evidence, Injection};
+use crate::live::workload::Order;
+
+impl Injection<'_> {
+    pub(super) async fn kill_clients(&self) -> Evidence {
+        let mut evidence = Evidence::new();
+        for &client in &self.clients {
+            let held_lock = self.send_order(client, Order::Kill).await;
+            if held_lock {
+                evidence.push(format!("c{client} was killed while it held a lock"));
+            }
+        }
+        evidence
+    }
+
+    pub(super) async fn pause_clients(&self) -> Evidence {
+        let mut evidence = Evidence::new();
+        for &client in &self.clients {
+            let held_lock = self.send_order(client, Order::Pause).await;
+            if held_lock {
+                evidence.push(format!("c{client} was paused while it held a lock"));
+            }
+        }
+
+        self.sustain().await;
+
+        for &client in &self.clients {
+            self.send_order(client, Order::Resume).await;
+        }
+        evidence
+    }
+
+    /// Sends an order to a client's worker. Returns its reply, or the default if no worker runs.
+    async fn send_order<T: Default>(
+        &self,
+        client: usize,
+        make_order: fn(oneshot::Sender<T>) -> Order,
+    ) -> T {
+        let Some(worker) = self.field.orders.get(client) else { return T::default() };
+
+        let (reply_sender, reply) = oneshot::channel();
+        if worker.send(make_order(reply_sender)).await.is_err() {
+            return T::default();
+        }
+        reply.await.unwrap_or_default()
+    }
+}

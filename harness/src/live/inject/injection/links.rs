@@ -1,0 +1,159 @@
+//! Network faults. They act on *links*, the proxies between one client and one node.
+//!
+//! Some affect a whole link. The others add a *rule* to it, which *fires* on single commands. Each
+//! fault returns *evidence*: phrases for the report, which show that it had an effect. Cuts and
+//! delays return none, because only the command log shows whether they affected a command.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::{Evidence, Injection, RETRY_PAUSE, TARGET_TIMEOUT, failed};
+use crate::live::count;
+use crate::live::node::NodeError;
+use crate::live::proxy::{Connections, Fault, Link, LinkId, Match, Rule, Then};
+use crate::plan::Direction;
+
+impl Injection<'_> {
+    pub(super) async fn cut_links(&self, direction: Direction) -> Evidence {
+        self.links().for_each(|link| link.cut(Some(direction)));
+        self.sustain().await;
+        self.links().for_each(|link| link.cut(None));
+        Evidence::new()
+    }
+
+    pub(super) async fn delay_links(&self, delay_us: u32) -> Evidence {
+        let delay = Duration::from_micros(delay_us.into());
+
+        self.links().for_each(|link| link.set_delay(delay, delay));
+        self.sustain().await;
+        self.links().for_each(|link| link.set_delay(Duration::ZERO, Duration::ZERO));
+        Evidence::new()
+    }
+
+    /// Refuses new connections, and resets the existing ones.
+    pub(super) async fn refuse_connections(&self) -> Result<Evidence, NodeError> {
+        for &id in &self.link_ids {
+            self.on_link(id, |link| {
+                link.connections(Connections::Refuse)?;
+                link.reset_all()
+            })
+            .await?;
+        }
+
+        self.sustain().await;
+
+        let mut evidence = Evidence::new();
+        for &id in &self.link_ids {
+            self.on_link(id, |link| link.connections(Connections::Pass)).await?;
+            evidence.push(format!("c{}–n{} refused", id.client, id.node));
+        }
+        Ok(evidence)
+    }
+
+    /// Delivers a random share of the lock commands twice.
+    pub(super) async fn duplicate_commands(&self, permille: u16) -> Evidence {
+        let mut rules = Vec::new();
+        for link in self.links() {
+            let is_lock_command = self.field.lock_command_predicate();
+            let chosen = Match::any()
+                .when(move |command| is_lock_command(command) && fastrand::u16(..1_000) < permille);
+            rules.push(link.inject(chosen, Fault::Duplicate));
+        }
+
+        self.sustain().await;
+        release_rules(&rules)
+    }
+
+    /// Holds back the next lock command on each link, and delivers it when the fault ends.
+    ///
+    /// With `reset`, the client loses its connection meanwhile, so its later commands overtake it.
+    pub(super) async fn hold_request(&self, reset: bool) -> Result<Evidence, NodeError> {
+        let rules = self.inject_into_next_command(Fault::HoldRequest);
+        for (&id, rule) in self.link_ids.iter().zip(&rules) {
+            let has_fired = self.wait_until_fired(rule).await;
+            if has_fired && reset {
+                self.on_link(id, Link::reset_all).await?;
+            }
+        }
+
+        self.sustain().await;
+        Ok(release_rules(&rules))
+    }
+
+    /// Drops the reply to the next lock command on each link. The connection then hangs or resets.
+    pub(super) async fn drop_reply(&self, then: Then) -> Result<Evidence, NodeError> {
+        let rules = self.inject_into_next_command(Fault::DropReply(then));
+        for rule in &rules {
+            self.wait_until_fired(rule).await;
+        }
+
+        self.sustain().await;
+
+        let evidence = release_rules(&rules);
+        let has_fired = !evidence.is_empty();
+        if then == Then::Hang && has_fired {
+            // Lost data makes the connection useless, which one end eventually notices.
+            for &id in &self.link_ids {
+                self.on_link(id, Link::reset_all).await?;
+            }
+        }
+        Ok(evidence)
+    }
+
+    /// Injects `fault` into the next lock command on each link. Returns one rule for each link.
+    fn inject_into_next_command(&self, fault: Fault) -> Vec<Rule> {
+        let mut rules = Vec::new();
+        for link in self.links() {
+            let next_lock_command = Match::any().when(self.field.lock_command_predicate()).nth(1);
+            rules.push(link.inject(next_lock_command, fault));
+        }
+
+        self.announce();
+        // Client 0 may have put off its acquire until the rules are in place.
+        self.field.cues.begin();
+        rules
+    }
+
+    /// Waits until the rule fires. Returns whether it did in time.
+    async fn wait_until_fired(&self, rule: &Rule) -> bool {
+        let has_fired = || rule.struck() > 0;
+        let deadline = Instant::now() + self.field.cues.scale.of(TARGET_TIMEOUT);
+        while !has_fired() && Instant::now() < deadline {
+            sleep(RETRY_PAUSE).await;
+        }
+        has_fired()
+    }
+
+    fn links(&self) -> impl Iterator<Item = &Link> {
+        self.link_ids.iter().map(|id| self.field.network.link(id.client, id.node))
+    }
+
+    /// Runs a blocking operation on a link, on another thread.
+    async fn on_link(
+        &self,
+        id: LinkId,
+        operation: impl FnOnce(&Link) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), NodeError> {
+        let network = Arc::clone(&self.field.network);
+        let name = self.field.nodes[id.node].name();
+
+        let joined = spawn_blocking(move || operation(network.link(id.client, id.node))).await;
+        let result = joined.map_err(|error| failed(name, &error))?;
+        result.map_err(|error| failed(name, &error))
+    }
+}
+
+/// Ends the rules, and reports on how many commands they fired.
+fn release_rules(rules: &[Rule]) -> Evidence {
+    rules.iter().for_each(Rule::release);
+
+    let affected_commands: usize = rules.iter().map(Rule::struck).sum();
+    if affected_commands == 0 {
+        return Evidence::new();
+    }
+    vec![format!("it struck {}", count(affected_commands, "command"))]
+}

@@ -1,0 +1,155 @@
+//! Faults of a whole server: crashes, pauses, failovers, lost scripts and rejected writes.
+//!
+//! Each returns *evidence*: phrases for the report, which show that the fault had an effect. To
+//! detect lost data, they watch the *first key*, the lock key of the run's first resource.
+
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
+
+use super::{Evidence, Injection};
+use crate::live::node::NodeError;
+use crate::plan::Keep;
+
+/// The interval between flushes of the script cache.
+const SCRIPT_FLUSH_INTERVAL: Duration = Duration::from_millis(10);
+
+impl Injection<'_> {
+    /// Kills one node after the other, and restarts each with the data that `keep` leaves it.
+    pub(super) async fn crash_nodes(&self, keep: Keep) -> Result<Evidence, NodeError> {
+        let mut evidence = Evidence::new();
+        for &node in &self.nodes {
+            let value_before = match keep {
+                // Another fault may have stopped the node already.
+                Keep::Synced => self.dump_first_key(node).await.unwrap_or_default(),
+                Keep::All | Keep::Nothing => None,
+            };
+
+            let began = Instant::now();
+            self.on_node(node, |node| node.kill()).await?;
+            self.sustain().await;
+            self.on_node(node, move |node| node.start(keep)).await?;
+
+            // Compare the values, because the next client may have set its own key by now.
+            let value_after = self.dump_first_key(node).await?;
+            let key_survived = value_after.is_some() && value_after == value_before;
+
+            let downtime = format!("n{node} was down for {} ms", began.elapsed().as_millis());
+            match keep {
+                Keep::All => evidence.push(downtime),
+                // The key was on disk already, so the power loss has missed it.
+                Keep::Synced if key_survived => {}
+                Keep::Synced | Keep::Nothing => {
+                    evidence.push(format!("{downtime} and came back without the key"));
+                }
+            }
+        }
+        Ok(evidence)
+    }
+
+    /// Pauses the nodes. Only the command log shows whether that has delayed a command.
+    pub(super) async fn pause_nodes(&self) -> Result<Evidence, NodeError> {
+        for &node in &self.nodes {
+            self.on_node(node, |node| node.pause()).await?;
+        }
+
+        self.sustain().await;
+
+        for &node in &self.nodes {
+            self.on_node(node, |node| node.resume()).await?;
+        }
+        Ok(Evidence::new())
+    }
+
+    /// Fails over to the last node, which replicates the first from the start. Replication stops
+    /// when client 0 is about to acquire, and the replica takes over the address after the grant.
+    pub(super) async fn fail_over(&self) -> Result<Evidence, NodeError> {
+        let replica = self.field.nodes.len() - 1;
+        self.stop_replication(replica).await?;
+        if self.field.controls_clients() {
+            // A replica that has missed the last release, too, would keep other clients out.
+            let key = self.field.first_key();
+            self.on_node(replica, move |replica| replica.command(&["DEL", &key])).await?;
+        }
+
+        // Client 0 has put off its acquire until this signal.
+        self.field.cues.begin();
+        let is_granted = self.field.cues.granted().await;
+        if !is_granted {
+            return Ok(Evidence::new());
+        }
+
+        let mut evidence = Evidence::new();
+        for &node in &self.nodes {
+            let value_on_primary = self.dump_first_key(node).await?;
+            self.on_node(node, |node| node.kill()).await?;
+            self.redirect_clients(node, replica);
+
+            let value_on_replica = self.dump_first_key(replica).await?;
+            if value_on_primary.is_some() && value_on_primary != value_on_replica {
+                evidence.push(format!("the replica of n{node} had not the key that n{node} had"));
+            }
+        }
+        Ok(evidence)
+    }
+
+    /// Empties the script caches repeatedly, because clients load their scripts again at once.
+    pub(super) async fn forget_scripts(&self) -> Result<Evidence, NodeError> {
+        let end = Instant::now() + self.duration;
+        let mut flushes = 0;
+        while Instant::now() < end {
+            for &node in &self.nodes {
+                self.on_node(node, |node| node.flush_scripts()).await?;
+                flushes += 1;
+            }
+            self.announce();
+            sleep(SCRIPT_FLUSH_INTERVAL).await;
+        }
+
+        if flushes == 0 {
+            return Ok(Evidence::new());
+        }
+        Ok(vec![format!("{flushes} times")])
+    }
+
+    /// Makes the nodes replicas of a nonexistent server, so they reject writes but keep their data.
+    pub(super) async fn make_read_only(&self) -> Result<Evidence, NodeError> {
+        for &node in &self.nodes {
+            self.on_node(node, |node| node.command(&["REPLICAOF", "127.0.0.1", "1"])).await?;
+        }
+
+        self.sustain().await;
+
+        let mut evidence = Evidence::new();
+        for &node in &self.nodes {
+            self.stop_replication(node).await?;
+
+            let error_counters: String =
+                self.on_node(node, |node| node.query(&["INFO", "errorstats"])).await?;
+            if error_counters.contains("READONLY") {
+                evidence.push(format!("n{node} rejected writes"));
+            }
+        }
+        Ok(evidence)
+    }
+
+    async fn stop_replication(&self, node: usize) -> Result<(), NodeError> {
+        self.on_node(node, |node| node.command(&["REPLICAOF", "NO", "ONE"])).await?;
+        Ok(())
+    }
+
+    /// Routes all new connections for `primary` to `replica`.
+    fn redirect_clients(&self, primary: usize, replica: usize) {
+        let address = self.field.nodes[replica].addr();
+        for client in 0..self.field.clients {
+            self.field.network.link(client, primary).lead_to(address);
+        }
+    }
+
+    /// Returns the value of the first key, which need not be a string.
+    async fn dump_first_key(&self, node: usize) -> Result<Option<Vec<u8>>, NodeError> {
+        let database = self.field.database;
+        let key = self.field.first_key();
+        self.on_node(node, move |node| node.query_in(database, &["DUMP", &key])).await
+    }
+}
