@@ -1,4 +1,7 @@
-//! The bounds of a model, and its invariants.
+//! The input of the model checker: how large a model is, and which invariants are checked in it.
+//!
+//! The search is exhaustive, so everything needs a bound: nodes, clients, calls and each kind of
+//! fault. Time passes in *ticks*. `presets` has the bounds that the project itself explores.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -259,8 +262,10 @@ impl Bounds {
         if !self.has_valid_size() {
             return Err(BoundsError::Size);
         }
-        if let Some(other) = self.invariants.iter().find(|asked| !MODELLED.contains(asked)) {
-            return Err(BoundsError::Invariant(*other));
+        if let Some(unsupported) =
+            self.invariants.iter().find(|invariant| !MODELLED.contains(invariant))
+        {
+            return Err(BoundsError::Invariant(*unsupported));
         }
 
         let tries = NonZeroU32::new(self.tries[client].into()).ok_or(BoundsError::Empty)?;
@@ -288,7 +293,7 @@ impl Bounds {
     }
 
     /// Returns the situations that a search within these bounds must reach.
-    pub(crate) fn expected(&self) -> impl Iterator<Item = Situation> {
+    pub(crate) fn expected_situations(&self) -> impl Iterator<Item = Situation> {
         let has_rivals = self.clients > 1;
         [
             (Situation::Granted, true),
@@ -310,34 +315,34 @@ impl Bounds {
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub fn name(&self) -> String {
-        let mut words = vec![format!("N{} K{}", self.nodes, self.clients)];
+        let mut parts = vec![format!("N{} K{}", self.nodes, self.clients)];
 
         let clients = ..self.clients;
         if self.acquires[clients].iter().any(|&acquires| acquires != 1) {
-            words.push(format!("acquires {:?}", &self.acquires[clients]));
+            parts.push(format!("acquires {:?}", &self.acquires[clients]));
         }
         if self.tries[clients].iter().any(|&tries| tries != 1) {
-            words.push(format!("attempts {:?}", &self.tries[clients]));
+            parts.push(format!("attempts {:?}", &self.tries[clients]));
         }
         if self.queues {
-            words.push("queues".to_owned());
+            parts.push("queues".to_owned());
         }
 
         match self.time {
-            Time::Timed => words.push(format!("validity {}", self.validity_ticks)),
-            Time::TimedLate => words.push(format!("validity {}, late", self.validity_ticks)),
-            Time::Untimed => words.push("untimed".to_owned()),
+            Time::Timed => parts.push(format!("validity {}", self.validity_ticks)),
+            Time::TimedLate => parts.push(format!("validity {}, late", self.validity_ticks)),
+            Time::Untimed => parts.push("untimed".to_owned()),
         }
         if let Some(fences) = &self.fences {
             let initial = &fences.initial[..self.nodes];
             match initial.iter().all(|number| *number == 0) {
-                true => words.push("fence".to_owned()),
-                false => words.push(format!("fence from {initial:?}")),
+                true => parts.push("fence".to_owned()),
+                false => parts.push(format!("fence from {initial:?}")),
             }
         }
 
         if self.crashes > 0 && self.keep != Keep::Fences {
-            words.push(format!("keep {:?}", self.keep).to_lowercase());
+            parts.push(format!("keep {:?}", self.keep).to_lowercase());
         }
         let counts = [
             (self.extensions, "ext"),
@@ -348,11 +353,11 @@ impl Bounds {
         ];
         for (count, name) in counts {
             if count > 0 {
-                words.push(format!("{name} {count}"));
+                parts.push(format!("{name} {count}"));
             }
         }
 
-        words.join(", ")
+        parts.join(", ")
     }
 }
 

@@ -1,11 +1,17 @@
-//! Converts the state of a lock or a node to a canonical form, through its `Hash`.
+//! Converts the state of a lock or a node to a canonical form, through its `Hash`. The model
+//! checker compares these forms, so that it explores only one of several equivalent states.
 //!
 //! Two states are equivalent if they differ only in the origin of time, the names of clients, or
-//! the order of nodes. The fields of a lock are private, but its `Hash` visits them all in order,
-//! and the relevant ones are recognizable: instants lie in a reserved range, a set of nodes is the
-//! only 16-bit number, a table of nodes has 16 entries, and a nonce has 16 bytes. So the
-//! [`Dissector`] is a `Hasher` that records a lock as one list of scalars and one list for each
-//! node, with instants relative to now.
+//! the order of nodes. The fields of a lock are private, but its `Hash` visits them all in order.
+//! So the [`Dissector`] is a `Hasher` that recognizes fields by their shape. It records one list of
+//! numbers for each node, and one list of *scalars* for everything else:
+//!
+//! | field | recognized as | recorded |
+//! | --- | --- | --- |
+//! | an instant | a number in a reserved range | relative to now |
+//! | a set of nodes | the only 16-bit number | one bit in each node's list |
+//! | a *table* of nodes | an array of 16 wider numbers | one entry in each node's list |
+//! | a nonce | an array of 16 bytes | with its client renamed |
 //!
 //! A method of the core could not replace this, because `ModelClient` promises that a wrapper with
 //! additional fields only needs `Hash`. The tests of this module fail if the dissector misreads a
@@ -16,7 +22,9 @@ use std::hash::{Hash, Hasher};
 use super::bounds::{MAX_CLIENTS, MAX_NODES};
 
 /// The number of entries in a table of nodes.
-const TABLE: usize = redlatch_core::MAX_NODES;
+const TABLE_LEN: usize = redlatch_core::MAX_NODES;
+/// A nonce is as long as a table, so only the size of their entries tells them apart.
+const NONCE_BYTES: usize = TABLE_LEN;
 const WORD_BYTES: usize = size_of::<u64>();
 /// The start of a client's clock. Only instants and `u64::MAX` are this large.
 pub(crate) const CLIENT_EPOCH: u64 = 1 << 60;
@@ -25,74 +33,81 @@ pub(crate) const NODE_EPOCH: u64 = 1 << 44;
 
 /// The parameters for recognizing instants and making them relative to now.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Frame {
+pub(crate) struct TimeFrame {
     /// The start of the clock. Numbers below half of it are not instants.
     pub(crate) epoch: u64,
     pub(crate) now: u64,
     /// The maximum age. All older instants count as equal.
-    pub(crate) past: u64,
+    pub(crate) max_age: u64,
 }
 
-impl Frame {
+impl TimeFrame {
+    /// Makes `number` relative to now if it is an instant. `u64::MAX` means "never", and stays.
     fn relative(&self, number: u64) -> u64 {
-        if number < self.epoch / 2 || number == u64::MAX {
+        let is_instant = number >= self.epoch / 2 && number != u64::MAX;
+        if !is_instant {
             return number;
         }
 
         // Now maps to `epoch`, so that a relative instant never equals a counter.
-        let age = self.now.saturating_sub(number).min(self.past);
-        self.epoch + number.saturating_sub(self.now) - age
+        let age = self.now.saturating_sub(number).min(self.max_age);
+        let time_ahead = number.saturating_sub(self.now);
+        self.epoch + time_ahead - age
     }
 }
 
 /// A hasher that records the fields of a value in canonical form.
 #[derive(Clone, Debug)]
 pub(crate) struct Dissector {
-    frame: Frame,
+    frame: TimeFrame,
     /// The new name of each client, by the first byte of its nonce.
-    names: [u8; MAX_CLIENTS],
+    client_names: [u8; MAX_CLIENTS],
     /// Whether to skip single bytes, which are node ids.
-    nodes_unnamed: bool,
+    skips_node_ids: bool,
     /// The number of entries that remain in the current table.
-    entries_left: usize,
+    table_entries_left: usize,
     pub(crate) scalars: Vec<u64>,
     pub(crate) nodes: [Vec<u64>; MAX_NODES],
 }
 
 impl Dissector {
-    pub(crate) fn new(frame: Frame, names: [u8; MAX_CLIENTS]) -> Self {
+    pub(crate) fn new(frame: TimeFrame, client_names: [u8; MAX_CLIENTS]) -> Self {
         Self {
             frame,
-            names,
-            nodes_unnamed: false,
-            entries_left: 0,
+            client_names,
+            skips_node_ids: false,
+            table_entries_left: 0,
             scalars: Vec::with_capacity(64),
             nodes: Default::default(),
         }
     }
 
     /// Records `value`, which belongs to one node, without the id of that node.
-    pub(crate) fn unnamed(frame: Frame, names: [u8; MAX_CLIENTS], value: &impl Hash) -> Vec<u64> {
-        let mut dissector = Self::new(frame, names);
-        dissector.nodes_unnamed = true;
+    pub(crate) fn without_node_id(
+        frame: TimeFrame,
+        client_names: [u8; MAX_CLIENTS],
+        value: &impl Hash,
+    ) -> Vec<u64> {
+        let mut dissector = Self::new(frame, client_names);
+        dissector.skips_node_ids = true;
         value.hash(&mut dissector);
         dissector.scalars
     }
 
     /// Returns the list of the node that owns the next entry of the current table, if any.
     fn next_table_entry(&mut self) -> Option<&mut Vec<u64>> {
-        let index = TABLE - self.entries_left;
-        self.entries_left = self.entries_left.checked_sub(1)?;
+        let index = TABLE_LEN - self.table_entries_left;
+        self.table_entries_left = self.table_entries_left.checked_sub(1)?;
         // Entries beyond the model's `MAX_NODES` are empty, and are skipped.
         self.nodes.get_mut(index)
     }
 
     /// Records a nonce, with the new name of its client.
     fn push_nonce(&mut self, bytes: &[u8]) {
-        let mut nonce = [0; TABLE];
+        let mut nonce = [0; NONCE_BYTES];
         nonce.copy_from_slice(bytes);
 
-        if let Some(name) = self.names.get(usize::from(nonce[0])) {
+        if let Some(name) = self.client_names.get(usize::from(nonce[0])) {
             nonce[0] = *name;
         }
         self.scalars.extend(nonce.chunks(WORD_BYTES).map(little_endian));
@@ -100,7 +115,7 @@ impl Dissector {
 
     fn push_scalar(&mut self, word: u64) {
         // If a table holds anything but `u64`s, the rest of it is recorded as scalars.
-        self.entries_left = 0;
+        self.table_entries_left = 0;
         self.scalars.push(word);
     }
 }
@@ -110,14 +125,14 @@ impl Hasher for Dissector {
         digest(&self.scalars)
     }
 
+    /// Records an array of integers, which `Hash` writes in one piece after its length.
     fn write(&mut self, bytes: &[u8]) {
-        let is_table = std::mem::take(&mut self.entries_left) == TABLE;
+        let follows_table_len = std::mem::take(&mut self.table_entries_left) == TABLE_LEN;
 
-        if is_table && bytes.len() == TABLE {
+        if follows_table_len && bytes.len() == NONCE_BYTES {
             self.push_nonce(bytes);
-        } else if is_table && bytes.len().is_multiple_of(TABLE) {
-            // A table of integers is hashed in one piece.
-            let entries = bytes.chunks_exact(bytes.len() / TABLE);
+        } else if follows_table_len && bytes.len().is_multiple_of(TABLE_LEN) {
+            let entries = bytes.chunks_exact(bytes.len() / TABLE_LEN);
             for (node, entry) in self.nodes.iter_mut().zip(entries) {
                 node.push(self.frame.relative(little_endian(entry)));
             }
@@ -129,13 +144,14 @@ impl Hasher for Dissector {
     }
 
     fn write_u8(&mut self, number: u8) {
-        if !self.nodes_unnamed {
+        if !self.skips_node_ids {
             self.push_scalar(number.into());
         }
     }
 
+    /// Records a set of nodes.
     fn write_u16(&mut self, set: u16) {
-        self.entries_left = 0;
+        self.table_entries_left = 0;
         for (index, node) in self.nodes.iter_mut().enumerate() {
             node.push((set >> index & 1).into());
         }
@@ -145,9 +161,10 @@ impl Hasher for Dissector {
         self.push_scalar(number.into());
     }
 
+    /// Records a scalar, or the next entry if a table is being written.
     fn write_u64(&mut self, number: u64) {
         let number = self.frame.relative(number);
-        if self.entries_left == 0 {
+        if self.table_entries_left == 0 {
             self.scalars.push(number);
         } else if let Some(node) = self.next_table_entry() {
             node.push(number);
@@ -158,8 +175,9 @@ impl Hasher for Dissector {
         self.push_scalar(discriminant as u64);
     }
 
+    /// Records the length of an array, which may announce a table or a nonce.
     fn write_usize(&mut self, len: usize) {
-        self.entries_left = if len == TABLE { TABLE } else { 0 };
+        self.table_entries_left = if len == TABLE_LEN { TABLE_LEN } else { 0 };
         self.scalars.push(len as u64);
     }
 }

@@ -1,20 +1,24 @@
-//! A breadth-first search of all states, on several threads.
+//! The model checker's search: breadth first through all states, on several threads.
+//!
+//! A *level* holds the states that are equally many steps from the initial one. The threads share
+//! the work of each level, and the search stops after the first level with a violation, so the path
+//! to it is a shortest one. Of earlier levels, only the *fingerprints* (64-bit hashes) are kept.
 
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use super::bounds::{Bounds, BoundsError};
-use super::known::Known;
-use super::space::{Memo, Space, State};
-use super::story::{self, Breach, Story};
+use super::space::{Cache, Space, State};
+use super::story::{self, Story, ViolatingStep};
+use super::visited::Visited;
 use crate::check::{Coverage, Invariant, Situation};
 use crate::system::{ModelClient, ModelNode, Shipped, System};
 
 /// The number of states that a thread takes at a time.
-const CHUNK: usize = 64;
+const CHUNK_SIZE: usize = 64;
 /// A level with fewer states is not worth a second thread.
-const LEVEL_SMALL: usize = 512;
+const MIN_PARALLEL_LEVEL: usize = 512;
 
 /// The limits of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +79,7 @@ impl Outcome {
 
 impl std::fmt::Display for Outcome {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let end = match (&self.violation, self.complete) {
+        let verdict = match (&self.violation, self.complete) {
             (Some(story), _) => {
                 format!("{} broken in {} steps", story.invariant, story.steps.len())
             }
@@ -83,19 +87,22 @@ impl std::fmt::Display for Outcome {
             (None, false) => "incomplete".to_owned(),
         };
 
+        let (client_states, node_states) = self.parts;
+        let million_per_second = self.rate() as f64 / 1e6;
+
         write!(
             f,
-            "{}: {end}; {} states, {} transitions, depth {}, {:.1} s, {:.2} M transitions/s/thread \
-             on {}; {} clients, {} nodes; seen: {}",
+            "{}: {verdict}; {} states, {} transitions, depth {}, {:.1} s, {:.2} M \
+             transitions/s/thread on {}; {} clients, {} nodes; seen: {}",
             self.name,
             self.states,
             self.transitions,
             self.depth,
             self.elapsed.as_secs_f64(),
-            self.rate() as f64 / 1e6,
+            million_per_second,
             self.threads,
-            self.parts.0,
-            self.parts.1,
+            client_states,
+            node_states,
             self.coverage.iter().map(Situation::name).collect::<Vec<_>>().join(" "),
         )
     }
@@ -127,36 +134,44 @@ pub fn explore<S: System<Client: ModelClient, Node: ModelNode>>(
         .or_else(|| std::thread::available_parallelism().ok())
         .map_or(1, NonZeroUsize::get);
     let mut workers: Vec<Worker> = (0..threads).map(|_| Worker::default()).collect();
-    let mut known = Known::new(threads * CHUNK);
+    let mut visited = Visited::new(threads * CHUNK_SIZE);
 
+    // The initial state is its own predecessor, which ends every path.
     let initial = space.initial();
     let root = space.fingerprint(&initial);
-    known.insert(root, root);
-    let mut level = vec![(root, initial)];
+    visited.insert(root, root);
+    let mut level = vec![HashedState { fingerprint: root, state: initial }];
     let mut states = 1;
     let mut depth = 0;
     let mut widest = 1;
-    let mut breach =
-        space.broken(&initial).map(|invariant| Breach { invariant, from: root, to: root });
+    let mut violating_step = space.check_state(&initial).map(|invariant| ViolatingStep {
+        invariant,
+        from: root,
+        to: root,
+    });
 
-    while breach.is_none() && !level.is_empty() && states <= budget.max_states {
-        expand_level(&space, &mut known, &level, &mut workers);
+    while violating_step.is_none() && !level.is_empty() && states <= budget.max_states {
+        expand_level(&space, &mut visited, &level, &mut workers);
 
         level.clear();
         for worker in &mut workers {
-            level.append(&mut worker.found);
+            level.append(&mut worker.next_level);
         }
-        breach = workers.iter().filter_map(|worker| worker.breach).min();
+        violating_step = workers.iter().filter_map(|worker| worker.violating_step).min();
 
         states += level.len();
         widest = widest.max(level.len());
-        depth += usize::from(!level.is_empty());
+        if !level.is_empty() {
+            depth += 1;
+        }
     }
 
-    let covered = workers.iter().map(|worker| worker.memo.coverage);
+    let covered = workers.iter().map(|worker| worker.cache.coverage);
     let coverage = covered.fold(Coverage::NONE, Coverage::union);
-    let missing = bounds.expected().filter(|situation| !coverage.contains(*situation));
-    let violation = breach.map(|breach| story::build(&space, &known.path(breach.from), &breach));
+    let missing = bounds.expected_situations().filter(|situation| !coverage.contains(*situation));
+    let violation = violating_step.map(|violating_step| {
+        story::build(&space, &visited.path(violating_step.from), &violating_step)
+    });
 
     Ok(Outcome {
         name: bounds.name(),
@@ -164,7 +179,7 @@ pub fn explore<S: System<Client: ModelClient, Node: ModelNode>>(
         transitions: workers.iter().map(|worker| worker.transitions).sum(),
         depth,
         widest,
-        parts: space.parts(),
+        parts: space.entry_counts(),
         threads,
         elapsed: started.elapsed(),
         complete: violation.is_none() && level.is_empty(),
@@ -174,89 +189,109 @@ pub fn explore<S: System<Client: ModelClient, Node: ModelNode>>(
     })
 }
 
-/// Lets the workers find the successors of all states of `level`. They stop whenever `known` has
+/// Lets the workers find the successors of all states of `level`. They stop whenever `visited` has
 /// to grow.
 fn expand_level<M: ModelClient, C: ModelNode>(
     space: &Space<M, C>,
-    known: &mut Known,
-    level: &[(u64, State)],
+    visited: &mut Visited,
+    level: &[HashedState],
     workers: &mut [Worker],
 ) {
-    let taken = AtomicUsize::new(0);
-    let active = if level.len() < LEVEL_SMALL { 1 } else { workers.len() };
+    let next_index = AtomicUsize::new(0);
+    let is_single_threaded = level.len() < MIN_PARALLEL_LEVEL || workers.len() == 1;
 
-    while taken.load(Ordering::Relaxed) < level.len() {
-        if known.is_crowded() {
-            known.grow();
+    while next_index.load(Ordering::Relaxed) < level.len() {
+        if visited.needs_to_grow() {
+            visited.grow();
         }
 
-        if let [worker] = &mut workers[..active] {
-            worker.run(space, known, level, &taken);
+        if is_single_threaded {
+            workers[0].run(space, visited, level, &next_index);
         } else {
             std::thread::scope(|scope| {
                 for worker in workers.iter_mut() {
-                    scope.spawn(|| worker.run(space, known, level, &taken));
+                    scope.spawn(|| worker.run(space, visited, level, &next_index));
                 }
             });
         }
     }
 }
 
+#[derive(Debug)]
+struct HashedState {
+    fingerprint: u64,
+    state: State,
+}
+
+/// The result of one move.
+#[derive(Debug)]
+struct Successor {
+    fingerprint: u64,
+    state: State,
+    /// The invariant that the move itself violates, if any.
+    violated: Option<Invariant>,
+}
+
 /// One thread's share of a level.
 #[derive(Debug, Default)]
 struct Worker {
-    memo: Memo,
-    /// The successors of the current state. Looking them up together is faster: see [`Known`].
-    next: Vec<(u64, State, Option<Invariant>)>,
-    /// The new states for the next level, with their fingerprints.
-    found: Vec<(u64, State)>,
+    cache: Cache,
+    /// The successors of the current state. Looking them up together is faster: see [`Visited`].
+    successors: Vec<Successor>,
+    /// The new states for the next level.
+    next_level: Vec<HashedState>,
     transitions: u64,
-    breach: Option<Breach>,
+    violating_step: Option<ViolatingStep>,
 }
 
 impl Worker {
-    /// Takes states until none is left, or `known` has to grow.
+    /// Takes states until none is left, or `visited` has to grow.
     fn run<M: ModelClient, C: ModelNode>(
         &mut self,
         space: &Space<M, C>,
-        known: &Known,
-        level: &[(u64, State)],
-        taken: &AtomicUsize,
+        visited: &Visited,
+        level: &[HashedState],
+        next_index: &AtomicUsize,
     ) {
-        while !known.is_crowded() {
-            let start = taken.fetch_add(CHUNK, Ordering::Relaxed);
-            let Some(rest) = level.get(start..).filter(|rest| !rest.is_empty()) else { return };
-            for (from, state) in &rest[..rest.len().min(CHUNK)] {
-                self.step(space, known, *from, state);
+        while !visited.needs_to_grow() {
+            let start = next_index.fetch_add(CHUNK_SIZE, Ordering::Relaxed);
+            if start >= level.len() {
+                return;
+            }
+
+            for HashedState { fingerprint, state } in level[start..].iter().take(CHUNK_SIZE) {
+                self.expand_state(space, visited, *fingerprint, state);
             }
         }
     }
 
     /// Checks the successors of `state`, whose fingerprint is `from`, and keeps the new ones.
-    fn step<M: ModelClient, C: ModelNode>(
+    fn expand_state<M: ModelClient, C: ModelNode>(
         &mut self,
         space: &Space<M, C>,
-        known: &Known,
+        visited: &Visited,
         from: u64,
         state: &State,
     ) {
-        let Self { memo, next, found, transitions, breach } = self;
-        space.successors(state, memo, |_, state, broken| {
-            next.push((space.fingerprint(&state), state, broken));
+        let Self { cache, successors, next_level, transitions, violating_step } = self;
+        space.successors(state, cache, |_, state, violated| {
+            successors.push(Successor { fingerprint: space.fingerprint(&state), state, violated });
         });
-        *transitions += next.len() as u64;
+        *transitions += successors.len() as u64;
 
-        for (to, state, mut broken) in next.drain(..) {
-            let is_new = to != from && known.insert(to, from);
-            if is_new && broken.is_none() {
-                broken = space.broken(&state);
+        for Successor { fingerprint: to, state, mut violated } in successors.drain(..) {
+            let is_new = to != from && visited.insert(to, from);
+            if is_new && violated.is_none() {
+                violated = space.check_state(&state);
             }
 
-            if let Some(invariant) = broken {
-                let this = Breach { invariant, from, to };
-                *breach = Some(breach.map_or(this, |known| known.min(this)));
+            if let Some(invariant) = violated {
+                // Keep the least one, so that the order of discovery does not choose among them.
+                let candidate = ViolatingStep { invariant, from, to };
+                *violating_step =
+                    Some(violating_step.map_or(candidate, |earlier| earlier.min(candidate)));
             } else if is_new {
-                found.push((to, state));
+                next_level.push(HashedState { fingerprint: to, state });
             }
         }
     }

@@ -1,4 +1,7 @@
-//! An interner that threads share.
+//! An interner that the model checker's threads share: it stores each value once, under a small id.
+//!
+//! Keys are mapped to ids by several hash maps (*shards*), each with its own mutex. Values lie in
+//! an arena that grows by *segments*, so they never move, and can be read without a lock.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -12,16 +15,16 @@ use rustc_hash::FxBuildHasher;
 const SHARDS: usize = 64;
 /// The low bits of a hash that do not choose its shard, because the shard's map uses them.
 const SHARD_SHIFT: u32 = 7;
-/// The number of slots in the first part of the arena. Each further part doubles in size.
-const MIN_PART: usize = 1 << 10;
-/// Enough parts for nearly every 32-bit number.
-const PARTS: usize = 22;
+/// The number of slots in the first segment of the arena. Each further segment doubles in size.
+const FIRST_SEGMENT_LEN: usize = 1 << 10;
+/// Enough segments for nearly every 32-bit id.
+const SEGMENTS: usize = 22;
 
-/// Assigns a number to each distinct key. Looking up a value by its number takes no lock.
+/// Assigns an id to each distinct key. Looking up a value by its id takes no lock.
 #[derive(Debug)]
 pub(crate) struct Interner<K, V> {
     shards: Vec<Mutex<HashMap<K, u32, FxBuildHasher>>>,
-    parts: [OnceLock<Box<[OnceLock<V>]>>; PARTS],
+    segments: [OnceLock<Box<[OnceLock<V>]>>; SEGMENTS],
     len: AtomicU32,
 }
 
@@ -29,27 +32,27 @@ impl<K: Hash + Eq, V> Interner<K, V> {
     pub(crate) fn new() -> Self {
         Self {
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            parts: std::array::from_fn(|_| OnceLock::new()),
+            segments: std::array::from_fn(|_| OnceLock::new()),
             len: AtomicU32::new(0),
         }
     }
 
-    /// Returns the number of `key`, and creates its value if the key is new.
-    pub(crate) fn number(&self, key: K, value: impl FnOnce() -> V) -> u32 {
+    /// Returns the id of `key`, and creates its value if the key is new.
+    pub(crate) fn intern(&self, key: K, value: impl FnOnce() -> V) -> u32 {
         let shard = (FxBuildHasher.hash_one(&key) >> SHARD_SHIFT) as usize % SHARDS;
         match lock(&self.shards[shard]).entry(key) {
             Entry::Occupied(entry) => *entry.get(),
             Entry::Vacant(entry) => {
-                let number = self.len.fetch_add(1, Ordering::Relaxed);
-                self.slot(number).get_or_init(value);
-                *entry.insert(number)
+                let id = self.len.fetch_add(1, Ordering::Relaxed);
+                self.slot(id).get_or_init(value);
+                *entry.insert(id)
             }
         }
     }
 
-    /// The value with this number.
-    pub(crate) fn get(&self, number: u32) -> &V {
-        let Some(value) = self.slot(number).get() else {
+    /// The value with this id.
+    pub(crate) fn get(&self, id: u32) -> &V {
+        let Some(value) = self.slot(id).get() else {
             unreachable!("a number is handed out when its value is in place")
         };
         value
@@ -59,14 +62,15 @@ impl<K: Hash + Eq, V> Interner<K, V> {
         self.len.load(Ordering::Relaxed) as usize
     }
 
-    /// Returns the slot for this number, and allocates its part of the arena if necessary.
-    fn slot(&self, number: u32) -> &OnceLock<V> {
-        // With this offset, the first index of each part equals its length.
-        let index = number as usize + MIN_PART;
-        let part = (index / MIN_PART).ilog2() as usize;
-        let len = MIN_PART << part;
+    /// Returns the slot for this id, and allocates its segment of the arena if necessary.
+    fn slot(&self, id: u32) -> &OnceLock<V> {
+        // With this offset, the first index of each segment equals its length.
+        let index = id as usize + FIRST_SEGMENT_LEN;
+        let segment = (index / FIRST_SEGMENT_LEN).ilog2() as usize;
+        let len = FIRST_SEGMENT_LEN << segment;
 
-        let slots = self.parts[part].get_or_init(|| (0..len).map(|_| OnceLock::new()).collect());
+        let slots =
+            self.segments[segment].get_or_init(|| (0..len).map(|_| OnceLock::new()).collect());
         &slots[index - len]
     }
 }

@@ -43,11 +43,11 @@ mod client;
 mod dissect;
 mod explore;
 mod interner;
-mod known;
 mod node;
 mod presets;
 mod space;
 mod story;
+mod visited;
 
 pub use bounds::{
     Bounds, BoundsError, FOR_GOOD, Fences, Keep, MAX_CLIENTS, MAX_NODES, MODELLED, Reductions, Time,

@@ -1,4 +1,8 @@
-//! One node: its cell, its clock, and whether it votes.
+//! One Redis node of the model: its data, its clock, and whether it votes.
+//!
+//! The data is a *cell*: the key, fence number and queue of one lock, as `redlatch_node` implements
+//! them. A queued waiter either *listens* for a notification or *polls*. A release may *reserve*
+//! the key for a waiter. After a crash, the node is in *quarantine*, and accepts no acquire.
 
 use std::time::Duration;
 
@@ -6,17 +10,23 @@ use redlatch_core::{Op, Proposal, QueuePosition, Reply, Token, Ttl, Waiting};
 use redlatch_node::{Nonce, Notified, WallMillis, is_reservation, no_listener, reservation};
 
 use super::bounds::{FOR_GOOD, Keep, MARGIN_MS, MAX_CLIENTS, TICK_MS};
-use super::dissect::{Dissector, Frame, NODE_EPOCH};
+use super::dissect::{Dissector, NODE_EPOCH, TimeFrame};
 use crate::system::{CoreRequest, ModelNode};
 
 /// The queue position of every listener. All are equal, so the model chooses whom to notify first.
-pub(crate) const PLACE: QueuePosition = QueuePosition::since_millis(1);
+pub(crate) const LISTENER_POSITION: QueuePosition = QueuePosition::since_millis(1);
 /// The position of a poller. It lapses on the node's next tick, which may come before or after any
 /// command.
-pub(crate) const POLLER: QueuePosition = PLACE.of(Waiting::Polls(0));
+pub(crate) const POLLER_POSITION: QueuePosition = LISTENER_POSITION.of(Waiting::Polls(0));
 
-/// A nonce that belongs to no client of the model.
-const FOREIGN_NONCE: Nonce = [u8::MAX; 16];
+/// Tells [`NodeState::apply`] that none of the notified waiters is subscribed.
+pub(crate) const NO_WAITER: u8 = 0;
+
+/// A maximum age that no instant reaches, so that a node's instants are never merged.
+const UNLIMITED_AGE: u64 = u64::MAX / 2;
+/// A client outside the model, which held the lock before the search begins.
+pub(crate) const FOREIGN_CLIENT: u8 = u8::MAX;
+const FOREIGN_NONCE: Nonce = [FOREIGN_CLIENT; 16];
 
 /// The state of a node. Its wall clock advances until the key may expire, and then stops. The key
 /// stays until a step of the model removes it, which covers arbitrarily slow clocks.
@@ -43,9 +53,11 @@ impl<C: ModelNode> NodeState<C> {
             node.cell.drop_key();
         }
 
+        // A client joins a queue by a release that carries a position.
         for nonce in waiters {
-            let queue = Op::Release { token: reservation(nonce), position: Some(PLACE) };
-            let _ = node.cell.apply(node.clock, &request(&queue), &mut |_| Notified::Skipped);
+            let join_queue =
+                Op::Release { token: reservation(nonce), position: Some(LISTENER_POSITION) };
+            let _ = node.cell.apply(node.clock, &request(&join_queue), &mut |_| Notified::Skipped);
         }
         node
     }
@@ -70,15 +82,16 @@ impl<C: ModelNode> NodeState<C> {
         self.quarantine > 0
     }
 
-    /// Returns the node after `op`, and its reply. The reply omits the key's remaining ttl, because
-    /// the model retries at any time anyway. `waiter` selects which of the notified waiters is
-    /// subscribed, counting from 1, with 0 for none. Returns `None` if `op` notifies fewer waiters
-    /// than that.
+    /// Returns the node after `op`, and its reply.
+    ///
+    /// A node notifies its waiters in turn until it finds one that is subscribed. `waiter` says
+    /// which one that is, counting from 1, or is [`NO_WAITER`]. Returns `None` if that choice is
+    /// impossible, because `op` notifies fewer waiters.
     pub(crate) fn apply(&self, op: &Op, waiter: u8) -> Option<(Self, Reply)> {
         let mut next = *self;
         if self.is_quarantined() && matches!(op, Op::Acquire { .. }) {
             let reply = Reply::Quarantined { remaining: Duration::from_millis(TICK_MS) };
-            return (waiter == 0).then_some((next, reply));
+            return if waiter == NO_WAITER { Some((next, reply)) } else { None };
         }
 
         let mut notified = 0;
@@ -87,19 +100,24 @@ impl<C: ModelNode> NodeState<C> {
             if notified == waiter { Notified::Delivered } else { Notified::Skipped }
         };
         let reply = match next.cell.apply(self.clock, &request(op), &mut notify) {
+            // The key's remaining ttl does not matter, because the model retries at any time.
             Reply::Rejected { fence, .. } => Reply::Rejected { remaining: None, fence },
             reply @ (Reply::Accepted { .. } | Reply::Unknown | Reply::Quarantined { .. }) => reply,
         };
 
-        (waiter <= notified).then_some((next, reply))
+        if waiter <= notified { Some((next, reply)) } else { None }
     }
 
     /// Whether the key may expire now. A reservation may expire at any time.
     fn may_expire(&self) -> bool {
         let is_reserved = self.owner().is_some_and(|owner| is_reservation(&owner));
-        is_reserved || self.cell.owner(self.clock + MARGIN_MS + 1).is_none()
+        // The worst clock uses up the whole margin for drift. Redis keeps a key through its last
+        // millisecond, hence the 1.
+        let fastest_clock = self.clock + MARGIN_MS + 1;
+        is_reserved || self.cell.owner(fastest_clock).is_none()
     }
 
+    /// Returns the node one tick later.
     pub(crate) fn tick(&self) -> Self {
         let mut next = *self;
         if self.quarantine != FOR_GOOD {
@@ -137,12 +155,12 @@ impl<C: ModelNode> NodeState<C> {
     }
 
     /// Returns a canonical form of the node, with clients renamed according to `names`.
-    pub(crate) fn dissect(&self, names: [u8; MAX_CLIENTS]) -> Vec<u64> {
-        let frame = Frame { epoch: NODE_EPOCH, now: self.clock, past: u64::MAX / 2 };
-        let mut parts = Dissector::new(frame, names);
-        self.cell.hash(&mut parts);
-        parts.scalars.push(self.quarantine.into());
-        parts.scalars
+    pub(crate) fn canonical_form(&self, names: [u8; MAX_CLIENTS]) -> Vec<u64> {
+        let frame = TimeFrame { epoch: NODE_EPOCH, now: self.clock, max_age: UNLIMITED_AGE };
+        let mut canonical = Dissector::new(frame, names);
+        self.cell.hash(&mut canonical);
+        canonical.scalars.push(self.quarantine.into());
+        canonical.scalars
     }
 }
 

@@ -1,4 +1,8 @@
 //! The models that are explored on every commit, and the larger ones that take a night.
+//!
+//! Each varies one of two bases: `Bounds::exclusion(nodes, clients)` checks mutual exclusion with
+//! bounded clocks, and `Bounds::fencing(nodes, clients)` checks fences with arbitrary clocks. Most
+//! add only one kind of fault, because each kind multiplies the number of states.
 
 use super::bounds::{Bounds, Fences, Keep, Reductions, Time};
 use crate::check::Invariant;
@@ -7,25 +11,25 @@ use crate::check::Invariant;
 #[must_use]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn every_commit() -> Vec<Bounds> {
-    let pair = || Bounds::exclusion(3, 2);
-    let fence = || Bounds::fencing(3, 2);
+    let exclusion = || Bounds::exclusion(3, 2);
+    let fencing = || Bounds::fencing(3, 2);
 
     vec![
-        pair(),
-        Bounds { validity_ticks: 4, quarantine_ticks: 4, ..pair() },
-        Bounds { crashes: 2, ..pair() },
-        Bounds { requests_twice: 1, replies_twice: 1, ..pair() },
-        Bounds { unknowns: 1, ..pair() },
-        Bounds { time: Time::TimedLate, ..pair() },
-        Bounds { extensions: 2, ..pair() },
-        everything(),
+        exclusion(),
+        Bounds { validity_ticks: 4, quarantine_ticks: 4, ..exclusion() },
+        Bounds { crashes: 2, ..exclusion() },
+        Bounds { requests_twice: 1, replies_twice: 1, ..exclusion() },
+        Bounds { unknowns: 1, ..exclusion() },
+        Bounds { time: Time::TimedLate, ..exclusion() },
+        Bounds { extensions: 2, ..exclusion() },
+        combined_faults(),
         Bounds::exclusion(4, 2),
-        fence(),
-        Bounds { requests_twice: 1, ..fence() },
-        Bounds { crashes: 1, keep: Keep::Fences, ..fence() },
-        Bounds { crashes: 1, keep: Keep::All, ..pair() },
-        Bounds { queues: true, ..pair() },
-        Bounds { queues: true, ..fence() },
+        fencing(),
+        Bounds { requests_twice: 1, ..fencing() },
+        Bounds { crashes: 1, keep: Keep::Fences, ..fencing() },
+        Bounds { crashes: 1, keep: Keep::All, ..exclusion() },
+        Bounds { queues: true, ..exclusion() },
+        Bounds { queues: true, ..fencing() },
         two_waiters(),
         Bounds {
             crashes: 1,
@@ -34,7 +38,10 @@ pub fn every_commit() -> Vec<Bounds> {
             cancels: false,
             ..two_waiters()
         },
-        Bounds { fences: Some(Fences { initial: [5, 1, 1, 0, 0], ..Fences::COUNTED }), ..fence() },
+        Bounds {
+            fences: Some(Fences { initial: [5, 1, 1, 0, 0], ..Fences::COUNTED }),
+            ..fencing()
+        },
         cleanup(),
     ]
 }
@@ -57,16 +64,20 @@ pub fn nightly() -> Vec<Bounds> {
 #[must_use]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn with_readers() -> Vec<Bounds> {
-    let exclusion = |bounds| Bounds {
+    let without_fence_checks = |bounds| Bounds {
         invariants: vec![Invariant::Witness, Invariant::Mutex],
-        ..with_roles(bounds)
+        ..without_client_symmetry(bounds)
     };
 
     vec![
-        exclusion(Bounds { crashes: 1, ..Bounds::exclusion(3, 2) }),
-        exclusion(Bounds { extensions: 1, requests_twice: 1, ..Bounds::exclusion(1, 3) }),
+        without_fence_checks(Bounds { crashes: 1, ..Bounds::exclusion(3, 2) }),
+        without_fence_checks(Bounds {
+            extensions: 1,
+            requests_twice: 1,
+            ..Bounds::exclusion(1, 3)
+        }),
         reader_and_writer(),
-        with_roles(Bounds::fencing(2, 3)),
+        without_client_symmetry(Bounds::fencing(2, 3)),
         only_readers(),
         poller_and_reader(),
     ]
@@ -74,13 +85,13 @@ pub fn with_readers() -> Vec<Bounds> {
 
 /// Returns a model that checks that a reader never gets the writer's fence, whatever clocks do.
 pub(crate) fn reader_and_writer() -> Bounds {
-    with_roles(Bounds::fencing(3, 2))
+    without_client_symmetry(Bounds::fencing(3, 2))
 }
 
 /// Returns a model in which two readers must agree on a fence, although each node starts with a
 /// different number.
 pub(crate) fn only_readers() -> Bounds {
-    with_roles(Bounds {
+    without_client_symmetry(Bounds {
         acquires: [0, 1, 1],
         fences: Some(Fences { initial: [5, 3, 1, 0, 0], ..Fences::COUNTED }),
         validity_ticks: 1,
@@ -92,17 +103,17 @@ pub(crate) fn only_readers() -> Bounds {
 
 /// Returns a model in which a writer listens or polls while a reader holds the lock.
 pub(crate) fn poller_and_reader() -> Bounds {
-    with_roles(Bounds { cancels: false, ..two_waiters() })
+    without_client_symmetry(Bounds { cancels: false, ..two_waiters() })
 }
 
 /// Switches off the symmetry of clients, because a reader and a writer are not interchangeable.
-fn with_roles(bounds: Bounds) -> Bounds {
+fn without_client_symmetry(bounds: Bounds) -> Bounds {
     Bounds { reductions: Reductions { clients: false, ..bounds.reductions }, ..bounds }
 }
 
 /// Three nodes and two clients, with a fence, an extension, a crash and a request that arrives
 /// twice.
-fn everything() -> Bounds {
+fn combined_faults() -> Bounds {
     let mut invariants = Bounds::exclusion(3, 2).invariants;
     invariants.extend([Invariant::FenceUnique, Invariant::FenceOrder]);
     Bounds {

@@ -1,4 +1,8 @@
-//! The shortest way to a violation, step by step, in sentences and as events.
+//! Turns a violation that the model checker has found into a counterexample for people: a *story*.
+//!
+//! The search yields only the fingerprints (hashes) of the states on the way. This module replays
+//! the moves between them, and the `narrator` describes each as a sentence and as events for a
+//! timeline.
 
 mod narrator;
 
@@ -7,7 +11,7 @@ use std::fmt;
 use redlatch_core::Token;
 
 use self::narrator::Narrator;
-use super::space::{Memo, Move, Space, State};
+use super::space::{Cache, Move, Space, State};
 use crate::check::Invariant;
 use crate::clock::TrueTime;
 use crate::history::{History, Process, What};
@@ -41,13 +45,13 @@ impl fmt::Display for Story {
 
 /// A step that violates an invariant, with the fingerprints of the states before and after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Breach {
+pub(crate) struct ViolatingStep {
     pub(crate) invariant: Invariant,
     pub(crate) to: u64,
     pub(crate) from: u64,
 }
 
-/// The lease that the last step of a story grants.
+/// A lease that a client was granted.
 #[derive(Clone, Copy, Debug)]
 struct Grant {
     client: u8,
@@ -55,30 +59,30 @@ struct Grant {
     fence: u64,
 }
 
-/// Builds the story that follows `path` and ends with the step of `breach`.
+/// Builds the story that follows `path` and ends with `violating_step`.
 pub(crate) fn build<M: ModelClient, C: ModelNode>(
     space: &Space<M, C>,
     path: &[u64],
-    breach: &Breach,
+    violating_step: &ViolatingStep,
 ) -> Story {
-    let invariant = breach.invariant;
+    let invariant = violating_step.invariant;
     let mut state = space.initial();
-    let mut memo = Memo::default();
+    let mut cache = Cache::default();
     let mut narrator = Narrator::new(space);
 
     // The search keeps only fingerprints, so the steps between them have to be found again.
     for &to in path.iter().skip(1) {
-        let taken = find_step(space, &state, &mut memo, |next, broken| {
-            broken.is_none() && space.fingerprint(next) == to
+        let taken = find_step(space, &state, &mut cache, |next, violated| {
+            violated.is_none() && space.fingerprint(next) == to
         });
         let Some((step, next)) = taken else { break };
         narrator.describe_step(&state, &next, step);
         state = next;
     }
 
-    let last = find_step(space, &state, &mut memo, |next, broken| {
-        let broken = broken.or_else(|| space.broken(next));
-        broken == Some(invariant) && space.fingerprint(next) == breach.to
+    let last = find_step(space, &state, &mut cache, |next, violated| {
+        let violated = violated.or_else(|| space.check_state(next));
+        violated == Some(invariant) && space.fingerprint(next) == violating_step.to
     });
     let mut granted = None;
     if let Some((step, next)) = last {
@@ -93,22 +97,23 @@ pub(crate) fn build<M: ModelClient, C: ModelNode>(
     Story { invariant, end, steps, history }
 }
 
-/// Returns the first step from `state` whose result satisfies `wanted`.
+/// Returns the first step from `state` whose result satisfies `is_wanted`.
 fn find_step<M: ModelClient, C: ModelNode>(
     space: &Space<M, C>,
     state: &State,
-    memo: &mut Memo,
-    wanted: impl Fn(&State, Option<Invariant>) -> bool,
+    cache: &mut Cache,
+    is_wanted: impl Fn(&State, Option<Invariant>) -> bool,
 ) -> Option<(Move, State)> {
     let mut found = None;
-    space.successors(state, memo, |step, next, broken| {
-        if found.is_none() && wanted(&next, broken) {
+    space.successors(state, cache, |step, next, violated| {
+        if found.is_none() && is_wanted(&next, violated) {
             found = Some((step, next));
         }
     });
     found
 }
 
+/// Returns the lease that `step` grants, if any.
 fn granted_by<M: ModelClient, C: ModelNode>(
     space: &Space<M, C>,
     state: &State,
@@ -125,34 +130,22 @@ fn granted_by<M: ModelClient, C: ModelNode>(
 fn describe_violation<M: ModelClient, C: ModelNode>(
     space: &Space<M, C>,
     state: &State,
-    broken: Invariant,
+    violated: Invariant,
     granted: Option<Grant>,
 ) -> String {
-    let clients = (0..).zip(&state.clients[..space.bounds.clients]);
-    let believers: Vec<(u8, Token)> = clients
-        .filter_map(|(client, number)| Some((client, space.client(*number).belief?.token)))
-        .collect();
-    let majority = space.bounds.majority();
-    let count = space.bounds.nodes;
+    let holders = holders(space, state);
     let largest = state.largest_fence();
 
-    match (broken, granted) {
+    match (violated, granted) {
         (Invariant::Witness, _) => {
-            let granted = granted.map(|grant| (grant.client, grant.token));
-            let mut holders = believers.into_iter().chain(granted);
-            let is_unbacked = |(_, token): &(u8, Token)| space.witnesses(state, token) < majority;
-            let Some((client, token)) = holders.find(is_unbacked) else {
-                return broken.rule().to_owned();
-            };
-
-            let backers = space.witnesses(state, &token);
-            format!(
-                "c{client} believes that it holds the lock, but only {backers} of {count} nodes \
-                 back it ({majority} needed)"
-            )
+            // The last step may have granted a lease that has already expired.
+            let mut grants = holders.into_iter().chain(granted);
+            let description = grants.find_map(|grant| describe_if_unbacked(space, state, grant));
+            description.unwrap_or_else(|| violated.rule().to_owned())
         }
         (Invariant::Mutex, _) => {
-            let names: Vec<_> = believers.iter().map(|(client, _)| format!("c{client}")).collect();
+            let names: Vec<_> =
+                holders.iter().map(|Grant { client, .. }| format!("c{client}")).collect();
             format!("{} believe at once that they hold the lock", names.join(" and "))
         }
         (Invariant::FenceUnique, Some(Grant { client, fence, .. })) => {
@@ -161,7 +154,7 @@ fn describe_violation<M: ModelClient, C: ModelNode>(
         (Invariant::FenceOrder, Some(Grant { client, fence, .. })) => format!(
             "c{client} is granted fence {fence}, but fence {largest} was granted before it asked"
         ),
-        (Invariant::HoldOrder, _) if believers.iter().all(|(_, token)| token.is_shared()) => {
+        (Invariant::HoldOrder, _) if holders.iter().all(|grant| grant.token.is_shared()) => {
             format!("a client reads with another fence than {largest}, which was granted")
         }
         (Invariant::HoldOrder, _) => {
@@ -174,6 +167,37 @@ fn describe_violation<M: ModelClient, C: ModelNode>(
         (Invariant::Termination, _) => {
             "an operation is under way that no timer will ever end".to_owned()
         }
-        _ => broken.rule().to_owned(),
+        _ => violated.rule().to_owned(),
     }
+}
+
+/// Returns the leases that clients believe they hold.
+fn holders<M: ModelClient, C: ModelNode>(space: &Space<M, C>, state: &State) -> Vec<Grant> {
+    let mut holders = Vec::new();
+    for (client, &id) in (0..).zip(&state.clients[..space.bounds.clients]) {
+        if let Some(belief) = space.client(id).belief {
+            holders.push(Grant { client, token: belief.token, fence: belief.fence.into() });
+        }
+    }
+    holders
+}
+
+/// Describes a lease that too few nodes back. Returns `None` if a majority does.
+fn describe_if_unbacked<M: ModelClient, C: ModelNode>(
+    space: &Space<M, C>,
+    state: &State,
+    grant: Grant,
+) -> Option<String> {
+    let backers = space.count_backers(state, &grant.token);
+    let majority = space.bounds.majority();
+    if backers >= majority {
+        return None;
+    }
+
+    let client = grant.client;
+    let count = space.bounds.nodes;
+    Some(format!(
+        "c{client} believes that it holds the lock, but only {backers} of {count} nodes back it \
+         ({majority} needed)"
+    ))
 }

@@ -1,4 +1,7 @@
-//! The content of a report.
+//! The content of a report: one run of the harness, which is called a *case*.
+//!
+//! Each *tier* of testing, such as the simulator or the model checker, converts its result to a
+//! [`Case`]. The timeline page and the JUnit file are made from that alone.
 
 use std::time::Duration;
 
@@ -131,7 +134,7 @@ impl Fault {
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub fn new(target: Target, kind: FaultKind, clients: u8, nodes: u8) -> Self {
-        let who = match target {
+        let processes = match target {
             Target::Node(node) => vec![Process::Node(node)],
             Target::Client(client) => vec![Process::Client(client)],
             Target::Link(client, node) => vec![Process::Client(client), Process::Node(node)],
@@ -142,6 +145,6 @@ impl Fault {
             }
         };
 
-        Self { who, text: format!("{target}: {kind}"), effect: kind.effect() }
+        Self { who: processes, text: format!("{target}: {kind}"), effect: kind.effect() }
     }
 }

@@ -1,4 +1,4 @@
-//! The files of a case.
+//! Writes the report of one run (a [`Case`]) into a folder. The parent module describes each file.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};

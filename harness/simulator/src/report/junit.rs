@@ -1,4 +1,6 @@
-//! JUnit XML, as CI systems read it.
+//! Writes the results of the harness as JUnit XML for CI systems, with one test case per scenario.
+//!
+//! A violation becomes a JUnit failure, and an inconclusive run a JUnit error.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -27,7 +29,7 @@ pub struct Outcome {
     pub name: String,
     /// The duration of the run.
     pub elapsed: Duration,
-    /// The outcome.
+    /// The verdict on the scenario.
     pub told: CaseResult,
     /// The files to attach to the test case.
     pub attachments: Vec<PathBuf>,
@@ -88,6 +90,7 @@ impl Outcome {
         case.set_classname(format!("redlatch.{}", self.tier));
         case.set_time(self.elapsed);
 
+        // Jenkins and GitLab find attachments by this markup in a test's output.
         if !self.attachments.is_empty() {
             let line = |path: &PathBuf| format!("[[ATTACHMENT|{}]]\n", path.display());
             case.set_system_out(self.attachments.iter().map(line).collect::<String>());
@@ -142,6 +145,6 @@ pub fn junit(suite: &Suite) -> String {
 
 fn one_line(text: &str) -> String {
     // XML cannot represent these characters.
-    let is_illegal = |it: char| it.is_control() || matches!(it, '\u{fffe}' | '\u{ffff}');
+    let is_illegal = |c: char| c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}');
     text.split_whitespace().collect::<Vec<_>>().join(" ").replace(is_illegal, "\u{fffd}")
 }

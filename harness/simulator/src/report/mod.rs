@@ -29,6 +29,7 @@
 //! around the picture.
 
 mod case;
+mod excerpt;
 #[cfg(feature = "junit")]
 mod files;
 #[cfg(feature = "junit")]

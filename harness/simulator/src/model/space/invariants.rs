@@ -1,8 +1,12 @@
-//! Checks the invariants in the states and steps of a model.
+//! Checks the invariants in the states and steps of a model. [`Invariant`] defines each of them.
+//!
+//! A client *believes* in a lease until it ends by the client's clock. A node *backs* the lease if
+//! it would give the lock to no other client. The *floor* of an acquire is the number that its
+//! fence must exceed, given the grants before it began.
 
-use redlatch_core::Token;
+use redlatch_core::{Lease, Token};
 
-use super::{Memo, Space, State, narrow};
+use super::{Belief, Cache, ClientEntry, Space, State, fence_to_u32};
 use crate::check::{Invariant, Situation};
 use crate::model::bounds::MAX_GRANTS;
 use crate::model::client::{Effects, client_of};
@@ -18,15 +22,26 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         self.bounds.fences.is_some() && self.checks(invariant)
     }
 
+    /// Returns the floor for an acquire that `client` begins in `state`.
+    pub(super) fn fence_floor(&self, state: &State, client: usize) -> u32 {
+        let largest = state.largest_fence();
+        if !self.is_reader[client] {
+            return largest;
+        }
+
+        // A reader may repeat the fence of another reader, but not that of a writer.
+        largest.saturating_sub(1).max(state.largest_writer_fence())
+    }
+
     /// Records the effects of an input, and returns the invariant that they violate, if any.
     pub(super) fn check_effects(
         &self,
         state: &mut State,
         client: usize,
         effects: &Effects,
-        memo: &mut Memo,
+        cache: &mut Cache,
     ) -> Option<Invariant> {
-        memo.coverage = memo.coverage.union(effects.coverage);
+        cache.coverage = cache.coverage.union(effects.coverage);
 
         let is_rejected_alone =
             effects.coverage.contains(Situation::Contended) && self.bounds.clients == 1;
@@ -34,21 +49,35 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
             return Some(Invariant::Progress);
         }
 
-        let floor = state.floors[client];
-        if self.client(state.clients[client]).state.is_at_rest() {
-            state.floors[client] = 0;
+        // A floor that outlived its acquire would keep equal states apart.
+        let floor = state.fence_floors[client];
+        if !self.client(state.clients[client]).state.is_acquiring() {
+            state.fence_floors[client] = 0;
         }
 
         let lease = effects.granted?;
+        self.check_grant(state, client, &lease, floor)
+    }
+
+    /// Checks that a majority backs a new lease, and that its fence is new and above `floor`.
+    fn check_grant(
+        &self,
+        state: &mut State,
+        client: usize,
+        lease: &Lease,
+        floor: u32,
+    ) -> Option<Invariant> {
         if self.checks(Invariant::Witness) && !self.is_backed(state, &lease.token) {
             return Some(Invariant::Witness);
         }
 
-        let fence = narrow(lease.fence?.get());
-        state.floors[client] = 0;
+        let fence = fence_to_u32(lease.fence?.get());
+        state.fence_floors[client] = 0;
+
+        // Only readers may have the same fence.
         let is_shared = lease.token.is_shared();
-        let is_repeated =
-            state.granted.contains(&fence) || (!is_shared && state.read.contains(&fence));
+        let is_repeated = state.writer_fences.contains(&fence)
+            || (!is_shared && state.reader_fences.contains(&fence));
         if self.checks_fences(Invariant::FenceUnique) && is_repeated {
             return Some(Invariant::FenceUnique);
         }
@@ -63,69 +92,89 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
     /// Records only the fences that later checks need. Keeping more would multiply the states.
     fn record_fence(&self, state: &mut State, client: usize, fence: u32, is_shared: bool) {
         if is_shared {
-            state.read[client] = fence;
+            state.reader_fences[client] = fence;
         } else if self.checks_fences(Invariant::FenceUnique) {
             // The last slot is free, unless a client got more grants than it asked for.
-            state.granted[MAX_GRANTS - 1] = fence;
-            state.granted.sort_unstable_by(|a, b| b.cmp(a));
+            state.writer_fences[MAX_GRANTS - 1] = fence;
+            state.writer_fences.sort_unstable_by(|a, b| b.cmp(a));
         } else if self.checks_fences(Invariant::FenceOrder)
             || self.checks_fences(Invariant::HoldOrder)
         {
-            state.granted[0] = state.granted[0].max(fence);
+            state.writer_fences[0] = state.writer_fences[0].max(fence);
         }
     }
 
     fn is_backed(&self, state: &State, token: &Token) -> bool {
-        self.witnesses(state, token) >= self.bounds.majority()
+        self.count_backers(state, token) >= self.bounds.majority()
     }
 
     /// Counts the nodes that back `token`: those that store it or are quarantined.
-    pub(crate) fn witnesses(&self, state: &State, token: &Token) -> usize {
-        let nodes = state.nodes[..self.bounds.nodes].iter().map(|&number| self.node(number));
+    pub(crate) fn count_backers(&self, state: &State, token: &Token) -> usize {
+        let nodes = state.nodes[..self.bounds.nodes].iter().map(|&id| self.node(id));
         nodes.filter(|entry| entry.state.has(token) || entry.state.is_quarantined()).count()
     }
 
     /// Returns an invariant that `state` violates, if any.
-    pub(crate) fn broken(&self, state: &State) -> Option<Invariant> {
-        let clients = || state.clients[..self.bounds.clients].iter().map(|&c| self.client(c));
-        let beliefs = || clients().filter_map(|client| client.belief);
-
-        let has_writer = beliefs().any(|belief| !belief.token.is_shared());
-        let has_conflict = has_writer && beliefs().count() > 1;
-        if has_conflict && self.checks(Invariant::Mutex) {
+    pub(crate) fn check_state(&self, state: &State) -> Option<Invariant> {
+        if self.has_conflicting_holders(state) && self.checks(Invariant::Mutex) {
             return Some(Invariant::Mutex);
         }
 
-        for belief in beliefs() {
+        for belief in self.beliefs(state) {
             if self.checks(Invariant::Witness) && !self.is_backed(state, &belief.token) {
                 return Some(Invariant::Witness);
             }
-
-            let is_overtaken = || match belief.token.is_shared() {
-                true if self.shares_fences => beliefs().any(|other| other.fence > belief.fence),
-                true => belief.fence <= state.granted[0],
-                false => belief.fence < state.largest_fence(),
-            };
-            if self.checks_fences(Invariant::HoldOrder) && is_overtaken() {
+            if self.checks_fences(Invariant::HoldOrder) && self.has_stale_fence(state, belief) {
                 return Some(Invariant::HoldOrder);
             }
         }
 
-        if self.checks(Invariant::Termination) && clients().any(|client| client.stuck) {
+        if self.checks(Invariant::Termination)
+            && self.client_entries(state).any(|client| client.is_stuck)
+        {
             return Some(Invariant::Termination);
         }
-        if self.checks(Invariant::NoGhost) && self.has_ghost(state) {
+        if self.checks(Invariant::NoGhost) && self.has_orphaned_key(state) {
             return Some(Invariant::NoGhost);
         }
         None
     }
 
+    /// Whether a writer and any other client both believe that they hold the lock.
+    fn has_conflicting_holders(&self, state: &State) -> bool {
+        let has_writer = self.beliefs(state).any(|belief| !belief.token.is_shared());
+        has_writer && self.beliefs(state).count() > 1
+    }
+
+    /// Whether another grant has overtaken the fence of a lease that is still held.
+    fn has_stale_fence(&self, state: &State, belief: Belief) -> bool {
+        let is_writer = !belief.token.is_shared();
+        if is_writer {
+            belief.fence < state.largest_fence()
+        } else if self.shares_fences {
+            self.beliefs(state).any(|other| other.fence > belief.fence)
+        } else {
+            belief.fence <= state.largest_writer_fence()
+        }
+    }
+
     /// Whether a node has the key of a client that has nothing under way.
-    fn has_ghost(&self, state: &State) -> bool {
-        state.nodes[..self.bounds.nodes].iter().any(|&number| {
-            let owner = self.node(number).owner.map(|owner| usize::from(client_of(&owner)));
-            let client = owner.and_then(|client| state.clients.get(client));
-            client.is_some_and(|&number| self.client(number).quiet)
-        })
+    fn has_orphaned_key(&self, state: &State) -> bool {
+        for &node_id in &state.nodes[..self.bounds.nodes] {
+            let Some(token) = self.node(node_id).owner else { continue };
+            let owner = usize::from(client_of(&token));
+            if state.clients.get(owner).is_some_and(|&id| self.client(id).is_quiescent) {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn client_entries(&self, state: &State) -> impl Iterator<Item = &ClientEntry<M>> {
+        state.clients[..self.bounds.clients].iter().map(|&id| self.client(id))
+    }
+
+    fn beliefs(&self, state: &State) -> impl Iterator<Item = Belief> {
+        self.client_entries(state).filter_map(|client| client.belief)
     }
 }

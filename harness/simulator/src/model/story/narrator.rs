@@ -1,4 +1,8 @@
-//! Describes the steps of a model, in sentences and as events.
+//! Describes each step of the model checker's counterexample, as a sentence and as events.
+//!
+//! A sentence begins with the move, and goes on with its consequences: "c0 asks for the lock, sends
+//! acquire to n0". The model does not record consequences, so the narrator finds them by comparing
+//! each client and node before and after the step. The events feed the timeline of a report.
 
 use std::fmt;
 
@@ -9,13 +13,14 @@ use super::STEP;
 use crate::clock::TrueTime;
 use crate::history::{Answered, Asked, History, Process, TokenName, What, answer_of};
 use crate::model::bounds::TICK_MS;
-use crate::model::client::{Act, Message, client_of};
-use crate::model::space::{ClientEntry, How, Move, Space, State, Step};
+use crate::model::client::{Action, Delivery, Message, client_of};
+use crate::model::node::FOREIGN_CLIENT;
+use crate::model::space::{ClientEntry, Move, Space, State, Step};
 use crate::system::{ModelClient, ModelNode, Request as _};
 
 /// A time after the end of every story, for keys, leases and quarantines whose end is not known
 /// yet.
-const OPEN: TrueTime = STEP * 1_000;
+const OPEN_ENDED: TrueTime = STEP * 1_000;
 
 /// A request that a client has sent, with its number in the history.
 #[derive(Clone, Copy, Debug)]
@@ -24,11 +29,17 @@ struct Sent {
     node: u8,
     op: Op,
     number: u32,
-    is_carried_out: bool,
+    status: Status,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Status {
+    Pending,
+    Executed,
 }
 
 impl Sent {
-    fn is_of(&self, client: u8, message: &Message) -> bool {
+    fn matches(&self, client: u8, message: &Message) -> bool {
         self.client == client && self.node == message.node && self.op == message.op
     }
 }
@@ -63,49 +74,27 @@ impl<'a, M: ModelClient, C: ModelNode> Narrator<'a, M, C> {
     }
 
     /// Notes an event, and continues the sentence with what `process` does.
-    fn record(&mut self, process: Process, what: What, words: fmt::Arguments<'_>) {
-        self.history.note(self.now(), process, what);
+    fn record(&mut self, process: Process, event: What, clause: fmt::Arguments<'_>) {
+        self.history.note(self.now(), process, event);
 
-        let is_same = self.subject.replace(process) == Some(process);
-        let text = if is_same { format!(", {words}") } else { format!("; {process} {words}") };
+        let has_same_subject = self.subject == Some(process);
+        self.subject = Some(process);
+        let text =
+            if has_same_subject { format!(", {clause}") } else { format!("; {process} {clause}") };
         self.sentence.push_str(&text);
     }
 
     /// Describes the step from `before` to `after`.
     pub(super) fn describe_step(&mut self, before: &State, after: &State, step: Move) {
-        let space = self.space;
+        self.describe_move(before, after, step);
 
-        // First what happens, and then how it changes each client and node.
-        let mut own = None;
-        match step {
-            Move::Client { client, step } => {
-                let entry = space.client(before.clients[usize::from(client)]);
-                own = space.steps(entry).get(usize::from(step)).map(|step| (client, step));
-                if let Some((client, step)) = own {
-                    self.describe_act(client, entry, step.act);
-                }
-            }
-            Move::Carry { client, place, how, waiter } => {
-                let entry = space.client(before.clients[usize::from(client)]);
-                if let Some(message) = entry.state.messages.get(usize::from(place)) {
-                    let node = usize::from(message.node);
-                    let applied = space.node(before.nodes[node]).state.apply(&message.op, waiter);
-                    if let Some((_, reply)) = applied {
-                        self.describe_carried_out(client, message, how, &reply);
-                    }
-                }
-            }
-            Move::Crash { node } => self.describe_crash(after, node),
-            Move::Expire { .. } => {}
-            Move::Tick => self.sentence = format!("; {TICK_MS} ms passes"),
+        for client in 0..self.space.bounds.clients as u8 {
+            let old = self.client_in(before, client);
+            let new = self.client_in(after, client);
+            self.describe_lease_change(client, old, new, self.step_of(client, before, step));
+            self.describe_new_requests(client, old, new);
         }
-
-        for client in 0..space.bounds.clients as u8 {
-            let entry = |state: &State| space.client(state.clients[usize::from(client)]);
-            let step = own.filter(|(other, _)| *other == client).map(|(_, step)| step);
-            self.describe_client(client, entry(before), entry(after), step);
-        }
-        for node in 0..space.bounds.nodes {
+        for node in 0..self.space.bounds.nodes {
             self.describe_node(before, after, node);
         }
 
@@ -114,36 +103,81 @@ impl<'a, M: ModelClient, C: ModelNode> Narrator<'a, M, C> {
         self.subject = None;
     }
 
+    /// Describes the move itself, without its consequences.
+    fn describe_move(&mut self, before: &State, after: &State, step: Move) {
+        match step {
+            Move::Client { client, .. } => {
+                if let Some(client_step) = self.step_of(client, before, step) {
+                    self.describe_action(
+                        client,
+                        self.client_in(before, client),
+                        client_step.action,
+                    );
+                }
+            }
+            Move::Execute { client, index, delivery, waiter } => {
+                let messages = &self.client_in(before, client).state.messages;
+                let Some(message) = messages.get(usize::from(index)) else { return };
+
+                // A move does not store its reply, so execute the request again.
+                let node = self.space.node(before.nodes[usize::from(message.node)]);
+                if let Some((_, reply)) = node.state.apply(&message.op, waiter) {
+                    self.describe_execution(client, message, delivery, &reply);
+                }
+            }
+            Move::Crash { node } => self.describe_crash(after, node),
+            // `describe_node` reports that the key is gone.
+            Move::Expire { .. } => {}
+            Move::Tick => self.sentence = format!("; {TICK_MS} ms passes"),
+        }
+    }
+
+    fn client_in(&self, state: &State, client: u8) -> &'a ClientEntry<M> {
+        self.space.client(state.clients[usize::from(client)])
+    }
+
+    /// Returns the step that `client` takes in a move, or `None` if the move is not this client's.
+    fn step_of(&self, client: u8, before: &State, step: Move) -> Option<&'a Step> {
+        let Move::Client { client: actor, step: index } = step else { return None };
+        if actor != client {
+            return None;
+        }
+        self.space.steps(self.client_in(before, client)).get(usize::from(index))
+    }
+
     fn describe_crash(&mut self, after: &State, node: u8) {
         let process = Process::Node(node);
         self.record(process, What::Crashed, format_args!("crashes"));
         self.record(process, What::Restarted, format_args!("is back"));
 
         if self.space.node(after.nodes[usize::from(node)]).state.is_quarantined() {
-            let quarantined = What::Quarantined { until: OPEN };
+            let quarantined = What::Quarantined { until: OPEN_ENDED };
             self.record(process, quarantined, format_args!("does not vote for a while"));
         }
     }
 
-    fn describe_act(&mut self, client: u8, entry: &ClientEntry<M>, act: Act) {
+    fn describe_action(&mut self, client: u8, entry: &ClientEntry<M>, action: Action) {
         let process = Process::Client(client);
-        match act {
-            Act::Acquire => {
+        match action {
+            Action::Acquire => {
                 let acquire = What::Acquire { resource: 0, acquire: entry.state.app.acquires + 1 };
                 self.record(process, acquire, format_args!("asks for the lock"));
             }
-            Act::Extend => self.record(process, What::Extend, format_args!("asks for more time")),
-            Act::Release => self.record(process, What::Release, format_args!("gives up the lock")),
-            Act::Timer => self.sentence = format!("; a timer of c{client} fires"),
-            Act::Notified { node } => {
+            Action::Extend => {
+                self.record(process, What::Extend, format_args!("asks for more time"))
+            }
+            Action::Release => {
+                self.record(process, What::Release, format_args!("gives up the lock"))
+            }
+            Action::Timer => self.sentence = format!("; a timer of c{client} fires"),
+            Action::Notified { node } => {
                 let token = TokenName { client, acquire: entry.state.app.acquires, attempt: 0 };
                 let notified = What::Notified { node, token };
                 self.record(process, notified, format_args!("is notified by n{node}"));
             }
-            Act::TakeReplies { others, last } => {
-                let earlier = (0..u32::BITS as u8).filter(|place| (others >> place) & 1 == 1);
-                for place in earlier.chain([last]) {
-                    if let Some(message) = entry.state.messages.get(usize::from(place)) {
+            Action::ReceiveReplies { silent, last } => {
+                for index in silent.indices().chain([usize::from(last)]) {
+                    if let Some(message) = entry.state.messages.get(index) {
                         self.describe_reply(client, message);
                     }
                 }
@@ -151,25 +185,26 @@ impl<'a, M: ModelClient, C: ModelNode> Narrator<'a, M, C> {
         }
     }
 
-    /// Describes how a step changes a client's belief and messages. `own` is the step, if
-    /// it was this client's.
-    fn describe_client(
+    /// Describes a lease that was granted, extended or lost. `client_step` is `None` unless the
+    /// client itself has moved.
+    fn describe_lease_change(
         &mut self,
         client: u8,
         before: &ClientEntry<M>,
         after: &ClientEntry<M>,
-        own: Option<&Step>,
+        client_step: Option<&Step>,
     ) {
         let process = Process::Client(client);
-        let gives_up = own.is_some_and(|step| step.act == Act::Release);
+        let is_release = client_step.is_some_and(|step| step.action == Action::Release);
 
         match (before.state.belief(), after.state.belief()) {
-            (None, Some(lease)) => self.describe_granted(client, &lease, OPEN),
+            (None, Some(lease)) => self.describe_granted(client, &lease, OPEN_ENDED),
             (Some(old), Some(new)) if old.valid_until < new.valid_until => {
-                let extended = What::Extended { token: TokenName::of(&new.token), until: OPEN };
+                let extended =
+                    What::Extended { token: TokenName::of(&new.token), until: OPEN_ENDED };
                 self.record(process, extended, format_args!("may keep the lock for longer"));
             }
-            (Some(old), None) if !gives_up => {
+            (Some(old), None) if !is_release => {
                 let lost = What::Lost { token: TokenName::of(&old.token) };
                 self.record(
                     process,
@@ -180,15 +215,14 @@ impl<'a, M: ModelClient, C: ModelNode> Narrator<'a, M, C> {
             (Some(_), _) => {}
             // The step may have granted a lease that has already expired.
             (None, None) => {
-                if let Some(lease) = own.and_then(|step| step.effects.granted) {
+                if let Some(lease) = client_step.and_then(|step| step.effects.granted) {
                     self.describe_granted(client, &lease, self.now());
                 }
             }
         }
-
-        self.describe_new_requests(client, before, after);
     }
 
+    /// Describes the requests that are pending after the step, but were not before it.
     fn describe_new_requests(
         &mut self,
         client: u8,
@@ -199,14 +233,15 @@ impl<'a, M: ModelClient, C: ModelNode> Narrator<'a, M, C> {
         for (_, message) in after.state.requests() {
             let is_same = |old: &&Message| old.node == message.node && old.op == message.op;
             match old.iter().position(is_same) {
-                Some(place) => {
-                    old.swap_remove(place);
+                Some(index) => {
+                    old.swap_remove(index);
                 }
                 None => self.describe_sent(client, message),
             }
         }
     }
 
+    /// Describes the changes to a node's key, fence number and quarantine.
     fn describe_node(&mut self, before: &State, after: &State, node: usize) {
         let process = Process::Node(node as u8);
         let old = self.space.node(before.nodes[node]);
@@ -214,7 +249,7 @@ impl<'a, M: ModelClient, C: ModelNode> Narrator<'a, M, C> {
 
         if old.owner != new.owner {
             let owner = new.owner.map(|token| TokenName::of(&token));
-            let until = if owner.is_some() { OPEN } else { 0 };
+            let until = if owner.is_some() { OPEN_ENDED } else { 0 };
             let key = What::Key { resource: 0, owner, until };
             match new.owner {
                 Some(token) if is_reservation(&token) => {
@@ -222,7 +257,7 @@ impl<'a, M: ModelClient, C: ModelNode> Narrator<'a, M, C> {
                     self.record(process, key, format_args!("reserves the key for c{waiter}"));
                 }
                 Some(token) => {
-                    self.record(process, key, format_args!("has the key of {}", name(&token)))
+                    self.record(process, key, format_args!("has the key of {}", token_name(&token)))
                 }
                 None => self.record(process, key, format_args!("has no key any more")),
             }
@@ -248,7 +283,7 @@ impl<'a, M: ModelClient, C: ModelNode> Narrator<'a, M, C> {
 
         let granted = What::Granted { token: TokenName::of(&lease.token), fence, until };
         let with_fence = if fence > 0 { format!(" with fence {fence}") } else { String::new() };
-        let too_late = if until == OPEN { "" } else { ", though its time is over" };
+        let too_late = if until == OPEN_ENDED { "" } else { ", though its time is over" };
         self.record(
             Process::Client(client),
             granted,
@@ -258,64 +293,70 @@ impl<'a, M: ModelClient, C: ModelNode> Narrator<'a, M, C> {
 
     fn describe_sent(&mut self, client: u8, message: &Message) {
         // Do not report a request again while it is still pending.
-        let is_same = |sent: &&Sent| sent.is_of(client, message);
-        if self.sent.iter().filter(is_same).any(|sent| !sent.is_carried_out) {
+        let is_same = |sent: &&Sent| sent.matches(client, message);
+        if self.sent.iter().filter(is_same).any(|sent| sent.status == Status::Pending) {
             return;
         }
 
         let number = self.sent.len() as u32;
         let copy = self.sent.iter().filter(is_same).count() as u8;
         let Message { node, op, .. } = *message;
-        self.sent.push(Sent { client, node, op, number, is_carried_out: false });
+        self.sent.push(Sent { client, node, op, number, status: Status::Pending });
 
         let asked = message.request().asked();
         let token = message.request().token();
         let sent = What::Sent { message: number, node, asked, token: TokenName::of(&token), copy };
         let again = if copy > 0 { " again" } else { "" };
-        let words = format_args!("sends {} to n{node}{again}", command(asked));
-        self.record(Process::Client(client), sent, words);
+        let clause = format_args!("sends {} to n{node}{again}", command_name(asked));
+        self.record(Process::Client(client), sent, clause);
     }
 
-    fn describe_carried_out(&mut self, client: u8, message: &Message, how: How, reply: &Reply) {
-        let number = self.number(client, message, false);
+    fn describe_execution(
+        &mut self,
+        client: u8,
+        message: &Message,
+        delivery: Delivery,
+        reply: &Reply,
+    ) {
+        let number = self.request_number(client, message, Status::Pending);
         let asked = message.request().asked();
-        let command = command(asked);
+        let command = command_name(asked);
 
-        if how == How::NotYet {
+        if delivery == Delivery::ErrorWhilePending {
             let unknown = What::Answer { message: number, answered: Answered::Unknown };
-            let words = format_args!("gets an error for its {command} to n{}", message.node);
-            self.record(Process::Client(client), unknown, words);
+            let clause = format_args!("gets an error for its {command} to n{}", message.node);
+            self.record(Process::Client(client), unknown, clause);
             return;
         }
 
         if let Some(sent) = self.sent.iter_mut().find(|sent| sent.number == number) {
-            sent.is_carried_out = true;
+            sent.status = Status::Executed;
         }
 
         let (answered, fence) = answer_of(reply);
         let executed = What::Executed { message: number, asked, answered, fence };
-        let twice = if how == How::ReplyTwice { ", twice" } else { "" };
-        let token = name(&message.request().token());
-        let answer = answer(answered, fence);
+        let twice = if delivery == Delivery::ReplyTwice { ", twice" } else { "" };
+        let token = token_name(&message.request().token());
+        let answer = answer_text(answered, fence);
         self.record(
             Process::Node(message.node),
             executed,
             format_args!("runs {command} of {token} and answers {answer}{twice}"),
         );
 
-        if how == How::RequestTwice {
+        if delivery == Delivery::RequestTwice {
             self.describe_sent(client, message);
         }
     }
 
     fn describe_reply(&mut self, client: u8, message: &Message) {
         let Some(reply) = &message.reply else { return };
-        let number = self.number(client, message, true);
+        let number = self.request_number(client, message, Status::Executed);
         let (answered, fence) = answer_of(reply);
 
         let node = message.node;
-        let command = command(message.request().asked());
-        let answer = answer(answered, fence);
+        let command = command_name(message.request().asked());
+        let answer = answer_text(answered, fence);
         self.record(
             Process::Client(client),
             What::Answer { message: number, answered },
@@ -324,14 +365,13 @@ impl<'a, M: ModelClient, C: ModelNode> Narrator<'a, M, C> {
     }
 
     /// Returns the history's number for the request that `message` is, or replies to.
-    fn number(&self, client: u8, message: &Message, is_carried_out: bool) -> u32 {
-        let is_wanted =
-            |sent: &&Sent| sent.is_of(client, message) && sent.is_carried_out == is_carried_out;
+    fn request_number(&self, client: u8, message: &Message, status: Status) -> u32 {
+        let is_wanted = |sent: &&Sent| sent.matches(client, message) && sent.status == status;
         self.sent.iter().find(is_wanted).map_or(u32::MAX, |sent| sent.number)
     }
 }
 
-const fn command(asked: Asked) -> &'static str {
+const fn command_name(asked: Asked) -> &'static str {
     match asked {
         Asked::Acquire => "acquire",
         Asked::Seal => "seal",
@@ -341,7 +381,7 @@ const fn command(asked: Asked) -> &'static str {
     }
 }
 
-fn answer(answered: Answered, fence: u64) -> String {
+fn answer_text(answered: Answered, fence: u64) -> String {
     let answer = match answered {
         Answered::Accepted => "accepted",
         Answered::Rejected => "rejected",
@@ -351,9 +391,9 @@ fn answer(answered: Answered, fence: u64) -> String {
     if fence > 0 { format!("{answer}, fence {fence}") } else { answer.to_owned() }
 }
 
-fn name(token: &Token) -> String {
+fn token_name(token: &Token) -> String {
     match client_of(token) {
-        u8::MAX => "another client".to_owned(),
+        FOREIGN_CLIENT => "another client".to_owned(),
         _ => TokenName::of(token).to_string(),
     }
 }

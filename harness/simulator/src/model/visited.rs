@@ -1,4 +1,5 @@
-//! The table of visited states, which maps each fingerprint to that of its predecessor.
+//! The states that the model checker has visited. The table maps the *fingerprint* (64-bit hash) of
+//! each to that of its predecessor, so that the path to a violation can be traced back.
 //!
 //! A large model spends nearly all its time on lookups: the table is much larger than any cache,
 //! and nine of ten lookups find a known state. So a lookup reads one cache line and needs no lock
@@ -17,7 +18,7 @@ const EMPTY: u64 = 0;
 
 /// A hash table with open addressing and linear probing. Threads share it except while it grows.
 #[derive(Debug)]
-pub(crate) struct Known {
+pub(crate) struct Visited {
     slots: Box<[Slot]>,
     len: AtomicUsize,
 }
@@ -25,15 +26,15 @@ pub(crate) struct Known {
 #[derive(Debug, Default)]
 struct Slot {
     state: AtomicU64,
-    from: AtomicU64,
+    predecessor: AtomicU64,
 }
 
-impl Known {
-    /// Creates a table that still has room for all successors of `at_once` states when it becomes
-    /// [crowded](Known::is_crowded).
-    pub(crate) fn new(at_once: usize) -> Self {
-        // A crowded table is half full.
-        let needed = 2 * at_once * MAX_SUCCESSORS;
+impl Visited {
+    /// Creates a table that still has room for all successors of `states_in_progress` states when
+    /// it reports that it has to grow.
+    pub(crate) fn new(states_in_progress: usize) -> Self {
+        // A table grows when it is half full.
+        let needed = 2 * states_in_progress * MAX_SUCCESSORS;
         Self::with_slots(needed.max(MIN_SLOTS).next_power_of_two())
     }
 
@@ -41,11 +42,10 @@ impl Known {
         Self { slots: (0..count).map(|_| Slot::default()).collect(), len: AtomicUsize::new(0) }
     }
 
-    /// Inserts `state` with its predecessor `from` unless it is known, and returns whether it was
-    /// new.
+    /// Inserts `state` with its `predecessor` unless it is known. Returns whether it was new.
     ///
-    /// The table has to have room: see [`Known::is_crowded`].
-    pub(crate) fn insert(&self, state: u64, from: u64) -> bool {
+    /// The table has to have room: see [`Visited::needs_to_grow`].
+    pub(crate) fn insert(&self, state: u64, predecessor: u64) -> bool {
         let state = non_empty(state);
         for slot in self.probe(state) {
             // Relaxed ordering is enough: during the search, threads read only fingerprints.
@@ -55,7 +55,7 @@ impl Known {
                 let order = Ordering::Relaxed;
                 match slot.state.compare_exchange(EMPTY, state, order, order) {
                     Ok(_) => {
-                        slot.from.store(from, Ordering::Relaxed);
+                        slot.predecessor.store(predecessor, Ordering::Relaxed);
                         self.len.fetch_add(1, Ordering::Relaxed);
                         return true;
                     }
@@ -72,7 +72,7 @@ impl Known {
     }
 
     /// Whether the table must grow before a thread takes more states.
-    pub(crate) fn is_crowded(&self) -> bool {
+    pub(crate) fn needs_to_grow(&self) -> bool {
         self.len.load(Ordering::Relaxed) > self.slots.len() / 2
     }
 
@@ -82,18 +82,20 @@ impl Known {
         for slot in &self.slots {
             let state = slot.state.load(Ordering::Relaxed);
             if state != EMPTY {
-                larger.insert(state, slot.from.load(Ordering::Relaxed));
+                larger.insert(state, slot.predecessor.load(Ordering::Relaxed));
             }
         }
         *self = larger;
     }
 
-    /// The fingerprints from the first state to this one.
+    /// Returns the fingerprints from the initial state, which is its own predecessor, to `state`.
     pub(crate) fn path(&self, mut state: u64) -> Vec<u64> {
         let mut path = vec![state];
-        while let Some(from) = self.predecessor(state).filter(|from| *from != state) {
-            path.push(from);
-            state = from;
+        while let Some(predecessor) = self.predecessor(state)
+            && predecessor != state
+        {
+            path.push(predecessor);
+            state = predecessor;
         }
 
         path.reverse();
@@ -102,9 +104,16 @@ impl Known {
 
     fn predecessor(&self, state: u64) -> Option<u64> {
         let state = non_empty(state);
-        let stored = |slot: &&Slot| slot.state.load(Ordering::Relaxed);
-        let slot = self.probe(state).find(|slot| [state, EMPTY].contains(&stored(slot)))?;
-        (stored(&slot) == state).then(|| slot.from.load(Ordering::Relaxed))
+        for slot in self.probe(state) {
+            let stored = slot.state.load(Ordering::Relaxed);
+            if stored == state {
+                return Some(slot.predecessor.load(Ordering::Relaxed));
+            }
+            if stored == EMPTY {
+                break;
+            }
+        }
+        None
     }
 
     /// All slots, beginning with the one where `state` should be.
@@ -127,30 +136,30 @@ mod tests {
 
     #[test]
     fn a_state_is_new_once_however_often_the_table_grows() {
-        let mut known = Known::with_slots(4);
+        let mut visited = Visited::with_slots(4);
         let states: Vec<u64> =
             (0..1_000).map(|number: u64| number.wrapping_mul(7 << 60 | 5)).collect();
 
         for pair in states.windows(2) {
-            if known.is_crowded() {
-                known.grow();
+            if visited.needs_to_grow() {
+                visited.grow();
             }
-            assert!(known.insert(pair[1], pair[0]), "{} is new", pair[1]);
-            assert!(!known.insert(pair[1], pair[1]), "{} is known", pair[1]);
+            assert!(visited.insert(pair[1], pair[0]), "{} is new", pair[1]);
+            assert!(!visited.insert(pair[1], pair[1]), "{} is known", pair[1]);
         }
 
-        assert_eq!(known.path(states[999])[1..], states[1..]);
+        assert_eq!(visited.path(states[999])[1..], states[1..]);
     }
 
     #[test]
     fn of_threads_that_find_a_state_at_once_one_is_told_that_it_is_new() {
-        let known = Known::with_slots(1 << 12);
+        let visited = Visited::with_slots(1 << 12);
         let found = AtomicUsize::new(0);
 
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| {
-                    let new = (1..=1_000).filter(|state| known.insert(state << 20 | state, 1));
+                    let new = (1..=1_000).filter(|state| visited.insert(state << 20 | state, 1));
                     found.fetch_add(new.count(), Ordering::Relaxed);
                 });
             }

@@ -1,0 +1,146 @@
+//! Brings a client of the model into a canonical form, so that equivalent states compare equal.
+//!
+//! Two optional reductions keep the search small. `retire` resets a client that has finished its
+//! last operation, and `dead` drops messages that can have no effect. A *one-way* request is one
+//! for which the client expects no reply, and with which it joins no queue.
+
+use std::hash::Hash;
+
+use redlatch_core::{Instant, NodeId, NodeSet, Op, Reply};
+
+use super::{App, ClientState, Message, Setup, Stage};
+use crate::model::bounds::MAX_CLIENTS;
+use crate::model::dissect::{CLIENT_EPOCH, Dissector, TimeFrame};
+use crate::system::{Input, ModelClient, Outbox};
+
+/// Renames every client to 0, so that a client's form does not depend on its number.
+const ANONYMOUS: [u8; MAX_CLIENTS] = [0; MAX_CLIENTS];
+
+impl<M: ModelClient> ClientState<M> {
+    /// Returns the client without its one-way requests to `node`.
+    pub(crate) fn without_one_way_requests(&self, setup: &Setup<M>, node: usize) -> Self {
+        let mut next = self.clone();
+        next.messages.retain(|message| usize::from(message.node) != node || !message.is_one_way());
+        next.normalize(setup);
+        next
+    }
+
+    /// Returns the nodes to which the client has one-way requests, but no pending acquire. These
+    /// requests can be dropped unless the node has the client's key.
+    pub(crate) fn prunable_nodes(&self) -> NodeSet {
+        let mut with_one_way = NodeSet::EMPTY;
+        let mut with_acquire = NodeSet::EMPTY;
+
+        for (_, message) in self.requests() {
+            let Some(node) = NodeId::new(message.node.into()) else { continue };
+            if message.is_one_way() {
+                with_one_way.insert(node);
+            }
+            if matches!(message.op, Op::Acquire { .. }) {
+                with_acquire.insert(node);
+            }
+        }
+        with_one_way.minus(with_acquire)
+    }
+
+    /// Discards state that can no longer affect the search, and sorts the messages.
+    pub(super) fn normalize(&mut self, setup: &Setup<M>) {
+        let has_finished = matches!(self.app.stage, Stage::Over | Stage::Ready | Stage::Retired)
+            && self.app.acquires_left == 0
+            && self.lock.lease().is_none();
+        if setup.reductions.retire && has_finished {
+            self.retire(setup);
+        } else if setup.reductions.dead {
+            self.drop_release_replies();
+            self.drop_ignored_replies();
+        }
+
+        let frame = self.frame(setup);
+        self.messages.sort_by_cached_key(|message| {
+            (message.node, Dissector::without_node_id(frame, ANONYMOUS, message))
+        });
+    }
+
+    /// Resets the client. Only its pending requests remain, because they can still change nodes.
+    fn retire(&mut self, setup: &Setup<M>) {
+        self.now = CLIENT_EPOCH;
+        self.lock = setup.locks[usize::from(self.client)].clone();
+        self.app = App { acquires_left: 0, acquires: 0, extensions_left: 0, stage: Stage::Retired };
+
+        self.messages.retain(|message| message.reply.is_none());
+        for message in &mut self.messages {
+            message.id = None;
+        }
+    }
+
+    /// Drops the replies to releases. They matter only if the client will acquire again, or if the
+    /// release also joins a queue.
+    fn drop_release_replies(&mut self) {
+        if self.app.acquires_left > 0 {
+            return;
+        }
+
+        let is_release =
+            |message: &Message| matches!(message.op, Op::Release { position: None, .. });
+        self.messages.retain(|message| !(is_release(message) && message.reply.is_some()));
+        for message in self.messages.iter_mut().filter(|message| is_release(message)) {
+            message.id = None;
+        }
+    }
+
+    /// Drops the rejections that the lock ignores now, because it will always ignore them. An
+    /// acceptance stays, because the lock may still have to undo it.
+    fn drop_ignored_replies(&mut self) {
+        let now = Instant::from_nanos(self.now);
+        if self.lock.wake_at().is_some_and(|at| at <= now) {
+            return;
+        }
+
+        // Any input advances the lock's clock. Do that first, so that it is not taken for an
+        // effect.
+        let mut out = Outbox::new();
+        let mut baseline = self.lock.clone();
+        baseline.input(now, Input::Timeout, &mut out);
+
+        self.messages.retain(|message| {
+            let Some(reply) = message.reply else { return true };
+            if message.id.is_none() || matches!(reply, Reply::Accepted { .. }) {
+                return true;
+            }
+
+            // Try the reply on a copy of the lock, and keep it if anything happens.
+            let mut trial = baseline.clone();
+            out.clear();
+            trial.input(now, message.reply_input(reply), &mut out);
+            trial != baseline || !out.is_empty()
+        });
+    }
+
+    const fn frame(&self, setup: &Setup<M>) -> TimeFrame {
+        TimeFrame { epoch: CLIENT_EPOCH, now: self.now, max_age: setup.max_age }
+    }
+
+    /// Returns a canonical form of the state, which omits the client's number.
+    pub(crate) fn canonical_form(&self, setup: &Setup<M>) -> Dissector {
+        let frame = self.frame(setup);
+        let mut canonical = Dissector::new(frame, ANONYMOUS);
+
+        self.app.hash(&mut canonical);
+        self.lock.hash(&mut canonical);
+        if let Some(proposals) = setup.proposals
+            && self.app.stage != Stage::Retired
+        {
+            canonical.scalars.push(proposals[usize::from(self.client)].fence().get());
+        }
+
+        for message in &self.messages {
+            let fields = Dissector::without_node_id(
+                frame,
+                ANONYMOUS,
+                &(message.op, message.id, message.reply),
+            );
+            canonical.nodes[usize::from(message.node)].extend(fields);
+        }
+        canonical
+    }
+}

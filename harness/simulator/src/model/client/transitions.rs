@@ -1,0 +1,209 @@
+//! Enumerates what one client of the model can do next, without a step of any node.
+//!
+//! The application may call the lock, a timer may fire, or a notification or replies may arrive.
+//! Each possibility is tried on a copy of the client.
+
+use std::collections::VecDeque;
+
+use super::{Action, ClientState, Effects, MessageSet, Setup, Stage, nonce};
+use crate::model::bounds::{TICK_NANOS, Time};
+use crate::model::node::{LISTENER_POSITION, POLLER_POSITION};
+use crate::system::{Input, ModelClient};
+
+/// An action of a client, with its result.
+#[derive(Debug)]
+pub(crate) struct Transition<M> {
+    pub(crate) action: Action,
+    pub(crate) next: ClientState<M>,
+    pub(crate) effects: Effects,
+}
+
+impl<M: ModelClient> ClientState<M> {
+    /// Returns each local action that the client can take next, with its result.
+    pub(crate) fn steps(&self, setup: &Setup<M>) -> Vec<Transition<M>> {
+        let mut steps = Vec::new();
+        if self.app.stage == Stage::Retired {
+            return steps;
+        }
+
+        self.add_acquires(setup, &mut steps);
+
+        if self.app.stage == Stage::Held && self.app.extensions_left > 0 {
+            let mut next = self.clone();
+            next.app.extensions_left -= 1;
+            let effects = next.handle_input(Input::Extend);
+            steps.push(Transition { action: Action::Extend, next, effects });
+        }
+
+        if self.may_release(setup) {
+            let mut next = self.clone();
+            next.app.stage = Stage::Over;
+            let effects = next.handle_input(Input::Release);
+            // The operation is over, whatever stage the lock's events have led to.
+            next.app.stage = Stage::Over;
+            steps.push(Transition { action: Action::Release, next, effects });
+        }
+
+        if let Some(deadline) = self.ready_timer(setup) {
+            let mut next = self.clone();
+            next.now = next.now.max(deadline);
+            let effects = next.handle_input(Input::Timeout);
+            steps.push(Transition { action: Action::Timer, next, effects });
+        }
+
+        self.add_notifications(setup, &mut steps);
+        self.add_replies(setup, &mut steps);
+
+        for step in &mut steps {
+            step.next.normalize(setup);
+        }
+        steps
+    }
+
+    /// Adds a step for each way in which the client can begin an acquire.
+    fn add_acquires(&self, setup: &Setup<M>, steps: &mut Vec<Transition<M>>) {
+        let may_acquire =
+            self.app.stage == Stage::Ready && self.app.acquires_left > 0 && self.lock.is_idle();
+        if !may_acquire {
+            return;
+        }
+
+        let mut next = self.clone();
+        next.app.acquires_left -= 1;
+        next.app.acquires += 1;
+        next.app.stage = Stage::Acquiring;
+        let nonce = nonce(self.client, next.app.acquires);
+        let proposal = setup.proposals.map(|proposals| proposals[usize::from(self.client)]);
+
+        // A waiter either polls or listens for notifications. Both are explored.
+        if setup.may_poll[usize::from(self.client)] {
+            let mut poller = next.clone();
+            let effects = poller.handle_input(Input::Acquire {
+                nonce,
+                proposal,
+                position: Some(POLLER_POSITION),
+            });
+            steps.push(Transition { action: Action::Acquire, next: poller, effects });
+        }
+
+        let position = if setup.queues { Some(LISTENER_POSITION) } else { None };
+        let effects = next.handle_input(Input::Acquire { nonce, proposal, position });
+        steps.push(Transition { action: Action::Acquire, next, effects });
+    }
+
+    /// Adds a step for each node whose notification would change the lock.
+    fn add_notifications(&self, setup: &Setup<M>, steps: &mut Vec<Transition<M>>) {
+        if !setup.queues || !self.is_acquiring() {
+            return;
+        }
+
+        let nonce = nonce(self.client, self.app.acquires);
+        for node in setup.nodes {
+            let mut next = self.clone();
+            let effects = next.handle_input(Input::Notification { node: node.index(), nonce });
+            if next.lock != self.lock {
+                steps.push(Transition {
+                    action: Action::Notified { node: node.index() as u8 },
+                    next,
+                    effects,
+                });
+            }
+        }
+    }
+
+    fn may_release(&self, setup: &Setup<M>) -> bool {
+        match self.app.stage {
+            Stage::Held => true,
+            Stage::Acquiring | Stage::Waiting => setup.cancels,
+            Stage::Ready | Stage::Over | Stage::Retired => false,
+        }
+    }
+
+    /// Returns the deadline of the lock's timer, if that timer may fire now.
+    fn ready_timer(&self, setup: &Setup<M>) -> Option<u64> {
+        let deadline = self.lock.wake_at()?.as_nanos();
+        match setup.time {
+            Time::Timed | Time::TimedLate if deadline > self.now => None,
+            Time::Timed | Time::TimedLate | Time::Untimed => Some(deadline),
+        }
+    }
+
+    /// Returns the client one tick later. Timers that are due fire, unless they may be late.
+    pub(crate) fn tick(&self, setup: &Setup<M>) -> (Self, Effects) {
+        let mut next = self.clone();
+        if self.app.stage == Stage::Retired {
+            return (next, Effects::default());
+        }
+
+        next.now += TICK_NANOS;
+        let is_due = self.lock.wake_at().is_some_and(|deadline| deadline.as_nanos() <= next.now);
+
+        // A timer that may be late stays due. Otherwise the lock gets a timeout even if none is
+        // due, as its contract allows, so that states do not differ by the time of the last input.
+        let may_be_late = setup.time == Time::TimedLate || self.app.stage == Stage::Waiting;
+        let effects = if is_due && may_be_late {
+            Effects::default()
+        } else {
+            next.handle_input(Input::Timeout)
+        };
+
+        next.normalize(setup);
+        (next, effects)
+    }
+
+    /// Adds a step for each way in which the client can receive pending replies.
+    fn add_replies(&self, setup: &Setup<M>, steps: &mut Vec<Transition<M>>) {
+        let pending: Vec<usize> = (0..self.messages.len())
+            .filter(|&index| self.messages[index].reply.is_some())
+            .collect();
+
+        if setup.reductions.lazy {
+            self.add_reply_batches(&pending, steps);
+            return;
+        }
+
+        for index in pending {
+            steps.push(self.receive_reply(index, MessageSet::EMPTY));
+        }
+    }
+
+    /// Adds a step for each batch of `pending` replies in which only the last has a visible effect.
+    ///
+    /// No other process can observe the earlier, *silent* replies, so they need no steps.
+    fn add_reply_batches(&self, pending: &[usize], steps: &mut Vec<Transition<M>>) {
+        let mut open_batches = VecDeque::from([(MessageSet::EMPTY, self.clone())]);
+
+        while let Some((silent, client)) = open_batches.pop_front() {
+            for &index in pending {
+                if silent.contains(index) {
+                    continue;
+                }
+
+                let step = client.receive_reply(index, silent);
+                if step.effects.is_visible || !client.has_same_status(&step.next) {
+                    steps.push(step);
+                } else if silent.are_all_below(index) {
+                    // Silent replies commute, so only the ascending order is explored.
+                    open_batches.push_back((silent.with(index), step.next));
+                }
+            }
+        }
+    }
+
+    /// Receives the reply that was at `index` before the `silent` replies were removed.
+    fn receive_reply(&self, index: usize, silent: MessageSet) -> Transition<M> {
+        let mut next = self.clone();
+        let message = next.messages.remove(index - silent.count_below(index));
+
+        let effects = match (message.id, message.reply) {
+            (Some(_), Some(reply)) => next.handle_input(message.reply_input(reply)),
+            (None, _) | (_, None) => Effects::default(),
+        };
+        Transition { action: Action::ReceiveReplies { silent, last: index as u8 }, next, effects }
+    }
+
+    /// Whether the application sees no difference between the two locks.
+    fn has_same_status(&self, other: &Self) -> bool {
+        self.lock.lease() == other.lock.lease() && self.lock.is_idle() == other.lock.is_idle()
+    }
+}

@@ -1,0 +1,102 @@
+//! Reduces a state of the model to a 64-bit *fingerprint*, by which the search recognizes it.
+//!
+//! States that differ only in the numbering of nodes or clients behave alike, so they get the same
+//! fingerprint and only one of them is explored. For nodes, it is enough to sort their hashes.
+//! Clients also appear inside the nodes, in tokens and queues, so the state is hashed under each
+//! permutation of the clients, and the least hash counts.
+
+use super::{Space, State};
+use crate::model::bounds::{Bounds, MAX_CLIENTS};
+use crate::model::dissect::{digest, mix};
+use crate::model::node::NodeState;
+use crate::system::{ModelClient, ModelNode};
+
+/// An order of the clients. Each client is renamed to its position in the list.
+pub(super) type Permutation = [u8; MAX_CLIENTS];
+
+/// The permutation that renames no client.
+pub(super) const IDENTITY: Permutation = [0, 1, 2];
+/// The number of permutations of three clients.
+pub(super) const MAX_PERMUTATIONS: usize = 6;
+
+impl<M: ModelClient, C: ModelNode> Space<M, C> {
+    /// Hashes a state. States that differ only by the names of interchangeable nodes and clients
+    /// get the same hash.
+    pub(crate) fn fingerprint(&self, state: &State) -> u64 {
+        let faults_left =
+            [state.crashes, state.requests_twice, state.replies_twice, state.unknowns];
+        let mut hash = mix(self.symmetric_hash(state), u32::from_le_bytes(faults_left).into());
+
+        if state.reader_fences != [0; MAX_CLIENTS] {
+            hash = mix(hash, digest(&state.reader_fences.map(u64::from)));
+        }
+        for &fence in state.writer_fences.iter().take_while(|fence| **fence > 0) {
+            hash = mix(hash, fence.into());
+        }
+        hash
+    }
+
+    /// Hashes the clients and nodes under each permutation, and returns the least hash.
+    fn symmetric_hash(&self, state: &State) -> u64 {
+        // This runs for every transition, so each entry is looked up only once.
+        let mut clients = [None; MAX_CLIENTS];
+        for (entry, &id) in clients.iter_mut().zip(&state.clients[..self.bounds.clients]) {
+            *entry = Some(self.client(id));
+        }
+        let nodes = state.nodes.map(|id| self.node(id));
+
+        let mut least = u64::MAX;
+        for (index, permutation) in self.permutations.iter().enumerate() {
+            let mut node_hashes = nodes.map(|node| node.digests[index]);
+            let node_hashes = &mut node_hashes[..self.bounds.nodes];
+
+            let mut hash = 0;
+            for &client in &permutation[..self.bounds.clients] {
+                let Some(entry) = clients[usize::from(client)] else { continue };
+                let floor = state.fence_floors[usize::from(client)];
+                hash = mix(hash, entry.scalar_digest.wrapping_add(floor.into()));
+
+                // A client's view of a node goes into that node's hash, so they are sorted
+                // together.
+                for (node_hash, view) in node_hashes.iter_mut().zip(&entry.node_digests) {
+                    *node_hash = mix(*node_hash, *view);
+                }
+            }
+
+            if self.bounds.reductions.nodes {
+                node_hashes.sort_unstable();
+            }
+            for node_hash in node_hashes {
+                hash = mix(hash, *node_hash);
+            }
+            least = least.min(hash);
+        }
+        least
+    }
+
+    /// Hashes a node under each permutation of the clients.
+    pub(super) fn node_digests(&self, node: &NodeState<C>) -> [u64; MAX_PERMUTATIONS] {
+        let mut digests = [0; MAX_PERMUTATIONS];
+        for (index, permutation) in self.permutations.iter().enumerate() {
+            let mut new_names = [0; MAX_CLIENTS];
+            for (position, &client) in (0..).zip(permutation) {
+                new_names[usize::from(client)] = position;
+            }
+            digests[index] = digest(&node.canonical_form(new_names));
+        }
+        digests
+    }
+}
+
+/// Returns the permutations of clients under which states count as equal.
+pub(super) fn client_permutations(bounds: &Bounds) -> Vec<Permutation> {
+    if !bounds.reductions.clients {
+        return vec![IDENTITY];
+    }
+
+    match bounds.clients {
+        2 => vec![IDENTITY, [1, 0, 2]],
+        3 => vec![IDENTITY, [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]],
+        _ => vec![IDENTITY],
+    }
+}
