@@ -1,4 +1,8 @@
-//! Acquires a lock, with errors that scripts can rely on.
+//! Acquires a lock for the subcommands `run`, `lead` and `acquire`.
+//!
+//! The library does the locking. This module adds a message during a long wait, and chooses the
+//! exit code of a failure, so that scripts can tell a lock that is held from nodes that are
+//! unreachable. Both use an *inspection*, which reads the lock's state from all nodes.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -10,12 +14,12 @@ use redlatch::{
 };
 use tokio::time::sleep;
 
-use crate::config::RESOURCE;
+use crate::config::RESOURCE_VARIABLE;
 use crate::exit::{Exit, Failure};
-use crate::output::{Log, human};
+use crate::output::{Log, format_duration};
 
 /// How long to wait for a lock before printing a "waiting for lock" message.
-const MAX_SILENCE: Duration = Duration::from_secs(1);
+const WAIT_MESSAGE_DELAY: Duration = Duration::from_secs(1);
 
 /// Acquires a lock on the resources or, if `permits` is set, a permit of a semaphore of that size.
 pub(crate) async fn acquire(
@@ -39,7 +43,7 @@ pub(crate) async fn acquire(
         }
     };
 
-    wait_for(acquire, redlatch, resources, permits, log).await
+    await_with_reports(acquire, redlatch, resources, permits, log).await
 }
 
 /// Takes the lock of a job that runs once, unless another host has won it.
@@ -54,7 +58,7 @@ pub(crate) async fn compete(
     let log = if may_wait { log } else { Log::Quiet };
 
     let compete = redlatch.compete(resources.iter().collect(), options);
-    wait_for(compete, redlatch, resources, None, log).await
+    await_with_reports(compete, redlatch, resources, None, log).await
 }
 
 /// Waits until this host is elected. `has_led` says whether it has been the leader before.
@@ -65,19 +69,19 @@ pub(crate) async fn elect(
     has_led: bool,
     log: Log,
 ) -> Result<Guard, Failure> {
-    let report = |error: Error| {
+    let report_outage = |error: Error| {
         if !error.is_contended() {
             log.fail(&error.into());
         }
     };
 
     let role = resources.iter().collect();
-    let elect = redlatch.elect(&role, &options, has_led, report);
-    wait_for(elect, redlatch, resources, None, log).await
+    let elect = redlatch.elect(&role, &options, has_led, report_outage);
+    await_with_reports(elect, redlatch, resources, None, log).await
 }
 
 /// Awaits `acquire`. Reports a long wait, and explains a failure.
-async fn wait_for<T>(
+async fn await_with_reports<T>(
     acquire: impl Future<Output = Result<T, Error>>,
     redlatch: &Redlatch,
     resources: &[String],
@@ -91,46 +95,57 @@ async fn wait_for<T>(
 
     match result {
         Ok(acquired) => Ok(acquired),
-        Err(error) => Err(explain(redlatch, resources, error).await),
+        Err(error) => Err(diagnose(redlatch, resources, error).await),
     }
 }
 
-/// Says after a second what the command is waiting for.
+/// Says after a second what redlatch is waiting for. Never returns, so it cannot end the wait.
 async fn report_wait(
     redlatch: &Redlatch,
     resources: &[String],
     permits: Option<usize>,
     log: Log,
 ) -> Infallible {
-    sleep(MAX_SILENCE).await;
+    sleep(WAIT_MESSAGE_DELAY).await;
 
     let lock: Resources = resources.iter().collect();
     let inspection = redlatch.inspect(resources.to_vec()).await;
-    log.warn(match (inspection, permits) {
-        (Ok(inspection), _) if !has_quorum(&inspection) => {
-            format!("waiting for lock {lock}: {}", no_quorum(&inspection))
-        }
-        (_, Some(permits)) => {
-            format!("waiting for one of the permits of {lock} (--limit {permits})")
-        }
-        (Ok(Inspection { holder: Some(holder), .. }), None) => {
-            format!("waiting for lock {lock}, held by {holder}")
-        }
-        (Ok(Inspection { state: LockState::Shared { .. }, .. }), None) => {
-            format!("waiting for lock {lock}, held by readers")
-        }
-        (Ok(Inspection { state: LockState::Done { .. }, .. }), None) => {
-            format!("waiting for lock {lock}, whose job is finished (--once)")
-        }
-        (Ok(_) | Err(_), None) => format!("waiting for lock {lock}"),
-    });
+    log.warn(describe_wait(&lock, inspection, permits));
 
     pending().await
 }
 
-/// Explains why the lock was not acquired. An attempt can end before every node has answered. Then
-/// its votes do not tell a locked resource from a lack of nodes, so this asks all nodes once more.
-async fn explain(redlatch: &Redlatch, resources: &[String], error: Error) -> Failure {
+fn describe_wait(
+    lock: &Resources,
+    inspection: Result<Inspection, Error>,
+    permits: Option<usize>,
+) -> String {
+    if let Ok(inspection) = &inspection
+        && !has_quorum(inspection)
+    {
+        return format!("waiting for lock {lock}: {}", no_quorum_failure(inspection));
+    }
+    if let Some(permits) = permits {
+        return format!("waiting for one of the permits of {lock} (--limit {permits})");
+    }
+
+    match inspection {
+        Ok(Inspection { holder: Some(holder), .. }) => {
+            format!("waiting for lock {lock}, held by {holder}")
+        }
+        Ok(Inspection { state: LockState::Shared { .. }, .. }) => {
+            format!("waiting for lock {lock}, held by readers")
+        }
+        Ok(Inspection { state: LockState::Done { .. }, .. }) => {
+            format!("waiting for lock {lock}, whose job is finished (--once)")
+        }
+        Ok(_) | Err(_) => format!("waiting for lock {lock}"),
+    }
+}
+
+/// Converts the error of an acquire into a message and an exit code.
+async fn diagnose(redlatch: &Redlatch, resources: &[String], error: Error) -> Failure {
+    // The shell may have split a name with spaces into several resources.
     if let Error::Invalid(InvalidInput::Resources(_)) = &error
         && resources.len() > 1
     {
@@ -139,19 +154,26 @@ async fn explain(redlatch: &Redlatch, resources: &[String], error: Error) -> Fai
     }
 
     let lock: Resources = resources.iter().collect();
-    if error.is_contended() && is_held_above(resources) {
+    if error.is_contended() && is_held_by_ancestor(resources) {
         let message = format!(
             "lock {lock} is taken, and this command runs under it; locks are not re-entrant"
         );
         return Failure::new(Exit::Contended, message);
     }
 
-    let is_late = matches!(error, Error::DeadlineExceeded { votes: Some(_), .. });
-    if !is_late && !matches!(error, Error::NoQuorum { .. }) {
+    diagnose_with_votes(redlatch, resources, error).await
+}
+
+/// Tells a held lock from a lack of nodes, after a timeout or a missed quorum. An attempt can end
+/// before every node has answered, so if its votes do not decide this, the nodes are inspected.
+async fn diagnose_with_votes(redlatch: &Redlatch, resources: &[String], error: Error) -> Failure {
+    let has_timed_out = matches!(error, Error::DeadlineExceeded { votes: Some(_), .. });
+    if !has_timed_out && !matches!(error, Error::NoQuorum { .. }) {
         return error.into();
     }
 
-    let is_known_held = is_late && error.is_contended();
+    let lock: Resources = resources.iter().collect();
+    let is_known_held = has_timed_out && error.is_contended();
     if is_known_held && let Some(votes) = error.votes() {
         let message = format!("lock {lock} is held");
         return Failure::new(Exit::Contended, message).with_nodes(votes.iter());
@@ -163,8 +185,8 @@ async fn explain(redlatch: &Redlatch, resources: &[String], error: Error) -> Fai
     }
 
     match redlatch.inspect(resources.to_vec()).await {
-        Ok(inspection) if !has_quorum(&inspection) => no_quorum(&inspection),
-        Ok(inspection) if is_late => match still_locked(&inspection) {
+        Ok(inspection) if !has_quorum(&inspection) => no_quorum_failure(&inspection),
+        Ok(inspection) if has_timed_out => match describe_if_held(&inspection) {
             Some(state) => Failure::new(Exit::Contended, format!("lock {lock} {state}")),
             None => error.into(),
         },
@@ -173,8 +195,8 @@ async fn explain(redlatch: &Redlatch, resources: &[String], error: Error) -> Fai
 }
 
 /// Whether redlatch was started by another one that holds a lock on one of these resources.
-fn is_held_above(resources: &[String]) -> bool {
-    let held = std::env::var(RESOURCE).unwrap_or_default();
+fn is_held_by_ancestor(resources: &[String]) -> bool {
+    let held = std::env::var(RESOURCE_VARIABLE).unwrap_or_default();
     held.lines().any(|name| resources.iter().any(|resource| resource == name))
 }
 
@@ -185,7 +207,7 @@ pub(crate) fn has_quorum(inspection: &Inspection) -> bool {
 }
 
 /// Says how many nodes answered, and why the others did not.
-pub(crate) fn no_quorum(inspection: &Inspection) -> Failure {
+pub(crate) fn no_quorum_failure(inspection: &Inspection) -> Failure {
     let votes = inspection.nodes.iter().map(|node| {
         let vote = match &node.state {
             Ok(_) => Vote::Accepted,
@@ -200,10 +222,10 @@ pub(crate) fn no_quorum(inspection: &Inspection) -> Failure {
 }
 
 /// Describes a held lock, to complete "lock NAME …". Returns `None` for any other state.
-fn still_locked(inspection: &Inspection) -> Option<String> {
+fn describe_if_held(inspection: &Inspection) -> Option<String> {
     Some(match inspection.state {
         LockState::Held { remaining: Some(remaining) } => {
-            let left = human(remaining);
+            let left = format_duration(remaining);
             format!("is held, and expires in {left} unless it is renewed")
         }
         LockState::Shared { .. } => "is held by readers".to_owned(),

@@ -1,4 +1,4 @@
-//! The arguments and their help.
+//! The subcommands and flags of `redlatch`. Clap turns their doc comments into the help text.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

@@ -1,4 +1,6 @@
-//! `doctor`: problems with the nodes, and what to do about them.
+//! The subcommand `doctor`, which checks the nodes and prints the result as a table or as JSON.
+//!
+//! The library runs the checks. Each *diagnostic* names a problem, its severity, and what to do.
 
 use redlatch::{ClockReading, HealthReport, NodeHealth, Problem, Severity};
 use serde::{Serialize, Serializer};
@@ -11,13 +13,13 @@ use crate::exit::{Exit, Failure};
 use crate::output;
 
 /// The maximum width of the table, in characters. A very long word can exceed it.
-const WIDTH: usize = 100;
+const MAX_TABLE_WIDTH: usize = 100;
 /// The minimum width of the table's last column, in characters.
-const MIN_TEXT: usize = 40;
+const MIN_TEXT_WIDTH: usize = 40;
 /// The spaces between two columns.
 const GAP: &str = "  ";
 /// Stands for the name of the node if a problem is about all of them.
-const ALL: &str = "(all)";
+const ALL_NODES: &str = "(all)";
 
 /// The JSON of `doctor`.
 #[derive(Serialize)]
@@ -71,32 +73,49 @@ pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Failure> {
     };
     output::print(&text)?;
 
-    let all_well = diagnostics.iter().all(|diagnostic| diagnostic.severity == Severity::Advice);
-    Ok(if all_well { Exit::Done } else { Exit::Problems })
+    let has_only_advice =
+        diagnostics.iter().all(|diagnostic| diagnostic.severity == Severity::Advice);
+    Ok(if has_only_advice { Exit::Done } else { Exit::Problems })
 }
 
 /// Returns the problems in the report.
 ///
-/// Several local nodes that all lack persistence are taken for a test setup. They get one piece of
-/// advice instead of a persistence warning each.
+/// A test setup gets one piece of advice instead of a persistence warning for each node.
 fn diagnostics(report: &HealthReport, is_local: bool) -> Vec<Diagnostic<'_>> {
-    let forgetful = report.diagnostics.iter().filter(|it| it.problem == Problem::NotPersistent);
-    let answering = report.nodes.iter().filter(|node| node.latency.is_some()).count();
-    let all_forget = answering == forgetful.count();
-    let is_test = is_local && answering > 1 && all_forget;
+    let is_test_setup = is_local && has_only_volatile_nodes(report);
 
-    let problems = report.diagnostics.iter().map(|diagnostic| Diagnostic {
-        node: diagnostic.node.as_deref(),
-        kind: diagnostic.problem.kind(),
-        severity: diagnostic.problem.severity(),
-        message: diagnostic.problem.to_string(),
-        hint: diagnostic.problem.hint(),
-    });
-    if !is_test {
-        return problems.collect();
+    let mut diagnostics = Vec::new();
+    for diagnostic in &report.diagnostics {
+        let problem = &diagnostic.problem;
+        if is_test_setup && *problem == Problem::NotPersistent {
+            continue;
+        }
+
+        diagnostics.push(Diagnostic {
+            node: diagnostic.node.as_deref(),
+            kind: problem.kind(),
+            severity: problem.severity(),
+            message: problem.to_string(),
+            hint: problem.hint(),
+        });
     }
 
-    let test_nodes = Diagnostic {
+    if is_test_setup {
+        diagnostics.push(test_setup_advice());
+    }
+    diagnostics
+}
+
+/// Whether several nodes have answered, and all of them lack persistence.
+fn has_only_volatile_nodes(report: &HealthReport) -> bool {
+    let problems = report.diagnostics.iter().map(|diagnostic| &diagnostic.problem);
+    let volatile = problems.filter(|problem| **problem == Problem::NotPersistent).count();
+    let answering = report.nodes.iter().filter(|node| node.latency.is_some()).count();
+    answering > 1 && volatile == answering
+}
+
+fn test_setup_advice() -> Diagnostic<'static> {
+    Diagnostic {
         node: None,
         kind: "test_nodes",
         severity: Severity::Advice,
@@ -104,8 +123,7 @@ fn diagnostics(report: &HealthReport, is_local: bool) -> Vec<Diagnostic<'_>> {
             .to_owned(),
         hint: "in production, use separate machines, with `appendonly yes` and `appendfsync always` or a restart guard"
             .to_owned(),
-    };
-    problems.filter(|problem| problem.kind != "not_persistent").chain([test_nodes]).collect()
+    }
 }
 
 fn document<'a>(
@@ -123,27 +141,32 @@ fn document<'a>(
         clock_uncertainty_us: node.clock.map(|clock| micros(clock.uncertainty)),
     });
 
-    let findings = diagnostics.iter().map(|Diagnostic { node, kind, severity, message, hint }| {
-        let weight = if *severity == Severity::Warning { "mend" } else { word(*severity) };
-        json!({ "node": node, "kind": kind, "weight": weight, "finding": message, "remedy": hint })
-    });
-
     Document {
         version: VERSION,
         config: settings.path.as_ref().map(|path| path.display().to_string()),
         key_prefix: settings.key_prefix.as_deref().unwrap_or_default(),
         nodes: nodes.collect(),
         diagnostics,
-        findings: findings.collect(),
+        findings: diagnostics.iter().map(legacy_finding).collect(),
     }
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn serialize_severity<S: Serializer>(severity: &Severity, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(word(*severity))
+/// Converts a diagnostic to an entry of `findings`, which has older names for the same things.
+fn legacy_finding(diagnostic: &Diagnostic<'_>) -> serde_json::Value {
+    let Diagnostic { node, kind, severity, message, hint } = diagnostic;
+    let weight = if *severity == Severity::Warning { "mend" } else { severity_name(*severity) };
+    json!({ "node": node, "kind": kind, "weight": weight, "finding": message, "remedy": hint })
 }
 
-const fn word(severity: Severity) -> &'static str {
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn serialize_severity<S: Serializer>(
+    severity: &Severity,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(severity_name(*severity))
+}
+
+const fn severity_name(severity: Severity) -> &'static str {
     match severity {
         Severity::Warning => "warning",
         Severity::Unknown => "unknown",
@@ -156,43 +179,53 @@ struct Row<'a> {
     node: &'a str,
     severity: &'static str,
     /// The paragraphs of the last column.
-    texts: Vec<String>,
+    paragraphs: Vec<String>,
 }
 
 /// Creates the header, a row for each problem, and one for each node without problems.
 fn rows<'a>(report: &'a HealthReport, diagnostics: &'a [Diagnostic<'a>]) -> Vec<Row<'a>> {
-    let rows_of = |node: Option<&'a str>| {
-        diagnostics.iter().filter(move |it| it.node == node).map(move |it| Row {
-            node: node.unwrap_or(ALL),
-            severity: word(it.severity),
-            texts: vec![it.message.clone(), format!("→ {}", it.hint)],
-        })
-    };
-
-    let texts = vec!["PROBLEM, AND WHAT TO DO".to_owned()];
-    let mut rows = vec![Row { node: "NODE", severity: "STATE", texts }];
+    let paragraphs = vec!["PROBLEM, AND WHAT TO DO".to_owned()];
+    let mut rows = vec![Row { node: "NODE", severity: "STATE", paragraphs }];
 
     for node in &report.nodes {
-        if rows_of(Some(&node.node)).next().is_none() {
-            rows.push(Row { node: &node.node, severity: "ok", texts: vec![description(node)] });
+        let problems = problem_rows(diagnostics, Some(&node.node));
+        if problems.is_empty() {
+            rows.push(Row {
+                node: &node.node,
+                severity: "ok",
+                paragraphs: vec![describe_healthy_node(node)],
+            });
         }
-        rows.extend(rows_of(Some(&node.node)));
+        rows.extend(problems);
     }
 
-    rows.extend(rows_of(None));
+    rows.extend(problem_rows(diagnostics, None));
+    rows
+}
+
+/// Creates a row for each problem of `node`. `None` selects the problems that concern all nodes.
+fn problem_rows<'a>(diagnostics: &[Diagnostic<'_>], node: Option<&'a str>) -> Vec<Row<'a>> {
+    let mut rows = Vec::new();
+    for diagnostic in diagnostics.iter().filter(|diagnostic| diagnostic.node == node) {
+        rows.push(Row {
+            node: node.unwrap_or(ALL_NODES),
+            severity: severity_name(diagnostic.severity),
+            paragraphs: vec![diagnostic.message.clone(), format!("→ {}", diagnostic.hint)],
+        });
+    }
     rows
 }
 
 /// Describes a node without problems.
-fn description(node: &NodeHealth) -> String {
+fn describe_healthy_node(node: &NodeHealth) -> String {
     let mut text = node.server.as_deref().unwrap_or("a server").to_owned();
     if let Some(latency) = node.latency {
         text += &format!(", answers in {:.1} ms", latency.as_secs_f64() * 1e3);
     }
     if let Some(ClockReading { ahead_us, uncertainty }) = node.clock {
-        let millis = ahead_us / 1000;
-        let error = uncertainty.as_secs_f64() * 1e3;
-        text += &format!(", clock {millis:+} ms from ours (± {error:.1} ms)");
+        let ahead_ms = ahead_us / 1000;
+        let uncertainty_ms = uncertainty.as_secs_f64() * 1e3;
+        text += &format!(", clock {ahead_ms:+} ms from ours (± {uncertainty_ms:.1} ms)");
     }
     text
 }
@@ -203,12 +236,12 @@ fn table(report: &HealthReport, diagnostics: &[Diagnostic<'_>]) -> String {
     let node_width = rows.iter().map(|row| row.node.chars().count()).max().unwrap_or_default();
     let severity_width = rows.iter().map(|row| row.severity.len()).max().unwrap_or_default();
     let indent = node_width + GAP.len() + severity_width + GAP.len();
-    let text_width = WIDTH.saturating_sub(indent).max(MIN_TEXT);
+    let text_width = MAX_TABLE_WIDTH.saturating_sub(indent).max(MIN_TEXT_WIDTH);
     let line_break = format!("\n{}", " ".repeat(indent));
 
     let mut table = String::new();
-    for Row { node, severity, texts } in &rows {
-        let lines: Vec<_> = texts.iter().flat_map(|text| wrapped(text, text_width)).collect();
+    for Row { node, severity, paragraphs } in &rows {
+        let lines: Vec<_> = paragraphs.iter().flat_map(|text| wrap(text, text_width)).collect();
         let text = lines.join(&line_break);
         table += &format!("{node:node_width$}{GAP}{severity:severity_width$}{GAP}{text}\n");
     }
@@ -216,7 +249,7 @@ fn table(report: &HealthReport, diagnostics: &[Diagnostic<'_>]) -> String {
 }
 
 /// Wraps a text into lines of at most `width` characters.
-fn wrapped(text: &str, width: usize) -> Vec<String> {
+fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
         match lines.last_mut() {

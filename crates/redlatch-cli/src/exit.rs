@@ -1,9 +1,13 @@
-//! Exit codes, and the errors behind them.
+//! The exit codes of `redlatch`, and [`Failure`], the error that every subcommand returns to
+//! `main`.
 
 use std::fmt;
 use std::process::ExitCode;
 
 use redlatch::{Error, Obstacle};
+
+/// Shells report the death by signal N as this code plus N.
+const SIGNAL_BASE: u8 = 128;
 
 /// The exit status of redlatch.
 ///
@@ -77,8 +81,13 @@ impl Exit {
             Self::Contended => 75,
             Self::Lost => 76,
             Self::Command(code) => code,
-            Self::Signal(number) => 128_u8.saturating_add(number),
+            Self::Signal(number) => SIGNAL_BASE.saturating_add(number),
         }
+    }
+
+    /// Whether the command has exited with a code that [`TABLE`] lists for redlatch's own failures.
+    pub(crate) const fn is_reserved_command_code(self) -> bool {
+        matches!(self, Self::Command(64..=76 | 126 | 127))
     }
 }
 

@@ -16,7 +16,9 @@ mod exit;
 mod generate;
 mod lease;
 mod output;
+mod provision;
 mod run;
+mod shutdown;
 mod signals;
 mod status;
 mod supervisor;
@@ -29,6 +31,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::Log;
 
 fn main() -> ExitCode {
+    // Redlatch starts copies of itself to launch and to watch the command.
     if let Some(code) = supervisor::act_as_helper() {
         return code;
     }
@@ -55,7 +58,7 @@ fn main() -> ExitCode {
 
     output::flush();
     if let Exit::Signal(number) = exit {
-        signals::end_by(number);
+        signals::terminate_by(number);
     }
     exit.into()
 }
@@ -70,8 +73,8 @@ fn execute(command: Command, log: Log) -> Result<Exit, Failure> {
         Command::Status(args) => block_on(status::status(args)),
         Command::Revoke(args) => block_on(status::revoke(args)),
         Command::Doctor(args) => block_on(doctor::doctor(args)),
-        Command::DeclareFresh(args) => block_on(status::declare_fresh(args)),
-        Command::LoadScripts(args) => block_on(status::load_scripts(args, log)),
+        Command::DeclareFresh(args) => block_on(provision::declare_fresh(args)),
+        Command::LoadScripts(args) => block_on(provision::load_scripts(args, log)),
         Command::Completions { shell } => generate::completions(shell),
         Command::Man { command } => generate::man(command.as_deref()),
     }

@@ -1,4 +1,4 @@
-//! Messages on standard error, and results on standard output.
+//! All that `redlatch` prints: messages on standard error, and results on standard output.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -10,8 +10,9 @@ use std::time::Duration;
 use crate::args::Verbosity;
 use crate::exit::{Exit, Failure};
 
+/// Limits for the background writer, in case nothing reads standard error.
 const MAX_QUEUED_LINES: usize = 256;
-const MAX_FLUSH: Duration = Duration::from_secs(5);
+const MAX_FLUSH_WAIT: Duration = Duration::from_secs(5);
 
 /// Writes messages to standard error, in lines that begin with `redlatch:`, up to this level.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,12 +90,15 @@ pub(crate) fn write_in_background() {
     }
 
     let (lines, queue) = sync_channel::<String>(MAX_QUEUED_LINES);
-    let (running, done) = sync_channel(0);
+    let (done_sender, done) = sync_channel(0);
     let thread = thread::Builder::new().spawn(move || {
-        queue.iter().for_each(|line| write_line(&line));
-        drop(running);
+        for line in &queue {
+            write_line(&line);
+        }
+        drop(done_sender);
     });
 
+    // If no thread can be started, messages are still written directly.
     *writer = thread.ok().map(|_| Writer { lines, done });
 }
 
@@ -103,7 +107,7 @@ pub(crate) fn flush() {
     let writer = writer().take();
     if let Some(Writer { lines, done }) = writer {
         drop(lines);
-        let _stalled = done.recv_timeout(MAX_FLUSH);
+        let _stalled = done.recv_timeout(MAX_FLUSH_WAIT);
     }
 }
 
@@ -122,7 +126,7 @@ pub(crate) fn json(value: &impl serde::Serialize) -> Result<String, Failure> {
 }
 
 /// Formats a duration like `1m 30s`, in whole milliseconds.
-pub(crate) fn human(duration: Duration) -> humantime::FormattedDuration {
+pub(crate) fn format_duration(duration: Duration) -> humantime::FormattedDuration {
     let seconds = Duration::from_secs(duration.as_secs());
     let millis = Duration::from_millis(duration.subsec_millis().into());
     humantime::format_duration(seconds + millis)

@@ -1,4 +1,10 @@
-//! `run` and `lead`: run a command while holding a lock.
+//! The subcommands `run` and `lead`, which run a command while they hold a lock.
+//!
+//! This module acquires and releases the lock, and the [`Supervisor`] runs the command in between.
+//!
+//! - `run` runs the command once.
+//! - `run --once` treats it as a *job*: a success marks it as done, so that other hosts skip it.
+//! - `lead` waits for the lock without a limit (an *election*), and begins again if it is lost.
 
 use std::env;
 use std::ffi::OsString;
@@ -12,17 +18,19 @@ use tokio::time::{Instant, timeout};
 
 use crate::acquire;
 use crate::args::{LeadArgs, ProgramFlags, RunArgs};
-use crate::config::{NODES, RESOURCE, Settings};
+use crate::config::{NODES_VARIABLE, RESOURCE_VARIABLE, Settings};
 use crate::exit::{Exit, Failure};
-use crate::lease::{AFTER_FAILURE, AFTER_SUCCESS, max_release};
-use crate::output::{Log, human};
+use crate::output::{Log, format_duration};
+use crate::shutdown::{WAIT_AFTER_FAILURE, WAIT_AFTER_SUCCESS, max_release_wait};
 use crate::signals;
-use crate::supervisor::{Ended, Limits, Supervisor};
+use crate::supervisor::{CommandResult, Limits, Supervisor};
 
 /// Runs a command while holding a lock.
 pub(crate) async fn run(args: RunArgs, log: Log) -> Result<Exit, Failure> {
+    // A job's lease lasts for the shorter of `--once` and `--recover-after`.
     let ttl = args.once.into_iter().chain(args.recover_after).min();
-    let mut settings = Settings::load(&args.common)?.with(&args.acquire).with_ttl(ttl);
+    let mut settings =
+        Settings::load(&args.common)?.with_acquire_flags(&args.acquire).with_ttl(ttl);
     let max_hold = args.max_hold.or(settings.max_hold).unwrap_or(Options::MAX_HOLD);
     if args.once.is_some() {
         // The configuration file's `wait` does not apply to jobs.
@@ -35,10 +43,10 @@ pub(crate) async fn run(args: RunArgs, log: Log) -> Result<Exit, Failure> {
     }
 
     let result = match args.once {
-        Some(keep) => runner.run_once(keep, args.exit_if_done, args.exit_if_running).await,
+        Some(done_for) => runner.run_once(done_for, args.exit_if_done, args.exit_if_running).await,
         None => runner.run(args.limit).await,
     };
-    runner.end(result).await
+    runner.shut_down(result).await
 }
 
 /// Runs a command whenever this host is elected.
@@ -50,7 +58,7 @@ pub(crate) async fn lead(args: LeadArgs, log: Log) -> Result<Exit, Failure> {
     runner.supervisor.treat_as_service();
 
     let result = runner.lead().await;
-    runner.end(result).await
+    runner.shut_down(result).await
 }
 
 /// Acquires a lock and runs a command: once for `run`, and after each election for `lead`.
@@ -58,8 +66,9 @@ struct Runner {
     redlatch: Redlatch,
     resources: Vec<String>,
     options: Options,
+    /// Whether the command inherits `REDLATCH_NODES`, which may have passwords.
     keeps_nodes: bool,
-    max_release: Duration,
+    max_release_wait: Duration,
     supervisor: Supervisor,
     /// Whether this runner has held a lock before.
     has_run: bool,
@@ -78,9 +87,9 @@ impl Runner {
         Ok(Self {
             redlatch: settings.connect_to_lock(log)?,
             resources,
-            // The supervisor stops the command once only `lead` is left of the lease.
-            options: settings.options().renew_up_to(max_hold).min_validity(limits.lead),
-            max_release: max_release(&settings),
+            // The supervisor stops the command once only this margin is left of the lease.
+            options: settings.options().renew_up_to(max_hold).min_validity(limits.stop_margin),
+            max_release_wait: max_release_wait(&settings),
             keeps_nodes: program.keep_nodes,
             supervisor: Supervisor::new(program, limits, log)?,
             has_run: false,
@@ -90,41 +99,52 @@ impl Runner {
 
     /// Runs the command under the lock or, if `permits` is set, under a semaphore of that size.
     async fn run(&mut self, permits: Option<usize>) -> Result<Exit, Failure> {
-        let begun = Instant::now();
+        let waiting_since = Instant::now();
         let options = self.options.clone();
         let acquire = acquire::acquire(&self.redlatch, &self.resources, permits, options, self.log);
         let guard = match self.supervisor.unless_stopped(acquire).await {
             Ok(guard) => guard?,
-            Err(signal) => return Ok(self.stop_waiting(signal).await),
+            Err(signal) => return Ok(self.cancel_acquire(signal).await),
         };
 
-        self.run_and_release(guard, begun).await
+        self.run_and_release(guard, waiting_since).await
     }
 
-    /// Runs the command as a job that only one host runs.
+    /// Runs the command as a job that only one host runs, and that stays done for `done_for`.
     ///
-    /// The exit code is `if_done` if another host has finished the job, and `if_running` if another
-    /// host is running it. `None` means 0.
+    /// The exit code is `exit_if_done` if another host has finished the job, and `exit_if_running`
+    /// if another host is running it. `None` means 0.
     async fn run_once(
         &mut self,
-        keep: Duration,
-        if_done: Option<u8>,
-        if_running: Option<u8>,
+        done_for: Duration,
+        exit_if_done: Option<u8>,
+        exit_if_running: Option<u8>,
     ) -> Result<Exit, Failure> {
-        let begun = Instant::now();
-        let options = self.options.clone().ttl(keep);
+        let waiting_since = Instant::now();
+        let options = self.options.clone().ttl(done_for);
         let compete = acquire::compete(&self.redlatch, &self.resources, options, self.log);
-        let guard = match self.supervisor.unless_stopped(compete).await {
-            Ok(Ok(Outcome::Ran(guard))) => guard,
-            Ok(Ok(Outcome::DoneElsewhere)) => return Ok(self.skip_job("has run", if_done)),
-            Ok(Ok(Outcome::RunningElsewhere)) => return Ok(self.skip_job("is running", if_running)),
-            Ok(Err(failure)) => return Err(failure),
-            Err(signal) => return Ok(self.stop_waiting(signal).await),
+        let outcome = match self.supervisor.unless_stopped(compete).await {
+            Ok(outcome) => outcome?,
+            Err(signal) => return Ok(self.cancel_acquire(signal).await),
         };
 
-        let ended = self.run_command(&guard, begun).await;
-        if let Ok(Ended { exit: Exit::Command(0), stopped_by: None }) = ended {
-            if let Some(diagnostic) = self.redlatch.mark_done(guard, keep).await? {
+        match outcome {
+            Outcome::Ran(guard) => self.run_job(guard, done_for, waiting_since).await,
+            Outcome::DoneElsewhere => Ok(self.skip_job("has run", exit_if_done)),
+            Outcome::RunningElsewhere => Ok(self.skip_job("is running", exit_if_running)),
+        }
+    }
+
+    /// Runs a job that this host has won. Marks it as done, or releases it for another host to try.
+    async fn run_job(
+        &mut self,
+        guard: Guard,
+        done_for: Duration,
+        waiting_since: Instant,
+    ) -> Result<Exit, Failure> {
+        let ended = self.run_command(&guard, waiting_since).await;
+        if let Ok(CommandResult { exit: Exit::Command(0), stopped_by: None }) = ended {
+            if let Some(diagnostic) = self.redlatch.mark_done(guard, done_for).await? {
                 self.log.warn(diagnostic);
             }
             return Ok(Exit::Command(0));
@@ -132,7 +152,10 @@ impl Runner {
 
         let result = ended.and_then(|ended| self.report_unfinished_job(&ended));
         let released = self.release(guard).await;
-        result.and_then(|exit| released.map(|()| exit))
+
+        let exit = result?;
+        released?;
+        Ok(exit)
     }
 
     fn skip_job(&self, why: &str, code: Option<u8>) -> Exit {
@@ -149,11 +172,11 @@ impl Runner {
         code.map_or(Exit::Done, Exit::Command)
     }
 
-    fn report_unfinished_job(&self, ended: &Ended) -> Result<Exit, Failure> {
+    fn report_unfinished_job(&self, ended: &CommandResult) -> Result<Exit, Failure> {
         let job: Resources = self.resources.iter().collect();
 
         // Many programs exit with 0 when a signal interrupts their work.
-        if let Ended { exit: Exit::Command(0), stopped_by: Some(signal) } = *ended {
+        if let CommandResult { exit: Exit::Command(0), stopped_by: Some(signal) } = *ended {
             let message = format!("job {job} was stopped, so it is not done");
             return Err(Failure::new(signals::exit(signal), message));
         }
@@ -162,8 +185,7 @@ impl Runner {
         let message = format!("job {job} has failed with exit code {code}, so it is not done");
 
         // A reserved exit code plus a `redlatch:` message would look like redlatch's own failure.
-        let is_reserved = matches!(ended.exit, Exit::Command(64..=76 | 126 | 127));
-        if is_reserved {
+        if ended.exit.is_reserved_command_code() {
             self.log.info(message);
         } else {
             self.log.warn(message);
@@ -175,16 +197,17 @@ impl Runner {
     async fn lead(&mut self) -> Result<Exit, Failure> {
         let log = self.log;
         loop {
-            let begun = Instant::now();
+            let waiting_since = Instant::now();
             let options = self.options.clone();
             let elect = acquire::elect(&self.redlatch, &self.resources, options, self.has_run, log);
             let guard = match self.supervisor.unless_stopped(elect).await {
                 Ok(guard) => guard?,
-                Err(signal) => return Ok(self.stop_waiting(signal).await),
+                Err(signal) => return Ok(self.cancel_acquire(signal).await),
             };
             log.warn(format_args!("elected for {}; starting the command", guard.resources()));
 
-            match self.run_and_release(guard, begun).await {
+            match self.run_and_release(guard, waiting_since).await {
+                // A second copy of the command must not start beside one that could not be stopped.
                 Err(failure) if self.supervisor.has_survivors() => return Err(failure),
                 Err(failure) if matches!(failure.exit, Exit::Lost | Exit::Contended) => {
                     log.fail(&failure);
@@ -195,20 +218,30 @@ impl Runner {
     }
 
     /// Runs the command, and releases the lock in any case. Returns the first failure.
-    async fn run_and_release(&mut self, guard: Guard, begun: Instant) -> Result<Exit, Failure> {
-        let ended = self.run_command(&guard, begun).await;
+    async fn run_and_release(
+        &mut self,
+        guard: Guard,
+        waiting_since: Instant,
+    ) -> Result<Exit, Failure> {
+        let ended = self.run_command(&guard, waiting_since).await;
         let released = self.release(guard).await;
-        ended.and_then(|ended| released.map(|()| ended.exit))
+
+        let exit = ended?.exit;
+        released?;
+        Ok(exit)
     }
 
-    /// Runs the command until it ends or the lock is lost. The wait for the lock started at
-    /// `begun`.
-    async fn run_command(&mut self, guard: &Guard, begun: Instant) -> Result<Ended, Failure> {
+    /// Runs the command until it ends or the lock is lost.
+    async fn run_command(
+        &mut self,
+        guard: &Guard,
+        waiting_since: Instant,
+    ) -> Result<CommandResult, Failure> {
         self.has_run = true;
 
         let fence = guard.fence().map(|fence| format!(", with fence {fence}")).unwrap_or_default();
         let lock = guard.resources();
-        let elapsed = human(begun.elapsed());
+        let elapsed = format_duration(waiting_since.elapsed());
         self.log.info(format_args!("acquired {lock} after {elapsed}{fence}"));
 
         if !guard.is_valid() {
@@ -217,45 +250,48 @@ impl Runner {
             return Err(Failure::new(Exit::Contended, why));
         }
 
-        let nodes = if self.keeps_nodes { env::var_os(NODES) } else { None };
+        let nodes = if self.keeps_nodes { env::var_os(NODES_VARIABLE) } else { None };
         let environment = [
-            (RESOURCE, Some(OsString::from(self.resources.join("\n")))),
+            (RESOURCE_VARIABLE, Some(OsString::from(self.resources.join("\n")))),
             ("REDLATCH_FENCE", guard.fence().map(|fence| fence.to_string().into())),
-            (NODES, nodes),
+            (NODES_VARIABLE, nodes),
         ];
         self.supervisor.run(guard, &environment).await
     }
 
     /// Cleans up after a signal has cancelled an acquire: releases any keys that it has set.
-    async fn stop_waiting(&self, signal: Signal) -> Exit {
-        self.redlatch.shutdown_within(self.max_release).await;
+    async fn cancel_acquire(&self, signal: Signal) -> Exit {
+        self.redlatch.shutdown_within(self.max_release_wait).await;
         signals::exit(signal)
     }
 
     /// Waits for releases, for a limited time.
-    async fn end(self, result: Result<Exit, Failure>) -> Result<Exit, Failure> {
-        let within = if self.has_run { AFTER_SUCCESS } else { AFTER_FAILURE };
-        self.redlatch.shutdown_within(within).await;
+    async fn shut_down(self, result: Result<Exit, Failure>) -> Result<Exit, Failure> {
+        let max_wait = if self.has_run { WAIT_AFTER_SUCCESS } else { WAIT_AFTER_FAILURE };
+        self.redlatch.shutdown_within(max_wait).await;
         result
     }
 
     /// Releases the lock. Fails if it turns out to be lost.
     async fn release(&mut self, guard: Guard) -> Result<(), Failure> {
         let resources = guard.resources().clone();
-        let is_held = guard.is_valid();
+        let was_held = guard.is_valid();
 
         let mut release = pin!(guard.release());
-        let mut result = timeout(self.max_release, &mut release).await.ok();
-        if result.is_none() && is_held {
+        let mut result = timeout(self.max_release_wait, &mut release).await.ok();
+        if result.is_none() && was_held {
             // Keep waiting unless a signal asks to stop: a long node timeout can outlast a node
             // restart.
             result = self.supervisor.unless_stopped(release).await.ok();
         }
 
+        if !was_held {
+            // The supervisor has reported this loss.
+            return Ok(());
+        }
+
         let log = self.log;
         match result {
-            // The supervisor has reported this loss.
-            _ if !is_held => {}
             Some(Ok(())) => log.info(format_args!("released {resources}")),
             Some(Err(error)) if error.loss() == Some(Loss::Rejected) => return Err(error.into()),
             Some(Err(error)) => log.warn(error),

@@ -1,5 +1,9 @@
-//! Signals that redlatch handles, and those that it passes on to the command. `docs/services.md`
-//! has them as a table, which `tests/services` runs.
+//! Receives the signals that redlatch handles itself, and those that it forwards to the command.
+//!
+//! A terminal sends Ctrl-C to redlatch and the command alike. Forwarding it would deliver it twice,
+//! so each received signal says whether it came from the terminal.
+//!
+//! `docs/services.md` has all signals as a table, which `tests/services` runs.
 
 use std::fs;
 use std::future::poll_fn;
@@ -32,34 +36,35 @@ impl Terminal {
 }
 
 /// Signals that ask a program to end.
-pub(crate) const STOPS: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
+pub(crate) const STOP_SIGNALS: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 /// Signals that only mean something to the command.
-const MESSAGES: [Signal; 4] = [Signal::USR1, Signal::USR2, Signal::WINCH, Signal::URG];
+const FORWARD_ONLY: [Signal; 4] = [Signal::USR1, Signal::USR2, Signal::WINCH, Signal::URG];
 /// Job control signals, which redlatch forwards only if there is no terminal.
 ///
 /// With a terminal, Ctrl-Z suspends redlatch along with the command. CONT is last, so that it is
 /// forwarded after any stop signal that is pending at the same time.
 const JOB_CONTROL: [Signal; 4] = [Signal::TSTP, Signal::TTIN, Signal::TTOU, Signal::CONT];
 /// Signals that a terminal sends to the command, and to redlatch too.
-const OF_TERMINAL: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::WINCH];
+const SENT_BY_TERMINAL: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::WINCH];
 
 /// A wrapper such as `npm run` gets the terminal's signal too, and forwards it within this time.
-const MAX_ECHO_DELAY: Duration = Duration::from_millis(500);
+const MAX_DUPLICATE_DELAY: Duration = Duration::from_millis(500);
 
-/// Returns [`STOPS`], and the other signals that terminate most programs.
+/// Returns [`STOP_SIGNALS`], and the other signals that terminate most programs.
 ///
 /// Signals that report a crash of redlatch itself, such as SEGV, are left out.
-pub(crate) fn endings() -> impl Iterator<Item = Signal> {
-    let all =
+pub(crate) fn terminating_signals() -> impl Iterator<Item = Signal> {
+    let others =
         [Signal::ABORT, Signal::ALARM, Signal::VTALARM, Signal::PROF, Signal::XCPU, Signal::XFSZ]
             .into_iter();
 
     #[cfg(target_os = "linux")]
-    let all = {
+    let others = {
         use rustix_libc_wrappers::process::SignalExt;
-        all.chain([Signal::IO, Signal::POWER]).chain((0..).map_while(Signal::rt))
+        let real_time = (0..).map_while(Signal::rt);
+        others.chain([Signal::IO, Signal::POWER]).chain(real_time)
     };
-    STOPS.into_iter().chain(all)
+    STOP_SIGNALS.into_iter().chain(others)
 }
 
 /// A signal that redlatch has received.
@@ -76,41 +81,45 @@ pub(crate) struct Received {
 pub(crate) struct Signals {
     listeners: Vec<Listener>,
     /// The signals that end the wait for a lock.
-    ending_wait: Vec<Signal>,
+    cancelling_signals: Vec<Signal>,
 }
 
 impl Signals {
     /// Receives the signals that end redlatch while it waits for a lock.
     pub(crate) fn while_waiting() -> Result<Self, Failure> {
-        Self::listen(Terminal::Absent, STOPS.into_iter())
+        Self::listen(Terminal::Absent, STOP_SIGNALS.into_iter())
     }
 
     /// Listens for all signals that end the wait for a lock or are forwarded to the command.
     pub(crate) fn for_command(terminal: Terminal) -> Result<Self, Failure> {
-        let job_control = JOB_CONTROL.into_iter().filter(|_| terminal == Terminal::Absent);
-        let all = endings().chain(MESSAGES).chain(job_control);
-        Self::listen(terminal, all)
+        let signals = terminating_signals().chain(FORWARD_ONLY);
+        match terminal {
+            Terminal::Present => Self::listen(terminal, signals),
+            Terminal::Absent => Self::listen(terminal, signals.chain(JOB_CONTROL)),
+        }
     }
 
     fn listen(terminal: Terminal, signals: impl Iterator<Item = Signal>) -> Result<Self, Failure> {
-        let ignored = ignored();
+        let ignored_mask = ignored_mask();
 
         let mut listeners = Vec::new();
-        for signal in signals.filter(|signal| !is_in(ignored, *signal)) {
+        for signal in signals.filter(|signal| !mask_contains(ignored_mask, *signal)) {
             match Listener::new(signal, terminal) {
                 Ok(listener) => listeners.push(listener),
-                Err(error) if STOPS.contains(&signal) => return Err(cannot_handle(&error)),
+                Err(error) if STOP_SIGNALS.contains(&signal) => {
+                    return Err(handler_failure(&error));
+                }
                 // Emulators such as QEMU keep some real-time signals for themselves.
                 Err(_) => {}
             }
         }
 
-        Ok(Self { listeners, ending_wait: endings().collect() })
+        Ok(Self { listeners, cancelling_signals: terminating_signals().collect() })
     }
 
     /// Stops `signal` from ending the wait for a lock.
-    pub(crate) fn wait_through(&mut self, signal: Signal) {
-        self.ending_wait.retain(|it| *it != signal);
+    pub(crate) fn ignore_while_waiting(&mut self, signal: Signal) {
+        self.cancelling_signals.retain(|other| *other != signal);
     }
 
     /// The next signal.
@@ -118,7 +127,7 @@ impl Signals {
         poll_fn(|context| {
             for listener in &mut self.listeners {
                 if listener.stream.poll_recv(context).is_ready() {
-                    return Poll::Ready(listener.received());
+                    return Poll::Ready(listener.identify_sender());
                 }
             }
             Poll::Pending
@@ -141,36 +150,40 @@ impl Signals {
         &mut self,
         task: impl Future<Output = T>,
     ) -> Result<T, Signal> {
-        let ending = self.ending_wait.clone();
+        let cancelling = self.cancelling_signals.clone();
         tokio::select! {
             biased;
-            received = self.next_of(&ending) => Err(received.signal),
+            received = self.next_of(&cancelling) => Err(received.signal),
             output = task => Ok(output),
         }
     }
 }
 
+/// Receives one kind of signal.
 struct Listener {
     signal: Signal,
     stream: unix::Signal,
     /// The sender of each delivery. `None` if the signal cannot come from a terminal.
     origins: Option<SignalsInfo<WithRawSiginfo>>,
     /// When the terminal last sent the signal.
-    typed_at: Option<Instant>,
+    last_from_terminal: Option<Instant>,
 }
 
 impl Listener {
     fn new(signal: Signal, terminal: Terminal) -> io::Result<Self> {
         // Handlers run in the order of their registration, so the origin is known before the
         // stream wakes up.
-        let may_be_typed = terminal == Terminal::Present && OF_TERMINAL.contains(&signal);
-        let origins = may_be_typed.then(|| SignalsInfo::new([signal.as_raw()])).transpose()?;
+        let may_come_from_terminal =
+            terminal == Terminal::Present && SENT_BY_TERMINAL.contains(&signal);
+        let origins =
+            if may_come_from_terminal { Some(SignalsInfo::new([signal.as_raw()])?) } else { None };
         let stream = unix::signal(SignalKind::from_raw(signal.as_raw()))?;
 
-        Ok(Self { signal, stream, origins, typed_at: None })
+        Ok(Self { signal, stream, origins, last_from_terminal: None })
     }
 
-    fn received(&mut self) -> Received {
+    /// Works out whether the delivery that has just woken `stream` came from the terminal.
+    fn identify_sender(&mut self) -> Received {
         let signal = self.signal;
         let Some(origins) = &mut self.origins else {
             return Received { signal, is_from_terminal: false };
@@ -181,24 +194,24 @@ impl Listener {
             // On Linux, a positive `si_code` means that the kernel sent the signal. On other
             // systems the sender is unknown, so assume the terminal.
             if origin.si_code > 0 || cfg!(not(target_os = "linux")) {
-                self.typed_at = Some(Instant::now());
+                self.last_from_terminal = Some(Instant::now());
             } else {
                 is_from_process = true;
             }
         }
 
-        let is_echo =
-            is_from_process && self.typed_at.is_some_and(|at| at.elapsed() < MAX_ECHO_DELAY);
-        Received { signal, is_from_terminal: !is_from_process || is_echo }
+        let is_duplicate = is_from_process
+            && self.last_from_terminal.is_some_and(|at| at.elapsed() < MAX_DUPLICATE_DELAY);
+        Received { signal, is_from_terminal: !is_from_process || is_duplicate }
     }
 }
 
 /// Receives one signal, even if redlatch was started to ignore it.
 pub(crate) fn listen_to(signal: Signal) -> Result<unix::Signal, Failure> {
-    unix::signal(SignalKind::from_raw(signal.as_raw())).map_err(|error| cannot_handle(&error))
+    unix::signal(SignalKind::from_raw(signal.as_raw())).map_err(|error| handler_failure(&error))
 }
 
-fn cannot_handle(error: &io::Error) -> Failure {
+fn handler_failure(error: &io::Error) -> Failure {
     Failure::new(Exit::Internal, format!("cannot handle signals: {error}"))
 }
 
@@ -211,7 +224,7 @@ pub(crate) fn exit(signal: Signal) -> Exit {
 ///
 /// After Ctrl-C, bash aborts its script only if the program died of the signal. This function
 /// returns for signals other than HUP, INT and TERM, and the caller then exits with a code.
-pub(crate) fn end_by(number: u8) {
+pub(crate) fn terminate_by(number: u8) {
     let number = i32::from(number);
     // Not QUIT, which would leave a core file.
     let fatal = [Signal::HUP, Signal::INT, Signal::TERM];
@@ -227,14 +240,14 @@ pub(crate) fn end_by(number: u8) {
 ///
 /// Handling them would make the command receive them too. Only Linux exposes the mask without
 /// unsafe code; elsewhere this returns 0.
-fn ignored() -> u64 {
+fn ignored_mask() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
 }
 
 /// Whether the mask contains the signal. Bit 0 is signal 1.
-pub(crate) fn is_in(mask: u64, signal: Signal) -> bool {
+pub(crate) fn mask_contains(mask: u64, signal: Signal) -> bool {
     let Ok(bit) = u32::try_from(signal.as_raw() - 1) else { return false };
     mask.checked_shr(bit).is_some_and(|shifted| shifted & 1 == 1)
 }

@@ -1,17 +1,19 @@
-//! `status`, `revoke`, `declare-fresh` and `load-scripts`.
+//! The subcommands `status` and `revoke`, with which an operator looks at a lock or takes it away.
+//!
+//! Both print an *inspection*: the lock's state on each node, and the state on which a majority
+//! agrees.
 
-use std::sync::Arc;
 use std::time::SystemTime;
 
 use redlatch::{Error, Found, Holder, Inspection, LockState, NodeInspection, NodeState, Resources};
 use serde::Serialize;
 
-use crate::acquire::{has_quorum, no_quorum};
-use crate::args::{DeclareFreshArgs, LoadScriptsArgs, RevokeArgs, StatusArgs};
+use crate::acquire::{has_quorum, no_quorum_failure};
+use crate::args::{RevokeArgs, StatusArgs};
 use crate::config::Settings;
 use crate::document::VERSION;
 use crate::exit::{Exit, Failure};
-use crate::output::{self, Log, human, millis};
+use crate::output::{self, format_duration, millis};
 
 /// The JSON of `status`.
 #[derive(Serialize)]
@@ -61,14 +63,14 @@ pub(crate) async fn status(args: StatusArgs) -> Result<Exit, Failure> {
     let report = if args.json {
         output::json(&document(&args.resources, &inspection))?
     } else {
-        text(&args.resources, &inspection)
+        format_report(&args.resources, &inspection)
     };
     output::print(&report)?;
 
-    exit(&inspection)
+    exit_for_state(&inspection)
 }
 
-fn exit(inspection: &Inspection) -> Result<Exit, Failure> {
+fn exit_for_state(inspection: &Inspection) -> Result<Exit, Failure> {
     match inspection.state {
         LockState::Shared { .. }
         | LockState::Held { .. }
@@ -79,7 +81,7 @@ fn exit(inspection: &Inspection) -> Result<Exit, Failure> {
             let why = "no majority of the nodes agrees; if the lock is changing hands, try again";
             Failure::new(Exit::Contended, why)
         } else {
-            no_quorum(inspection)
+            no_quorum_failure(inspection)
         }),
     }
 }
@@ -102,7 +104,10 @@ fn document<'a>(resources: &'a [String], inspection: &'a Inspection) -> Status<'
         done: matches!(inspection.state, LockState::Done { .. }),
         shared: matches!(inspection.state, LockState::Shared { .. }),
         remaining_ms,
-        holder: holder.map(|it| HolderStatus { name: &it.name, since: it.since.map(time) }),
+        holder: holder.map(|holder| HolderStatus {
+            name: &holder.name,
+            since: holder.since.map(format_time),
+        }),
         waiters: inspection.waiters.iter().map(|name| &**name).collect(),
         nodes: inspection.nodes.iter().map(node_status).collect(),
     }
@@ -128,12 +133,12 @@ fn node_status(node: &NodeInspection) -> NodeStatus<'_> {
     }
 }
 
-fn time(at: SystemTime) -> String {
+fn format_time(at: SystemTime) -> String {
     humantime::format_rfc3339_seconds(at).to_string()
 }
 
 /// Describes the lock for people: its state, its waiters, and a line for each node.
-fn text(resources: &[String], inspection: &Inspection) -> String {
+fn format_report(resources: &[String], inspection: &Inspection) -> String {
     let lock: Resources = resources.iter().collect();
     let mut text = format!("{lock}: {}\n", describe_lock(inspection));
 
@@ -151,7 +156,7 @@ fn text(resources: &[String], inspection: &Inspection) -> String {
 fn describe_lock(inspection: &Inspection) -> String {
     let holder = match &inspection.holder {
         Some(Holder { name, since: Some(since), .. }) => {
-            format!(" by {name} since {}", time(*since))
+            format!(" by {name} since {}", format_time(*since))
         }
         Some(Holder { name, since: None, .. }) => format!(" by {name}"),
         None => String::new(),
@@ -160,19 +165,21 @@ fn describe_lock(inspection: &Inspection) -> String {
     match inspection.state {
         LockState::Free => "free".to_owned(),
         LockState::Held { remaining: Some(remaining) } => {
-            format!("held{holder}, expires in {} unless it is renewed", human(remaining))
+            format!("held{holder}, expires in {} unless it is renewed", format_duration(remaining))
         }
         LockState::Held { remaining: None } => format!("held{holder} without end"),
         LockState::Revoked { remaining: Some(remaining) } => {
-            format!("revoked, and free in {}", human(remaining))
+            format!("revoked, and free in {}", format_duration(remaining))
         }
         LockState::Shared { remaining } => format!(
             "held by readers, expires in {} unless they renew it",
-            human(remaining.unwrap_or_default())
+            format_duration(remaining.unwrap_or_default())
         ),
         LockState::Revoked { remaining: None } => "revoked".to_owned(),
         LockState::Done { remaining } => {
-            let left = remaining.map(|left| format!("in {}, or ", human(left))).unwrap_or_default();
+            let left = remaining
+                .map(|left| format!("in {}, or ", format_duration(left)))
+                .unwrap_or_default();
             format!("done; the job can run again {left}after `revoke --now`")
         }
         LockState::Undecided | _ => "undecided".to_owned(),
@@ -183,7 +190,7 @@ fn describe_node(node: &NodeInspection) -> String {
     let (status, fence) = match &node.state {
         Ok(NodeState::Free { fence }) => ("free".to_owned(), *fence),
         Ok(NodeState::Held { remaining: Some(remaining), fence }) => {
-            (format!("held for {} more", human(*remaining)), *fence)
+            (format!("held for {} more", format_duration(*remaining)), *fence)
         }
         Ok(NodeState::Held { remaining: None, fence }) => ("held without end".to_owned(), *fence),
         Ok(_) => ("unknown".to_owned(), None),
@@ -216,63 +223,6 @@ pub(crate) async fn revoke(args: RevokeArgs) -> Result<Exit, Failure> {
     })?;
 
     let inspection = redlatch.inspect(args.resources.clone()).await?;
-    output::print(&text(&args.resources, &inspection))?;
+    output::print(&format_report(&args.resources, &inspection))?;
     Ok(if is_revoked { Exit::Done } else { Exit::Free })
-}
-
-/// The JSON of `declare-fresh`.
-#[derive(Serialize)]
-struct Fresh<'a> {
-    version: u32,
-    /// The names of the nodes that vote now.
-    fresh: Vec<&'a str>,
-}
-
-/// Lets new nodes vote at once.
-pub(crate) async fn declare_fresh(args: DeclareFreshArgs) -> Result<Exit, Failure> {
-    let settings = Settings::load(&args.common)?;
-    let fresh: Vec<Arc<str>> = settings.connect().await?.declare_fresh().await;
-
-    let report = if args.json {
-        let fresh = fresh.iter().map(|name| &**name).collect();
-        output::json(&Fresh { version: VERSION, fresh })?
-    } else {
-        fresh.iter().map(|name| format!("{name}\n")).collect()
-    };
-    output::print(&report)?;
-
-    let fresh = fresh.len();
-    let all = settings.nodes_count();
-    if fresh == all {
-        Ok(Exit::Done)
-    } else {
-        // `declare_fresh` does not report which of the two reasons applies.
-        let why = "the others were used before, or have failed (see `redlatch doctor`)";
-        let message = format!("{fresh} of {all} nodes are fresh now; {why}");
-        Err(Failure::new(Exit::NoQuorum, message))
-    }
-}
-
-/// Loads the scripts of Redlatch into the nodes, and warns of replicas that lack them.
-pub(crate) async fn load_scripts(args: LoadScriptsArgs, log: Log) -> Result<Exit, Failure> {
-    let redlatch = Settings::load(&args.common)?.connect().await?;
-
-    let mut failed = Vec::new();
-    for (node, result) in redlatch.load_scripts_and_list_replicas().await {
-        match result {
-            Ok(left_out) => left_out.iter().for_each(|replica| {
-                log.warn(format_args!(
-                    "{node}: not loaded into {replica}; before a failover, run this with the \
-                     address of each replica"
-                ));
-            }),
-            Err(error) => failed.push(format!("{node}: {error}")),
-        }
-    }
-
-    if failed.is_empty() {
-        Ok(Exit::Done)
-    } else {
-        Err(Failure::new(Exit::NoQuorum, format!("not loaded into {}", failed.join(", "))))
-    }
 }

@@ -1,8 +1,12 @@
-//! The addresses of nodes, and their list in `REDLATCH_NODES`.
+//! Splits the environment variable `REDLATCH_NODES` into the URLs of nodes. The library parses
+//! each.
+//!
+//! Spaces or commas separate URLs, but a comma can also stand inside one, as in
+//! `redis+cluster://a,b`. This module also tells `doctor` whether a node is on this machine.
 
 use std::net::IpAddr;
 
-use super::{NODES, variable};
+use super::{NODES_VARIABLE, non_empty_env};
 use crate::exit::Failure;
 
 /// The address of a node. It may have a password, so it is not `Debug` and never printed.
@@ -44,27 +48,28 @@ fn host(after_scheme: &str) -> &str {
     host.unwrap_or_default()
 }
 
-pub(super) fn nodes_of_environment() -> Result<Vec<NodeAddress>, Failure> {
-    let Some(value) = variable(NODES) else { return Ok(Vec::new()) };
+/// Returns the nodes in `REDLATCH_NODES`, or none if it is not set.
+pub(super) fn nodes_from_environment() -> Result<Vec<NodeAddress>, Failure> {
+    let Some(value) = non_empty_env(NODES_VARIABLE) else { return Ok(Vec::new()) };
     let text = value.into_string().map_err(|_| {
         Failure::usage("REDLATCH_NODES is not UTF-8; percent-encode other characters")
     })?;
 
-    if text.lines().skip(1).any(continues_address) {
+    if text.lines().skip(1).any(continues_previous_line) {
         return Err(Failure::usage(
             "an address in REDLATCH_NODES has a line break. If a part of it comes from a secret, \
              store that without one: use `printf %s` instead of `echo`",
         ));
     }
 
-    let urls = unquoted(&text).split_whitespace().flat_map(split_at_commas);
+    let urls = strip_quotes(&text).split_whitespace().flat_map(split_at_commas);
     Ok(urls.map(|url| NodeAddress::unnamed(&url)).collect())
 }
 
 /// Removes the quotation marks that some readers of env files keep in the value.
-fn unquoted(text: &str) -> &str {
-    let between = |quote: char| text.trim().strip_prefix(quote)?.strip_suffix(quote);
-    between('"').or_else(|| between('\'')).unwrap_or(text)
+fn strip_quotes(text: &str) -> &str {
+    let strip_pair = |quote: char| text.trim().strip_prefix(quote)?.strip_suffix(quote);
+    strip_pair('"').or_else(|| strip_pair('\'')).unwrap_or(text)
 }
 
 /// Splits a word into URLs. A comma separates URLs, or hosts within a URL.
@@ -72,7 +77,7 @@ fn split_at_commas(word: &str) -> Vec<String> {
     let mut urls: Vec<String> = Vec::new();
     for part in word.split(',').filter(|part| !part.is_empty()) {
         match urls.last_mut() {
-            Some(url) if belongs_to(url, part) => {
+            Some(url) if continues_after_comma(url, part) => {
                 *url += ",";
                 *url += part;
             }
@@ -83,7 +88,7 @@ fn split_at_commas(word: &str) -> Vec<String> {
 }
 
 /// Whether a line is the rest of an address, and not the start of the next.
-fn continues_address(line: &str) -> bool {
+fn continues_previous_line(line: &str) -> bool {
     let before_scheme = line.split(":/").next().unwrap_or_default();
     line.starts_with([':', '/', '?', '&']) || before_scheme.contains('@')
 }
@@ -92,10 +97,10 @@ fn continues_address(line: &str) -> bool {
 ///
 /// It does if it is another sentinel or cluster host, or an option of a .NET connection string.
 /// Such a string is kept whole, because it gets a specific error.
-fn belongs_to(url: &str, part: &str) -> bool {
+fn continues_after_comma(url: &str, part: &str) -> bool {
     let scheme = url.split("://").next().unwrap_or_default().to_ascii_lowercase();
-    let has_hosts = scheme.ends_with("+sentinel") || scheme.ends_with("+cluster");
+    let allows_several_hosts = scheme.ends_with("+sentinel") || scheme.ends_with("+cluster");
     let is_option =
         part.split_once('=').is_some_and(|(key, _)| key.chars().all(char::is_alphabetic));
-    (has_hosts || is_option) && !part.contains("://")
+    (allows_several_hosts || is_option) && !part.contains("://")
 }

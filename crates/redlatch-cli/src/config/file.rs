@@ -1,4 +1,4 @@
-//! Finds and parses the configuration file.
+//! Finds the configuration file, `redlatch.toml`, and parses it into [`Settings`].
 
 use std::env;
 use std::fs;
@@ -9,28 +9,30 @@ use std::time::Duration;
 use toml::{Table, Value};
 
 use super::address::NodeAddress;
-use super::{Settings, variable};
+use super::{Settings, non_empty_env};
 use crate::exit::Failure;
 use crate::output::Log;
 
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The configuration file, if there is one. A file that was named explicitly must exist.
-pub(super) fn config_file(flag: Option<&Path>, log: Log) -> Option<PathBuf> {
-    let named = flag.map(Path::to_owned).or_else(|| variable("REDLATCH_CONFIG").map(PathBuf::from));
+pub(super) fn find_config_file(flag: Option<&Path>, log: Log) -> Option<PathBuf> {
+    let named =
+        flag.map(Path::to_owned).or_else(|| non_empty_env("REDLATCH_CONFIG").map(PathBuf::from));
     named.or_else(|| default_file(log))
 }
 
 fn default_file(log: Log) -> Option<PathBuf> {
     // Never search the working directory: its owner could then choose the nodes.
-    let folder = variable("XDG_CONFIG_HOME")
+    let folder = non_empty_env("XDG_CONFIG_HOME")
         .map(PathBuf::from)
         .filter(|folder| folder.is_absolute())
         .or_else(|| env::home_dir().map(|home| home.join(".config")))?;
     let path = folder.join("redlatch.toml");
 
     match path.try_exists() {
-        Ok(exists) => exists.then_some(path),
+        Ok(true) => Some(path),
+        Ok(false) => None,
         // This happens for a system user whose home is /dev/null.
         Err(error) if error.kind() == std::io::ErrorKind::NotADirectory => None,
         Err(error) => {
@@ -45,17 +47,21 @@ fn default_file(log: Log) -> Option<PathBuf> {
 }
 
 pub(super) fn parse_file(path: &Path) -> Result<Settings, Failure> {
-    let in_file = |reason: String| Failure::usage(format!("{}: {reason}", path.display()));
+    let failure_with_path =
+        |reason: String| Failure::usage(format!("{}: {reason}", path.display()));
 
+    // Read one byte more than the limit, to notice a file that exceeds it.
     let mut text = String::new();
     fs::File::open(path)
         .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text))
-        .map_err(|error| in_file(format!("cannot be read: {error}")))?;
+        .map_err(|error| failure_with_path(format!("cannot be read: {error}")))?;
     if text.len() as u64 > MAX_FILE_BYTES {
-        return Err(in_file("has more than 1 MiB; is it the configuration file?".to_owned()));
+        return Err(failure_with_path(
+            "has more than 1 MiB; is it the configuration file?".to_owned(),
+        ));
     }
 
-    parse(&text).map_err(in_file)
+    parse(&text).map_err(failure_with_path)
 }
 
 /// Parses a TOML document. Errors never repeat a value, because it may be a password.
@@ -79,18 +85,18 @@ fn parse(text: &str) -> Result<Settings, String> {
 impl Settings {
     fn set(&mut self, key: &str, value: &Value) -> Result<(), String> {
         match key {
-            "nodes" => self.nodes = nodes(value)?,
-            "ttl" => self.ttl = Some(duration(key, value)?),
-            "wait" => self.wait = Some(duration(key, value)?),
-            "max_hold" => self.max_hold = Some(duration(key, value)?),
-            "grace" => self.grace = Some(duration(key, value)?),
-            "node_timeout" => self.node_timeout = Some(duration(key, value)?),
-            "restart_guard" => self.restart_guard = Some(duration(key, value)?),
-            "key_prefix" => self.key_prefix = Some(string(key, value)?),
-            "accept_other_nodes" => self.accept_other_nodes = boolean(key, value)?,
-            "anonymous" => self.anonymous = boolean(key, value)?,
-            "plain" => self.plain = boolean(key, value)?,
-            "fence" => self.no_fence = !boolean(key, value)?,
+            "nodes" => self.nodes = parse_nodes(value)?,
+            "ttl" => self.ttl = Some(parse_duration(key, value)?),
+            "wait" => self.wait = Some(parse_duration(key, value)?),
+            "max_hold" => self.max_hold = Some(parse_duration(key, value)?),
+            "grace" => self.grace = Some(parse_duration(key, value)?),
+            "node_timeout" => self.node_timeout = Some(parse_duration(key, value)?),
+            "restart_guard" => self.restart_guard = Some(parse_duration(key, value)?),
+            "key_prefix" => self.key_prefix = Some(parse_string(key, value)?),
+            "accept_other_nodes" => self.accept_other_nodes = parse_boolean(key, value)?,
+            "anonymous" => self.anonymous = parse_boolean(key, value)?,
+            "plain" => self.plain = parse_boolean(key, value)?,
+            "fence" => self.no_fence = !parse_boolean(key, value)?,
             unknown => {
                 return Err(format!(
                     "unknown key `{unknown}`; there are nodes, ttl, wait, max_hold, grace, \
@@ -103,15 +109,16 @@ impl Settings {
     }
 }
 
-fn nodes(value: &Value) -> Result<Vec<NodeAddress>, String> {
-    const FORM: &str = "`nodes` must be a list, each of a URL or of { name = \"…\", url = \"…\" }";
+fn parse_nodes(value: &Value) -> Result<Vec<NodeAddress>, String> {
+    const EXPECTED: &str =
+        "`nodes` must be a list, each of a URL or of { name = \"…\", url = \"…\" }";
 
-    let entries = value.as_array().ok_or(FORM)?;
-    entries.iter().map(|entry| node(entry).ok_or_else(|| FORM.to_owned())).collect()
+    let entries = value.as_array().ok_or(EXPECTED)?;
+    entries.iter().map(|entry| parse_node(entry).ok_or_else(|| EXPECTED.to_owned())).collect()
 }
 
 /// Parses an entry of `nodes`.
-fn node(value: &Value) -> Option<NodeAddress> {
+fn parse_node(value: &Value) -> Option<NodeAddress> {
     if let Some(url) = value.as_str() {
         return Some(NodeAddress::unnamed(url));
     }
@@ -124,18 +131,19 @@ fn node(value: &Value) -> Option<NodeAddress> {
     let url = table.get("url")?.as_str()?.to_owned();
 
     let are_keys_known = table.keys().all(|key| key == "name" || key == "url");
-    are_keys_known.then_some(NodeAddress { name, url })
+    if are_keys_known { Some(NodeAddress { name, url }) } else { None }
 }
 
-fn duration(key: &str, value: &Value) -> Result<Duration, String> {
-    let form = || format!("`{key}` must be a duration in quotes, such as \"30s\" or \"1m 30s\"");
-    humantime::parse_duration(value.as_str().ok_or_else(form)?).map_err(|_| form())
+fn parse_duration(key: &str, value: &Value) -> Result<Duration, String> {
+    let expected =
+        || format!("`{key}` must be a duration in quotes, such as \"30s\" or \"1m 30s\"");
+    humantime::parse_duration(value.as_str().ok_or_else(expected)?).map_err(|_| expected())
 }
 
-fn string(key: &str, value: &Value) -> Result<String, String> {
+fn parse_string(key: &str, value: &Value) -> Result<String, String> {
     value.as_str().map(str::to_owned).ok_or_else(|| format!("`{key}` must be a string"))
 }
 
-fn boolean(key: &str, value: &Value) -> Result<bool, String> {
+fn parse_boolean(key: &str, value: &Value) -> Result<bool, String> {
     value.as_bool().ok_or_else(|| format!("`{key}` must be true or false"))
 }

@@ -1,4 +1,6 @@
-//! Settings from flags, the environment, and a file, in this order.
+//! The settings that all subcommands share, and the lock client that is built from them.
+//!
+//! A flag overrides the environment, which overrides the configuration file.
 
 mod address;
 mod file;
@@ -10,8 +12,8 @@ use std::time::Duration;
 
 use redlatch::{Builder, Options, Problem, Redlatch};
 
-use self::address::{NodeAddress, is_local, nodes_of_environment};
-use self::file::{config_file, parse_file};
+use self::address::{NodeAddress, is_local, nodes_from_environment};
+use self::file::{find_config_file, parse_file};
 use crate::args::{AcquireFlags, CommonFlags, NodeFlags};
 use crate::exit::Failure;
 use crate::output::Log;
@@ -20,14 +22,14 @@ use crate::output::Log;
 ///
 /// Their answers can reveal a client with a different node list. Each process takes only one lock,
 /// so it cannot learn that from earlier acquires.
-const FIRST_WAIT: Duration = Duration::from_millis(200);
+const WAIT_FOR_ALL_NODES: Duration = Duration::from_millis(200);
 
 /// The environment variable with the URLs of the nodes.
-pub(crate) const NODES: &str = "REDLATCH_NODES";
+pub(crate) const NODES_VARIABLE: &str = "REDLATCH_NODES";
 /// The environment variable in which a command finds its resources, one on each line.
-pub(crate) const RESOURCE: &str = "REDLATCH_RESOURCE";
+pub(crate) const RESOURCE_VARIABLE: &str = "REDLATCH_RESOURCE";
 /// The default ttl.
-pub(crate) const TTL: Duration = Duration::from_secs(30);
+pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(30);
 
 /// The keys of the configuration file. `None` or `false` if not set.
 #[derive(Default)]
@@ -56,7 +58,7 @@ impl Settings {
         let flags = &common.nodes;
         let log = Log::new(&common.verbosity);
 
-        let file = match config_file(flags.config.as_deref(), log) {
+        let file = match find_config_file(flags.config.as_deref(), log) {
             Some(path) => Self { path: Some(path.clone()), ..parse_file(&path)? },
             None => Self::default(),
         };
@@ -65,7 +67,7 @@ impl Settings {
 
         // Only warn: using this variable would change the keys of a running system that sets it.
         let prefix = settings.key_prefix.as_deref().unwrap_or_default();
-        if variable("REDLATCH_KEY_PREFIX").is_some_and(|guess| guess != prefix) {
+        if non_empty_env("REDLATCH_KEY_PREFIX").is_some_and(|value| value != prefix) {
             log.warn(format_args!(
                 "REDLATCH_KEY_PREFIX has no effect, so the key prefix is {prefix:?}. Set it with \
                  --key-prefix or in the file of settings, to that of the lock's other clients"
@@ -86,16 +88,17 @@ impl Settings {
         }
     }
 
+    /// Applies the flags and the environment on top of the settings from the file.
     fn merge(flags: &NodeFlags, file: Self) -> Result<Self, Failure> {
         let mut nodes: Vec<_> = flags.nodes.iter().map(|url| NodeAddress::unnamed(url)).collect();
         if nodes.is_empty() {
-            nodes = nodes_of_environment()?;
+            nodes = nodes_from_environment()?;
         }
         if nodes.is_empty() {
             nodes = file.nodes;
         }
         if nodes.is_empty() {
-            return Err(no_nodes());
+            return Err(no_nodes_failure());
         }
 
         Ok(Self {
@@ -111,7 +114,7 @@ impl Settings {
     }
 
     /// Adds the flags for acquiring a lock.
-    pub(crate) fn with(self, flags: &AcquireFlags) -> Self {
+    pub(crate) fn with_acquire_flags(self, flags: &AcquireFlags) -> Self {
         Self {
             ttl: flags.ttl.or(self.ttl),
             wait: flags.wait.or(self.wait),
@@ -127,7 +130,7 @@ impl Settings {
     }
 
     pub(crate) fn ttl(&self) -> Duration {
-        self.ttl.unwrap_or(TTL)
+        self.ttl.unwrap_or(DEFAULT_TTL)
     }
 
     /// The options for a lock.
@@ -176,7 +179,7 @@ impl Settings {
     }
 
     fn builder(&self) -> Builder {
-        let mut builder = Redlatch::builder().first_wait(FIRST_WAIT);
+        let mut builder = Redlatch::builder().first_wait(WAIT_FOR_ALL_NODES);
         for NodeAddress { name, url } in &self.nodes {
             builder = match name {
                 Some(name) => builder.named_node(name.as_str(), url),
@@ -221,8 +224,8 @@ impl Settings {
     }
 }
 
-fn no_nodes() -> Failure {
-    let is_under_redlatch = env::var_os(RESOURCE).is_some();
+fn no_nodes_failure() -> Failure {
+    let is_under_redlatch = env::var_os(RESOURCE_VARIABLE).is_some();
     Failure::usage(if is_under_redlatch {
         "there are no nodes: pass each with -n URL, or let the `redlatch` that runs this \
          command pass REDLATCH_NODES on with --keep-nodes"
@@ -233,6 +236,6 @@ fn no_nodes() -> Failure {
 }
 
 /// An environment variable, if it is set and not empty.
-fn variable(name: &str) -> Option<OsString> {
+fn non_empty_env(name: &str) -> Option<OsString> {
     env::var_os(name).filter(|value| !value.is_empty())
 }

@@ -1,4 +1,7 @@
-//! Reads and writes leases, in files or on the standard streams.
+//! Reads and writes the leases of `acquire`, `extend` and `release`, in files or on standard
+//! streams.
+//!
+//! A lease has the token with which anyone can release the lock, so it is kept from other users.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -21,7 +24,7 @@ const MAX_LEASE_BYTES: u64 = 256 * 1024;
 pub(super) fn read(file: Option<&Path>) -> Result<String, Failure> {
     let mut text = String::new();
     let result = match file {
-        Some(path) => check_own_file(path)
+        Some(path) => check_owned_by_user(path)
             .and_then(|()| fs::File::open(path))
             .and_then(|file| file.take(MAX_LEASE_BYTES).read_to_string(&mut text)),
         None => io::stdin().lock().take(MAX_LEASE_BYTES).read_to_string(&mut text),
@@ -35,13 +38,17 @@ pub(super) fn read(file: Option<&Path>) -> Result<String, Failure> {
 
 /// Fails unless `path` leads to a regular file of this user. In a shared folder, another user could
 /// plant a link or a pipe.
-fn check_own_file(path: &Path) -> io::Result<()> {
+fn check_owned_by_user(path: &Path) -> io::Result<()> {
     let uid = rustix::process::geteuid().as_raw();
     let entry = fs::symlink_metadata(path)?;
     let file = fs::metadata(path)?;
 
-    let is_own = entry.uid() == uid && file.uid() == uid && file.is_file();
-    if is_own { Ok(()) } else { Err(io::Error::other("it is not a regular file of yours")) }
+    let is_owned_by_user = entry.uid() == uid && file.uid() == uid && file.is_file();
+    if is_owned_by_user {
+        Ok(())
+    } else {
+        Err(io::Error::other("it is not a regular file of yours"))
+    }
 }
 
 /// Writes a lease to a file or standard output.
@@ -63,30 +70,32 @@ pub(super) fn write(
 pub(super) struct LeaseFile {
     path: PathBuf,
     /// The temporary file, created with mode 0600.
-    draft: NamedTempFile,
+    temp_file: NamedTempFile,
 }
 
 impl LeaseFile {
+    /// Creates the temporary file, so that a bad path fails before the lock is touched.
     pub(super) fn prepare(path: &Path) -> Result<Self, Failure> {
-        if let Err(error) = check_own_file(path)
+        if let Err(error) = check_owned_by_user(path)
             && error.kind() != io::ErrorKind::NotFound
         {
             return Err(cannot_write(path, &error));
         }
 
-        // Resolve a symbolic link, or renaming the draft would replace the link itself.
+        // Resolve a symbolic link, or the rename would replace the link itself.
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
 
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        let draft = NamedTempFile::with_prefix_in(".redlatch-", folder.unwrap_or(Path::new(".")));
-        let draft = draft.map_err(|error| cannot_write(&path, &error))?;
-        Ok(Self { path, draft })
+        let temp_file =
+            NamedTempFile::with_prefix_in(".redlatch-", folder.unwrap_or(Path::new(".")));
+        let temp_file = temp_file.map_err(|error| cannot_write(&path, &error))?;
+        Ok(Self { path, temp_file })
     }
 
     fn write(self, text: &str) -> Result<(), Failure> {
-        let Self { path, mut draft } = self;
-        draft.write_all(text.as_bytes()).map_err(|error| cannot_write(&path, &error))?;
-        draft.persist(&path).map_err(|failed| cannot_write(&path, &failed.error))?;
+        let Self { path, mut temp_file } = self;
+        temp_file.write_all(text.as_bytes()).map_err(|error| cannot_write(&path, &error))?;
+        temp_file.persist(&path).map_err(|failed| cannot_write(&path, &failed.error))?;
         Ok(())
     }
 }

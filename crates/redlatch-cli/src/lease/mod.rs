@@ -1,4 +1,7 @@
-//! `acquire`, `extend` and `release`: locks for scripts.
+//! The subcommands `acquire`, `extend` and `release`, with which a script holds a lock itself.
+//!
+//! No process stays running between them. `acquire` prints a *lease*, which has the lock's
+//! resources, token and expiry, and the script passes it to the other two.
 
 mod file;
 
@@ -13,67 +16,40 @@ use crate::args::{AcquireArgs, ExtendArgs, ReleaseArgs};
 use crate::config::Settings;
 use crate::document::{self, Form, VERSION};
 use crate::exit::{Exit, Failure};
-use crate::output::{self, Log, human};
+use crate::output::{self, Log, format_duration};
+use crate::shutdown::{WAIT_AFTER_FAILURE, WAIT_AFTER_SUCCESS, max_release_wait};
 use crate::signals::{self, Signals};
-
-/// How long to wait for slow nodes before exiting after a success.
-///
-/// This is ample for a healthy node, yet too short to notice. Keys left on slower nodes expire.
-pub(crate) const AFTER_SUCCESS: Duration = Duration::from_millis(50);
-/// How long to wait for releases after a failure. Equals the largest default node timeout.
-pub(crate) const AFTER_FAILURE: Duration = Duration::from_millis(500);
-
-/// The time for a release on a working connection, after a signal.
-const RELEASE_TIME: Duration = Duration::from_secs(1);
-/// The maximum time added to `RELEASE_TIME` to allow for a reconnect.
-const MAX_RECONNECT_TIME: Duration = Duration::from_secs(5);
-
-/// Returns how long to wait for a release after a signal has asked Redlatch to stop.
-pub(crate) fn max_release(settings: &Settings) -> Duration {
-    // Replacing a connection that has died silently takes a node timeout. The limit keeps slow
-    // nodes from using up the grace period of a service manager.
-    let node_timeout = settings.node_timeout.unwrap_or(AFTER_FAILURE);
-    RELEASE_TIME + node_timeout.min(MAX_RECONNECT_TIME)
-}
 
 /// Acquires a lock and prints its lease.
 pub(crate) async fn acquire(args: AcquireArgs, log: Log) -> Result<Exit, Failure> {
-    let settings = Settings::load(&args.common)?.with(&args.acquire);
+    let settings = Settings::load(&args.common)?.with_acquire_flags(&args.acquire);
     let form = if args.json { Form::Json } else { Form::Line };
     // Open the file first: if the lease cannot be written, nothing can release the lock.
     let file = args.lease_file.as_deref().map(LeaseFile::prepare).transpose()?;
 
     let redlatch = settings.connect_to_lock(log)?;
     let mut signals = Signals::while_waiting()?;
-    let result = signals.unless_stopped(take(&redlatch, &args, &settings, log)).await;
+    let result = signals.unless_stopped(acquire_lease(&redlatch, &args, &settings, log)).await;
 
     // From here on signals are ignored: a lease that was not printed would keep the lock for its
     // ttl.
     let result = match result {
-        Ok(Ok(lease)) => match write(&lease, form, file) {
-            Ok(()) => {
-                log.info(acquired(&lease));
-                Ok(Exit::Done)
-            }
-            Err(failure) => {
-                // The caller does not get the lease, so it could not release the lock.
-                drop(redlatch.release(&lease).await);
-                Err(failure)
-            }
-        },
+        Ok(Ok(lease)) => write_or_release(&redlatch, &lease, form, file, log).await,
         Ok(Err(failure)) => Err(failure),
         Err(signal) => {
-            redlatch.shutdown_within(max_release(&settings)).await;
+            redlatch.shutdown_within(max_release_wait(&settings)).await;
             return Ok(signals::exit(signal));
         }
     };
 
-    let within = if matches!(result, Ok(Exit::Done)) { AFTER_SUCCESS } else { AFTER_FAILURE };
-    redlatch.shutdown_within(within).await;
+    let max_wait =
+        if matches!(result, Ok(Exit::Done)) { WAIT_AFTER_SUCCESS } else { WAIT_AFTER_FAILURE };
+    redlatch.shutdown_within(max_wait).await;
     result
 }
 
-async fn take(
+/// Acquires the lock, and detaches it from its guard so that it outlives this process.
+async fn acquire_lease(
     redlatch: &Redlatch,
     args: &AcquireArgs,
     settings: &Settings,
@@ -83,9 +59,26 @@ async fn take(
     Ok(guard.into_parts()?)
 }
 
-fn acquired(lease: &LeaseParts) -> String {
+/// Writes a new lease. If that fails, releases the lock, because the script could not.
+async fn write_or_release(
+    redlatch: &Redlatch,
+    lease: &LeaseParts,
+    form: Form,
+    file: Option<LeaseFile>,
+    log: Log,
+) -> Result<Exit, Failure> {
+    if let Err(failure) = write(lease, form, file) {
+        drop(redlatch.release(lease).await);
+        return Err(failure);
+    }
+
     let fence = lease.fence.map(|fence| format!(", with fence {fence}")).unwrap_or_default();
-    format!("acquired {} for {}{fence}", lease.resources, human(lease.ttl))
+    log.info(format_args!(
+        "acquired {} for {}{fence}",
+        lease.resources,
+        format_duration(lease.ttl)
+    ));
+    Ok(Exit::Done)
 }
 
 /// Extends a lock and prints its lease again.
@@ -100,14 +93,14 @@ pub(crate) async fn extend(args: ExtendArgs, log: Log) -> Result<Exit, Failure> 
     let result = match extend_lease(&redlatch, &lease, args.duration, &settings).await {
         Ok(lease) => write(&lease, form, file).map(|()| {
             let ttl = args.duration.unwrap_or_default().max(lease.ttl);
-            log.info(format_args!("extended {} for {}", lease.resources, human(ttl)));
+            log.info(format_args!("extended {} for {}", lease.resources, format_duration(ttl)));
             Exit::Done
         }),
         Err(failure) => Err(failure),
     };
 
-    let within = if result.is_ok() { AFTER_SUCCESS } else { AFTER_FAILURE };
-    redlatch.shutdown_within(within).await;
+    let max_wait = if result.is_ok() { WAIT_AFTER_SUCCESS } else { WAIT_AFTER_FAILURE };
+    redlatch.shutdown_within(max_wait).await;
     result
 }
 
@@ -153,7 +146,7 @@ pub(crate) async fn release(args: ReleaseArgs, log: Log) -> Result<Exit, Failure
     let redlatch = settings.connect().await?;
     redlatch.connect_within(Duration::MAX).await;
     let result = redlatch.release(&lease).await;
-    redlatch.shutdown_within(AFTER_SUCCESS).await;
+    redlatch.shutdown_within(WAIT_AFTER_SUCCESS).await;
 
     if args.json {
         let document = ReleasedDocument {

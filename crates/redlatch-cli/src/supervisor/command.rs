@@ -1,7 +1,12 @@
-//! Starts the command so that it cannot outlive redlatch.
+//! Starts the supervised command so that it cannot outlive redlatch, and with it the lock.
 //!
-//! The launcher and the watchdog both need a process that runs our code, and only unsafe code can
-//! run between fork and exec. So redlatch starts itself again under another name.
+//! Two helper processes ensure that. The *launcher* asks Linux to kill it when redlatch dies, and
+//! then execs the command. The *watchdog* waits for redlatch to die, and then kills the command's
+//! group.
+//!
+//! Both have to run our code, and only unsafe code can run between fork and exec. So redlatch
+//! starts itself again, with an `argv[0]` that selects the helper. Without `/proc`, there are no
+//! helpers.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -21,7 +26,7 @@ const LAUNCHER: &str = "redlatch (about to run)";
 /// The `argv[0]` that makes redlatch act as a [`Watchdog`].
 const WATCHDOG: &str = "redlatch (watchdog)";
 /// The path of the running executable, valid even if its file was replaced. Linux only.
-const OURSELVES: &str = "/proc/self/exe";
+const CURRENT_EXECUTABLE: &str = "/proc/self/exe";
 
 /// Changes to the environment. `None` removes a variable.
 pub(crate) type Environment<'a> = [(&'a str, Option<OsString>)];
@@ -37,7 +42,7 @@ pub(super) fn start(
         return Err(io::ErrorKind::InvalidInput.into());
     };
 
-    let mut command = match ourselves(LAUNCHER, getpid()) {
+    let mut command = match helper_command(LAUNCHER, getpid()) {
         Some(mut launcher) => {
             launcher.arg(program);
             launcher
@@ -68,7 +73,7 @@ pub(super) struct Watchdog(Child);
 
 impl Watchdog {
     pub(super) fn start(command: Pid) -> Option<Self> {
-        let mut watchdog = ourselves(WATCHDOG, command)?;
+        let mut watchdog = helper_command(WATCHDOG, command)?;
         // The pipe closes when redlatch dies. A separate group survives a signal to ours.
         watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
         watchdog.spawn().ok().map(Self)
@@ -85,12 +90,14 @@ impl Watchdog {
 }
 
 /// Prepares to run this program as the helper `name`, with `pid` as its first argument.
-fn ourselves(name: &str, pid: Pid) -> Option<Command> {
-    Path::new(OURSELVES).exists().then(|| {
-        let mut command = Command::new(OURSELVES);
-        command.arg0(name).arg(pid.to_string());
-        command
-    })
+fn helper_command(name: &str, pid: Pid) -> Option<Command> {
+    if !Path::new(CURRENT_EXECUTABLE).exists() {
+        return None;
+    }
+
+    let mut command = Command::new(CURRENT_EXECUTABLE);
+    command.arg0(name).arg(pid.to_string());
+    Some(command)
 }
 
 /// If this process was started as the launcher or the watchdog, does that job. Must come first in
@@ -101,22 +108,30 @@ pub(crate) fn act_as_helper() -> Option<ExitCode> {
     let pid = args.next()?.to_str()?.parse().ok().and_then(Pid::from_raw)?;
 
     if name == WATCHDOG {
-        watch(pid);
+        run_watchdog(pid);
         return Some(ExitCode::SUCCESS);
     }
 
     let program = args.next()?;
-    let error = match die_with(pid) {
-        Ok(()) => take_over_from(pid, &mut Command::new(&program)).args(args).exec(),
-        Err(error) => error,
-    };
-    Some(not_started(&program, &error).into())
+    let error = launch(pid, &program, args);
+    Some(report_start_failure(&program, &error).into())
+}
+
+/// Replaces this process with `program`, which dies with `parent`. Returns only if that fails.
+fn launch(parent: Pid, program: &OsStr, args: env::ArgsOs) -> io::Error {
+    if let Err(error) = die_with_parent(parent) {
+        return error;
+    }
+
+    let mut command = Command::new(program);
+    inherit_systemd_pids(parent, &mut command);
+    command.args(args).exec()
 }
 
 /// Passes systemd's sockets and watchdog from `parent` on to the command.
 ///
 /// systemd names the one pid that may use them. After exec, the command has this process's pid.
-fn take_over_from(parent: Pid, command: &mut Command) -> &mut Command {
+fn inherit_systemd_pids(parent: Pid, command: &mut Command) {
     let names_parent = |variable| env::var(variable).is_ok_and(|pid| pid == parent.to_string());
 
     if names_parent("LISTEN_PID") {
@@ -126,12 +141,11 @@ fn take_over_from(parent: Pid, command: &mut Command) -> &mut Command {
     if names_parent("WATCHDOG_PID") {
         command.env("WATCHDOG_PID", getpid().to_string());
     }
-    command
 }
 
 /// Waits until redlatch dies, and then kills the command.
-fn watch(command: Pid) {
-    let start_time = || Process::read(command).map(|process| process.started);
+fn run_watchdog(command: Pid) {
+    let start_time = || Process::read(command).map(|process| process.start_time);
     let original_start = start_time();
 
     // This blocks until the pipe from redlatch closes.
@@ -146,7 +160,7 @@ fn watch(command: Pid) {
 }
 
 /// Asks Linux to kill this process when `parent` ends.
-fn die_with(parent: Pid) -> io::Result<()> {
+fn die_with_parent(parent: Pid) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
 
@@ -164,7 +178,7 @@ pub(super) fn exit(status: ExitStatus) -> Exit {
 }
 
 /// Prints why the command was not started, and returns the exit code that shells use for it.
-pub(super) fn not_started(program: &OsStr, error: &io::Error) -> Exit {
+pub(super) fn report_start_failure(program: &OsStr, error: &io::Error) -> Exit {
     const NOT_FOUND: u8 = 127;
     const NOT_EXECUTABLE: u8 = 126;
 

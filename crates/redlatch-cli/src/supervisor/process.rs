@@ -1,10 +1,11 @@
-//! Processes as Linux shows them in `/proc`. On other systems, none are found.
+//! Reads processes from Linux's `/proc`, so that the supervisor can find all that its command has
+//! started. On other systems, none are found.
 
 use std::fs;
 
 use rustix::process::{Pid, Signal, getpid};
 
-use crate::signals::is_in;
+use crate::signals::mask_contains;
 
 /// Positions in `/proc/PID/stat`, counted from the first field after the name.
 mod field {
@@ -20,7 +21,7 @@ mod field {
 pub(super) struct Process {
     pub(super) pid: Pid,
     /// The start time, in clock ticks since boot. With the pid, it identifies a process uniquely.
-    pub(super) started: u64,
+    pub(super) start_time: u64,
     /// The parent's pid. Like `group` and `session`, it is `None` if outside our pid namespace.
     pub(super) parent: Option<Pid>,
     pub(super) group: Option<Pid>,
@@ -34,30 +35,31 @@ pub(super) struct Process {
 
 impl Process {
     /// Returns this process, or `None` if `/proc` is missing or belongs to another pid namespace.
-    pub(super) fn own() -> Option<Self> {
-        Self::of("self").filter(|own| own.pid == getpid())
+    pub(super) fn current() -> Option<Self> {
+        Self::read_entry("self").filter(|process| process.pid == getpid())
     }
 
     pub(super) fn read(pid: Pid) -> Option<Self> {
-        Self::of(&pid.to_string())
+        Self::read_entry(&pid.to_string())
     }
 
     /// Returns all descendants, skipping each process that matches `is_excluded` and its subtree.
     pub(super) fn descendants(&self, is_excluded: impl Fn(&Self) -> bool) -> Vec<Self> {
-        let mut others: Vec<_> = Self::all().filter(|process| !is_excluded(process)).collect();
+        let mut candidates: Vec<_> = Self::all().filter(|process| !is_excluded(process)).collect();
 
         // Search breadth first, so that parents come before their children.
-        let mut found: Vec<_> = others.extract_if(.., |it| it.parent == Some(self.pid)).collect();
+        let mut found: Vec<_> =
+            candidates.extract_if(.., |process| process.parent == Some(self.pid)).collect();
         let mut next = 0;
         while let Some(parent) = found.get(next).map(|process| process.pid) {
-            found.extend(others.extract_if(.., |process| process.parent == Some(parent)));
+            found.extend(candidates.extract_if(.., |process| process.parent == Some(parent)));
             next += 1;
         }
         found
     }
 
-    pub(super) fn is(&self, other: &Self) -> bool {
-        self.pid == other.pid && self.started == other.started
+    pub(super) fn is_same_process(&self, other: &Self) -> bool {
+        self.pid == other.pid && self.start_time == other.start_time
     }
 
     fn all() -> impl Iterator<Item = Self> {
@@ -68,17 +70,18 @@ impl Process {
         })
     }
 
-    fn of(entry: &str) -> Option<Self> {
+    fn read_entry(entry: &str) -> Option<Self> {
         let stat = fs::read(format!("/proc/{entry}/stat")).ok()?;
         Self::parse(&String::from_utf8_lossy(&stat))
     }
 
     fn parse(stat: &str) -> Option<Self> {
         // The name may have any characters, parentheses too.
-        let (before, after) = stat.rsplit_once(") ")?;
-        let (pid, name) = before.split_once(" (")?;
-        let fields: Vec<&str> = after.split_ascii_whitespace().collect();
+        let (pid_and_name, after_name) = stat.rsplit_once(") ")?;
+        let (pid, name) = pid_and_name.split_once(" (")?;
+        let fields: Vec<&str> = after_name.split_ascii_whitespace().collect();
 
+        // Returns `None` for a malformed field, and `Some(None)` for one that names no process.
         let pid_at = |index: usize| {
             let number: i32 = fields.get(index)?.parse().ok()?;
             // The group and the session of a process that is being reaped are -1.
@@ -92,12 +95,12 @@ impl Process {
 
         Some(Self {
             pid: Pid::from_raw(pid.parse().ok()?)?,
-            started: fields.get(field::START_TIME)?.parse().ok()?,
+            start_time: fields.get(field::START_TIME)?.parse().ok()?,
             parent: pid_at(field::PARENT)?,
             group: pid_at(field::GROUP)?,
             session: pid_at(field::SESSION)?,
             name: name.escape_debug().to_string(),
-            ignores_interrupt: is_in(ignored_signals, Signal::INT),
+            ignores_interrupt: mask_contains(ignored_signals, Signal::INT),
             has_ended: is_zombie && !has_other_threads,
         })
     }

@@ -1,7 +1,10 @@
-//! When the command and its processes have to be stopped.
+//! Times the stopping of the supervised command: first SIGTERM, and after a *grace* period SIGKILL.
+//!
+//! The command should be gone before another client can get the lock. So if the lease is not
+//! renewed, SIGTERM comes a *stop margin* ahead of its end.
 
 use std::future::{pending, poll_fn};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -11,7 +14,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::config::Settings;
 
 /// The default time between SIGTERM and SIGKILL, if it fits the lease. `docker stop` has the same.
-const GRACE: Duration = Duration::from_secs(10);
+const DEFAULT_GRACE: Duration = Duration::from_secs(10);
+
+/// The stop margin is at most a third of the ttl. The lock is renewed when two thirds are left, so
+/// the command is never stopped while renewals succeed.
+const MAX_MARGIN_DIVISOR: u32 = 3;
 
 /// How long the lock may be held, and when the command has to be stopped before it is lost.
 #[derive(Clone, Copy)]
@@ -20,17 +27,14 @@ pub(crate) struct Limits {
     /// The time between SIGTERM and SIGKILL.
     pub(super) grace: Duration,
     /// How long before the lease ends the command gets SIGTERM.
-    ///
-    /// This is at most a third of the ttl. The lock is renewed when two thirds are left, so the
-    /// command is never stopped while renewals succeed.
-    pub(crate) lead: Duration,
+    pub(crate) stop_margin: Duration,
 }
 
 impl Limits {
     pub(crate) fn new(settings: &Settings, grace: Option<Duration>, max_hold: Duration) -> Self {
-        let max_lead = settings.ttl().min(max_hold) / 3;
-        let grace = grace.or(settings.grace).unwrap_or(GRACE.min(max_lead));
-        Self { max_hold, grace, lead: grace.min(max_lead) }
+        let max_margin = settings.ttl().min(max_hold) / MAX_MARGIN_DIVISOR;
+        let grace = grace.or(settings.grace).unwrap_or(DEFAULT_GRACE.min(max_margin));
+        Self { max_hold, grace, stop_margin: grace.min(max_margin) }
     }
 }
 
@@ -65,53 +69,71 @@ impl Stage {
 
     /// Waits until the processes have to be terminated or killed.
     pub(super) async fn next(self, guard: &Guard, limits: Limits, held_since: Instant) -> Self {
-        let lost = async || Some(about_to_be_lost(guard, limits, held_since).await);
+        let coming_loss = wait_for_coming_loss(guard, limits, held_since);
 
         match self {
-            Self::Running => match lost().await {
-                // Redlatch was suspended past the expiry. Another holder may run, so give no grace.
-                loss @ Some(Loss::Expired) if !limits.lead.is_zero() && !guard.is_valid() => {
-                    Self::Killed { loss }
-                }
-                loss => Self::terminated(loss, limits),
-            },
+            Self::Running => Self::after_loss(coming_loss.await, guard, limits),
+            // The lock is still held, but its loss cuts the grace period short.
             Self::Terminated { loss: None, kill_at } => tokio::select! {
-                loss = lost() => Self::Killed { loss },
+                loss = coming_loss => Self::Killed { loss: Some(loss) },
                 () = sleep_until(kill_at) => Self::Killed { loss: None },
             },
             Self::Terminated { loss, kill_at } => {
                 sleep_until(kill_at).await;
                 Self::Killed { loss }
             }
-            Self::Killed { loss: None } => Self::Killed { loss: lost().await },
+            Self::Killed { loss: None } => Self::Killed { loss: Some(coming_loss.await) },
             Self::Killed { loss: Some(_) } => pending().await,
+        }
+    }
+
+    /// Returns the stage for a running command whose lock is being lost.
+    fn after_loss(loss: Loss, guard: &Guard, limits: Limits) -> Self {
+        // This happens if redlatch was suspended. Another holder may run, so there is no grace.
+        let has_missed_margin =
+            loss == Loss::Expired && !limits.stop_margin.is_zero() && !guard.is_valid();
+        if has_missed_margin {
+            Self::Killed { loss: Some(loss) }
+        } else {
+            Self::terminated(Some(loss), limits)
         }
     }
 }
 
 /// Waits until the command has to be stopped because the lock is being lost. Returns the reason.
-async fn about_to_be_lost(guard: &Guard, limits: Limits, held_since: Instant) -> Loss {
+async fn wait_for_coming_loss(guard: &Guard, limits: Limits, held_since: Instant) -> Loss {
     let mut lost = pin!(guard.lost());
     loop {
-        let left = guard.remaining();
-        if left <= limits.lead {
+        let time_left = guard.remaining();
+        if time_left <= limits.stop_margin {
             // A lock that the nodes have rejected has no time left either, but has not expired.
-            let reported = poll_fn(|context| Poll::Ready(lost.as_mut().poll(context))).await;
+            let reported = poll_once(lost.as_mut()).await;
             if reported == Poll::Ready(Loss::Rejected) {
                 return Loss::Rejected;
             }
 
-            // If the lease ends at about `max_hold`, renewal has stopped on purpose.
-            let end = held_since.elapsed() + left;
-            let is_at_limit = end >= limits.max_hold.saturating_sub(limits.lead / 2);
-            return if is_at_limit { Loss::MaxHold } else { Loss::Expired };
+            return expiry_reason(held_since.elapsed() + time_left, limits);
         }
 
         tokio::select! {
             loss = &mut lost => return loss,
-            () = sleep(left - limits.lead) => {}
+            () = sleep(time_left - limits.stop_margin) => {}
         }
     }
+}
+
+/// Returns why a lease that ends `total_hold` after the grant was not renewed.
+fn expiry_reason(total_hold: Duration, limits: Limits) -> Loss {
+    // At `max_hold`, renewal stops on purpose. Our measurement begins a little after the grant, so
+    // it can fall short of that limit.
+    let tolerance = limits.stop_margin / 2;
+    let is_at_limit = total_hold >= limits.max_hold.saturating_sub(tolerance);
+    if is_at_limit { Loss::MaxHold } else { Loss::Expired }
+}
+
+/// Checks whether `future` is ready, without waiting for it.
+async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Poll<F::Output> {
+    poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await
 }
 
 #[cfg(test)]
@@ -130,7 +152,8 @@ mod tests {
         cluster[0].command(&["DEL", "job"]);
         guard.extend().await.expect_err("the key is gone");
 
-        let limits = Limits { max_hold: Duration::MAX, grace: GRACE, lead: GRACE };
+        let limits =
+            Limits { max_hold: Duration::MAX, grace: DEFAULT_GRACE, stop_margin: DEFAULT_GRACE };
         let stage = Stage::Running.next(&guard, limits, Instant::now()).await;
         assert!(matches!(stage, Stage::Terminated { loss: Some(Loss::Rejected), .. }));
     }

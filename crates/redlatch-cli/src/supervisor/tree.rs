@@ -1,4 +1,5 @@
-//! The command and all processes that it starts.
+//! Finds, signals and reaps the supervised command and all processes that it starts: the *members*
+//! of its process tree. A member in a new session is a *daemon*, which may be allowed to live on.
 //!
 //! On Linux, redlatch is a subreaper: a process whose parent ends becomes its child. So all of them
 //! stay below it, whatever files they close and whatever group or session they move to. Other
@@ -20,22 +21,22 @@ use super::command::{self, Environment, Watchdog};
 use super::process::Process;
 use crate::signals::{Received, Terminal};
 
-pub(super) struct Family {
+pub(super) struct ProcessTree {
     command: Pid,
     /// The command's exit status, or `None` until it has been reaped.
     status: Option<ExitStatus>,
     /// The command's process group. `None` if it shares redlatch's group, or the group is empty.
     group: Option<Pid>,
     /// Descendants that predate the command, such as the `tee` of `exec redlatch > >(tee)`.
-    strangers: Vec<Process>,
+    preexisting: Vec<Process>,
     watchdog: Option<Watchdog>,
-    /// The members that were sent SIGTERM individually.
-    asked: Vec<Option<Pid>>,
+    /// The members that were sent SIGTERM individually, by their [`Member::pid`].
+    sent_sigterm: Vec<Option<Pid>>,
     /// Whether daemons are left out when the members are terminated or killed.
     pub(super) spares_daemons: bool,
 }
 
-/// A process of a family that has not ended.
+/// A process of the tree that has not ended.
 pub(super) struct Member {
     /// `None` if this member stands for a whole `group` whose processes cannot be listed.
     pid: Option<Pid>,
@@ -48,7 +49,8 @@ pub(super) struct Member {
     pub(super) is_daemon: bool,
 }
 
-impl Family {
+impl ProcessTree {
+    /// Starts the command, and a watchdog that kills it if redlatch dies.
     pub(super) fn start(
         command: &[OsString],
         environment: &Environment<'_>,
@@ -58,26 +60,31 @@ impl Family {
         #[cfg(target_os = "linux")]
         let _refused = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
 
-        let own = Process::own().filter(|_| has_children());
-        let strangers = own.map(|own| own.descendants(|_| false)).unwrap_or_default();
+        let preexisting = match Process::current() {
+            Some(redlatch) if has_children() => redlatch.descendants(|_| false),
+            Some(_) | None => Vec::new(),
+        };
 
         let command = command::start(command, environment, terminal)?;
-        let group = (terminal == Terminal::Absent).then_some(command);
+        let group = match terminal {
+            Terminal::Absent => Some(command),
+            Terminal::Present => None,
+        };
         let watchdog = Watchdog::start(command);
 
         Ok(Self {
             command,
             status: None,
             group,
-            strangers,
+            preexisting,
             watchdog,
-            asked: Vec::new(),
+            sent_sigterm: Vec::new(),
             spares_daemons: false,
         })
     }
 
     /// Lets the members that are left outlive redlatch.
-    pub(super) fn leave(self) {
+    pub(super) fn detach(self) {
         if let Some(watchdog) = self.watchdog {
             watchdog.dismiss();
         }
@@ -92,7 +99,7 @@ impl Family {
     /// Reaps all children that have exited. Returns whether there were any.
     fn reap(&mut self) -> bool {
         let mut has_reaped = false;
-        for (pid, status) in ended_children() {
+        for (pid, status) in reap_children() {
             has_reaped = true;
             if pid == self.command {
                 self.status.get_or_insert(status);
@@ -108,40 +115,48 @@ impl Family {
     /// Returns the remaining members, or `None` if the caller has to try again.
     ///
     /// The list is unreliable if a child exited during the scan, because it may have forked first.
-    pub(super) fn settled_members(&mut self) -> Option<Vec<Member>> {
+    pub(super) fn members_if_stable(&mut self) -> Option<Vec<Member>> {
         let members = self.members();
-        (!self.reap()).then_some(members)
+        let has_child_exited = self.reap();
+        if has_child_exited { None } else { Some(members) }
     }
 
+    /// Lists the members that are still running.
     pub(super) fn members(&self) -> Vec<Member> {
-        let own = Process::own();
-        let found = match &own {
-            Some(own) => own.descendants(|process| self.is_outsider(process)),
-            None => Vec::new(),
+        let whole_group = self.group.map(Member::whole_group);
+        let Some(redlatch) = Process::current() else {
+            // Without `/proc`, only the process group is known.
+            return whole_group.into_iter().collect();
         };
-        let nested = own.as_ref().map(|own| nested_pids(&found, &own.name)).unwrap_or_default();
 
-        let is_group_visible = found.iter().any(|process| process.group == self.group);
-        let unseen = if is_group_visible { None } else { self.group.map(Member::whole_group) };
-
+        let processes = redlatch.descendants(|process| self.is_unrelated(process));
+        let nested = nested_pids(&processes, &redlatch.name);
         // The command does not count as a daemon, even if it creates a session.
-        let sessions = [own.and_then(|own| own.session), Some(self.command)];
-        let member = |process: Process| Member {
-            pid: Some(process.pid),
-            group: process.group,
-            name: format!("{} ({})", process.name, process.pid),
-            ignores_interrupt: process.ignores_interrupt,
-            is_nested: nested.contains(&process.pid),
-            is_daemon: !sessions.contains(&process.session),
-        };
+        let worker_sessions = [redlatch.session, Some(self.command)];
 
-        let running = found.into_iter().filter(|process| !process.has_ended);
-        running.map(member).chain(unseen).collect()
+        let mut members = Vec::new();
+        for process in processes.iter().filter(|process| !process.has_ended) {
+            members.push(Member {
+                pid: Some(process.pid),
+                group: process.group,
+                name: format!("{} ({})", process.name, process.pid),
+                ignores_interrupt: process.ignores_interrupt,
+                is_nested: nested.contains(&process.pid),
+                is_daemon: !worker_sessions.contains(&process.session),
+            });
+        }
+
+        // The group may have processes that `/proc` does not show as our descendants.
+        let is_group_visible = processes.iter().any(|process| process.group == self.group);
+        if !is_group_visible {
+            members.extend(whole_group);
+        }
+        members
     }
 
     /// Whether a descendant of redlatch does not belong to the command.
-    fn is_outsider(&self, process: &Process) -> bool {
-        self.strangers.iter().any(|stranger| stranger.is(process))
+    fn is_unrelated(&self, process: &Process) -> bool {
+        self.preexisting.iter().any(|earlier| earlier.is_same_process(process))
             || self.watchdog.as_ref().is_some_and(|watchdog| watchdog.pid() == process.pid)
     }
 
@@ -164,37 +179,38 @@ impl Family {
         self.signal(Signal::TERM);
         // A suspended process handles TERM only after CONT.
         self.signal(Signal::CONT);
-        self.asked.push(Some(self.command));
+        self.sent_sigterm.push(Some(self.command));
 
-        self.terminate_new();
+        self.terminate_missed();
     }
 
     /// Sends SIGTERM to the members that [`terminate`](Self::terminate) did not reach.
-    pub(super) fn terminate_new(&mut self) {
-        self.terminate_rest(Some(Received { signal: Signal::TERM, is_from_terminal: false }));
+    pub(super) fn terminate_missed(&mut self) {
+        self.terminate_remaining(Some(Received { signal: Signal::TERM, is_from_terminal: false }));
     }
 
     /// Sends SIGTERM to the members that have not been asked to stop yet.
     ///
-    /// `to_group` is the signal that the command's process group has already received, if any. No
-    /// process is asked twice, because some programs then abandon their work.
-    pub(super) fn terminate_rest(&mut self, to_group: Option<Received>) {
-        let signalled_group = match to_group {
+    /// `group_signal` is the signal that the command's process group has already received, if any.
+    /// No process is asked twice, because some programs then abandon their work.
+    pub(super) fn terminate_remaining(&mut self, group_signal: Option<Received>) {
+        let signalled_group = match group_signal {
             // The terminal signals the foreground group, which is redlatch's.
             Some(received) if received.is_from_terminal => Some(getpgrp()),
             Some(_) => self.group,
             None => None,
         };
-        let was_interrupt = to_group.is_some_and(|it| it.signal == Signal::INT);
+        let was_interrupt = group_signal.is_some_and(|received| received.signal == Signal::INT);
 
         for member in self.members_to_stop() {
             let is_in_group = signalled_group.is_some() && member.group == signalled_group;
-            let has_ignored_it = was_interrupt && member.ignores_interrupt;
-            let was_asked = (is_in_group && !has_ignored_it) || self.asked.contains(&member.pid);
+            let has_ignored_signal = was_interrupt && member.ignores_interrupt;
+            let was_signalled =
+                (is_in_group && !has_ignored_signal) || self.sent_sigterm.contains(&member.pid);
 
-            if !was_asked && !member.is_nested {
+            if !was_signalled && !member.is_nested {
                 member.signal(Signal::TERM);
-                self.asked.push(member.pid);
+                self.sent_sigterm.push(member.pid);
             }
             member.signal(Signal::CONT);
         }
@@ -202,7 +218,9 @@ impl Family {
 
     pub(super) fn kill(&self) {
         // Kill the members first, because they may be impossible to find once the command ends.
-        self.members_to_stop().iter().for_each(|member| member.signal(Signal::KILL));
+        for member in self.members_to_stop() {
+            member.signal(Signal::KILL);
+        }
         self.signal(Signal::KILL);
     }
 
@@ -254,18 +272,19 @@ fn nested_pids(processes: &[Process], own_name: &str) -> Vec<Pid> {
 }
 
 /// The first few members, for a message.
-pub(super) fn names(members: &[Member]) -> String {
-    const SHOWN: usize = 3;
+pub(super) fn list_names(members: &[Member]) -> String {
+    const MAX_NAMES: usize = 3;
 
-    let mut names: Vec<_> = members.iter().take(SHOWN).map(|member| member.name.clone()).collect();
-    if members.len() > SHOWN {
-        names.push(format!("{} more", members.len() - SHOWN));
+    let mut names: Vec<_> =
+        members.iter().take(MAX_NAMES).map(|member| member.name.clone()).collect();
+    if members.len() > MAX_NAMES {
+        names.push(format!("{} more", members.len() - MAX_NAMES));
     }
     if names.is_empty() { "the command".to_owned() } else { names.join(", ") }
 }
 
 /// Reaps the children that have ended, including orphans.
-pub(super) fn ended_children() -> impl Iterator<Item = (Pid, ExitStatus)> {
+pub(super) fn reap_children() -> impl Iterator<Item = (Pid, ExitStatus)> {
     let ended = iter::from_fn(|| wait(WaitOptions::NOHANG).ok().flatten());
     ended.map(|(pid, status)| (pid, ExitStatus::from_raw(status.as_raw())))
 }

@@ -1,0 +1,28 @@
+//! How long redlatch waits for the nodes before it exits.
+//!
+//! A call returns as soon as a majority has answered. Requests to the other nodes, such as
+//! releases, may still be under way, and would be lost if the process ended at once.
+
+use std::time::Duration;
+
+use crate::config::Settings;
+
+/// How long to wait for slow nodes before exiting after a success.
+///
+/// This is ample for a healthy node, yet too short to notice. Keys left on slower nodes expire.
+pub(crate) const WAIT_AFTER_SUCCESS: Duration = Duration::from_millis(50);
+/// How long to wait for releases after a failure. Equals the largest default node timeout.
+pub(crate) const WAIT_AFTER_FAILURE: Duration = Duration::from_millis(500);
+
+/// The time for a release on a working connection, after a signal.
+const RELEASE_TIME: Duration = Duration::from_secs(1);
+/// The maximum time added to `RELEASE_TIME` to allow for a reconnect.
+const MAX_RECONNECT_TIME: Duration = Duration::from_secs(5);
+
+/// Returns how long to wait for a release after a signal has asked Redlatch to stop.
+pub(crate) fn max_release_wait(settings: &Settings) -> Duration {
+    // Replacing a connection that has died silently takes a node timeout. The limit keeps slow
+    // nodes from using up the grace period of a service manager.
+    let node_timeout = settings.node_timeout.unwrap_or(WAIT_AFTER_FAILURE);
+    RELEASE_TIME + node_timeout.min(MAX_RECONNECT_TIME)
+}

@@ -1,0 +1,401 @@
+//! Watches one run of the command under one lock, and decides when its processes are stopped.
+//!
+//! A process that the command starts is a *daemon* if it is in a new session, and else a *worker*.
+//! By default:
+//!
+//! - The lock is held until the command and its workers have ended. Daemons live on.
+//! - If the lock is being lost, or a signal ends the command, all of them are stopped.
+//! - If a *service* (the command of `lead`) fails, its workers are stopped, so that another host
+//!   can take over.
+
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use redlatch::{Guard, Loss};
+use rustix::process::Signal;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::stage::{Limits, Stage};
+use super::tree::{ProcessTree, list_names};
+use super::{CommandResult, Supervisor, command};
+use crate::exit::{Exit, Failure};
+use crate::output::format_duration;
+use crate::signals::{self, Received, STOP_SIGNALS};
+
+/// How long after the command has exited or was killed to report the processes that remain.
+const REPORT_DELAY: Duration = Duration::from_secs(1);
+/// How long a signal that has arrived may take to reach the event loop.
+const SIGNAL_DELAY: Duration = Duration::from_millis(2);
+/// The initial and maximum interval for polling the remaining processes. No signal reports that a
+/// worker has become a daemon.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Signals that count as stopping the command, whatever exit code follows.
+///
+/// These are the [`STOP_SIGNALS`] without HUP, on which many programs reload their configuration.
+const SHUTDOWN_SIGNALS: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::TERM];
+
+/// Watches the command that was just started, until the lock of `guard` may be released or is lost.
+pub(super) async fn supervise(
+    supervisor: &mut Supervisor,
+    tree: ProcessTree,
+    guard: &Guard,
+) -> Result<CommandResult, Failure> {
+    let mut execution = Execution {
+        supervisor,
+        tree,
+        guard,
+        held_since: Instant::now(),
+        stage: Stage::Running,
+        has_command_ended: false,
+        latest_signal: None,
+        stopped_by: None,
+        report_at: None,
+        poll_interval: MIN_POLL_INTERVAL,
+    };
+
+    let ended = execution.wait_until_finished().await;
+    execution.tree.detach();
+    ended
+}
+
+/// One run of the command under one lock.
+struct Execution<'a> {
+    supervisor: &'a mut Supervisor,
+    tree: ProcessTree,
+    guard: &'a Guard,
+    /// When the lock was granted, or a little later.
+    held_since: Instant,
+    stage: Stage,
+    /// Whether the command's own exit has been handled, so that only its descendants may be left.
+    has_command_ended: bool,
+    /// The latest signal that may have ended the command.
+    latest_signal: Option<Received>,
+    /// The signal that asked the command or its descendants to stop.
+    stopped_by: Option<Signal>,
+    /// When to report the processes that are still running. `None` if no report is scheduled.
+    report_at: Option<Instant>,
+    poll_interval: Duration,
+}
+
+impl Execution<'_> {
+    /// Waits for the command, and then for the processes that it has left.
+    async fn wait_until_finished(&mut self) -> Result<CommandResult, Failure> {
+        let status = loop {
+            match self.tree.status() {
+                Some(status) => break status,
+                None => self.handle_next_event().await?,
+            }
+        };
+        self.has_command_ended = true;
+
+        // The terminal and systemd signal both redlatch and the command. Redlatch's signal may
+        // arrive after the command has exited.
+        if let Ok(received) =
+            timeout(SIGNAL_DELAY, self.supervisor.signals.next_of(&STOP_SIGNALS)).await
+        {
+            self.record_signal(received);
+        }
+
+        match self.stage {
+            Stage::Running => self.handle_command_exit(status),
+            Stage::Terminated { .. } => self.tree.terminate_missed(),
+            Stage::Killed { .. } => {}
+        }
+
+        // `--close` does not wait for the other processes, unless they are being stopped.
+        let releases_at_once = self.supervisor.program.close && self.stage == Stage::Running;
+        if !releases_at_once {
+            self.wait_for_remaining().await?;
+        }
+
+        self.outcome(status)
+    }
+
+    /// Returns how the command has ended, or fails if it has not kept its lock until then.
+    fn outcome(&self, status: ExitStatus) -> Result<CommandResult, Failure> {
+        match self.stage.loss() {
+            Some(loss) => Err(loss_failure(self.guard, loss, self.supervisor.limits)),
+            None if self.guard.is_valid() => {
+                Ok(CommandResult { exit: command::exit(status), stopped_by: self.stopped_by })
+            }
+            None => Err(Failure::new(
+                Exit::Lost,
+                format!(
+                    "lock {} was lost just before the command ended; another client may have held it",
+                    self.guard.resources()
+                ),
+            )),
+        }
+    }
+
+    /// Decides what becomes of the processes that the command has left.
+    fn handle_command_exit(&mut self, status: ExitStatus) {
+        if let Some(received) = self.latest_signal
+            && was_ended_by(received.signal, status)
+        {
+            return self.stop_all_for_signal(received);
+        }
+
+        let Supervisor { program, is_service, .. } = &*self.supervisor;
+        if program.close {
+            return;
+        }
+
+        // The command has crashed, or was killed by a signal that redlatch did not receive.
+        if status.signal().is_some() {
+            return self.stop_all(None);
+        }
+
+        self.tree.spares_daemons = !program.wait_for_daemons;
+        let has_service_failed = *is_service && !status.success();
+        if has_service_failed && !program.wait_for_daemons {
+            self.stop_workers();
+        }
+    }
+
+    /// Waits until the workers have ended, and the daemons too unless they may live on.
+    async fn wait_for_remaining(&mut self) -> Result<(), Failure> {
+        self.report_at.get_or_insert(Instant::now() + REPORT_DELAY);
+
+        loop {
+            if let Some(remaining) = self.tree.members_if_stable() {
+                if remaining.is_empty() {
+                    return Ok(());
+                }
+
+                let are_all_daemons = remaining.iter().all(|member| member.is_daemon);
+                if are_all_daemons && self.tree.spares_daemons {
+                    let daemons = list_names(&remaining);
+                    self.warn(format_args!("a daemon goes on without the lock: {daemons}"));
+                    return Ok(());
+                }
+            }
+
+            self.handle_next_event().await?;
+        }
+    }
+
+    /// Waits until something happens to the lock or may have happened to the processes.
+    async fn handle_next_event(&mut self) -> Result<(), Failure> {
+        let is_killed = matches!(self.stage, Stage::Killed { .. });
+        if is_killed {
+            // Kill at each turn, because a process may fork just before it is killed.
+            self.tree.kill();
+        }
+
+        let Supervisor { limits, signals, child_ended, .. } = &mut *self.supervisor;
+        tokio::select! {
+            biased;
+            stage = self.stage.next(self.guard, *limits, self.held_since) => {
+                // If the command has just ended by itself, do not report it as stopped.
+                if self.has_command_ended || self.tree.status().is_none() {
+                    self.enter_stage(stage);
+                }
+            }
+            received = signals.next() => self.forward_signal(received),
+            _ = child_ended.recv() => {}
+            () = sleep(self.poll_interval), if self.has_command_ended || is_killed => {
+                self.handle_poll_timer()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Polls half as often from now on, and reports the remaining processes once that is due.
+    fn handle_poll_timer(&mut self) -> Result<(), Failure> {
+        self.poll_interval = MAX_POLL_INTERVAL.min(2 * self.poll_interval);
+
+        if self.report_at.is_some_and(|due| due <= Instant::now()) {
+            self.report_at = None;
+            self.report_remaining()?;
+        }
+        Ok(())
+    }
+
+    /// Says what redlatch is waiting for. Fails if the lock is lost and processes have survived.
+    fn report_remaining(&mut self) -> Result<(), Failure> {
+        let remaining = self.tree.members_to_stop();
+        if remaining.is_empty() && self.tree.status().is_some() {
+            return Ok(());
+        }
+
+        let remaining = list_names(&remaining);
+        let problem = format!("cannot stop {remaining}, which may belong to another user");
+        match self.stage {
+            Stage::Running => self.warn(format_args!(
+                "the command has ended; the lock is held until what it has started ends, too: \
+                 {remaining} (to release it at once, use --close)"
+            )),
+            Stage::Terminated { .. } => {}
+            Stage::Killed { loss: None } => self.warn(format_args!("{problem}; keeping the lock")),
+            Stage::Killed { loss: Some(_) } => {
+                self.supervisor.has_survivors = true;
+                let message = format!("{problem}; it goes on without the lock");
+                return Err(Failure::new(Exit::Lost, message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Records whether the signal stops this run, and whether it also stops redlatch.
+    fn record_signal(&mut self, received: Received) {
+        let Received { signal, .. } = received;
+        if signals::terminating_signals().any(|other| other == signal) {
+            self.stopped_by = Some(signal);
+        }
+        if SHUTDOWN_SIGNALS.contains(&signal) {
+            self.supervisor.shutdown_signal = Some(signal);
+        }
+
+        // A later signal must not overwrite a stop signal: `timeout` and systemd follow TERM with
+        // CONT, and a window may be resized while the command finishes.
+        let is_harmless = [Signal::CONT, Signal::WINCH, Signal::URG].contains(&signal);
+        let may_end_command = !is_harmless && self.supervisor.shutdown_signal.is_none();
+        if SHUTDOWN_SIGNALS.contains(&signal) || may_end_command {
+            self.latest_signal = Some(received);
+        }
+    }
+
+    /// Passes a signal on to the command, unless the terminal has sent it there too.
+    fn forward_signal(&mut self, received: Received) {
+        let Received { signal, is_from_terminal } = received;
+        self.record_signal(received);
+
+        if !is_from_terminal {
+            if self.supervisor.program.signal_command_only {
+                self.tree.signal_command(signal);
+            } else {
+                self.tree.signal(signal);
+            }
+        }
+
+        // Stopping a failed service's workers spares its daemons, so a signal must still stop
+        // those.
+        let is_stopping_all = self.stage != Stage::Running && !self.tree.spares_daemons;
+        let stops_remaining = self.has_command_ended && STOP_SIGNALS.contains(&signal);
+        if stops_remaining && !is_stopping_all {
+            self.stop_all_for_signal(received);
+        }
+    }
+
+    /// Stops all remaining processes, because redlatch has received a signal.
+    fn stop_all_for_signal(&mut self, received: Received) {
+        self.stopped_by = Some(received.signal);
+
+        let reached_group =
+            received.is_from_terminal || !self.supervisor.program.signal_command_only;
+        let was_group_asked = reached_group && STOP_SIGNALS.contains(&received.signal);
+        let group_signal = if was_group_asked { Some(received) } else { None };
+        self.stop_all(group_signal);
+    }
+
+    /// Stops the workers of a failed service, and spares its daemons.
+    fn stop_workers(&mut self) {
+        let workers = self.tree.members_to_stop();
+        if !workers.is_empty() {
+            self.warn(format_args!(
+                "the command has failed, so its workers are stopped: {}",
+                list_names(&workers)
+            ));
+        }
+
+        self.tree.terminate_remaining(None);
+        self.stage = Stage::terminated(None, self.supervisor.limits);
+    }
+
+    /// Stops workers and daemons. `group_signal` is a stop signal that the process group already
+    /// got.
+    fn stop_all(&mut self, group_signal: Option<Received>) {
+        self.tree.spares_daemons = false;
+
+        let mut daemons = self.tree.members();
+        daemons.retain(|member| member.is_daemon);
+        if !daemons.is_empty() {
+            self.warn(format_args!(
+                "the command got a signal, so its daemons are stopped: {}",
+                list_names(&daemons)
+            ));
+        }
+
+        self.tree.terminate_remaining(group_signal);
+        self.stage = Stage::terminated(None, self.supervisor.limits);
+    }
+
+    /// Begins a stage of stopping the processes. SIGKILL is left to `handle_next_event`.
+    fn enter_stage(&mut self, stage: Stage) {
+        let previous_stage = std::mem::replace(&mut self.stage, stage);
+        self.poll_interval = MIN_POLL_INTERVAL;
+        if stage.loss().is_some() {
+            self.tree.spares_daemons = false;
+        }
+
+        match stage {
+            Stage::Running | Stage::Terminated { loss: None, .. } => {}
+            Stage::Terminated { loss: Some(loss), .. } => {
+                self.warn_of_loss(loss);
+                self.tree.terminate();
+            }
+            Stage::Killed { .. } => {
+                self.warn_of_kill(previous_stage);
+                self.report_at = Some(Instant::now() + REPORT_DELAY);
+            }
+        }
+    }
+
+    fn warn(&self, message: impl std::fmt::Display) {
+        self.supervisor.log.warn(message);
+    }
+
+    fn warn_of_kill(&mut self, previous_stage: Stage) {
+        match previous_stage {
+            Stage::Running => self.warn("the lock has expired already; killing the command"),
+            Stage::Terminated { .. } if self.tree.status().is_some() => {
+                let remaining = list_names(&self.tree.members_to_stop());
+                self.warn(format_args!("{remaining} did not stop in time; killing it"));
+            }
+            Stage::Terminated { .. } => self.warn("the command did not stop in time; killing it"),
+            Stage::Killed { .. } => {}
+        }
+    }
+
+    fn warn_of_loss(&self, loss: Loss) {
+        let time_left = self.guard.remaining();
+        self.warn(match loss {
+            _ if time_left.is_zero() => "the lock was lost; stopping the command".to_owned(),
+            Loss::Expired => format!(
+                "the lock could not be renewed and will be lost in {}; stopping the command",
+                format_duration(time_left)
+            ),
+            Loss::Rejected => {
+                "most nodes do not have the lock any more; stopping the command".to_owned()
+            }
+            Loss::MaxHold => format!(
+                "the lock reaches its limit of {} (--max-hold) in {}; stopping the command",
+                format_duration(self.supervisor.limits.max_hold),
+                format_duration(time_left)
+            ),
+        });
+    }
+}
+
+/// Whether the command has ended because of the latest signal that it got.
+fn was_ended_by(signal: Signal, status: ExitStatus) -> bool {
+    SHUTDOWN_SIGNALS.contains(&signal) || status.signal() == Some(signal.as_raw())
+}
+
+/// Creates the error for a command that was stopped because it lost its lock.
+fn loss_failure(guard: &Guard, loss: Loss, limits: Limits) -> Failure {
+    let lock = guard.resources();
+    let message = match loss {
+        Loss::Expired | Loss::Rejected => {
+            format!("command stopped: its lock was lost ({lock}), because {}", loss.reason())
+        }
+        Loss::MaxHold => {
+            let limit = format_duration(limits.max_hold);
+            format!("command stopped: it reached the limit of {limit} (--max-hold) for {lock}")
+        }
+    };
+    Failure::new(Exit::Lost, message)
+}
