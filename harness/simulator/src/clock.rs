@@ -1,4 +1,7 @@
 //! Clocks that drift, jump and stop.
+//!
+//! The simulator schedules events in *true time*. Each client and node sees only the *reading* of
+//! its own [`Clock`], which converts in both directions. Drift is in parts per million (ppm).
 
 /// True time, in nanoseconds since the run began. No client and no node can read it.
 pub type TrueTime = u64;
@@ -14,6 +17,8 @@ const ONE: u64 = 1 << FRACTION_BITS;
 /// The speed of a correct clock, in parts per million.
 const TRUE_SPEED: i64 = 1_000_000;
 const MAX_SPEED: i64 = 100 * TRUE_SPEED;
+/// A later reading is over a century away and counts as never, so that no arithmetic overflows.
+const MAX_REACHABLE_READING: u64 = u64::MAX / 4;
 
 /// A clock that is piecewise linear in true time.
 #[derive(Clone, Copy, Debug)]
@@ -51,20 +56,21 @@ impl Clock {
         if reading <= self.reading {
             return self.since;
         }
-        // Treat a reading centuries away as never, because the arithmetic below would overflow.
-        if self.inverse == 0 || reading > u64::MAX / 4 {
+        let is_stopped = self.inverse == 0;
+        if is_stopped || reading > MAX_REACHABLE_READING {
             return TrueTime::MAX;
         }
 
-        let mut at = self.since.saturating_add(self.duration(reading - self.reading));
+        let mut at = self.since.saturating_add(self.true_duration(reading - self.reading));
         // `inverse` is rounded, so correct the guess once. It is then within 1 or 2 ns.
         let read = self.read(at);
         if read < reading {
-            at += self.duration(reading - read);
+            at += self.true_duration(reading - read);
         } else {
-            at = at.saturating_sub(self.duration(read - reading));
+            at = at.saturating_sub(self.true_duration(read - reading));
         }
 
+        // Step to the exact nanosecond.
         while self.read(at) < reading {
             at += 1;
         }
@@ -74,7 +80,8 @@ impl Clock {
         at
     }
 
-    const fn duration(&self, nanos: u64) -> u64 {
+    /// Returns about how much true time passes while the clock advances by `nanos`.
+    const fn true_duration(&self, nanos: u64) -> u64 {
         ((nanos as u128 * self.inverse as u128) >> FRACTION_BITS) as u64
     }
 

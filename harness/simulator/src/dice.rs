@@ -1,4 +1,8 @@
-//! Randomness that depends on nothing but its arguments.
+//! The simulator's two sources of seeded randomness.
+//!
+//! `Dice` is an ordinary generator, and draws plans. During a run, each event instead gets its
+//! own 64 random bits, its *fate*, by hashing the seed with the event's identity. These bits are
+//! split into four *parts*, one for each independent choice, such as a message's delay or loss.
 
 /// The increment of SplitMix64: 2^64 divided by the golden ratio.
 const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -28,15 +32,64 @@ pub const fn part(fate: u64, part: u32, limit: u64) -> u64 {
     (fraction as u64 * limit) >> PART_BITS
 }
 
-/// Returns true for one in `count` values of `fate`, using its last part.
-pub(crate) const fn one_in(fate: u64, count: u64) -> bool {
-    part(fate, 3, count) == 0
-}
-
 /// Returns true with a probability of `permille` in 1,000, using the `index`-th part of `fate`.
 #[must_use]
 pub const fn happens(fate: u64, index: u32, permille: u16) -> bool {
     part(fate, index, 1_000) < permille as u64
+}
+
+/// The random bits of one event: its [`fate`], with methods for making choices.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RandomBits(u64);
+
+impl RandomBits {
+    /// Returns the bits of event number `index` in the series of events that `stream` identifies.
+    pub(crate) const fn new(seed: u64, stream: u64, index: u64) -> Self {
+        Self(fate(seed, stream, index))
+    }
+
+    /// Returns part 0, 1, 2 or 3. Choices that use different parts are independent.
+    pub(crate) const fn part(self, index: u32) -> RandomPart {
+        RandomPart { bits: self.0, index }
+    }
+
+    /// Derives fresh bits, for an event that needs more than four choices.
+    pub(crate) const fn remix(self) -> Self {
+        Self(mix(self.0))
+    }
+
+    pub(crate) const fn as_u64(self) -> u64 {
+        self.0
+    }
+}
+
+/// The randomness for one choice.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RandomPart {
+    bits: u64,
+    index: u32,
+}
+
+impl RandomPart {
+    /// Returns a number in `0..limit`.
+    pub(crate) const fn below(self, limit: u64) -> u64 {
+        part(self.bits, self.index, limit)
+    }
+
+    /// Returns a number from 50% to 150% of `average`.
+    pub(crate) const fn around(self, average: u64) -> u64 {
+        average / 2 + self.below(average)
+    }
+
+    /// Returns true with a probability of `permille` in 1,000.
+    pub(crate) const fn chance(self, permille: u16) -> bool {
+        happens(self.bits, self.index, permille)
+    }
+
+    /// Returns true with a probability of 1 in `count`.
+    pub(crate) const fn one_in(self, count: u64) -> bool {
+        self.below(count) == 0
+    }
 }
 
 /// A stream of random numbers, for drawing plans (never for what happens in a world).

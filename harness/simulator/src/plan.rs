@@ -201,10 +201,8 @@ impl Plan {
             return None;
         }
 
-        let rolls_back =
-            |kind| matches!(kind, FaultKind::Crash { keep: Keep::Synced } | FaultKind::Failover);
-        let forgetful = self.faults.iter().filter(|fault| assume::is_forgetful(fault));
-        forgetful.filter(|fault| rolls_back(fault.kind)).map(|fault| fault.at_us).min()
+        let rollbacks = self.faults.iter().filter(|fault| assume::rolls_node_back(fault));
+        rollbacks.map(|fault| fault.at_us).min()
     }
 
     /// Whether all clients know the same nodes.

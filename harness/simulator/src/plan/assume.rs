@@ -1,64 +1,104 @@
 //! Checks that the faults of a plan stay within the assumptions of its profile.
+//!
+//! No lock is safe under all faults, so a plan's *profile* says which assumptions it keeps. This
+//! file also decides whether *fences* (fencing tokens) must stay in order under a plan. A fence
+//! comes from a number that nodes store and from the wall clock, so a node may lose its number if
+//! its *restart guard* keeps it from voting until the clocks have caught up.
 
 use redlatch_core::wire::Dialect;
 
-use crate::plan::{Fault, FaultKind, Plan, PlanError, Profile, Shape, Target};
+use crate::plan::{Fault, FaultKind, Keep, Plan, PlanError, Profile, Shape, Target};
 
+/// The error that a node tolerates in a client's clock.
+const TOLERATED_CLOCK_ERROR_MS: u64 = 250;
+const ROUNDING_MS: u64 = 1;
 /// Clocks alone order the fences of two grants that are further apart than this plus the skew
-/// between nodes. It is twice the error that a node tolerates in a client's clock, plus 2 ms for
-/// rounding.
-pub(crate) const APART_MS: u64 = 2 * 250 + 2;
+/// between nodes. Each of the two fences may be off.
+pub(crate) const APART_MS: u64 = 2 * (TOLERATED_CLOCK_ERROR_MS + ROUNDING_MS);
 /// Like `APART_MS`, for a reader after a node has gone back to older data. It is a second longer,
 /// because a reader's fence uses the time in whole seconds.
 pub(super) const READER_APART_MS: u64 = APART_MS + 1_000;
 
 /// How long nodes keep fence numbers, in milliseconds.
 pub(crate) const FENCE_RETENTION_MS: u64 = Dialect::FENCE_RETENTION.as_secs() * 1_000;
+/// Clock jumps of this total size may make a fence number expire while it still matters.
+const FENCE_EXPIRING_JUMP_US: u64 = FENCE_RETENTION_MS * 1_000 / 2;
 
+/// Returns an error that names the first assumption that `plan` breaks.
 pub(super) fn check(plan: &Plan) -> Result<(), PlanError> {
-    let Plan { profile, shape, faults, .. } = plan;
+    let Plan { profile, shape, .. } = plan;
     if shape.restart_guard_ms.is_some_and(|max_ttl| max_ttl < shape.ttl_ms) {
         return Err(PlanError::new("the restart guard is shorter than the ttl"));
     }
-    if *profile == Profile::Asynchronous {
-        return Ok(());
-    }
 
-    // The other two profiles assume overlapping majorities and bounded drift.
-    if shape.older.is_some_and(|older| older.nodes + 1 < shape.nodes) {
-        return Err(outside(*profile, "lists of nodes differ by more than one"));
+    if *profile != Profile::Asynchronous {
+        check_majorities_overlap(plan)?;
+        check_clocks_are_bounded(plan)?;
     }
-    if u64::from(shape.clocks.rate_ppm) * 2 > u64::from(shape.drift_ppm) {
-        return Err(outside(*profile, "two clocks are further apart than the lock's drift"));
+    if *profile == Profile::Synchronous {
+        check_data_loss_is_guarded(plan)?;
+    }
+    Ok(())
+}
+
+/// Clients of an older release may lack one node. With more, two majorities could be disjoint.
+fn check_majorities_overlap(plan: &Plan) -> Result<(), PlanError> {
+    if plan.shape.older.is_some_and(|older| older.nodes + 1 < plan.shape.nodes) {
+        return Err(outside_profile(plan.profile, "lists of nodes differ by more than one"));
+    }
+    Ok(())
+}
+
+/// No clock may make a key expire before the lease that relies on it.
+fn check_clocks_are_bounded(plan: &Plan) -> Result<(), PlanError> {
+    let Plan { profile, shape, faults, .. } = plan;
+    if exceeds_drift_allowance(shape, shape.clocks.rate_ppm) {
+        return Err(outside_profile(
+            *profile,
+            "two clocks are further apart than the lock's drift",
+        ));
     }
     for fault in faults {
-        if breaks_rate(shape, fault) {
-            return Err(outside(*profile, format_args!("a clock is not as assumed: {fault}")));
-        }
-    }
-    if *profile == Profile::Lossy {
-        return Ok(());
-    }
-
-    // The synchronous profile also assumes that a node does not vote after it has lost keys.
-    for fault in faults.iter().filter(|fault| is_forgetful(fault)) {
-        if shape.restart_guard_ms.is_none() || fault.kind == FaultKind::Evict {
-            return Err(outside(*profile, format_args!("a node forgets, unguarded: {fault}")));
+        if is_unsafe_clock_fault(shape, fault) {
+            return Err(outside_profile(
+                *profile,
+                format_args!("a clock is not as assumed: {fault}"),
+            ));
         }
     }
     Ok(())
 }
 
-fn outside(profile: Profile, what: impl std::fmt::Display) -> PlanError {
+/// A node must not vote after it has lost keys. The restart guard ensures that, except after an
+/// eviction, which it does not notice.
+fn check_data_loss_is_guarded(plan: &Plan) -> Result<(), PlanError> {
+    let Plan { profile, shape, faults, .. } = plan;
+    for fault in faults.iter().filter(|fault| loses_node_data(fault)) {
+        if shape.restart_guard_ms.is_none() || fault.kind == FaultKind::Evict {
+            return Err(outside_profile(
+                *profile,
+                format_args!("a node forgets, unguarded: {fault}"),
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn outside_profile(profile: Profile, what: impl std::fmt::Display) -> PlanError {
     PlanError::new(format!("outside the {profile} profile: {what}"))
+}
+
+/// Whether two clocks that drift by `ppm` in opposite directions exceed the lock's allowance.
+fn exceeds_drift_allowance(shape: &Shape, ppm: u32) -> bool {
+    2 * u64::from(ppm) > u64::from(shape.drift_ppm)
 }
 
 /// Whether `fault` makes some clock run or jump to the lock's disadvantage: a node's ahead, or a
 /// client's back.
 #[expect(clippy::wildcard_enum_match_arm, reason = "most kinds of fault do nothing here")]
-fn breaks_rate(shape: &Shape, fault: &Fault) -> bool {
+fn is_unsafe_clock_fault(shape: &Shape, fault: &Fault) -> bool {
     match fault.kind {
-        FaultKind::Rate { ppm } => 2 * u64::from(ppm.unsigned_abs()) > u64::from(shape.drift_ppm),
+        FaultKind::Rate { ppm } => exceeds_drift_allowance(shape, ppm.unsigned_abs()),
         FaultKind::Jump { by_us } => match fault.target {
             Target::Node(_) => by_us > 0,
             Target::Client(_) => by_us < 0,
@@ -71,8 +111,15 @@ fn breaks_rate(shape: &Shape, fault: &Fault) -> bool {
 }
 
 /// Whether `fault` makes a node forget what it acknowledged.
-pub(super) fn is_forgetful(fault: &Fault) -> bool {
+fn loses_node_data(fault: &Fault) -> bool {
     fault.kind.is_forgetful() && targets_nodes(fault)
+}
+
+/// Whether `fault` takes a node back to older data, as opposed to deleting data.
+pub(super) fn rolls_node_back(fault: &Fault) -> bool {
+    let is_rollback =
+        matches!(fault.kind, FaultKind::Crash { keep: Keep::Synced } | FaultKind::Failover);
+    is_rollback && targets_nodes(fault)
 }
 
 const fn targets_nodes(fault: &Fault) -> bool {
@@ -84,37 +131,51 @@ const fn targets_nodes(fault: &Fault) -> bool {
 pub(super) fn forgets_fences(plan: &Plan) -> bool {
     // An eviction takes lock keys only.
     let loses_data =
-        plan.faults.iter().any(|fault| is_forgetful(fault) && fault.kind != FaultKind::Evict);
+        plan.faults.iter().any(|fault| loses_node_data(fault) && fault.kind != FaultKind::Evict);
 
-    let total_jump_us = |has_direction: fn(i64) -> bool| -> u64 {
-        node_jumps(plan).filter(|by_us| has_direction(*by_us)).map(i64::unsigned_abs).sum()
-    };
-    let retention_us = FENCE_RETENTION_MS * 1_000;
-    let jumps_far = |direction| total_jump_us(direction) >= retention_us / 2;
+    if loses_data {
+        return true;
+    }
 
-    loses_data || jumps_far(i64::is_negative) || jumps_far(i64::is_positive)
+    let jumps = total_node_jumps(plan);
+    jumps.back_us >= FENCE_EXPIRING_JUMP_US || jumps.ahead_us >= FENCE_EXPIRING_JUMP_US
 }
 
 /// Whether fences stay in order even if nodes lose data: the restart guard must keep such a node
-/// from voting until the clocks of all nodes have passed the lost fence numbers (R15, R16).
+/// from voting until the clocks of all nodes have passed the lost fence numbers.
 pub(super) fn is_guard_long_enough(plan: &Plan, apart_ms: u64) -> bool {
     let Plan { profile, shape, .. } = plan;
-    let Some(guard_ms) = shape.restart_guard_ms.filter(|_| *profile == Profile::Synchronous) else {
+    let Some(guard_ms) = shape.restart_guard_ms else { return false };
+    if *profile != Profile::Synchronous {
         return false;
-    };
+    }
 
+    // Add up how far the clocks of two nodes can be apart by the end of the faults.
+    let jumps = total_node_jumps(plan);
     let drifted_us = u64::from(shape.horizon_ms) * u64::from(shape.drift_ppm) / 1_000;
-    let jumped_us: u64 = node_jumps(plan).map(i64::unsigned_abs).sum();
+    let jumped_us = jumps.back_us + jumps.ahead_us;
     let skew_us = 2 * u64::from(shape.clocks.wall_skew_ms) * 1_000;
     let needed_us = apart_ms * 1_000 + skew_us + drifted_us + jumped_us;
 
     u64::from(guard_ms) * 1_000 > needed_us
 }
 
-/// Returns the size of each jump of a node's clock, in microseconds.
-fn node_jumps(plan: &Plan) -> impl Iterator<Item = i64> {
-    plan.faults.iter().filter(|fault| targets_nodes(fault)).filter_map(|fault| {
-        let FaultKind::Jump { by_us } = fault.kind else { return None };
-        Some(by_us)
-    })
+/// The sum of all jumps of the nodes' clocks, in each direction.
+#[derive(Default)]
+struct TotalJumps {
+    ahead_us: u64,
+    back_us: u64,
+}
+
+fn total_node_jumps(plan: &Plan) -> TotalJumps {
+    let mut total = TotalJumps::default();
+    for fault in plan.faults.iter().filter(|fault| targets_nodes(fault)) {
+        let FaultKind::Jump { by_us } = fault.kind else { continue };
+        if by_us < 0 {
+            total.back_us += by_us.unsigned_abs();
+        } else {
+            total.ahead_us += by_us.unsigned_abs();
+        }
+    }
+    total
 }

@@ -1,4 +1,7 @@
 //! The parameters of a simulated world.
+//!
+//! A [`Shape`] is the part of a plan that holds for a whole run; the plan's faults come on top of
+//! it. Each client has a lock under test and a *worker*, the simulated application that uses it.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -94,8 +97,8 @@ impl Sizes {
     /// # Errors
     /// [`PlanError`] if there are none, or too many: [`MAX_NODES`], [`MAX_CLIENTS`].
     pub fn new(nodes: Option<u8>, clients: Option<u8>) -> Result<Self, PlanError> {
-        within("nodes", nodes.unwrap_or(1).into(), MAX_NODES)?;
-        within("clients", clients.unwrap_or(1).into(), MAX_CLIENTS)?;
+        check_range("nodes", nodes.unwrap_or(1).into(), MAX_NODES)?;
+        check_range("clients", clients.unwrap_or(1).into(), MAX_CLIENTS)?;
         Ok(Self { nodes, clients })
     }
 
@@ -108,7 +111,7 @@ impl Sizes {
     }
 }
 
-fn within(name: &str, value: usize, max: usize) -> Result<(), PlanError> {
+fn check_range(name: &str, value: usize, max: usize) -> Result<(), PlanError> {
     if value == 0 || value > max {
         return Err(PlanError::new(format!("{name} is {value}; it may be 1 to {max}")));
     }
@@ -242,9 +245,10 @@ impl Shape {
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub fn of_client(&self, client: usize) -> Self {
-        match self.older.filter(|_| client % 2 == 1) {
-            Some(Older { nodes, ttl_ms }) => Self { nodes, ttl_ms, ..self.clone() },
-            None => self.clone(),
+        let is_odd = client % 2 == 1;
+        match self.older {
+            Some(Older { nodes, ttl_ms }) if is_odd => Self { nodes, ttl_ms, ..self.clone() },
+            Some(_) | None => self.clone(),
         }
     }
 
@@ -254,34 +258,34 @@ impl Shape {
     /// [`PlanError`] if the core rejects these settings.
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub fn config(&self) -> Result<Config, PlanError> {
-        let bad = |what: &dyn fmt::Display| PlanError::new(format!("the shape is illegal: {what}"));
-        let quorum = Quorum::of(self.nodes.into()).map_err(|e| bad(&e))?;
-        let ttl = Ttl::from_millis(self.ttl_ms.into()).map_err(|e| bad(&e))?;
-        let drift = Drift::from_ppm(self.drift_ppm).ok_or_else(|| bad(&"drift above one half"))?;
+        let quorum = Quorum::of(self.nodes.into()).map_err(illegal_shape)?;
+        let ttl = Ttl::from_millis(self.ttl_ms.into()).map_err(illegal_shape)?;
+        let drift =
+            Drift::from_ppm(self.drift_ppm).ok_or_else(|| illegal_shape("drift above one half"))?;
 
         let mut config = Config::new(quorum, ttl)
             .and_then(|config| config.with_drift(drift))
             .and_then(|config| config.with_node_timeout(millis(self.node_timeout_ms)))
-            .map_err(|e| bad(&e))?;
+            .map_err(illegal_shape)?;
         if let Some(max_hold) = self.renewal_ms {
             config = config.with_renewal(Renewal::up_to(millis(max_hold)));
         }
 
-        let retry = self.retries.policy().ok_or_else(|| bad(&"no attempt at all"))?;
+        let retry = self.retries.policy().ok_or_else(|| illegal_shape("no attempt at all"))?;
         Ok(config.with_retry(retry))
     }
 
     /// Checks that the simulator can run this shape.
     pub(crate) fn checked(&self) -> Result<(), PlanError> {
-        within("nodes", self.nodes.into(), MAX_NODES)?;
-        within("clients", self.clients.into(), MAX_CLIENTS)?;
-        within("resources", self.resources.into(), MAX_RESOURCES)?;
-        within("horizon_ms", self.horizon_ms as usize, MAX_HORIZON_MS)?;
+        check_range("nodes", self.nodes.into(), MAX_NODES)?;
+        check_range("clients", self.clients.into(), MAX_CLIENTS)?;
+        check_range("resources", self.resources.into(), MAX_RESOURCES)?;
+        check_range("horizon_ms", self.horizon_ms as usize, MAX_HORIZON_MS)?;
         if self.clocks.rate_ppm > MAX_RATE_PPM {
             return Err(PlanError::new(format!("rate_ppm is above {MAX_RATE_PPM}")));
         }
         if let Some(older) = self.older {
-            within("older.nodes", older.nodes.into(), self.nodes.into())?;
+            check_range("older.nodes", older.nodes.into(), self.nodes.into())?;
         }
 
         // Client 1 has the older settings, if there are any.
@@ -306,6 +310,10 @@ impl Retries {
         };
         Some(policy.with_delays(millis(self.delay_min_ms), millis(self.delay_max_ms)))
     }
+}
+
+fn illegal_shape(reason: impl fmt::Display) -> PlanError {
+    PlanError::new(format!("the shape is illegal: {reason}"))
 }
 
 fn millis(millis: u32) -> Duration {

@@ -1,4 +1,7 @@
 //! Candidates for shrinking a plan.
+//!
+//! When a plan fails, the shrinker runs these candidates in order, and continues with the first
+//! that still fails. Each has one change, to its faults or to its shape (the world's parameters).
 
 use crate::plan::{Fault, FaultKind, Plan, Shape};
 
@@ -25,6 +28,7 @@ fn fewer_faults(plan: &Plan, candidates: &mut Vec<Plan>) {
     }
 }
 
+/// Adds plans in which one parameter of the world is smaller, or one feature is off.
 fn simpler_shapes(plan: &Plan, candidates: &mut Vec<Plan>) {
     let shape = &plan.shape;
     let mut add = |change: &dyn Fn(&mut Shape)| {
@@ -75,6 +79,7 @@ fn simpler_shapes(plan: &Plan, candidates: &mut Vec<Plan>) {
     add(&|shape| shape.older = None);
 }
 
+/// Adds plans in which one fault is shorter, weaker, or has rounder times.
 #[expect(clippy::wildcard_enum_match_arm, reason = "most kinds of fault do nothing here")]
 fn shorter_faults(plan: &Plan, candidates: &mut Vec<Plan>) {
     for number in 0..plan.faults.len() {

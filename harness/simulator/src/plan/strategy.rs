@@ -88,16 +88,21 @@ impl<T: Clone + std::fmt::Debug> ValueTree for Shrinker<T> {
         self.current.clone()
     }
 
+    // proptest calls this when the current value has failed the test.
     fn simplify(&mut self) -> bool {
         self.failing = self.current.clone();
         self.candidates = (self.simpler)(&self.failing).into_iter();
         self.complicate()
     }
 
+    // proptest calls this when the current value has passed, so try the next candidate.
     fn complicate(&mut self) -> bool {
-        let candidate = self.candidates.next();
-        let is_left = candidate.is_some();
-        self.current = candidate.unwrap_or_else(|| self.failing.clone());
-        is_left
+        let Some(candidate) = self.candidates.next() else {
+            self.current = self.failing.clone();
+            return false;
+        };
+
+        self.current = candidate;
+        true
     }
 }

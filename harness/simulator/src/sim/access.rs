@@ -1,71 +1,96 @@
-//! A holder's use of the resource: it reads a value, and then writes.
+//! A holder's use of the resource, the register that the lock protects.
+//!
+//! A holder reads the value and then writes, so two holders at once can lose an update. The read
+//! and the write are each one `Access`, which travels to the resource and back. The resource may
+//! reject an access whose fence (fencing token) is older than one that it has seen.
 
 use redlatch_core::Token;
 
 use crate::check::Accessed;
-use crate::dice::{mix, one_in, part};
+use crate::dice::RandomBits;
 use crate::history::{Process, What};
 use crate::judge;
 use crate::sim::world::{Due, World};
 use crate::system::{Client, System};
 
+/// One in this many trips stalls, as after a GC pause or in a stuck proxy.
+const STALL_ONE_IN: u64 = 16;
+/// The longest stall, in ttls. It lets a write arrive long after its lease has ended.
+const MAX_STALL_TTLS: u64 = 2;
+/// One in this many writes is sent without checking the lock again, as some applications do.
+const UNCHECKED_WRITE_ONE_IN: u64 = 8;
+
 /// A read or a write on its way to the resource, or back.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Access {
     client: u8,
-    run: u16,
+    /// The sender's incarnation, so that a restarted client does not get the answer.
+    incarnation: u16,
     token: Token,
     fence: u64,
     is_write: bool,
+    /// Whether the access is on its way back.
     is_answer: bool,
+    /// In an answer, whether the resource accepted the access.
     accepted: bool,
     /// The value that was read.
     value: u64,
     /// The random bits for this trip.
-    luck: u64,
+    random: RandomBits,
+}
+
+struct AccessResult {
+    accepted: bool,
+    /// Whether a write overwrote a value that its client had not read.
+    lost_update: bool,
 }
 
 impl<S: System> World<'_, S> {
     /// Reads the resource, and, when the answer comes, writes it.
-    pub(super) fn begin_access(&mut self, client: usize, token: Token, fence: u64, luck: u64) {
-        let worker = &mut self.clients[client];
-        if worker.work.is_accessing {
+    pub(super) fn begin_access(
+        &mut self,
+        client: usize,
+        token: Token,
+        fence: u64,
+        random: RandomBits,
+    ) {
+        let process = &mut self.clients[client];
+        if process.worker.is_accessing {
             return;
         }
-        worker.work.is_accessing = true;
+        process.worker.is_accessing = true;
 
-        let run = worker.run;
+        let incarnation = process.incarnation;
         self.send_access(Access {
             client: client as u8,
-            run,
+            incarnation,
             token,
             fence,
             is_write: false,
             is_answer: false,
             accepted: false,
             value: 0,
-            luck,
+            random,
         });
     }
 
+    /// Schedules the arrival of an access or its answer. Neither is ever lost.
     fn send_access(&mut self, access: Access) {
-        let luck = mix(access.luck);
-        let latency = self.settings.latency;
-        let mut delay = latency / 2 + part(luck, 0, latency);
+        let random = access.random.remix();
+        let mut delay = random.part(0).around(self.settings.latency);
 
         if self.settings.work.careless {
-            // A careless worker pauses between its read and its write.
-            let worker = &self.clients[usize::from(access.client)];
+            // A careless worker pauses for half a step between its read and its write.
+            let process = &self.clients[usize::from(access.client)];
             let answers_read = access.is_answer && !access.is_write;
-            if answers_read && let Some(pause) = worker.work.pause() {
+            if answers_read && let Some(pause) = process.worker.step_interval() {
                 delay += pause / 2;
             }
-        } else if one_in(luck, 16) {
-            // After a GC pause or in a stuck proxy, a write may arrive long after its lease ended.
-            delay += part(luck, 1, self.settings.ttl * 2);
+        } else if random.part(3).one_in(STALL_ONE_IN) {
+            delay += random.part(1).below(MAX_STALL_TTLS * self.settings.ttl);
         }
 
-        self.schedule.add(self.now() + delay, Due::Access(Access { luck, ..access }));
+        self.schedule.add(self.now() + delay, Due::Access(Access { random, ..access }));
     }
 
     pub(super) fn access_arrives(&mut self, access: Access) {
@@ -87,23 +112,9 @@ impl<S: System> World<'_, S> {
     /// Lets the resource accept or reject an access, and sends its answer.
     fn serve_access(&mut self, client: usize, access: Access) {
         let Access { client: number, fence, token, is_write, .. } = access;
-        let is_fenced =
-            self.settings.mode.fences(is_write) && self.settings.environment.rejects_old_fences;
-        let checked_fence = is_fenced.then_some(fence);
-
         let resource = self.checker.resource_of(client);
-        let register = &mut self.registers[resource];
-        let mut lost_update = false;
-        let accepted = if is_write {
-            let result = register.write(checked_fence, access.value);
-            lost_update = result == judge::Access::LostUpdate;
-            result != judge::Access::Rejected
-        } else if token.is_shared() {
-            register.is_current(checked_fence)
-        } else {
-            register.read(checked_fence).is_some()
-        };
-        let value = register.value();
+        let AccessResult { accepted, lost_update } = self.apply_access(resource, &access);
+        let value = self.registers[resource].value();
 
         let what = if is_write {
             What::Written { client: number, fence, accepted, value, lost_update }
@@ -117,25 +128,49 @@ impl<S: System> World<'_, S> {
         self.send_access(Access { is_answer: true, accepted, value, ..access });
     }
 
+    fn apply_access(&mut self, resource: usize, access: &Access) -> AccessResult {
+        let checks_fence = self.settings.resource_mode.fences(access.is_write)
+            && self.settings.environment.rejects_old_fences;
+        let fence = if checks_fence { Some(access.fence) } else { None };
+        let register = &mut self.registers[resource];
+
+        if access.is_write {
+            let result = register.write(fence, access.value);
+            return AccessResult {
+                accepted: result != judge::Access::Rejected,
+                lost_update: result == judge::Access::LostUpdate,
+            };
+        }
+
+        // A shared holder must not raise the resource's fence, which would lock other readers out.
+        let accepted = if access.token.is_shared() {
+            register.is_current(fence)
+        } else {
+            register.read(fence).is_some()
+        };
+        AccessResult { accepted, lost_update: false }
+    }
+
+    /// Follows an exclusive holder's accepted read with a write. Any other answer ends the access.
     fn access_answered(&mut self, client: usize, access: Access) {
-        let worker = &mut self.clients[client];
-        if worker.down > 0 || worker.run != access.run {
+        let process = &mut self.clients[client];
+        if !process.is_alive(access.incarnation) {
             return;
         }
 
-        let reading = worker.clock.read(self.schedule.now());
-        let is_held = worker.lock.lease().is_some_and(|lease| {
+        let reading = process.clock.read(self.schedule.now());
+        let is_held = process.lock.lease().is_some_and(|lease| {
             lease.token == access.token && reading < lease.valid_until.as_nanos()
         });
-        // Some applications do not check their lock again before they write.
-        let is_careless = self.settings.work.careless || one_in(access.luck, 8);
+        let skips_check =
+            self.settings.work.careless || access.random.part(3).one_in(UNCHECKED_WRITE_ONE_IN);
         let is_done = access.is_write || access.token.is_shared();
         let wants_to_write = access.accepted && !is_done;
 
-        if wants_to_write && (is_held || is_careless) {
+        if wants_to_write && (is_held || skips_check) {
             self.send_access(Access { is_write: true, is_answer: false, ..access });
         } else {
-            worker.work.is_accessing = false;
+            process.worker.is_accessing = false;
         }
     }
 }

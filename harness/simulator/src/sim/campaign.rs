@@ -1,4 +1,8 @@
 //! Runs many seeds in parallel.
+//!
+//! A [`Campaign`] draws one plan from each seed, simulates it, and adds the outcomes up in a
+//! [`Report`]. The report also has the *coverage*: which *situations*, such as the crash of a
+//! holder, the runs have reached. A campaign that misses a required one is inconclusive.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +13,7 @@ use std::time::{Duration, Instant};
 use crate::check::{Coverage, Invariants, Situation, Violation};
 use crate::dice::mix;
 use crate::plan::{Plan, Profile, Sizes};
-use crate::sim::world::World;
+use crate::sim::world::{Outcome, World};
 use crate::system::{Sessions, System};
 
 /// The number of seeds that a thread takes at a time.
@@ -106,7 +110,25 @@ impl Report {
         if missing.is_empty() { Verdict::Valid } else { Verdict::Unknown(missing) }
     }
 
-    fn add(&mut self, other: Self) {
+    fn add_run(&mut self, seed: u64, outcome: Outcome) {
+        self.runs += 1;
+        self.events += outcome.events;
+        self.grants += outcome.grants;
+        self.simulated += u128::from(outcome.time);
+        // A sum does not depend on the order in which the threads finish their runs.
+        self.hash = self.hash.wrapping_add(mix(outcome.hash ^ seed));
+
+        for fault in outcome.struck {
+            *self.struck.entry(fault).or_default() += 1;
+        }
+        *self.coverage.entry(outcome.coverage).or_default() += 1;
+        if let Some(violation) = outcome.violation {
+            self.failures.push((seed, violation));
+        }
+    }
+
+    /// Adds the runs of another thread.
+    fn merge(&mut self, other: Self) {
         self.runs += other.runs;
         self.events += other.events;
         self.grants += other.grants;
@@ -158,15 +180,15 @@ impl Campaign {
         let cores = || thread::available_parallelism().map_or(1, usize::from);
         let jobs = if self.jobs == 0 { cores() } else { self.jobs };
         let shared = Shared {
-            next: AtomicU64::new(0),
-            failed: AtomicU64::new(u64::MAX),
+            next_chunk: AtomicU64::new(0),
+            lowest_failure: AtomicU64::new(u64::MAX),
             report: Mutex::new(Report::empty(self.profile)),
             began,
         };
 
         thread::scope(|scope| {
             for _ in 0..jobs {
-                scope.spawn(|| self.work(system, &shared, &progress));
+                scope.spawn(|| self.run_thread(system, &shared, &progress));
             }
         });
 
@@ -178,54 +200,42 @@ impl Campaign {
     }
 
     /// One thread: takes chunks of seeds in order, until there are none or a lower seed has failed.
-    fn work<S: System>(&self, system: &S, shared: &Shared, progress: &(impl Fn(u64) + Sync)) {
+    fn run_thread<S: System>(&self, system: &S, shared: &Shared, progress: &(impl Fn(u64) + Sync)) {
         let mut plan = Plan::draw_sized(self.first, self.profile, self.sizes);
         let mut report = Report::empty(self.profile);
-        let is_late = || self.max_time.is_some_and(|max_time| shared.began.elapsed() > max_time);
 
         loop {
-            let start = shared.next.fetch_add(CHUNK, Ordering::Relaxed);
-            if start >= self.seeds || is_late() {
+            let start = shared.next_chunk.fetch_add(CHUNK, Ordering::Relaxed);
+            if start >= self.seeds || self.is_out_of_time(shared) {
                 break;
             }
 
             let end = (start + CHUNK).min(self.seeds);
             for offset in start..end {
                 let seed = self.first.wrapping_add(offset);
-                if offset > shared.failed.load(Ordering::Relaxed) || is_late() {
+                if offset > shared.lowest_failure.load(Ordering::Relaxed)
+                    || self.is_out_of_time(shared)
+                {
                     break;
                 }
 
                 plan.redraw(seed, self.profile, self.sizes);
-                let failed = self.run_one(system, &plan, &mut report);
-                if failed {
-                    shared.failed.fetch_min(offset, Ordering::Relaxed);
+                // Drawn plans are always valid, which the tests check.
+                let Ok(outcome) = World::run(system, &plan, self.checked) else { continue };
+                let has_failed = outcome.violation.is_some();
+                report.add_run(seed, outcome);
+                if has_failed {
+                    shared.lowest_failure.fetch_min(offset, Ordering::Relaxed);
                 }
             }
             progress(end - start);
         }
 
-        shared.report.lock().unwrap_or_else(PoisonError::into_inner).add(report);
+        shared.report.lock().unwrap_or_else(PoisonError::into_inner).merge(report);
     }
 
-    /// Runs `plan`, and adds its outcome to `report`. Returns whether it failed.
-    fn run_one<S: System>(&self, system: &S, plan: &Plan, report: &mut Report) -> bool {
-        // Drawn plans are always valid, which the tests check.
-        let Ok(outcome) = World::run(system, plan, self.checked) else { return false };
-
-        report.runs += 1;
-        report.events += outcome.events;
-        report.grants += outcome.grants;
-        for fault in outcome.struck {
-            *report.struck.entry(fault).or_default() += 1;
-        }
-        report.simulated += u128::from(outcome.time);
-        report.hash = report.hash.wrapping_add(mix(outcome.hash ^ plan.seed));
-        *report.coverage.entry(outcome.coverage).or_default() += 1;
-
-        let Some(violation) = outcome.violation else { return false };
-        report.failures.push((plan.seed, violation));
-        true
+    fn is_out_of_time(&self, shared: &Shared) -> bool {
+        self.max_time.is_some_and(|max_time| shared.began.elapsed() > max_time)
     }
 }
 
@@ -233,9 +243,9 @@ impl Campaign {
 #[derive(Debug)]
 struct Shared {
     /// The start of the next chunk, counted from the first seed.
-    next: AtomicU64,
+    next_chunk: AtomicU64,
     /// The lowest seed that failed, as an offset from the first; `u64::MAX` if none has.
-    failed: AtomicU64,
+    lowest_failure: AtomicU64,
     report: Mutex<Report>,
     began: Instant,
 }

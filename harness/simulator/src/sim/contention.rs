@@ -3,6 +3,9 @@
 //! Nothing fails here, except that some nodes may hang. Each worker acquires, holds, releases, and
 //! acquires again as soon as a majority has confirmed the release. As in the drivers, each acquire
 //! uses a new `Lock`, while the previous one finishes its cleanup.
+//!
+//! This is a small simulation in virtual time, separate from `World`. A *section* is one critical
+//! section, and a worker's *turns* are the sections that it has completed.
 
 use redlatch_core::{
     Command, CommandId, Config, ConfigError, Event, Instant, Lock, NodeClock, NodeId, Op,
@@ -10,17 +13,21 @@ use redlatch_core::{
 };
 
 use crate::clock::{MICROSECOND, MILLISECOND, SECOND};
-use crate::dice::{fate, part};
+use crate::dice::RandomBits;
 use crate::sim::Schedule;
 use redlatch_node::{Cell, Nonce, Notified, correct_proposal};
 
 /// The capacity of a node's queue: two entries for each worker.
-const ROOM: usize = 2 * MAX_WORKERS;
+const QUEUE_CAPACITY: usize = 2 * MAX_WORKERS;
 /// The maximum number of workers.
 pub const MAX_WORKERS: usize = 64;
 const NODES: usize = 5;
 const HOSTS: usize = 2;
 const TTL_MS: u64 = 10_000;
+/// How long an acquire may wait, which is so long that none fails.
+const MAX_WAIT: std::time::Duration = std::time::Duration::from_secs(60);
+/// The time at the start that is not measured, because the queue is still forming.
+const WARM_UP: u64 = SECOND;
 /// Unix time at the beginning, in milliseconds.
 const EPOCH_MS: u64 = 1_790_000_000_000;
 
@@ -88,8 +95,7 @@ impl Workers {
     pub fn run_with_seed(&self, seed: u64) -> Result<Measured, ConfigError> {
         let Ok(quorum) = Quorum::of(NODES) else { return Ok(Measured::default()) };
         let Ok(ttl) = Ttl::from_millis(TTL_MS) else { return Ok(Measured::default()) };
-        let wait = std::time::Duration::from_secs(60);
-        let config = Config::new(quorum, ttl)?.with_retry(Retry::within(wait));
+        let config = Config::new(quorum, ttl)?.with_retry(Retry::within(MAX_WAIT));
         Ok(Simulation::new(*self, config, seed).run())
     }
 }
@@ -109,19 +115,21 @@ pub struct Measured {
     pub commands: f64,
 }
 
+/// A scheduled event. Each `lock` is an index in `Simulation::locks`.
 #[derive(Debug)]
 enum Due {
-    /// A worker acquires for the first time. This event has the worker's number instead of a
-    /// lock's.
-    Begin,
+    /// A worker acquires for the first time.
+    Begin { worker: usize },
     /// A command arrives at its node.
-    Command(Command),
+    Command { lock: usize, command: Command },
     /// A node's reply arrives, with the node's time if the reply includes it.
-    Reply(CommandId, Reply, Option<u64>),
-    Notification(NodeId),
-    Timer,
-    /// The worker has done its work.
-    Done,
+    Reply { lock: usize, id: CommandId, reply: Reply, node_time: Option<u64> },
+    /// A node's notification arrives at a waiter.
+    Notification { lock: usize, node: NodeId },
+    /// A lock's timer fires.
+    Timer { lock: usize },
+    /// The holder has done its work.
+    Done { lock: usize },
 }
 
 #[derive(Clone, Debug, Default)]
@@ -129,7 +137,7 @@ struct Worker {
     /// The index of the worker's latest lock in `Simulation::locks`.
     lock: usize,
     /// When the worker began its latest acquire, in nanoseconds.
-    since: u64,
+    waiting_since: u64,
     turns: u64,
     longest_wait: u64,
     acquires: u64,
@@ -137,7 +145,7 @@ struct Worker {
 
 /// The lock of one acquire. After its release, it runs until its cleanup is done.
 #[derive(Debug)]
-struct Acquired {
+struct Acquisition {
     worker: usize,
     nonce: Nonce,
     lock: Lock,
@@ -150,13 +158,12 @@ struct Simulation {
     options: Workers,
     config: Config,
     seed: u64,
-    nodes: [Cell<ROOM>; NODES],
+    nodes: [Cell<QUEUE_CAPACITY>; NODES],
     /// Each host's estimate of the nodes' clocks.
     clocks: [NodeClock; HOSTS],
-    locks: Vec<Acquired>,
+    locks: Vec<Acquisition>,
     workers: Vec<Worker>,
-    /// Each event with the number of its lock.
-    schedule: Schedule<(usize, Due)>,
+    schedule: Schedule<Due>,
     messages: u64,
     commands: u64,
     sections: u64,
@@ -181,12 +188,11 @@ impl Simulation {
 
     fn run(mut self) -> Measured {
         for worker in 0..self.workers.len() {
-            let luck = fate(self.seed ^ START_SALT, worker as u64, 0);
-            self.schedule.add(part(luck, 0, MILLISECOND), (worker, Due::Begin));
+            let random = RandomBits::new(self.seed ^ START_SALT, worker as u64, 0);
+            self.schedule.add(random.part(0).below(MILLISECOND), Due::Begin { worker });
         }
 
-        // The first second is a warm-up, and does not count.
-        self.run_until(SECOND);
+        self.run_until(WARM_UP);
         self.commands = 0;
         self.sections = 0;
         for worker in &mut self.workers {
@@ -194,52 +200,56 @@ impl Simulation {
             worker.longest_wait = 0;
         }
 
-        self.run_until(SECOND * (self.options.seconds + 1));
+        self.run_until(WARM_UP + self.options.seconds * SECOND);
         self.measured()
     }
 
     fn run_until(&mut self, end: u64) {
         while self.schedule.next_at().is_some_and(|at| at < end)
-            && let Some((lock, due)) = self.schedule.advance()
+            && let Some(due) = self.schedule.advance()
         {
-            self.handle(lock, due);
+            self.handle(due);
         }
     }
 
     fn measured(&self) -> Measured {
-        let section = self.options.section() as f64;
+        let section_time = self.options.section() as f64;
         let turns = || self.workers.iter().map(|worker| worker.turns);
         let fewest_turns = turns().min().unwrap_or(0);
         let most_turns = turns().max().unwrap_or(1).max(1);
 
-        let waits = self.workers.iter().map(|worker| {
-            // Waits that have not ended yet count too.
-            let is_waiting = self.locks[worker.lock].lock.lease().is_none();
-            let waiting = if is_waiting { self.schedule.now() - worker.since } else { 0 };
-            worker.longest_wait.max(waiting)
-        });
+        let waits = self.workers.iter().map(|worker| self.longest_wait(worker));
         let longest_wait = waits.max().unwrap_or(0);
-        let one_turn_each = section * self.workers.len() as f64;
+        let one_turn_each = section_time * self.workers.len() as f64;
 
         let sections = self.sections as f64 / self.options.seconds as f64;
         Measured {
             sections,
-            share: sections * section / SECOND as f64,
+            share: sections * section_time / SECOND as f64,
             longest_wait: longest_wait as f64 / one_turn_each,
             evenness: fewest_turns as f64 / most_turns as f64,
             commands: self.commands as f64 / self.sections.max(1) as f64,
         }
     }
 
+    /// Returns the worker's longest wait for the lock, including one that has not ended yet.
+    fn longest_wait(&self, worker: &Worker) -> u64 {
+        let is_waiting = self.locks[worker.lock].lock.lease().is_none();
+        let current_wait = if is_waiting { self.schedule.now() - worker.waiting_since } else { 0 };
+        worker.longest_wait.max(current_wait)
+    }
+
     /// Sends a message with a random latency.
-    fn send(&mut self, lock: usize, due: Due) {
+    fn send(&mut self, arrival: Due) {
         self.messages += 1;
-        let luck = fate(self.seed ^ LATENCY_SALT, self.messages, 0);
+        let random = RandomBits::new(self.seed ^ LATENCY_SALT, self.messages, 0);
 
         // From 90% to 110% of `one_way`, plus the extra delay.
         let Workers { one_way, delay, .. } = self.options;
-        let latency = one_way * 9 / 10 + part(luck, 0, one_way / 5 + delay);
-        self.schedule.add(self.schedule.now() + latency, (lock, due));
+        let min_latency = one_way * 9 / 10;
+        let max_jitter = one_way / 5 + delay;
+        let latency = min_latency + random.part(0).below(max_jitter);
+        self.schedule.add(self.schedule.now() + latency, arrival);
     }
 
     /// Reads the clock of a worker's host at `now`, in microseconds.
@@ -248,53 +258,67 @@ impl Simulation {
         (EPOCH_MS - behind) * 1_000 + now / 1_000
     }
 
+    /// Begins the worker's next acquire, with a new lock.
     fn acquire(&mut self, worker: usize) {
         let now = self.schedule.now();
         let mut lock = Lock::new(self.config);
         let clock = self.host_clock(worker, now);
-        let since = self.clocks[worker % HOSTS].correct(clock) / 1_000;
-        lock.set_queue_position(self.options.queues.then(|| QueuePosition::since_millis(since)));
+        let waiting_since = self.clocks[worker % HOSTS].correct(clock) / 1_000;
+        lock.set_queue_position(
+            self.options.queues.then(|| QueuePosition::since_millis(waiting_since)),
+        );
 
         let entry = &mut self.workers[worker];
         entry.acquires += 1;
-        entry.since = now;
+        entry.waiting_since = now;
         entry.lock = self.locks.len();
 
-        let random = fate(self.seed ^ NONCE_SALT, worker as u64, entry.acquires);
+        let random = RandomBits::new(self.seed ^ NONCE_SALT, worker as u64, entry.acquires);
         let mut nonce = Nonce::default();
         nonce[..8].copy_from_slice(&(worker as u64).to_be_bytes());
-        nonce[8..].copy_from_slice(&random.to_be_bytes());
+        nonce[8..].copy_from_slice(&random.as_u64().to_be_bytes());
 
-        self.locks.push(Acquired { worker, nonce, lock, timer: u64::MAX });
+        self.locks.push(Acquisition { worker, nonce, lock, timer: u64::MAX });
         // `acquire` cannot fail, because a new lock is idle.
-        self.input(self.locks.len() - 1, |lock, now| lock.acquire(now, nonce, None).unwrap_or(()));
+        self.drive_lock(self.locks.len() - 1, |lock, now| {
+            lock.acquire(now, nonce, None).unwrap_or(())
+        });
     }
 
-    fn handle(&mut self, number: usize, due: Due) {
-        let now = self.schedule.now();
+    fn handle(&mut self, due: Due) {
         match due {
-            Due::Begin => self.acquire(number),
-            Due::Command(command) => self.command_arrives(number, &command),
-            Due::Reply(id, reply, node_time) => {
-                let worker = self.locks[number].worker;
-                if let Some(time) = node_time.filter(|_| self.options.corrects_clocks) {
-                    let clock = self.host_clock(worker, now.midpoint(id.sent().as_nanos()));
-                    self.clocks[worker % HOSTS].observe(id.node(), clock, time);
+            Due::Begin { worker } => self.acquire(worker),
+            Due::Command { lock, command } => self.command_arrives(lock, &command),
+            Due::Reply { lock, id, reply, node_time } => {
+                if self.options.corrects_clocks
+                    && let Some(node_time) = node_time
+                {
+                    self.observe_node_time(self.locks[lock].worker, id, node_time);
                 }
-                self.input(number, |lock, now| lock.handle_reply(now, id, reply));
+                self.drive_lock(lock, |lock, now| lock.handle_reply(now, id, reply));
             }
-            Due::Notification(node) => {
-                self.input(number, |lock, now| lock.handle_notification(now, node));
+            Due::Notification { lock, node } => {
+                self.drive_lock(lock, |lock, now| lock.handle_notification(now, node));
             }
-            Due::Timer => {
-                self.locks[number].timer = u64::MAX;
-                self.input(number, Lock::handle_timeout);
+            Due::Timer { lock } => {
+                self.locks[lock].timer = u64::MAX;
+                self.drive_lock(lock, Lock::handle_timeout);
             }
-            Due::Done => self.input(number, |lock, now| lock.release(now).unwrap_or(())),
+            Due::Done { lock } => {
+                self.drive_lock(lock, |lock, now| lock.release(now).unwrap_or(()))
+            }
         }
     }
 
-    fn command_arrives(&mut self, number: usize, command: &Command) {
+    /// Updates a host's estimate of a node's clock, which was read half-way through the round trip.
+    fn observe_node_time(&mut self, worker: usize, command: CommandId, node_time: u64) {
+        let half_way = self.schedule.now().midpoint(command.sent().as_nanos());
+        let host_time = self.host_clock(worker, half_way);
+        self.clocks[worker % HOSTS].observe(command.node(), host_time, node_time);
+    }
+
+    /// Runs a command unless its node hangs, and sends the reply and any notification.
+    fn command_arrives(&mut self, lock_index: usize, command: &Command) {
         let node = command.id.node();
         if node.index() < self.options.hung {
             return;
@@ -311,44 +335,56 @@ impl Simulation {
         });
 
         if let Some(waiter) = notified {
-            self.send(waiter, Due::Notification(node));
+            self.send(Due::Notification { lock: waiter, node });
         }
+
         let reports_time = matches!((op, reply), (Op::Acquire { .. }, Reply::Rejected { .. }));
-        self.send(number, Due::Reply(command.id, reply, reports_time.then_some(wall)));
+        let node_time = if reports_time { Some(wall) } else { None };
+        self.send(Due::Reply { lock: lock_index, id: command.id, reply, node_time });
     }
 
-    fn input(&mut self, number: usize, input: impl FnOnce(&mut Lock, Instant)) {
+    /// Calls `action` on a lock. Then sends its commands, sets its timer, and handles its event.
+    fn drive_lock(&mut self, lock_index: usize, action: impl FnOnce(&mut Lock, Instant)) {
         let now = self.schedule.now();
-        input(&mut self.locks[number].lock, Instant::from_nanos(now));
-        while let Some(command) = self.locks[number].lock.poll_command() {
+        action(&mut self.locks[lock_index].lock, Instant::from_nanos(now));
+        while let Some(command) = self.locks[lock_index].lock.poll_command() {
             self.commands += 1;
-            self.send(number, Due::Command(command));
+            self.send(Due::Command { lock: lock_index, command });
         }
 
-        let Acquired { worker, lock, timer, .. } = &mut self.locks[number];
-        let worker = *worker;
+        let Acquisition { lock, timer, .. } = &mut self.locks[lock_index];
         let event = lock.poll_event();
         if let Some(at) = lock.poll_timeout().map(Instant::as_nanos)
             && at < *timer
         {
             *timer = at;
-            self.schedule.add(at, (number, Due::Timer));
+            self.schedule.add(at, Due::Timer { lock: lock_index });
         }
 
+        if let Some(event) = event {
+            self.handle_event(lock_index, &event);
+        }
+    }
+
+    /// Lets a worker react to its lock: it works after a grant, and acquires again after a release.
+    fn handle_event(&mut self, lock_index: usize, event: &Event) {
+        let now = self.schedule.now();
+        let worker = self.locks[lock_index].worker;
+
         match event {
-            Some(Event::Granted(_)) => {
+            Event::Granted(_) => {
                 let entry = &mut self.workers[worker];
-                entry.longest_wait = entry.longest_wait.max(now - entry.since);
-                self.schedule.add(now + self.options.hold, (number, Due::Done));
+                entry.longest_wait = entry.longest_wait.max(now - entry.waiting_since);
+                self.schedule.add(now + self.options.hold, Due::Done { lock: lock_index });
             }
-            Some(Event::Released(_)) => {
+            Event::Released(_) => {
                 self.sections += 1;
                 self.workers[worker].turns += 1;
                 self.acquire(worker);
             }
             // Not expected, because workers wait for up to a minute.
-            Some(Event::Failed { .. } | Event::Lost { .. }) => self.acquire(worker),
-            Some(Event::Retrying { .. } | Event::Extended(_) | Event::AtRisk { .. }) | None => {}
+            Event::Failed { .. } | Event::Lost { .. } => self.acquire(worker),
+            Event::Retrying { .. } | Event::Extended(_) | Event::AtRisk { .. } => {}
         }
     }
 }

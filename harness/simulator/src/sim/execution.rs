@@ -1,23 +1,31 @@
 //! Runs a request that has arrived at its node, and records what it changed.
+//!
+//! A request is one Lua script, which acts on a *cell*: the node's lock key, fence number and queue
+//! for one resource. A script that frees the key may put a *reservation* for the next waiter into
+//! it, and notify that waiter. `checker.cover` only records that the run has reached a situation.
 
 use redlatch_core::{Reply, Token};
 use redlatch_node::{Nonce, Notified, is_reservation, reservation};
 
 use crate::check::Situation;
-use crate::dice::{happens, one_in, part};
+use crate::dice::RandomBits;
 use crate::history::{Asked, TokenName, What};
+use crate::sim::driver::SimClient;
 use crate::sim::node::Script;
 use crate::sim::world::World;
 use crate::system::{Node, Request, System};
 
+/// On a lossy network, one in this many scripts finds that a waiter has lost its subscription.
+const LOST_SUBSCRIPTION_ONE_IN: u64 = 16;
+
 impl<S: System> World<'_, S> {
-    /// Runs `request`, and adds the node's hints to it. `luck` decides the random choices.
+    /// Runs `request`, and adds to it the node's hints, which travel back with the reply.
     pub(super) fn execute(
         &mut self,
         client: usize,
         node: usize,
         request: &mut S::Request,
-        luck: u64,
+        random: RandomBits,
     ) -> Reply {
         let now = self.now();
         let resource = self.checker.resource_of(client);
@@ -32,44 +40,63 @@ impl<S: System> World<'_, S> {
         let guard_before = target.data.guard;
         let owner_before = before.owner(wall);
 
-        let reply = self.run_script(node, resource, request, luck);
-
-        let data = &self.cluster.nodes[node].data;
-        let after = &data.cells[resource];
-        let is_changed = before != *after;
-        let has_fence_fallen = after.fence() < before.fence();
-        let reserved = after.owner(wall).filter(is_reservation);
-        let is_quarantine_new = data.guard != guard_before;
+        let reply = self.run_script(node, resource, request, random);
 
         let is_acquired = asked == Asked::Acquire && matches!(reply, Reply::Accepted { .. });
         if is_acquired && owner_before == Some(token) {
             self.checker.cover(Situation::OwnToken);
         }
         if self.settings.queues {
-            let last_reserved = &mut self.cluster.nodes[node].reserved[resource];
-            if last_reserved.is_some() && owner_before.is_none() {
-                self.checker.cover(Situation::ReservationExpired);
-            }
-            *last_reserved = reserved;
+            self.track_reservation(node, resource, owner_before);
         }
 
-        if is_changed {
-            self.note_cell(node, resource);
-            if has_fence_fallen {
-                self.checker.check_fence_fall(&self.cluster, resource, now);
-            }
-            // A holder can lose its backing only if an existing key is deleted or shortened. A
-            // quarantined node is rechecked when its quarantine ends.
-            if owner_before.is_some() {
-                self.recheck_all(resource);
-            }
-        }
+        self.check_cell_change(node, resource, &before, owner_before);
 
-        if is_quarantine_new {
+        let has_quarantine_begun = self.cluster.nodes[node].data.guard != guard_before;
+        if has_quarantine_begun {
             // Until now it was not known when the node would vote again.
-            (0..self.settings.resources).for_each(|resource| self.recheck_all(resource));
+            self.recheck_all_holders();
         }
         reply
+    }
+
+    /// Remembers the key's reservation, to notice at the next request if it has expired unused.
+    fn track_reservation(&mut self, node: usize, resource: usize, owner_before: Option<Token>) {
+        let now = self.now();
+        let target = &mut self.cluster.nodes[node];
+        if target.reserved[resource].is_some() && owner_before.is_none() {
+            self.checker.cover(Situation::ReservationExpired);
+        }
+
+        let owner = target.data.cells[resource].owner(target.wall(now));
+        target.reserved[resource] = owner.filter(is_reservation);
+    }
+
+    /// Records a cell that a script has changed, and checks the invariants that depend on it.
+    fn check_cell_change(
+        &mut self,
+        node: usize,
+        resource: usize,
+        before: &S::Node,
+        owner_before: Option<Token>,
+    ) {
+        let now = self.now();
+        let after = &self.cluster.nodes[node].data.cells[resource];
+        if before == after {
+            return;
+        }
+        let has_fence_fallen = after.fence() < before.fence();
+
+        self.note_cell(node, resource);
+        if has_fence_fallen {
+            self.checker.check_fence_fall(&self.cluster, resource, now);
+        }
+
+        // A holder can lose its majority only if an existing key is deleted or shortened. A
+        // quarantined node is rechecked when its quarantine ends.
+        if owner_before.is_some() {
+            self.recheck_holders(resource);
+        }
     }
 
     /// Runs the script, which may stop half-way, and sends the notification that it publishes.
@@ -78,23 +105,18 @@ impl<S: System> World<'_, S> {
         node: usize,
         resource: usize,
         request: &mut S::Request,
-        luck: u64,
+        random: RandomBits,
     ) -> Reply {
-        // On a lossy network, a client sometimes loses its subscription without knowing it yet.
-        let is_subscription_lost = self.settings.network.loss_permille > 0 && one_in(luck, 16);
+        let is_subscription_lost = self.settings.network.loss_permille > 0
+            && random.part(3).one_in(LOST_SUBSCRIPTION_ONE_IN);
         let clients = &self.clients;
         let mut notified = None;
-        let mut notify = |nonce: &Nonce| {
-            let name = TokenName::of(&reservation(nonce));
-            let waiter = usize::from(name.client);
-            let is_alive = clients.get(waiter).is_some_and(|client| {
-                client.down == 0 && name.acquire > client.acquires_of_earlier_runs
-            });
-            if !is_alive || is_subscription_lost {
-                return Notified::NoListener;
+        let mut notify = |nonce: &Nonce| match find_waiter(clients, nonce) {
+            Some(waiter) if !is_subscription_lost => {
+                notified = Some((waiter, *nonce));
+                Notified::Delivered
             }
-            notified = Some((waiter, *nonce));
-            Notified::Delivered
+            Some(_) | None => Notified::NoListener,
         };
 
         let now = self.now();
@@ -104,7 +126,7 @@ impl<S: System> World<'_, S> {
             *request = request.with_correct_proposal(wall);
         }
 
-        let script = draw_script(luck, target.half_permille);
+        let script = draw_script(random, target.script_abort_permille);
         let quarantine = self.settings.quarantine_ms;
         let reply = target.execute(now, resource, request, quarantine, script, &mut notify);
         if reply != Reply::Unknown {
@@ -131,6 +153,7 @@ impl<S: System> World<'_, S> {
     pub(super) fn note_cell(&mut self, node: usize, resource: usize) {
         let target = &self.cluster.nodes[node];
         let owner = target.data.cells[resource].owner(target.wall(self.now()));
+        // Finding the expiry is slow, and only a recorded history shows it.
         let until = match owner {
             Some(owner) if self.history.is_recording() => {
                 target.key_expires_at(resource, &owner, self.now())
@@ -158,11 +181,21 @@ impl<S: System> World<'_, S> {
     }
 }
 
+/// Returns the client whose acquire has this nonce, unless it has crashed since that acquire.
+fn find_waiter<L>(clients: &[SimClient<L>], nonce: &Nonce) -> Option<usize> {
+    let name = TokenName::of(&reservation(nonce));
+    let waiter = usize::from(name.client);
+    let client = clients.get(waiter)?;
+
+    let has_crashed = client.is_down() || name.acquire <= client.acquires_before_restart;
+    if has_crashed { None } else { Some(waiter) }
+}
+
 /// Draws how far a script runs. Half of those that stop have written something.
-const fn draw_script(luck: u64, stop_permille: u16) -> Script {
-    if !happens(luck, 1, stop_permille) {
+const fn draw_script(random: RandomBits, stop_permille: u16) -> Script {
+    if !random.part(1).chance(stop_permille) {
         Script::Runs
-    } else if part(luck, 2, 2) == 0 {
+    } else if random.part(2).one_in(2) {
         Script::StopsBefore
     } else {
         Script::StopsWithin

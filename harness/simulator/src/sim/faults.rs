@@ -1,4 +1,8 @@
-//! Faults: what each does to the world when it begins and when it ends.
+//! Injects the faults of a plan: what each does to the world when it begins and when it ends.
+//!
+//! A fault acts on nodes, clients, or the links between them. Faults may overlap, so crashes are
+//! counted, and clock rates and links are recomputed from all active faults. An instant fault, such
+//! as a flush, only begins. `checker.cover` only records that the run has reached a situation.
 
 use crate::check::Situation;
 use crate::clock::{MICROSECOND, TrueTime};
@@ -9,7 +13,7 @@ use crate::sim::world::{Due, World, clock_reading};
 use crate::system::{Client, Node, System};
 
 /// The drift of a stopped clock, in parts per million.
-const STILL: i64 = -1_000_000;
+const STOPPED_CLOCK_PPM: i64 = -1_000_000;
 
 /// When `fault` ends, in nanoseconds.
 pub(super) fn end_of(fault: &Fault, horizon: TrueTime) -> TrueTime {
@@ -20,160 +24,213 @@ pub(super) fn end_of(fault: &Fault, horizon: TrueTime) -> TrueTime {
 fn rate(kind: &FaultKind) -> Option<i64> {
     if let FaultKind::Rate { ppm } = *kind {
         Some(ppm.into())
+    } else if matches!(kind, FaultKind::Freeze | FaultKind::Suspend) {
+        Some(STOPPED_CLOCK_PPM)
     } else {
-        matches!(kind, FaultKind::Freeze | FaultKind::Suspend).then_some(STILL)
+        None
     }
 }
 
 impl<S: System> World<'_, S> {
+    /// Injects the fault that has index `number` in the plan.
     pub(super) fn fault_begins(&mut self, number: usize) {
-        self.note(Process::Harness, What::FaultBegan { fault: number as u16 });
-
-        if self.is_under_way(Asked::Extend) {
-            self.checker.cover(Situation::ExtensionHit);
-        }
-        if self.is_under_way(Asked::Acquire) {
-            self.checker.cover(Situation::AcquireHit);
-        }
-
-        let is_message = |due: &Due<_>| matches!(due, Due::Message(_));
-        let is_busy = self.schedule.pending().any(is_message)
-            || self.clients.iter().any(|client| client.lock.lease().is_some());
-        if is_busy {
-            self.fired.push(self.faults[number].kind.name());
-        }
-
-        self.fault_changes(number, true);
-    }
-
-    /// Whether a request of this kind, or its reply, is in transit.
-    fn is_under_way(&self, asked: Asked) -> bool {
-        self.schedule
-            .pending()
-            .any(|due| matches!(due, Due::Message(message) if message.asked == asked))
-    }
-
-    pub(super) fn fault_ends(&mut self, number: usize) {
-        self.note(Process::Harness, What::FaultEnded { fault: number as u16 });
-        self.fault_changes(number, false);
-    }
-
-    fn fault_changes(&mut self, number: usize, begins: bool) {
-        self.events += 1;
-        self.active[number] = begins;
-
         let fault = self.faults[number].clone();
+        self.note(Process::Harness, What::FaultBegan { fault: number as u16 });
+        self.record_fault_coverage(&fault);
+        self.events += 1;
+        self.is_fault_active[number] = true;
+
         for node in (0..self.cluster.nodes.len()).filter(|&node| fault.target.is_node(node)) {
-            self.apply_to_node(node, &fault, begins);
+            self.begin_node_fault(node, &fault);
         }
         for client in (0..self.clients.len()).filter(|&client| fault.target.is_client(client)) {
-            self.apply_to_client(client, &fault, begins);
+            self.begin_client_fault(client, &fault);
         }
         if fault.kind.is_of_links() {
             self.impair_links();
         }
     }
 
-    fn apply_to_node(&mut self, node: usize, fault: &Fault, begins: bool) {
+    /// Ends the fault that has index `number` in the plan.
+    pub(super) fn fault_ends(&mut self, number: usize) {
+        let Fault { target, kind, .. } = self.faults[number];
+        self.note(Process::Harness, What::FaultEnded { fault: number as u16 });
+        self.events += 1;
+        self.is_fault_active[number] = false;
+
+        for node in (0..self.cluster.nodes.len()).filter(|&node| target.is_node(node)) {
+            self.end_node_fault(node, kind);
+        }
+        for client in (0..self.clients.len()).filter(|&client| target.is_client(client)) {
+            self.end_client_fault(client, kind);
+        }
+        if kind.is_of_links() {
+            self.impair_links();
+        }
+    }
+
+    /// Records what a fault interrupts, because a fault in an idle world tests little.
+    fn record_fault_coverage(&mut self, fault: &Fault) {
+        if self.is_in_transit(Asked::Extend) {
+            self.checker.cover(Situation::ExtensionHit);
+        }
+        if self.is_in_transit(Asked::Acquire) {
+            self.checker.cover(Situation::AcquireHit);
+        }
+
+        let is_busy = self.schedule.pending().any(|due| matches!(due, Due::Message(_)))
+            || self.clients.iter().any(|client| client.lock.lease().is_some());
+        if is_busy {
+            self.disruptive_faults.push(fault.kind.name());
+        }
+    }
+
+    /// Whether a request of this kind, or its reply, is in transit.
+    fn is_in_transit(&self, kind: Asked) -> bool {
+        self.schedule
+            .pending()
+            .any(|due| matches!(due, Due::Message(message) if message.kind == kind))
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults do not act on nodes")]
+    fn begin_node_fault(&mut self, node: usize, fault: &Fault) {
         let now = self.now();
         let ends = end_of(fault, self.settings.horizon);
         let target = &mut self.cluster.nodes[node];
         let before = target.data.cells;
 
-        match (fault.kind, begins) {
-            (FaultKind::Crash { keep }, true) => {
+        match fault.kind {
+            FaultKind::Crash { keep } => {
                 target.crash(now, keep);
                 self.checker.cover(Situation::NodeCrashed);
                 self.note_node(node, What::Crashed);
                 self.data_changed(node, before);
             }
-            (FaultKind::Crash { .. }, false) => {
-                target.down = target.down.saturating_sub(1);
-                self.note_node(node, What::Restarted);
-            }
-            (FaultKind::Pause, true) => target.paused_until = target.paused_until.max(ends),
-            (FaultKind::Suspend, true) => {
+            FaultKind::Pause => target.paused_until = target.paused_until.max(ends),
+            FaultKind::Suspend => {
                 target.paused_until = target.paused_until.max(ends);
                 self.node_clock_changed(node);
             }
-            (FaultKind::Suspend, false) | (FaultKind::Rate { .. } | FaultKind::Freeze, _) => {
-                self.node_clock_changed(node);
-            }
-            (FaultKind::Jump { by_us }, _) => {
-                // The checker has to know the latest time that any node has shown.
-                self.checker.note_node_clocks(&self.cluster, now);
-                if by_us < 0 {
-                    self.checker.node_clock_goes_back();
-                }
-                self.cluster.nodes[node].clock.jump(now, by_us.saturating_mul(1_000));
-                self.node_clock_changed(node);
+            FaultKind::Rate { .. } | FaultKind::Freeze => self.node_clock_changed(node),
+            FaultKind::Jump { by_us } => {
+                self.jump_node_clock(node, by_us);
                 self.data_changed(node, before);
             }
-            (FaultKind::Evict, _) => {
+            FaultKind::Evict => {
                 target.evict();
                 self.data_changed(node, before);
             }
-            (FaultKind::Flush, _) => {
+            FaultKind::Flush => {
                 target.flush();
                 self.data_changed(node, before);
             }
-            (FaultKind::Failover, true) => target.lag(),
-            (FaultKind::Failover, false) => {
-                target.promote();
-                self.note_node(node, What::Restarted);
-                self.data_changed(node, before);
-            }
-            (FaultKind::HalfScripts { permille }, _) => {
-                target.half_permille = if begins { permille } else { 0 };
-            }
-            (FaultKind::Refuse, true) => target.denying += 1,
-            (FaultKind::Refuse, false) => target.denying = target.denying.saturating_sub(1),
+            FaultKind::Failover => target.stop_replication(),
+            FaultKind::HalfScripts { permille } => target.script_abort_permille = permille,
+            FaultKind::Refuse => target.active_denials += 1,
             _ => {}
         }
     }
 
-    fn apply_to_client(&mut self, client: usize, fault: &Fault, begins: bool) {
-        let now = self.now();
-        let ends = end_of(fault, self.settings.horizon);
-        let held_until = self.checker.belief(client).map(|belief| belief.ends);
-        let held_until = held_until.filter(|until| now < *until);
-
-        let target = &mut self.clients[client];
-        match (fault.kind, begins) {
-            (FaultKind::Crash { .. }, true) => {
-                if held_until.is_some() {
-                    self.checker.cover(Situation::HolderCrashed);
-                }
-                target.down += 1;
-                target.run = target.run.wrapping_add(1);
-                target.work.next = TrueTime::MAX;
-                self.checker.crash(client);
-                self.note_client(client, What::Crashed);
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults leave nothing to undo")]
+    fn end_node_fault(&mut self, node: usize, kind: FaultKind) {
+        let target = &mut self.cluster.nodes[node];
+        match kind {
+            FaultKind::Crash { .. } => {
+                target.active_crashes = target.active_crashes.saturating_sub(1);
+                self.note_node(node, What::Restarted);
             }
-            (FaultKind::Crash { .. }, false) => {
-                target.down = target.down.saturating_sub(1);
-                if target.down == 0 {
+            FaultKind::Suspend | FaultKind::Rate { .. } | FaultKind::Freeze => {
+                self.node_clock_changed(node);
+            }
+            FaultKind::Failover => {
+                let before = target.data.cells;
+                target.promote_replica();
+                self.note_node(node, What::Restarted);
+                self.data_changed(node, before);
+            }
+            FaultKind::HalfScripts { .. } => target.script_abort_permille = 0,
+            FaultKind::Refuse => target.active_denials = target.active_denials.saturating_sub(1),
+            _ => {}
+        }
+    }
+
+    fn jump_node_clock(&mut self, node: usize, by_us: i64) {
+        let now = self.now();
+        // The checker has to know the latest time that any node has shown.
+        self.checker.note_node_clocks(&self.cluster, now);
+        if by_us < 0 {
+            self.checker.node_clock_goes_back();
+        }
+
+        self.cluster.nodes[node].clock.jump(now, by_us.saturating_mul(1_000));
+        self.node_clock_changed(node);
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults do not act on clients")]
+    fn begin_client_fault(&mut self, client: usize, fault: &Fault) {
+        let now = self.now();
+        match fault.kind {
+            FaultKind::Crash { .. } => self.crash_client(client),
+            FaultKind::Pause | FaultKind::Suspend => {
+                self.pause_client(client, end_of(fault, self.settings.horizon));
+            }
+            FaultKind::Jump { by_us } => {
+                self.clients[client].clock.jump(now, by_us.saturating_mul(1_000));
+                self.client_clock_changed(client);
+            }
+            FaultKind::Rate { .. } | FaultKind::Freeze => self.client_clock_changed(client),
+            FaultKind::WallSkew { by_us } => self.clients[client].wall_skew_us += by_us,
+            _ => {}
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults leave nothing to undo")]
+    fn end_client_fault(&mut self, client: usize, kind: FaultKind) {
+        let target = &mut self.clients[client];
+        match kind {
+            FaultKind::Crash { .. } => {
+                target.active_crashes = target.active_crashes.saturating_sub(1);
+                if !target.is_down() {
                     self.restart_client(client);
                 }
             }
-            (FaultKind::Pause | FaultKind::Suspend, true) => {
-                target.paused_until = target.paused_until.max(ends);
-                if held_until.is_some_and(|until| until < ends) {
-                    self.checker.cover(Situation::HolderPaused);
-                }
+            FaultKind::Suspend | FaultKind::Rate { .. } | FaultKind::Freeze => {
                 self.client_clock_changed(client);
             }
-            (FaultKind::Jump { by_us }, _) => {
-                target.clock.jump(now, by_us.saturating_mul(1_000));
-                self.client_clock_changed(client);
-            }
-            (FaultKind::Suspend, false) | (FaultKind::Rate { .. } | FaultKind::Freeze, _) => {
-                self.client_clock_changed(client);
-            }
-            (FaultKind::WallSkew { by_us }, true) => target.skew += by_us,
-            (FaultKind::WallSkew { by_us }, false) => target.skew -= by_us,
+            FaultKind::WallSkew { by_us } => target.wall_skew_us -= by_us,
             _ => {}
         }
+    }
+
+    fn crash_client(&mut self, client: usize) {
+        if self.lease_end(client).is_some() {
+            self.checker.cover(Situation::HolderCrashed);
+        }
+
+        let target = &mut self.clients[client];
+        target.active_crashes += 1;
+        target.incarnation = target.incarnation.wrapping_add(1);
+        target.worker.next_step_at = TrueTime::MAX;
+
+        self.checker.crash(client);
+        self.note_client(client, What::Crashed);
+    }
+
+    fn pause_client(&mut self, client: usize, until: TrueTime) {
+        let target = &mut self.clients[client];
+        target.paused_until = target.paused_until.max(until);
+
+        let outlasts_lease = self.lease_end(client).is_some_and(|end| end < until);
+        if outlasts_lease {
+            self.checker.cover(Situation::HolderPaused);
+        }
+        self.client_clock_changed(client);
+    }
+
+    /// Returns when the client's lease ends; `None` if it does not hold the lock now.
+    fn lease_end(&self, client: usize) -> Option<TrueTime> {
+        let end = self.checker.belief(client)?.ends;
+        if self.now() < end { Some(end) } else { None }
     }
 
     /// Records that a fault may have changed a node's data from `before`, and rechecks all holders.
@@ -192,17 +249,23 @@ impl<S: System> World<'_, S> {
             if before != after {
                 self.note_cell(node, resource);
             }
-            self.recheck_all(resource);
+            self.recheck_holders(resource);
         }
     }
 
-    /// The rate at which an active fault makes a clock run. The last one in the plan counts.
-    fn active_rate(&self, is_hit: impl Fn(Target) -> bool) -> Option<i64> {
-        let active = self.faults.iter().zip(&self.active).filter(|(_, active)| **active);
-        let rates = active.filter(|(fault, _)| is_hit(fault.target));
-        rates.filter_map(|(fault, _)| rate(&fault.kind)).next_back()
+    /// Returns the faults that have begun and not ended, in the order of the plan.
+    fn active_faults(&self) -> impl Iterator<Item = &Fault> {
+        let numbers = (0..self.faults.len()).filter(|&number| self.is_fault_active[number]);
+        numbers.map(|number| &self.faults[number])
     }
 
+    /// Returns the drift in ppm that active faults give a clock. The last one in the plan counts.
+    fn active_rate(&self, includes_clock: impl Fn(Target) -> bool) -> Option<i64> {
+        let faults = self.active_faults().filter(|fault| includes_clock(fault.target));
+        faults.filter_map(|fault| rate(&fault.kind)).last()
+    }
+
+    /// Updates a node's clock rate. Its keys then expire at other times, which affects holders.
     fn node_clock_changed(&mut self, node: usize) {
         let now = self.now();
         let rate = self.active_rate(|target| target.is_node(node));
@@ -212,9 +275,10 @@ impl<S: System> World<'_, S> {
 
         let reading = clock_reading(&target.clock, now, ppm);
         self.note_node(node, reading);
-        (0..self.settings.resources).for_each(|resource| self.recheck_all(resource));
+        self.recheck_all_holders();
     }
 
+    /// Updates a client's clock rate, and with it the true times of its timer and its lease's end.
     fn client_clock_changed(&mut self, client: usize) {
         let now = self.now();
         let rate = self.active_rate(|target| target.is_client(client));
@@ -229,70 +293,65 @@ impl<S: System> World<'_, S> {
         if let Some(belief) = self.checker.belief(client) {
             let ends = clock.when(belief.valid_until);
             self.checker.move_end(client, ends);
-            self.recheck(client);
+            self.recheck_lease(client);
         }
         self.set_timer(client);
     }
 
     /// Works out what the active faults do to each link.
     fn impair_links(&mut self) {
-        let clients = self.clients.len();
-        let nodes = self.cluster.nodes.len();
-
-        for (client, links) in self.links.iter_mut().enumerate().take(clients) {
-            for (node, link) in links.iter_mut().enumerate().take(nodes) {
-                link.impairment = Impairment::default();
-                for (fault, _) in self.faults.iter().zip(&self.active).filter(|(_, on)| **on) {
-                    let ends = end_of(fault, self.settings.horizon);
-                    link.impairment.add(fault, ends, client, node, nodes);
-                }
+        for client in 0..self.clients.len() {
+            for node in 0..self.cluster.nodes.len() {
+                self.links[client][node].impairment = self.link_impairment(client, node);
             }
         }
+    }
+
+    fn link_impairment(&self, client: usize, node: usize) -> Impairment {
+        let mut impairment = Impairment::default();
+        for fault in self.active_faults() {
+            let ends = end_of(fault, self.settings.horizon);
+            if is_partitioned(fault.kind, client, node, self.cluster.nodes.len()) {
+                impairment.cut(Direction::Both, ends);
+            } else if fault.target.is_link(client, node) {
+                impairment.add(fault.kind, ends);
+            }
+        }
+        impairment
+    }
+}
+
+/// Whether `kind` is a partition of the whole network that separates this client from this node.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are not partitions")]
+fn is_partitioned(kind: FaultKind, client: usize, node: usize, node_count: usize) -> bool {
+    let side = |mask: u8, index: usize| (mask >> index) & 1;
+    match kind {
+        FaultKind::Split { nodes, clients } => side(nodes, node) != side(clients, client),
+        FaultKind::Bridge { nodes, clients, node: bridge } => {
+            usize::from(bridge) != node && side(nodes, node) != side(clients, client)
+        }
+        FaultKind::MajoritiesRing { first } => {
+            let first_reached = (client + usize::from(first)) % node_count;
+            let distance = (node + node_count - first_reached) % node_count;
+            let majority = node_count / 2 + 1;
+            distance >= majority
+        }
+        _ => false,
     }
 }
 
 impl Impairment {
-    /// Applies `fault` to the link of this client and node.
-    fn add(
-        &mut self,
-        fault: &Fault,
-        ends: TrueTime,
-        client: usize,
-        node: usize,
-        node_count: usize,
-    ) {
-        let is_hit = fault.target.is_link(client, node);
-        let is_apart = |node_mask: u8, client_mask: u8| {
-            let node_side = (node_mask >> node) & 1;
-            let client_side = (client_mask >> client) & 1;
-            node_side != client_side
-        };
-
-        match (fault.kind, is_hit) {
-            (FaultKind::Cut { direction }, true) => self.cut(direction, ends),
-            (FaultKind::Split { nodes, clients }, _) if is_apart(nodes, clients) => {
-                self.cut(Direction::Both, ends);
+    /// Adds the effect of a fault that targets this link and lasts until `ends`.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults do not target links")]
+    fn add(&mut self, kind: FaultKind, ends: TrueTime) {
+        match kind {
+            FaultKind::Cut { direction } => self.cut(direction, ends),
+            FaultKind::Slow { by_us } => self.extra_delay += u64::from(by_us) * MICROSECOND,
+            FaultKind::Reorder { by_us } => {
+                self.max_jitter = self.max_jitter.max(u64::from(by_us) * MICROSECOND);
             }
-            (FaultKind::Bridge { nodes, clients, node: bridge }, _)
-                if usize::from(bridge) != node && is_apart(nodes, clients) =>
-            {
-                self.cut(Direction::Both, ends);
-            }
-            (FaultKind::MajoritiesRing { first }, _) => {
-                let first_reached = (client + usize::from(first)) % node_count;
-                let distance = (node + node_count - first_reached) % node_count;
-                if distance > node_count / 2 {
-                    self.cut(Direction::Both, ends);
-                }
-            }
-            (FaultKind::Slow { by_us }, true) => self.slow += u64::from(by_us) * MICROSECOND,
-            (FaultKind::Reorder { by_us }, true) => {
-                self.reorder = self.reorder.max(u64::from(by_us) * MICROSECOND);
-            }
-            (FaultKind::Loss { permille }, true) => {
-                self.loss_permille = self.loss_permille.max(permille);
-            }
-            (FaultKind::Duplicate { permille }, true) => {
+            FaultKind::Loss { permille } => self.loss_permille = self.loss_permille.max(permille),
+            FaultKind::Duplicate { permille } => {
                 self.duplicate_permille = self.duplicate_permille.max(permille);
             }
             _ => {}
@@ -301,10 +360,10 @@ impl Impairment {
 
     fn cut(&mut self, direction: Direction, until: TrueTime) {
         if direction != Direction::Replies {
-            self.requests_cut = self.requests_cut.max(until);
+            self.requests_cut_until = self.requests_cut_until.max(until);
         }
         if direction != Direction::Requests {
-            self.replies_cut = self.replies_cut.max(until);
+            self.replies_cut_until = self.replies_cut_until.max(until);
         }
     }
 }

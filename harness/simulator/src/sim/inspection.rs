@@ -1,11 +1,16 @@
 //! Inspections: now and then a client asks all nodes who holds its lock.
+//!
+//! The system under test combines the answers into a verdict, such as "free" or "held". The checker
+//! compares that verdict with the `Sighting`s, the keys that the answering nodes really had.
+//! Inspections change nothing on the nodes, and stop when the period with faults ends.
 
 use redlatch_core::wire::{KeyState, Value};
 
 use crate::check::Sighting;
 use crate::clock::TrueTime;
-use crate::dice::{fate, part};
+use crate::dice::RandomBits;
 use crate::plan::MAX_NODES;
+use crate::sim::network::Trip;
 use crate::sim::recovery::Stage;
 use crate::sim::world::{Due, World, topic};
 use crate::system::{Node, System};
@@ -14,6 +19,8 @@ use crate::system::{Node, System};
 const MAX_PAUSE_TTLS: u64 = 4;
 /// The answer of `PTTL` for a key that does not expire.
 const NO_EXPIRY: i64 = -1;
+/// The fence number in every answer. The check is only about the holder.
+const NO_FENCE: i64 = 0;
 
 /// The latest inspection. There is one at a time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -21,13 +28,13 @@ pub(super) struct Inspection {
     number: u64,
     client: usize,
     /// The deadline for answers.
-    ends: TrueTime,
+    deadline: TrueTime,
     sightings: [Option<Sighting>; MAX_NODES],
 }
 
 /// A step of an inspection.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Inspect {
+pub(super) enum InspectionStep {
     Begins,
     /// The request arrives at this node.
     Arrives(usize),
@@ -35,50 +42,49 @@ pub(super) enum Inspect {
 }
 
 impl<S: System> World<'_, S> {
-    pub(super) fn inspect(&mut self, step: Inspect) {
+    pub(super) fn inspect(&mut self, step: InspectionStep) {
         if self.stage != Stage::Chaos {
             return;
         }
 
         self.events += 1;
         match step {
-            Inspect::Begins => self.begin_inspection(),
-            Inspect::Arrives(node) => self.look_at_key(node),
-            Inspect::Ends => self.end_inspection(),
+            InspectionStep::Begins => self.begin_inspection(),
+            InspectionStep::Arrives(node) => self.answer_inspection(node),
+            InspectionStep::Ends => self.end_inspection(),
         }
     }
 
+    /// Sends the requests of the next inspection. The clients take turns.
     fn begin_inspection(&mut self) {
         let number = self.inspection.number + 1;
         let client = number as usize % self.clients.len();
-        let ends = self.now() + self.settings.node_timeout;
-        self.inspection = Inspection { number, client, ends, sightings: [None; MAX_NODES] };
+        let deadline = self.now() + self.settings.node_timeout;
+        self.inspection = Inspection { number, client, deadline, sightings: [None; MAX_NODES] };
 
         for node in self.settings.config(client).quorum().nodes() {
-            self.carry_inspection(node.index(), false);
+            if let Some(arrival) = self.inspection_arrival(node.index(), Trip::ToNode) {
+                self.schedule.add(arrival, Due::Inspection(InspectionStep::Arrives(node.index())));
+            }
         }
-        self.schedule.add(ends, Due::Inspection(Inspect::Ends));
+        self.schedule.add(deadline, Due::Inspection(InspectionStep::Ends));
     }
 
-    /// Sends the request to a node, or its answer back. Returns whether it arrives in time.
-    fn carry_inspection(&mut self, node: usize, is_answer: bool) -> bool {
-        let Inspection { number, client, ends, .. } = self.inspection;
-        let what = topic::INSPECTION | node as u64 | u64::from(is_answer) << 8;
-        let luck = fate(self.settings.seed, what, number);
-        let Some(delay) = self.delay(client, node, is_answer, luck) else { return false };
+    /// Returns when the request to `node`, or its answer, arrives; `None` if it is lost or late.
+    fn inspection_arrival(&self, node: usize, trip: Trip) -> Option<TrueTime> {
+        let Inspection { number, client, deadline, .. } = self.inspection;
+        let stream = topic::INSPECTION | node as u64 | (trip as u64) << 8;
+        let random = RandomBits::new(self.settings.seed, stream, number);
 
-        let arrival = self.now() + delay;
-        let is_in_time = arrival < ends;
-        if is_in_time && !is_answer {
-            self.schedule.add(arrival, Due::Inspection(Inspect::Arrives(node)));
-        }
-        is_in_time
+        let arrival = self.now() + self.chaos_latency(client, node, trip, random)?;
+        if arrival < deadline { Some(arrival) } else { None }
     }
 
-    fn look_at_key(&mut self, node: usize) {
+    /// Records the node's key, if the node answers and its answer will arrive in time.
+    fn answer_inspection(&mut self, node: usize) {
         let now = self.now();
         let target = &self.cluster.nodes[node];
-        let is_silent = target.down > 0 || target.denying > 0 || target.paused_until > now;
+        let is_silent = target.is_down() || target.denies_access() || target.paused_until > now;
         if is_silent {
             return;
         }
@@ -86,11 +92,12 @@ impl<S: System> World<'_, S> {
         let cell = &target.data.cells[self.checker.resource_of(self.inspection.client)];
         let owner = cell.owner(target.wall(now));
         let remaining_ms = cell.remaining_ms(target.wall(now));
-        if self.carry_inspection(node, true) {
+        if self.inspection_arrival(node, Trip::ToClient).is_some() {
             self.inspection.sightings[node] = Some(Sighting { owner, remaining_ms });
         }
     }
 
+    /// Checks the client's verdict, and schedules the next inspection.
     fn end_inspection(&mut self) {
         let Inspection { number, client, sightings, .. } = self.inspection;
         let quorum = self.settings.config(client).quorum();
@@ -98,9 +105,9 @@ impl<S: System> World<'_, S> {
         let verdict = self.system.agreement(quorum, &answers[..quorum.nodes().len()]);
         self.checker.check_inspection(client, self.schedule.now(), verdict, &sightings);
 
-        let luck = fate(self.settings.seed, topic::INSPECTION, number);
-        let next = self.now() + part(luck, 0, MAX_PAUSE_TTLS * self.settings.ttl);
-        self.schedule.add(next, Due::Inspection(Inspect::Begins));
+        let random = RandomBits::new(self.settings.seed, topic::INSPECTION, number);
+        let next = self.now() + random.part(0).below(MAX_PAUSE_TTLS * self.settings.ttl);
+        self.schedule.add(next, Due::Inspection(InspectionStep::Begins));
     }
 }
 
@@ -110,6 +117,6 @@ impl Sighting {
         let token = self.owner.map(|owner| owner.to_hex());
         let token = token.as_ref().map_or(Value::Nil, |token| Value::Bytes(token));
         let remaining = self.remaining_ms.map_or(NO_EXPIRY, u64::cast_signed);
-        KeyState::of(&Value::Array(&[token, Value::Int(remaining), Value::Int(0)]))
+        KeyState::of(&Value::Array(&[token, Value::Int(remaining), Value::Int(NO_FENCE)]))
     }
 }

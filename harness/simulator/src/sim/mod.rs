@@ -20,6 +20,7 @@ mod access;
 mod campaign;
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub mod contention;
+mod driver;
 mod execution;
 mod failure;
 mod faults;

@@ -1,4 +1,8 @@
 //! A simulated node: its data, its wall clock, its restart guard, and the ways it loses data.
+//!
+//! A node stands for one Redis server. The system under test supplies the *cell*, `N`: the data and
+//! the scripts for one resource. The *restart guard* puts a node that may have lost keys into
+//! *quarantine*, where it grants no locks until those keys would have expired.
 
 use redlatch_core::{Reply, Token};
 
@@ -11,7 +15,7 @@ use redlatch_node::{Guard, Notify, WallMillis};
 
 const DAY: u64 = 24 * 60 * 60 * SECOND;
 /// The run id of a node that has never restarted.
-const FIRST_RUN: u64 = 1;
+const FIRST_RUN_ID: u64 = 1;
 
 /// A node's data, which a crash may take back to an earlier state.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -28,26 +32,29 @@ impl<N: Node> Data<N> {
     }
 }
 
+/// One server, with the faults that currently affect it.
 #[derive(Debug)]
 pub(crate) struct SimNode<N> {
     pub(crate) clock: Clock,
     /// The clock's drift without a fault, in parts per million.
     pub(crate) ppm: i64,
     pub(crate) data: Data<N>,
+    /// The data as of the last write to disk.
     synced: Data<N>,
     /// The interval between writes to disk, in nanoseconds.
     sync_every: u64,
     next_sync: TrueTime,
+    /// The data as of the moment when replication stopped.
     replica: Data<N>,
     /// The node's `run_id`, which increases with each crash or failover.
-    run: u64,
+    run_id: u64,
     /// How many faults keep the process down.
-    pub(crate) down: u8,
+    pub(crate) active_crashes: u8,
     pub(crate) paused_until: TrueTime,
     /// The share of scripts that stop half-way, in thousandths.
-    pub(crate) half_permille: u16,
+    pub(crate) script_abort_permille: u16,
     /// How many active faults make the node deny access.
-    pub(crate) denying: u8,
+    pub(crate) active_denials: u8,
     /// Whether the node receives requests and never answers them.
     pub(crate) hung: bool,
     /// For each resource, the reservation in its key after the latest request, if any.
@@ -58,7 +65,7 @@ impl<N: Node> SimNode<N> {
     /// Creates a node that is declared fresh, so that its restart guard lets it vote at once.
     pub(crate) fn new(cell: N, clock: Clock, ppm: i64, sync_every: u64) -> Self {
         let mut data = Data { cells: [cell; MAX_RESOURCES], guard: Guard::default() };
-        data.guard.declare_fresh(FIRST_RUN);
+        data.guard.declare_fresh(FIRST_RUN_ID);
 
         Self {
             clock,
@@ -68,16 +75,25 @@ impl<N: Node> SimNode<N> {
             sync_every,
             next_sync: sync_every,
             replica: data,
-            run: FIRST_RUN,
-            down: 0,
+            run_id: FIRST_RUN_ID,
+            active_crashes: 0,
             paused_until: 0,
-            half_permille: 0,
-            denying: 0,
+            script_abort_permille: 0,
+            active_denials: 0,
             hung: false,
             reserved: [None; MAX_RESOURCES],
         }
     }
 
+    pub(crate) const fn is_down(&self) -> bool {
+        self.active_crashes > 0
+    }
+
+    pub(crate) const fn denies_access(&self) -> bool {
+        self.active_denials > 0
+    }
+
+    /// Reads the node's wall clock, by which its keys expire.
     pub(crate) fn wall(&self, now: TrueTime) -> WallMillis {
         self.clock.read(now) / MILLISECOND
     }
@@ -90,13 +106,13 @@ impl<N: Node> SimNode<N> {
         }
     }
 
-    /// Runs `request` as the scripts do, checking the restart guard first (R16).
+    /// Runs `request` as the scripts do, checking the restart guard first if there is one.
     pub(crate) fn execute<R: Request>(
         &mut self,
         now: TrueTime,
         resource: usize,
         request: &R,
-        guard: Option<u64>,
+        quarantine_ms: Option<u64>,
         script: Script,
         notify: Notify<'_>,
     ) -> Reply
@@ -104,9 +120,9 @@ impl<N: Node> SimNode<N> {
         N: Node<Request = R>,
     {
         let wall = self.wall(now);
-        if let Some(max_ttl) = guard
+        if let Some(max_ttl) = quarantine_ms
             && request.asked() == Asked::Acquire
-            && let Err(reply) = self.data.guard.check(wall, self.run, max_ttl)
+            && let Err(reply) = self.data.guard.check(wall, self.run_id, max_ttl)
         {
             return reply;
         }
@@ -131,13 +147,13 @@ impl<N: Node> SimNode<N> {
     /// Kills the process. It restarts with a new run id, and with the data that `keep` selects.
     pub(crate) fn crash(&mut self, now: TrueTime, keep: Keep) {
         self.sync(now);
-        self.run += 1;
+        self.run_id += 1;
         match keep {
             Keep::All => {}
             Keep::Synced => self.reset_to(self.synced),
             Keep::Nothing => self.reset_to(self.data.emptied()),
         }
-        self.down += 1;
+        self.active_crashes += 1;
     }
 
     /// Deletes all data, while the process keeps running.
@@ -153,13 +169,13 @@ impl<N: Node> SimNode<N> {
     }
 
     /// Stops replication, so that the replica keeps the current data.
-    pub(crate) const fn lag(&mut self) {
+    pub(crate) const fn stop_replication(&mut self) {
         self.replica = self.data;
     }
 
     /// Fails over to the replica, which has its own data and a new run id.
-    pub(crate) fn promote(&mut self) {
-        self.run += 1;
+    pub(crate) fn promote_replica(&mut self) {
+        self.run_id += 1;
         self.reset_to(self.replica);
     }
 
@@ -168,8 +184,8 @@ impl<N: Node> SimNode<N> {
         self.synced = data;
     }
 
-    fn is_withheld(&self, at: TrueTime) -> bool {
-        self.down > 0 || self.data.guard.is_quarantined(self.wall(at), self.run)
+    fn is_down_or_quarantined(&self, at: TrueTime) -> bool {
+        self.is_down() || self.data.guard.is_quarantined(self.wall(at), self.run_id)
     }
 
     /// Returns when the key of `owner` expires if no command changes it. This takes a search,
@@ -181,7 +197,7 @@ impl<N: Node> SimNode<N> {
 
     /// Starts the quarantine if the node needs one, as the first acquire after a restart does.
     pub(crate) fn begin_quarantine(&mut self, now: TrueTime, max_ttl: u64) {
-        let _ = self.data.guard.check(self.wall(now), self.run, max_ttl);
+        let _ = self.data.guard.check(self.wall(now), self.run_id, max_ttl);
     }
 
     /// The true time at which the quarantine ends.
@@ -243,7 +259,7 @@ impl<N: Node> Nodes for Cluster<N> {
     }
 
     fn is_withheld(&self, node: usize, at: TrueTime) -> bool {
-        self.is_guarded && self.nodes[node].is_withheld(at)
+        self.is_guarded && self.nodes[node].is_down_or_quarantined(at)
     }
 
     fn wall(&self, node: usize, at: TrueTime) -> WallMillis {

@@ -1,4 +1,7 @@
 //! Requests and nodes for locks that need only plain Redis commands and two small scripts.
+//!
+//! To simulate such a lock, write only its client, and use [`PlainRequest`] and [`PlainNode`] for
+//! the rest of its [`System`](crate::system::System). These nodes have no fences and no queues.
 
 use std::time::Duration;
 

@@ -1,11 +1,9 @@
-//! The stages after all faults have ended, which check progress and cleanup (I9, I10, I11).
+//! The stages after all faults have ended, which check progress, termination and cleanup.
 //!
-//! ```text
-//! Chaos ──▶ Contend ──▶ Drain ──▶ Settle ──▶ Lone ──▶ Hung ──▶ Lockstep ──▶ Last ──▶ Done
-//! anything  a grant for no client nothing is one      a        all at the   nothing
-//! may fail  each        acquires; left on    acquires minority same time,   is left
-//!           client      all idle  any node   at once  hangs    one wins
-//! ```
+//! While faults are active, a lock only has to be safe. Afterwards it must also work again, so a
+//! run goes through each `Stage` in order. A stage has a goal and a time limit: `advance_stage`
+//! moves on when the goal is reached, and `handle_stage_deadline` reports a violation if the time
+//! is up first. Only `Chaos` and `Settle` just wait for their time to pass.
 
 use redlatch_core::Token;
 use redlatch_node::{QUEUE_MS, is_reservation};
@@ -24,8 +22,17 @@ const LOCKSTEP_ATTEMPTS: u32 = 400;
 const LOCKSTEP_TRIPS_PER_TIMEOUT: u64 = 16;
 /// The extra time for the last keys to expire.
 const SETTLE_MARGIN: u64 = 10 * MILLISECOND;
+/// The factor on the lifetime of anything that a node stores, because its clock may be slow.
+const SLOW_CLOCK_FACTOR: u64 = 2;
+/// In `Contend`, a worker pauses for up to this many round trips plus a fraction of the ttl, so
+/// that the others get a chance.
+const CONTEND_PAUSE_ROUND_TRIPS: u64 = 2;
+const CONTEND_PAUSE_TTL_DIVISOR: u64 = 4;
+/// The extra time for the release in `Lone`, in node timeouts.
+const LONE_RELEASE_TIMEOUTS: u64 = 4;
 
-const TIED: &str = "clients that began at the same time keep each other from the lock";
+const ENDLESS_TIE_MESSAGE: &str =
+    "clients that began at the same time keep each other from the lock";
 
 /// The stage of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,11 +65,14 @@ impl Stage {
     }
 
     /// Returns the longest pause of a worker between two acquires, or `None` if it acquires only
-    /// after a call of `World::hurry`.
+    /// after a call of `World::acquire_now`.
     pub(super) fn max_pause(self, settings: &Settings) -> Option<u64> {
         match self {
-            Self::Chaos => Some(settings.think),
-            Self::Contend => Some(settings.ttl / 4 + 4 * settings.latency),
+            Self::Chaos => Some(settings.max_think_time),
+            Self::Contend => {
+                let round_trips = CONTEND_PAUSE_ROUND_TRIPS * settings.round_trip();
+                Some(settings.ttl / CONTEND_PAUSE_TTL_DIVISOR + round_trips)
+            }
             Self::Lockstep => Some(0),
             Self::Drain | Self::Settle | Self::Lone | Self::Hung | Self::Last | Self::Done => None,
         }
@@ -71,16 +81,17 @@ impl Stage {
     /// Returns this stage's time limit in nanoseconds; `None` for stages outside the recovery.
     fn time_limit(self, settings: &Settings) -> Option<u64> {
         match self {
-            Self::Contend | Self::Drain | Self::Last => Some(settings.patience),
+            Self::Contend | Self::Drain | Self::Last => Some(settings.recovery_timeout),
             Self::Settle => {
-                let reserved = if settings.queues { 2 * RESERVATION } else { 0 };
-                let kept = settings.ttl + settings.guard + settings.wanted;
-                Some(reserved + 2 * (kept + settings.setbacks) + SETTLE_MARGIN)
+                let reservation = if settings.queues { RESERVATION } else { 0 };
+                let lifetimes =
+                    reservation + settings.ttl + settings.quarantine + settings.reader_lockout;
+                Some(SLOW_CLOCK_FACTOR * (lifetimes + settings.lingering_delay) + SETTLE_MARGIN)
             }
             Self::Lone | Self::Hung => Some(settings.node_timeout),
             Self::Lockstep => {
-                let attempts = u64::from(LOCKSTEP_ATTEMPTS);
-                Some(attempts * (settings.patience + settings.ttl) + settings.patience)
+                let attempt_time = settings.recovery_timeout + settings.ttl;
+                Some(u64::from(LOCKSTEP_ATTEMPTS) * attempt_time + settings.recovery_timeout)
             }
             Self::Chaos | Self::Done => None,
         }
@@ -107,83 +118,103 @@ enum Keys {
 
 impl<S: System> World<'_, S> {
     /// Handles the deadline of a stage.
-    pub(super) fn stage_is_over(&mut self, stage: Stage) {
+    pub(super) fn handle_stage_deadline(&mut self, stage: Stage) {
         if stage != self.stage {
             return;
         }
 
-        let may_have_starved = self.settings.may_starve && self.progressed != 0;
         match stage {
             Stage::Chaos => self.begin_recovery(),
-            Stage::Contend if may_have_starved && !self.overtime => {
-                self.extend_stage(self.settings.patience);
-            }
-            Stage::Contend => self.demand_progress(
-                "the lock is not granted to each client, long after all faults are over",
-            ),
-            Stage::Drain | Stage::Last => self.demand_idle(),
-            Stage::Settle => {
-                self.demand_no_key(
-                    Keys::All,
-                    "though no client wants the lock for more than a ttl",
-                );
-                if self.settings.queues && !self.overtime {
-                    // A crashed client stays in the queues until they expire.
-                    self.extend_stage(2 * QUEUE_MS * MILLISECOND + self.settings.setbacks);
-                } else {
-                    self.enter(Stage::Lone);
-                }
-            }
-            Stage::Lone if self.progressed == 0 => {
-                self.demand_progress("a free lock is not granted in time");
-            }
-            // The lock was granted in time. Allow extra time for its release.
-            Stage::Lone if !self.overtime => self.extend_stage(4 * self.settings.node_timeout),
-            Stage::Lone => self.demand_idle(),
-            Stage::Hung => self.demand_progress(
+            Stage::Contend => self.handle_contend_deadline(),
+            Stage::Drain | Stage::Last => self.fail_not_idle(),
+            Stage::Settle => self.handle_settle_deadline(),
+            Stage::Lone => self.handle_lone_deadline(),
+            Stage::Hung => self.fail_progress(
                 "a free lock is not granted in time while a minority of nodes hangs",
             ),
-            Stage::Lockstep => self.demand_progress(TIED),
+            Stage::Lockstep => self.fail_progress(ENDLESS_TIE_MESSAGE),
             Stage::Done => {}
+        }
+    }
+
+    /// Some client has not had the lock. If the plan allows the others to starve it, it gets one
+    /// more period without them.
+    fn handle_contend_deadline(&mut self) {
+        let may_have_starved = self.settings.may_starve && self.is_any_client_granted();
+        if may_have_starved && !self.is_stage_extended {
+            self.extend_stage(self.settings.recovery_timeout);
+        } else {
+            self.fail_progress(
+                "the lock is not granted to each client, long after all faults are over",
+            );
+        }
+    }
+
+    /// All keys must have expired. Crashed clients may still be in the queues, so the stage is
+    /// extended until those have expired too.
+    fn handle_settle_deadline(&mut self) {
+        self.check_keys_are_gone(Keys::All, "though no client wants the lock for more than a ttl");
+
+        if self.settings.queues && !self.is_stage_extended {
+            let queue_lifetime = SLOW_CLOCK_FACTOR * QUEUE_MS * MILLISECOND;
+            self.extend_stage(queue_lifetime + self.settings.lingering_delay);
+        } else {
+            self.enter_stage(Stage::Lone);
+        }
+    }
+
+    /// The lock must be granted by the first deadline, and released by the second.
+    fn handle_lone_deadline(&mut self) {
+        if !self.is_any_client_granted() {
+            self.fail_progress("a free lock is not granted in time");
+        } else if self.is_stage_extended {
+            self.fail_not_idle();
+        } else {
+            self.extend_stage(LONE_RELEASE_TIMEOUTS * self.settings.node_timeout);
         }
     }
 
     /// Whether this worker may acquire. In the extra time of `Contend`, only workers that have not
     /// had the lock yet may.
     pub(super) fn may_acquire(&self, client: usize) -> bool {
-        let is_served = self.has_progressed(client);
-        let stands_back = self.stage == Stage::Contend && self.overtime && is_served;
-        self.stage.may_acquire() && !stands_back
+        if self.stage == Stage::Contend && self.is_stage_extended {
+            return !self.is_client_granted(client);
+        }
+        self.stage.may_acquire()
+    }
+
+    const fn is_any_client_granted(&self) -> bool {
+        self.granted_clients != 0
     }
 
     /// Whether the client was granted the lock in this stage.
-    const fn has_progressed(&self, client: usize) -> bool {
-        self.progressed & (1 << client) != 0
+    const fn is_client_granted(&self, client: usize) -> bool {
+        self.granted_clients & (1 << client) != 0
     }
 
     fn begin_recovery(&mut self) {
         self.note(Process::Harness, What::Healed);
         for client in &mut self.clients {
-            client.acquires_before = client.acquires;
+            client.acquires_before_recovery = client.acquires;
         }
 
-        self.enter(Stage::Contend);
+        self.enter_stage(Stage::Contend);
         for client in 0..self.clients.len() {
-            self.let_go(client);
-            self.hurry(client);
+            self.release_now(client);
+            self.acquire_now(client);
         }
     }
 
     fn extend_stage(&mut self, time: u64) {
-        self.overtime = true;
+        self.is_stage_extended = true;
         self.schedule.add(self.now() + time, Due::StageEnds(self.stage));
     }
 
-    fn enter(&mut self, stage: Stage) {
+    fn enter_stage(&mut self, stage: Stage) {
         self.stage = stage;
-        self.progressed = 0;
+        self.granted_clients = 0;
         self.failed_attempts = 0;
-        self.overtime = false;
+        self.is_stage_extended = false;
         self.note(Process::Harness, What::Demand { step: stage as u8 });
 
         let Some(time_limit) = stage.time_limit(&self.settings) else { return };
@@ -192,10 +223,10 @@ impl<S: System> World<'_, S> {
         let seed = self.settings.seed as usize;
         match stage {
             Stage::Settle => self.begin_quarantines(),
-            Stage::Lone => self.hurry(seed % self.clients.len()),
+            Stage::Lone => self.acquire_now(seed % self.clients.len()),
             Stage::Hung => {
                 self.hang_minority(seed);
-                self.hurry((seed + 1) % self.clients.len());
+                self.acquire_now((seed + 1) % self.clients.len());
             }
             Stage::Lockstep => self.align_resting_clients(),
             Stage::Chaos | Stage::Contend | Stage::Drain | Stage::Last | Stage::Done => {}
@@ -213,6 +244,7 @@ impl<S: System> World<'_, S> {
 
     /// Hangs as many nodes as are a minority in every client's list. The seed selects them.
     fn hang_minority(&mut self, seed: usize) {
+        // Clients with even and with odd numbers may have different lists.
         let list_len = |client| self.settings.config(client).quorum().nodes().len();
         let shortest = list_len(0).min(list_len(1));
         let minority = (shortest - 1) / 2;
@@ -226,35 +258,36 @@ impl<S: System> World<'_, S> {
     fn align_resting_clients(&mut self) {
         for client in 0..self.clients.len() {
             if self.is_resting(client) {
-                self.rest(client);
+                self.begin_rest(client);
                 self.set_timer(client);
             }
         }
     }
 
     /// Counts a grant as progress in the current stage.
-    pub(super) fn stage_granted(&mut self, client: usize) {
+    pub(super) fn record_progress(&mut self, client: usize) {
         let winner = &self.clients[client];
         // An acquire that began during the faults may have skipped nodes that have since recovered.
-        if winner.acquires > winner.acquires_before {
-            self.progressed |= 1 << client;
+        if winner.acquires > winner.acquires_before_recovery {
+            self.granted_clients |= 1 << client;
         }
         if self.stage == Stage::Hung {
             self.checker.cover(Situation::MinorityHung);
         }
     }
 
-    pub(super) fn attempt_failed(&mut self) {
+    /// Counts a failed attempt. A client without rivals may have none, and ties must end.
+    pub(super) fn record_failed_attempt(&mut self) {
         self.failed_attempts += 1;
 
         let is_lone = matches!(self.stage, Stage::Lone | Stage::Hung);
         let max_attempts = LOCKSTEP_ATTEMPTS * self.clients.len() as u32;
         if is_lone {
-            self.demand_progress(
+            self.fail_progress(
                 "a free lock is not granted at the first attempt, though no other client wants it",
             );
         } else if self.stage == Stage::Lockstep && self.failed_attempts > max_attempts {
-            self.demand_progress(TIED);
+            self.fail_progress(ENDLESS_TIE_MESSAGE);
         }
     }
 
@@ -263,26 +296,29 @@ impl<S: System> World<'_, S> {
         let all_clients = (1 << self.clients.len()) - 1;
 
         match self.stage {
-            Stage::Contend if self.progressed == all_clients => self.enter(Stage::Drain),
+            Stage::Contend if self.granted_clients == all_clients => self.enter_stage(Stage::Drain),
             Stage::Drain if self.is_quiet() => {
                 let why = "although every client that was granted the lock after the faults has \
                            released it";
-                self.demand_no_key(Keys::SinceRecovery, why);
-                self.enter(Stage::Settle);
+                self.check_keys_are_gone(Keys::SinceRecovery, why);
+                self.enter_stage(Stage::Settle);
             }
-            Stage::Lone if self.progressed > 0 && self.is_quiet() => {
-                self.demand_no_key(Keys::All, "though it was released");
-                self.enter(Stage::Hung);
+            Stage::Lone if self.is_any_client_granted() && self.is_quiet() => {
+                self.check_keys_are_gone(Keys::All, "though it was released");
+                self.enter_stage(Stage::Hung);
             }
-            Stage::Hung if self.progressed > 0 => {
+            Stage::Hung if self.is_any_client_granted() => {
                 // Resume the hung nodes, so that they receive the release.
-                self.cluster.nodes.iter_mut().for_each(|node| node.hung = false);
+                for node in &mut self.cluster.nodes {
+                    node.hung = false;
+                }
+
                 let can_tie = self.is_lockstep_possible();
-                self.enter(if can_tie { Stage::Lockstep } else { Stage::Last });
+                self.enter_stage(if can_tie { Stage::Lockstep } else { Stage::Last });
             }
-            Stage::Lockstep if self.is_each_resource_granted() => self.enter(Stage::Last),
+            Stage::Lockstep if self.is_each_resource_granted() => self.enter_stage(Stage::Last),
             Stage::Last if self.is_quiet() => {
-                self.demand_no_key(Keys::All, "though it was released");
+                self.check_keys_are_gone(Keys::All, "though it was released");
                 self.stage = Stage::Done;
             }
             Stage::Chaos
@@ -299,9 +335,15 @@ impl<S: System> World<'_, S> {
 
     fn is_each_resource_granted(&self) -> bool {
         let resources = self.settings.resources;
-        let winners = (0..self.clients.len()).filter(|&client| self.has_progressed(client));
-        let granted = winners.fold(0_u8, |all, client| all | 1 << (client % resources));
-        granted.count_ones() as usize == resources.min(self.clients.len())
+        let mut granted_mask = 0_u8;
+        for client in 0..self.clients.len() {
+            if self.is_client_granted(client) {
+                granted_mask |= 1 << (client % resources);
+            }
+        }
+
+        let resources_in_use = resources.min(self.clients.len());
+        granted_mask.count_ones() as usize == resources_in_use
     }
 
     /// Whether all clients are idle and nothing is under way.
@@ -312,30 +354,30 @@ impl<S: System> World<'_, S> {
             && !self.schedule.pending().any(is_under_way)
     }
 
-    fn demand(&mut self, invariant: Invariant, message: &str) {
+    fn fail_run(&mut self, invariant: Invariant, message: &str) {
         self.checker.violate(invariant, self.schedule.now(), None, || message.into());
         self.stage = Stage::Done;
     }
 
-    fn demand_progress(&mut self, message: &str) {
-        self.demand(Invariant::Progress, message);
+    fn fail_progress(&mut self, message: &str) {
+        self.fail_run(Invariant::Progress, message);
     }
 
     /// Reports a violation of termination, and ends the run.
-    pub(super) fn demand_end(&mut self, message: &str) {
-        self.demand(Invariant::Termination, message);
+    pub(super) fn fail_termination(&mut self, message: &str) {
+        self.fail_run(Invariant::Termination, message);
     }
 
-    fn demand_idle(&mut self) {
+    fn fail_not_idle(&mut self) {
         let message = match self.clients.iter().rposition(|client| !client.lock.is_quiet()) {
             Some(client) => format!("c{client} does not become idle"),
             None => "messages go back and forth without an end".into(),
         };
-        self.demand_end(&message);
+        self.fail_termination(&message);
     }
 
     /// Reports a violation if a node still has one of these keys.
-    fn demand_no_key(&mut self, keys: Keys, why: &str) {
+    fn check_keys_are_gone(&mut self, keys: Keys, why: &str) {
         let now = self.now();
         for node in 0..self.cluster.count() {
             for resource in 0..self.settings.resources {
@@ -365,7 +407,8 @@ impl<S: System> World<'_, S> {
         match keys {
             Keys::All => name.acquire > 0,
             Keys::SinceRecovery => {
-                let before = self.clients.get(client).map_or(0, |client| client.acquires_before);
+                let before =
+                    self.clients.get(client).map_or(0, |client| client.acquires_before_recovery);
                 name.acquire > before && !is_reservation(&token)
             }
         }
@@ -382,8 +425,11 @@ impl<S: System> World<'_, S> {
         let rivals = self.rivals();
         let latency =
             self.settings.latency.min(self.settings.node_timeout / LOCKSTEP_TRIPS_PER_TIMEOUT);
-        let turn = (client / self.settings.resources + node) % rivals;
-        latency / 2 + latency / 2 * turn as u64 / rivals as u64
+        let arrival_rank = (client / self.settings.resources + node) % rivals;
+
+        // Spread the rivals evenly between half of the latency and all of it.
+        let half = latency / 2;
+        half + half * arrival_rank as u64 / rivals as u64
     }
 
     /// Whether clients in lockstep can split the vote, and the lock can break that tie: it needs
@@ -391,7 +437,9 @@ impl<S: System> World<'_, S> {
     fn is_lockstep_possible(&self) -> bool {
         let nodes = self.cluster.nodes.len();
         let rivals = self.rivals();
-        let can_tie = rivals > 1 && nodes.div_ceil(rivals) <= nodes / 2;
+        let most_votes = nodes.div_ceil(rivals);
+        let majority = nodes / 2 + 1;
+        let can_tie = rivals > 1 && most_votes < majority;
         can_tie && self.settings.can_break_ties
     }
 }

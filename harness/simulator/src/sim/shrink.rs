@@ -50,7 +50,8 @@ impl<S: System> Search<'_, S> {
 
         let mut shorter = plan.clone();
         shorter.shape.horizon_ms = horizon_ms;
-        self.violated_at(&shorter).is_some().then_some(shorter)
+        let still_fails = self.violated_at(&shorter).is_some();
+        if still_fails { Some(shorter) } else { None }
     }
 
     /// Returns the first plan that is one step simpler and still fails.

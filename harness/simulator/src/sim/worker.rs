@@ -1,124 +1,58 @@
-//! The worker on each client: it waits, acquires, uses the resource, extends, and releases.
+//! The worker: the simulated application on each client, which uses the lock under test.
+//!
+//! A worker rests, acquires, holds the lock, releases it, and starts over. It acts in *steps*, each
+//! triggered by its timer. In a step under the lock it checks its lease, and may then extend it or
+//! access the resource. It cancels acquires and lets locks expire only in `Stage::Chaos`, the
+//! period with faults. `driver` passes the worker's calls to the lock.
 
-use redlatch_core::{Event, Fence, Instant, Lease, Proposal, QueuePosition, Released, Token};
+use redlatch_core::{Event, Fence, Lease, Proposal, QueuePosition, Released, Token};
 
 use crate::check::{Handled, Situation};
-use crate::clock::{Clock, MICROSECOND, TrueTime};
-use crate::dice::{fate, happens, mix, part};
-use crate::history::{Asked, Process, TokenName, What};
-use crate::plan::MAX_NODES;
+use crate::clock::{MICROSECOND, TrueTime};
+use crate::dice::RandomBits;
+use crate::history::{TokenName, What};
 use crate::sim::recovery::Stage;
-use crate::sim::world::{Due, EPOCH, World, topic};
-use crate::system::{Client, Input, Outbox, Request, System};
+use crate::sim::world::{EPOCH, World, topic};
+use crate::system::{Client, Input, System};
 
-/// The maximum number of steps while a worker holds a lock.
+/// A worker takes fewer steps than this while it holds a lock.
 const MAX_STEPS: u64 = 4;
-/// The number of variants of [`Asked`].
-const REQUEST_KINDS: usize = 5;
-
-/// A client's process.
-#[derive(Debug)]
-pub(super) struct SimClient<L> {
-    pub(super) lock: L,
-    pub(super) clock: Clock,
-    /// The clock's drift without a fault, in parts per million.
-    pub(super) ppm: i64,
-    /// The latest clock reading that the lock has seen, in nanoseconds.
-    pub(super) seen: u64,
-    /// How far its wall clock is off, in microseconds.
-    pub(super) skew: i64,
-    /// The number of crashes so far, which identifies messages for an earlier process.
-    pub(super) run: u16,
-    /// How many faults keep the process down.
-    pub(super) down: u8,
-    pub(super) paused_until: TrueTime,
-    /// When the client's earliest scheduled timer fires; `TrueTime::MAX` if there is none.
-    scheduled: TrueTime,
-    pub(super) work: Work,
-    /// The lock's next timeout, in nanoseconds on the client's clock; `u64::MAX` for none.
-    wake_at: u64,
-    /// `wake_at` in true time, unless a fault changes the clock.
-    wakes: TrueTime,
-    /// The number of acquires so far, across restarts.
-    pub(super) acquires: u32,
-    /// The number of acquires that began before the faults ended.
-    pub(super) acquires_before: u32,
-    /// The number of acquires before the last restart. Their notifications are lost.
-    pub(super) acquires_of_earlier_runs: u32,
-    /// The token of the latest attempt, if a notification triggered it.
-    notified: Option<Token>,
-    /// How many requests of each kind went to each node in this acquire.
-    pub(super) ordinals: [[u16; REQUEST_KINDS]; MAX_NODES],
-    /// How many notifications each node has sent to the client.
-    pub(super) notifications: [u32; MAX_NODES],
-}
-
-impl<L> SimClient<L> {
-    pub(super) fn new(lock: L, clock: Clock, ppm: i64, skew: i64) -> Self {
-        Self {
-            lock,
-            clock,
-            ppm,
-            seen: 0,
-            skew,
-            run: 0,
-            down: 0,
-            paused_until: 0,
-            scheduled: TrueTime::MAX,
-            work: Work::default(),
-            wake_at: u64::MAX,
-            wakes: TrueTime::MAX,
-            acquires: 0,
-            acquires_before: 0,
-            acquires_of_earlier_runs: 0,
-            notified: None,
-            ordinals: [[0; REQUEST_KINDS]; MAX_NODES],
-            notifications: [0; MAX_NODES],
-        }
-    }
-
-    /// The latest time that the clock has shown, even if it was set back since.
-    fn read_clock(&mut self, now: TrueTime) -> u64 {
-        self.seen = self.seen.max(self.clock.read(now));
-        self.seen
-    }
-
-    fn set_wake_at(&mut self, wake_at: Option<u64>) {
-        let wake_at = wake_at.unwrap_or(u64::MAX);
-        if wake_at != self.wake_at {
-            self.wake_at = wake_at;
-            self.wakes = self.clock.when(wake_at);
-        }
-    }
-
-    pub(super) fn clock_changed(&mut self) {
-        self.wakes = self.clock.when(self.wake_at);
-    }
-}
+/// In one of this many steps, a worker checks its old deadline before it learns of an extension.
+const STALE_DEADLINE_ONE_IN: u64 = 4;
+/// A cancellation comes within this many round trips plus a fraction of the ttl, so that it can
+/// interrupt both the first attempt and an early retry.
+const CANCEL_ROUND_TRIPS: u64 = 4;
+const CANCEL_TTL_DIVISOR: u64 = 10;
+/// After the faults, at least this many holds fit into a ttl, so that each client soon has a turn.
+const BRIEF_HOLDS_PER_TTL: u64 = 20;
 
 /// The state of a worker.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Work {
-    doing: Doing,
+pub(super) struct Worker {
+    activity: Activity,
     /// When the worker takes its next step; `TrueTime::MAX` if no step is scheduled.
-    pub(super) next: TrueTime,
+    pub(super) next_step_at: TrueTime,
     /// Whether an access of the resource is under way.
     pub(super) is_accessing: bool,
 }
 
-impl Work {
+impl Worker {
+    pub(super) fn awaits_idle_lock(&self) -> bool {
+        self.activity == Activity::AwaitingIdleLock
+    }
+
     /// Returns the time between two steps, if the worker holds the lock.
-    pub(super) const fn pause(&self) -> Option<u64> {
-        if let Doing::Holding(hold) = &self.doing { Some(hold.pause) } else { None }
+    pub(super) const fn step_interval(&self) -> Option<u64> {
+        if let Activity::Holding(hold) = &self.activity { Some(hold.step_interval) } else { None }
     }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Doing {
+enum Activity {
     #[default]
     Resting,
     /// The worker waits for its lock to become idle, and then acquires.
-    Wanting,
+    AwaitingIdleLock,
     Acquiring,
     Holding(Hold),
 }
@@ -131,215 +65,171 @@ struct Hold {
     steps: u8,
     steps_done: u8,
     /// The time between two steps, in nanoseconds.
-    pause: u64,
+    step_interval: u64,
     /// Whether the worker lets the lock expire, instead of releasing it.
-    lapses: bool,
+    lets_lock_expire: bool,
     /// The end of the lease on the client's clock, as the worker knew it at its last step.
     known_until: u64,
 }
 
 impl<S: System> World<'_, S> {
     /// Makes `client` rest for a while before it acquires.
-    pub(super) fn rest(&mut self, client: usize) {
+    pub(super) fn begin_rest(&mut self, client: usize) {
         let next = match self.stage.max_pause(&self.settings) {
-            Some(longest) => {
-                let acquires = u64::from(self.clients[client].acquires);
-                let luck = fate(self.settings.seed, topic::WORK | client as u64, acquires);
-                let pause = part(luck, 0, longest) + part(luck, 1, MICROSECOND);
+            Some(max_pause) => {
+                let random = self.acquire_random_bits(client);
+                let pause = random.part(0).below(max_pause) + random.part(1).below(MICROSECOND);
                 self.stage.align(self.now() + pause, &self.settings)
             }
             None => TrueTime::MAX,
         };
 
-        let work = &mut self.clients[client].work;
-        work.doing = Doing::Resting;
-        work.next = next;
+        let worker = &mut self.clients[client].worker;
+        worker.activity = Activity::Resting;
+        worker.next_step_at = next;
+    }
+
+    /// Returns the random bits for the worker's choices about its latest acquire.
+    fn acquire_random_bits(&self, client: usize) -> RandomBits {
+        let acquire = self.clients[client].acquires;
+        RandomBits::new(self.settings.seed, topic::WORK | client as u64, acquire.into())
     }
 
     /// Makes a resting worker acquire now.
-    pub(super) fn hurry(&mut self, client: usize) {
+    pub(super) fn acquire_now(&mut self, client: usize) {
         let now = self.now();
-        let work = &mut self.clients[client].work;
-        if matches!(work.doing, Doing::Resting | Doing::Wanting) {
-            work.doing = Doing::Resting;
-            work.next = now;
+        let worker = &mut self.clients[client].worker;
+        if matches!(worker.activity, Activity::Resting | Activity::AwaitingIdleLock) {
+            worker.activity = Activity::Resting;
+            worker.next_step_at = now;
         }
         self.set_timer(client);
     }
 
     /// Whether the worker waits for its next acquire.
     pub(super) fn is_resting(&self, client: usize) -> bool {
-        matches!(self.clients[client].work.doing, Doing::Resting | Doing::Wanting)
+        matches!(
+            self.clients[client].worker.activity,
+            Activity::Resting | Activity::AwaitingIdleLock
+        )
     }
 
     /// Makes a holder release now.
-    pub(super) fn let_go(&mut self, client: usize) {
+    pub(super) fn release_now(&mut self, client: usize) {
         let now = self.now();
-        let work = &mut self.clients[client].work;
-        if let Doing::Holding(hold) = &mut work.doing {
+        let worker = &mut self.clients[client].worker;
+        if let Activity::Holding(hold) = &mut worker.activity {
             hold.steps_done = hold.steps;
-            hold.lapses = false;
-            work.next = now;
+            hold.lets_lock_expire = false;
+            worker.next_step_at = now;
         }
         self.set_timer(client);
-    }
-
-    /// Creates the lock of a client whose process has just started.
-    pub(super) fn start_lock(&mut self, client: usize) -> S::Client {
-        let config = self.system.configure(client, *self.settings.config(client));
-        let mut lock = self.system.client(&config);
-
-        if let Some(listens) = self.settings.listens(client) {
-            lock.set_waiting(listens);
-        }
-        if let Some(max_commands) = self.settings.max_commands(client)
-            && lock.set_max_commands(max_commands)
-        {
-            self.checker.limit_cost(client, max_commands);
-        }
-        lock
-    }
-
-    /// Restarts a client's process with a new lock.
-    pub(super) fn restart_client(&mut self, client: usize) {
-        let lock = self.start_lock(client);
-        let restarted = &mut self.clients[client];
-        restarted.lock = lock;
-        restarted.seen = 0;
-        restarted.acquires_of_earlier_runs = restarted.acquires;
-        restarted.notified = None;
-        restarted.set_wake_at(None);
-        restarted.scheduled = TrueTime::MAX;
-        restarted.work.is_accessing = false;
-
-        self.note_client(client, What::Restarted);
-        self.rest(client);
-        self.set_timer(client);
-    }
-
-    pub(super) fn timer_fires(&mut self, client: usize) {
-        let now = self.now();
-        let sleeper = &mut self.clients[client];
-        // Another timer has replaced this one.
-        if sleeper.scheduled != now {
-            return;
-        }
-        sleeper.scheduled = TrueTime::MAX;
-
-        if sleeper.down > 0 {
-            return;
-        }
-        if sleeper.paused_until > now {
-            sleeper.scheduled = sleeper.paused_until;
-            self.schedule.add(sleeper.paused_until, Due::Timer(client));
-            return;
-        }
-        self.events += 1;
-
-        // A process that wakes up late may do its own work before it looks at the timers of its
-        // lock.
-        let works_first = sleeper.acquires.is_multiple_of(2);
-        if works_first && sleeper.work.next <= now {
-            self.work(client);
-        }
-        if self.clients[client].wakes <= now {
-            self.input(client, Input::Timeout);
-        }
-        if self.clients[client].work.next <= now {
-            self.work(client);
-        }
-        self.set_timer(client);
-    }
-
-    /// Puts the client's next timer into the schedule, unless an earlier one is there.
-    pub(super) fn set_timer(&mut self, client: usize) {
-        let now = self.now();
-        let sleeper = &mut self.clients[client];
-        let next = sleeper.wakes.min(sleeper.work.next).max(now);
-        if sleeper.down == 0 && next < sleeper.scheduled {
-            sleeper.scheduled = next;
-            self.schedule.add(next, Due::Timer(client));
-        }
     }
 
     /// Does the worker's next step.
-    fn work(&mut self, client: usize) {
-        let work = &mut self.clients[client].work;
-        work.next = TrueTime::MAX;
+    pub(super) fn step_worker(&mut self, client: usize) {
+        let worker = &mut self.clients[client].worker;
+        worker.next_step_at = TrueTime::MAX;
 
-        match work.doing {
-            Doing::Resting | Doing::Wanting => self.acquire(client),
+        match worker.activity {
+            Activity::Resting | Activity::AwaitingIdleLock => self.acquire(client),
             // A step that is due during an acquire cancels it.
-            Doing::Acquiring => self.release(client),
-            Doing::Holding(hold) if hold.steps_done < hold.steps => self.use_lock(client, hold),
-            Doing::Holding(hold) if hold.lapses => {}
-            Doing::Holding(_) => self.release(client),
+            Activity::Acquiring => self.release(client),
+            Activity::Holding(hold) if hold.steps_done < hold.steps => self.use_lock(client, hold),
+            // The worker does nothing more until the lock reports its loss.
+            Activity::Holding(hold) if hold.lets_lock_expire => {}
+            Activity::Holding(_) => self.release(client),
         }
     }
 
     /// Checks the lease, and then may extend it or access the resource.
     fn use_lock(&mut self, client: usize, hold: Hold) {
         let now = self.now();
-        let worker = &mut self.clients[client];
-        let step = u64::from(worker.acquires) << 8 | u64::from(hold.steps_done);
-        let luck = fate(self.settings.seed, topic::ACCESS | client as u64, step);
+        let process = &mut self.clients[client];
+        let step = u64::from(process.acquires) << 8 | u64::from(hold.steps_done);
+        let random = RandomBits::new(self.settings.seed, topic::ACCESS | client as u64, step);
 
-        let until = worker.lock.lease().map_or(u64::MAX, |lease| lease.valid_until.as_nanos());
+        let until = process.lock.lease().map_or(u64::MAX, |lease| lease.valid_until.as_nanos());
         let steps_done = hold.steps_done + 1;
-        worker.work.doing = Doing::Holding(Hold { steps_done, known_until: until, ..hold });
-        worker.work.next = now + hold.pause;
+        process.worker.activity =
+            Activity::Holding(Hold { steps_done, known_until: until, ..hold });
+        process.worker.next_step_at = now + hold.step_interval;
 
-        // Sometimes the worker checks its old deadline just before it learns of an extension.
-        let is_behind = part(luck, 2, 4) == 0;
-        let deadline = if is_behind { hold.known_until } else { until };
-        if worker.clock.read(now) >= deadline {
-            self.see_end(client);
+        let uses_stale_deadline = random.part(2).one_in(STALE_DEADLINE_ONE_IN);
+        let deadline = if uses_stale_deadline { hold.known_until } else { until };
+        if process.clock.read(now) >= deadline {
+            self.report_lease_end(client);
             return;
         }
 
-        if happens(luck, 0, self.settings.work.extend_permille) {
+        if random.part(0).chance(self.settings.work.extend_permille) {
             self.note_client(client, What::Extend);
-            self.input(client, Input::Extend);
-        } else if happens(luck, 1, self.settings.work.access_permille) {
-            self.begin_access(client, hold.token, hold.fence, luck);
+            self.pass_to_lock(client, Input::Extend);
+        } else if random.part(1).chance(self.settings.work.access_permille) {
+            self.begin_access(client, hold.token, hold.fence, random);
         }
     }
 
+    /// Begins an acquire, or postpones it if the lock is still busy with the previous one.
     fn acquire(&mut self, client: usize) {
         if !self.may_acquire(client) {
             return;
         }
+
         let now = self.now();
-        let settings = &self.settings;
-        let worker = &mut self.clients[client];
-        if !worker.lock.is_idle() {
-            worker.work.doing = Doing::Wanting;
+        let process = &mut self.clients[client];
+        if !process.lock.is_idle() {
+            process.worker.activity = Activity::AwaitingIdleLock;
             return;
         }
 
-        worker.work.doing = Doing::Acquiring;
-        worker.acquires += 1;
-        worker.ordinals = Default::default();
+        process.worker.activity = Activity::Acquiring;
+        process.acquires += 1;
+        process.request_counts = Default::default();
+        let acquire = process.acquires;
+        let reading = process.read_clock(now);
+        self.maybe_schedule_cancellation(client);
 
-        let acquire = worker.acquires;
-        let nonce = TokenName::nonce(settings.seed, client as u8, acquire);
-        let wall = ((EPOCH + now) / MICROSECOND).saturating_add_signed(worker.skew);
-        let proposal = if settings.fenced { Proposal::from_unix_micros(wall).ok() } else { None };
-        // Drivers correct their clocks by those of the nodes.
-        let position =
-            settings.queues.then(|| QueuePosition::since_millis(self.cluster.median_wall(now)));
-
-        let luck = fate(settings.seed, topic::WORK | client as u64, u64::from(acquire));
-        if self.stage == Stage::Chaos && happens(luck, 2, settings.work.cancel_permille) {
-            let cancel_within = settings.latency * 8 + settings.ttl / 10;
-            worker.work.next = now + part(luck, 3, cancel_within);
-        }
-
-        let reading = worker.read_clock(now);
         self.checker.acquire(&self.cluster, client, acquire, now, reading);
         let resource = self.checker.resource_of(client) as u8;
         self.note_client(client, What::Acquire { resource, acquire });
-        self.input(client, Input::Acquire { nonce, proposal, position });
+
+        let nonce = TokenName::nonce(self.settings.seed, client as u8, acquire);
+        let proposal = self.fence_proposal(client);
+        let position = self.queue_position();
+        self.pass_to_lock(client, Input::Acquire { nonce, proposal, position });
+    }
+
+    /// For some acquires, schedules a step that cancels them unless they have ended by then.
+    fn maybe_schedule_cancellation(&mut self, client: usize) {
+        let settings = &self.settings;
+        let random = self.acquire_random_bits(client);
+        if self.stage != Stage::Chaos || !random.part(2).chance(settings.work.cancel_permille) {
+            return;
+        }
+
+        let max_delay =
+            CANCEL_ROUND_TRIPS * settings.round_trip() + settings.ttl / CANCEL_TTL_DIVISOR;
+        self.clients[client].worker.next_step_at = self.now() + random.part(3).below(max_delay);
+    }
+
+    /// Returns the fence that the client proposes, which is the time on its wall clock.
+    fn fence_proposal(&self, client: usize) -> Option<Proposal> {
+        if !self.settings.fenced {
+            return None;
+        }
+
+        let unix_us = (EPOCH + self.now()) / MICROSECOND;
+        let wall_us = unix_us.saturating_add_signed(self.clients[client].wall_skew_us);
+        Proposal::from_unix_micros(wall_us).ok()
+    }
+
+    /// Returns the position of a new waiter. Real clients also take it from the nodes' clocks.
+    fn queue_position(&self) -> Option<QueuePosition> {
+        if !self.settings.queues {
+            return None;
+        }
+        Some(QueuePosition::since_millis(self.cluster.median_wall(self.now())))
     }
 
     /// Gives the lock up, or cancels the acquire.
@@ -348,158 +238,30 @@ impl<S: System> World<'_, S> {
         let reading = self.clients[client].read_clock(self.schedule.now());
         self.checker.release(client, reading);
 
-        self.rest(client);
-        self.input(client, Input::Release);
-    }
-
-    /// Passes one input to the client's lock, and handles the resulting requests and events.
-    pub(super) fn input(&mut self, client: usize, input: Input<S::Request>) {
-        let is_notification = matches!(input, Input::Notification { .. });
-        self.drive(client, |lock, now, out| {
-            lock.input(now, input, out);
-            if is_notification { Handled::Notification } else { Handled::Input }
-        });
+        self.begin_rest(client);
+        self.pass_to_lock(client, Input::Release);
     }
 
     /// Tells the lock that its lease has ended by the worker's clock.
-    fn see_end(&mut self, client: usize) {
-        self.drive(client, |lock, now, out| match lock.lose(now, out) {
-            true => Handled::End,
-            false => Handled::Input,
+    fn report_lease_end(&mut self, client: usize) {
+        self.drive(client, |lock, now, out| {
+            let has_ended_lease = lock.lose(now, out);
+            if has_ended_lease { Handled::End } else { Handled::Input }
         });
     }
 
-    /// Calls `handle` on the client's lock, sends the resulting requests, handles the events, and
-    /// reports all of it to the checker.
-    pub(super) fn drive(
-        &mut self,
-        client: usize,
-        handle: impl FnOnce(&mut S::Client, Instant, &mut Outbox<S::Request>) -> Handled,
-    ) {
-        let now = self.now();
-        let mut out = std::mem::replace(&mut self.outbox, Outbox::new());
-        out.clear();
-
-        let driven = &mut self.clients[client];
-        let reading = driven.clock.read(now);
-        driven.seen = driven.seen.max(reading);
-        let seen = driven.seen;
-        let handled = handle(&mut driven.lock, Instant::from_nanos(reading), &mut out);
-        let lease = driven.lock.lease();
-
-        self.note_trigger(client, &handled, &out);
-        self.checker.observe_input(client, seen, &handled);
-        self.send_requests(client, &out, lease.as_ref());
-        self.handle_events(client, &out.events);
-        if let Some(lease) = &lease {
-            self.update_belief(client, lease, &out.events);
-        }
-
-        let driven = &mut self.clients[client];
-        let wake_at = driven.lock.wake_at().map(Instant::as_nanos);
-        driven.set_wake_at(wake_at);
-        if driven.lock.is_quiet() {
-            self.checker.check_rest(client, now, seen);
-        }
-        self.checker.observe_state(client, now, seen, lease.as_ref(), wake_at);
-
-        if driven.work.doing == Doing::Wanting && driven.lock.is_idle() {
-            driven.work.next = now;
-        }
-        self.outbox = out;
-        self.set_timer(client);
-    }
-
-    /// Notes for the coverage whether a notification has triggered an attempt.
-    fn note_trigger(&mut self, client: usize, handled: &Handled, out: &Outbox<S::Request>) {
-        let is_notification = matches!(handled, Handled::Notification);
-        let mut requests = out.requests.iter().map(|(_, request)| request);
-
-        if let Some(attempt) = requests.find(|request| request.asked() == Asked::Acquire) {
-            self.clients[client].notified = is_notification.then(|| attempt.token());
-        } else if is_notification {
-            self.checker.cover(Situation::NotifiedInVain);
-        }
-    }
-
-    fn send_requests(&mut self, client: usize, out: &Outbox<S::Request>, lease: Option<&Lease>) {
-        let now = self.now();
-        let seen = self.clients[client].seen;
-
-        for (node, request) in &out.requests {
-            let node = usize::from(*node);
-            let token = request.token();
-            self.checker.observe_request(client, now, seen, (node, request.asked()), &token, lease);
-            if request.is_poll() {
-                self.checker.observe_poll(client, seen, &token);
-            }
-            self.send(client, node, request);
-        }
-    }
-
-    fn handle_events(&mut self, client: usize, events: &[Event]) {
-        let now = self.now();
-        let seen = self.clients[client].seen;
-        let votes = self.clients[client].lock.votes();
-
-        for event in events {
-            if let Some(votes) = &votes {
-                self.checker.check_explanation(client, now, event, votes);
-            }
-            self.checker.observe_event(client, now, seen, event);
-            self.handle_event(client, event);
-        }
-    }
-
-    /// Tells the checker what the client believes now.
-    fn update_belief(&mut self, client: usize, lease: &Lease, events: &[Event]) {
-        let now = self.now();
-        let valid_until = lease.valid_until.as_nanos();
-        let is_granted = events.iter().any(|event| matches!(event, Event::Granted(_)));
-        let clock = &self.clients[client].clock;
-
-        let backing_ends = match self.checker.belief(client) {
-            None if is_granted => {
-                self.checker.believe(&self.cluster, client, now, lease, clock.when(valid_until))
-            }
-            Some(belief) if belief.valid_until != valid_until => {
-                let until = clock.when(valid_until);
-                let token = TokenName::of(&lease.token);
-                let process = Process::Client(client as u8);
-                self.history.note(now, process, What::Extended { token, until });
-                self.checker.move_belief(&self.cluster, client, now, valid_until, until)
-            }
-            Some(_) | None => None,
-        };
-        self.recheck_at(client, backing_ends);
-    }
-
     /// Lets the worker react to an event of its lock.
-    fn handle_event(&mut self, client: usize, event: &Event) {
+    pub(super) fn handle_event(&mut self, client: usize, event: &Event) {
         match event {
-            Event::Granted(lease) => {
-                let worker = &self.clients[client];
-                let until = worker.clock.when(lease.valid_until.as_nanos());
-                if worker.notified == Some(lease.token) {
-                    self.checker.cover(Situation::NotifiedAndGranted);
-                }
-
-                let fence = lease.fence.map_or(0, Fence::get);
-                let token = TokenName::of(&lease.token);
-                self.note_client(client, What::Granted { token, fence, until });
-                self.grants += 1;
-
-                self.hold(client, lease.token, fence);
-                self.stage_granted(client);
-            }
+            Event::Granted(lease) => self.handle_grant(client, lease),
             Event::Retrying { .. } => {
                 self.note_client(client, What::Retrying);
-                self.attempt_failed();
+                self.record_failed_attempt();
             }
             Event::Failed { .. } => {
                 self.note_client(client, What::Failed);
-                self.attempt_failed();
-                self.rest(client);
+                self.record_failed_attempt();
+                self.begin_rest(client);
             }
             // `update_belief` records extensions, because a lease can also change without this
             // event.
@@ -507,7 +269,7 @@ impl<S: System> World<'_, S> {
             Event::AtRisk { .. } => self.note_client(client, What::AtRisk),
             Event::Lost { lease, .. } => {
                 self.note_client(client, What::Lost { token: TokenName::of(&lease.token) });
-                self.rest(client);
+                self.begin_rest(client);
             }
             Event::Released(released) => {
                 let confirmed = matches!(released, Released::Confirmed);
@@ -516,33 +278,49 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    fn hold(&mut self, client: usize, token: Token, fence: u64) {
+    fn handle_grant(&mut self, client: usize, lease: &Lease) {
+        let process = &self.clients[client];
+        let until = process.clock.when(lease.valid_until.as_nanos());
+        if process.notified_attempt == Some(lease.token) {
+            self.checker.cover(Situation::NotifiedAndGranted);
+        }
+
+        let fence = lease.fence.map_or(0, Fence::get);
+        let token = TokenName::of(&lease.token);
+        self.note_client(client, What::Granted { token, fence, until });
+        self.grants += 1;
+
+        self.begin_hold(client, lease.token, fence);
+        self.record_progress(client);
+    }
+
+    /// Decides what the worker does under its new lock, and schedules the first step.
+    fn begin_hold(&mut self, client: usize, token: Token, fence: u64) {
         let now = self.now();
         let settings = &self.settings;
-        let worker = &mut self.clients[client];
 
         // Once the faults are over, a worker holds the lock only briefly.
-        let pause = settings.latency.min(settings.ttl / 20);
+        let step_interval = settings.latency.min(settings.ttl / BRIEF_HOLDS_PER_TTL);
         let mut hold = Hold {
             token,
             fence,
             steps: 0,
             steps_done: 0,
-            pause,
-            lapses: false,
+            step_interval,
+            lets_lock_expire: false,
             known_until: u64::MAX,
         };
 
         if self.stage == Stage::Chaos {
-            let what = topic::WORK | client as u64;
-            let luck = mix(fate(settings.seed, what, worker.acquires.into()));
-            let steps = part(luck, 0, MAX_STEPS);
+            let random = self.acquire_random_bits(client).remix();
+            let steps = random.part(0).below(MAX_STEPS);
             hold.steps = steps as u8;
-            hold.pause = part(luck, 1, settings.hold) / (steps + 1);
-            hold.lapses = happens(luck, 2, settings.work.lapse_permille);
+            hold.step_interval = random.part(1).below(settings.max_hold_time) / (steps + 1);
+            hold.lets_lock_expire = random.part(2).chance(settings.work.lapse_permille);
         }
 
-        worker.work.doing = Doing::Holding(hold);
-        worker.work.next = now + hold.pause;
+        let process = &mut self.clients[client];
+        process.worker.activity = Activity::Holding(hold);
+        process.worker.next_step_at = now + hold.step_interval;
     }
 }

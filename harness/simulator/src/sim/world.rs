@@ -1,20 +1,25 @@
 //! One deterministic world: clients, nodes, links and resources under one plan, in virtual time.
+//!
+//! This file has the state of a run and its event loop, [`World::step`]. The sibling modules add
+//! the methods that handle each kind of event. They record what happens in the *history*, and
+//! report it to the *checker*, which checks the invariants. A run injects faults up to the plan's
+//! *horizon*, and then goes through the stages in `recovery`.
 
 use crate::check::{Checker, Coverage, Invariants, Nodes, Violation};
 use crate::clock::{Clock, MICROSECOND, SECOND, TrueTime};
-use crate::dice::fate;
+use crate::dice::RandomBits;
 use crate::history::{History, Process, What};
 use crate::judge::Resource;
 use crate::plan::{Fault, MAX_CLIENTS, MAX_NODES, Plan, PlanError, Shape};
 use crate::sim::access::Access;
+use crate::sim::driver::SimClient;
 use crate::sim::faults::end_of;
-use crate::sim::inspection::{Inspect, Inspection};
+use crate::sim::inspection::{Inspection, InspectionStep};
 use crate::sim::network::{Link, Message, Notification};
 use crate::sim::node::{Cluster, SimNode};
 use crate::sim::recovery::Stage;
 use crate::sim::schedule::Schedule;
 use crate::sim::settings::Settings;
-use crate::sim::worker::SimClient;
 use crate::system::{Outbox, System};
 
 /// More events than this in one run are a livelock: of the lock under test, or of the harness.
@@ -26,9 +31,9 @@ const CLIENT_EPOCH: u64 = 1_000_000_000_000_000;
 /// The maximum difference between the initial clock readings of clients, in nanoseconds.
 const CLIENT_EPOCH_SPREAD: u64 = 1_000 * SECOND;
 /// Keeps the random draws for a node and for the client with the same number independent.
-const OTHER_SIDE: u64 = 0x100;
+const ROLE_SALT: u64 = 0x100;
 
-/// Tags that keep random draws for different purposes independent; see [`fate`].
+/// Tags that keep random draws for different purposes independent; see `RandomBits::new`.
 pub(super) mod topic {
     pub(crate) const CLOCK: u64 = 1 << 56;
     pub(crate) const WORK: u64 = 2 << 56;
@@ -68,10 +73,10 @@ pub(super) enum Due<R> {
     /// A read or write arrives at a resource, or its answer at the client.
     Access(Access),
     /// A step of an inspection.
-    Inspection(Inspect),
+    Inspection(InspectionStep),
     /// A timer of a client's lock or worker fires.
     Timer(usize),
-    /// A client's belief is expected to lose its backing.
+    /// The keys that back this client's lease are expected to have expired.
     Recheck(usize),
     /// A fault of the plan begins.
     FaultBegins(usize),
@@ -109,26 +114,28 @@ pub struct World<'a, S: System> {
     pub(super) cluster: Cluster<S::Node>,
     pub(super) clients: Vec<SimClient<S::Client>>,
     pub(super) links: [[Link; MAX_NODES]; MAX_CLIENTS],
+    /// The resources that the locks protect.
     pub(super) registers: Vec<Resource>,
     pub(super) faults: Vec<Fault>,
     /// For each entry of `faults`, whether it has begun and not yet ended.
-    pub(super) active: Vec<bool>,
+    pub(super) is_fault_active: Vec<bool>,
     pub(super) checker: Checker,
     pub(super) history: History,
     pub(super) inspection: Inspection,
     /// A buffer that is reused for every input, to avoid allocations.
     pub(super) outbox: Outbox<S::Request>,
+    /// The number that the next request gets in the history.
     pub(super) next_message: u32,
     pub(super) events: u64,
     pub(super) grants: u64,
     /// The names of the faults that began while a lock was held or a message was in transit.
-    pub(super) fired: Vec<&'static str>,
+    pub(super) disruptive_faults: Vec<&'static str>,
     /// Clients that were granted the lock in the present stage, as a mask.
-    pub(super) progressed: u8,
+    pub(super) granted_clients: u8,
     /// Attempts that failed in the present stage.
     pub(super) failed_attempts: u32,
     /// Whether the deadline of the current stage has been extended.
-    pub(super) overtime: bool,
+    pub(super) is_stage_extended: bool,
 }
 
 impl<'a, S: System> World<'a, S> {
@@ -150,7 +157,8 @@ impl<'a, S: System> World<'a, S> {
     ) -> Result<Outcome, PlanError> {
         let mut world = Self::create(system, plan, checked, History::default())?;
         while world.step() {}
-        Ok(world.finish().0)
+        let (outcome, _) = world.finish();
+        Ok(outcome)
     }
 
     fn create(
@@ -171,7 +179,7 @@ impl<'a, S: System> World<'a, S> {
             links: [[Link::default(); MAX_NODES]; MAX_CLIENTS],
             registers: vec![Resource::default(); settings.resources],
             faults: plan.faults.clone(),
-            active: vec![false; plan.faults.len()],
+            is_fault_active: vec![false; plan.faults.len()],
             checker: Checker::new(plan, checked, system.environment().has_connections),
             history,
             inspection: Inspection::default(),
@@ -179,10 +187,10 @@ impl<'a, S: System> World<'a, S> {
             next_message: 0,
             events: 0,
             grants: 0,
-            fired: Vec::new(),
-            progressed: 0,
+            disruptive_faults: Vec::new(),
+            granted_clients: 0,
             failed_attempts: 0,
-            overtime: false,
+            is_stage_extended: false,
             settings,
         };
 
@@ -191,9 +199,9 @@ impl<'a, S: System> World<'a, S> {
 
         world.schedule_faults();
         world.schedule.add(horizon, Due::StageEnds(Stage::Chaos));
-        world.schedule.add(0, Due::Inspection(Inspect::Begins));
+        world.schedule.add(0, Due::Inspection(InspectionStep::Begins));
         for client in 0..world.clients.len() {
-            world.rest(client);
+            world.begin_rest(client);
             world.set_timer(client);
         }
         Ok(world)
@@ -215,12 +223,15 @@ impl<'a, S: System> World<'a, S> {
         let max_skew_us = i64::from(shape.clocks.wall_skew_ms) * 1_000;
 
         for node in 0..shape.nodes.into() {
-            let ppm = off_by(fate(seed, topic::CLOCK, node), shape.clocks.rate_ppm.into());
-            let skew_us = off_by(fate(seed, topic::SKEW, OTHER_SIDE | node), max_skew_us);
+            let rate_bits = RandomBits::new(seed, topic::CLOCK, node);
+            let ppm = draw_clock_error(rate_bits, shape.clocks.rate_ppm.into());
+            let skew_bits = RandomBits::new(seed, topic::SKEW, ROLE_SALT | node);
+            let skew_us = draw_clock_error(skew_bits, max_skew_us);
+
             let clock = Clock::new(EPOCH.saturating_add_signed(skew_us * 1_000), ppm);
             self.history.note_state(0, Process::Node(node as u8), clock_reading(&clock, 0, ppm));
 
-            let started = SimNode::new(self.system.node(), clock, ppm, self.settings.sync);
+            let started = SimNode::new(self.system.node(), clock, ppm, self.settings.sync_interval);
             self.cluster.nodes.push(started);
         }
     }
@@ -230,9 +241,9 @@ impl<'a, S: System> World<'a, S> {
         let max_skew_us = i64::from(shape.clocks.wall_skew_ms) * 1_000;
 
         for client in 0..shape.clients.into() {
-            let luck = fate(seed, topic::CLOCK, OTHER_SIDE | client);
-            let ppm = off_by(luck, shape.clocks.rate_ppm.into());
-            let clock = Clock::new(CLIENT_EPOCH + luck % CLIENT_EPOCH_SPREAD, ppm);
+            let random = RandomBits::new(seed, topic::CLOCK, ROLE_SALT | client);
+            let ppm = draw_clock_error(random, shape.clocks.rate_ppm.into());
+            let clock = Clock::new(CLIENT_EPOCH + random.as_u64() % CLIENT_EPOCH_SPREAD, ppm);
             let process = Process::Client(client as u8);
             self.history.note_state(0, process, clock_reading(&clock, 0, ppm));
 
@@ -242,8 +253,9 @@ impl<'a, S: System> World<'a, S> {
             }
 
             let lock = self.start_lock(client as usize);
-            let skew = off_by(fate(seed, topic::SKEW, client), max_skew_us);
-            self.clients.push(SimClient::new(lock, clock, ppm, skew));
+            let wall_skew_us =
+                draw_clock_error(RandomBits::new(seed, topic::SKEW, client), max_skew_us);
+            self.clients.push(SimClient::new(lock, clock, ppm, wall_skew_us));
         }
     }
 
@@ -256,17 +268,17 @@ impl<'a, S: System> World<'a, S> {
             Due::Access(access) => self.access_arrives(*access),
             Due::Inspection(inspect) => self.inspect(*inspect),
             Due::Timer(client) => self.timer_fires(*client),
-            Due::Recheck(client) => self.recheck(*client),
+            Due::Recheck(client) => self.recheck_lease(*client),
             Due::FaultBegins(fault) => self.fault_begins(*fault),
             Due::FaultEnds(fault) => self.fault_ends(*fault),
-            Due::StageEnds(stage) => self.stage_is_over(*stage),
+            Due::StageEnds(stage) => self.handle_stage_deadline(*stage),
         }
 
         if self.stage != Stage::Chaos {
             self.advance_stage();
         }
         if self.events > MAX_EVENTS {
-            self.demand_end("the run does not come to an end");
+            self.fail_termination("the run does not come to an end");
         }
         !self.checker.is_violated() && self.stage != Stage::Done
     }
@@ -285,7 +297,7 @@ impl<'a, S: System> World<'a, S> {
             events: self.events,
             time: self.now(),
             grants: self.grants,
-            struck: self.fired,
+            struck: self.disruptive_faults,
             coverage: self.checker.coverage(),
         };
         (outcome, self.history)
@@ -333,22 +345,30 @@ impl<'a, S: System> World<'a, S> {
 
     /// Checks that enough nodes back a client's lease, and schedules another check for the time
     /// when that backing is expected to end.
-    pub(super) fn recheck(&mut self, client: usize) {
+    pub(super) fn recheck_lease(&mut self, client: usize) {
         let backing_ends = self.checker.recheck(&self.cluster, client, self.now());
-        self.recheck_at(client, backing_ends);
+        self.schedule_recheck(client, backing_ends);
     }
 
-    pub(super) fn recheck_at(&mut self, client: usize, at: Option<TrueTime>) {
+    pub(super) fn schedule_recheck(&mut self, client: usize, at: Option<TrueTime>) {
         if let Some(at) = at {
             self.schedule.add(at, Due::Recheck(client));
         }
     }
 
+    /// Rechecks the holders of all resources.
+    pub(super) fn recheck_all_holders(&mut self) {
+        for resource in 0..self.settings.resources {
+            self.recheck_holders(resource);
+        }
+    }
+
     /// Rechecks each client that believes it holds `resource`.
-    pub(super) fn recheck_all(&mut self, resource: usize) {
+    pub(super) fn recheck_holders(&mut self, resource: usize) {
         if self.checker.is_backing_checked() && self.checker.is_believed(resource) {
+            // Client c wants resource c modulo the number of resources.
             for client in (resource..self.clients.len()).step_by(self.settings.resources) {
-                self.recheck(client);
+                self.recheck_lease(client);
             }
         }
     }
@@ -360,17 +380,17 @@ pub(super) const fn clock_reading(clock: &Clock, now: TrueTime, ppm: i64) -> Wha
     What::Clock { ahead, ppm: ppm as i32 }
 }
 
-/// Draws a number between −`most` and `most`, often one of these extremes.
-fn off_by(luck: u64, most: i64) -> i64 {
-    let sixteenth = luck >> 60;
-    match sixteenth {
-        0..=4 => most,
-        5..=9 => -most,
+/// Draws a clock's error, between −`max` and `max`. Bugs show at the extremes, so each of these has
+/// a probability of 5 in 16.
+fn draw_clock_error(random: RandomBits, max: i64) -> i64 {
+    match random.part(3).below(16) {
+        0..=4 => max,
+        5..=9 => -max,
         _ => {
             // Scale 16 other bits to the whole range.
-            let fraction = i64::from((luck >> 8) as u16);
-            let choices = 2 * most + 1;
-            fraction * choices / (1 << u16::BITS) - most
+            let fraction = i64::from((random.as_u64() >> 8) as u16);
+            let choices = 2 * max + 1;
+            fraction * choices / (1 << u16::BITS) - max
         }
     }
 }
