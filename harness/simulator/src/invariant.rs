@@ -1,4 +1,8 @@
-//! Invariants and their assumptions.
+//! The invariants that the harness checks, I1 to I13, and what each of them assumes.
+//!
+//! No lock is safe under all faults: mutual exclusion, for example, needs clocks that run at about
+//! the right rate. A [`Plan`] lists the faults of one run, and an invariant is checked only if the
+//! plan breaks none of its assumptions. A *fence* is the number that grows with each grant.
 
 use std::fmt;
 
@@ -6,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::plan::{Plan, Profile};
 
+/// Defines `Invariant`. An entry has a variant, its name, its assumptions, and its rule in words.
 macro_rules! invariants {
     ($(
         $(#[doc = $doc:literal])+
@@ -179,9 +184,13 @@ impl Invariants {
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub fn under(self, plan: &Plan) -> Self {
-        let holding = Invariant::ALL.into_iter().filter(|invariant| invariant.holds_under(plan));
-        let holding = holding.fold(Self::NONE, Self::with);
-        Self(self.0 & holding.0)
+        let mut subset = self;
+        for invariant in Invariant::ALL {
+            if !invariant.holds_under(plan) {
+                subset = subset.without(invariant);
+            }
+        }
+        subset
     }
 
     /// Whether the set contains `invariant`.

@@ -4,6 +4,9 @@
 //! node and clock. Real clients are seen from outside, through a [`Lock`] with a [`Tolerance`].
 //! Both pass what they see to the same rules, so the simulator's planted bugs also test the judge
 //! of real runs.
+//!
+//! To *judge* is to apply a rule, and to return a [`Broken`] if it is violated. I1, I2 and so on
+//! are the numbers of the [`Invariant`]s. In messages, `c0` is a client, and `r0` a resource.
 
 mod backing;
 mod fences;
@@ -40,8 +43,14 @@ pub struct Lock {
     tolerance: Tolerance,
     holders: Vec<Holder>,
     fences: Fences,
-    /// The clients with a pending acquire, and when each acquire began.
-    asking: Vec<(usize, Duration)>,
+    pending: Vec<PendingAcquire>,
+}
+
+/// An acquire that is neither granted nor rejected yet.
+#[derive(Debug)]
+struct PendingAcquire {
+    client: usize,
+    began: Duration,
 }
 
 /// Tolerances for clients that are observed from outside.
@@ -59,6 +68,12 @@ struct Holder {
     lease: Lease,
 }
 
+impl Holder {
+    fn has_valid_lease(&self, now: Duration) -> bool {
+        (self.lease)(now) > Duration::ZERO
+    }
+}
+
 impl fmt::Debug for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "c{}", self.client)
@@ -74,22 +89,26 @@ impl Lock {
             tolerance,
             holders: Vec::new(),
             fences: Fences::new(resource),
-            asking: Vec::new(),
+            pending: Vec::new(),
         }
     }
 
     /// Notes that `client` is about to ask for the lock. [`grant`](Self::grant) or
     /// [`reject`](Self::reject) has to follow.
     pub fn ask(&mut self, now: Duration, client: usize) {
-        self.asking.push((client, now));
+        self.pending.push(PendingAcquire { client, began: now });
     }
 
     /// Notes that `client` was not granted the lock.
     pub fn reject(&mut self, client: usize) {
-        self.asking.retain(|(other, _)| *other != client);
+        self.end_acquire(client);
     }
 
-    /// Notes that `client` was granted the lock, and judges it: I2 to I5.
+    fn end_acquire(&mut self, client: usize) {
+        self.pending.retain(|acquire| acquire.client != client);
+    }
+
+    /// Notes that `client` was granted the lock, and judges its fence and its exclusion (I2 to I5).
     pub fn grant(
         &mut self,
         now: Duration,
@@ -107,24 +126,31 @@ impl Lock {
         }
 
         // This acquire is over, and only pending ones need older fences.
-        self.reject(client);
-        let oldest_pending = self.asking.iter().map(|(_, asked_at)| *asked_at).min();
+        self.end_acquire(client);
+        let oldest_pending = self.pending.iter().map(|acquire| acquire.began).min();
         self.fences.forget_before(oldest_pending.unwrap_or(now));
 
         broken.extend(self.hold(now, client, fence, lease));
         broken
     }
 
-    /// Judges I3, I4 and, if the lease `is_valid`, I5. Returns the first that is broken.
-    fn judge_fence(&self, now: Duration, grant: &Grant, is_valid: bool) -> Option<Broken> {
-        let acquire = self.asking.iter().find(|(client, _)| *client == grant.client);
-        let asked_at = acquire.map_or(now, |(_, asked_at)| *asked_at);
-        let floor = self.fences.largest_before(asked_at);
+    /// Returns the first rule that the fence of `grant` breaks.
+    fn judge_fence(&self, now: Duration, grant: &Grant, is_lease_valid: bool) -> Option<Broken> {
+        // I3: the fence is new.
+        if let Some(broken) = self.fences.judge_unique(grant) {
+            return Some(broken);
+        }
 
-        self.fences
-            .judge_unique(grant)
-            .or_else(|| self.fences.judge_order(grant, floor))
-            .or_else(|| self.fences.judge_holder(grant, now).filter(|_| is_valid))
+        // I4: it exceeds all that were granted before this acquire began.
+        let acquire = self.pending.iter().find(|acquire| acquire.client == grant.client);
+        let began = acquire.map_or(now, |acquire| acquire.began);
+        let floor = self.fences.largest_before(began);
+        if let Some(broken) = self.fences.judge_order(grant, floor) {
+            return Some(broken);
+        }
+
+        // I5: it is the largest so far, unless the lease has expired before it arrived.
+        if is_lease_valid { self.fences.judge_holder(grant, now) } else { None }
     }
 
     /// Notes that `client` relies on the lock from now on, and judges whether another one does: I2.
@@ -138,7 +164,7 @@ impl Lock {
         // Read the other lease first: if this one is still valid afterwards, they overlapped.
         let overlaps = self.holders.iter().map(|other| {
             let other_remaining = (other.lease)(now);
-            (other.client, other_remaining.min(lease(now)))
+            Overlap { holder: other.client, duration: other_remaining.min(lease(now)) }
         });
         let broken = judge_exclusion(self.resource, client, overlaps, self.tolerance.overlap);
 
@@ -154,18 +180,18 @@ impl Lock {
     /// Returns a client that relies on the lock now, and its fencing token.
     #[must_use]
     pub fn holder(&self, now: Duration) -> Option<(usize, Option<u64>)> {
-        let holder = self.holders.iter().find(|holder| (holder.lease)(now) > Duration::ZERO);
+        let holder = self.holders.iter().find(|holder| holder.has_valid_lease(now));
         holder.map(|holder| (holder.client, holder.fence))
     }
 
     /// Returns whether `client` relies on the lock now.
     #[must_use]
     pub fn is_held_by(&self, now: Duration, client: usize) -> bool {
-        let mut own = self.holders.iter().filter(|holder| holder.client == client);
-        own.any(|holder| (holder.lease)(now) > Duration::ZERO)
+        self.holders.iter().any(|holder| holder.client == client && holder.has_valid_lease(now))
     }
 
-    /// Judges what the resource did with an access of `client`: I5 and I7.
+    /// Judges an access of `client`: the resource must not reject a holder (I5), nor lose an update
+    /// (I7).
     #[must_use]
     pub fn judge_access(
         &self,
@@ -180,7 +206,7 @@ impl Lock {
                 story: format!(
                     "c{client} held r{} with {}, but the resource had seen a larger one",
                     self.resource,
-                    describe(fence)
+                    describe_fence(fence)
                 ),
             }),
             Access::LostUpdate => Some(lost_update(self.resource, client, fence)),
@@ -189,19 +215,25 @@ impl Lock {
     }
 }
 
-/// Judges I2, given for how long each holder's lease overlaps with the new one of `client`.
+/// The time for which the lease of an earlier `holder` overlaps a new one.
+pub(crate) struct Overlap {
+    pub(crate) holder: usize,
+    pub(crate) duration: Duration,
+}
+
+/// Judges that the new lease of `client` overlaps no other client's for more than `tolerated` (I2).
 pub(crate) fn judge_exclusion(
     resource: usize,
     client: usize,
-    mut overlaps: impl Iterator<Item = (usize, Duration)>,
+    overlaps: impl IntoIterator<Item = Overlap>,
     tolerated: Duration,
 ) -> Option<Broken> {
-    let (other, overlap) =
-        overlaps.find(|(other, overlap)| *other != client && *overlap > tolerated)?;
+    let is_violation = |overlap: &Overlap| overlap.holder != client && overlap.duration > tolerated;
+    let Overlap { holder, duration } = overlaps.into_iter().find(is_violation)?;
 
     let story = format!(
-        "c{client} was granted r{resource} while c{other} still held it: an overlap of {} ms",
-        overlap.as_millis().max(1)
+        "c{client} was granted r{resource} while c{holder} still held it: an overlap of {} ms",
+        duration.as_millis().max(1)
     );
     Some(Broken { invariant: Invariant::Mutex, story })
 }
@@ -211,12 +243,12 @@ pub(crate) fn lost_update(resource: usize, client: usize, fence: Option<u64>) ->
     let story = format!(
         "c{client} wrote to r{resource} with {}, over a write that it had not read, and the \
          resource accepted it",
-        describe(fence)
+        describe_fence(fence)
     );
     Broken { invariant: Invariant::Resource, story }
 }
 
-fn describe(fence: Option<u64>) -> String {
+fn describe_fence(fence: Option<u64>) -> String {
     fence.map_or_else(|| "no fence".to_owned(), |fence| format!("fence {fence}"))
 }
 
@@ -314,8 +346,9 @@ mod tests {
 
     #[test]
     fn a_majority_has_to_back_a_holder() {
-        let broken = |bare| judge_backing(0, 0, bare, 5).is_some();
-        assert_eq!((broken(2), broken(3)), (false, true));
+        let is_broken = |nodes_without_key| judge_backing(0, 0, nodes_without_key, 5).is_some();
+        assert!(!is_broken(2));
+        assert!(is_broken(3));
     }
 
     #[test]
@@ -327,7 +360,7 @@ mod tests {
             lock.give_up(0);
         }
 
-        assert!(lock.holders.is_empty() && lock.asking.is_empty());
+        assert!(lock.holders.is_empty() && lock.pending.is_empty());
         assert!(lock.fences.len() <= 2, "{:?}", lock.fences);
     }
 }

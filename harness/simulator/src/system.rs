@@ -1,4 +1,9 @@
 //! The system under test: a lock on each client, and the nodes that it talks to.
+//!
+//! The simulator and the model checker own the time and the network, and reach a lock only through
+//! these traits. A [`System`] creates clients and nodes. A [`Client`] turns each [`Input`] into
+//! requests and events in an [`Outbox`]. A [`Node`] runs each [`Request`] that arrives, and its
+//! reply becomes another input.
 
 pub(crate) mod session;
 pub(crate) mod shared;
@@ -105,7 +110,7 @@ pub trait Request: Copy + Debug {
         let _ = now;
         self
     }
-    /// Whether this is a poller's request to join the queue or to peek.
+    /// Whether a waiter that gets no notifications joins the queue, or asks for its turn.
     #[doc(hidden)]
     fn is_poll(&self) -> bool {
         false
@@ -213,6 +218,7 @@ pub enum Input<R> {
 /// The outputs that follow from an input.
 #[derive(Debug)]
 pub struct Outbox<R> {
+    /// Each request, after the index of the node that it goes to.
     pub(crate) requests: Vec<(u8, R)>,
     pub(crate) events: Vec<Event>,
 }

@@ -1,8 +1,12 @@
-//! The bugs that can be planted in a lock, and where each is found. `planted_lock` implements them.
+//! Lists the bugs that can be planted in a client's lock, to test that the harness finds them.
+//!
+//! `planted_lock` implements them. A *seal* is the second round of an acquire, which raises the
+//! nodes to one fence if they answered with different ones.
 
 use super::registry::{
-    ALL, NAMED, NODE, Place, PlantedBug, SYNCHRONOUS, alone, bug, crashing, extending, fencing,
-    named, pair, retrying, reviving, unique,
+    ALL_REDUCTIONS, KEEP_ALL_REQUESTS, NO_NODE_SYMMETRY, Place, PlantedBug, SYNCHRONOUS, bug,
+    crashing, distinct_nodes, extending, fencing, one_client, retrying, reviving, two_clients,
+    unique,
 };
 use super::{NodeBug, Planted};
 use crate::check::Invariant;
@@ -83,24 +87,30 @@ pub enum LockBug {
     NeverWakes,
 }
 
-/// The invariant and the tier that find each bug.
+/// Each row has an id, a description, the faulty system, the invariant that must find the bug, and
+/// where to look: in a small model, or in the simulator. No other invariant finds a `unique` bug.
 #[rustfmt::skip]
 pub(super) const BUGS: &[PlantedBug] = {
     use Invariant::*;
     use LockBug as L;
     use Place::*;
     &[
-        bug("M01", "no margin for drift", lock(L::NoDriftMargin), Witness, Model(pair)),
-        bug("M02", "validity counts from the reply", lock(L::ValidFromReply), Witness, Model(pair)),
-        bug("M03", "a late majority is a grant", lock(L::LateMajority), Witness, Model(pair)),
-        bug("M04", "half of the nodes are enough", lock(L::HalfIsEnough), Witness, Model(named)),
+        bug("M01", "no margin for drift", lock(L::NoDriftMargin), Witness, Model(two_clients)),
+        bug("M02", "validity counts from the reply",
+            lock(L::ValidFromReply), Witness, Model(two_clients)),
+        bug("M03", "a late majority is a grant",
+            lock(L::LateMajority), Witness, Model(two_clients)),
+        bug("M04", "half of the nodes are enough",
+            lock(L::HalfIsEnough), Witness, Model(distinct_nodes)),
         bug("M07", "a retry has the same token", lock(L::SameToken), Witness, Model(retrying)),
         bug("M08", "a reply is matched by its node only",
-            lock(L::AnyReply), Witness, Model(|| Bounds { reductions: NAMED, ..retrying() })),
+            lock(L::AnyReply), Witness,
+            Model(|| Bounds { reductions: NO_NODE_SYMMETRY, ..retrying() })),
         bug("M09", "a yes that arrives twice counts twice",
-            lock(L::DuplicateYes), Witness, Model(|| Bounds { replies_twice: 1, ..named() })),
+            lock(L::DuplicateYes), Witness,
+            Model(|| Bounds { replies_twice: 1, ..distinct_nodes() })),
         bug("M10", "believed until the release is confirmed",
-            lock(L::HeldInRelease), Witness, Model(pair)),
+            lock(L::HeldInRelease), Witness, Model(two_clients)),
         bug("M13", "an extension counts from its reply",
             lock(L::ExtendedFromReply), Witness, Model(|| extending(1))),
         bug("M14", "one node's extension counts for all",
@@ -110,28 +120,32 @@ pub(super) const BUGS: &[PlantedBug] = {
         bug("M17", "the reply to one extension counts for the next",
             lock(L::AnyExtension), Witness, Model(|| extending(2))),
         bug("M18", "the largest number is the fence, unsealed",
-            lock(L::LargestFence), FenceOrder, Model(|| fencing(NAMED, [5, 1, 1, 0, 0]))),
+            lock(L::LargestFence), FenceOrder,
+            Model(|| fencing(NO_NODE_SYMMETRY, [5, 1, 1, 0, 0]))),
         bug("M19", "the smallest number is the fence",
-            lock(L::SmallestFence), FenceUnique, Model(|| fencing(NAMED, [1, 0, 0, 0, 0]))),
+            lock(L::SmallestFence), FenceUnique,
+            Model(|| fencing(NO_NODE_SYMMETRY, [1, 0, 0, 0, 0]))),
         bug("M21", "a seal counts whatever number is answered",
             lock(L::AnySeal), FenceUnique,
-            Model(|| Bounds { requests_twice: 1, ..fencing(NAMED, [0; 5]) })),
+            Model(|| Bounds { requests_twice: 1, ..fencing(NO_NODE_SYMMETRY, [0; 5]) })),
         bug("M21b", "the same, and latecomers are sealed too",
-            lock(L::AnySealOfLatecomers), FenceUnique, Model(|| fencing(NAMED, [0; 5]))),
+            lock(L::AnySealOfLatecomers), FenceUnique, Model(|| fencing(NO_NODE_SYMMETRY, [0; 5]))),
         bug("M24", "every call has the same token",
             lock(L::SameToken), FenceUnique,
-            Model(|| Bounds { clients: 1, acquires: [2, 1, 1], ..fencing(ALL, [0; 5]) })),
+            Model(one_client_acquiring_twice)),
         unique("M25", "extend re-creates keys and revives",
             both(L::Revived, NodeBug::ExtendCreates), HoldOrder,
-            Model(|| Bounds { nodes: 2, validity_ticks: 1, reductions: NODE, ..reviving() })),
+            Model(|| Bounds {
+                nodes: 2, validity_ticks: 1, reductions: KEEP_ALL_REQUESTS, ..reviving()
+            })),
         bug("M26", "a lapsed lease is revived", lock(L::Revived), HoldOrder, Model(reviving)),
         bug("L1", "a failed attempt is not undone",
-            lock(L::NoUndo), NoGhost, Model(|| alone(Invariant::NoGhost))),
+            lock(L::NoUndo), NoGhost, Model(|| one_client(Invariant::NoGhost))),
         bug("L3", "an attempt ends only when a majority says yes",
-            lock(L::NoRefusals), Termination, Model(|| alone(Invariant::Termination))),
+            lock(L::NoRefusals), Termination, Model(|| one_client(Invariant::Termination))),
         bug("L4", "all retries wait equally long", lock(L::NoJitter), Progress, SYNCHRONOUS),
         bug("L5", "one node after the other, without a deadline",
-            lock(L::OneByOne), Termination, Model(|| alone(Invariant::Termination))),
+            lock(L::OneByOne), Termination, Model(|| one_client(Invariant::Termination))),
         bug("Q1", "a notification counts as a yes", lock(L::NotifiedIsYes), Witness, SYNCHRONOUS),
         bug("Q6", "notifications begin one attempt after the other",
             lock(L::EndlessNotifications), Api, SYNCHRONOUS),
@@ -151,9 +165,13 @@ pub(super) const BUGS: &[PlantedBug] = {
         bug("X12", "a lock that its nodes reject still counts as held",
             lock(L::RejectionIsSilence), Api, SYNCHRONOUS),
         unique("X10", "neighbouring fences are swapped",
-            lock(L::SwappedFences), FenceOrder, Model(|| fencing(ALL, [1; 5]))),
+            lock(L::SwappedFences), FenceOrder, Model(|| fencing(ALL_REDUCTIONS, [1; 5]))),
     ]
 };
+
+fn one_client_acquiring_twice() -> Bounds {
+    Bounds { clients: 1, acquires: [2, 1, 1], ..fencing(ALL_REDUCTIONS, [0; 5]) }
+}
 
 const fn lock(bug: LockBug) -> Planted {
     Planted::lock(bug)

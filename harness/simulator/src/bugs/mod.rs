@@ -38,8 +38,10 @@ const AREAS: &str = "MLQSWX";
 /// All planted bugs: M01, M02 and so on, then L, Q, S, W and X.
 pub static BUGS: LazyLock<Vec<PlantedBug>> = LazyLock::new(|| {
     let mut bugs =
-        [lock::BUGS, node::BUGS, &session::bugs(), &shared::bugs(), registry::OTHERS].concat();
+        [lock::BUGS, node::BUGS, &session::bugs(), &shared::bugs(), registry::ENVIRONMENT_BUGS]
+            .concat();
 
+    // An id such as `M21b` sorts by its area, and then by its number without the suffix.
     bugs.sort_by_key(|bug| {
         let (letter, number) = bug.id.split_at(1);
         let number = number.trim_end_matches(char::is_alphabetic);

@@ -1,11 +1,16 @@
-//! A node whose scripts have a planted bug.
+//! A node whose scripts have a planted bug, to test that the harness finds the bug.
+//!
+//! A [`Cell`] is the correct model of one lock on one node: its key, its fence number and its queue
+//! of waiters. [`PlantedNode`] changes a cell before or after a script runs, or answers in its
+//! place. A *reservation* is a key that a node keeps for the next waiter.
 
 use redlatch_core::{Fence, Op, Reply, Token};
 use redlatch_node::{Cell, Key, Notify, WallMillis, is_reservation, no_listener, reservation};
 
 use super::Planted;
 use super::registry::{
-    NODE, Place, PlantedBug, SYNCHRONOUS, alone, bug, fencing, nodes, queueing, unique,
+    KEEP_ALL_REQUESTS, Place, PlantedBug, SYNCHRONOUS, bug, faulty_nodes, fencing, one_client,
+    queueing, unique,
 };
 use crate::check::Invariant;
 use crate::model::Bounds;
@@ -55,25 +60,28 @@ pub enum NodeBug {
     ReservesWhatIsHeld,
 }
 
-/// The invariant and the tier that find each bug.
+/// Each row has an id, a description, the faulty system, the invariant that must find the bug, and
+/// where to look: in a small model, or in the simulator. No other invariant finds a `unique` bug.
 #[rustfmt::skip]
 pub(super) const BUGS: &[PlantedBug] = {
     use Invariant::*;
     use NodeBug as N;
     use Place::*;
     &[
-        bug("M05", "acquire overwrites", node(N::AcquireOverwrites), Witness, Model(nodes)),
+        bug("M05", "acquire overwrites", node(N::AcquireOverwrites), Witness, Model(faulty_nodes)),
         unique("M06", "release does not compare",
-            node(N::ReleaseDoesNotCompare), Witness, Model(nodes)),
+            node(N::ReleaseDoesNotCompare), Witness, Model(faulty_nodes)),
         bug("M15", "extend does not compare",
-            node(N::ExtendDoesNotCompare), Witness, Model(|| Bounds { extensions: 1, ..nodes() })),
+            node(N::ExtendDoesNotCompare), Witness,
+            Model(|| Bounds { extensions: 1, ..faulty_nodes() })),
         unique("M20", "seal does not compare",
-            node(N::SealDoesNotCompare), FenceUnique, Model(|| fencing(NODE, [0; 5]))),
+            node(N::SealDoesNotCompare), FenceUnique, Model(|| fencing(KEEP_ALL_REQUESTS, [0; 5]))),
         bug("M23", "a new owner does not raise the number",
-            node(N::AcquireDoesNotRaise), FenceUnique, Model(|| fencing(NODE, [0; 5]))),
+            node(N::AcquireDoesNotRaise), FenceUnique,
+            Model(|| fencing(KEEP_ALL_REQUESTS, [0; 5]))),
         bug("L2", "acquire rejects the owner of the key",
             node(N::AcquireRejectsOwner), Progress,
-            Model(|| Bounds { requests_twice: 1, ..alone(Invariant::Progress) })),
+            Model(|| Bounds { requests_twice: 1, ..one_client(Invariant::Progress) })),
         bug("Q2", "a client is told that it has the key that is reserved for it",
             node(N::ReservationIsYes), Witness, Model(queueing)),
         bug("Q3", "a client that joins the queue deletes the key",
@@ -82,7 +90,7 @@ pub(super) const BUGS: &[PlantedBug] = {
             node(N::ReservationForever), NoGhost, SYNCHRONOUS),
         bug("Q5", "the fence is not raised when a reserved key is taken",
             node(N::ReservationDoesNotRaise), FenceUnique,
-            Model(|| Bounds { queues: true, ..fencing(NODE, [0; 5]) })),
+            Model(|| Bounds { queues: true, ..fencing(KEEP_ALL_REQUESTS, [0; 5]) })),
         bug("Q7", "a release reserves a key that another client holds",
             node(N::ReservesWhatIsHeld), Witness, Model(queueing)),
         unique("X2", "the fence number is written when the key goes",
@@ -110,73 +118,101 @@ impl PlantedNode {
         Self { bug, cell: Cell::default(), written: 0 }
     }
 
-    /// Returns the faulty reply, or `None` to run the normal scripts.
-    fn spoil(&mut self, now: WallMillis, op: &Op) -> Option<Reply> {
-        let Self { bug, cell, .. } = self;
+    /// Runs a faulty script in place of the correct one; `None` if the bug has none for `op`.
+    fn run_faulty_script(&mut self, now: WallMillis, op: &Op) -> Option<Reply> {
+        let cell = &mut self.cell;
         let owner = cell.owner(now);
-        let is_reserved_for = |token: Token| owner == Some(reservation(&token.nonce()));
+        let is_owner = owner == Some(op.token());
+        let has_reservation = owner == Some(reservation(&op.token().nonce()));
 
-        match (*bug, *op) {
-            (NodeBug::AcquireOverwrites, Op::Acquire { token, .. }) if owner != Some(token) => {
-                cell.key = None;
+        match (self.bug, *op) {
+            (NodeBug::AcquireRejectsOwner, Op::Acquire { .. }) if is_owner => {
+                Some(Reply::Rejected { remaining: None, fence: None })
             }
-            (NodeBug::AcquireDoesNotRaise, Op::Acquire { proposal: Some(_), .. })
-                if owner.is_none() =>
-            {
-                cell.fence = cell.fence.saturating_sub(1);
-            }
-            (NodeBug::ReservationDoesNotRaise, Op::Acquire { token, proposal: Some(_), .. })
-                if is_reserved_for(token) =>
-            {
-                cell.fence = cell.fence.saturating_sub(1);
-            }
-            (NodeBug::AcquireRejectsOwner, Op::Acquire { token, .. }) if owner == Some(token) => {
-                return Some(Reply::Rejected { remaining: None, fence: None });
-            }
-            (NodeBug::ReservationIsYes, Op::Acquire { token, .. }) if is_reserved_for(token) => {
-                return Some(Reply::Accepted { fence: Fence::new(cell.fence) });
+            (NodeBug::ReservationIsYes, Op::Acquire { .. }) if has_reservation => {
+                Some(Reply::Accepted { fence: Fence::new(cell.fence) })
             }
 
             (NodeBug::SealDoesNotCompare, Op::Seal { fence, .. }) => {
                 cell.fence = cell.fence.max(fence.get());
-                return Some(Reply::Accepted { fence: Fence::new(cell.fence) });
+                Some(Reply::Accepted { fence: Fence::new(cell.fence) })
             }
-            (NodeBug::SealStoresNothing, Op::Seal { token, fence }) if owner == Some(token) => {
-                return Some(Reply::Accepted { fence: Some(fence) });
+            (NodeBug::SealStoresNothing, Op::Seal { fence, .. }) if is_owner => {
+                Some(Reply::Accepted { fence: Some(fence) })
             }
 
             (NodeBug::ExtendDoesNotCompare, Op::Extend { ttl, .. }) if owner.is_some() => {
                 let key = cell.key.as_mut()?;
                 key.expires_at = key.expires_at.max(now + u64::from(ttl.as_millis()));
-                return Some(Reply::Accepted { fence: None });
+                Some(Reply::Accepted { fence: None })
             }
-            (NodeBug::ExtendShortens, Op::Extend { token, ttl, .. }) if owner == Some(token) => {
+            (NodeBug::ExtendShortens, Op::Extend { token, ttl }) if is_owner => {
                 cell.key = Some(Key { token, expires_at: now + u64::from(ttl.as_millis()) });
-                return Some(Reply::Accepted { fence: None });
-            }
-            (NodeBug::ExtendCreates, Op::Extend { token, ttl, .. }) if owner.is_none() => {
-                cell.key = Some(Key { token, expires_at: now + u64::from(ttl.as_millis()) });
+                Some(Reply::Accepted { fence: None })
             }
 
             (NodeBug::ReleaseDoesNotCompare, Op::Release { .. }) => {
                 cell.key = None;
-                return Some(Reply::Accepted { fence: None });
+                Some(Reply::Accepted { fence: None })
             }
             (NodeBug::ReleaseKeepsTheKey, Op::Release { .. }) => {
                 let key = cell.key;
                 let reply = cell.apply(now, op, &mut no_listener);
                 cell.key = key;
-                return Some(reply);
+                Some(reply)
+            }
+            _ => None,
+        }
+    }
+
+    /// Changes the data, so that the correct script then does the wrong thing.
+    fn before_script(&mut self, now: WallMillis, op: &Op) {
+        let cell = &mut self.cell;
+        let owner = cell.owner(now);
+        let is_free = owner.is_none();
+        let has_reservation = owner == Some(reservation(&op.token().nonce()));
+
+        match (self.bug, *op) {
+            // The script finds the lock free.
+            (NodeBug::AcquireOverwrites, Op::Acquire { token, .. }) if owner != Some(token) => {
+                cell.key = None;
             }
             (NodeBug::QueueingDeletes, Op::Release { position: Some(_), .. }) => cell.key = None,
             (NodeBug::ReservesWhatIsHeld, Op::Release { .. }) if !cell.queue.is_empty() => {
                 cell.key = None;
             }
 
-            (NodeBug::FenceExpires, _) if owner.is_none() => cell.fence = 0,
+            // The script's increment only restores the fence.
+            (NodeBug::AcquireDoesNotRaise, Op::Acquire { proposal: Some(_), .. }) if is_free => {
+                cell.fence = cell.fence.saturating_sub(1);
+            }
+            (NodeBug::ReservationDoesNotRaise, Op::Acquire { proposal: Some(_), .. })
+                if has_reservation =>
+            {
+                cell.fence = cell.fence.saturating_sub(1);
+            }
+
+            (NodeBug::ExtendCreates, Op::Extend { token, ttl }) if is_free => {
+                cell.key = Some(Key { token, expires_at: now + u64::from(ttl.as_millis()) });
+            }
+            (NodeBug::FenceExpires, _) if is_free => cell.fence = 0,
             _ => {}
         }
-        None
+    }
+
+    /// Changes the data that the correct script has left, and its reply.
+    fn after_script(&mut self, fence_before: u64, reply: &mut Reply) {
+        match (self.bug, &mut self.cell.key, reply) {
+            (NodeBug::FenceNeverRises, _, Reply::Accepted { fence: Some(fence) }) => {
+                *fence = Fence::new(fence_before).unwrap_or(*fence);
+                self.cell.fence = fence.get();
+            }
+            (NodeBug::ReservationForever, Some(key), _) if is_reservation(&key.token) => {
+                key.expires_at = WallMillis::MAX;
+            }
+            (NodeBug::FenceIsWrittenLate, None, _) => self.written = self.cell.fence,
+            _ => {}
+        }
     }
 }
 
@@ -184,26 +220,14 @@ impl Node for PlantedNode {
     type Request = CoreRequest;
 
     fn apply(&mut self, now: WallMillis, request: &CoreRequest, notify: Notify<'_>) -> Reply {
-        if let Some(reply) = self.spoil(now, &request.op) {
+        if let Some(reply) = self.run_faulty_script(now, &request.op) {
             return reply;
         }
 
-        let before = self.cell.fence;
+        self.before_script(now, &request.op);
+        let fence_before = self.cell.fence;
         let mut reply = self.cell.apply(now, &request.op, notify);
-
-        // These bugs change the result of the normal scripts.
-        let Self { bug, cell, written } = self;
-        match (*bug, &mut cell.key, &mut reply) {
-            (NodeBug::FenceNeverRises, _, Reply::Accepted { fence: Some(fence) }) => {
-                *fence = Fence::new(before).unwrap_or(*fence);
-                cell.fence = fence.get();
-            }
-            (NodeBug::ReservationForever, Some(key), _) if is_reservation(&key.token) => {
-                key.expires_at = WallMillis::MAX;
-            }
-            (NodeBug::FenceIsWrittenLate, None, _) => *written = cell.fence,
-            _ => {}
-        }
+        self.after_script(fence_before, &mut reply);
         reply
     }
 

@@ -1,4 +1,8 @@
-//! Describes planted bugs, and the models and profiles in which to look for them.
+//! Describes planted bugs, and where the harness looks for them.
+//!
+//! A planted bug is a deliberate mistake that the harness must find, in one of two *tiers*: the
+//! model checker tries every interleaving within small [`Bounds`], and the simulator runs random
+//! plans of faults. The tables of bugs in the neighbouring files are built from these helpers.
 
 use super::Planted;
 use crate::check::Invariant;
@@ -54,7 +58,7 @@ impl Place {
 
 /// Bugs of the environment, and of the bounds of a model.
 #[rustfmt::skip]
-pub(super) const OTHERS: &[PlantedBug] = {
+pub(super) const ENVIRONMENT_BUGS: &[PlantedBug] = {
     use Invariant::*;
     &[
         bug("M11", "a node that forgot votes at once",
@@ -63,7 +67,9 @@ pub(super) const OTHERS: &[PlantedBug] = {
             NONE, Witness, Place::Model(|| Bounds { quarantine_ticks: 1, ..crashing() })),
         bug("M22", "fence numbers do not survive a crash",
             NONE, FenceOrder,
-            Place::Model(|| Bounds { crashes: 1, keep: Keep::Nothing, ..fencing(ALL, [5, 1, 1, 0, 0]) })),
+            Place::Model(|| Bounds {
+                crashes: 1, keep: Keep::Nothing, ..fencing(ALL_REDUCTIONS, [5, 1, 1, 0, 0])
+            })),
         unique("X3", "the resource accepts old fences",
             OPEN_RESOURCE, Resource, ASYNCHRONOUS),
         bug("X11", "quarantine is half as long as it should be",
@@ -73,6 +79,7 @@ pub(super) const OTHERS: &[PlantedBug] = {
     ]
 };
 
+/// Describes a bug that `found_by` finds, and that other invariants may find too.
 pub(super) const fn bug(
     id: &'static str,
     description: &'static str,
@@ -114,52 +121,56 @@ const SEEDS: u64 = 5_000;
 pub(super) const SYNCHRONOUS: Place = Place::Simulator(Profile::Synchronous, SEEDS);
 const ASYNCHRONOUS: Place = Place::Simulator(Profile::Asynchronous, SEEDS);
 
-pub(super) const ALL: Reductions = Reductions::ALL;
+/// Reductions let the model checker skip equivalent states. Some are unsound for some bugs.
+pub(super) const ALL_REDUCTIONS: Reductions = Reductions::ALL;
 /// Reductions for a faulty node, on which a request without an effect now may have one later.
-pub(super) const NODE: Reductions = Reductions { dead: false, ..Reductions::ALL };
+pub(super) const KEEP_ALL_REQUESTS: Reductions = Reductions { dead: false, ..Reductions::ALL };
 /// Reductions for a faulty lock that does not treat nodes as interchangeable.
-pub(super) const NAMED: Reductions = Reductions { nodes: false, ..Reductions::ALL };
+pub(super) const NO_NODE_SYMMETRY: Reductions = Reductions { nodes: false, ..Reductions::ALL };
 
 /// Returns a model of two clients on three nodes, which the models below vary.
-pub(super) fn pair() -> Bounds {
+pub(super) fn two_clients() -> Bounds {
     Bounds::exclusion(3, 2)
 }
 
-pub(super) fn named() -> Bounds {
-    Bounds { reductions: NAMED, ..pair() }
+pub(super) fn distinct_nodes() -> Bounds {
+    Bounds { reductions: NO_NODE_SYMMETRY, ..two_clients() }
 }
 
-pub(super) fn nodes() -> Bounds {
-    Bounds { reductions: NODE, ..pair() }
+pub(super) fn faulty_nodes() -> Bounds {
+    Bounds { reductions: KEEP_ALL_REQUESTS, ..two_clients() }
 }
 
+/// The first client may make a second attempt.
 pub(super) fn retrying() -> Bounds {
-    Bounds { tries: [2, 1, 1], ..pair() }
+    Bounds { tries: [2, 1, 1], ..two_clients() }
 }
 
 pub(super) fn extending(extensions: u8) -> Bounds {
-    Bounds { extensions, ..named() }
+    Bounds { extensions, ..distinct_nodes() }
 }
 
 pub(super) fn crashing() -> Bounds {
-    Bounds { crashes: 1, ..pair() }
+    Bounds { crashes: 1, ..two_clients() }
 }
 
 pub(super) fn queueing() -> Bounds {
-    Bounds { queues: true, ..nodes() }
+    Bounds { queues: true, ..faulty_nodes() }
 }
 
+/// Clients ask for fences. `initial` is the fence number with which each node starts.
 pub(super) fn fencing(reductions: Reductions, initial: [u64; 5]) -> Bounds {
     let fences = Fences { initial, ..Fences::COUNTED };
     Bounds { fences: Some(fences), reductions, ..Bounds::fencing(3, 2) }
 }
 
+/// A client may extend its lease after its rival was granted a larger fence.
 pub(super) fn reviving() -> Bounds {
-    Bounds { fences: Some(Fences::COUNTED), extensions: 1, ..pair() }
+    Bounds { fences: Some(Fences::COUNTED), extensions: 1, ..two_clients() }
 }
 
 /// Returns a model of one client without rivals, to check its cleanup.
-pub(super) fn alone(invariant: Invariant) -> Bounds {
+pub(super) fn one_client(invariant: Invariant) -> Bounds {
     Bounds {
         invariants: vec![invariant],
         fences: None,

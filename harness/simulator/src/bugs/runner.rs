@@ -1,5 +1,10 @@
 //! Searches for planted bugs, and reports how many were found.
+//!
+//! This tests the harness itself. Each bug names the invariant that must find it, and its *tier*:
+//! the model checker or the simulator. Some bugs must also be missed by all other invariants, which
+//! shows that theirs is needed.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
@@ -70,49 +75,52 @@ pub struct Row {
 #[must_use]
 pub fn run_one(id: &str, budget: Budget) -> Option<Row> {
     let bug = BUGS.iter().find(|bug| bug.id == id)?;
-    let only = Invariants::NONE.with(bug.found_by);
-    let others = Invariants::ALL.without(bug.found_by);
 
-    Some(Row {
-        bug,
-        verdict: find(bug, budget, only),
-        others: (bug.seen == Seen::Once).then(|| find(bug, budget, others)),
-    })
+    let verdict = search(bug, budget, Invariants::NONE.with(bug.found_by));
+    let others = match bug.seen {
+        Seen::Once => Some(search(bug, budget, Invariants::ALL.without(bug.found_by))),
+        Seen::Often => None,
+    };
+    Some(Row { bug, verdict, others })
 }
 
 /// Looks for `bug` in its tier, with the `checked` invariants.
-fn find(bug: &PlantedBug, budget: Budget, checked: Invariants) -> Verdict {
-    let shared = super::shared::find(bug.id);
-
+fn search(bug: &PlantedBug, budget: Budget, checked: Invariants) -> Verdict {
     match bug.place {
-        Place::Model(bounds) => {
-            let mut bounds = bounds();
-            // A model checks related invariants together.
+        Place::Model(make_bounds) => {
+            // A model has its own list of invariants, from which only the bug's is ever left out.
+            let mut bounds = make_bounds();
             if !checked.contains(bug.found_by) {
                 bounds.invariants.retain(|invariant| *invariant != bug.found_by);
             }
-
-            match shared {
-                Some(_) => {
-                    explore_model(&Shared { clients: Shipped, bug: shared }, &bounds, budget)
-                }
-                None => explore_model(&bug.system, &bounds, budget),
-            }
+            search_in_model(bug, &bounds, budget)
         }
         Place::Simulator(profile, seeds) => {
             let jobs = budget.threads.map_or(0, NonZeroUsize::get);
             let campaign = Campaign { checked, jobs, ..Campaign::new(profile, seeds) };
-
-            if shared.is_some() {
-                let system = Shared { clients: Sessions::default(), bug: shared };
-                return simulate(&system, &campaign, profile);
-            }
-            match super::session::with_bug(bug.id) {
-                Some(sessions) => simulate(&sessions, &campaign, profile),
-                None => simulate(&bug.system, &campaign, profile),
-            }
+            search_in_simulator(bug, &campaign, profile)
         }
     }
+}
+
+fn search_in_model(bug: &PlantedBug, bounds: &Bounds, budget: Budget) -> Verdict {
+    if let Some(shared_bug) = super::shared::find(bug.id) {
+        let system = Shared { clients: Shipped, bug: Some(shared_bug) };
+        return explore_model(&system, bounds, budget);
+    }
+    explore_model(&bug.system, bounds, budget)
+}
+
+fn search_in_simulator(bug: &PlantedBug, campaign: &Campaign, profile: Profile) -> Verdict {
+    // Shared locks and sessions are systems of other types than `bug.system`.
+    if let Some(shared_bug) = super::shared::find(bug.id) {
+        let system = Shared { clients: Sessions::default(), bug: Some(shared_bug) };
+        return simulate(&system, campaign, profile);
+    }
+    if let Some(session_bug) = super::session::find(bug.id) {
+        return simulate(&Sessions { bug: session_bug }, campaign, profile);
+    }
+    simulate(&bug.system, campaign, profile)
 }
 
 fn explore_model(
@@ -127,10 +135,10 @@ fn explore_model(
 
     let tries = outcome.states as u64;
     let Some(story) = outcome.violation else {
-        return match outcome.complete {
-            true => Verdict::Missed { tries },
-            false => Verdict::Unknown { why: format!("given up after {tries} states") },
-        };
+        if outcome.complete {
+            return Verdict::Missed { tries };
+        }
+        return Verdict::Unknown { why: format!("given up after {tries} states") };
     };
 
     Verdict::Found(Box::new(Finding {
@@ -226,12 +234,12 @@ impl Report {
 
     /// Counts the invariants that found a bug which all others missed.
     fn count_needed_invariants(&self) -> usize {
-        let is_found_once = |row: &&Row| row.others.is_some() && row.is_as_expected();
-        let mut invariants: Vec<_> =
-            self.rows.iter().filter(is_found_once).map(|row| row.bug.found_by).collect();
-
-        invariants.sort_unstable();
-        invariants.dedup();
+        let mut invariants = BTreeSet::new();
+        for row in &self.rows {
+            if row.others.is_some() && row.is_as_expected() {
+                invariants.insert(row.bug.found_by);
+            }
+        }
         invariants.len()
     }
 }

@@ -1,34 +1,83 @@
-//! The shipped session with a planted bug.
+//! Lists the bugs that can be planted in sessions, to test that the simulator finds them.
+//!
+//! A session is the layer around the lock that cleans up after an acquire, and explains its errors.
+//! `system::session` implements the bugs. Exactly one invariant finds each of them.
 
 use super::Planted;
 use super::registry::{PlantedBug, SYNCHRONOUS, unique};
 use crate::check::Invariant;
-use crate::system::session::{SessionBug, Sessions};
+use crate::system::session::SessionBug;
 
-/// The id and description of each bug, the bug itself, and the invariant that finds it.
-#[rustfmt::skip]
-const BUGS: [(&str, &str, SessionBug, Invariant); 8] = {
-    use Invariant::*;
-    use SessionBug as S;
-    [
-        ("S1", "a session does not wait for late replies", S::EndsWhenIdle, NoGhost),
-        ("S2", "answers to an earlier question explain an event", S::EarlierAnswers, Api),
-        ("S3", "an extension revives a lease whose end was seen", S::Revived, Api),
-        ("S4", "a plurality says who holds a lock", S::Plurality, Api),
-        ("S5", "an acquire is given up when one node denies access", S::OneDenial, Api),
-        ("S6", "an acquire goes on when most nodes deny access", S::NoDenial, Termination),
-        ("S7", "releases are repeated whatever they cost", S::CostlyReleases, Termination),
-        ("S8", "a release that fails is not repeated", S::OneRelease, NoGhost),
-    ]
-};
-
-pub(super) fn bugs() -> Vec<PlantedBug> {
-    BUGS.map(|(id, text, _, found_by)| unique(id, text, Planted::NONE, found_by, SYNCHRONOUS))
-        .into()
+/// A bug, and how the harness finds it.
+struct Entry {
+    id: &'static str,
+    description: &'static str,
+    bug: SessionBug,
+    found_by: Invariant,
 }
 
-/// Returns the sessions with the bug that has this id.
-pub(super) fn with_bug(id: &str) -> Option<Sessions> {
-    let &(_, _, bug, _) = BUGS.iter().find(|(other, ..)| *other == id)?;
-    Some(Sessions { bug })
+const BUGS: &[Entry] = &[
+    Entry {
+        id: "S1",
+        description: "a session does not wait for late replies",
+        bug: SessionBug::EndsWhenIdle,
+        found_by: Invariant::NoGhost,
+    },
+    Entry {
+        id: "S2",
+        description: "answers to an earlier question explain an event",
+        bug: SessionBug::EarlierAnswers,
+        found_by: Invariant::Api,
+    },
+    Entry {
+        id: "S3",
+        description: "an extension revives a lease whose end was seen",
+        bug: SessionBug::Revived,
+        found_by: Invariant::Api,
+    },
+    Entry {
+        id: "S4",
+        description: "a plurality says who holds a lock",
+        bug: SessionBug::Plurality,
+        found_by: Invariant::Api,
+    },
+    Entry {
+        id: "S5",
+        description: "an acquire is given up when one node denies access",
+        bug: SessionBug::OneDenial,
+        found_by: Invariant::Api,
+    },
+    Entry {
+        id: "S6",
+        description: "an acquire goes on when most nodes deny access",
+        bug: SessionBug::NoDenial,
+        found_by: Invariant::Termination,
+    },
+    Entry {
+        id: "S7",
+        description: "releases are repeated whatever they cost",
+        bug: SessionBug::CostlyReleases,
+        found_by: Invariant::Termination,
+    },
+    Entry {
+        id: "S8",
+        description: "a release that fails is not repeated",
+        bug: SessionBug::OneRelease,
+        found_by: Invariant::NoGhost,
+    },
+];
+
+/// Describes these bugs. A `Planted` system cannot contain them, so the runner uses `find`.
+pub(super) fn bugs() -> Vec<PlantedBug> {
+    let mut bugs = Vec::new();
+    for entry in BUGS {
+        bugs.push(unique(entry.id, entry.description, Planted::NONE, entry.found_by, SYNCHRONOUS));
+    }
+    bugs
+}
+
+/// Returns the bug that has this id.
+pub(super) fn find(id: &str) -> Option<SessionBug> {
+    let entry = BUGS.iter().find(|entry| entry.id == id)?;
+    Some(entry.bug)
 }

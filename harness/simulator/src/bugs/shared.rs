@@ -1,4 +1,7 @@
-//! Shared locks with a planted bug.
+//! Lists the bugs that can be planted in reader-writer locks, to test that the harness finds them.
+//!
+//! `system::shared` implements them. A bug has two entries, `a` and `b`, if both the simulator and
+//! the model checker must find it.
 
 use super::Planted;
 use super::registry::{Place, PlantedBug, SYNCHRONOUS, bug};
@@ -6,36 +9,99 @@ use crate::check::Invariant;
 use crate::model::{only_readers, poller_and_reader, reader_and_writer};
 use crate::system::shared::SharedBug;
 
-/// The id and description of each bug, the bug itself, and which invariant finds it where.
-#[rustfmt::skip]
-const BUGS: &[(&str, &str, SharedBug, Invariant, Place)] = {
-    use Invariant::*;
-    use Place::Model;
-    use SharedBug::*;
-    &[
-        ("W1", "a reader takes the key of a writer", JoinsWriter, Mutex, SYNCHRONOUS),
-        ("W2", "the first reader that leaves frees the key", FirstReleaseFrees, Mutex, SYNCHRONOUS),
-        ("W3", "the key expires with its first reader",
-            FirstReaderSetsExpiry, LeaseSound, SYNCHRONOUS),
-        ("W4", "a reader does not learn the last fence", FenceOfItsOwn, FenceOrder, SYNCHRONOUS),
-        ("W5a", "a reader does not raise the number", FenceOfWriter, FenceOrder, SYNCHRONOUS),
-        ("W5b", "a reader does not raise the number",
-            FenceOfWriter, FenceUnique, Model(reader_and_writer)),
-        ("W6a", "each reader raises the number", EachReaderRaises, HoldOrder, SYNCHRONOUS),
-        ("W6b", "each reader raises the number", EachReaderRaises, HoldOrder, Model(only_readers)),
-        ("W7a", "a poller that joins the queue deletes the key", PollDeletes, Witness, SYNCHRONOUS),
-        ("W7b", "a poller that joins the queue deletes the key",
-            PollDeletes, Witness, Model(poller_and_reader)),
-    ]
-};
+/// A bug, and how the harness finds it.
+struct Entry {
+    id: &'static str,
+    description: &'static str,
+    bug: SharedBug,
+    found_by: Invariant,
+    place: Place,
+}
 
+const BUGS: &[Entry] = &[
+    Entry {
+        id: "W1",
+        description: "a reader takes the key of a writer",
+        bug: SharedBug::JoinsWriter,
+        found_by: Invariant::Mutex,
+        place: SYNCHRONOUS,
+    },
+    Entry {
+        id: "W2",
+        description: "the first reader that leaves frees the key",
+        bug: SharedBug::FirstReleaseFrees,
+        found_by: Invariant::Mutex,
+        place: SYNCHRONOUS,
+    },
+    Entry {
+        id: "W3",
+        description: "the key expires with its first reader",
+        bug: SharedBug::FirstReaderSetsExpiry,
+        found_by: Invariant::LeaseSound,
+        place: SYNCHRONOUS,
+    },
+    Entry {
+        id: "W4",
+        description: "a reader does not learn the last fence",
+        bug: SharedBug::FenceOfItsOwn,
+        found_by: Invariant::FenceOrder,
+        place: SYNCHRONOUS,
+    },
+    Entry {
+        id: "W5a",
+        description: "a reader does not raise the number",
+        bug: SharedBug::FenceOfWriter,
+        found_by: Invariant::FenceOrder,
+        place: SYNCHRONOUS,
+    },
+    Entry {
+        id: "W5b",
+        description: "a reader does not raise the number",
+        bug: SharedBug::FenceOfWriter,
+        found_by: Invariant::FenceUnique,
+        place: Place::Model(reader_and_writer),
+    },
+    Entry {
+        id: "W6a",
+        description: "each reader raises the number",
+        bug: SharedBug::EachReaderRaises,
+        found_by: Invariant::HoldOrder,
+        place: SYNCHRONOUS,
+    },
+    Entry {
+        id: "W6b",
+        description: "each reader raises the number",
+        bug: SharedBug::EachReaderRaises,
+        found_by: Invariant::HoldOrder,
+        place: Place::Model(only_readers),
+    },
+    Entry {
+        id: "W7a",
+        description: "a poller that joins the queue deletes the key",
+        bug: SharedBug::PollDeletes,
+        found_by: Invariant::Witness,
+        place: SYNCHRONOUS,
+    },
+    Entry {
+        id: "W7b",
+        description: "a poller that joins the queue deletes the key",
+        bug: SharedBug::PollDeletes,
+        found_by: Invariant::Witness,
+        place: Place::Model(poller_and_reader),
+    },
+];
+
+/// Describes these bugs. A `Planted` system cannot contain them, so the runner uses `find`.
 pub(super) fn bugs() -> Vec<PlantedBug> {
-    let planted = |&(id, text, _, found_by, place)| bug(id, text, Planted::NONE, found_by, place);
-    BUGS.iter().map(planted).collect()
+    let mut bugs = Vec::new();
+    for entry in BUGS {
+        bugs.push(bug(entry.id, entry.description, Planted::NONE, entry.found_by, entry.place));
+    }
+    bugs
 }
 
 /// Returns the bug that has this id.
 pub(super) fn find(id: &str) -> Option<SharedBug> {
-    let &(_, _, bug, ..) = BUGS.iter().find(|(other, ..)| *other == id)?;
-    Some(bug)
+    let entry = BUGS.iter().find(|entry| entry.id == id)?;
+    Some(entry.bug)
 }

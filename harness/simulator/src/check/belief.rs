@@ -1,18 +1,23 @@
-//! Checks that nodes back each lease that a client believes it holds (I1, I2, I8).
+//! Checks that a simulated client is right to rely on its lock (invariants I1, I2 and I8).
+//!
+//! A *belief* is a lease that a client thinks it holds. A node *backs* it if no rival can get that
+//! node's vote: the node has the client's key, or may not vote. A majority has to back each belief
+//! until it ends. Keys expire at known times, so the checker can look ahead to that end.
 
 use std::time::Duration;
 
-use redlatch_core::Lease;
+use redlatch_core::{Lease, Token};
 
-use crate::check::{Belief, Checker, Invariant, Nodes, Situation, fence_of, ms, name};
+use crate::check::{Belief, Checker, Invariant, Nodes, Situation, fence_of, format_ms};
 use crate::clock::TrueTime;
-use crate::judge::{Backing, describe_backers, is_backed, judge_backers, judge_exclusion};
+use crate::history::TokenName;
+use crate::judge::{Backing, Overlap, describe_backers, is_backed, judge_backers, judge_exclusion};
 
 /// Why the backing of a belief is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reason {
     /// A lease was granted or extended, so its backing must last until its new end.
-    Promise,
+    GrantOrExtension,
     /// Something else changed.
     Change,
 }
@@ -35,7 +40,7 @@ impl Checker {
         let belief = Belief { token: lease.token, fence: fence_of(lease), valid_until, ends };
         self.clients[client].belief = Some(belief);
 
-        self.check_backing(nodes, client, now, Reason::Promise)
+        self.check_backing(nodes, client, now, Reason::GrantOrExtension)
     }
 
     /// Records a new end of the client's lease. Returns when to check its backing again.
@@ -48,11 +53,11 @@ impl Checker {
         ends: TrueTime,
     ) -> Option<TrueTime> {
         let belief = self.clients[client].belief.as_mut()?;
-        let longer = valid_until > belief.valid_until;
+        let is_extended = valid_until > belief.valid_until;
         belief.valid_until = valid_until;
         belief.ends = ends;
 
-        let reason = if longer { Reason::Promise } else { Reason::Change };
+        let reason = if is_extended { Reason::GrantOrExtension } else { Reason::Change };
         self.check_backing(nodes, client, now, reason)
     }
 
@@ -69,9 +74,9 @@ impl Checker {
     }
 
     /// Whether a client currently relies on a lease with this token.
-    pub(crate) fn rests_on(&self, token: &redlatch_core::Token, now: TrueTime) -> bool {
-        let rests = |belief: &Belief| belief.token == *token && now < belief.ends;
-        self.clients.iter().any(|view| view.belief.as_ref().is_some_and(rests))
+    pub(crate) fn rests_on(&self, token: &Token, now: TrueTime) -> bool {
+        let mut beliefs = self.clients.iter().filter_map(|view| view.belief.as_ref());
+        beliefs.any(|belief| belief.token == *token && now < belief.ends)
     }
 
     /// Whether any checked invariant depends on the backing of leases.
@@ -102,58 +107,54 @@ impl Checker {
         }
 
         let view = &self.clients[client];
-        let belief = view.belief.filter(|belief| now < belief.ends)?;
         let resource = view.resource;
-        let count = view.limits.nodes;
+        let belief = view.valid_belief(resource, now)?;
+        let keys =
+            LeaseKeys { nodes, node_count: view.limits.nodes, resource, token: belief.token };
 
-        let backs =
-            |node, at| nodes.has(node, resource, at, &belief.token) || nodes.is_withheld(node, at);
-        let is_gone = |at| {
-            let backers = (0..count).filter(|node| backs(*node, at)).count();
-            !is_backed(backers, count)
-        };
-        let last = belief.ends - 1;
-        if !is_gone(last) {
+        // Without new commands the backing only shrinks, so the last moment decides.
+        let last_moment = belief.ends - 1;
+        if keys.is_backed_by_majority(last_moment) {
             return None;
         }
 
         // The backing ends before the lease does. If it has ended already, that violates I1.
-        let backers = |at| {
-            let backing = |node| match nodes.owner(node, resource, at) {
-                _ if backs(node, at) => Backing::Backs,
-                Some(_) => Backing::OtherKey,
-                None => Backing::NoKey,
-            };
-            (0..count).map(backing).collect::<Vec<_>>()
-        };
-        if let Some(broken) = judge_backers(resource, client, &backers(now)) {
+        if let Some(broken) = judge_backers(resource, client, &keys.backing_by_node(now)) {
             self.report(now, client, [broken]);
             return None;
         }
 
         // Otherwise only a grant or an extension is a violation (I8), because the client may still
         // give up the lease in time.
-        let gone = first_time(now, last, is_gone);
-        if reason == Reason::Promise {
+        let backing_ends = first_time(now, last_moment, |at| !keys.is_backed_by_majority(at));
+        if reason == Reason::GrantOrExtension {
             self.violate(Invariant::LeaseSound, now, Some(client), || {
-                let backers = describe_backers(&backers(gone));
-                let name = name(&belief.token);
-                let ends = ms(belief.ends);
-                let gone = ms(gone);
+                let backers = describe_backers(&keys.backing_by_node(backing_ends));
+                let name = TokenName::of(&belief.token);
+                let ends = format_ms(belief.ends);
+                let gone = format_ms(backing_ends);
                 format!("c{client} was promised {name} until {ends}, but from {gone} on {backers}")
             });
         }
-        Some(gone)
+        Some(backing_ends)
     }
 
+    /// Checks that a new lease overlaps no other client's, unless both are readers (I2).
     fn check_mutex(&mut self, client: usize, now: TrueTime, lease: &Lease, ends: TrueTime) {
         let resource = self.clients[client].resource;
-        let overlaps = self.clients.iter().enumerate().filter_map(|(other, view)| {
-            let belief = view.belief.filter(|_| view.resource == resource)?;
+        // A lease that is already over still counts for the nanosecond of its grant.
+        let ends = ends.max(now + 1);
+
+        let mut overlaps = Vec::new();
+        for (other, view) in self.clients.iter().enumerate() {
+            let Some(belief) = view.valid_belief(resource, now) else { continue };
+
             let are_readers = belief.token.is_shared() && lease.token.is_shared();
-            let overlap = belief.ends.min(ends.max(now + 1)).saturating_sub(now);
-            (!are_readers).then_some((other, Duration::from_nanos(overlap)))
-        });
+            if !are_readers {
+                let duration = Duration::from_nanos(belief.ends.min(ends) - now);
+                overlaps.push(Overlap { holder: other, duration });
+            }
+        }
 
         if let Some(broken) = judge_exclusion(resource, client, overlaps, Duration::ZERO) {
             self.cover(Situation::TwoHolders);
@@ -162,19 +163,53 @@ impl Checker {
     }
 }
 
-/// Returns the first time after `now`, up to `last`, at which `gone` is true. Once true, `gone`
-/// must stay true.
+/// The keys of one lease on its client's nodes, now or in the future.
+struct LeaseKeys<'a, N> {
+    nodes: &'a N,
+    /// The number of nodes that the client uses.
+    node_count: usize,
+    resource: usize,
+    token: Token,
+}
+
+impl<N: Nodes> LeaseKeys<'_, N> {
+    fn is_backed_by(&self, node: usize, at: TrueTime) -> bool {
+        self.nodes.has(node, self.resource, at, &self.token) || self.nodes.is_withheld(node, at)
+    }
+
+    fn is_backed_by_majority(&self, at: TrueTime) -> bool {
+        let backers = (0..self.node_count).filter(|node| self.is_backed_by(*node, at)).count();
+        is_backed(backers, self.node_count)
+    }
+
+    fn backing_by_node(&self, at: TrueTime) -> Vec<Backing> {
+        (0..self.node_count).map(|node| self.backing(node, at)).collect()
+    }
+
+    fn backing(&self, node: usize, at: TrueTime) -> Backing {
+        if self.is_backed_by(node, at) {
+            Backing::Backs
+        } else if self.nodes.owner(node, self.resource, at).is_some() {
+            Backing::OtherKey
+        } else {
+            Backing::NoKey
+        }
+    }
+}
+
+/// Returns the first time after `now`, up to `last`, at which `condition` is true. This is a
+/// binary search, so once true, the condition must stay true.
 pub(crate) fn first_time(
     now: TrueTime,
     last: TrueTime,
-    gone: impl Fn(TrueTime) -> bool,
+    condition: impl Fn(TrueTime) -> bool,
 ) -> TrueTime {
     let mut before = now;
     let mut after = last;
 
     while after - before > 1 {
         let middle = before + (after - before) / 2;
-        if gone(middle) {
+        if condition(middle) {
             after = middle;
         } else {
             before = middle;

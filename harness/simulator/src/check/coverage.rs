@@ -1,9 +1,13 @@
 //! Coverage: which of the situations worth testing occurred in a run.
+//!
+//! A simulated run in which nothing hard happens proves little. So a *campaign*, a series of runs
+//! with random faults, also has to show that it has reached each [`Situation`].
 
 use std::fmt;
 
 use crate::plan::Profile;
 
+/// Defines `Situation` from a list of variants and names. Each doc comment is also printed.
 macro_rules! situations {
     ($($(#[doc = $doc:literal])+ $situation:ident $name:literal,)+) => {
         /// A situation that some runs must reach for a campaign to be meaningful.
@@ -104,14 +108,14 @@ impl Situation {
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub const fn is_required(self, profile: Profile) -> bool {
-        !matches!(
-            (self, profile),
-            // Nodes have no restart guard.
-            (Self::Quarantined, Profile::Lossy)
-                // The lock prevents these situations as long as its assumptions hold.
-                | (Self::TwoHolders | Self::FenceOvertaken, Profile::Synchronous)
-                | (Self::FenceOvertaken, Profile::Lossy)
-        )
+        match (self, profile) {
+            // In this profile, a node votes as soon as it has restarted.
+            (Self::Quarantined, Profile::Lossy) => false,
+            // The lock prevents these situations as long as its assumptions hold.
+            (Self::TwoHolders, Profile::Synchronous) => false,
+            (Self::FenceOvertaken, Profile::Synchronous | Profile::Lossy) => false,
+            _ => true,
+        }
     }
 }
 

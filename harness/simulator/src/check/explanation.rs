@@ -1,15 +1,22 @@
-//! Checks that a client's errors and inspections match what the nodes answered (I13).
+//! Checks that a simulated client truthfully reports what the nodes answered (invariant I13).
+//!
+//! A client *explains* a failure by listing each node's vote, which must match the [`Tally`] that
+//! its lock counted. It *inspects* a lock by reading the key on each node, and must conclude what a
+//! majority of them shows.
 
 use redlatch_core::{Agreement, Cause, Event, NodeSet, Tally, Token};
 
-use crate::check::{Checker, Invariant, name};
+use crate::check::{Checker, Invariant};
 use crate::clock::TrueTime;
+use crate::history::TokenName;
 use crate::plan::MAX_NODES;
 
 /// The key that an inspection saw on a node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sighting {
+    /// `None` if the node has no key.
     pub(crate) owner: Option<Token>,
+    /// `None` if the node reports no expiry.
     pub(crate) remaining_ms: Option<u64>,
 }
 
@@ -23,29 +30,17 @@ impl Checker {
         event: &Event,
         votes: &Tally,
     ) {
-        let view = &self.clients[client];
-        let (tally, is_of_attempt) = match event {
-            Event::Retrying { tally, .. } | Event::Failed { tally, .. } => (tally, true),
-            Event::AtRisk { tally, .. } => (tally, false),
+        let tally = match event {
+            Event::Retrying { tally, .. }
+            | Event::Failed { tally, .. }
+            | Event::AtRisk { tally, .. } => tally,
             Event::Granted(_) | Event::Extended(_) | Event::Lost { .. } | Event::Released(_) => {
                 return;
             }
         };
 
-        // Leave out the nodes whose vote may have changed since it was counted.
-        // An answer can come just after the deadline, which counts first.
-        let mut changed = view.session.answering.intersection(tally.unknown);
-        if is_of_attempt && view.sealed {
-            // A node that accepts the lock can reject its fence.
-            changed = changed.union(tally.accepted);
-        }
-        if view.session.is_waiting {
-            // Other nodes may have answered since the attempt failed.
-            let decided = tally.accepted.union(tally.rejected);
-            changed = changed.union(NodeSet::first(MAX_NODES).minus(decided));
-        }
-
-        if !votes_agree(votes, tally, changed) {
+        let ignored = self.possibly_changed_votes(client, event, tally);
+        if !votes_agree(votes, tally, ignored) {
             self.violate(Invariant::Api, now, Some(client), || {
                 let reported = describe_votes(votes);
                 let counted = describe_votes(tally);
@@ -58,15 +53,38 @@ impl Checker {
         }
     }
 
+    /// Returns the nodes whose vote may have changed since the lock counted `tally` for `event`.
+    fn possibly_changed_votes(&self, client: usize, event: &Event, tally: &Tally) -> NodeSet {
+        let view = &self.clients[client];
+
+        // If an answer comes just after the deadline, the lock counts its node as silent first.
+        let mut changed = view.answering_node.intersection(tally.unknown);
+
+        // A node that has accepted the acquire can reject the second round, which seals the fence.
+        let is_extension = matches!(event, Event::AtRisk { .. });
+        if !is_extension && view.attempt.has_sealed {
+            changed = changed.union(tally.accepted);
+        }
+
+        // Slow nodes may have answered since the attempt failed.
+        if view.backoff.is_waiting {
+            let decided = tally.accepted.union(tally.rejected);
+            let undecided = NodeSet::first(MAX_NODES).minus(decided);
+            changed = changed.union(undecided);
+        }
+        changed
+    }
+
     /// Checks that too few nodes answered an acquire that failed for lack of a quorum.
     fn check_quorum(&mut self, client: usize, now: TrueTime, tally: &Tally) {
         let view = &self.clients[client];
-        let others = view.limits.nodes - tally.unknown.union(view.session.denied).len();
+        let unavailable = tally.unknown.union(view.session.denied);
+        let voters = view.limits.nodes - unavailable.len();
 
         // A node that has accepted the lock may not have answered the seal.
-        if others >= view.limits.majority && !view.sealed {
+        if voters >= view.limits.majority && !view.attempt.has_sealed {
             self.violate(Invariant::Api, now, Some(client), || {
-                format!("c{client} gives up for want of a quorum, but {others} nodes can give one")
+                format!("c{client} gives up for want of a quorum, but {voters} nodes can give one")
             });
         }
     }
@@ -80,38 +98,57 @@ impl Checker {
         sightings: &[Option<Sighting>],
     ) {
         let majority = self.clients[client].limits.majority;
-        let seen = || sightings.iter().flatten();
-        let is_common = |owner: Option<Token>, remaining_ms| {
-            let is_same = |it: &&Sighting| {
-                it.owner == owner && it.remaining_ms.unwrap_or(u64::MAX) >= remaining_ms
+        if is_verdict_correct(verdict, sightings, majority) {
+            return;
+        }
+
+        let claim = match verdict {
+            Agreement::Free => "is free",
+            Agreement::Held { .. } => "is held",
+            Agreement::Undecided => "may be held or free",
+        };
+        self.violate(Invariant::Api, now, Some(client), || {
+            let owners = describe_owners(sightings);
+            format!("c{client} finds that the lock {claim}, but of its keys {owners}")
+        });
+    }
+}
+
+/// Whether `verdict` follows from `sightings`, which has `None` for a node that did not answer.
+fn is_verdict_correct(verdict: Agreement, sightings: &[Option<Sighting>], majority: usize) -> bool {
+    match verdict {
+        // A majority has no key.
+        Agreement::Free => with_owner(sightings, None).count() >= majority,
+
+        // A majority has the same key as `node`, for at least the reported time.
+        Agreement::Held { remaining, node } => {
+            let Some(Sighting { owner: Some(owner), .. }) = sightings[node.index()] else {
+                return false;
             };
-            seen().filter(is_same).count() >= majority
-        };
+            let reported_ms = remaining.map_or(u64::MAX, |left| left.as_millis() as u64);
+            let lasting_keys = with_owner(sightings, Some(owner))
+                .filter(|key| key.remaining_ms.is_none_or(|left_ms| left_ms >= reported_ms));
+            lasting_keys.count() >= majority
+        }
 
-        let (what, is_right) = match verdict {
-            Agreement::Free => ("is free", is_common(None, 0)),
-            Agreement::Held { remaining, node } => {
-                let owner = sightings[node.index()].and_then(|sighting| sighting.owner);
-                let remaining_ms = remaining.map_or(u64::MAX, |left| left.as_millis() as u64);
-                ("is held", owner.is_some() && is_common(owner, remaining_ms))
-            }
-            Agreement::Undecided => {
-                ("may be held or free", !seen().any(|sighting| is_common(sighting.owner, 0)))
-            }
-        };
-
-        if !is_right {
-            self.violate(Invariant::Api, now, Some(client), || {
-                let owners = describe_owners(sightings);
-                format!("c{client} finds that the lock {what}, but of its keys {owners}")
-            });
+        // No answer has a majority.
+        Agreement::Undecided => {
+            let mut answers = sightings.iter().flatten();
+            answers.all(|answer| with_owner(sightings, answer.owner).count() < majority)
         }
     }
 }
 
+fn with_owner(
+    sightings: &[Option<Sighting>],
+    owner: Option<Token>,
+) -> impl Iterator<Item = &Sighting> {
+    sightings.iter().flatten().filter(move |sighting| sighting.owner == owner)
+}
+
 /// Whether the reported votes are those that counted, except on the `ignored` nodes.
 fn votes_agree(reported: &Tally, counted: &Tally, ignored: NodeSet) -> bool {
-    let agree = |one: NodeSet, other: NodeSet| one.minus(ignored) == other.minus(ignored);
+    let agree = |left: NodeSet, right: NodeSet| left.minus(ignored) == right.minus(ignored);
     // An attempt can end before a node is late, so fewer nodes may be reported as silent.
     let wrongly_silent = reported.unknown.minus(ignored).minus(counted.unknown);
 
@@ -123,22 +160,27 @@ fn votes_agree(reported: &Tally, counted: &Tally, ignored: NodeSet) -> bool {
 
 /// Formats the key of each node that answered an inspection.
 fn describe_owners(sightings: &[Option<Sighting>]) -> String {
-    let describe = |(node, sighting): (usize, &Option<Sighting>)| {
-        let owner = sighting.as_ref()?.owner;
-        let owner = owner.map_or("none".into(), |owner| name(&owner).to_string());
-        Some(format!("n{node} had {owner}"))
-    };
-
-    let owners: Vec<_> = sightings.iter().enumerate().filter_map(describe).collect();
+    let mut owners = Vec::new();
+    for (node, sighting) in sightings.iter().enumerate() {
+        let Some(sighting) = sighting else { continue };
+        match sighting.owner {
+            Some(owner) => owners.push(format!("n{node} had {}", TokenName::of(&owner))),
+            None => owners.push(format!("n{node} had none")),
+        }
+    }
     owners.join(", ")
 }
 
 /// Formats the votes for a message.
 fn describe_votes(tally: &Tally) -> String {
     let Tally { accepted, rejected, unknown, .. } = tally;
-    let votes = [(accepted, "accepted"), (rejected, "rejected"), (unknown, "did not answer")];
-    let votes = votes.iter().flat_map(|(nodes, vote)| {
-        nodes.iter().map(move |node| format!("n{} {vote}", node.index()))
-    });
-    votes.collect::<Vec<_>>().join(", ")
+    let groups = [(accepted, "accepted"), (rejected, "rejected"), (unknown, "did not answer")];
+
+    let mut votes = Vec::new();
+    for (nodes, vote) in groups {
+        for node in nodes.iter() {
+            votes.push(format!("n{} {vote}", node.index()));
+        }
+    }
+    votes.join(", ")
 }

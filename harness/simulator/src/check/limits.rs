@@ -1,4 +1,7 @@
-//! The deadlines and counts that a client's operations must keep to.
+//! The deadlines and counts that the checker holds a simulated client to.
+//!
+//! They follow from the client's settings in the plan, its [`Shape`]. The arithmetic repeats that
+//! of the lock on purpose, so that a mistake in the lock does not hide itself.
 
 use redlatch_core::Retry;
 
@@ -8,6 +11,11 @@ use crate::plan::Shape;
 /// connection (R21).
 pub(super) const OVERTIME: u64 = 1_500_000_000;
 
+/// The tolerance for times that the lock has rounded to milliseconds.
+pub(super) const ROUNDING_SLACK: u64 = NANOS_PER_MILLI;
+
+/// The number of node timeouts within which a release has to end.
+const RELEASE_TIMEOUTS: u64 = 2;
 const NANOS_PER_MILLI: u64 = 1_000_000;
 const PARTS_PER_MILLION: u128 = 1_000_000;
 /// The part of the margin for drift that does not grow with the ttl.
@@ -28,12 +36,13 @@ pub(super) struct Limits {
     /// The longest wait between two attempts.
     pub(super) max_delay: u64,
     pub(super) max_attempts: u32,
+    /// How long an acquire may retry; `u64::MAX` for no limit.
     pub(super) wait: u64,
     /// Whether the application has asked for one attempt.
     pub(super) tries_once: bool,
     pub(super) node_timeout: u64,
-    /// How long a release may take.
-    pub(super) release: u64,
+    pub(super) max_release_time: u64,
+    /// How long the client renews a lock; `u64::MAX` if it does not renew.
     pub(super) max_hold: u64,
     /// The number of nodes that the client uses, starting from node 0.
     pub(super) nodes: usize,
@@ -68,7 +77,7 @@ impl Limits {
             wait: shape.retries.wait_ms.map_or(u64::MAX, nanos),
             tries_once: shape.retries.max_attempts == 1 || shape.retries.wait_ms == Some(0),
             node_timeout,
-            release: node_timeout * 2 + overtime,
+            max_release_time: node_timeout * RELEASE_TIMEOUTS + overtime,
             max_hold: shape.renewal_ms.map_or(u64::MAX, nanos),
             nodes: shape.nodes.into(),
             majority: shape.majority(),

@@ -4,32 +4,42 @@
 //! nothing of how the lock works inside. Of `redlatch_core` it uses plain data (tokens, leases,
 //! events), and its arithmetic is its own. Whether an [`Invariant`] is checked depends on what it
 //! assumes and on what the plan breaks ([`Invariant::holds_under`]).
+//!
+//! The simulator calls the checker after each step, and the checker keeps the first violation. Each
+//! submodule adds the methods for one group of invariants.
 
+mod attempt;
 mod belief;
+mod cleanup;
 mod coverage;
+mod deadline;
 mod explanation;
 mod fences;
 mod limits;
+mod observe;
 mod operation;
+mod promises;
 mod session;
 
 use std::fmt;
 
-use redlatch_core::{Lease, Token};
+use redlatch_core::{Lease, NodeSet, Token};
 
 pub use crate::invariant::{Assumption, Invariant, Invariants};
 pub use coverage::{Coverage, Situation};
 
-use crate::clock::TrueTime;
-use crate::history::TokenName;
+use crate::clock::{MICROSECOND, TrueTime};
 use crate::judge::{Broken, Fences, Grant};
-use crate::plan::{MAX_NODES, Plan, ResourceMode};
+use crate::plan::{Plan, ResourceMode};
+use attempt::{Attempt, Backoff};
 pub(crate) use belief::first_time;
+use cleanup::Cleanup;
 pub(crate) use explanation::Sighting;
+use fences::AcceptedFence;
 pub(crate) use fences::Accessed;
 use limits::Limits;
+pub(crate) use observe::{Answer, Handled};
 use operation::Operation;
-pub(crate) use operation::{Answer, Handled};
 use session::SessionView;
 
 /// The checker's view of the nodes.
@@ -66,7 +76,7 @@ pub struct Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} at {}: {}", self.invariant, ms(self.time), self.story)
+        write!(f, "{} at {}: {}", self.invariant, format_ms(self.time), self.story)
     }
 }
 
@@ -74,6 +84,7 @@ impl fmt::Display for Violation {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Belief {
     pub(crate) token: Token,
+    /// The fencing token; 0 for none.
     pub(crate) fence: u64,
     /// The end of the lease, in nanoseconds on the client's clock.
     pub(crate) valid_until: u64,
@@ -90,31 +101,24 @@ struct ClientView {
     belief: Option<Belief>,
     /// The grant with the largest fence when the acquire began; `None` if no grant constrains it.
     floor: Option<Grant>,
-    /// The token of the latest attempt, to which `promises` and `rejected` refer; `None` until the
-    /// process has made an attempt.
-    promised_to: Option<Token>,
     /// The number of the latest acquire.
     acquire: u32,
-    /// Until when each node has promised to keep the key, on the client's clock.
-    promises: [u64; MAX_NODES],
-    /// When each node last reported that the key is gone, on the client's clock; 0 for never.
-    rejected: [u64; MAX_NODES],
-    /// The time after which this attempt need not wait for all nodes, because one of them has not
-    /// accepted it or is late.
-    incomplete_at: u64,
-    /// Whether the client has sent a seal in the latest attempt.
-    sealed: bool,
-    /// The earliest time of the next attempt, unless a notification triggers it; 0 if there is no
-    /// next attempt.
-    earliest: u64,
-    /// Whether a notification triggered the latest attempt.
-    was_notified: bool,
-    /// Whether the current input is a notification.
-    is_notified: bool,
-    /// When the client last joined a queue as a poller, or peeked; `None` if it has done neither
-    /// since its latest attempt.
-    polled_at: Option<u64>,
+    /// The latest attempt.
+    attempt: Attempt,
+    backoff: Backoff,
+    cleanup: Cleanup,
     session: SessionView,
+    /// Whether the current input is a notification.
+    is_handling_notification: bool,
+    /// The node whose answer is the current input; empty for any other input.
+    answering_node: NodeSet,
+}
+
+impl ClientView {
+    /// Returns the lease of `resource` on which the client relies `now`.
+    fn valid_belief(&self, resource: usize, now: TrueTime) -> Option<Belief> {
+        self.belief.filter(|belief| self.resource == resource && now < belief.ends)
+    }
 }
 
 /// Checks the invariants of one run, and records its coverage.
@@ -126,11 +130,12 @@ pub struct Checker {
     clients: Vec<ClientView>,
     /// The granted fences of each resource, with `latest_wall` as the time of each grant.
     fences: Vec<Fences>,
-    /// For each resource, the largest fence that it accepted, and the token of that access.
-    accepted: Vec<Option<(u64, Token)>>,
+    /// For each resource, the largest fence that it has accepted from a writer.
+    accepted: Vec<Option<AcceptedFence>>,
     /// Whether nodes keep fence numbers for as long as they have to.
     keeps_fences: bool,
-    /// When a node first goes back to older data, if the restart guard is too short for readers.
+    /// When a node may first restart with older data, and vote too soon for the fences of readers
+    /// to stay in order; `None` if that cannot happen.
     rollback: Option<TrueTime>,
     /// For each resource, whether readers that overlap must have the same fence.
     shares_fences: Vec<bool>,
@@ -141,24 +146,24 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// Creates a checker for the invariants in `asked` whose assumptions hold under `plan`. Clients
-    /// that have to connect may fail before they send anything.
-    pub(crate) fn new(plan: &Plan, asked: Invariants, must_connect: bool) -> Self {
+    /// Creates a checker for those `invariants` whose assumptions hold under `plan`. Clients that
+    /// have to connect may fail before they send anything.
+    pub(crate) fn new(plan: &Plan, invariants: Invariants, must_connect: bool) -> Self {
         let resources = usize::from(plan.shape.resources);
-        let client = |client| ClientView {
+        let new_view = |client| ClientView {
             resource: client % resources,
             limits: Limits::of(&plan.shape.of_client(client), must_connect),
             ..ClientView::default()
         };
 
         Self {
-            checked: asked.under(plan),
+            checked: invariants.under(plan),
             mode: plan.shape.resource,
-            clients: (0..plan.shape.clients.into()).map(client).collect(),
+            clients: (0..plan.shape.clients.into()).map(new_view).collect(),
             fences: (0..resources).map(Fences::new).collect(),
             accepted: vec![None; resources],
             keeps_fences: plan.keeps_fences(),
-            rollback: plan.first_unguarded_rollback_us().map(|at_us| at_us.saturating_mul(1_000)),
+            rollback: plan.first_unguarded_rollback_us().map(|us| us.saturating_mul(MICROSECOND)),
             shares_fences: vec![plan.has_one_list() && !plan.forgets_fences(); resources],
             latest_wall: 0,
             coverage: Coverage::default(),
@@ -170,6 +175,7 @@ impl Checker {
         self.coverage
     }
 
+    /// Records that the run has reached `situation`.
     pub(crate) const fn cover(&mut self, situation: Situation) {
         self.coverage.insert(situation);
     }
@@ -190,13 +196,14 @@ impl Checker {
         self.clients[client].belief.as_ref()
     }
 
+    /// Records the violations that a rule of `judge` has found.
     fn report(&mut self, time: TrueTime, client: usize, broken: impl IntoIterator<Item = Broken>) {
         for Broken { invariant, story } in broken {
             self.violate(invariant, time, Some(client), || story);
         }
     }
 
-    /// Records a violation, unless there already is one.
+    /// Records a violation, unless the invariant is not checked, or there already is one.
     pub(crate) fn violate(
         &mut self,
         invariant: Invariant,
@@ -210,16 +217,13 @@ impl Checker {
     }
 }
 
-fn name(token: &Token) -> TokenName {
-    TokenName::of(token)
-}
-
+/// Returns the fencing token of `lease`; 0 for none.
 fn fence_of(lease: &Lease) -> u64 {
     lease.fence.map_or(0, redlatch_core::Fence::get)
 }
 
 /// Formats nanoseconds as milliseconds with three decimals.
-fn ms(nanos: u64) -> String {
+fn format_ms(nanos: u64) -> String {
     let micros = nanos / 1_000;
     format!("{}.{:03} ms", micros / 1_000, micros % 1_000)
 }

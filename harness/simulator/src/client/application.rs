@@ -1,4 +1,8 @@
-//! The simulated application, which holds one lock at a time and follows the simulator's inputs.
+//! The application that uses the real Rust client in the simulator, for one lock at a time.
+//!
+//! The simulator expects a state machine that takes inputs and reports [`Event`]s, but the client
+//! has async methods and a [`Guard`]. `Application` starts a call for each input, polls it, and
+//! reports its result as an event.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,6 +14,7 @@ use redlatch_core::{Cause, Event, Fence, Instant, Lease, Loss, NodeSet, Released
 
 use super::connection::{BYSTANDER, Connections};
 use super::machine::Machine;
+use super::variation::ReleaseStyle;
 use super::{Bug, Command};
 use crate::system::Outbox;
 
@@ -34,11 +39,12 @@ pub(super) fn release_bystanders(redlatch: &Redlatch, wall: Duration, options: &
     }
 }
 
+/// A pending call of one of the client's async methods.
 type Call<T> = Pin<Box<dyn Future<Output = T>>>;
 
 #[derive(Default)]
 pub(super) struct Application {
-    doing: Doing,
+    state: State,
     /// The token of the latest grant.
     token: Option<Token>,
     bug: Option<Bug>,
@@ -50,21 +56,22 @@ pub(super) struct Application {
 }
 
 #[derive(Default)]
-enum Doing {
+enum State {
     #[default]
-    Nothing,
+    Idle,
     Acquiring {
-        guard: Call<Result<Guard, Error>>,
+        call: Call<Result<Guard, Error>>,
         /// Whether the acquire has already failed, and the client is only looking up the holder.
         has_failed: bool,
     },
     Holding {
         guard: Arc<Guard>,
+        /// Finishes when the lock is lost.
         lost: Call<Loss>,
-        extended: Option<Call<Result<(), Error>>>,
+        extension: Option<Call<Result<(), Error>>>,
     },
     Releasing {
-        released: Call<Result<(), Error>>,
+        call: Call<Result<(), Error>>,
         lease: Lease,
     },
 }
@@ -75,48 +82,50 @@ impl Application {
     }
 
     pub(super) fn acquire(&mut self, redlatch: Redlatch, options: Options) {
-        let guard = Box::pin(async move { redlatch.acquire(RESOURCE, options).await });
-        self.doing = Doing::Acquiring { guard, has_failed: false };
+        let call = Box::pin(async move { redlatch.acquire(RESOURCE, options).await });
+        self.state = State::Acquiring { call, has_failed: false };
     }
 
     pub(super) fn extend(&mut self) {
-        if let Doing::Holding { guard, extended, .. } = &mut self.doing {
+        if let State::Holding { guard, extension, .. } = &mut self.state {
             let guard = guard.clone();
-            *extended = Some(Box::pin(async move { guard.extend().await }));
+            *extension = Some(Box::pin(async move { guard.extend().await }));
         }
     }
 
-    /// Releases the lock, explicitly or by dropping its guard, or cancels the acquire.
-    pub(super) fn release(&mut self, now: Instant, luck: u64, out: &mut Outbox<Command>) {
+    /// Releases the lock, or cancels the acquire.
+    pub(super) fn release(&mut self, now: Instant, style: ReleaseStyle, out: &mut Outbox<Command>) {
         let lease = self.lease(now);
-        match std::mem::take(&mut self.doing) {
-            Doing::Acquiring { guard, has_failed } => {
+        match std::mem::take(&mut self.state) {
+            State::Acquiring { call, has_failed } => {
+                // Dropping the future cancels the acquire.
                 if self.bug == Some(Bug::ForgottenRelease) {
-                    self.forgotten.push(guard);
+                    self.forgotten.push(call);
                 } else {
-                    drop(guard);
+                    drop(call);
                 }
+
                 if !has_failed {
                     out.tell(Event::Failed { cause: Cause::Cancelled, tally: NO_TALLY });
                 }
             }
-            Doing::Holding { guard, lost, extended } => {
+            State::Holding { guard, lost, extension } => {
+                // A pending extension has the only other reference to the guard.
                 drop(lost);
-                drop(extended);
+                drop(extension);
+                let guard = Arc::into_inner(guard);
 
-                let is_explicit = luck.is_multiple_of(2);
-                match (Arc::into_inner(guard), lease) {
-                    (Some(guard), Some(lease)) if is_explicit => {
-                        let released = Box::pin(guard.release());
-                        self.doing = Doing::Releasing { released, lease };
+                match (style, guard, lease) {
+                    (ReleaseStyle::Explicit, Some(guard), Some(lease)) => {
+                        self.state = State::Releasing { call: Box::pin(guard.release()), lease };
                     }
-                    (guard, _) => {
+                    (_, guard, _) => {
                         drop(guard);
                         out.tell(Event::Released(Released::Confirmed));
                     }
                 }
             }
-            other @ (Doing::Nothing | Doing::Releasing { .. }) => self.doing = other,
+            unchanged @ (State::Idle | State::Releasing { .. }) => self.state = unchanged,
         }
     }
 
@@ -134,41 +143,85 @@ impl Application {
         }
 
         let lease = self.lease(now);
-        match &mut self.doing {
-            Doing::Nothing => return false,
-            Doing::Acquiring { guard, has_failed } => {
-                let Poll::Ready(result) = guard.as_mut().poll(cx) else { return false };
-                if result.is_err() && !*has_failed {
+        match self.state {
+            State::Idle => false,
+            State::Acquiring { .. } => self.poll_acquire(cx, now, out),
+            State::Holding { .. } => {
+                self.poll_loss(cx, now, lease, out) || self.poll_extension(cx, lease, out)
+            }
+            State::Releasing { .. } => self.poll_release(cx, now, out),
+        }
+    }
+
+    fn poll_acquire(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: Instant,
+        out: &mut Outbox<Command>,
+    ) -> bool {
+        let State::Acquiring { call, has_failed } = &mut self.state else { return false };
+        let Poll::Ready(result) = call.as_mut().poll(cx) else { return false };
+
+        match result {
+            Ok(guard) => self.hold(guard, now, out),
+            Err(_) => {
+                // Usually `observe` has reported the failure already, with its real cause.
+                if !*has_failed {
                     out.tell(Event::Failed { cause: Cause::NoQuorum, tally: NO_TALLY });
                 }
-
-                match result {
-                    Ok(guard) => self.hold(guard, now, out),
-                    Err(_) => self.doing = Doing::Nothing,
-                }
-            }
-            Doing::Holding { lost, extended, .. } => {
-                if let Poll::Ready(loss) = lost.as_mut().poll(cx) {
-                    if let Some(lease) = lease.or_else(|| self.expired(now)) {
-                        out.tell(Event::Lost { lease, loss });
-                    }
-                    self.doing = Doing::Nothing;
-                    return true;
-                }
-
-                let Some(extension) = extended else { return false };
-                let Poll::Ready(result) = extension.as_mut().poll(cx) else { return false };
-                *extended = None;
-                if let Some(event) = lease.and_then(|lease| extension_event(&result, lease)) {
-                    out.tell(event);
-                }
-            }
-            Doing::Releasing { released, lease } => {
-                let Poll::Ready(result) = released.as_mut().poll(cx) else { return false };
-                out.tell(release_event(&result, *lease, now));
-                self.doing = Doing::Nothing;
+                self.state = State::Idle;
             }
         }
+        true
+    }
+
+    fn poll_loss(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: Instant,
+        lease: Option<Lease>,
+        out: &mut Outbox<Command>,
+    ) -> bool {
+        let State::Holding { lost, .. } = &mut self.state else { return false };
+        let Poll::Ready(loss) = lost.as_mut().poll(cx) else { return false };
+
+        if let Some(lease) = lease.or_else(|| self.expired_lease(now)) {
+            out.tell(Event::Lost { lease, loss });
+        }
+        self.state = State::Idle;
+        true
+    }
+
+    fn poll_extension(
+        &mut self,
+        cx: &mut Context<'_>,
+        lease: Option<Lease>,
+        out: &mut Outbox<Command>,
+    ) -> bool {
+        let State::Holding { extension, .. } = &mut self.state else { return false };
+        let Some(call) = extension else { return false };
+        let Poll::Ready(result) = call.as_mut().poll(cx) else { return false };
+        *extension = None;
+
+        if let Some(lease) = lease
+            && let Some(event) = extension_event(&result, lease)
+        {
+            out.tell(event);
+        }
+        true
+    }
+
+    fn poll_release(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: Instant,
+        out: &mut Outbox<Command>,
+    ) -> bool {
+        let State::Releasing { call, lease } = &mut self.state else { return false };
+        let Poll::Ready(result) = call.as_mut().poll(cx) else { return false };
+
+        out.tell(release_event(&result, *lease, now));
+        self.state = State::Idle;
         true
     }
 
@@ -180,7 +233,7 @@ impl Application {
         connections: &Connections,
         out: &mut Outbox<Command>,
     ) {
-        match (event, &mut self.doing) {
+        match (event, &mut self.state) {
             (Event::Granted(lease), _) => {
                 self.token = connections.tokens.translate(&lease.token);
                 self.renewed_until = None;
@@ -190,13 +243,13 @@ impl Application {
             }
             // Completing the subscription can start the next attempt early. Report a cause after
             // which the checker allows that.
-            (Event::Retrying { at, tally, .. }, Doing::Acquiring { .. })
+            (Event::Retrying { at, tally, .. }, State::Acquiring { .. })
                 if !connections.is_subscribed() =>
             {
                 out.tell(Event::Retrying { at, cause: Cause::NoQuorum, tally });
             }
-            (Event::Retrying { .. }, Doing::Acquiring { .. }) => out.tell(event),
-            (Event::Failed { .. }, Doing::Acquiring { has_failed, .. }) => {
+            (Event::Retrying { .. }, State::Acquiring { .. }) => out.tell(event),
+            (Event::Failed { .. }, State::Acquiring { has_failed, .. }) => {
                 *has_failed = true;
                 out.tell(event);
             }
@@ -206,7 +259,7 @@ impl Application {
 
     fn hold(&mut self, guard: Guard, now: Instant, out: &mut Outbox<Command>) {
         let lost = Box::pin(guard.lost());
-        self.doing = Doing::Holding { guard: Arc::new(guard), lost, extended: None };
+        self.state = State::Holding { guard: Arc::new(guard), lost, extension: None };
 
         if let Some(lease) = self.lease(now) {
             out.tell(Event::Granted(lease));
@@ -215,21 +268,25 @@ impl Application {
 
     /// Returns the lease according to the guard.
     pub(super) fn lease(&self, now: Instant) -> Option<Lease> {
-        let Doing::Holding { guard, .. } = &self.doing else { return None };
+        let State::Holding { guard, .. } = &self.state else { return None };
         let remaining = guard.remaining();
-        let token = self.token.filter(|_| !remaining.is_zero())?;
+        if remaining.is_zero() {
+            return None;
+        }
 
+        let token = self.token?;
         let fence = guard.fence().and_then(Fence::new);
         let valid_until = self.renewed_until.unwrap_or(now.saturating_add(remaining));
         Some(Lease { token, fence, valid_until })
     }
 
-    fn expired(&self, now: Instant) -> Option<Lease> {
+    /// Returns a lease for the event of a loss, when the guard no longer reports one.
+    fn expired_lease(&self, now: Instant) -> Option<Lease> {
         Some(Lease { token: self.token?, fence: None, valid_until: now })
     }
 
     pub(super) const fn is_idle(&self) -> bool {
-        matches!(self.doing, Doing::Nothing)
+        matches!(self.state, State::Idle)
     }
 }
 

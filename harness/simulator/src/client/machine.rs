@@ -20,7 +20,9 @@ const MAX_READS: u32 = 100_000;
 
 /// The simulated machine of a client.
 #[derive(Clone, Default)]
-pub(super) struct Machine(Arc<Mutex<State>>);
+pub(super) struct Machine {
+    state: Arc<Mutex<State>>,
+}
 
 #[derive(Default)]
 struct State {
@@ -30,13 +32,17 @@ struct State {
     wall: Duration,
     random: u64,
     timers: BTreeMap<TimerId, Waker>,
-    last_timer: u64,
-    opened: Vec<Connection>,
+    last_timer_serial: u64,
+    opened: Vec<ServerEnd>,
     events: Vec<Event>,
 }
 
-/// A timer's deadline, and a serial number that makes the id unique.
-type TimerId = (Instant, u64);
+/// Identifies a timer, and sorts timers in the order in which they fire.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct TimerId {
+    deadline: Instant,
+    serial: u64,
+}
 
 impl Machine {
     /// Calls `f`. Until it returns, clients on this thread run on this machine.
@@ -46,12 +52,12 @@ impl Machine {
 
     /// Sets the clock that measures validity, and the wall clock. Ends the timers that are due.
     pub(super) fn set_time(&self, now: Instant, wall: Duration) {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         state.now = now;
         state.reads = 0;
         state.wall = wall;
 
-        let later = state.timers.split_off(&(now, u64::MAX));
+        let later = state.timers.split_off(&TimerId { deadline: now, serial: u64::MAX });
         let due = std::mem::replace(&mut state.timers, later);
         drop(state);
         due.into_values().for_each(Waker::wake);
@@ -59,35 +65,35 @@ impl Machine {
 
     /// Returns when the next timer ends.
     pub(super) fn next_timer(&self) -> Option<Instant> {
-        lock(&self.0).timers.first_key_value().map(|((at, _), _)| *at)
+        lock(&self.state).timers.keys().next().map(|id| id.deadline)
     }
 
     /// Sets the value that the random number generator returns.
     pub(super) fn set_random(&self, random: u64) {
-        lock(&self.0).random = random;
+        lock(&self.state).random = random;
     }
 
     /// Returns the connections that clients have opened since the last call.
-    pub(super) fn take_opened(&self) -> Vec<Connection> {
-        std::mem::take(&mut lock(&self.0).opened)
+    pub(super) fn take_opened(&self) -> Vec<ServerEnd> {
+        std::mem::take(&mut lock(&self.state).opened)
     }
 
     /// Returns what the state machines of locks have reported since the last call.
     pub(super) fn take_events(&self) -> Vec<Event> {
-        std::mem::take(&mut lock(&self.0).events)
+        std::mem::take(&mut lock(&self.state).events)
     }
 }
 
 impl Environment for Machine {
     fn now(&self) -> Instant {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         state.reads += 1;
         assert!(state.reads < MAX_READS, "the client waits in a busy loop");
         state.now
     }
 
     fn wall(&self) -> Duration {
-        lock(&self.0).wall
+        lock(&self.state).wall
     }
 
     fn sleep(&self, duration: Duration) -> Sleep {
@@ -96,16 +102,18 @@ impl Environment for Machine {
 
     fn connect(&self, address: &str) -> Option<Arc<dyn Stream>> {
         let pipe = Arc::new(Mutex::new(Pipe { room: usize::MAX, ..Pipe::default() }));
-        lock(&self.0).opened.push(Connection { address: address.to_owned(), pipe: pipe.clone() });
-        Some(Arc::new(ClientEnd(pipe)))
+        lock(&self.state)
+            .opened
+            .push(ServerEnd { address: address.to_owned(), pipe: pipe.clone() });
+        Some(Arc::new(ClientEnd { pipe }))
     }
 
     fn random(&self) -> io::Result<u64> {
-        Ok(lock(&self.0).random)
+        Ok(lock(&self.state).random)
     }
 
     fn observe(&self, event: &Event) {
-        lock(&self.0).events.push(*event);
+        lock(&self.state).events.push(*event);
     }
 }
 
@@ -125,14 +133,14 @@ impl Future for Timer {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let machine = self.machine.clone();
-        let mut state = lock(&machine.0);
+        let mut state = lock(&machine.state);
         if state.now >= self.at {
             return Poll::Ready(());
         }
 
         let id = self.id.unwrap_or_else(|| {
-            state.last_timer += 1;
-            (self.at, state.last_timer)
+            state.last_timer_serial += 1;
+            TimerId { deadline: self.at, serial: state.last_timer_serial }
         });
         self.id = Some(id);
         state.timers.insert(id, cx.waker().clone());
@@ -143,17 +151,18 @@ impl Future for Timer {
 impl Drop for Timer {
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            lock(&self.machine.0).timers.remove(&id);
+            lock(&self.machine.state).timers.remove(&id);
         }
     }
 }
 
 /// The server's end of a connection.
-pub(super) struct Connection {
+pub(super) struct ServerEnd {
     address: String,
     pipe: Arc<Mutex<Pipe>>,
 }
 
+/// The buffers that both ends of a connection share.
 #[derive(Default)]
 struct Pipe {
     to_server: Vec<u8>,
@@ -165,7 +174,7 @@ struct Pipe {
     writer: Option<Waker>,
 }
 
-impl Connection {
+impl ServerEnd {
     /// The address that the client connected to, as `HOST:PORT`.
     pub(super) fn address(&self) -> &str {
         &self.address
@@ -196,7 +205,7 @@ impl Connection {
     }
 }
 
-impl Drop for Connection {
+impl Drop for ServerEnd {
     fn drop(&mut self) {
         let mut pipe = lock(&self.pipe);
         pipe.is_closed = true;
@@ -206,11 +215,14 @@ impl Drop for Connection {
     }
 }
 
-struct ClientEnd(Arc<Mutex<Pipe>>);
+/// The client's end of a connection.
+struct ClientEnd {
+    pipe: Arc<Mutex<Pipe>>,
+}
 
 impl Stream for ClientEnd {
     fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut pipe = lock(&self.0);
+        let mut pipe = lock(&self.pipe);
         let len = buffer.len().min(pipe.to_client.len());
         if len == 0 && !pipe.is_closed {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -222,7 +234,7 @@ impl Stream for ClientEnd {
     }
 
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
-        let mut pipe = lock(&self.0);
+        let mut pipe = lock(&self.pipe);
         if pipe.is_closed {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
@@ -237,7 +249,7 @@ impl Stream for ClientEnd {
     }
 
     fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut pipe = lock(&self.0);
+        let mut pipe = lock(&self.pipe);
         if pipe.is_closed || !pipe.to_client.is_empty() {
             return Poll::Ready(Ok(()));
         }
@@ -246,7 +258,7 @@ impl Stream for ClientEnd {
     }
 
     fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut pipe = lock(&self.0);
+        let mut pipe = lock(&self.pipe);
         if pipe.is_closed || pipe.room > 0 {
             return Poll::Ready(Ok(()));
         }

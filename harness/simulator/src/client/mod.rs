@@ -17,9 +17,11 @@
 
 mod application;
 mod connection;
+mod encoding;
 mod machine;
 mod process;
 mod tokens;
+mod variation;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -35,7 +37,6 @@ use self::application::release_bystanders;
 use self::connection::Connections;
 use self::machine::Machine;
 use self::process::Process;
-use self::tokens::luck;
 use crate::clock::MICROSECOND;
 use crate::history::Asked;
 use crate::plan::Plan;
@@ -92,7 +93,7 @@ impl System for Native {
     }
 }
 
-/// A command on a connection.
+/// A Redis command of the client, as it travels to a simulated node and back with the reply.
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct Command {
@@ -110,6 +111,7 @@ pub struct Command {
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {
+    /// A script that acts on the lock.
     Lock(Op),
     /// A command that changes no lock, such as a login or a subscription. The token only identifies
     /// the client's latest acquire.
@@ -204,7 +206,7 @@ pub struct NativeClient {
     /// The latest time that its clock has shown. The client reads a clock that never goes back.
     now: Instant,
     /// How far the wall clock is ahead of the monotonic clock, in microseconds.
-    wall_ahead: u64,
+    wall_ahead_us: u64,
     /// `None` when the process has ended.
     process: Option<Process>,
     connections: Connections,
@@ -220,7 +222,7 @@ impl NativeClient {
         Self {
             machine,
             now: Instant::ZERO,
-            wall_ahead: 0,
+            wall_ahead_us: 0,
             process: Some(process),
             connections: Connections::new(config.quorum().majority(), bug),
             lease: None,
@@ -228,7 +230,8 @@ impl NativeClient {
         }
     }
 
-    /// Sets the wall clock to the time that an acquire carries.
+    /// Sets the wall clock from an acquire. The simulator does not pass that clock itself, but the
+    /// proposed fence and the queue position are both timestamps of it.
     fn adjust_wall_clock(&mut self, input: &Input<Command>) {
         let Input::Acquire { proposal, position, .. } = input else { return };
         let wall_us = match (proposal, position) {
@@ -236,23 +239,34 @@ impl NativeClient {
             (None, Some(position)) => position.as_millis() * 1_000,
             (None, None) => return,
         };
-        self.wall_ahead = wall_us.saturating_sub(self.now.as_nanos() / MICROSECOND);
+        self.wall_ahead_us = wall_us.saturating_sub(self.now.as_nanos() / MICROSECOND);
     }
 
-    /// Whether the commands for `input` should travel in a batch. One call in eight does.
+    /// Whether the commands for `input` should be sent in a batch with other commands.
     fn is_batched(&self, input: &Input<Command>) -> bool {
         match input {
-            Input::Acquire { nonce, .. } => luck(nonce) % 8 == 2,
+            Input::Acquire { nonce, .. } => variation::batches_acquire(nonce),
             Input::Extend | Input::Release => {
-                // An even and an odd value, because the lowest bit decides how a lock is released.
                 let latest = self.connections.tokens.latest();
-                latest.is_some_and(|nonce| matches!(luck(&nonce) % 16, 4 | 5))
+                latest.is_some_and(|nonce| variation::batches_extend_and_release(&nonce))
             }
             Input::Reply { .. } | Input::Notification { .. } | Input::Timeout => false,
         }
     }
 
-    fn take_input(
+    /// Runs the process and forwards its commands, until no full socket holds it up.
+    fn run_until_idle(&mut self, now: Instant, process: &mut Process, out: &mut Outbox<Command>) {
+        loop {
+            process.run(now, &self.machine, &self.connections, out);
+            let can_send_more = self.connections.receive(now, &self.machine, out);
+            if !can_send_more {
+                return;
+            }
+        }
+    }
+
+    /// Turns `input` into a call of the application, or into bytes on a connection.
+    fn deliver_input(
         &mut self,
         now: Instant,
         input: Input<Command>,
@@ -276,8 +290,8 @@ impl NativeClient {
             }
             Input::Extend => process.application.extend(),
             Input::Release => {
-                let luck = self.connections.tokens.latest().map_or(0, |nonce| luck(&nonce));
-                process.application.release(now, luck, out);
+                let nonce = self.connections.tokens.latest().unwrap_or_default();
+                process.application.release(now, variation::release_style(&nonce), out);
             }
             Input::Reply { request, reply, .. } => self.connections.answer(&request, &reply),
             Input::Notification { node, nonce } => self.connections.notify(node, &nonce),
@@ -316,18 +330,11 @@ impl Client for NativeClient {
         let machine = self.machine.clone();
         machine.enter(|| {
             let since_origin = now.saturating_duration_since(Instant::ZERO);
-            machine.set_time(now, since_origin + Duration::from_micros(self.wall_ahead));
+            machine.set_time(now, since_origin + Duration::from_micros(self.wall_ahead_us));
             self.connections.close_idle(now);
 
-            self.take_input(now, input, &mut process, out);
-            loop {
-                process.run(now, &machine, &self.connections, out);
-                let can_send_more = self.connections.receive(now, &machine, out);
-                if !can_send_more {
-                    break;
-                }
-            }
-
+            self.deliver_input(now, input, &mut process, out);
+            self.run_until_idle(now, &mut process, out);
             self.lease = process.application.lease(now);
         });
         self.process = Some(process);
@@ -350,8 +357,8 @@ impl Client for NativeClient {
     }
 
     fn is_quiet(&self) -> bool {
-        let is_quiet = |process: &Process| process.redlatch.is_idle();
-        self.is_idle() && self.process.as_ref().is_none_or(is_quiet)
+        let Some(process) = &self.process else { return true };
+        process.application.is_idle() && process.redlatch.is_idle()
     }
 }
 

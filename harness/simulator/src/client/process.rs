@@ -1,4 +1,7 @@
-//! The process of a client: its runtime, and the application on it.
+//! The process of a simulated client: a tokio runtime, the real client, and an application.
+//!
+//! Simulated time stands still while a client works. So after each input, the simulator runs the
+//! runtime until all its tasks wait. Tokio shows that moment by *parking* its thread.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,20 +18,21 @@ use super::machine::Machine;
 use super::{Bug, Command};
 use crate::system::Outbox;
 
-/// State that ends with the process. The runtime is dropped after the fields with tasks on it.
+/// The state that a crash destroys. The order of the fields matters: the runtime is dropped after
+/// those that have tasks on it.
 pub(super) struct Process {
     pub(super) application: Application,
     pub(super) redlatch: Redlatch,
     runtime: Runtime,
-    parked: Arc<Parked>,
+    idle_detector: Arc<IdleDetector>,
 }
 
 impl Process {
     pub(super) fn start(config: &Config, bug: Option<Bug>) -> Self {
-        let parked = Arc::new(Parked::default());
-        let on_park = parked.clone();
+        let idle_detector = Arc::new(IdleDetector::default());
+        let park_hook = idle_detector.clone();
         let runtime = tokio::runtime::Builder::new_current_thread()
-            .on_thread_park(move || on_park.park())
+            .on_thread_park(move || park_hook.on_park())
             .build()
             .expect("a runtime without a driver needs nothing of the system");
 
@@ -43,7 +47,12 @@ impl Process {
             .build()
             .expect("the settings are valid");
 
-        Self { application: Application::new(bug, config.validity()), redlatch, runtime, parked }
+        Self {
+            application: Application::new(bug, config.validity()),
+            redlatch,
+            runtime,
+            idle_detector,
+        }
     }
 
     /// Runs all tasks until each waits for something.
@@ -54,19 +63,20 @@ impl Process {
         connections: &Connections,
         out: &mut Outbox<Command>,
     ) {
-        let Self { application, runtime, parked, .. } = self;
+        let Self { application, runtime, idle_detector, .. } = self;
         runtime.block_on(poll_fn(|cx| {
-            let mut has_changed = false;
+            let mut has_finished_call = false;
             while application.poll(cx, now, machine, connections, out) {
-                has_changed = true;
+                has_finished_call = true;
             }
 
-            let was_parked = parked.is_parked.swap(false, Ordering::Relaxed);
-            if was_parked && !has_changed {
+            // A call that has finished may have given the client's tasks new work.
+            let was_idle = idle_detector.take_has_parked();
+            if was_idle && !has_finished_call {
                 return Poll::Ready(());
             }
 
-            *parked.waker.lock().unwrap_or_else(PoisonError::into_inner) = Some(cx.waker().clone());
+            idle_detector.wake_on_park(cx.waker());
             Poll::Pending
         }));
     }
@@ -74,14 +84,24 @@ impl Process {
 
 /// Detects when a runtime becomes idle.
 #[derive(Default)]
-struct Parked {
-    is_parked: AtomicBool,
+struct IdleDetector {
+    has_parked: AtomicBool,
     waker: Mutex<Option<Waker>>,
 }
 
-impl Parked {
-    fn park(&self) {
-        self.is_parked.store(true, Ordering::Relaxed);
+impl IdleDetector {
+    /// Returns whether the runtime has parked since the last call.
+    fn take_has_parked(&self) -> bool {
+        self.has_parked.swap(false, Ordering::Relaxed)
+    }
+
+    fn wake_on_park(&self, waker: &Waker) {
+        *self.waker.lock().unwrap_or_else(PoisonError::into_inner) = Some(waker.clone());
+    }
+
+    /// Wakes `Process::run` when the runtime is about to park, so that the thread never sleeps.
+    fn on_park(&self) {
+        self.has_parked.store(true, Ordering::Relaxed);
         let waker = self.waker.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(waker) = waker {
             waker.wake();

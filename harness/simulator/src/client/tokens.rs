@@ -1,12 +1,18 @@
 //! Translates between the tokens of the client and those of the harness.
+//!
+//! A token consists of a *nonce*, which is unique to an acquire, and the number of an attempt. The
+//! checker needs the simulator's nonces, but the real client makes its own from a random number.
+//! So the harness hides the index of the acquire in that number, and finds it again in each token
+//! that the client sends.
 
 use redlatch_core::{Op, Token};
 use redlatch_node::Nonce;
 
+use super::variation::random_bits;
 use crate::dice::mix;
 
 /// How many of the upper bytes of its random number the client puts at the end of a nonce.
-const NUMBER_BYTES: usize = 5;
+const INDEX_BYTES: usize = 5;
 
 /// Maps the client's tokens to those of the harness, which name the client and its acquire.
 #[derive(Default)]
@@ -24,14 +30,15 @@ struct Nonces {
 
 impl Tokens {
     /// Adds an acquire, and returns the random number that the client must draw for it. Its upper
-    /// bytes are the number of the acquire, so that this comes back in the client's tokens.
+    /// bytes are the index of the acquire.
     pub(super) fn add(&mut self, nonce: Nonce) -> u64 {
-        let number = self.acquires.len() as u64;
+        let index = self.acquires.len() as u64;
         self.acquires.push(Nonces { harness: nonce, client: None });
 
-        let number_bits = NUMBER_BYTES as u32 * u8::BITS;
-        let random = mix(luck(&nonce)) >> number_bits;
-        (number << (u64::BITS - number_bits)) | random
+        let index_bits = INDEX_BYTES as u32 * u8::BITS;
+        let upper_bytes = index << (u64::BITS - index_bits);
+        let lower_bytes = mix(random_bits(&nonce)) >> index_bits;
+        upper_bytes | lower_bytes
     }
 
     /// Returns the harness's nonce of the latest acquire.
@@ -46,7 +53,7 @@ impl Tokens {
 
     /// Returns the harness's token for a token of the client.
     pub(super) fn translate(&self, token: &Token) -> Option<Token> {
-        let nonces = self.acquires.get(number_in(&token.nonce()))?;
+        let nonces = self.acquires.get(acquire_index(&token.nonce()))?;
         Some(Token::new(nonces.harness, token.attempt()))
     }
 
@@ -57,7 +64,7 @@ impl Tokens {
         | Op::Extend { token, .. }
         | Op::Release { token, .. }) = &mut op;
 
-        if let Some(nonces) = self.acquires.get_mut(number_in(&token.nonce())) {
+        if let Some(nonces) = self.acquires.get_mut(acquire_index(&token.nonce())) {
             nonces.client = Some(token.nonce());
             *token = Token::new(nonces.harness, token.attempt());
         }
@@ -65,13 +72,8 @@ impl Tokens {
     }
 }
 
-/// Returns the random half of the harness's nonce.
-pub(super) fn luck(nonce: &Nonce) -> u64 {
-    u128::from_be_bytes(*nonce) as u64
-}
-
-/// Returns the number of an acquire, which is the random part of the client's nonce.
-fn number_in(nonce: &Nonce) -> usize {
-    let bytes = &nonce[nonce.len() - NUMBER_BYTES..];
+/// Reads the index of the acquire from the end of a client's nonce, as a big-endian number.
+fn acquire_index(nonce: &Nonce) -> usize {
+    let bytes = &nonce[nonce.len() - INDEX_BYTES..];
     bytes.iter().fold(0, |number, byte| number << 8 | usize::from(*byte))
 }

@@ -1,4 +1,8 @@
-//! Judges whether a majority of nodes backs the holder of a lock (I1).
+//! Judges whether a majority of nodes backs the holder of a lock (invariant I1).
+//!
+//! A node *backs* the holder if no rival can get its vote. Without such a majority, a rival could
+//! take the lock, so this rule finds a bug even if no rival happens to try. In messages, `c0` is a
+//! client, `n0` a node, and `r0` a resource.
 
 use super::Broken;
 use crate::invariant::Invariant;
@@ -18,8 +22,8 @@ pub enum Backing {
 /// Judges whether these nodes back `client`, which holds the lock of resource number `resource`.
 #[must_use]
 pub fn judge_backers(resource: usize, client: usize, nodes: &[Backing]) -> Option<Broken> {
-    let bare = nodes.iter().filter(|node| **node != Backing::Backs).count();
-    let Broken { invariant, story } = judge_backing(resource, client, bare, nodes.len())?;
+    let not_backing = nodes.iter().filter(|node| **node != Backing::Backs).count();
+    let Broken { invariant, story } = judge_backing(resource, client, not_backing, nodes.len())?;
     Some(Broken { invariant, story: format!("{story}: {}", describe_backers(nodes)) })
 }
 
@@ -27,7 +31,11 @@ pub fn judge_backers(resource: usize, client: usize, nodes: &[Backing]) -> Optio
 #[must_use]
 pub fn judge_backing(resource: usize, client: usize, bare: usize, nodes: usize) -> Option<Broken> {
     let backers = nodes.saturating_sub(bare);
-    (!is_backed(backers, nodes)).then(|| Broken {
+    if is_backed(backers, nodes) {
+        return None;
+    }
+
+    Some(Broken {
         invariant: Invariant::Witness,
         story: format!(
             "c{client} held r{resource}, but at most {backers} of {nodes} nodes kept its key"
@@ -35,15 +43,20 @@ pub fn judge_backing(resource: usize, client: usize, bare: usize, nodes: usize) 
     })
 }
 
+/// Whether `backers` are a majority of `nodes`.
 pub(crate) const fn is_backed(backers: usize, nodes: usize) -> bool {
     backers > nodes / 2
 }
 
+/// Lists the nodes that do not back the holder, each with its reason.
 pub(crate) fn describe_backers(nodes: &[Backing]) -> String {
-    let describe = |(node, backing): (usize, &Backing)| match backing {
-        Backing::Backs => None,
-        Backing::NoKey => Some(format!("n{node} had no key")),
-        Backing::OtherKey => Some(format!("n{node} had another key")),
-    };
-    nodes.iter().enumerate().filter_map(describe).collect::<Vec<_>>().join(", ")
+    let mut reasons = Vec::new();
+    for (node, backing) in nodes.iter().enumerate() {
+        match backing {
+            Backing::Backs => {}
+            Backing::NoKey => reasons.push(format!("n{node} had no key")),
+            Backing::OtherKey => reasons.push(format!("n{node} had another key")),
+        }
+    }
+    reasons.join(", ")
 }

@@ -1,4 +1,7 @@
-//! Judges whether fences are unique (I3) and granted in order (I4, I5).
+//! Judges whether fences are unique (invariant I3) and granted in order (I4, I5).
+//!
+//! A *fence* is a number that grows with each grant of a lock. Simulated and real runs both judge
+//! each new grant against the earlier ones in `Fences`, and then insert it.
 
 use std::time::Duration;
 
@@ -35,7 +38,7 @@ impl Fences {
 
     pub(crate) fn insert(&mut self, grant: Grant) {
         let grants = if grant.is_shared { &mut self.readers } else { &mut self.writers };
-        if let Err(index) = find(grants, grant.fence) {
+        if let Err(index) = search(grants, grant.fence) {
             grants.insert(index, grant);
         }
 
@@ -44,6 +47,7 @@ impl Fences {
         }
     }
 
+    /// Returns the grant with the largest fence among those before `time`.
     pub(crate) fn largest_before(&self, time: Duration) -> Option<Grant> {
         let earlier = self.peaks.partition_point(|peak| peak.at < time);
         self.peaks[..earlier].last().copied()
@@ -60,24 +64,29 @@ impl Fences {
 
     /// Checks that the fence was not granted before, unless both grants went to readers (I3).
     pub(crate) fn judge_unique(&self, new: &Grant) -> Option<Broken> {
-        let among = |grants: &[Grant]| find(grants, new.fence).ok().map(|index| grants[index]);
-        let writer = among(&self.writers);
-        let reader = among(&self.readers).filter(|_| !new.is_shared);
+        let mut earlier = grant_with_fence(&self.writers, new.fence);
+        if earlier.is_none() && !new.is_shared {
+            earlier = grant_with_fence(&self.readers, new.fence);
+        }
 
-        let same = writer.or(reader)?;
-        Some(self.broken(Invariant::FenceUnique, new, &same, "already"))
+        earlier.map(|earlier| self.broken(Invariant::FenceUnique, new, earlier, "already"))
     }
 
     /// Checks the fence against `floor`, the largest one from before `new` was asked for (I4).
     pub(crate) fn judge_order(&self, new: &Grant, floor: Option<Grant>) -> Option<Broken> {
-        let floor = floor.filter(|floor| !new.may_follow(floor))?;
+        let floor = floor?;
+        if new.may_follow(&floor) {
+            return None;
+        }
         Some(self.broken(Invariant::FenceOrder, new, &floor, "before that was asked for"))
     }
 
     /// Checks that the new holder has the largest fence so far (I5).
     pub(crate) fn judge_holder(&self, new: &Grant, now: Duration) -> Option<Broken> {
-        let rival =
-            self.largest_rival(new.is_shared, now).filter(|rival| !new.may_follow(rival))?;
+        let rival = self.largest_rival(new.is_shared, now)?;
+        if new.may_follow(&rival) {
+            return None;
+        }
         Some(self.broken(Invariant::HoldOrder, new, &rival, "before"))
     }
 
@@ -111,6 +120,11 @@ impl Grant {
     }
 }
 
-fn find(grants: &[Grant], fence: u64) -> Result<usize, usize> {
+fn grant_with_fence(grants: &[Grant], fence: u64) -> Option<&Grant> {
+    let index = search(grants, fence).ok()?;
+    Some(&grants[index])
+}
+
+fn search(grants: &[Grant], fence: u64) -> Result<usize, usize> {
     grants.binary_search_by_key(&fence, |grant| grant.fence)
 }

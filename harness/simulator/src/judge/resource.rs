@@ -1,4 +1,7 @@
-//! The fenced resource.
+//! A model of the resource that a lock protects, for simulated and for real runs.
+//!
+//! Each holder reads a counter, and later writes it. If another write comes in between, an update
+//! is lost. Fencing tokens, which grow with each grant, are meant to prevent that.
 
 /// The resource that a lock protects: a value that rejects lower fencing tokens than the largest it
 /// has seen.

@@ -1,5 +1,9 @@
-//! Drives Redlatch's sessions as real drivers do. Each acquire has its own session, which may still
-//! be cleaning up when the next one starts. Replies to a finished session are dropped.
+//! Redlatch's sessions as a system that the simulator can test.
+//!
+//! A [`Session`] is the state machine of one acquire, from its first attempt until its last key is
+//! released. A *driver* does the I/O for it, and [`SessionClient`] plays that part here. A session
+//! may still be cleaning up when the next one starts, so the driver routes each input to the right
+//! one. A `SessionBug` can be planted in the driver, to test that the harness finds it.
 
 use redlatch_core::wire::KeyState;
 use redlatch_core::{
@@ -37,9 +41,14 @@ impl System for Sessions {
         }
 
         // The planted bug: shrink the quorum until some answer wins, even without a majority.
-        let quorums = (1..=answers.len()).rev().filter_map(|nodes| Quorum::of(nodes).ok());
-        let mut verdicts = quorums.map(|quorum| Agreement::of(quorum, answers));
-        verdicts.find(|verdict| *verdict != Agreement::Undecided).unwrap_or(Agreement::Undecided)
+        for nodes in (1..=answers.len()).rev() {
+            let Ok(smaller_quorum) = Quorum::of(nodes) else { continue };
+            let verdict = Agreement::of(smaller_quorum, answers);
+            if verdict != Agreement::Undecided {
+                return verdict;
+            }
+        }
+        Agreement::Undecided
     }
 }
 
@@ -74,14 +83,12 @@ pub struct SessionClient {
     config: Config,
     bug: SessionBug,
     max_commands: u32,
-    list: NodeList,
-    /// Whether the client listens for notifications instead of polling; `None` if its sessions get
-    /// no hints, and the simulator chooses their queue positions.
-    listens: Option<bool>,
+    node_list: NodeList,
+    wait_mode: WaitMode,
     /// The latest time that the clock has shown. Drivers read a clock that never goes back.
     now: Instant,
     /// The unfinished sessions, oldest first.
-    sessions: Vec<Driven>,
+    sessions: Vec<ActiveSession>,
     /// Whether the application holds the lock, or waits for an event.
     is_busy: bool,
     /// Whether a session got the latest reply.
@@ -90,15 +97,36 @@ pub struct SessionClient {
     votes: Tally,
 }
 
+/// How a client waits for a lock that is taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum WaitMode {
+    /// The simulator chooses the queue position, and the session gets no hints from the nodes.
+    AssignedPosition,
+    /// The session manages its queue position, and the nodes notify it.
+    Listening,
+    /// The session manages its queue position, and asks the nodes whether it is its turn.
+    Polling,
+}
+
+/// One call of the simulator, which the driver passes to a session.
+#[derive(Clone, Copy)]
+enum Call {
+    Input(Input<CoreRequest>),
+    /// A node has denied access to this request.
+    Denial(CoreRequest),
+    /// The application has seen the end of its lease.
+    LeaseEnded,
+}
+
 /// A session, and what its driver keeps for it.
 #[derive(Debug)]
-struct Driven {
+struct ActiveSession {
     nonce: Nonce,
     session: Session,
     /// Commands without an answer. A proxy may repeat a command, but its client gets one answer.
     pending: Vec<CommandId>,
     wake_at: Option<Instant>,
-    /// Whether the driver has cancelled the acquire, and will report it as `NoQuorum`.
+    /// Whether the bug `OneDenial` has cancelled the acquire, and will report it as `NoQuorum`.
     is_given_up: bool,
 }
 
@@ -109,8 +137,8 @@ impl SessionClient {
             bug,
             max_commands: u32::MAX,
             // A checked list would overwrite the part of a nonce that names its client.
-            list: NodeList::unchecked(config.quorum()),
-            listens: None,
+            node_list: NodeList::unchecked(config.quorum()),
+            wait_mode: WaitMode::AssignedPosition,
             now: Instant::ZERO,
             sessions: Vec::new(),
             is_busy: false,
@@ -119,94 +147,160 @@ impl SessionClient {
         }
     }
 
-    fn advance(&mut self, now: Instant) -> Instant {
+    /// Passes `call` to the session that it concerns, and wakes the others whose timers are due.
+    fn drive(&mut self, now: Instant, call: Call, out: &mut Outbox<CoreRequest>) {
         self.now = self.now.max(now);
-        self.now
-    }
+        let target = self.route(call);
 
-    /// Returns the index of the latest session.
-    fn latest(&self) -> Option<usize> {
-        self.sessions.len().checked_sub(1)
-    }
-
-    /// Removes a pending command, and returns the index of the session that sent it.
-    fn take_pending(&mut self, id: Option<CommandId>) -> Option<usize> {
-        let sender =
-            id.and_then(|id| self.sessions.iter_mut().position(|driven| driven.remove_pending(id)));
-        self.got_reply = sender.is_some();
-        sender
-    }
-
-    /// Returns the index of the session that handles `input`. An acquire gets a new session.
-    fn route(&mut self, input: &Input<CoreRequest>) -> Option<usize> {
-        match *input {
-            Input::Acquire { nonce, .. } => {
-                let mut session = Session::new(self.config);
-                session.set_max_commands(self.max_commands);
-                self.sessions.push(Driven::new(nonce, session));
-                self.is_busy = true;
-                self.latest()
-            }
-            Input::Extend | Input::Release => self.latest(),
-            Input::Reply { request, .. } => self.take_pending(request.id),
-            Input::Notification { nonce, .. } => {
-                self.sessions.iter().position(|driven| driven.nonce == nonce)
-            }
-            Input::Timeout => None,
-        }
-    }
-
-    /// Calls `handle` on the session at index `target`, and wakes the others whose timers are due.
-    fn drive(
-        &mut self,
-        now: Instant,
-        target: Option<usize>,
-        out: &mut Outbox<CoreRequest>,
-        mut handle: impl FnMut(&mut Driven),
-    ) {
         let mut is_any_over = false;
-        for (index, driven) in self.sessions.iter_mut().enumerate() {
+        for index in 0..self.sessions.len() {
+            let active = &mut self.sessions[index];
             if target == Some(index) {
-                handle(driven);
-            } else if driven.wake_at.is_some_and(|at| at <= now) {
-                driven.session.handle_timeout(now);
+                self.handle_call(index, call);
+            } else if active.wake_at.is_some_and(|at| at <= self.now) {
+                active.session.handle_timeout(self.now);
             } else {
                 continue;
             }
 
-            if driven.sends_first() {
-                driven.send_commands(out);
-            }
-            while let Some(event) = driven.session.poll_event() {
-                let are_kept = self.bug == SessionBug::EarlierAnswers;
-                let earlier = if are_kept { self.votes.accepted } else { NodeSet::EMPTY };
-                self.votes = votes(&driven.session, earlier);
-                self.is_busy = !matches!(
-                    event,
-                    Event::Failed { .. } | Event::Lost { .. } | Event::Released(_)
-                );
-                out.tell(driven.apply_bug(self.bug, event));
-            }
-            driven.send_commands(out);
-
-            driven.wake_at = driven.session.poll_timeout();
-            is_any_over |= driven.is_over(self.bug);
+            self.drain_outputs(index, out);
+            is_any_over |= self.sessions[index].is_over(self.bug);
         }
 
         if is_any_over {
-            self.sessions.retain(|driven| !driven.is_over(self.bug));
+            self.sessions.retain(|active| !active.is_over(self.bug));
         }
+    }
+
+    /// Returns the index of the session that handles `call`. An acquire gets a new session.
+    fn route(&mut self, call: Call) -> Option<usize> {
+        match call {
+            Call::Input(Input::Acquire { nonce, .. }) => {
+                let mut session = Session::new(self.config);
+                session.set_max_commands(self.max_commands);
+                self.sessions.push(ActiveSession::new(nonce, session));
+                self.is_busy = true;
+                self.latest_index()
+            }
+            Call::Input(Input::Extend | Input::Release) | Call::LeaseEnded => self.latest_index(),
+            Call::Input(Input::Reply { request, .. }) | Call::Denial(request) => {
+                let sender = self.take_pending(&request);
+                self.got_reply = sender.is_some();
+                sender
+            }
+            Call::Input(Input::Notification { nonce, .. }) => {
+                self.sessions.iter().position(|active| active.nonce == nonce)
+            }
+            Call::Input(Input::Timeout) => None,
+        }
+    }
+
+    fn latest_index(&self) -> Option<usize> {
+        self.sessions.len().checked_sub(1)
+    }
+
+    /// Marks `request` as answered, and returns the index of the session that waits for it, if any.
+    fn take_pending(&mut self, request: &CoreRequest) -> Option<usize> {
+        let id = request.id?;
+        self.sessions.iter_mut().position(|active| active.remove_pending(id))
+    }
+
+    fn handle_call(&mut self, index: usize, call: Call) {
+        let active = &mut self.sessions[index];
+        match call {
+            Call::Input(input) => self.handle_input(index, input),
+            Call::Denial(request) => active.handle_denial(self.now, &request, self.bug),
+            Call::LeaseEnded if self.bug == SessionBug::Revived => {
+                active.session.handle_timeout(self.now);
+            }
+            Call::LeaseEnded => {
+                active.session.lose(self.now, Loss::Expired);
+            }
+        }
+    }
+
+    fn handle_input(&mut self, index: usize, input: Input<CoreRequest>) {
+        let now = self.now;
+        let session = &mut self.sessions[index].session;
+
+        // These calls fail only if the lease has just expired, which is also reported as an event.
+        match input {
+            Input::Acquire { nonce, proposal, position } => {
+                if self.wait_mode == WaitMode::AssignedPosition {
+                    session.set_queue_position(position);
+                    session.acquire(now, nonce, proposal).unwrap_or(());
+                } else {
+                    session.acquire_on(now, &self.node_list, nonce, proposal).unwrap_or(());
+                }
+
+                if self.wait_mode == WaitMode::Listening {
+                    let all_nodes = session.config().quorum().nodes();
+                    session.handle_listening(now, all_nodes);
+                }
+            }
+            Input::Extend => session.extend(now).unwrap_or(()),
+            Input::Release => session.release(now).unwrap_or(()),
+            Input::Reply { request, reply, .. } => self.handle_reply(index, &request, reply),
+            Input::Notification { node, .. } => {
+                if let Some(node) = NodeId::new(node) {
+                    session.handle_notification(now, node);
+                }
+            }
+            Input::Timeout => {}
+        }
+    }
+
+    fn handle_reply(&mut self, index: usize, request: &CoreRequest, reply: Reply) {
+        let Some(id) = request.id else { return };
+        let session = &mut self.sessions[index].session;
+
+        let uses_hints = self.wait_mode != WaitMode::AssignedPosition;
+        if uses_hints && let Some(hints) = request.hints {
+            session.handle_answer(self.now, &mut self.node_list, id, reply, hints);
+        } else if reply != Reply::Unknown {
+            session.handle_reply(self.now, id, reply);
+        } else if self.bug == SessionBug::OneRelease && request.asked() == Asked::Release {
+            // The bug hides the error, so the session sees no reason to repeat the release.
+            session.handle_reply(self.now, id, Reply::Accepted { fence: None });
+        } else {
+            let is_denied = false;
+            session.handle_failure(self.now, id, (), is_denied);
+        }
+    }
+
+    /// Sends a session's commands, reports its events, and sets its timer.
+    fn drain_outputs(&mut self, index: usize, out: &mut Outbox<CoreRequest>) {
+        let active = &mut self.sessions[index];
+        if active.sends_before_reporting() {
+            active.send_commands(out);
+        }
+
+        while let Some(event) = active.session.poll_event() {
+            let mut stale_acceptances = NodeSet::EMPTY;
+            if self.bug == SessionBug::EarlierAnswers {
+                stale_acceptances = self.votes.accepted;
+            }
+            self.votes = count_votes(&active.session, stale_acceptances);
+
+            let is_final =
+                matches!(event, Event::Failed { .. } | Event::Lost { .. } | Event::Released(_));
+            self.is_busy = !is_final;
+            out.tell(active.apply_bug(self.bug, event));
+        }
+
+        active.send_commands(out);
+        active.wake_at = active.session.poll_timeout();
     }
 }
 
-impl Driven {
+impl ActiveSession {
     const fn new(nonce: Nonce, session: Session) -> Self {
         Self { nonce, session, pending: Vec::new(), wake_at: None, is_given_up: false }
     }
 
     /// Whether the driver sends commands before it reports events. Real drivers differ in this, so
     /// a random bit of the nonce decides.
-    const fn sends_first(&self) -> bool {
+    const fn sends_before_reporting(&self) -> bool {
         let [.., random] = self.nonce;
         random.is_multiple_of(2)
     }
@@ -232,8 +326,13 @@ impl Driven {
         self.session.is_over() || ends_early
     }
 
-    fn handle_denial(&mut self, now: Instant, id: CommandId, bug: SessionBug) {
-        self.session.handle_failure(now, id, (), bug != SessionBug::NoDenial);
+    fn handle_denial(&mut self, now: Instant, request: &CoreRequest, bug: SessionBug) {
+        let Some(id) = request.id else { return };
+
+        // With `NoDenial`, the session takes it for an ordinary error.
+        let is_denied = bug != SessionBug::NoDenial;
+        self.session.handle_failure(now, id, (), is_denied);
+
         if bug == SessionBug::OneDenial && self.session.lease().is_none() {
             self.is_given_up = self.session.release(now).is_ok();
         }
@@ -256,46 +355,8 @@ impl Driven {
 impl Client for SessionClient {
     type Request = CoreRequest;
 
-    // A call fails only if the lease has just expired, which the session also reports as an event.
     fn input(&mut self, now: Instant, input: Input<CoreRequest>, out: &mut Outbox<CoreRequest>) {
-        let now = self.advance(now);
-        let target = self.route(&input);
-
-        let Self { bug, listens, mut list, .. } = *self;
-        self.drive(now, target, out, |Driven { session, .. }| match input {
-            Input::Acquire { nonce, proposal, .. } if listens.is_some() => {
-                session.acquire_on(now, &list, nonce, proposal).unwrap_or(());
-                if listens == Some(true) {
-                    session.handle_listening(now, session.config().quorum().nodes());
-                }
-            }
-            Input::Acquire { nonce, proposal, position } => {
-                session.set_queue_position(position);
-                session.acquire(now, nonce, proposal).unwrap_or(());
-            }
-            Input::Extend => session.extend(now).unwrap_or(()),
-            Input::Release => session.release(now).unwrap_or(()),
-            Input::Reply { request: request @ CoreRequest { id: Some(id), .. }, reply, .. } => {
-                let hides_error =
-                    bug == SessionBug::OneRelease && request.asked() == Asked::Release;
-                if let Some(hints) = request.hints.filter(|_| listens.is_some()) {
-                    session.handle_answer(now, &mut list, id, reply, hints);
-                } else if reply != Reply::Unknown {
-                    session.handle_reply(now, id, reply);
-                } else if hides_error {
-                    session.handle_reply(now, id, Reply::Accepted { fence: None });
-                } else {
-                    session.handle_failure(now, id, (), false);
-                }
-            }
-            Input::Notification { node, .. } => {
-                if let Some(node) = NodeId::new(node) {
-                    session.handle_notification(now, node);
-                }
-            }
-            Input::Reply { .. } | Input::Timeout => {}
-        });
-        self.list = list;
+        self.drive(now, Call::Input(input), out);
     }
 
     fn handle_denial(
@@ -305,29 +366,12 @@ impl Client for SessionClient {
         request: CoreRequest,
         out: &mut Outbox<CoreRequest>,
     ) -> bool {
-        let now = self.advance(now);
-        let bug = self.bug;
-        let target = self.take_pending(request.id);
-
-        self.drive(now, target, out, |driven| {
-            if let Some(id) = request.id {
-                driven.handle_denial(now, id, bug);
-            }
-        });
+        self.drive(now, Call::Denial(request), out);
         true
     }
 
     fn lose(&mut self, now: Instant, out: &mut Outbox<CoreRequest>) -> bool {
-        let now = self.advance(now);
-        let bug = self.bug;
-
-        self.drive(now, self.latest(), out, |Driven { session, .. }| {
-            if bug == SessionBug::Revived {
-                session.handle_timeout(now);
-            } else {
-                session.lose(now, Loss::Expired);
-            }
-        });
+        self.drive(now, Call::LeaseEnded, out);
         true
     }
 
@@ -337,7 +381,7 @@ impl Client for SessionClient {
     }
 
     fn set_waiting(&mut self, listens: bool) {
-        self.listens = Some(listens);
+        self.wait_mode = if listens { WaitMode::Listening } else { WaitMode::Polling };
     }
 
     fn votes(&self) -> Option<Tally> {
@@ -345,7 +389,7 @@ impl Client for SessionClient {
     }
 
     fn wake_at(&self) -> Option<Instant> {
-        self.sessions.iter().filter_map(|driven| driven.wake_at).min()
+        self.sessions.iter().filter_map(|active| active.wake_at).min()
     }
 
     fn lease(&self) -> Option<Lease> {
@@ -357,7 +401,7 @@ impl Client for SessionClient {
     }
 
     fn is_quiet(&self) -> bool {
-        self.is_idle() && self.sessions.iter().all(|driven| driven.session.is_idle())
+        self.is_idle() && self.sessions.iter().all(|active| active.session.is_idle())
     }
 
     fn got_reply(&self) -> bool {
@@ -365,11 +409,13 @@ impl Client for SessionClient {
     }
 }
 
-/// Counts the responses to a session's latest round. Nodes in `earlier` that have not responded
-/// count as accepted.
-fn votes(session: &Session, earlier: NodeSet) -> Tally {
+/// Counts the responses to a session's latest round. Nodes in `stale_acceptances` that have not
+/// responded count as accepted.
+fn count_votes(session: &Session, stale_acceptances: NodeSet) -> Tally {
+    let all_nodes = (0..).map_while(NodeId::new);
+
     let mut votes = Tally::default();
-    for (node, response) in (0..).map_while(NodeId::new).zip(session.responses()) {
+    for (node, response) in all_nodes.zip(session.responses()) {
         match response {
             Response::Accepted => votes.accepted.insert(node),
             Response::Rejected { .. } => votes.rejected.insert(node),
@@ -378,7 +424,7 @@ fn votes(session: &Session, earlier: NodeSet) -> Tally {
                 votes.quarantined.insert(node);
             }
             Response::Failed(()) | Response::Overdue => votes.unknown.insert(node),
-            Response::Pending if earlier.contains(node) => votes.accepted.insert(node),
+            Response::Pending if stale_acceptances.contains(node) => votes.accepted.insert(node),
             Response::Pending => {}
         }
     }

@@ -1,12 +1,20 @@
-//! Readers and writers as a system under test (R19).
+//! Reader-writer locks as a system that the simulator and the model checker can test (R19).
+//!
+//! A writer puts its token into the lock's key. Readers share the lock: the key then contains the
+//! marker `Token::READERS`, and the node keeps their tokens in a list beside it. A `SharedBug`
+//! can be planted in the nodes, to test that the harness finds it.
 
 use redlatch_core::{Config, Fence, Op, Reply, Token};
-use redlatch_node::{Cell, Key, Notify, Readers, WallMillis, no_listener};
+use redlatch_node::{Cell, Notify, Readers, WallMillis, no_listener};
 
 use crate::system::{CoreRequest, Node, Request, System};
 
 /// The maximum number of readers that a node stores for one resource.
 const MAX_READERS: usize = 12;
+/// Two readers for each writer, so that readers overlap even among three clients.
+const CLIENTS_PER_WRITER: usize = 3;
+/// A time before any key expires.
+const START_OF_TIME: WallMillis = 0;
 
 /// A system in which every third client is a writer, and the others are readers.
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +45,7 @@ impl<S: System<Request = CoreRequest>> System for Shared<S> {
     }
 
     fn configure(&self, client: usize, config: Config) -> Config {
-        let is_writer = client.is_multiple_of(3);
+        let is_writer = client.is_multiple_of(CLIENTS_PER_WRITER);
         if is_writer { config } else { config.shared() }
     }
 }
@@ -72,21 +80,16 @@ impl SharedBug {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct SharedCell {
+    /// The key, the fence number and the queue of waiters.
     cell: Cell,
+    /// The list of readers, which counts only while the key has their marker.
     readers: Readers<MAX_READERS>,
     bug: Option<SharedBug>,
 }
 
 impl SharedCell {
-    /// Returns the writer, or the readers.
-    fn holders(&self, now: WallMillis) -> impl Iterator<Item = Key> {
-        let owner = self.cell.owner(now);
-        let has_readers = owner == Some(Token::READERS);
-        let has_writer = owner.is_some() && !has_readers;
-
-        let readers = self.readers.iter(now).filter(move |_| has_readers);
-        let writer = self.cell.key.filter(|_| has_writer);
-        readers.chain(writer)
+    fn is_held_by_readers(&self, now: WallMillis) -> bool {
+        self.cell.owner(now) == Some(Token::READERS)
     }
 
     /// Runs the correct script.
@@ -102,38 +105,57 @@ impl SharedCell {
         op: &Op,
         notify: Notify<'_>,
     ) -> Reply {
-        let had_readers = self.cell.owner(now) == Some(Token::READERS);
+        let had_readers = self.is_held_by_readers(now);
         let key_before = self.cell.key;
         let fence_before = self.cell.fence;
-        let wants_fence = matches!(op, Op::Acquire { proposal: Some(_), .. });
 
-        match (bug, had_readers) {
-            (SharedBug::JoinsWriter, false) | (SharedBug::PollDeletes, _) => self.cell.key = None,
-            (SharedBug::EachReaderRaises, true) if wants_fence => self.cell.fence += 1,
+        // These bugs mislead the script.
+        match (bug, op) {
+            (SharedBug::PollDeletes, _) => self.cell.key = None,
+            (SharedBug::JoinsWriter, _) if !had_readers => self.cell.key = None,
+            (SharedBug::EachReaderRaises, Op::Acquire { proposal: Some(_), .. }) if had_readers => {
+                self.cell.fence += 1;
+            }
             _ => {}
         }
 
         let mut reply = self.run(now, op, notify);
 
-        match (bug, op, reply) {
+        // These bugs overwrite its result.
+        match (bug, op, &mut reply) {
             (SharedBug::FirstReleaseFrees, Op::Release { .. }, _) if had_readers => {
                 self.cell.key = None;
             }
             (SharedBug::FirstReaderSetsExpiry, Op::Acquire { .. }, _) if had_readers => {
                 self.cell.key = key_before;
             }
-            (SharedBug::FenceOfItsOwn, _, Reply::Accepted { fence: Some(_) }) => {
-                reply = Reply::Accepted { fence: Fence::new(1) };
+            (SharedBug::FenceOfItsOwn, _, Reply::Accepted { fence }) if fence.is_some() => {
+                *fence = Fence::new(1);
             }
-            (SharedBug::FenceOfWriter, _, Reply::Accepted { .. })
-                if wants_fence && fence_before > 0 =>
-            {
+            (
+                SharedBug::FenceOfWriter,
+                Op::Acquire { proposal: Some(_), .. },
+                Reply::Accepted { fence },
+            ) if fence_before > 0 => {
                 self.cell.fence = fence_before;
-                reply = Reply::Accepted { fence: Fence::new(fence_before) };
+                *fence = Fence::new(fence_before);
             }
             _ => {}
         }
         reply
+    }
+
+    /// Empties the list of readers after their key has been deleted.
+    ///
+    /// A new `Readers` would also forget that the latest fence went to readers, which Redis keeps.
+    /// The script empties only the list, on any command of a reader. So this runs a seal, which
+    /// has no other effect without a key.
+    fn clear_readers(&mut self) {
+        let Some(reader) = self.readers.iter(START_OF_TIME).next() else { return };
+        let Some(any_fence) = Fence::new(1) else { return };
+
+        let seal = Op::Seal { token: reader.token, fence: any_fence };
+        let _ = self.run(START_OF_TIME, &seal, &mut no_listener);
     }
 }
 
@@ -157,12 +179,21 @@ impl Node for SharedCell {
 
     /// Returns the writer, or the reader that expires last.
     fn owner(&self, now: WallMillis) -> Option<Token> {
-        let last = self.holders(now).max_by_key(|key| (key.token.is_shared(), key.expires_at))?;
+        if !self.is_held_by_readers(now) {
+            return self.cell.owner(now);
+        }
+
+        let readers = self.readers.iter(now);
+        let last = readers.max_by_key(|reader| (reader.token.is_shared(), reader.expires_at))?;
         Some(last.token)
     }
 
     fn has(&self, now: WallMillis, token: &Token) -> bool {
-        self.holders(now).any(|key| key.token == *token)
+        if self.is_held_by_readers(now) {
+            self.readers.iter(now).any(|reader| reader.token == *token)
+        } else {
+            self.cell.owner(now) == Some(*token)
+        }
     }
 
     fn remaining_ms(&self, now: WallMillis) -> Option<u64> {
@@ -179,14 +210,7 @@ impl Node for SharedCell {
 
     fn drop_key(&mut self) {
         self.cell.key = None;
-
-        // Any command of a reader clears the readers once their key is gone, so run one that does
-        // nothing else. The mark on their fence stays, as in Redis.
-        let Some(reader) = self.readers.iter(0).next() else { return };
-        if let Some(fence) = Fence::new(1) {
-            let seal = Op::Seal { token: reader.token, fence };
-            let _ = self.run(0, &seal, &mut no_listener);
-        }
+        self.clear_readers();
     }
 
     fn drop_all(&mut self) {

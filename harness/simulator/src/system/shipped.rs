@@ -1,4 +1,7 @@
 //! Redlatch's lock and the model of its nodes as a system under test.
+//!
+//! This file only adapts types to the simulator's traits: the core's [`Lock`] becomes a [`Client`],
+//! and a [`Cell`], which is one node's data for one lock, becomes a [`Node`].
 
 use redlatch_core::{
     Command, CommandId, Config, Hints, Instant, Lease, Lock, NodeId, Op, QueuePosition, Reply,
@@ -44,6 +47,7 @@ impl CoreRequest {
         Self { id, op, hints: None }
     }
 
+    /// Attaches what a real node adds to its reply: its clock, and the client's place in the queue.
     pub(crate) fn add_hints<const R: usize, const W: usize>(
         &mut self,
         now: WallMillis,
@@ -51,7 +55,9 @@ impl CoreRequest {
         readers: &Readers<R>,
     ) {
         let mut hints = Hints::default();
-        hints.node_millis = matches!(self.op, Op::Acquire { .. }).then_some(now);
+        if matches!(self.op, Op::Acquire { .. }) {
+            hints.node_millis = Some(now);
+        }
         hints.standing = readers.standing(cell, now, &self.op);
         self.hints = Some(hints);
     }
@@ -75,21 +81,24 @@ impl Request for CoreRequest {
     }
 }
 
+/// Returns the kind of request that `op` is for the checker and the history.
 pub(crate) fn asked(op: &Op) -> Asked {
     match op {
         Op::Acquire { .. } => Asked::Acquire,
         Op::Seal { .. } => Asked::Seal,
         Op::Extend { .. } => Asked::Extend,
-        // A peek deletes nothing, so the checker must not count it as a release.
+        // A peek only asks for a waiter's turn. `Connect` stands for all that changes no lock.
         Op::Release { .. } if waiting(op) == Some(Waiting::Peeks) => Asked::Connect,
         Op::Release { .. } => Asked::Release,
     }
 }
 
+/// Whether a waiter that gets no notifications joins the queue with `op`, or asks for its turn.
 pub(crate) fn is_poll(op: &Op) -> bool {
     matches!(waiting(op), Some(Waiting::Polls(_) | Waiting::Peeks))
 }
 
+/// Returns how the sender of `op` waits. Commands for the queue travel as releases.
 fn waiting(op: &Op) -> Option<Waiting> {
     let Op::Release { position, .. } = op else { return None };
     position.and_then(QueuePosition::waiting)
@@ -128,6 +137,7 @@ impl CoreClient {
             Input::Reply { request: CoreRequest { id: Some(id), .. }, reply, .. } => {
                 lock.handle_reply(now, id, reply);
             }
+            // A reply that nothing waits for still tells the lock the time.
             Input::Reply { .. } | Input::Timeout => lock.handle_timeout(now),
         }
     }
@@ -167,6 +177,7 @@ impl Outbox<CoreRequest> {
     }
 }
 
+// Where a method seems to call itself, it calls the inherent method of `Cell` with that name.
 impl<const W: usize> Node for Cell<W> {
     type Request = CoreRequest;
 

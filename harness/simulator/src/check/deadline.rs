@@ -1,0 +1,96 @@
+//! Checks that each operation of a simulated client ends by its deadline (invariant I11).
+//!
+//! The checker does not wait for a client to hang. After each input, it computes when the client
+//! has to act next, and requires a timer no later than that.
+//!
+//! A *poller* is a waiter that gets no notifications, and so asks the nodes whether it is its turn.
+//! Times other than `now` are nanoseconds on the client's clock.
+
+use redlatch_core::Lease;
+
+use crate::check::limits::{OVERTIME, ROUNDING_SLACK};
+use crate::check::operation::Operation;
+use crate::check::{Checker, ClientView, Invariant, format_ms};
+use crate::clock::{SECOND, TrueTime};
+
+/// How long a node keeps a poller's queue position after its last poll (R18).
+const POSITION_LIFETIME: u64 = 6 * SECOND;
+
+impl Checker {
+    /// Checks that the operation is not overdue, and that the timer `wake_at` fires in time.
+    pub(super) fn check_deadline(
+        &mut self,
+        client: usize,
+        now: TrueTime,
+        client_time: u64,
+        lease: Option<&Lease>,
+        wake_at: Option<u64>,
+    ) {
+        let view = &self.clients[client];
+        let operation = view.operation;
+        let Some(deadline) = view.deadline(client_time, lease) else { return };
+
+        let is_overdue = client_time >= deadline;
+        let wakes_too_late = wake_at.is_none_or(|wake_at| wake_at > deadline);
+        if is_overdue || wakes_too_late {
+            self.violate(Invariant::Termination, now, Some(client), || {
+                let left = format_ms(deadline.saturating_sub(client_time));
+                let timer = describe_timer(client_time, wake_at);
+                format!("c{client} is {operation:?}, must be done in {left}, {timer}")
+            });
+        }
+    }
+}
+
+impl ClientView {
+    /// Returns by when the client has to act; `None` if it waits for nothing.
+    fn deadline(&self, client_time: u64, lease: Option<&Lease>) -> Option<u64> {
+        let deadline = match self.operation {
+            Operation::None | Operation::SeenOver | Operation::Cancelled => return None,
+            Operation::Acquiring { began, due, .. } => {
+                let end_of_wait = began.saturating_add(self.limits.wait);
+                if self.limits.must_connect {
+                    self.connecting_acquire_deadline(client_time, end_of_wait)
+                } else {
+                    self.acquire_deadline(due, end_of_wait) + ROUNDING_SLACK
+                }
+            }
+            Operation::Held { .. } => lease.map_or(0, |lease| lease.valid_until.as_nanos()),
+            Operation::Releasing { due, .. } => due + ROUNDING_SLACK,
+        };
+        Some(deadline)
+    }
+
+    /// Returns the deadline of an acquire whose current attempt or pause ends at `due`.
+    fn acquire_deadline(&self, due: u64, end_of_wait: u64) -> u64 {
+        let Some(polled_at) = self.attempt.polled_at else { return due };
+
+        // A poller makes no attempt until its turn, but must poll before its position expires.
+        let next_poll = end_of_wait.min(polled_at + POSITION_LIFETIME);
+        due.max(next_poll)
+    }
+
+    /// Returns the deadline of an acquire that may have to connect. An attempt without a connection
+    /// sends nothing, so the checker has to assume that one begins right now.
+    fn connecting_acquire_deadline(&self, client_time: u64, end_of_wait: u64) -> u64 {
+        let end_of_last_attempt = end_of_wait.saturating_add(self.limits.ttl + ROUNDING_SLACK);
+
+        let mut max_delay = self.limits.max_delay;
+        if self.attempt.polled_at.is_some() {
+            max_delay = max_delay.max(POSITION_LIFETIME);
+        }
+        let next_attempt = client_time + max_delay;
+
+        let overtime = if self.limits.tries_once { OVERTIME } else { 0 };
+        end_of_last_attempt.min(next_attempt) + overtime
+    }
+}
+
+fn describe_timer(client_time: u64, wake_at: Option<u64>) -> String {
+    match wake_at {
+        Some(at) => {
+            format!("and wants to be woken in {}", format_ms(at.saturating_sub(client_time)))
+        }
+        None => "and does not want to be woken".to_owned(),
+    }
+}

@@ -1,0 +1,182 @@
+//! The calls with which the simulator shows the checker what a client does.
+//!
+//! For each input to a client's lock, the checker sees the input, then the requests and events that
+//! follow from it, and last the lock's new state. These methods pass that on to the rules in the
+//! neighbouring files. `now` is the simulator's true time, and `client_time` is what the client's
+//! own clock shows then. Both are in nanoseconds.
+
+use redlatch_core::{Lease, NodeId, NodeSet, Token};
+
+use crate::check::attempt::Backoff;
+use crate::check::operation::Operation;
+use crate::check::{Checker, Nodes, Situation};
+use crate::clock::TrueTime;
+use crate::history::{Answered, Asked, TokenName};
+
+/// A node's reply, and what it replies to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Answer {
+    pub(crate) node: usize,
+    pub(crate) token: Token,
+    /// The kind of the request.
+    pub(crate) asked: Asked,
+    /// The kind of the reply.
+    pub(crate) answered: Answered,
+    /// When the request was sent, on the client's clock.
+    pub(crate) sent: u64,
+    /// Whether the request was duplicated. The client may ignore the second answer.
+    pub(crate) is_twice: bool,
+    /// Whether the node denied access, and the client distinguishes that from other errors.
+    pub(crate) is_denied: bool,
+}
+
+/// An input to a client's lock, as far as it matters to the checker.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Handled {
+    Notification,
+    Answer {
+        answer: Answer,
+        /// Whether the answer reached the lock. It does not if its connection or session has ended.
+        is_taken: bool,
+    },
+    /// The application has seen its lease expire.
+    End,
+    /// Any other input.
+    Input,
+}
+
+impl Checker {
+    /// Records the start of the client's acquire number `acquire`.
+    pub(crate) fn acquire(
+        &mut self,
+        nodes: &impl Nodes,
+        client: usize,
+        acquire: u32,
+        now: TrueTime,
+        client_time: u64,
+    ) {
+        self.note_floor(nodes, client, now);
+
+        let view = &mut self.clients[client];
+        let due = client_time + view.limits.ttl;
+        view.operation = Operation::Acquiring { began: client_time, attempts: 0, due };
+        view.acquire = acquire;
+        view.backoff = Backoff::default();
+        view.attempt.polled_at = None;
+        view.session.begin_acquire();
+    }
+
+    /// Records a release. From now on, the client must not rely on its lease (R12).
+    pub(crate) fn release(&mut self, client: usize, client_time: u64) {
+        let view = &mut self.clients[client];
+        view.operation = match (view.operation, view.belief) {
+            (Operation::Acquiring { .. }, _) => Operation::Cancelled,
+            (Operation::Held { .. }, Some(belief)) => {
+                let due = client_time + view.limits.max_release_time;
+                Operation::Releasing { valid_until: belief.valid_until, due }
+            }
+            (operation, _) => operation,
+        };
+        view.belief = None;
+    }
+
+    /// Records that the client's process has died.
+    pub(crate) fn crash(&mut self, client: usize) {
+        let view = &mut self.clients[client];
+        view.operation = Operation::None;
+        view.belief = None;
+        view.attempt.token = None;
+        view.cleanup.forget_keys();
+    }
+
+    /// Records an input that the lock has handled. Call it before observing the resulting requests
+    /// and events.
+    pub(crate) fn observe_input(&mut self, client: usize, client_time: u64, handled: &Handled) {
+        let view = &mut self.clients[client];
+        view.is_handling_notification = matches!(handled, Handled::Notification);
+        view.answering_node = NodeSet::EMPTY;
+
+        match handled {
+            Handled::End => {
+                view.operation = Operation::SeenOver;
+                view.belief = None;
+            }
+            Handled::Answer { answer, is_taken: has_reached_lock } => {
+                view.attempt.note_answer(client_time, answer);
+                view.cleanup.note_late_acceptance(client_time, answer, &view.limits);
+                if *has_reached_lock {
+                    self.note_delivered_answer(client, answer);
+                }
+            }
+            Handled::Notification | Handled::Input => {}
+        }
+    }
+
+    fn note_delivered_answer(&mut self, client: usize, answer: &Answer) {
+        let view = &mut self.clients[client];
+        view.cleanup.note_confirmed_release(answer);
+
+        let is_of_latest_acquire = TokenName::of(&answer.token).acquire == view.acquire;
+        if is_of_latest_acquire && let Some(node) = NodeId::new(answer.node) {
+            view.answering_node.insert(node);
+            view.session.note_access(node, answer);
+        }
+    }
+
+    /// Checks a request that the lock sends. `lease` is the lease that the lock currently reports.
+    pub(crate) fn observe_request(
+        &mut self,
+        client: usize,
+        now: TrueTime,
+        client_time: u64,
+        (node, kind): (usize, Asked),
+        token: &Token,
+        lease: Option<&Lease>,
+    ) {
+        // Seals and extensions do not count towards the client's budget of commands, because it
+        // cannot predict their number.
+        match kind {
+            Asked::Acquire => {
+                self.clients[client].cleanup.note_acquire(node, token, client_time);
+                self.count_command(client, now, token);
+                self.observe_attempt(client, now, client_time, token);
+            }
+            Asked::Release => {
+                self.observe_release(client, now, node, token);
+                self.check_released_is_not_held(client, now, token, lease);
+            }
+            Asked::Connect => self.count_command(client, now, token),
+            Asked::Seal => self.observe_seal(client, client_time, token),
+            Asked::Extend => {}
+        }
+    }
+
+    fn observe_release(&mut self, client: usize, now: TrueTime, node: usize, token: &Token) {
+        let cleanup = &mut self.clients[client].cleanup;
+        cleanup.note_release(token);
+
+        // A client has to undo a late acceptance even if it has used up its budget.
+        if cleanup.resolve_late_acceptance(node, token) {
+            self.cover(Situation::LateAcceptance);
+        } else {
+            self.count_command(client, now, token);
+        }
+    }
+
+    /// Checks the lock's lease and its next timer after every input.
+    pub(crate) fn observe_state(
+        &mut self,
+        client: usize,
+        now: TrueTime,
+        client_time: u64,
+        lease: Option<&Lease>,
+        wake_at: Option<u64>,
+    ) {
+        self.check_late_acceptance_is_released(client, now);
+        self.check_expiry_is_reported(client, now);
+        self.check_denied_acquire_has_ended(client, now);
+        self.check_lease_matches_events(client, now, client_time, lease);
+        self.check_cancellation_is_reported(client, now);
+        self.check_deadline(client, now, client_time, lease, wake_at);
+    }
+}

@@ -1,0 +1,37 @@
+//! Varies how the simulated application uses the real client, so that runs reach more of its code.
+//!
+//! A system under test may not draw random numbers. So each choice reads a few bits of the *nonce*:
+//! the random bytes that the simulator gives to an acquire. Other bits would do as well, but would
+//! change the history of each seed.
+
+use redlatch_node::Nonce;
+
+/// How the application gives up a lock.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReleaseStyle {
+    /// It calls `Guard::release`, and waits for the result.
+    Explicit,
+    /// It drops the guard, and the client releases the lock in the background.
+    DropGuard,
+}
+
+/// Chooses each style for half of the locks.
+pub(super) fn release_style(nonce: &Nonce) -> ReleaseStyle {
+    if random_bits(nonce) & 0b1 == 0 { ReleaseStyle::Explicit } else { ReleaseStyle::DropGuard }
+}
+
+/// Whether the acquire is sent in a batch with other commands. One in eight is.
+pub(super) fn batches_acquire(nonce: &Nonce) -> bool {
+    random_bits(nonce) & 0b111 == 0b010
+}
+
+/// Whether the lock's extensions and its release are sent in batches. For one in eight they are.
+pub(super) fn batches_extend_and_release(nonce: &Nonce) -> bool {
+    // Leave out the lowest bit, so that both styles of release get batches.
+    random_bits(nonce) & 0b1110 == 0b0100
+}
+
+/// Returns the second half of a nonce. The first half is not all random: it names the acquire.
+pub(super) fn random_bits(nonce: &Nonce) -> u64 {
+    u128::from_be_bytes(*nonce) as u64
+}
