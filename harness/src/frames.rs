@@ -1,4 +1,4 @@
-//! Reads whole commands or replies off a stream.
+//! Splits a stream of Redis's protocol (RESP) into frames. A frame is one whole command or reply.
 
 use std::io;
 
@@ -10,6 +10,7 @@ const READ_BYTES: usize = 16 << 10;
 
 pub(crate) struct Frames<R> {
     reader: R,
+    /// Bytes that have been read, but not yet returned as a frame.
     buffer: Vec<u8>,
 }
 
@@ -21,7 +22,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
     /// Returns the bytes of the next frame, or `None` at the end of the stream; safe to cancel.
     pub(crate) async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         loop {
-            if let Some(length) = resp::frame(&mut &self.buffer[..])?.map(<[u8]>::len) {
+            if let Some(frame) = resp::frame(&mut self.buffer.as_slice())? {
+                let length = frame.len();
                 return Ok(Some(self.buffer.drain(..length).collect()));
             }
 

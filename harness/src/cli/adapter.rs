@@ -1,4 +1,7 @@
-//! `adapter`: lock clients under test.
+//! The `adapter` command: lists, installs and checks adapters.
+//!
+//! An *adapter* is a small program that wraps a lock library, so that the harness can drive it over
+//! stdin and stdout. Other commands use this module to find the adapters that come bundled.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -23,19 +26,19 @@ const YELLOW: &str = "33";
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    what: What,
+    action: Action,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Action {
     /// Lists the adapters that come with the harness, and the versions of their libraries
-    List(Where),
+    List(AdapterFolder),
     /// Installs the dependencies of adapters in target/adapters
     Install {
         /// Names of adapters [default: all]
         names: Vec<String>,
         #[command(flatten)]
-        at: Where,
+        adapter_folder: AdapterFolder,
     },
     /// Checks whether an adapter follows the protocol in docs/adapters.md
     Check(Check),
@@ -45,17 +48,19 @@ enum What {
 
 /// Where the adapters are that come with the harness.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Where {
+pub(crate) struct AdapterFolder {
     /// The folder of the adapters [default: harness/adapters, here or above]
     #[arg(long, value_name = "FOLDER")]
     adapters: Option<PathBuf>,
 }
 
-impl Where {
+impl AdapterFolder {
     /// Formats these flags as command-line arguments.
-    pub(crate) fn words(&self) -> String {
-        let words = |folder: &PathBuf| format!(" --adapters {}", quote(folder));
-        self.adapters.as_ref().map(words).unwrap_or_default()
+    pub(crate) fn to_flags(&self) -> String {
+        match &self.adapters {
+            Some(folder) => format!(" --adapters {}", quote(folder)),
+            None => String::new(),
+        }
     }
 }
 
@@ -77,15 +82,15 @@ struct Check {
     #[arg(long = "rule", value_name = "NAME", value_parser = clap::builder::PossibleValuesParser::new(check::rules().map(|(name, _)| name)))]
     rules: Vec<String>,
     #[command(flatten)]
-    at: Where,
+    adapter_folder: AdapterFolder,
 }
 
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
-    match &args.what {
-        What::List(at) => list(at),
-        What::Install { names, at } => install(names, at),
-        What::Check(check) => check_adapter(check),
-        What::Native => {
+    match &args.action {
+        Action::List(adapter_folder) => list(adapter_folder),
+        Action::Install { names, adapter_folder } => install(names, adapter_folder),
+        Action::Check(check) => check_adapter(check),
+        Action::Native => {
             runtime()?.block_on(native::native());
             Ok(Verdict::Valid)
         }
@@ -97,23 +102,27 @@ pub(crate) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
 }
 
 /// Returns all adapters that come with the harness.
-pub(crate) fn known(at: &Where) -> Result<Vec<AdapterCommand>, Error> {
-    let folder = at.adapters.clone().or_else(folder);
+pub(crate) fn bundled(adapter_folder: &AdapterFolder) -> Result<Vec<AdapterCommand>, Error> {
+    let folder = adapter_folder.adapters.clone().or_else(folder);
     let folder = folder.ok_or("cannot find harness/adapters; set the folder with --adapters")?;
     Ok(adapters(&folder)?)
 }
 
 /// Returns the adapter with this name.
-pub(crate) fn named(name: &str, at: &Where) -> Result<AdapterCommand, Error> {
-    let known = known(at)?;
-    let names = known.iter().map(|it| it.name.clone()).collect::<Vec<_>>().join(", ");
-    let found = known.into_iter().find(|it| it.name == name);
+pub(crate) fn find_bundled(
+    name: &str,
+    adapter_folder: &AdapterFolder,
+) -> Result<AdapterCommand, Error> {
+    let bundled = bundled(adapter_folder)?;
+    let names = bundled.iter().map(|adapter| adapter.name.clone()).collect::<Vec<_>>().join(", ");
+    let found = bundled.into_iter().find(|adapter| adapter.name == name);
     Ok(found.ok_or_else(|| format!("unknown adapter {name}; choose from {names}"))?)
 }
 
-fn list(at: &Where) -> Result<Verdict, Error> {
-    for adapter in known(at)? {
-        let versions = adapter.versions.iter().map(|(of, it)| format!("{of} {it}"));
+fn list(adapter_folder: &AdapterFolder) -> Result<Verdict, Error> {
+    for adapter in bundled(adapter_folder)? {
+        let versions =
+            adapter.versions.iter().map(|(package, version)| format!("{package} {version}"));
         let versions = versions.collect::<Vec<_>>().join(", ");
         let installed = if adapter.is_installed() { "" } else { "  (not installed)" };
         say!("{:<18}{}  [{versions}]{installed}", adapter.name, adapter.about);
@@ -121,10 +130,12 @@ fn list(at: &Where) -> Result<Verdict, Error> {
     Ok(Verdict::Valid)
 }
 
-fn install(names: &[String], at: &Where) -> Result<Verdict, Error> {
+fn install(names: &[String], adapter_folder: &AdapterFolder) -> Result<Verdict, Error> {
     let chosen = match names {
-        [] => known(at)?,
-        names => names.iter().map(|name| named(name, at)).collect::<Result<_, _>>()?,
+        [] => bundled(adapter_folder)?,
+        names => {
+            names.iter().map(|name| find_bundled(name, adapter_folder)).collect::<Result<_, _>>()?
+        }
     };
     for adapter in chosen {
         install_if_missing(&adapter)?;
@@ -143,13 +154,14 @@ pub(crate) fn install_if_missing(adapter: &AdapterCommand) -> Result<(), Error> 
 
 fn check_adapter(args: &Check) -> Result<Verdict, Error> {
     let command = match &args.name {
-        Some(name) => named(name, &args.at)?,
+        Some(name) => find_bundled(name, &args.adapter_folder)?,
         None => AdapterCommand::new(args.command.clone()),
     };
 
     if matches!(args.servers.len(), 1 | 2) {
         return Err("at least three servers are needed".into());
     }
+    // These servers run until they are dropped.
     let started = match args.servers.as_slice() {
         [] => Processes::new().without_clocks().start(DEFAULT_SERVERS)?,
         _ => Vec::new(),
@@ -161,14 +173,20 @@ fn check_adapter(args: &Check) -> Result<Verdict, Error> {
     let patience = Duration::from_secs(args.patience);
     let colour = std::io::stdout().is_terminal();
     let mut worst = Verdict::Valid;
-    let mut on_point = |point: &Point| {
-        say!("{}", line(point, colour));
+    let mut on_rule_checked = |point: &Point| {
+        say!("{}", format_rule_result(point, colour));
         worst = worst.max(match point.mark {
             Mark::Ok | Mark::Note | Mark::Skipped => Verdict::Valid,
             Mark::Wrong => Verdict::Violation,
         });
     };
-    runtime()?.block_on(check::check(&command, &servers, patience, &args.rules, &mut on_point))?;
+    runtime()?.block_on(check::check(
+        &command,
+        &servers,
+        patience,
+        &args.rules,
+        &mut on_rule_checked,
+    ))?;
 
     if worst == Verdict::Valid {
         say!("the adapter follows the protocol");
@@ -178,17 +196,18 @@ fn check_adapter(args: &Check) -> Result<Verdict, Error> {
     Ok(worst)
 }
 
-fn line(point: &Point, colour: bool) -> String {
-    let (word, code) = match point.mark {
+/// Formats the result of checking one rule of the protocol.
+fn format_rule_result(point: &Point, colour: bool) -> String {
+    let (label, code) = match point.mark {
         Mark::Ok => ("ok", GREEN),
         Mark::Note => ("note", YELLOW),
         Mark::Skipped => ("-", DIM),
         Mark::Wrong => ("FAILED", RED),
     };
-    let word = format!("{word:<6}");
-    let word = if colour { format!("\u{1b}[{code}m{word}\u{1b}[0m") } else { word };
+    let label = format!("{label:<6}");
+    let label = if colour { format!("\u{1b}[{code}m{label}\u{1b}[0m") } else { label };
 
-    let headline = format!("{word} {:<10} {}", point.name, point.rule);
+    let headline = format!("{label} {:<10} {}", point.name, point.rule);
     match point.details.as_str() {
         "" => headline,
         details => format!("{headline}\n       {}", details.replace('\n', "\n       ")),

@@ -1,4 +1,7 @@
-//! Writes reports and the artefacts of runs.
+//! Writes the files that all commands produce: the JUnit report, and the artefacts of runs.
+//!
+//! A `Case` is the full record of one run. Its *artefacts* are a folder with its timeline, its plan
+//! and the command that repeats it. An `Outcome` is only its entry in the JUnit report.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,7 +14,7 @@ use super::{Error, Verdict, commit, write};
 
 /// Where artefacts go.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Place {
+pub(crate) struct OutputPaths {
     /// A folder for the artefacts of failures, one folder each
     #[arg(long, value_name = "FOLDER", default_value = "target/redlatch-harness")]
     out: PathBuf,
@@ -20,7 +23,7 @@ pub(crate) struct Place {
     junit: Option<PathBuf>,
 }
 
-impl Place {
+impl OutputPaths {
     /// The folder of the case `name`.
     pub(crate) fn folder(&self, name: &str) -> PathBuf {
         self.out.join(name)
@@ -29,17 +32,17 @@ impl Place {
     /// Checks that artefacts can be written, so that a bad path fails before the runs start.
     pub(crate) fn check(&self) -> Result<(), Error> {
         // Tries the nearest folder that exists, because a run that passes must leave no new one.
-        let is_folder = |it: &&Path| it.as_os_str().is_empty() || it.exists();
+        let is_folder = |path: &&Path| path.as_os_str().is_empty() || path.exists();
         let existing = self.out.ancestors().find(is_folder).unwrap_or(&self.out);
 
-        tempfile::tempfile_in(Path::new(".").join(existing)).map(drop).map_err(|error| {
+        tempfile::tempfile_in(Path::new(".").join(existing)).map_err(|error| {
             format!("cannot write {}: {error}; name another folder with --out", self.out.display())
-                .into()
-        })
+        })?;
+        Ok(())
     }
 
     /// Writes the JUnit report, if one is asked for.
-    pub(crate) fn write_report(&self, name: &str, outcomes: Vec<Outcome>) -> Result<(), Error> {
+    pub(crate) fn write_junit(&self, name: &str, outcomes: Vec<Outcome>) -> Result<(), Error> {
         let Some(path) = &self.junit else { return Ok(()) };
         write(path, &report::junit(&Suite { name: name.to_owned(), outcomes }))
     }
@@ -68,22 +71,24 @@ impl Place {
         outcomes: Vec<Outcome>,
         replay: Option<String>,
     ) -> Result<Verdict, Error> {
-        self.write_report(name, outcomes.clone())?;
+        self.write_junit(name, outcomes.clone())?;
         Ok(conclusion(&outcomes, replay))
     }
 }
 
 /// Prints the command that repeats the first failure, or else `replay`, and returns the verdict.
 pub(crate) fn conclusion(outcomes: &[Outcome], replay: Option<String>) -> Verdict {
-    let results = || outcomes.iter().map(|outcome| &outcome.told);
-    let failed = results().find_map(|result| {
-        if let CaseResult::Violated { replay, .. } = result { Some(replay) } else { None }
-    });
-    if let Some(command) = failed.or(replay.as_ref()) {
+    let results: Vec<&CaseResult> = outcomes.iter().map(|outcome| &outcome.told).collect();
+
+    let first_failure = results.iter().find(|result| Verdict::of(result) == Verdict::Violation);
+    if let Some(CaseResult::Violated { replay: command, .. }) = first_failure {
+        say!("{command}");
+    } else if let Some(command) = replay {
         say!("{command}");
     }
 
-    results().map(Verdict::of).max().unwrap_or(Verdict::Unknown)
+    // The worst result decides. Without any result, nothing is proven.
+    results.into_iter().map(Verdict::of).max().unwrap_or(Verdict::Unknown)
 }
 
 /// Creates a JUnit test case without attachments.
@@ -102,14 +107,14 @@ pub(crate) fn indented(text: &str) -> String {
     text.lines().map(|line| format!("  {line}\n")).collect()
 }
 
-/// Converts a name into a path component.
-pub(crate) fn folder(name: &str) -> String {
+/// Converts a name into a path component: `my lock 1.2` becomes `my-lock-1-2`.
+pub(crate) fn slug(name: &str) -> String {
     let words = name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     words.collect::<Vec<_>>().join("-")
 }
 
 /// Builds a report case from a trace of the model.
-pub(crate) fn of_story(story: &Story, nodes: usize, clients: usize, replay: &str) -> Case {
+pub(crate) fn case_from_trace(story: &Story, nodes: usize, clients: usize, replay: &str) -> Case {
     let time = story.steps.len() as u64 * STEP;
     let violation =
         Violation { invariant: story.invariant, time, client: None, story: story.end.clone() };

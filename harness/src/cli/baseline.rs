@@ -1,4 +1,8 @@
-//! The failures that a project accepts, as a file that people can edit.
+//! Reads and updates a *baseline*: a file of known failures that a project accepts.
+//!
+//! With `--baseline`, only other failures fail the command. `--write-baseline` updates the file
+//! from a `Tally` of what happened. People edit it too, so an update keeps their comments. Each
+//! line names a scenario, and the failures that are accepted in it:
 //!
 //! ```text
 //! # A comment.
@@ -30,103 +34,127 @@ const HEADER: &str = "\
 # only for others. Remove a line when you have fixed its cause.
 ";
 
-/// A scenario and a failure.
-pub(crate) type Entry = (&'static str, &'static str);
+/// An entry of a baseline: one failure that is accepted in one scenario.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Accepted {
+    pub(crate) scenario: &'static str,
+    pub(crate) failure: &'static str,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Baseline {
-    /// Each line as it was written, with its entries.
-    lines: Vec<(String, Vec<Entry>)>,
+    lines: Vec<Line>,
+}
+
+#[derive(Debug)]
+struct Line {
+    /// The line as it was written, including any comment.
+    text: String,
+    entries: Vec<Accepted>,
 }
 
 impl Baseline {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let mut lines = Vec::new();
         for (index, line) in text.lines().enumerate() {
-            let entries = entries(line).map_err(|why| format!("line {}: {why}", index + 1))?;
-            lines.push((line.to_owned(), entries));
+            let entries = parse_line(line).map_err(|why| format!("line {}: {why}", index + 1))?;
+            lines.push(Line { text: line.to_owned(), entries });
         }
         Ok(Self { lines })
     }
 
     pub(crate) fn accepts(&self, scenario: &str, failure: &str) -> bool {
-        self.entries().any(|(name, accepted)| name == scenario && is_same(accepted, failure))
+        self.entries()
+            .any(|entry| entry.scenario == scenario && is_same_failure(entry.failure, failure))
     }
 
     /// Whether this failure counts even if it does not repeat.
     ///
     /// That applies if the user's command failed or hung. It also applies to broken mutual
     /// exclusion, unless the baseline accepts that in some scenario.
-    pub(crate) fn is_grave(&self, failure: &str) -> bool {
+    pub(crate) fn is_critical(&self, failure: &str) -> bool {
         if [COMMAND_FAILS, COMMAND_HANGS].contains(&failure) {
             return true;
         }
 
-        let is_accepted_anywhere = self.entries().any(|(_, accepted)| is_same(accepted, failure));
+        let is_accepted_anywhere =
+            self.entries().any(|entry| is_same_failure(entry.failure, failure));
         NO_EXCLUSION.contains(&failure) && !is_accepted_anywhere
     }
 
     /// Returns the entries whose scenarios were run without that failure.
-    pub(crate) fn gone(&self, tally: &Tally) -> BTreeSet<Entry> {
-        self.entries().filter(|entry| tally.is_gone(*entry)).collect()
+    pub(crate) fn obsolete_entries(&self, tally: &Tally) -> BTreeSet<Accepted> {
+        self.entries().filter(|entry| tally.is_obsolete(*entry)).collect()
     }
 
     /// Returns the text with the failures of `tally`. Comments stay, as do the lines of scenarios
     /// that were not run.
     pub(crate) fn updated(&self, tally: &Tally) -> String {
         let mut text = if self.lines.is_empty() { HEADER.to_owned() } else { String::new() };
-        for (line, entries) in &self.lines {
-            let is_obsolete = !entries.is_empty() && entries.iter().all(|it| tally.is_gone(*it));
+        for Line { text: line, entries } in &self.lines {
+            let is_obsolete =
+                !entries.is_empty() && entries.iter().all(|entry| tally.is_obsolete(*entry));
             if !is_obsolete {
                 let _ = writeln!(text, "{line}");
             }
         }
 
-        for ((scenario, failure), seen) in &tally.failures {
-            if !self.accepts(scenario, failure) {
-                let runs = tally.runs.get(scenario).unwrap_or(seen);
-                let _ = writeln!(text, "{scenario}: {failure}  # in {seen} of {runs} runs");
+        for (scenario, Counts { runs, failures }) in &tally.by_scenario {
+            for (failure, seen) in failures {
+                if !self.accepts(scenario, failure) {
+                    let _ = writeln!(text, "{scenario}: {failure}  # in {seen} of {runs} runs");
+                }
             }
         }
         text
     }
 
-    fn entries(&self) -> impl Iterator<Item = Entry> {
-        self.lines.iter().flat_map(|(_, entries)| entries).copied()
+    fn entries(&self) -> impl Iterator<Item = Accepted> {
+        self.lines.iter().flat_map(|line| &line.entries).copied()
     }
 }
 
 /// How often each scenario was run, and how often it had each failure.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
-    runs: BTreeMap<String, usize>,
-    failures: BTreeMap<(String, &'static str), usize>,
+    by_scenario: BTreeMap<String, Counts>,
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    runs: usize,
+    /// How many of the runs had each failure.
+    failures: BTreeMap<&'static str, usize>,
 }
 
 impl Tally {
+    /// Counts one run.
     pub(crate) fn add(&mut self, scenario: &str, failures: &[&'static str]) {
-        *self.runs.entry(scenario.to_owned()).or_default() += 1;
+        let counts = self.by_scenario.entry(scenario.to_owned()).or_default();
+        counts.runs += 1;
         for failure in failures {
-            *self.failures.entry((scenario.to_owned(), failure)).or_default() += 1;
+            *counts.failures.entry(failure).or_default() += 1;
         }
     }
 
-    fn is_gone(&self, (scenario, failure): Entry) -> bool {
-        let unknown = self.failures.get(&(scenario.to_owned(), UNKNOWN));
-        let has_conclusive_run = self.runs.get(scenario) > unknown;
+    /// Returns whether the entry's scenario had a conclusive run, and never had that failure.
+    fn is_obsolete(&self, entry: Accepted) -> bool {
+        let Some(counts) = self.by_scenario.get(entry.scenario) else { return false };
+
+        let inconclusive_runs = counts.failures.get(UNKNOWN).copied().unwrap_or(0);
         let has_happened =
-            self.failures.keys().any(|(name, seen)| name == scenario && is_same(seen, failure));
-        has_conclusive_run && !has_happened
+            counts.failures.keys().any(|failure| is_same_failure(failure, entry.failure));
+        counts.runs > inconclusive_runs && !has_happened
     }
 }
 
-fn is_same(one: &str, other: &str) -> bool {
-    let both_break_exclusion = NO_EXCLUSION.contains(&one) && NO_EXCLUSION.contains(&other);
-    one == other || both_break_exclusion
+fn is_same_failure(left: &str, right: &str) -> bool {
+    let both_break_exclusion = NO_EXCLUSION.contains(&left) && NO_EXCLUSION.contains(&right);
+    left == right || both_break_exclusion
 }
 
-/// Parses one line of a baseline.
-fn entries(line: &str) -> Result<Vec<Entry>, String> {
+/// Parses `SCENARIO: FAILURE, FAILURE  # comment`.
+fn parse_line(line: &str) -> Result<Vec<Accepted>, String> {
     let line = line.split('#').next().unwrap_or_default().trim();
     if line.is_empty() {
         return Ok(Vec::new());
@@ -137,20 +165,21 @@ fn entries(line: &str) -> Result<Vec<Entry>, String> {
         ));
     };
 
-    let scenarios: Vec<_> = SCENARIOS.iter().map(|it| it.name).chain([RANDOM]).collect();
-    let scenario = known("scenario", scenario, &scenarios)?;
+    let scenarios: Vec<_> =
+        SCENARIOS.iter().map(|scenario| scenario.name).chain([RANDOM]).collect();
+    let scenario = find_name("scenario", scenario, &scenarios)?;
 
     let headlines = Finding::headlines().into_iter().map(|(name, _)| name);
     let names: Vec<_> = headlines.chain([COMMAND_FAILS, COMMAND_HANGS, UNKNOWN]).collect();
-    failures
-        .trim_end_matches(',')
-        .split(',')
-        .map(|failure| Ok((scenario, known("failure", failure, &names)?)))
-        .collect()
+    let mut entries = Vec::new();
+    for failure in failures.trim_end_matches(',').split(',') {
+        entries.push(Accepted { scenario, failure: find_name("failure", failure, &names)? });
+    }
+    Ok(entries)
 }
 
 /// Finds `text` among `names`, whatever its case and spacing.
-fn known(what: &str, text: &str, names: &[&'static str]) -> Result<&'static str, String> {
+fn find_name(what: &str, text: &str, names: &[&'static str]) -> Result<&'static str, String> {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let name = names.iter().find(|name| name.eq_ignore_ascii_case(&text));
     name.copied()
@@ -190,7 +219,10 @@ mod tests {
         tally.add("calm", &["hangs", "unsafe command"]);
         tally.add("calm", &[]);
         tally.add("flush", &[UNKNOWN]);
-        assert_eq!(baseline.gone(&tally), [("calm", "no lock")].into());
+        assert_eq!(
+            baseline.obsolete_entries(&tally),
+            [Accepted { scenario: "calm", failure: "no lock" }].into()
+        );
         assert_eq!(
             baseline.updated(&tally),
             "# ours\ncalm: hangs # known\nflush: hangs\ncalm: unsafe command  # in 1 of 2 runs\n\

@@ -1,15 +1,19 @@
-//! `bugs`: planted bugs, each of which has to be found.
+//! The `bugs` command: tests the simulator and the model checker themselves.
+//!
+//! A *planted bug* is a deliberately broken variant of the lock. The usual verdict is reversed
+//! here: a bug passes if the checks find the violation that it is expected to cause.
 
 use std::time::Instant;
 
 use redlatch_harness::bugs::{
-    BUGS, Evidence, Finding, Place as Where, PlantedBug, Report, Row, Verdict as Found, run_one,
+    BUGS, Evidence, Finding, Place as Checker, PlantedBug, Report, Row, Verdict as Detection,
+    run_one,
 };
 use redlatch_harness::live::count;
 use redlatch_harness::model::Budget;
 use redlatch_harness::report::{Case, CaseResult};
 
-use super::artefacts::{self, Place};
+use super::artefacts::{self, OutputPaths};
 use super::{Error, Verdict, heading, spinner};
 
 #[derive(Debug, clap::Args)]
@@ -21,7 +25,7 @@ pub(crate) struct Args {
     #[arg(long)]
     stories: bool,
     #[command(flatten)]
-    place: Place,
+    output: OutputPaths,
 }
 
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
@@ -39,17 +43,17 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
 
         say!("{row}");
         if args.stories
-            && let Found::Found(finding) = &row.verdict
+            && let Detection::Found(finding) = &row.verdict
         {
             let name = format!("bugs-{}", bug.id);
-            args.place.write(&name, &case(bug, finding))?;
+            args.output.write(&name, &build_case(bug, finding))?;
         }
-        outcomes.push(artefacts::outcome("bugs", &title, began.elapsed(), result(&row)));
+        outcomes.push(artefacts::outcome("bugs", &title, began.elapsed(), judge(&row)));
         report.rows.push(row);
     }
 
     say!("{report}");
-    args.place.conclude("bugs", outcomes, None)
+    args.output.conclude("bugs", outcomes, None)
 }
 
 /// Returns the bugs with these ids, or all bugs if there is no id.
@@ -65,33 +69,35 @@ fn select(ids: &[String]) -> Result<Vec<&'static PlantedBug>, Error> {
 }
 
 /// The command that puts this bug to the test again.
-fn command(bug: &PlantedBug) -> String {
+fn replay_command(bug: &PlantedBug) -> String {
     format!("redlatch-harness bugs {} --stories", bug.id)
 }
 
-fn result(row: &Row) -> CaseResult {
+fn judge(row: &Row) -> CaseResult {
     if row.is_as_expected() {
         return CaseResult::Valid;
     }
     CaseResult::Violated {
         invariant: row.bug.found_by.to_string(),
         story: row.to_string(),
-        replay: command(row.bug),
+        replay: replay_command(row.bug),
     }
 }
 
-fn case(bug: &PlantedBug, finding: &Finding) -> Case {
-    let replay = command(bug);
+/// Builds the report that shows how a bug was found.
+fn build_case(bug: &PlantedBug, finding: &Finding) -> Case {
+    let replay = replay_command(bug);
     let case = match &finding.evidence {
         Evidence::Story(story) => {
             let (nodes, clients) = match bug.place {
-                Where::Model(bounds) => {
+                Checker::Model(bounds) => {
                     let bounds = bounds();
                     (bounds.nodes, bounds.clients)
                 }
-                Where::Simulator(..) => (0, 0),
+                // Only the model checker gives its evidence as a story.
+                Checker::Simulator(..) => (0, 0),
             };
-            artefacts::of_story(story, nodes, clients, &replay)
+            artefacts::case_from_trace(story, nodes, clients, &replay)
         }
         Evidence::Counterexample(found) => Case::of(found, "bugs", &replay),
     };

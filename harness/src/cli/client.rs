@@ -1,8 +1,11 @@
 //! The flags that choose the client under test.
+//!
+//! The harness drives a client through an *adapter*, a small program that wraps its library. Users
+//! name a bundled adapter, or give the command that starts their own.
 
 use redlatch_harness::live::adapter::AdapterCommand;
 
-use super::adapter::{self, Where};
+use super::adapter::{self, AdapterFolder};
 use super::{Error, quote};
 
 /// Which client is put to the test.
@@ -12,7 +15,7 @@ pub(crate) struct Client {
     #[arg(long, value_name = "NAME", conflicts_with = "command")]
     adapter: Option<String>,
     #[command(flatten)]
-    at: Where,
+    adapter_folder: AdapterFolder,
     /// Command that starts your own adapter, after --; see docs/adapters.md
     #[arg(last = true, value_name = "CMD")]
     command: Vec<String>,
@@ -25,7 +28,7 @@ impl Client {
             // The native adapter needs no folder of adapters.
             (Some(name), _) if name == "native" => native(),
             (Some(name), _) => {
-                let adapter = adapter::named(name, &self.at)?;
+                let adapter = adapter::find_bundled(name, &self.adapter_folder)?;
                 adapter::install_if_missing(&adapter)?;
                 Ok(adapter)
             }
@@ -34,9 +37,9 @@ impl Client {
     }
 
     /// Formats these flags as the last arguments of a command line.
-    pub(crate) fn words(&self) -> String {
+    pub(crate) fn to_flags(&self) -> String {
         match (&self.adapter, self.command.as_slice()) {
-            (Some(name), _) => format!("{} --adapter {name}", self.at.words()),
+            (Some(name), _) => format!("{} --adapter {name}", self.adapter_folder.to_flags()),
             (None, []) => String::new(),
             (None, words) => {
                 let words: Vec<String> = words.iter().map(quote).collect();

@@ -1,4 +1,13 @@
 //! The closing lines of a report: each distinct finding once, the worst first.
+//!
+//! A *finding* is a problem that the judge saw in a run. It has a short *headline*, such as
+//! "hangs", and a *story* that says what happened. One bug usually shows in many runs, so findings
+//! of the same `Kind` share a line, with the first story as an example:
+//!
+//! ```text
+//! failure   hangs, in: node-hung, two-hung
+//!           c0 hung
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,12 +17,14 @@ use redlatch_harness::live::judge::{Finding, Problem};
 use redlatch_harness::live::run::Run;
 use redlatch_harness::live::scenario::{Breaks, Scenario};
 
-const KEY_LEFT: &str = "Such a key blocks others until it expires. To fail on this, claim \
+const KEY_LEFT_ADVICE: &str = "Such a key blocks others until it expires. To fail on this, claim \
                         `cleanup` in the adapter, or use --strict";
 
 /// The findings of all runs.
 #[derive(Debug, Default)]
-pub(crate) struct Findings(BTreeMap<Kind, Seen>);
+pub(crate) struct Findings {
+    by_kind: BTreeMap<Kind, Occurrences>,
+}
 
 /// A finding of one run.
 #[derive(Clone, Debug)]
@@ -26,8 +37,10 @@ pub(crate) struct Entry {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Kind {
     pub(crate) severity: Severity,
+    /// The position of `title` among the judge's headlines, which are sorted by gravity.
     rank: usize,
     pub(crate) title: String,
+    /// Keeps different bugs with the same title apart. It is not printed.
     cause: Option<String>,
 }
 
@@ -37,6 +50,7 @@ pub(crate) enum Severity {
     Failure,
     /// A failure that the baseline accepts, or that did not repeat.
     Excused,
+    /// A problem that the client does not claim to prevent.
     Warning,
     /// A problem that no client with the same abilities can prevent.
     Expected,
@@ -45,7 +59,7 @@ pub(crate) enum Severity {
 }
 
 #[derive(Debug)]
-struct Seen {
+struct Occurrences {
     /// The description of the first occurrence, if it has one.
     story: Option<String>,
     scenarios: BTreeSet<String>,
@@ -53,15 +67,16 @@ struct Seen {
 
 impl Findings {
     pub(crate) fn add(&mut self, scenario: &str, Entry { kind, story }: Entry) {
-        let seen = self.0.entry(kind).or_insert(Seen { story, scenarios: BTreeSet::new() });
+        let seen =
+            self.by_kind.entry(kind).or_insert(Occurrences { story, scenarios: BTreeSet::new() });
         seen.scenarios.insert(scenario.to_owned());
     }
 
     /// Returns the line of each finding, and an example of it.
     pub(crate) fn lines(&self) -> impl Iterator<Item = (String, Option<&str>)> {
-        self.0.iter().map(|(Kind { severity, title, .. }, seen)| {
+        self.by_kind.iter().map(|(Kind { severity, title, .. }, seen)| {
             let scenarios = Vec::from_iter(seen.scenarios.iter().cloned()).join(", ");
-            (format!("{:<10}{title}, in: {scenarios}", severity.word()), seen.story.as_deref())
+            (format!("{:<10}{title}, in: {scenarios}", severity.label()), seen.story.as_deref())
         })
     }
 }
@@ -74,36 +89,46 @@ impl Entry {
     }
 
     /// Returns the findings of a run, and the checks that it could not make.
-    pub(crate) fn all_of(run: &Run, is_strict: bool) -> Vec<Self> {
-        let failures = run.violations.iter().map(|it| Self::of(Severity::Failure, it));
-        let warnings = run.warnings.iter().map(|finding| match limitation(run, finding) {
-            _ if is_strict => Self::of(Severity::Failure, finding),
-            Some(title) => Self::new(Severity::Expected, title),
-            None => Self::of(Severity::Warning, finding),
-        });
+    pub(crate) fn all_from_run(run: &Run, is_strict: bool) -> Vec<Self> {
+        let mut entries = Vec::new();
+        for violation in &run.violations {
+            entries.push(Self::from_finding(Severity::Failure, violation));
+        }
 
-        let remarks = run.case.proven.iter().flat_map(|it| it.lines());
-        let gaps = remarks.filter(|it| !it.starts_with("Unknown: ")).map(Self::untested);
-        failures.chain(warnings).chain(gaps).collect()
+        for warning in &run.warnings {
+            let entry = if is_strict {
+                Self::from_finding(Severity::Failure, warning)
+            } else if let Some(title) = known_limitation(run, warning) {
+                Self::new(Severity::Expected, title)
+            } else {
+                Self::from_finding(Severity::Warning, warning)
+            };
+            entries.push(entry);
+        }
+
+        entries.extend(skipped_checks(run).map(Self::untested));
+        entries
     }
 
-    fn of(severity: Severity, finding: &Finding) -> Self {
-        // Drop the fault list and the client's output, which are specific to one run.
-        let line = finding.story.lines().next().unwrap_or_default();
-        let story = line.split_once(". Faults: ").map_or(line, |(story, _)| story);
-        let story = match severity == Severity::Warning && finding.problem == Problem::KeyLeft {
-            true => format!("{story}. {KEY_LEFT}"),
-            false => story.to_owned(),
+    fn from_finding(severity: Severity, finding: &Finding) -> Self {
+        let mut story = without_run_details(&finding.story).to_owned();
+        if severity == Severity::Warning && finding.problem == Problem::KeyLeft {
+            story = format!("{story}. {KEY_LEFT_ADVICE}");
+        }
+
+        let mut entry = Self::new(severity, finding.headline());
+        entry.kind.cause = cause(finding);
+        entry.story = Some(story);
+        entry
+    }
+
+    /// Parses a note about a skipped check, of the form `TITLE: REASON` or `TITLE.`.
+    fn untested(note: &str) -> Self {
+        let (title, story) = match note.split_once(": ") {
+            Some((title, reason)) => (title, Some(reason.to_owned())),
+            None => (note, None),
         };
-
-        let kind = Kind { cause: cause(finding), ..Self::new(severity, finding.headline()).kind };
-        Self { kind, story: Some(story) }
-    }
-
-    fn untested(remark: &str) -> Self {
-        let (title, why) = remark.split_once(": ").unzip();
-        let title = title.unwrap_or(remark).trim_end_matches('.');
-        Self { story: why.map(str::to_owned), ..Self::new(Severity::Untested, title) }
+        Self { story, ..Self::new(Severity::Untested, title.trim_end_matches('.')) }
     }
 }
 
@@ -111,7 +136,7 @@ impl Severity {
     /// Returns the label that starts a finding's line.
     ///
     /// Labels differ from verdicts such as `passed`, so that scripts can count runs by verdict.
-    const fn word(self) -> &'static str {
+    const fn label(self) -> &'static str {
         match self {
             Self::Failure => "failure",
             Self::Excused => "excused",
@@ -131,28 +156,55 @@ pub(crate) fn cause(finding: &Finding) -> Option<String> {
         return None;
     }
 
-    let is_command = |it: &&str| it.starts_with("adapter check ") || it.starts_with("scripted ");
-    if let Some(command) = finding.story.split('`').find(is_command) {
+    if let Some(command) = quoted_check_command(&finding.story) {
         return Some(command.to_owned());
     }
 
+    // For an unsafe command or a failed renewal, the first sentence describes the bug itself.
     let sentence = finding.story.split(". ").next()?;
-    let names_bug =
-        finding.invariant == Invariant::LeaseSound || sentence.starts_with("with renewal");
-    names_bug.then(|| sentence.replace(char::is_numeric, ""))
+    let is_unsafe_command = finding.invariant == Invariant::LeaseSound;
+    let is_failed_renewal = sentence.starts_with("with renewal");
+    if !is_unsafe_command && !is_failed_renewal {
+        return None;
+    }
+
+    // Times and the numbers of clients differ between runs.
+    Some(sentence.replace(char::is_numeric, ""))
+}
+
+/// Finds the subcommand that repeats a failed check, which a story quotes in backticks.
+fn quoted_check_command(story: &str) -> Option<&str> {
+    story
+        .split('`')
+        .find(|part| part.starts_with("adapter check ") || part.starts_with("scripted "))
+}
+
+/// Cuts off the list of faults and the client's output, which are specific to one run.
+fn without_run_details(story: &str) -> &str {
+    let first_line = story.lines().next().unwrap_or_default();
+    first_line.split_once(". Faults: ").map_or(first_line, |(description, _faults)| description)
+}
+
+/// Returns the run's notes about checks that it could not make.
+fn skipped_checks(run: &Run) -> impl Iterator<Item = &str> {
+    let notes = run.case.proven.as_deref().unwrap_or_default();
+    // The note that the whole run was inconclusive is reported separately.
+    notes.lines().filter(|note| !note.starts_with("Unknown: "))
 }
 
 /// Returns a title for a warning that any client without fencing or a restart guard would get.
 ///
 /// Returns `None` if the client's missing abilities do not explain the warning.
-fn limitation(run: &Run, finding: &Finding) -> Option<&'static str> {
+fn known_limitation(run: &Run, finding: &Finding) -> Option<&'static str> {
     let loses_keys = Scenario::named(&run.plan.scenario)?.breaks != Breaks::Nothing;
     let follows_loss = loses_keys && finding.problem == Problem::Violated;
     if !follows_loss && finding.problem != Problem::LateWrite {
         return None;
     }
 
-    match (run.hello.can(Ability::Fence), run.hello.can(Ability::Guard)) {
+    let has_fencing = run.hello.can(Ability::Fence);
+    let has_restart_guard = run.hello.can(Ability::Guard);
+    match (has_fencing, has_restart_guard) {
         (false, false) => {
             Some("two holders or a late write, for lack of fencing tokens and a restart guard")
         }
@@ -186,8 +238,9 @@ mod tests {
             ("calm", Failure, Violated, Mutex, "both"),
         ] {
             let story = story.to_owned();
-            let finding = Finding { invariant, problem, at: Duration::ZERO, client: None, story };
-            findings.add(scenario, Entry::of(severity, &finding));
+            let finding =
+                Finding { invariant, problem, adapter_folder: Duration::ZERO, client: None, story };
+            findings.add(scenario, Entry::from_finding(severity, &finding));
         }
 
         let expected = [

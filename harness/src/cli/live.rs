@@ -1,4 +1,10 @@
-//! `live`: a lock client on real servers, in every scenario.
+//! The `live` command: tests a lock client on real servers that fail.
+//!
+//! A *scenario* is a kind of fault, such as a hung node. With a seed it yields a *plan*, which says
+//! when each fault begins and ends. The harness drives the client through its *adapter*, a small
+//! program that wraps the library. This file chooses the plans and runs them.
+
+mod describe;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,8 +13,6 @@ use std::time::{Duration, Instant};
 use redlatch_harness::client::Native;
 use redlatch_harness::live::adapter::{Ability, AdapterCommand, Limits};
 use redlatch_harness::live::campaign::{Job, campaign_at};
-use redlatch_harness::live::judge::{Counts, Finding};
-use redlatch_harness::live::node::Backend;
 use redlatch_harness::live::plan::Plan;
 use redlatch_harness::live::random::plans;
 use redlatch_harness::live::run::{Run, RunError, Setup, introduce, simulate_at};
@@ -16,20 +20,20 @@ use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::{SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::{count, node};
 use redlatch_harness::plan::{FaultKind, parse_seed};
-use redlatch_harness::report::{Case, CaseResult, Outcome};
+use redlatch_harness::report::Case;
 
-use super::artefacts::folder as as_folder;
+use super::artefacts::slug;
 use super::client::Client;
-use super::findings::{Entry, cause};
+use super::findings::Entry;
 use super::nodes::Nodes;
-use super::runs::{Ended, LeftOut, Player, Reports, Runs};
-use super::scenarios::{Scenarios, Times, obstacle, scale_words};
+use super::runs::{Artefacts, FinishedRun, LeftOut, Reporter, Reports, Runner};
+use super::scenarios::{Scenarios, Times, ttl_flag, why_unsupported};
 use super::{Error, Verdict, heading, quote, random, random_seed, read, stress};
 
 /// How many seeds each scenario runs with, unless `--smoke` is given.
 const ROUNDS: u64 = 3;
 /// The abilities of the client for Rust.
-const NATIVE: [Ability; 5] =
+const NATIVE_ABILITIES: [Ability; 5] =
     [Ability::Extend, Ability::Fence, Ability::LostEvent, Ability::Guard, Ability::Cleanup];
 
 #[derive(Clone, Debug, clap::Args)]
@@ -97,7 +101,7 @@ enum Workload {
 
 impl Args {
     /// Returns these arguments with the plan in this file.
-    pub(crate) fn of_plan(self, plan: &Path) -> Self {
+    pub(crate) fn with_plan_file(self, plan: &Path) -> Self {
         Self { plan: Some(plan.to_owned()), scenarios: Scenarios::default(), seed: None, ..self }
     }
 
@@ -105,7 +109,7 @@ impl Args {
     fn fitted_to(&self, adapter: &AdapterCommand) -> Result<Self, Error> {
         let mut args = Self { limits: self.nodes.limits_of(adapter)?, ..self.clone() };
         if args.limits.is_one_server && args.plan.is_none() {
-            args.nodes.keep_first();
+            args.nodes.use_single_node();
         }
         Ok(args)
     }
@@ -116,6 +120,7 @@ impl Args {
         is_chosen || self.strict || self.reports.pictures
     }
 
+    /// Returns the factor on all times of a plan, from `--ttl` and the client's limits.
     fn scale(&self) -> Scale {
         self.times.scale(&self.nodes).within(self.limits)
     }
@@ -130,11 +135,11 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         return stress::run(args);
     }
     if args.list {
-        list();
+        print_scenarios();
         return Ok(Verdict::Valid);
     }
 
-    let runs = Runs::new("live", &args.reports)?;
+    let reporter = Reporter::new("live", &args.reports)?;
     let seed = args.seed.unwrap_or_else(random_seed);
     let adapter = args.client.command()?;
     let backend = args.nodes.backend()?;
@@ -142,26 +147,32 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
 
     let args = &args.fitted_to(&adapter)?;
     let until = args.budget.map(|budget| Instant::now() + budget);
-    let live = Live { args, adapter, seed, until };
+    let live = LiveRunner { args, adapter, seed, until };
 
     match args.random {
-        Some(plans) => {
+        Some(plan_count) => {
+            let plan_count = plan_count as usize;
             let title = heading(&format!("seed {seed:#x}"));
             let name = &live.adapter.name;
-            say!("{title}  {} of {name} on {backend}", count(plans as usize, "random plan"));
-            search(&live, runs, plans as usize)
+            say!("{title}  {} of {name} on {backend}", count(plan_count, "random plan"));
+            run_random_plans(&live, reporter, plan_count)
         }
-        None => run_scenarios(&live, runs, backend),
+        None => run_scenarios(&live, reporter, backend),
     }
 }
 
 /// Runs the chosen scenarios, or the plan of `--plan`.
-fn run_scenarios(live: &Live<'_>, mut runs: Runs<'_>, backend: &str) -> Result<Verdict, Error> {
+fn run_scenarios(
+    live: &LiveRunner<'_>,
+    mut reporter: Reporter<'_>,
+    backend: &str,
+) -> Result<Verdict, Error> {
     let args = live.args;
     let (plans, left_out) = schedule(args, live.seed)?;
 
     let shape =
         plans.first().map_or_else(String::new, |plan| args.scale().plan(plan).shape.to_string());
+    // A plan from a file has its own seed.
     let seed = match plans.first() {
         Some(plan) if args.plan.is_some() => plan.seed,
         _ => live.seed,
@@ -170,14 +181,14 @@ fn run_scenarios(live: &Live<'_>, mut runs: Runs<'_>, backend: &str) -> Result<V
     let name = &live.adapter.name;
     say!("{title}  {} of {name} on {backend}: {shape}", count(plans.len(), "run"));
 
-    runs.expect(plans.iter().map(|plan| plan.scenario.clone()).collect(), left_out)?;
-    runs.show_progress()?;
-    runs.play(live, plans, &mut Runs::add)?;
-    runs.finish("the time was over")
+    reporter.register(plans.iter().map(|plan| plan.scenario.clone()).collect(), left_out)?;
+    reporter.show_progress()?;
+    reporter.run_plans(live, plans, &mut Reporter::add)?;
+    reporter.finish("the time was over")
 }
 
 /// Returns the plans to run, and the scenarios that are not possible here.
-fn schedule(args: &Args, seed: u64) -> Result<(Vec<Plan>, LeftOut), Error> {
+fn schedule(args: &Args, seed: u64) -> Result<(Vec<Plan>, Vec<LeftOut>), Error> {
     if let Some(path) = &args.plan {
         return Ok((vec![read(path, Plan::from_json)?], Vec::new()));
     }
@@ -193,47 +204,68 @@ fn schedule(args: &Args, seed: u64) -> Result<(Vec<Plan>, LeftOut), Error> {
     let mut possible = Vec::new();
     let mut left_out = Vec::new();
     for scenario in args.scenarios.chosen() {
-        let mut leave_out = |why| left_out.push((scenario.name.to_owned(), why));
-        if let Some(why) = obstacle(scenario, &args.nodes, &abilities) {
-            leave_out(why);
-        } else if args.simulated && scenario.plan(seed, sizes).has(FaultKind::ForgetScripts) {
-            leave_out("simulated nodes have no scripts".to_owned());
-        } else if args.simulated && !scenario.is_all_in_plan() {
-            leave_out("simulated clients need no start".to_owned());
-        } else {
-            possible.push(scenario);
+        let mut reason = why_unsupported(scenario, &args.nodes, &abilities);
+        if reason.is_none() && args.simulated {
+            reason = why_not_simulated(scenario, seed, sizes);
+        }
+
+        match reason {
+            Some(reason) => left_out.push(LeftOut { scenario: scenario.name, reason }),
+            None => possible.push(scenario),
         }
     }
 
-    let is_once = args.smoke || !args.scenarios.scenario.is_empty();
-    let rounds = args.reports.rounds(if is_once { 1 } else { ROUNDS });
-    let round = |round| possible.iter().map(move |it| it.plan(seed.wrapping_add(round), sizes));
-    Ok(((0..rounds).flat_map(round).collect(), left_out))
+    let is_single_round = args.smoke || !args.scenarios.scenario.is_empty();
+    let rounds = args.reports.rounds(if is_single_round { 1 } else { ROUNDS });
+    let mut plans = Vec::new();
+    for round in 0..rounds {
+        for scenario in &possible {
+            plans.push(scenario.plan(seed.wrapping_add(round), sizes));
+        }
+    }
+    Ok((plans, left_out))
+}
+
+/// Returns why the simulator cannot run a scenario, or `None` if it can.
+fn why_not_simulated(scenario: &Scenario, seed: u64, sizes: Sizes) -> Option<String> {
+    if scenario.plan(seed, sizes).has(FaultKind::ForgetScripts) {
+        Some("simulated nodes have no scripts".to_owned())
+    } else if !scenario.is_all_in_plan() {
+        Some("simulated clients need no start".to_owned())
+    } else {
+        None
+    }
 }
 
 /// Runs random plans that are within what the client claims and the nodes can do.
-fn search(live: &Live<'_>, runs: Runs<'_>, count: usize) -> Result<Verdict, Error> {
-    let Live { args, seed, until, .. } = *live;
+fn run_random_plans(
+    live: &LiveRunner<'_>,
+    reporter: Reporter<'_>,
+    count: usize,
+) -> Result<Verdict, Error> {
+    let LiveRunner { args, seed, until, .. } = *live;
     let plans = plans(args.sizes());
     let abilities = args.nodes.abilities()?;
     if !abilities.contains(&node::Ability::ClockRate) {
-        say!("{:<21} wrong clocks: {}", "left out", args.nodes.lack(node::Ability::ClockRate));
+        let reason = args.nodes.explain_missing(node::Ability::ClockRate);
+        say!("{:<21} wrong clocks: {reason}", "left out");
     }
 
-    let plans = match args.strict {
-        true => plans.strict(),
-        false => {
-            let (hello, _) = introduce(&*args.nodes.backend()?, args.nodes.count(), &live.adapter)?;
-            plans.within(&hello.abilities)
-        }
+    let plans = if args.strict {
+        plans.strict()
+    } else {
+        // Start the client once, to learn which faults it claims to survive.
+        let (hello, _) = introduce(&*args.nodes.backend()?, args.nodes.count(), &live.adapter)?;
+        plans.within(&hello.abilities)
     };
 
-    let at_once = args.nodes.jobs(args.jobs);
-    random::Search { plans: plans.on(&abilities), seed, count, at_once, until }.run(live, runs)
+    let parallelism = args.nodes.jobs(args.jobs);
+    let search = random::Search { plans: plans.on(&abilities), seed, count, parallelism, until };
+    search.run(live, reporter)
 }
 
 /// Carries plans out with the client under test.
-struct Live<'a> {
+struct LiveRunner<'a> {
     args: &'a Args,
     adapter: AdapterCommand,
     seed: u64,
@@ -241,31 +273,35 @@ struct Live<'a> {
     until: Option<Instant>,
 }
 
-impl Player for Live<'_> {
-    fn play(&self, plans: Vec<Plan>, ended: &mut dyn FnMut(Ended)) -> Result<(), Error> {
-        self.play_until(plans, self.until, ended)
+impl Runner for LiveRunner<'_> {
+    fn run_plans(
+        &self,
+        plans: Vec<Plan>,
+        on_finish: &mut dyn FnMut(FinishedRun),
+    ) -> Result<(), Error> {
+        self.run_until(plans, self.until, on_finish)
     }
 
-    fn repeat(&self, plans: Vec<Plan>, ended: &mut dyn FnMut(Ended)) -> Result<(), Error> {
-        self.play_until(plans, None, ended)
+    fn rerun(&self, plans: Vec<Plan>, on_finish: &mut dyn FnMut(FinishedRun)) -> Result<(), Error> {
+        self.run_until(plans, None, on_finish)
     }
 
     fn with_seed(&self, plan: &Plan, seed: u64) -> Plan {
-        let drawn = Scenario::named(&plan.scenario).filter(|_| self.args.plan.is_none());
-        drawn.map_or_else(|| plan.clone(), |scenario| scenario.plan(seed, self.args.sizes()))
+        match Scenario::named(&plan.scenario) {
+            Some(scenario) if self.args.plan.is_none() => scenario.plan(seed, self.args.sizes()),
+            // A random plan, or one from a file, cannot be drawn again.
+            _ => plan.clone(),
+        }
     }
 }
 
-impl Live<'_> {
-    fn setup(&self, backend: Arc<dyn Backend + Send + Sync>) -> Setup {
-        Setup { backend, adapter: self.adapter.clone(), prefix: format!("live-{:x}", self.seed) }
-    }
-
-    fn play_until(
+impl LiveRunner<'_> {
+    /// Runs the plans, but starts none after `until`.
+    fn run_until(
         &self,
         plans: Vec<Plan>,
         until: Option<Instant>,
-        ended: &mut dyn FnMut(Ended),
+        on_finish: &mut dyn FnMut(FinishedRun),
     ) -> Result<(), Error> {
         let Args { nodes, jobs, simulated, .. } = self.args;
         let scale = self.args.scale();
@@ -276,150 +312,113 @@ impl Live<'_> {
                     break;
                 }
 
-                let run = simulate_at(&Native::default(), &NATIVE, plan, scale);
-                ended(self.ended(plan, scale, run));
+                let run = simulate_at(&Native::default(), &NATIVE_ABILITIES, plan, scale);
+                on_finish(self.finish_run(plan, scale, run));
             }
             return Ok(());
         }
 
-        let job = |plan| Ok(Job { setup: Arc::new(self.setup(nodes.backend()?)), plan });
-        let todo = plans.into_iter().map(job).collect::<Result<_, Error>>()?;
-        campaign_at(todo, nodes.jobs(*jobs), until, scale, |job, scale, run| {
-            ended(self.ended(&job.plan, scale, run));
+        let mut queue = Vec::new();
+        for plan in plans {
+            let prefix = format!("live-{:x}", self.seed);
+            let setup = Setup { backend: nodes.backend()?, adapter: self.adapter.clone(), prefix };
+            queue.push(Job { setup: Arc::new(setup), plan });
+        }
+
+        campaign_at(queue, nodes.jobs(*jobs), until, scale, |job, scale, run| {
+            on_finish(self.finish_run(&job.plan, scale, run));
         });
         Ok(())
     }
 
-    fn ended(&self, plan: &Plan, scale: Scale, run: Result<Run, RunError>) -> Ended {
+    /// Converts the result of a run into the form that the reporter needs.
+    fn finish_run(&self, plan: &Plan, scale: Scale, run: Result<Run, RunError>) -> FinishedRun {
         let run = match run {
             Ok(run) => run,
             Err(error) => {
-                return Ended::not_made(plan, error.to_string(), self.replay(plan, scale, None));
+                let replay = self.replay_command(plan, scale, None);
+                return FinishedRun::setup_failed(plan, error.to_string(), replay);
             }
         };
 
-        let name = name(&run);
-        let replay = self.replay(plan, scale, Some(&name));
-        let failures = failures(&run, self.args.strict);
-        let findings = Entry::all_of(&run, self.args.strict);
+        let folder = folder_name(&run);
+        let replay = self.replay_command(plan, scale, Some(&folder));
+        let case = Case { replay: replay.clone(), ..run.case.clone() };
+        let failures = describe::failure_names(&run, self.args.strict);
 
-        let warnings = lines(&run.warnings, ", which this client does not claim to prevent");
-        let case = Case { replay: replay.clone(), ..run.case };
-        let result = match &run.unknown {
-            _ if !failures.is_empty() => Outcome::of(&case, None).told,
-            Some(why) => CaseResult::Unknown { why: why.clone() },
-            None if run.warnings.is_empty() => CaseResult::Valid,
-            None => CaseResult::Skipped { why: warnings.join("; ") },
-        };
-
-        let mut lines = lines(&run.violations, "");
-        if self.args.is_detailed() {
-            lines.extend(warnings);
+        FinishedRun {
+            plan: plan.clone(),
+            result: describe::verdict(&run, &case, &failures),
+            failures,
+            findings: Entry::all_from_run(&run, self.args.strict),
+            counts: describe::activity(run.judgement.counts),
+            lines: self.detail_lines(&run, scale),
+            overlap: None,
+            caveats: None,
+            artefacts: Some(Artefacts { folder, case }),
+            replay,
+            has_broken_setup: false,
         }
-        lines.extend(run.unknown);
+    }
+
+    /// Returns the lines to print below the verdict of a run that used `scale`.
+    fn detail_lines(&self, run: &Run, scale: Scale) -> Vec<String> {
+        let mut lines = describe::violations(run);
+        if self.args.is_detailed() {
+            lines.extend(describe::warnings(run));
+        }
+        lines.extend(run.unknown.clone());
+
         // The rerun was already announced. Mention it again, to explain the findings' longer times.
         if scale != self.args.scale() && !lines.is_empty() {
-            let words = scale_words(scale);
-            lines.push(format!("the machine stood still too long, so this ran again with{words}"));
+            let flags = ttl_flag(scale);
+            lines.push(format!("the machine stood still too long, so this ran again with{flags}"));
         }
-
-        Ended {
-            plan: plan.clone(),
-            result,
-            failures,
-            findings,
-            counts: activity(run.judgement.counts),
-            lines,
-            overlap: None,
-            shown: None,
-            artefacts: Some((name, case)),
-            replay,
-            is_void: false,
-        }
+        lines
     }
 
     /// Returns the command that repeats a run, as closely as real servers allow.
     ///
     /// `folder` contains the run's plan, and is `None` if the run could not be carried out.
-    fn replay(&self, plan: &Plan, scale: Scale, folder: Option<&str>) -> String {
+    fn replay_command(&self, plan: &Plan, scale: Scale, folder: Option<&str>) -> String {
         let args = self.args;
-        let Plan { scenario, seed, .. } = plan;
-        let what = match (&args.plan, args.random, folder) {
-            (Some(path), ..) => format!("--plan {}", quote(path)),
-            (None, Some(_), Some(folder)) => {
-                format!("--plan {}", quote(args.reports.place.folder(folder).join("plan.json")))
-            }
-            (None, Some(count), None) => format!("--random {count} --seed {:#x}", self.seed),
-            (None, None, _) => format!("--scenario {scenario} --seed {seed:#x}"),
-        };
-
-        let nodes = args.nodes.words();
+        let selection = self.plan_flags(plan, folder);
+        let nodes = args.nodes.to_flags();
         let clients = args.clients;
-        let client = args.client.words();
-        let ttl = scale_words(scale);
+        let client = args.client.to_flags();
+        let ttl = ttl_flag(scale);
         let strict = if args.strict { " --strict" } else { "" };
         let simulated = if args.simulated { " --simulated" } else { "" };
         format!(
-            "redlatch-harness live{simulated} {what}{ttl}{nodes} --clients {clients}{strict}{client}"
+            "redlatch-harness live{simulated} {selection}{ttl}{nodes} --clients {clients}{strict}{client}"
         )
     }
-}
 
-/// Returns the headlines of the findings that fail a run, each once.
-fn failures(run: &Run, is_strict: bool) -> Vec<&'static str> {
-    let warnings = if is_strict { run.warnings.as_slice() } else { &[] };
-
-    let mut headlines = Vec::new();
-    for finding in run.violations.iter().chain(warnings) {
-        if !headlines.contains(&finding.headline()) {
-            headlines.push(finding.headline());
+    /// Returns the flags that select this plan again.
+    fn plan_flags(&self, plan: &Plan, folder: Option<&str>) -> String {
+        if let Some(path) = &self.args.plan {
+            return format!("--plan {}", quote(path));
         }
+        let Some(plan_count) = self.args.random else {
+            return format!("--scenario {} --seed {:#x}", plan.scenario, plan.seed);
+        };
+
+        // A random plan has no name. Unless it was saved, the whole search has to be repeated.
+        let Some(folder) = folder else {
+            return format!("--random {plan_count} --seed {:#x}", self.seed);
+        };
+        let saved_plan = self.args.reports.output.folder(folder).join("plan.json");
+        format!("--plan {}", quote(saved_plan))
     }
-    headlines
 }
 
-/// Counts the grants of a run, and whatever else has happened.
-fn activity(counts: Counts) -> String {
-    let others = [
-        (counts.rejections, "rejection"),
-        (counts.extensions, "extension"),
-        (counts.losses_in_time, "loss report"),
-        (counts.rejected_writes, "rejected late write"),
-    ];
-    let happened = others.into_iter().filter(|(number, _)| *number > 0);
-
-    let mut parts = vec![count(counts.grants, "grant")];
-    parts.extend(happened.map(|(number, noun)| count(number, noun)));
-    parts.join(", ")
-}
-
-/// The folder of a run's artefacts.
-pub(crate) fn name(run: &Run) -> String {
-    let client = as_folder(run.hello.name.as_str());
+/// Returns the name of the folder for a run's files.
+pub(crate) fn folder_name(run: &Run) -> String {
+    let client = slug(run.hello.name.as_str());
     format!("live-{}-{client}-{:#x}", run.plan.scenario, run.plan.seed)
 }
 
-/// Describes the findings, one line for each kind, because a broken lock repeats the same violation
-/// many times.
-fn lines(findings: &[Finding], aside: &str) -> Vec<String> {
-    let kind = |it: &Finding| (it.problem, it.invariant, cause(it));
-    let mut firsts: Vec<(&Finding, usize)> = Vec::new();
-    for finding in findings {
-        match firsts.iter_mut().find(|(first, _)| kind(first) == kind(finding)) {
-            Some((_, more)) => *more += 1,
-            None => firsts.push((finding, 0)),
-        }
-    }
-
-    let line = |(finding, more): (&Finding, usize)| {
-        let Finding { invariant, story, .. } = finding;
-        let more = if more > 0 { format!(" (and {more} more)") } else { String::new() };
-        format!("{} ({invariant}){aside}: {story}{more}", finding.headline())
-    };
-    firsts.into_iter().map(line).collect()
-}
-
-fn list() {
+fn print_scenarios() {
     for scenario in SCENARIOS {
         say!("{:<21} {:<8} {}", scenario.name, scenario.group.name(), scenario.fault);
         say!("{:30} must hold: {}", "", scenario.holds);

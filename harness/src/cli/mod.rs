@@ -1,4 +1,7 @@
-//! Arguments and exit codes. Each subcommand is a file: its arguments, and `run`.
+//! The command line of `redlatch-harness`.
+//!
+//! Each subcommand has a module with its `Args` and a `run` function, whose `Verdict` becomes the
+//! exit code. This file dispatches to them, and has their shared helpers for files and output.
 
 /// Like `println!`, but ignores a closed stdout, which must not change the result of a run.
 macro_rules! say {
@@ -54,7 +57,7 @@ const SPINNER_TICK: Duration = Duration::from_millis(100);
 /// Tests Redlock clients in a simulator and on real servers that fail.
 #[derive(Debug, Parser)]
 #[command(name = "redlatch-harness", version, about, max_term_width = 100)]
-#[command(after_help = own_checks())]
+#[command(after_help = internal_commands_help())]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -82,7 +85,7 @@ enum Command {
     /// Serves embedded nodes for Redlatch's clients, until Ctrl-C
     Serve(serve::Args),
 
-    // `own_checks` lists the hidden commands.
+    // `internal_commands_help` lists the hidden commands.
     /// Runs many seeds of hostile schedules in virtual time, on the shipped state machine
     #[command(hide = true)]
     Sim(sim::Args),
@@ -104,13 +107,13 @@ enum Command {
 }
 
 /// Returns the second list of commands for `--help`. Clap has only one heading for them.
-fn own_checks() -> String {
+fn internal_commands_help() -> String {
     let all = Command::augment_subcommands(clap::Command::default());
     let header = all.get_styles().get_header();
     let literal = all.get_styles().get_literal();
 
     let mut text = format!("{header}Commands that check Redlatch itself:{header:#}");
-    for command in all.get_subcommands().filter(|it| it.is_hide_set()) {
+    for command in all.get_subcommands().filter(|command| command.is_hide_set()) {
         let about = command.get_about().unwrap_or_default();
         let _ = write!(text, "\n  {literal}{:<9}{literal:#}  {about}", command.get_name());
     }
@@ -191,9 +194,10 @@ pub(crate) fn read<T, E: Display>(
 ) -> Result<T, Error> {
     let name = path.display();
     let text = fs::read_to_string(path).map_err(|error| {
-        match error.kind() == io::ErrorKind::InvalidData {
-            true => format!("cannot read {name}: save it as UTF-8"),
-            false => format!("cannot read {name}: {error}"),
+        if error.kind() == io::ErrorKind::InvalidData {
+            format!("cannot read {name}: save it as UTF-8")
+        } else {
+            format!("cannot read {name}: {error}")
         }
     })?;
 
@@ -204,17 +208,21 @@ pub(crate) fn read<T, E: Display>(
 
 /// Writes a file, and makes its folder.
 pub(crate) fn write(path: &Path, text: &str) -> Result<(), Error> {
-    let written =
-        path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(path, text));
-    Ok(written.map_err(|error| format!("cannot write {}: {error}", path.display()))?)
+    let with_path = |error| format!("cannot write {}: {error}", path.display());
+    if let Some(folder) = path.parent() {
+        fs::create_dir_all(folder).map_err(with_path)?;
+    }
+    fs::write(path, text).map_err(with_path)?;
+    Ok(())
 }
 
 /// Fails if this file cannot be written, and makes its folder.
 pub(crate) fn check_writable(path: &Path) -> Result<(), Error> {
     let folder = Path::new(".").join(path.parent().unwrap_or(path));
-    let opened = match path.exists() {
-        true => fs::File::options().append(true).open(path),
-        false => fs::create_dir_all(&folder).and_then(|()| tempfile::tempfile_in(folder)),
+    let opened = if path.exists() {
+        fs::File::options().append(true).open(path)
+    } else {
+        fs::create_dir_all(&folder).and_then(|()| tempfile::tempfile_in(folder))
     };
     Ok(opened.map(drop).map_err(|error| format!("cannot write {}: {error}", path.display()))?)
 }
@@ -235,7 +243,7 @@ pub(crate) fn commit() -> Option<String> {
     let arguments = ["describe", "--always", "--dirty", "--exclude", "*"];
     let output = std::process::Command::new("git").args(arguments).output().ok()?;
     let commit = String::from_utf8(output.stdout).ok()?.trim().to_owned();
-    (output.status.success() && !commit.is_empty()).then_some(commit)
+    if output.status.success() && !commit.is_empty() { Some(commit) } else { None }
 }
 
 /// Formats the first line of output: `what`, followed by the current commit.
@@ -248,10 +256,8 @@ pub(crate) fn heading(what: &str) -> String {
 
 /// Creates a progress bar, which is shown only on a terminal.
 pub(crate) fn progress(length: u64, unit: &str) -> Result<ProgressBar, Error> {
-    let bar = match io::stdout().is_terminal() {
-        true => ProgressBar::new(length),
-        false => ProgressBar::hidden(),
-    };
+    let bar =
+        if io::stdout().is_terminal() { ProgressBar::new(length) } else { ProgressBar::hidden() };
     let template = format!("{{bar:30}} {{pos}}/{{len}} {unit}  {{eta}} left");
     bar.set_style(ProgressStyle::with_template(&template)?);
     Ok(bar)
@@ -259,10 +265,8 @@ pub(crate) fn progress(length: u64, unit: &str) -> Result<ProgressBar, Error> {
 
 /// Creates a spinner labelled `what`, which is shown only on a terminal.
 pub(crate) fn spinner(what: &str) -> Result<ProgressBar, Error> {
-    let bar = match io::stdout().is_terminal() {
-        true => ProgressBar::new_spinner(),
-        false => ProgressBar::hidden(),
-    };
+    let bar =
+        if io::stdout().is_terminal() { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
     bar.set_style(ProgressStyle::with_template("{spinner} {msg}  {elapsed}")?);
     bar.set_message(what.to_owned());
     bar.enable_steady_tick(SPINNER_TICK);

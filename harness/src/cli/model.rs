@@ -1,4 +1,7 @@
-//! `model`: every interleaving, within bounds.
+//! The `model` command: runs the model checker, and prints a row for each model.
+//!
+//! A *model* is a small system whose `Bounds` limit its nodes, clients and faults. The checker
+//! explores every order in which its events can happen.
 
 use std::num::NonZeroUsize;
 
@@ -6,7 +9,7 @@ use redlatch_harness::model::{self, Bounds, Budget};
 use redlatch_harness::report::CaseResult;
 use redlatch_harness::system::{Shared, Shipped};
 
-use super::artefacts::{self, Place};
+use super::artefacts::{self, OutputPaths};
 use super::{Error, Verdict, heading, spinner};
 
 const MILLION: f64 = 1e6;
@@ -31,14 +34,16 @@ pub(crate) struct Args {
     #[arg(long, alias = "states-max", default_value_t = Budget::default().max_states)]
     max_states: usize,
     #[command(flatten)]
-    place: Place,
+    output: OutputPaths,
 }
 
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
-    let models = match args.nightly {
-        true => model::nightly(),
-        false if args.shared => model::with_readers(),
-        false => model::every_commit(),
+    let models = if args.nightly {
+        model::nightly()
+    } else if args.shared {
+        model::with_readers()
+    } else {
+        model::every_commit()
     };
     let models = select(&models, args.only.as_deref());
     say!("{}", heading(&format!("{} models", models.len())));
@@ -62,18 +67,18 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
 
     let rate = transitions as f64 / core_seconds.max(MIN_SECONDS) / MILLION;
     say!("{transitions} transitions, {rate:.2} M a second and core");
-    args.place.conclude("model", outcomes, None)
+    args.output.conclude("model", outcomes, None)
 }
 
 /// Returns the model named `only`, or else those whose name contains it.
 fn select<'a>(models: &'a [Bounds], only: Option<&str>) -> Vec<&'a Bounds> {
-    let is_name = |text: &str| models.iter().any(|bounds| bounds.name() == text);
-    let is_wanted = |bounds: &&Bounds| match only {
-        None => true,
-        Some(text) if is_name(text) => bounds.name() == text,
-        Some(text) => bounds.name().contains(text),
-    };
-    models.iter().filter(is_wanted).collect()
+    let Some(text) = only else { return models.iter().collect() };
+
+    let exact_matches: Vec<_> = models.iter().filter(|bounds| bounds.name() == text).collect();
+    if !exact_matches.is_empty() {
+        return exact_matches;
+    }
+    models.iter().filter(|bounds| bounds.name().contains(text)).collect()
 }
 
 fn print_header() {
@@ -91,9 +96,10 @@ fn print_header() {
 fn explore(args: &Args, bounds: &Bounds) -> Result<model::Outcome, Error> {
     let budget = Budget { threads: args.jobs, max_states: args.max_states };
     let spinner = spinner(&bounds.name())?;
-    let outcome = match args.shared {
-        true => model::explore(&Shared::new(Shipped), bounds, &budget)?,
-        false => model::explore_shipped(bounds, &budget)?,
+    let outcome = if args.shared {
+        model::explore(&Shared::new(Shipped), bounds, &budget)?
+    } else {
+        model::explore_shipped(bounds, &budget)?
     };
     spinner.finish_and_clear();
     Ok(outcome)
@@ -101,21 +107,21 @@ fn explore(args: &Args, bounds: &Bounds) -> Result<model::Outcome, Error> {
 
 /// Prints the result of a model, and writes the artefacts of its violation.
 fn report(args: &Args, bounds: &Bounds, outcome: &model::Outcome) -> Result<CaseResult, Error> {
-    say!("{}", row(outcome));
+    say!("{}", format_row(outcome));
 
     let result = judge(args, outcome);
     if let Some(story) = &outcome.violation {
-        let command = command(args, &outcome.name);
+        let command = replay_command(args, &outcome.name);
         say_text!("{}", artefacts::indented(&story.to_string()));
-        let case = artefacts::of_story(story, bounds.nodes, bounds.clients, &command);
-        args.place.write(&format!("model-{}", artefacts::folder(&outcome.name)), &case)?;
+        let case = artefacts::case_from_trace(story, bounds.nodes, bounds.clients, &command);
+        args.output.write(&format!("model-{}", artefacts::slug(&outcome.name)), &case)?;
     } else if let CaseResult::Unknown { why } = &result {
         say!("  {why}");
     }
     Ok(result)
 }
 
-fn row(outcome: &model::Outcome) -> String {
+fn format_row(outcome: &model::Outcome) -> String {
     format!(
         "{:58}{:>11}{:>13}{:>7}{:>9.2}{:>15.2}",
         outcome.name,
@@ -128,7 +134,7 @@ fn row(outcome: &model::Outcome) -> String {
 }
 
 /// The command that explores this model again.
-fn command(args: &Args, name: &str) -> String {
+fn replay_command(args: &Args, name: &str) -> String {
     let nightly = if args.nightly { " --nightly" } else { "" };
     let shared = if args.shared { " --shared" } else { "" };
     format!("redlatch-harness model{nightly}{shared} --only '{name}'")
@@ -139,14 +145,19 @@ fn judge(args: &Args, outcome: &model::Outcome) -> CaseResult {
         return CaseResult::Violated {
             invariant: story.invariant.to_string(),
             story: story.end.clone(),
-            replay: command(args, &outcome.name),
+            replay: replay_command(args, &outcome.name),
         };
     }
 
-    let why = match (outcome.complete, outcome.missing.as_slice()) {
-        (true, []) => return CaseResult::Valid,
-        (false, _) => format!("given up after {} states; --max-states allows more", outcome.states),
-        (true, missing) => format!("never happened, so this proves little: {}", missing.join(", ")),
-    };
-    CaseResult::Unknown { why }
+    if !outcome.complete {
+        let why = format!("given up after {} states; --max-states allows more", outcome.states);
+        return CaseResult::Unknown { why };
+    }
+
+    // A model also has to reach the situations that it was built to test.
+    if !outcome.missing.is_empty() {
+        let why = format!("never happened, so this proves little: {}", outcome.missing.join(", "));
+        return CaseResult::Unknown { why };
+    }
+    CaseResult::Valid
 }

@@ -1,4 +1,7 @@
-//! The flags that choose servers.
+//! The flags that choose the Redis servers (*nodes*) for a test. Several commands share them.
+//!
+//! A *backend* provides the nodes: local processes, containers, or the user's own servers. Its
+//! *abilities* are the faults that it can inject, such as a wrong clock.
 
 use std::sync::Arc;
 
@@ -50,8 +53,14 @@ impl Nodes {
     pub(crate) fn backend(&self) -> Result<Arc<dyn Backend + Send + Sync>, Error> {
         Ok(match self.backend {
             Source::Processes => {
-                let processes = self.server.iter().fold(Processes::new(), Processes::program);
-                Arc::new(if self.has_true_clocks { processes.without_clocks() } else { processes })
+                let mut processes = Processes::new();
+                if let Some(program) = &self.server {
+                    processes = processes.program(program);
+                }
+                if self.has_true_clocks {
+                    processes = processes.without_clocks();
+                }
+                Arc::new(processes)
             }
             Source::Containers => self.containers()?,
             Source::External => {
@@ -77,7 +86,7 @@ impl Nodes {
     }
 
     /// Says why these nodes lack an ability.
-    pub(crate) fn lack(&self, ability: Ability) -> String {
+    pub(crate) fn explain_missing(&self, ability: Ability) -> String {
         let advice = match (ability, self.backend) {
             (Ability::ClockRate, Source::Processes) => {
                 "; install libfaketime (Debian: sudo apt-get install libfaketime)"
@@ -88,7 +97,7 @@ impl Nodes {
         format!("these nodes cannot {ability}{advice}")
     }
 
-    /// Asks a client for its limits.
+    /// Starts a client to ask for its limits, such as support for only one server.
     pub(crate) fn limits_of(&self, adapter: &AdapterCommand) -> Result<Limits, Error> {
         if adapter.name == "native" {
             return Ok(Limits::default());
@@ -103,15 +112,17 @@ impl Nodes {
         }
     }
 
-    pub(crate) fn keep_first(&mut self) {
+    pub(crate) fn use_single_node(&mut self) {
         self.count = 1;
         self.urls.truncate(1);
     }
 
+    /// Disables faults of the nodes' clocks.
     pub(crate) fn without_clocks(self) -> Self {
         Self { has_true_clocks: true, ..self }
     }
 
+    /// Selects another server program or image, without faults of its clock.
     pub(crate) fn with_server(self, server: &str) -> Self {
         Self { server: Some(server.to_owned()), has_true_clocks: true, ..self }
     }
@@ -130,6 +141,7 @@ impl Nodes {
         if self.backend == Source::External { 1 } else { jobs.into() }
     }
 
+    /// Returns the timing for scenarios. Containers react slowly, so they need longer times.
     pub(crate) const fn pace(&self) -> Pace {
         match self.backend {
             Source::Processes | Source::External => Pace::Quick,
@@ -138,7 +150,7 @@ impl Nodes {
     }
 
     /// Formats these flags as command-line arguments, except those that may contain a password.
-    pub(crate) fn words(&self) -> String {
+    pub(crate) fn to_flags(&self) -> String {
         let server = self.server.as_ref().map(|server| format!(" --server {}", quote(server)));
         let server = server.unwrap_or_default();
         match self.backend {

@@ -1,4 +1,7 @@
 //! `live --random`: runs plans until one fails, and shrinks that one.
+//!
+//! A plan is a list of timed faults. proptest generates each as a `ValueTree`, which can *shrink*
+//! it: the tree offers simpler plans, and we keep the simplest that still fails in the same way.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +11,7 @@ use redlatch_harness::live::count;
 use redlatch_harness::live::plan::{Fault, Plan};
 use redlatch_harness::live::random::Plans;
 
-use super::runs::{Ended, Player, Runs};
+use super::runs::{FinishedRun, Reporter, Runner};
 use super::{Error, Verdict};
 
 /// How long a failure is shrunk if there is no budget.
@@ -16,100 +19,125 @@ const MAX_SHRINKING: Duration = Duration::from_secs(300);
 /// How often a simpler plan is run: on real machines, a failure does not show every time.
 const TRIES: usize = 2;
 
+/// The settings of a search for a failing plan.
 pub(crate) struct Search {
+    /// The generator of plans.
     pub(crate) plans: Plans,
     pub(crate) seed: u64,
     pub(crate) count: usize,
     /// How many plans run at the same time.
-    pub(crate) at_once: usize,
+    pub(crate) parallelism: usize,
     /// When `--budget` runs out. `None` means no time limit.
     pub(crate) until: Option<Instant>,
 }
 
 impl Search {
-    pub(crate) fn run(&self, player: &dyn Player, mut runs: Runs<'_>) -> Result<Verdict, Error> {
+    pub(crate) fn run(
+        &self,
+        runner: &dyn Runner,
+        mut reporter: Reporter<'_>,
+    ) -> Result<Verdict, Error> {
         let config = Config { rng_seed: RngSeed::Fixed(self.seed), ..Config::default() };
-        let mut runner = TestRunner::new(config);
-        let draw = |_| self.plans.new_tree(&mut runner).map_err(|why| why.to_string());
-        let mut trees = (0..self.count).map(draw).collect::<Result<Vec<_>, _>>()?;
-        runs.expect(trees.iter().map(|tree| tree.current().scenario).collect(), Vec::new())?;
-        runs.show_progress()?;
-
-        for trees in trees.chunks_mut(self.at_once) {
-            let plans = trees.iter().map(ValueTree::current).collect();
-            let Some(mut failed) = first_failure(player, &mut runs, plans)? else { continue };
-
-            if let Some(tree) = trees.iter_mut().find(|tree| tree.current() == failed.plan) {
-                failed = self.shrink(player, &runs, tree, failed)?;
-            }
-            runs.add(with_faults(failed));
-            return runs.finish("a plan has failed");
+        let mut proptest = TestRunner::new(config);
+        let mut trees = Vec::new();
+        for _ in 0..self.count {
+            trees.push(self.plans.new_tree(&mut proptest).map_err(|why| why.to_string())?);
         }
-        runs.finish("the time was over")
+
+        reporter
+            .register(trees.iter().map(|tree| tree.current().scenario).collect(), Vec::new())?;
+        reporter.show_progress()?;
+
+        for batch in trees.chunks_mut(self.parallelism) {
+            let plans = batch.iter().map(ValueTree::current).collect();
+            let Some(mut failed) = first_failure(runner, &mut reporter, plans)? else { continue };
+
+            if let Some(tree) = batch.iter_mut().find(|tree| tree.current() == failed.plan) {
+                failed = self.shrink(runner, &reporter, tree, failed)?;
+            }
+            reporter.add(with_faults(failed));
+            return reporter.finish("a plan has failed");
+        }
+        reporter.finish("the time was over")
     }
 
     /// Returns the run of the simplest plan that has one of the same failures.
     fn shrink(
         &self,
-        player: &dyn Player,
-        runs: &Runs<'_>,
+        runner: &dyn Runner,
+        reporter: &Reporter<'_>,
         tree: &mut dyn ValueTree<Value = Plan>,
-        mut failed: Ended,
-    ) -> Result<Ended, Error> {
+        mut failed: FinishedRun,
+    ) -> Result<FinishedRun, Error> {
         let failures = failed.failures.clone();
         let faults = count(failed.plan.faults.len(), "fault");
-        runs.say(&format!("shrinking a plan of {faults}: {}", failures.join(", ")));
+        reporter.say(&format!("shrinking a plan of {faults}: {}", failures.join(", ")));
 
         let until = self.until.unwrap_or_else(|| Instant::now() + MAX_SHRINKING);
         let mut has_next = tree.simplify();
         while has_next && Instant::now() < until {
             let Plan { faults, shape, .. } = tree.current();
-            runs.say(&format!(
+            reporter.say(&format!(
                 "trying {} and {} clients",
                 count(faults.len(), "fault"),
                 shape.clients
             ));
 
-            let mut again = None;
-            player.play(vec![tree.current(); TRIES], &mut |ended| {
-                if ended.failures.iter().any(|it| failures.contains(it)) {
-                    again = Some(ended);
-                }
-            })?;
-            has_next = if again.is_some() { tree.simplify() } else { tree.complicate() };
-            failed = again.unwrap_or(failed);
+            if let Some(simpler) = reproduce(runner, tree.current(), &failures)? {
+                failed = simpler;
+                has_next = tree.simplify();
+            } else {
+                // The last step removed something that the failure needs.
+                has_next = tree.complicate();
+            }
         }
 
         let faults = count(failed.plan.faults.len(), "fault");
         let clients = count(failed.plan.shape.clients.into(), "client");
         let size = format!("{faults} and {clients}");
-        runs.say(&match has_next {
-            true => format!("the time was over; the smallest plan so far has {size}"),
-            false => format!("the smallest plan has {size}"),
-        });
+        if has_next {
+            reporter.say(&format!("the time was over; the smallest plan so far has {size}"));
+        } else {
+            reporter.say(&format!("the smallest plan has {size}"));
+        }
         Ok(failed)
     }
 }
 
-/// Plays the plans, and returns the first run to shrink. Reports those that need no shrinking.
+/// Runs a plan several times, and returns a run that had one of these failures, if any did.
+fn reproduce(
+    runner: &dyn Runner,
+    plan: Plan,
+    failures: &[&str],
+) -> Result<Option<FinishedRun>, Error> {
+    let mut reproduced = None;
+    runner.run_plans(vec![plan; TRIES], &mut |run| {
+        if run.failures.iter().any(|failure| failures.contains(failure)) {
+            reproduced = Some(run);
+        }
+    })?;
+    Ok(reproduced)
+}
+
+/// Runs the plans, and returns the first run to shrink. Reports those that need no shrinking.
 fn first_failure(
-    player: &dyn Player,
-    runs: &mut Runs<'_>,
+    runner: &dyn Runner,
+    reporter: &mut Reporter<'_>,
     plans: Vec<Plan>,
-) -> Result<Option<Ended>, Error> {
+) -> Result<Option<FinishedRun>, Error> {
     let mut failed = None;
-    runs.play(player, plans, &mut |runs, ended| {
-        if ended.failures.is_empty() || runs.is_recording() {
-            runs.add(with_faults(ended));
+    reporter.run_plans(runner, plans, &mut |reporter, run| {
+        if run.failures.is_empty() || reporter.is_writing_baseline() {
+            reporter.add(with_faults(run));
         } else {
-            failed.get_or_insert(ended);
+            failed.get_or_insert(run);
         }
     })?;
     Ok(failed)
 }
 
 /// Adds a run's faults to its output, because the scenario name `random` does not describe them.
-fn with_faults(mut ended: Ended) -> Ended {
-    ended.lines.splice(..0, ended.plan.faults.iter().map(Fault::with_times));
-    ended
+fn with_faults(mut run: FinishedRun) -> FinishedRun {
+    run.lines.splice(..0, run.plan.faults.iter().map(Fault::with_times));
+    run
 }

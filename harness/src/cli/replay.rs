@@ -1,4 +1,7 @@
-//! `replay`: repeats one run, and records its full history.
+//! The `replay` command: repeats one run, and records its full history.
+//!
+//! It takes a seed of the simulator, or the folder that a failed run has left. There, `plan.json`
+//! has the run's workload and faults, and `replay.txt` has a command line that repeats it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,8 +14,8 @@ use redlatch_harness::report::Case;
 use redlatch_harness::sim::{Counterexample, Sessions, replay};
 use redlatch_harness::system::Shared;
 
-use super::artefacts::Place;
-use super::sim::{SizesArg, Subject};
+use super::artefacts::OutputPaths;
+use super::sim::{SizesArg, Subject, SystemKind};
 use super::{Cli, Command, Error, Verdict, execute, heading, live, quote, read};
 
 #[derive(Debug, clap::Args)]
@@ -31,7 +34,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     sizes: SizesArg,
     #[command(flatten)]
-    place: Place,
+    output: OutputPaths,
 }
 
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
@@ -39,10 +42,10 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         (Some(folder), _) => run_folder(args, folder),
         (None, Some(seed)) => {
             let plan = Plan::draw_sized(seed, args.profile, args.sizes.sizes()?);
-            let words = args.sizes.words();
+            let sizes = args.sizes.to_flags();
             let flag = args.subject.flag();
             let command = format!(
-                "redlatch-harness replay --seed {seed:#x} --profile {}{words}{flag}",
+                "redlatch-harness replay --seed {seed:#x} --profile {}{sizes}{flag}",
                 args.profile
             );
             run_plan(args, args.subject, &plan, &command)
@@ -62,9 +65,11 @@ fn run_folder(args: &Args, folder: &Path) -> Result<Verdict, Error> {
     let subcommand = command.split_whitespace().nth(1);
     let needs_own_command = matches!(subcommand, Some("live" | "bugs"));
     if plan.exists() && !needs_own_command {
-        let flags = command + args.subject.flag();
-        let subject =
-            Subject { native: flags.contains(" --native"), shared: flags.contains(" --shared") };
+        // A flag counts whether it was saved with the run, or is given now.
+        let subject = Subject {
+            native: args.subject.native || command.contains(" --native"),
+            shared: args.subject.shared || command.contains(" --shared"),
+        };
         let command = format!("redlatch-harness replay{} {}", subject.flag(), quote(folder));
         return run_plan(args, subject, &read(&plan, Plan::from_json)?, &command);
     }
@@ -74,7 +79,7 @@ fn run_folder(args: &Args, folder: &Path) -> Result<Verdict, Error> {
     }
     say!("{}", command.trim());
     match read(&replay, parse)? {
-        Cli { command: Command::Live(live) } => live::run(&live.of_plan(&plan)),
+        Cli { command: Command::Live(live) } => live::run(&live.with_plan_file(&plan)),
         // Do not follow a reference to another folder, which could form a cycle.
         Cli { command: Command::Replay(Args { folder: Some(other), .. }) } => {
             let folder = folder.display();
@@ -86,20 +91,19 @@ fn run_folder(args: &Args, folder: &Path) -> Result<Verdict, Error> {
 }
 
 fn parse(command: &str) -> Result<Cli, String> {
-    let words = shlex::split(command.trim()).ok_or("a quote is not closed")?;
-    Cli::try_parse_from(words).map_err(|error| format!("no command of this program: {error}"))
+    let arguments = shlex::split(command.trim()).ok_or("a quote is not closed")?;
+    Cli::try_parse_from(arguments).map_err(|error| format!("no command of this program: {error}"))
 }
 
+/// Runs a plan in the simulator, and writes its timeline whether it passes or fails.
 fn run_plan(args: &Args, subject: Subject, plan: &Plan, command: &str) -> Result<Verdict, Error> {
     say!("{}", heading(&format!("seed {:#x}", plan.seed)));
     say_text!("{plan}");
 
-    let (outcome, history) = match subject.native {
-        true => replay(plan, &Native::default(), Invariants::ALL)?,
-        false if subject.shared => {
-            replay(plan, &Shared::new(Sessions::default()), Invariants::ALL)?
-        }
-        false => replay(plan, &Sessions::default(), Invariants::ALL)?,
+    let (outcome, history) = match subject.kind() {
+        SystemKind::Exclusive => replay(plan, &Sessions::default(), Invariants::ALL)?,
+        SystemKind::Shared => replay(plan, &Shared::new(Sessions::default()), Invariants::ALL)?,
+        SystemKind::Native => replay(plan, &Native::default(), Invariants::ALL)?,
     };
     say!(
         "{} events, {} locks granted, history {:016x}",
@@ -110,14 +114,14 @@ fn run_plan(args: &Args, subject: Subject, plan: &Plan, command: &str) -> Result
 
     let name = format!("replay-{}-{:#x}", plan.profile, plan.seed);
     let Some(violation) = outcome.violation else {
-        args.place.write(&name, &Case::of_run(plan, &history, "sim", command))?;
+        args.output.write(&name, &Case::of_run(plan, &history, "sim", command))?;
         say!("everything holds");
         return Ok(Verdict::Valid);
     };
 
     say!("{violation}");
     let found = Counterexample { plan: plan.clone(), violation, history };
-    args.place.write(&name, &Case::of(&found, "sim", command))?;
+    args.output.write(&name, &Case::of(&found, "sim", command))?;
     say!("{command}");
     Ok(Verdict::Violation)
 }

@@ -1,11 +1,16 @@
-//! Reports runs on real servers as they end, and compares their failures with a baseline.
+//! Reports the runs of the commands `live` and `rehearse`.
+//!
+//! Each command implements `Runner`, which executes plans. The `Reporter` prints each result as it
+//! arrives, and writes the timelines, the JUnit report and the Markdown summary.
+//!
+//! A *baseline* is a file of failures that a project accepts. With one, only new failures count,
+//! and most of those must first be *confirmed* by reruns. `comparison` has these rules.
 
-mod ended;
+mod comparison;
+mod finished;
+mod summary;
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
-use std::fs::File;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,9 +19,10 @@ use redlatch_harness::live::count;
 use redlatch_harness::live::plan::Plan;
 use redlatch_harness::report::{Case, CaseResult, Files, Outcome, Suite, junit};
 
-pub(crate) use self::ended::Ended;
-use super::artefacts::{Place, conclusion, outcome};
-use super::baseline::{Baseline, TWO_HOLDERS, Tally};
+pub(crate) use self::finished::{Artefacts, FinishedRun};
+use self::summary::{Row, Summary};
+use super::artefacts::{OutputPaths, conclusion, outcome};
+use super::baseline::{Accepted, Baseline, TWO_HOLDERS, Tally};
 use super::findings::Findings;
 use super::{Error, Verdict, progress, read, write};
 
@@ -24,10 +30,6 @@ use super::{Error, Verdict, progress, read, write};
 ///
 /// A failure that five runs miss is unlikely to happen three times in a row later.
 const BASELINE_ROUNDS: u64 = 5;
-/// Offsets added to a failed run's seed, one for each rerun that has to confirm the failure.
-const REPETITIONS: [u64; 2] = [1 << 16, 2 << 16];
-/// The longest text in a cell of the summary.
-const MAX_CELL_CHARS: usize = 300;
 
 /// The flags for verdicts and reports.
 #[derive(Clone, Debug, clap::Args)]
@@ -45,7 +47,7 @@ pub(crate) struct Reports {
     #[arg(long)]
     pub(crate) pictures: bool,
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) output: OutputPaths,
 }
 
 impl Reports {
@@ -56,7 +58,9 @@ impl Reports {
 
     /// Reads the baseline to compare with or to update. It is empty if there is neither.
     fn read_baseline(&self) -> Result<Baseline, Error> {
-        if let Some(path) = self.baseline.as_ref().filter(|path| !path.exists()) {
+        if let Some(path) = &self.baseline
+            && !path.exists()
+        {
             let message = format!("{} does not exist; --write-baseline creates it", path.display());
             return Err(message.into());
         }
@@ -69,38 +73,47 @@ impl Reports {
     }
 }
 
-/// Carries plans out.
-pub(crate) trait Player {
-    /// Runs the plans, and calls `ended` as each run finishes.
-    fn play(&self, plans: Vec<Plan>, ended: &mut dyn FnMut(Ended)) -> Result<(), Error>;
+/// Executes plans. A plan has the faults of one scenario, drawn from a seed.
+pub(crate) trait Runner {
+    /// Runs the plans, and calls `on_finish` as each run finishes.
+    fn run_plans(
+        &self,
+        plans: Vec<Plan>,
+        on_finish: &mut dyn FnMut(FinishedRun),
+    ) -> Result<(), Error>;
 
     /// Returns the plan of the same scenario with another seed.
     fn with_seed(&self, plan: &Plan, seed: u64) -> Plan;
 
     /// Runs plans to confirm a failure, even if the time budget is used up.
-    fn repeat(&self, plans: Vec<Plan>, ended: &mut dyn FnMut(Ended)) -> Result<(), Error> {
-        self.play(plans, ended)
+    fn rerun(&self, plans: Vec<Plan>, on_finish: &mut dyn FnMut(FinishedRun)) -> Result<(), Error> {
+        self.run_plans(plans, on_finish)
     }
 }
 
-/// The scenarios that are not possible here, with the reason.
-pub(crate) type LeftOut = Vec<(String, String)>;
+/// A scenario that cannot run with the chosen nodes.
+pub(crate) struct LeftOut {
+    pub(crate) scenario: &'static str,
+    pub(crate) reason: String,
+}
 
-/// The results of a command's runs so far.
-pub(crate) struct Runs<'a> {
-    tier: &'static str,
+/// Collects the results of a command's runs, and writes all reports.
+pub(crate) struct Reporter<'a> {
+    /// The name of the subcommand: `live` or `rehearse`.
+    subcommand: &'static str,
     reports: &'a Reports,
     baseline: Baseline,
+    /// How often each failure occurred, including those that the baseline accepts.
     tally: Tally,
     findings: Findings,
+    /// The JUnit test case of each reported run.
     outcomes: Vec<Outcome>,
     /// Extra JUnit cases that report two holders, because a passing case cannot carry a message.
-    overlaps: Vec<Outcome>,
-    /// The rows of the summary: scenario, verdict, and why.
-    rows: Vec<[String; 3]>,
+    overlap_cases: Vec<Outcome>,
+    summary_rows: Vec<Row>,
     /// The scenarios of the runs that have not ended.
     pending: Vec<String>,
-    left_out: LeftOut,
+    left_out: Vec<LeftOut>,
     /// Lines that follow the verdicts.
     notes: Vec<String>,
     /// The command that repeats the first run which failed or proved nothing.
@@ -108,50 +121,54 @@ pub(crate) struct Runs<'a> {
     /// The last failure to write a file. It does not stop the runs.
     write_error: Option<Error>,
     /// Whether the setup of a run was broken.
-    has_void: bool,
+    has_broken_setup: bool,
     /// New failures that await confirmation. The interim report lists them in case CI is cancelled.
     unconfirmed: Vec<Outcome>,
     bar: ProgressBar,
 }
 
-impl<'a> Runs<'a> {
+impl<'a> Reporter<'a> {
     /// Reads the baseline and checks the output paths, so that errors show before the runs start.
-    pub(crate) fn new(tier: &'static str, reports: &'a Reports) -> Result<Self, Error> {
-        reports.place.check()?;
+    pub(crate) fn new(subcommand: &'static str, reports: &'a Reports) -> Result<Self, Error> {
+        reports.output.check()?;
         let baseline = reports.read_baseline()?;
         for path in reports.write_baseline.iter().chain(&reports.summary) {
             super::check_writable(path)?;
         }
 
         Ok(Self {
-            tier,
+            subcommand,
             reports,
             baseline,
             tally: Tally::default(),
             findings: Findings::default(),
             outcomes: Vec::new(),
-            overlaps: Vec::new(),
-            rows: Vec::new(),
+            overlap_cases: Vec::new(),
+            summary_rows: Vec::new(),
             pending: Vec::new(),
             left_out: Vec::new(),
             notes: Vec::new(),
             replay: None,
             write_error: None,
-            has_void: false,
+            has_broken_setup: false,
             unconfirmed: Vec::new(),
             bar: ProgressBar::hidden(),
         })
     }
 
     /// Registers the scenario of each planned run, and prints the scenarios that are left out.
-    pub(crate) fn expect(&mut self, pending: Vec<String>, left_out: LeftOut) -> Result<(), Error> {
-        for (scenario, why) in &left_out {
-            say!("{:<21} {scenario}: {why}", "left out");
+    pub(crate) fn register(
+        &mut self,
+        pending: Vec<String>,
+        left_out: Vec<LeftOut>,
+    ) -> Result<(), Error> {
+        for LeftOut { scenario, reason } in &left_out {
+            say!("{:<21} {scenario}: {reason}", "left out");
         }
 
         self.pending = pending;
         self.left_out = left_out;
-        self.write_interim_report()
+        self.write_interim_junit()
     }
 
     /// Shows a bar on a terminal until the runs have ended.
@@ -171,197 +188,147 @@ impl<'a> Runs<'a> {
         self.notes.push(line);
     }
 
-    /// Plays the plans, and passes each run to `report` when its verdict is known.
-    pub(crate) fn play(
+    /// Runs the plans, and passes each run to `report` when its verdict is known.
+    pub(crate) fn run_plans(
         &mut self,
-        player: &dyn Player,
+        runner: &dyn Runner,
         plans: Vec<Plan>,
-        report: &mut dyn FnMut(&mut Self, Ended),
+        report: &mut dyn FnMut(&mut Self, FinishedRun),
     ) -> Result<(), Error> {
-        let mut doubtful = Vec::new();
-        player.play(plans, &mut |ended| {
-            if !ended.is_void {
-                self.tally.add(&ended.plan.scenario, &ended.names());
-            }
-            self.has_void |= ended.is_void;
-
-            let ended = self.compare(ended);
-            if self.needs_confirmation(&ended) {
-                self.add_unconfirmed(&ended);
-                doubtful.push(ended);
+        let mut to_confirm = Vec::new();
+        runner.run_plans(plans, &mut |mut run| {
+            if run.has_broken_setup {
+                self.has_broken_setup = true;
             } else {
-                report(self, ended);
+                self.tally.add(&run.plan.scenario, &run.baseline_names());
             }
+
+            if self.reports.baseline.is_some() {
+                run = comparison::remove_accepted_failures(&self.baseline, run);
+                if comparison::needs_confirmation(&self.baseline, &run) {
+                    self.add_unconfirmed(&run);
+                    to_confirm.push(run);
+                    return;
+                }
+            }
+            report(self, run);
         })?;
 
-        for first in doubtful {
-            let ended = self.confirm(player, first)?;
+        for original in to_confirm {
+            let run = comparison::confirm(&self.baseline, runner, original)?;
+            // `unconfirmed` has the same order as `to_confirm`.
             self.unconfirmed.remove(0);
-            report(self, ended);
+            report(self, run);
         }
         Ok(())
     }
 
-    /// Whether the failures of a run count only if they repeat. Most libraries have failures that
-    /// show only now and then, so no baseline lists them all.
-    fn needs_confirmation(&self, ended: &Ended) -> bool {
-        let has_new_failure = self.reports.baseline.is_some() && !ended.names().is_empty();
-        has_new_failure && !self.is_grave(ended)
-    }
-
-    fn is_grave(&self, ended: &Ended) -> bool {
-        ended.failures.iter().any(|failure| self.baseline.is_grave(failure))
-    }
-
-    fn add_unconfirmed(&mut self, ended: &Ended) {
-        let scenario = &ended.plan.scenario;
-        let names = ended.names().join(", ");
+    fn add_unconfirmed(&mut self, run: &FinishedRun) {
+        let scenario = &run.plan.scenario;
+        let names = run.baseline_names().join(", ");
         self.say(&format!("{:<8}{scenario:<21} {names}; it is tried again at the end", "new"));
 
-        self.unconfirmed.push(outcome(self.tier, scenario, Duration::ZERO, ended.result.clone()));
-        self.defer_error(self.write_interim_report());
-    }
-
-    /// Repeats a run with other seeds, and returns the run to report.
-    fn confirm(&self, player: &dyn Player, first: Ended) -> Result<Ended, Error> {
-        let seed = first.plan.seed;
-        let plans = REPETITIONS.map(|it| player.with_seed(&first.plan, seed.wrapping_add(it)));
-        let mut all = vec![first];
-        player.repeat(plans.into(), &mut |ended| all.push(self.compare(ended)))?;
-
-        let none_passed = all.iter().all(|it| Verdict::of(&it.result) != Verdict::Valid);
-        let is_confirmed = |it: &Ended| none_passed && !it.failures.is_empty();
-        if let Some(worst) = all.iter().position(|it| self.is_grave(it) || is_confirmed(it)) {
-            return Ok(all.swap_remove(worst));
-        }
-
-        let first = all.swap_remove(0);
-        if none_passed {
-            return Ok(first);
-        }
-
-        let names = first.names().join(", ");
-        let why =
-            format!("not in the baseline, but it did not happen three times in a row: {names}");
-        Ok(first.excused(why))
-    }
-
-    /// Removes the failures that the baseline accepts from a run.
-    fn compare(&self, mut ended: Ended) -> Ended {
-        let names = ended.names();
-        if self.reports.baseline.is_none() || names.is_empty() {
-            return ended;
-        }
-
-        let scenario = ended.plan.scenario.clone();
-        if names.iter().all(|name| self.baseline.accepts(&scenario, name)) {
-            return ended.excused(format!("accepted by the baseline: {}", names.join(", ")));
-        }
-
-        ended.failures.retain(|name| !self.baseline.accepts(&scenario, name));
-        let new: Vec<_> =
-            ended.names().iter().map(|name| format!("`{scenario}: {name}`")).collect();
-        ended.lines.push(format!("the baseline does not have {}", new.join(", ")));
-        ended
+        self.unconfirmed.push(self.junit_case(scenario, run.result.clone()));
+        self.defer_error(self.write_interim_junit());
     }
 
     /// Whether failures are only collected for a baseline.
-    pub(crate) const fn is_recording(&self) -> bool {
+    pub(crate) const fn is_writing_baseline(&self) -> bool {
         self.reports.write_baseline.is_some()
     }
 
     /// Prints a run, and writes its artefacts.
-    pub(crate) fn add(&mut self, ended: Ended) {
-        let scenario = &ended.plan.scenario;
-        for entry in ended.entries() {
+    pub(crate) fn add(&mut self, run: FinishedRun) {
+        let scenario = &run.plan.scenario;
+        for entry in run.entries() {
             self.findings.add(scenario, entry);
         }
-        self.print_run(&ended);
+        self.print_run(&run);
 
-        let overlap = self.add_row(&ended);
-        self.overlaps.extend(overlap.clone());
-        if Verdict::of(&ended.result) != Verdict::Valid {
-            self.replay.get_or_insert_with(|| ended.replay.clone());
+        self.summary_rows.push(Row::of_run(&run));
+        let overlap = self.overlap_case(&run);
+        self.overlap_cases.extend(overlap.clone());
+        if Verdict::of(&run.result) != Verdict::Valid {
+            self.replay.get_or_insert_with(|| run.replay.clone());
         }
 
-        let outcome = match &ended.artefacts {
-            Some((folder, case)) => self.write_artefacts(&ended, folder, case, overlap),
-            None => outcome(self.tier, scenario, Duration::ZERO, ended.result),
+        let outcome = match &run.artefacts {
+            Some(Artefacts { folder, case }) => self.write_artefacts(&run, folder, case, overlap),
+            None => self.junit_case(scenario, run.result),
         };
         self.outcomes.push(outcome);
 
-        if let Some(index) = self.pending.iter().position(|it| it == scenario) {
+        if let Some(index) = self.pending.iter().position(|pending| pending == scenario) {
             self.pending.remove(index);
         }
         self.bar.inc(1);
-        self.defer_error(self.write_interim_report());
+        self.defer_error(self.write_interim_junit());
     }
 
-    fn print_run(&self, ended: &Ended) {
-        let Ended { plan, result, counts, .. } = ended;
-        let mut lines = ended.lines.iter().map(|line| line.replace('\n', "\n        "));
-        let headline = match &ended.artefacts {
-            Some((_, case)) => {
+    fn print_run(&self, run: &FinishedRun) {
+        let FinishedRun { plan, result, counts, .. } = run;
+        let mut lines = run.lines.iter().map(|line| line.replace('\n', "\n        "));
+        let headline = match &run.artefacts {
+            Some(Artefacts { case, .. }) => {
                 format!("seed {:#x}  {:.1} s  {counts}", plan.seed, case.elapsed.as_secs_f64())
             }
+            // The run could not start, and its first line says why.
             None => lines.next().unwrap_or_default(),
         };
 
-        if !ended.is_expected() {
-            self.say(&format!("{:<8}{:<21} {headline}", word(result), plan.scenario));
+        if !run.has_only_expected_findings() {
+            self.say(&format!("{:<8}{:<21} {headline}", verdict_label(result), plan.scenario));
         }
         for line in lines {
             self.say(&format!("        {line}"));
         }
     }
 
-    /// Adds a run to the summary. If it had two holders and its verdict does not say so, returns a
-    /// further case for JUnit.
-    fn add_row(&mut self, ended: &Ended) -> Option<Outcome> {
-        let scenario = &ended.plan.scenario;
-        let mut why = ended.reason();
-        let overlap = ended.overlap.clone().filter(|it| !why.contains(it));
-        if let Some(overlap) = &overlap {
-            why = format!("{overlap} {why}").trim().to_owned();
-        }
-        self.rows.push([scenario.clone(), word(&ended.result).to_owned(), why]);
+    /// Returns an extra JUnit case if a run had two holders, and its verdict does not say so.
+    fn overlap_case(&self, run: &FinishedRun) -> Option<Outcome> {
+        let why = run.unmentioned_overlap()?.to_owned();
+        let name = format!("{}: {TWO_HOLDERS}", run.plan.scenario);
+        Some(self.junit_case(&name, CaseResult::Skipped { why }))
+    }
 
-        let name = format!("{scenario}: {TWO_HOLDERS}");
-        overlap.map(|why| outcome(self.tier, &name, Duration::ZERO, CaseResult::Skipped { why }))
+    /// Creates a JUnit case that has neither a duration nor files.
+    fn junit_case(&self, name: &str, result: CaseResult) -> Outcome {
+        outcome(self.subcommand, name, Duration::ZERO, result)
     }
 
     /// Writes the files of a run if they are wanted, and returns its case for JUnit.
     fn write_artefacts(
         &mut self,
-        ended: &Ended,
+        run: &FinishedRun,
         folder: &str,
         case: &Case,
         overlap: Option<Outcome>,
     ) -> Outcome {
         let is_wanted =
-            self.reports.pictures || ended.result != CaseResult::Valid || overlap.is_some();
-        let files = if is_wanted { self.write_timeline(ended, folder, case) } else { None };
+            self.reports.pictures || run.result != CaseResult::Valid || overlap.is_some();
+        let files = if is_wanted { self.write_timeline(run, folder, case) } else { None };
 
-        let mut outcome =
-            Outcome { told: ended.result.clone(), ..Outcome::of(case, files.as_ref()) };
-        if self.tier == "live" {
+        let mut outcome = Outcome { told: run.result.clone(), ..Outcome::of(case, files.as_ref()) };
+        if self.subcommand == "live" {
             // CI tracks a test by name, so avoid the title, which includes the library's version.
-            outcome.name.clone_from(&ended.plan.scenario);
+            outcome.name.clone_from(&run.plan.scenario);
         }
 
         // Rewrite the run's JUnit file, because the baseline may have changed the verdict.
         if let Some(files) = files {
-            let outcomes = [outcome.clone()].into_iter().chain(overlap).collect();
-            let suite = Suite { name: self.tier.to_owned(), outcomes };
+            let mut outcomes = vec![outcome.clone()];
+            outcomes.extend(overlap);
+            let suite = Suite { name: self.subcommand.to_owned(), outcomes };
             self.defer_error(write(&files.junit, &junit(&suite)));
         }
         outcome
     }
 
-    fn write_timeline(&mut self, ended: &Ended, folder: &str, case: &Case) -> Option<Files> {
-        let written = match ended.is_expected() {
-            true => self.reports.place.write_quietly(folder, case),
-            false => self.bar.suspend(|| self.reports.place.write(folder, case)),
+    fn write_timeline(&mut self, run: &FinishedRun, folder: &str, case: &Case) -> Option<Files> {
+        let written = if run.has_only_expected_findings() {
+            self.reports.output.write_quietly(folder, case)
+        } else {
+            self.bar.suspend(|| self.reports.output.write(folder, case))
         };
         self.defer_error(written)
     }
@@ -378,41 +345,41 @@ impl<'a> Runs<'a> {
     }
 
     /// Updates the JUnit report with the results so far, because CI may be cancelled at any time.
-    fn write_interim_report(&self) -> Result<(), Error> {
+    fn write_interim_junit(&self) -> Result<(), Error> {
         let why = "the harness was stopped before this run had ended".to_owned();
-        self.write_report(&CaseResult::Unknown { why })
+        self.write_junit(&CaseResult::Unknown { why })
     }
 
-    fn write_report(&self, of_pending: &CaseResult) -> Result<(), Error> {
-        let case = |name: &str, result| outcome(self.tier, name, Duration::ZERO, result);
-        let left_out = self.left_out.iter();
-        let left_out =
-            left_out.map(|(name, why)| case(name, CaseResult::Skipped { why: why.clone() }));
-        let pending = self.pending.iter().map(|name| case(name, of_pending.clone()));
-        let ended = self.outcomes.iter().chain(&self.overlaps).chain(&self.unconfirmed);
+    /// Writes the JUnit report. Runs that have not ended get `pending_result`.
+    fn write_junit(&self, pending_result: &CaseResult) -> Result<(), Error> {
+        let mut cases = self.outcomes.clone();
+        cases.extend_from_slice(&self.overlap_cases);
+        cases.extend_from_slice(&self.unconfirmed);
+        for LeftOut { scenario, reason } in &self.left_out {
+            cases.push(self.junit_case(scenario, CaseResult::Skipped { why: reason.clone() }));
+        }
+        for scenario in &self.pending {
+            cases.push(self.junit_case(scenario, pending_result.clone()));
+        }
 
-        let all = ended.cloned().chain(left_out).chain(pending);
-        self.reports.place.write_report(self.tier, all.collect())
+        self.reports.output.write_junit(self.subcommand, cases)
     }
 
     /// Prints the totals, and writes the reports. `why` explains any runs that are still pending.
     pub(crate) fn finish(mut self, why: &str) -> Result<Verdict, Error> {
         self.bar.finish_and_clear();
-        let left = self.pending.len();
-        if left > 0 {
-            say!("{:<21} {left} of {} runs: {why}", "left out", self.outcomes.len() + left);
-        }
+        self.print_pending(why);
         if self.reports.baseline.is_some() {
-            self.report_gone_failures();
+            self.report_obsolete_entries();
         }
 
-        let sums = self.sums();
+        let totals = self.totals();
         self.print_findings();
         self.notes.iter().for_each(|note| say!("{note}"));
-        say!("{sums}");
+        say!("{totals}");
 
-        let report = self.write_report(&CaseResult::Skipped { why: format!("left out: {why}") });
-        let summary = self.write_summary(&sums, why);
+        let report = self.write_junit(&CaseResult::Skipped { why: format!("left out: {why}") });
+        let summary = self.write_summary(&totals, why);
         self.defer_error(report.and(summary));
 
         let verdict = match &self.reports.write_baseline {
@@ -434,26 +401,46 @@ impl<'a> Runs<'a> {
         }
     }
 
+    /// Says how many of the planned runs never started, if any.
+    fn print_pending(&self, why: &str) {
+        let pending = self.pending.len();
+        let planned = self.outcomes.len() + pending;
+        if pending > 0 {
+            say!("{:<21} {pending} of {planned} runs: {why}", "left out");
+        }
+    }
+
     /// Reports the failures in the baseline that did not happen.
-    fn report_gone_failures(&mut self) {
-        for (scenario, failure) in self.baseline.gone(&self.tally) {
+    fn report_obsolete_entries(&mut self) {
+        for Accepted { scenario, failure } in self.baseline.obsolete_entries(&self.tally) {
             let why = format!(
                 "`{scenario}: {failure}` did not happen; if it is fixed, remove it from the baseline"
             );
             say!("{:<21} {why}", "gone");
-            self.rows.push([scenario.to_owned(), "gone".to_owned(), why]);
+            self.summary_rows.push(Row::new(scenario, "gone", &why));
         }
     }
 
     /// Returns the line that counts the runs with each verdict.
-    fn sums(&self) -> String {
-        let counts = ["passed", "skipped", "FAILED", "unknown"].map(|verdict| {
-            let runs = self.outcomes.iter().filter(|outcome| word(&outcome.told) == verdict);
-            format!("{} {}", runs.count(), verdict.to_lowercase())
-        });
-        format!("{}: {}", count(self.outcomes.len(), "run"), counts.join(", "))
+    fn totals(&self) -> String {
+        let mut passed = 0;
+        let mut skipped = 0;
+        let mut failed = 0;
+        let mut unknown = 0;
+        for Outcome { told: result, .. } in &self.outcomes {
+            match result {
+                CaseResult::Valid => passed += 1,
+                CaseResult::Skipped { .. } => skipped += 1,
+                CaseResult::Violated { .. } => failed += 1,
+                CaseResult::Unknown { .. } => unknown += 1,
+            }
+        }
+
+        let runs = count(self.outcomes.len(), "run");
+        format!("{runs}: {passed} passed, {skipped} skipped, {failed} failed, {unknown} unknown")
     }
 
+    /// Updates the baseline, unless the runs were too incomplete to show which failures exist.
     fn write_baseline(&self, path: &Path) -> Result<(), Error> {
         if !self.pending.is_empty() {
             return Err(
@@ -461,8 +448,8 @@ impl<'a> Runs<'a> {
             );
         }
 
-        let is_unknown = |it: &Outcome| Verdict::of(&it.told) == Verdict::Unknown;
-        if self.has_void || self.outcomes.iter().all(is_unknown) {
+        let is_unknown = |outcome: &Outcome| Verdict::of(&outcome.told) == Verdict::Unknown;
+        if self.has_broken_setup || self.outcomes.iter().all(is_unknown) {
             return Err(
                 "the baseline was not written, because of the runs that are `unknown`".into()
             );
@@ -486,41 +473,30 @@ impl<'a> Runs<'a> {
         }
     }
 
-    fn write_summary(&self, sums: &str, why_pending: &str) -> Result<(), Error> {
+    fn write_summary(&self, totals: &str, why_pending: &str) -> Result<(), Error> {
         let Some(path) = &self.reports.summary else { return Ok(()) };
 
-        let mut text = format!("### redlatch-harness {}\n\n{sums}\n\n", self.tier);
-        for (line, story) in self.findings.lines() {
-            let story = story.map(|it| format!("<br>{}", as_cell(it))).unwrap_or_default();
-            let _ = writeln!(text, "- {}{story}\n", as_cell(&line));
+        let mut rows = self.summary_rows.clone();
+        for LeftOut { scenario, reason } in &self.left_out {
+            rows.push(Row::new(scenario, "left out", reason));
         }
-        text.extend(self.notes.iter().flat_map(|note| [note, "\n\n"]));
-
-        text.push_str("| scenario | verdict | why |\n| --- | --- | --- |\n");
-        let pending: BTreeSet<_> = self.pending.iter().map(|name| (name, why_pending)).collect();
-        let left_out = self.left_out.iter().map(|(name, why)| (name, why.as_str())).chain(pending);
-        let left_out = left_out.map(|(name, why)| [name.clone(), "left out".into(), why.into()]);
-        for [scenario, verdict, why] in self.rows.iter().cloned().chain(left_out) {
-            let _ = writeln!(text, "| {} | {verdict} | {} |", as_cell(&scenario), as_cell(&why));
+        // A scenario gets one row, however many of its runs are pending.
+        for scenario in BTreeSet::from_iter(&self.pending) {
+            rows.push(Row::new(scenario, "left out", why_pending));
         }
 
-        let file = File::options().create(true).append(true).open(path);
-        let written = file.and_then(|mut file| writeln!(file, "{text}"));
-        Ok(written.map_err(|error| format!("cannot write {}: {error}", path.display()))?)
+        let summary = Summary {
+            subcommand: self.subcommand,
+            totals,
+            findings: &self.findings,
+            notes: &self.notes,
+            rows,
+        };
+        summary.append_to(path)
     }
 }
 
-/// Truncates and escapes text for a table cell, so that it is not rendered as Markdown or HTML.
-fn as_cell(text: &str) -> String {
-    let escape = |it: char| match it {
-        '\\' | '`' | '*' | '_' | '[' | ']' | '<' | '>' | '|' | '&' | '~' | '$' => format!("\\{it}"),
-        _ if it.is_control() => " ".to_owned(),
-        _ => it.to_string(),
-    };
-    text.chars().take(MAX_CELL_CHARS).map(escape).collect()
-}
-
-const fn word(result: &CaseResult) -> &'static str {
+const fn verdict_label(result: &CaseResult) -> &'static str {
     match result {
         CaseResult::Valid => "passed",
         CaseResult::Skipped { .. } => "skipped",

@@ -1,4 +1,6 @@
-//! The flags that choose scenarios, and their times.
+//! The flags with which `live` and `rehearse` choose scenarios, and stretch their times.
+//!
+//! A *scenario* is a named kind of fault, such as `node-hung`.
 
 use std::time::Duration;
 
@@ -11,10 +13,10 @@ use super::nodes::Nodes;
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct Scenarios {
     /// Runs only these scenarios; `live --list` shows them
-    #[arg(long, value_name = "NAME", num_args = 1.., value_delimiter = ',', value_parser = scenario)]
+    #[arg(long, value_name = "NAME", num_args = 1.., value_delimiter = ',', value_parser = parse_scenario)]
     pub(crate) scenario: Vec<&'static Scenario>,
     /// Runs only scenarios with these kinds of fault: none, node, network, data, clock, client
-    #[arg(long, value_name = "KIND", num_args = 1.., value_delimiter = ',', value_parser = group)]
+    #[arg(long, value_name = "KIND", num_args = 1.., value_delimiter = ',', value_parser = parse_group)]
     pub(crate) faults: Vec<Group>,
 }
 
@@ -30,25 +32,28 @@ impl Scenarios {
 }
 
 /// Returns why the scenario cannot run on these nodes, or `None` if it can.
-pub(crate) fn obstacle(
+pub(crate) fn why_unsupported(
     scenario: &Scenario,
     nodes: &Nodes,
     abilities: &[Ability],
 ) -> Option<String> {
-    match scenario.needs.iter().find(|ability| !abilities.contains(ability)) {
-        Some(ability) => Some(nodes.lack(*ability)),
-        None => (!scenario.fits(nodes.count())).then(|| "needs more nodes".to_owned()),
+    if let Some(missing) = scenario.needs.iter().find(|ability| !abilities.contains(ability)) {
+        return Some(nodes.explain_missing(*missing));
     }
+    if !scenario.fits(nodes.count()) {
+        return Some("needs more nodes".to_owned());
+    }
+    None
 }
 
-fn group(name: &str) -> Result<Group, String> {
+fn parse_group(name: &str) -> Result<Group, String> {
     let group = Group::ALL.into_iter().find(|group| group.name() == name);
     group.ok_or_else(|| {
         format!("unknown kind; choose from {}", Group::ALL.map(Group::name).join(", "))
     })
 }
 
-fn scenario(name: &str) -> Result<&'static Scenario, String> {
+fn parse_scenario(name: &str) -> Result<&'static Scenario, String> {
     let names: Vec<&str> = SCENARIOS.iter().map(|scenario| scenario.name).collect();
     Scenario::named(name)
         .ok_or_else(|| format!("unknown scenario; choose from {}", names.join(", ")))
@@ -59,7 +64,7 @@ fn scenario(name: &str) -> Result<&'static Scenario, String> {
 pub(crate) struct Times {
     /// The ttl of locks in most scenarios; all other times are scaled with it [default: 500ms, in
     /// containers 1600ms]
-    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
     ttl: Option<Duration>,
 }
 
@@ -70,12 +75,15 @@ impl Times {
 }
 
 /// Returns the `--ttl` argument that selects this scale, or an empty string for the default.
-pub(crate) fn scale_words(scale: Scale) -> String {
+pub(crate) fn ttl_flag(scale: Scale) -> String {
     scale.ttl().map(|ttl| format!(" --ttl {}ms", ttl.as_millis())).unwrap_or_default()
 }
 
-fn ttl(text: &str) -> Result<Duration, String> {
+fn parse_ttl(text: &str) -> Result<Duration, String> {
     let ttl = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     let range = Duration::from_millis(500)..=Duration::from_secs(600);
-    range.contains(&ttl).then_some(ttl).ok_or_else(|| "it must be 500ms to 10m".to_owned())
+    if !range.contains(&ttl) {
+        return Err("it must be 500ms to 10m".to_owned());
+    }
+    Ok(ttl)
 }

@@ -1,4 +1,10 @@
-//! `scorecard`: every client in every scenario, as a table.
+//! The `scorecard` command: runs every lock client in every scenario, and writes a table.
+//!
+//! The table has a row for each scenario and a column for each client. The harness drives a client
+//! through its *adapter*, a small program that wraps the client's library.
+//!
+//! This file selects the clients. `schedule` lists the runs, `table` executes them and fills the
+//! cells, and `output` writes the files.
 
 mod output;
 mod schedule;
@@ -14,7 +20,7 @@ use redlatch_harness::plan::parse_seed;
 
 use self::schedule::Schedule;
 use self::table::Table;
-use super::adapter::{self, Where};
+use super::adapter::{self, AdapterFolder};
 use super::nodes::Nodes;
 use super::{Error, Verdict, commit, heading, read};
 
@@ -24,7 +30,7 @@ const EXAMPLES: [&str; 2] = ["plain", "toy"];
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    at: Where,
+    adapter_folder: AdapterFolder,
     /// Runs only these adapters [default: all but the examples `plain` and `toy`; those for one
     /// server only with --nodes 1]
     #[arg(long, value_name = "NAME", num_args = 1..)]
@@ -69,74 +75,97 @@ impl Args {
     }
 }
 
+/// A lock client that gets a column.
+struct Client {
+    adapter: AdapterCommand,
+    /// The restrictions of its library, such as support for only one server.
+    limits: Limits,
+}
+
+/// Runs the command. Clients that fail are the table's content, so they do not fail the command.
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     if let Some(path) = &args.from {
         output::write(args, &read(path, from_json)?)?;
         return Ok(Verdict::Valid);
     }
 
-    let (clients, limits) = clients(args)?;
+    let clients = select_clients(args)?;
     let mut card = empty_card(args, &clients)?;
     let schedule = Schedule::new(args, &clients)?;
 
     let jobs = schedule.regular_jobs()?;
-    card.shape = jobs.first().map_or_else(String::new, |job| job.plan.shape.to_string());
+    if let Some(job) = jobs.first() {
+        card.shape = job.plan.shape.to_string();
+    }
     say!("{}", heading(&format!("seed {:#x}  {} runs", args.seed, jobs.len())));
     let mut table = Table::new(args, card);
-    table.play(&jobs, &limits);
+    table.run_jobs(&jobs, &clients);
 
+    // A finding counts only if it repeats, so cells with a single occurrence get more runs.
     let extra_jobs = schedule.extra_jobs(&table.card)?;
     say!("{} more, where something was seen only once", extra_jobs.len());
-    table.play(&extra_jobs, &limits);
+    table.run_jobs(&extra_jobs, &clients);
 
     let card = table.finish()?;
     output::write(args, &card)?;
 
-    let is_empty = card.clients.iter().flat_map(|client| &client.cells).all(|cell| cell.runs == 0);
-    Ok(if is_empty { Verdict::Unknown } else { Verdict::Valid })
+    let mut cells = card.clients.iter().flat_map(|client| &client.cells);
+    let has_conclusive_run = cells.any(|cell| cell.runs > 0);
+    Ok(if has_conclusive_run { Verdict::Valid } else { Verdict::Unknown })
 }
 
-/// Returns the clients that get a column, and the limits of each.
-fn clients(args: &Args) -> Result<(Vec<AdapterCommand>, Vec<Limits>), Error> {
-    let are_named = !args.adapter.is_empty();
+/// Returns the clients in the order of their columns.
+///
+/// With several nodes, single-server clients are left out, unless `--adapter` names them.
+fn select_clients(args: &Args) -> Result<Vec<Client>, Error> {
+    let mut adapters = select_adapters(args)?;
+    for adapter in &adapters {
+        adapter::install_if_missing(adapter)?;
+    }
+    adapters.sort_by_key(column_order);
 
-    let mut chosen = Vec::new();
-    for adapter in adapters(args)? {
+    let is_explicit_choice = !args.adapter.is_empty();
+    let mut clients = Vec::new();
+    for adapter in adapters {
         let limits = args.nodes.limits_of(&adapter)?;
-        let fits_nodes = !limits.is_one_server || args.nodes.count() == 1;
-        if fits_nodes || are_named {
-            chosen.push((adapter, limits));
+        let supports_node_count = !limits.is_one_server || args.nodes.count() == 1;
+        if supports_node_count || is_explicit_choice {
+            clients.push(Client { adapter, limits });
         }
     }
-    Ok(chosen.into_iter().unzip())
+    Ok(clients)
 }
 
-/// Returns the adapters that the flags ask for, and installs them.
-fn adapters(args: &Args) -> Result<Vec<AdapterCommand>, Error> {
-    let mut chosen = adapter::known(&args.at)?;
-    if let Some(name) = args.adapter.iter().find(|name| chosen.iter().all(|it| it.name != **name)) {
-        return Err(format!("unknown adapter {name}").into());
+/// Returns the adapters that `--adapter` names, or by default all but the examples.
+fn select_adapters(args: &Args) -> Result<Vec<AdapterCommand>, Error> {
+    let mut adapters = adapter::bundled(&args.adapter_folder)?;
+    for name in &args.adapter {
+        if !adapters.iter().any(|adapter| adapter.name == *name) {
+            return Err(format!("unknown adapter {name}").into());
+        }
     }
 
-    chosen.retain(|adapter| match args.adapter.as_slice() {
-        [] => !EXAMPLES.contains(&adapter.name.as_str()),
-        names => names.contains(&adapter.name),
-    });
-    chosen.iter().try_for_each(adapter::install_if_missing)?;
+    if args.adapter.is_empty() {
+        adapters.retain(|adapter| !EXAMPLES.contains(&adapter.name.as_str()));
+    } else {
+        adapters.retain(|adapter| args.adapter.contains(&adapter.name));
+    }
+    Ok(adapters)
+}
 
-    // Redlatch's clients come first, and the deliberately broken `toy` comes last.
-    chosen.sort_by_key(|adapter| match adapter.name.as_str() {
+/// Returns a sort key that puts Redlatch's clients first, and the deliberately broken `toy` last.
+fn column_order(adapter: &AdapterCommand) -> u8 {
+    match adapter.name.as_str() {
         "native" => 0,
         "wasm" => 1,
         "toy" => 3,
         _ => 2,
-    });
-    Ok(chosen)
+    }
 }
 
 /// Returns the command that repeats one run.
-fn replay(args: &Args, scenario: &str, seed: u64, adapter: &str) -> String {
-    let nodes = args.nodes.words();
+fn replay_command(args: &Args, scenario: &str, seed: u64, adapter: &str) -> String {
+    let nodes = args.nodes.to_flags();
     let clients = args.clients;
     format!(
         "redlatch-harness live --scenario {scenario} --seed {seed:#x}{nodes} --clients {clients} \
@@ -144,7 +173,7 @@ fn replay(args: &Args, scenario: &str, seed: u64, adapter: &str) -> String {
     )
 }
 
-fn empty_card(args: &Args, clients: &[AdapterCommand]) -> Result<Scorecard, Error> {
+fn empty_card(args: &Args, clients: &[Client]) -> Result<Scorecard, Error> {
     let versions: Vec<String> =
         args.servers().iter().map(Nodes::version).collect::<Result<_, _>>()?;
 
@@ -153,29 +182,29 @@ fn empty_card(args: &Args, clients: &[AdapterCommand]) -> Result<Scorecard, Erro
         harness: format!("harness {}", env!("CARGO_PKG_VERSION")),
         commit: commit(),
         runs: usize::try_from(args.runs).unwrap_or(usize::MAX),
-        clients: clients.iter().map(|adapter| empty_column(args, adapter)).collect(),
+        clients: clients.iter().map(|client| empty_column(args, &client.adapter)).collect(),
         ..Scorecard::default()
     })
 }
 
 fn empty_column(args: &Args, adapter: &AdapterCommand) -> Column {
-    let cell = |scenario: &Scenario| Cell {
-        scenario: scenario.name.to_owned(),
-        unknown: Some("not possible with these nodes".to_owned()),
-        replay: replay(args, scenario.name, args.seed, &adapter.name),
-        ..Cell::default()
-    };
-
+    let versions = adapter.versions.iter().map(|(package, version)| format!("{package} {version}"));
     Column {
         adapter: adapter.name.clone(),
         library: adapter.library.clone(),
-        versions: adapter
-            .versions
-            .iter()
-            .map(|(what, version)| format!("{what} {version}"))
-            .collect(),
+        versions: versions.collect(),
         about: adapter.about.clone(),
-        cells: SCENARIOS.iter().map(cell).collect(),
+        cells: SCENARIOS.iter().map(|scenario| empty_cell(args, adapter, scenario)).collect(),
         ..Column::default()
+    }
+}
+
+/// Creates a cell without runs. It stays that way if the nodes do not support its scenario.
+fn empty_cell(args: &Args, adapter: &AdapterCommand, scenario: &Scenario) -> Cell {
+    Cell {
+        scenario: scenario.name.to_owned(),
+        unknown: Some("not possible with these nodes".to_owned()),
+        replay: replay_command(args, scenario.name, args.seed, &adapter.name),
+        ..Cell::default()
     }
 }

@@ -1,4 +1,6 @@
-//! `scripted`: scenarios with fixed steps.
+//! The `scripted` command: runs one scenario that has fixed steps rather than a random workload.
+//!
+//! Each scenario returns a description of the violation that it found, or `None` if it passed.
 
 use redlatch_harness::live::scripted::{
     different_lists, idle_connection_dropped, mixed_answers, orphans, readers, renewal_gone,

@@ -1,4 +1,4 @@
-//! `serve`: embedded nodes for Redlatch's clients.
+//! The `serve` command: starts in-memory nodes, so that Redlatch can be tried without Redis.
 
 use std::io::Write;
 

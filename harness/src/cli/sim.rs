@@ -1,4 +1,8 @@
-//! `sim`: many seeds of the simulator.
+//! The `sim` command: runs Redlatch in the deterministic simulator, with many seeds.
+//!
+//! A *profile* says which faults can occur, and a *campaign* runs a range of seeds of one profile.
+//! A campaign is inconclusive if some situation that it should cover never occurred. If a seed
+//! fails, its plan is shrunk to the simplest one that still fails.
 
 use std::time::Duration;
 
@@ -6,11 +10,13 @@ use redlatch_harness::check::Invariants;
 use redlatch_harness::client::Native;
 use redlatch_harness::plan::{Plan, Profile, Sizes, parse_seed};
 use redlatch_harness::report::{Case, CaseResult};
-use redlatch_harness::sim::{Campaign, Failure, Report, Sessions, System, Verdict as Found, check};
+use redlatch_harness::sim::{
+    Campaign, Failure, Report, Sessions, System, Verdict as CampaignVerdict, check,
+};
 use redlatch_harness::system::Shared;
 use rustix::time::{ClockId, clock_gettime};
 
-use super::artefacts::{self, Place};
+use super::artefacts::{self, OutputPaths};
 use super::{Error, Verdict, heading, progress, quote};
 
 const MILLION: f64 = 1e6;
@@ -42,7 +48,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     jobs: usize,
     #[command(flatten)]
-    place: Place,
+    output: OutputPaths,
 }
 
 /// The system under test, if it is not the state machine with exclusive locks.
@@ -56,13 +62,34 @@ pub(crate) struct Subject {
     pub(crate) shared: bool,
 }
 
+/// The code that runs in the simulator.
+#[derive(Clone, Copy)]
+pub(crate) enum SystemKind {
+    /// The state machine alone, with exclusive locks.
+    Exclusive,
+    /// The state machine alone, with readers and writers.
+    Shared,
+    /// The whole client for Rust.
+    Native,
+}
+
 impl Subject {
+    pub(crate) const fn kind(self) -> SystemKind {
+        if self.native {
+            SystemKind::Native
+        } else if self.shared {
+            SystemKind::Shared
+        } else {
+            SystemKind::Exclusive
+        }
+    }
+
     /// Returns the command-line flag that selects this subject, with a leading space.
     pub(crate) const fn flag(self) -> &'static str {
-        match self {
-            Self { native: true, .. } => " --native",
-            Self { shared: true, .. } => " --shared",
-            Self { .. } => "",
+        match self.kind() {
+            SystemKind::Exclusive => "",
+            SystemKind::Shared => " --shared",
+            SystemKind::Native => " --native",
         }
     }
 }
@@ -84,27 +111,25 @@ impl SizesArg {
     }
 
     /// Formats these sizes as command-line arguments.
-    pub(crate) fn words(self) -> String {
-        let word = |name: &str, number: Option<u8>| match number {
+    pub(crate) fn to_flags(self) -> String {
+        let flag = |name: &str, number: Option<u8>| match number {
             Some(number) => format!(" --{name} {number}"),
             None => String::new(),
         };
-        word("nodes", self.nodes) + &word("clients", self.clients)
+        flag("nodes", self.nodes) + &flag("clients", self.clients)
     }
 
-    fn shape(self) -> String {
-        let of = |number: Option<u8>, max| match number {
-            Some(number) => number.to_string(),
-            None => format!("1 to {max}"),
-        };
-        format!("{} nodes, {} clients", of(self.nodes, 7), of(self.clients, 5))
+    fn describe(self) -> String {
+        let nodes = self.nodes.map_or("1 to 7".to_owned(), |count| count.to_string());
+        let clients = self.clients.map_or("1 to 5".to_owned(), |count| count.to_string());
+        format!("{nodes} nodes, {clients} clients")
     }
 }
 
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let profiles = if args.profile.is_empty() { &Profile::ALL[..] } else { &args.profile[..] };
     let last = args.first.saturating_add(args.seeds.saturating_sub(1));
-    let what = format!("seeds {:#x} to {last:#x}, {}", args.first, args.sizes.shape());
+    let what = format!("seeds {:#x} to {last:#x}, {}", args.first, args.sizes.describe());
     say!("{}", heading(&what));
     say!(
         "{:13}{:>9}{:>13}{:>14}{:>11}{:>12}  hash",
@@ -118,47 +143,47 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
 
     let mut outcomes = Vec::new();
     for &profile in profiles {
-        let (report, cpu) = campaign_until_known(args, profile)?;
-        say!("{}", row(&report));
+        let (report, cpu) = run_until_conclusive(args, profile)?;
+        say!("{}", format_row(&report));
         if args.subject.native {
-            say!("  {}", rates(&report, cpu));
+            say!("  {}", format_rates(&report, cpu));
         }
 
         let result = judge(args, &report)?;
         outcomes.push(artefacts::outcome("sim", profile.name(), report.elapsed, result));
     }
 
-    args.place.conclude("sim", outcomes, None)
+    args.output.conclude("sim", outcomes, None)
 }
 
 /// Returns the result of a campaign, and prints the reason unless it has passed.
 fn judge(args: &Args, report: &Report) -> Result<CaseResult, Error> {
     match report.verdict() {
-        Found::Valid => Ok(CaseResult::Valid),
-        Found::Unknown(missing) => {
-            let names: Vec<&str> = missing.iter().map(|mark| mark.name()).collect();
+        CampaignVerdict::Valid => Ok(CaseResult::Valid),
+        CampaignVerdict::Unknown(missing) => {
+            let names: Vec<&str> = missing.iter().map(|situation| situation.name()).collect();
             let why = format!("never happened, so this proves little: {}", names.join(", "));
             say!("  {why}");
             Ok(CaseResult::Unknown { why })
         }
-        Found::Violated if args.subject.native => explain(args, report, &Native::default()),
-        Found::Violated if args.subject.shared => {
-            explain(args, report, &Shared::new(Sessions::default()))
-        }
-        Found::Violated => explain(args, report, &Sessions::default()),
+        CampaignVerdict::Violated => match args.subject.kind() {
+            SystemKind::Exclusive => report_failure(args, report, &Sessions::default()),
+            SystemKind::Shared => report_failure(args, report, &Shared::new(Sessions::default())),
+            SystemKind::Native => report_failure(args, report, &Native::default()),
+        },
     }
 }
 
 /// Doubles the seeds, up to `--max-seeds`, until a campaign is conclusive.
 ///
 /// Returns the report and the CPU time of the last campaign.
-fn campaign_until_known(args: &Args, profile: Profile) -> Result<(Report, Duration), Error> {
+fn run_until_conclusive(args: &Args, profile: Profile) -> Result<(Report, Duration), Error> {
     let max_seeds = args.max_seeds.unwrap_or(args.seeds);
     let mut seeds = args.seeds;
     loop {
         let began = cpu_time();
-        let report = campaign(args, profile, seeds)?;
-        let is_unknown = matches!(report.verdict(), Found::Unknown(_));
+        let report = run_campaign(args, profile, seeds)?;
+        let is_unknown = matches!(report.verdict(), CampaignVerdict::Unknown(_));
         if !is_unknown || seeds >= max_seeds {
             return Ok((report, cpu_time() - began));
         }
@@ -167,7 +192,7 @@ fn campaign_until_known(args: &Args, profile: Profile) -> Result<(Report, Durati
     }
 }
 
-fn campaign(args: &Args, profile: Profile, seeds: u64) -> Result<Report, Error> {
+fn run_campaign(args: &Args, profile: Profile, seeds: u64) -> Result<Report, Error> {
     let campaign = Campaign {
         first: args.first,
         jobs: args.jobs,
@@ -177,18 +202,17 @@ fn campaign(args: &Args, profile: Profile, seeds: u64) -> Result<Report, Error> 
     };
 
     let bar = progress(seeds, "seeds")?;
-    let report = match args.subject.native {
-        true => campaign.run_native(&|seeds| bar.inc(seeds)),
-        false if args.subject.shared => {
-            campaign.run(&Shared::new(Sessions::default()), |seeds| bar.inc(seeds))
-        }
-        false => campaign.run_shipped(&|seeds| bar.inc(seeds)),
+    let on_progress = |seeds| bar.inc(seeds);
+    let report = match args.subject.kind() {
+        SystemKind::Exclusive => campaign.run_shipped(&on_progress),
+        SystemKind::Shared => campaign.run(&Shared::new(Sessions::default()), on_progress),
+        SystemKind::Native => campaign.run_native(&on_progress),
     };
     bar.finish_and_clear();
     Ok(report)
 }
 
-fn row(report: &Report) -> String {
+fn format_row(report: &Report) -> String {
     let seconds = report.elapsed.as_secs_f64();
     format!(
         "{:13}{:>9}{:>13}{:>14.2}{:>11}{:>12.0}  {:016x}",
@@ -203,12 +227,13 @@ fn row(report: &Report) -> String {
 }
 
 /// Describes the work per second of CPU: idle time costs nothing and proves nothing.
-fn rates(report: &Report, cpu: Duration) -> String {
+fn format_rates(report: &Report, cpu: Duration) -> String {
+    let faults = report.struck.values().sum();
     let per_second = |count: u64| count as f64 / cpu.as_secs_f64();
     format!(
         "per second of processor time: {:.0} locks granted, {:.0} faults while a lock was held or asked for",
         per_second(report.grants),
-        per_second(report.struck.values().sum())
+        per_second(faults)
     )
 }
 
@@ -219,30 +244,35 @@ fn cpu_time() -> Duration {
 }
 
 /// Reports the first seed that failed, and writes its artefacts.
-fn explain<S: System>(args: &Args, report: &Report, system: &S) -> Result<CaseResult, Error> {
+fn report_failure<S: System>(
+    args: &Args,
+    report: &Report,
+    system: &S,
+) -> Result<CaseResult, Error> {
     let profile = report.profile;
     let (seed, violation) = report.failures.first().ok_or("no seed failed")?;
     let plan = Plan::draw_sized(*seed, profile, args.sizes.sizes()?);
     let flag = args.subject.flag();
     let replay = format!(
         "redlatch-harness replay --seed {seed:#x} --profile {profile}{}{flag}",
-        args.sizes.words()
+        args.sizes.to_flags()
     );
 
-    let Err(Failure::Violated(found)) = check(&plan, system) else {
+    // Run the seed again to get a counterexample, which the campaign does not keep.
+    let Err(Failure::Violated(counterexample)) = check(&plan, system) else {
         return Err(format!("seed {seed:#x} fails only sometimes: the simulator is broken").into());
     };
     say!("  seed {seed:#x}: {violation}");
 
-    let shrunk = found.shrunk(system, Invariants::ALL);
+    let shrunk = counterexample.shrunk(system, Invariants::ALL);
     say!("  as simple as possible: {}", shrunk.violation);
     say_text!("{}", artefacts::indented(&shrunk.plan.to_string()));
 
     let tier = if args.subject.native { "client" } else { "sim" };
     let name = format!("{tier}-{profile}-{seed:#x}");
-    let folder = args.place.folder(&name);
+    let folder = args.output.folder(&name);
     let shrunk_replay = format!("redlatch-harness replay{flag} {}", quote(folder));
-    args.place.write(&name, &Case::of(&shrunk, "sim", &shrunk_replay))?;
+    args.output.write(&name, &Case::of(&shrunk, "sim", &shrunk_replay))?;
 
     Ok(CaseResult::Violated {
         invariant: violation.invariant.to_string(),

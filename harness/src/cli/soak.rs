@@ -1,4 +1,7 @@
-//! `soak`: all checks again and again with new seeds, and a page that says what they covered.
+//! The `soak` command: tests Redlatch for hours with new seeds, and reports what that covered.
+//!
+//! The time is divided into *rounds*. Each runs every *check*: the simulator, the scenarios on real
+//! servers, and the stress test. The report is rewritten after each round.
 
 mod page;
 
@@ -17,7 +20,7 @@ use redlatch_harness::plan::Profile;
 use redlatch_harness::report::{self, Case};
 use redlatch_harness::sim::Campaign;
 
-use super::adapter::{self, Where};
+use super::adapter::{self, AdapterFolder};
 use super::stress::clients_command;
 use super::{Error, Verdict, commit, heading, live, random_seed, write};
 
@@ -27,10 +30,14 @@ const ROUND: Duration = Duration::from_secs(900);
 const SIZES: Sizes = Sizes { nodes: 5, clients: 3, pace: Pace::Quick };
 /// How many scenarios run at the same time.
 const JOBS: usize = 2;
-/// Each simulator campaign lasts a round divided by this number.
-///
-/// With two systems and three profiles, the campaigns take a quarter of the round.
-const PARTS_OF_ROUND: u32 = 24;
+/// The time of a round is divided into slots. The simulator gets one for each of its two systems in
+/// each of its three fault profiles.
+const SIMULATOR_SLOTS: u32 = 6;
+/// The scenarios and the stress test each get this many slots, because real servers are slow.
+const LIVE_SLOTS: u32 = 9;
+const SLOTS_PER_ROUND: u32 = SIMULATOR_SLOTS + 2 * LIVE_SLOTS;
+/// So many seeds that only the time limit ends a simulation.
+const UNLIMITED_SEEDS: u64 = u64::MAX / 2;
 const NANOS_PER_SECOND: f64 = 1e9;
 
 /// The system that runs in the simulator.
@@ -52,28 +59,33 @@ pub(crate) struct Args {
     #[arg(long, value_name = "NAME", num_args = 1.., default_values = ["native", "wasm"])]
     adapter: Vec<String>,
     #[command(flatten)]
-    at: Where,
+    adapter_folder: AdapterFolder,
 }
 
 /// The coverage of all runs.
 #[derive(Default)]
-struct Covered {
-    checks: BTreeMap<String, Check>,
-    /// How many simulator runs covered each combination of situations.
+struct Totals {
+    checks: BTreeMap<String, CheckTotals>,
+    /// How many simulator runs covered each combination of risky situations.
     situations: HashMap<Coverage, u64>,
     rounds: Vec<Round>,
-    /// Each failure, and the command that repeats it.
-    failures: Vec<(String, String)>,
+    failures: Vec<Failure>,
+}
+
+struct Failure {
+    description: String,
+    /// The command that repeats it.
+    replay: String,
 }
 
 /// The coverage of one check.
 #[derive(Default)]
-struct Check {
+struct CheckTotals {
     runs: u64,
     /// The real time spent on this check.
-    took: Duration,
+    wall_time: Duration,
     /// How long clients competed for locks, in simulated or in real time.
-    seconds: f64,
+    tested_seconds: f64,
     grants: u64,
     faults: BTreeMap<&'static str, u64>,
 }
@@ -92,34 +104,33 @@ struct Round {
 
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let setups = setups(args)?;
-    let mut covered = Covered::default();
+    let mut totals = Totals::default();
     say!("{}", heading(&format!("{} of all checks", humantime::format_duration(args.lasts))));
 
     let rounds = u32::try_from(args.lasts.as_secs() / ROUND.as_secs())?.max(1);
     let round = args.lasts / rounds;
-    let simulation_time = round / PARTS_OF_ROUND;
-    // The scenarios and the stress test share the other three quarters.
-    let live_time = round * 3 / 8;
+    let simulation_time = round / SLOTS_PER_ROUND;
+    let live_time = round * LIVE_SLOTS / SLOTS_PER_ROUND;
 
     let start = Instant::now();
     // Read the commit first: writing the page makes the tree dirty.
     let commit = commit();
     for _ in 0..rounds {
         for profile in Profile::ALL {
-            covered.simulate(profile, simulation_time, Subject::Protocol);
-            covered.simulate(profile, simulation_time, Subject::NativeClient);
+            totals.simulate(profile, simulation_time, Subject::Protocol);
+            totals.simulate(profile, simulation_time, Subject::NativeClient);
         }
-        covered.run_scenarios(&setups, Instant::now() + live_time);
-        let stressed = covered.stress(live_time);
+        totals.run_scenarios(&setups, Instant::now() + live_time);
+        let stress_result = totals.run_stress_test(live_time);
 
         // The page shows this round even if the stress test could not run.
-        covered.end_round(start.elapsed());
-        write(&args.out, &page::markdown(&covered, commit.as_deref()))?;
-        stressed?;
+        totals.end_round(start.elapsed());
+        write(&args.out, &page::markdown(&totals, commit.as_deref()))?;
+        stress_result?;
     }
 
     say!("{}", args.out.display());
-    Ok(if covered.failures.is_empty() { Verdict::Valid } else { Verdict::Violation })
+    Ok(if totals.failures.is_empty() { Verdict::Valid } else { Verdict::Violation })
 }
 
 /// Returns the name of the check that runs the scenarios with this adapter.
@@ -128,13 +139,14 @@ fn check_name(adapter: &str) -> String {
 }
 
 fn setups(args: &Args) -> Result<Vec<Arc<Setup>>, Error> {
-    let setup = |name: &String| {
-        let adapter = adapter::named(name, &args.at)?;
+    let mut setups = Vec::new();
+    for name in &args.adapter {
+        let adapter = adapter::find_bundled(name, &args.adapter_folder)?;
         adapter::install_if_missing(&adapter)?;
         let prefix = format!("soak-{name}");
-        Ok(Arc::new(Setup { backend: Arc::new(Processes::new()), adapter, prefix }))
-    };
-    args.adapter.iter().map(setup).collect()
+        setups.push(Arc::new(Setup { backend: Arc::new(Processes::new()), adapter, prefix }));
+    }
+    Ok(setups)
 }
 
 /// Returns every scenario with every client, in a random order and with a new seed.
@@ -148,17 +160,16 @@ fn shuffled_jobs(setups: &[Arc<Setup>]) -> Vec<Job> {
     }
 
     fastrand::shuffle(&mut jobs);
-    // Run `calm` first: only it checks the clients' Redis commands, and a short soak needs that
-    // too.
+    // Only `calm` checks the clients' Redis commands. It goes first, so that a short soak has it.
     jobs.sort_by_key(|job| job.plan.scenario != "calm");
     jobs
 }
 
-impl Covered {
+impl Totals {
     fn simulate(&mut self, profile: Profile, lasts: Duration, subject: Subject) {
         let first = fastrand::u64(..);
         let campaign =
-            Campaign { first, max_time: Some(lasts), ..Campaign::new(profile, u64::MAX / 2) };
+            Campaign { first, max_time: Some(lasts), ..Campaign::new(profile, UNLIMITED_SEEDS) };
         let (name, flag, report) = match subject {
             Subject::Protocol => ("Protocol, simulated", "", campaign.run_shipped(&|_| {})),
             Subject::NativeClient => {
@@ -166,10 +177,10 @@ impl Covered {
             }
         };
 
-        let check = self.check(name);
+        let check = self.totals_of(name);
         check.runs += report.runs;
-        check.took += report.elapsed;
-        check.seconds += report.simulated as f64 / NANOS_PER_SECOND;
+        check.wall_time += report.elapsed;
+        check.tested_seconds += report.simulated as f64 / NANOS_PER_SECOND;
         check.grants += report.grants;
         for (fault, times) in report.struck {
             *check.faults.entry(fault).or_default() += times;
@@ -180,7 +191,7 @@ impl Covered {
 
         for (seed, violation) in report.failures {
             let replay = format!("replay --seed {seed:#x} --profile {profile}{flag}");
-            self.fail(violation.to_string(), &replay);
+            self.record_failure(violation.to_string(), &replay);
         }
     }
 
@@ -198,9 +209,9 @@ impl Covered {
         }
 
         // The clients have taken turns, so each has had an equal share of the time.
-        let took = start.elapsed() / setups.len().max(1) as u32;
+        let wall_time = start.elapsed() / setups.len().max(1) as u32;
         for setup in setups {
-            self.check(&check_name(&setup.adapter.name)).took += took;
+            self.totals_of(&check_name(&setup.adapter.name)).wall_time += wall_time;
         }
     }
 
@@ -210,9 +221,9 @@ impl Covered {
             return;
         }
 
-        let check = self.check(&check_name(adapter));
+        let check = self.totals_of(&check_name(adapter));
         check.runs += 1;
-        check.seconds += run.case.elapsed.as_secs_f64();
+        check.tested_seconds += run.case.elapsed.as_secs_f64();
         check.grants += run.judgement.counts.grants as u64;
         for fault in &run.plan.faults {
             *check.faults.entry(fault.kind.name()).or_default() += 1;
@@ -223,13 +234,13 @@ impl Covered {
         let seed = run.plan.seed;
         let replay = format!("live --scenario {scenario} --seed {seed:#x} --adapter {adapter}");
 
-        let folder = PathBuf::from("target/redlatch-harness").join(live::name(run));
+        let folder = PathBuf::from("target/redlatch-harness").join(live::folder_name(run));
         let case = Case { replay: format!("redlatch-harness {replay}"), ..run.case.clone() };
         drop(report::write(&folder, &case));
-        self.fail(format!("{}: {}", finding.headline(), finding.story), &replay);
+        self.record_failure(format!("{}: {}", finding.headline(), finding.story), &replay);
     }
 
-    fn stress(&mut self, lasts: Duration) -> Result<(), Error> {
+    fn run_stress_test(&mut self, lasts: Duration) -> Result<(), Error> {
         let seed = random_seed();
         let command = clients_command()?;
         let test =
@@ -243,10 +254,10 @@ impl Covered {
             return Ok(());
         }
 
-        let check = self.check("40 clients on real servers");
+        let check = self.totals_of("40 clients on real servers");
         check.runs += 1;
-        check.took += lasts;
-        check.seconds += lasts.as_secs_f64();
+        check.wall_time += lasts;
+        check.tested_seconds += lasts.as_secs_f64();
         check.grants += outcome.counts.grants;
         for (fault, times) in outcome.struck {
             *check.faults.entry(fault).or_default() += times;
@@ -256,32 +267,31 @@ impl Covered {
         for finding in outcome.findings {
             let sizes = format!("--clients {} --resources {}", test.clients, test.resources);
             let replay = format!("stress --seed {seed:#x} {sizes} --for '{time}'");
-            self.fail(format!("{}: {}", finding.what, finding.story), &replay);
+            self.record_failure(format!("{}: {}", finding.what, finding.story), &replay);
         }
         Ok(())
     }
 
-    fn check(&mut self, name: &str) -> &mut Check {
+    fn totals_of(&mut self, name: &str) -> &mut CheckTotals {
         self.checks.entry(name.to_owned()).or_default()
     }
 
-    fn fail(&mut self, story: String, replay: &str) {
+    fn record_failure(&mut self, story: String, replay: &str) {
         let replay = format!("redlatch-harness {replay}");
         say!("FAILED  {story}\n        {replay}");
-        self.failures.push((story, replay));
+        self.failures.push(Failure { description: story, replay });
     }
 
     fn end_round(&mut self, elapsed: Duration) {
-        let sum = |of: fn(&Check) -> u64| self.checks.values().map(of).sum::<u64>();
         let round = Round {
             elapsed,
-            runs: sum(|check| check.runs),
-            grants: sum(|check| check.grants),
-            faults: sum(|check| check.faults.values().sum()),
+            runs: self.checks.values().map(|check| check.runs).sum(),
+            grants: self.checks.values().map(|check| check.grants).sum(),
+            faults: self.checks.values().flat_map(|check| check.faults.values()).sum(),
             combinations: self.situations.len(),
             failures: self.failures.len(),
         };
-        say!("{}", page::row(&round));
+        say!("{}", page::format_round(&round));
         self.rounds.push(round);
     }
 }

@@ -1,4 +1,7 @@
 //! `stress`: runs hundreds of Redlatch clients for minutes, with random faults.
+//!
+//! The test looks for two holders of a lock, and for leaks of memory, tasks and keys. The clients
+//! run in a child process, which is this command again with `--as-clients`.
 
 use std::time::{Duration, Instant};
 
@@ -27,17 +30,17 @@ pub(crate) struct Args {
     seed: Option<u64>,
     /// Something that is wrong on purpose, which has to be found: exclusion, memory, task, client,
     /// key
-    #[arg(long, hide = true, value_parser = plant)]
+    #[arg(long, hide = true, value_parser = parse_bug)]
     plant: Option<StressBug>,
     /// The process of the clients, which the command starts for itself
     #[arg(long, hide = true)]
     as_clients: bool,
 }
 
-fn plant(name: &str) -> Result<StressBug, String> {
+fn parse_bug(name: &str) -> Result<StressBug, String> {
     StressBug::ALL
         .into_iter()
-        .find(|plant| plant.name() == name)
+        .find(|bug| bug.name() == name)
         .ok_or_else(|| "unknown bug".to_owned())
 }
 
@@ -58,10 +61,10 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     );
 
     let command = clients_command()?;
-    let all = Stress { clients, resources, nodes, lasts, seed, command, plant };
+    let test = Stress { clients, resources, nodes, lasts, seed, command, plant };
     let began = Instant::now();
     let bar = progress(lasts.as_secs(), "s")?;
-    let outcome = stress_on(&*backend, &all, |counts| {
+    let outcome = stress_on(&*backend, &test, |counts| {
         bar.set_position(began.elapsed().as_secs());
         bar.set_message(format!("{} locks granted", counts.grants));
     })?;

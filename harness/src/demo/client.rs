@@ -1,4 +1,6 @@
-//! A client: takes the lock, writes under it, and is sometimes too slow.
+//! One client of the demo. It takes the lock, reads the protected resource, and writes it back.
+//!
+//! Sometimes it pauses until its lock has expired, so that the resource has a late write to reject.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use fastrand::Rng;
 use redlatch::{Options, Redlatch};
 use tokio::time::sleep;
 
-use super::world::World;
+use super::recorder::Recorder;
 use super::{LOCK, TTL};
 
 /// A client holds every 16th lock for too long.
@@ -24,51 +26,59 @@ const OVERRUN_MS: Range<u64> = 50..150;
 const WORK_MS: Range<u64> = 5..60;
 /// The time between a release and the next acquire.
 const REST_MS: Range<u64> = 0..20;
+/// How long an acquire waits: long enough for the locks of the three other clients to expire.
+const MAX_WAIT: Duration = TTL.saturating_mul(3);
 const NODE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Takes the lock again and again, until the time is over or the lock has two holders.
 pub(crate) async fn compete(
     number: u8,
     redlatch: Redlatch,
-    world: Arc<World>,
+    recorder: Arc<Recorder>,
     mut rng: Rng,
     stop_at: Instant,
 ) {
-    let options = Options::new(TTL).wait(3 * TTL).node_timeout(NODE_TIMEOUT);
+    let options = Options::new(TTL).wait(MAX_WAIT).node_timeout(NODE_TIMEOUT);
     let mut grants = 0;
 
     for acquire in 1.. {
-        if Instant::now() > stop_at || world.has_two_holders() {
+        if Instant::now() > stop_at || recorder.has_two_holders() {
             return;
         }
 
-        world.ask(number, acquire);
+        recorder.record_acquire(number, acquire);
         let Ok(guard) = redlatch.acquire(LOCK, options.clone()).await else {
-            world.reject(number);
+            recorder.record_rejection(number);
             continue;
         };
         let lease = guard.view();
-        let token = world.grant(number, acquire, &lease);
+        let token = recorder.record_grant(number, acquire, &lease);
         grants += 1;
 
-        let read = world.read(number, &lease);
-        if grants % PAUSE_EVERY == FIRST_PAUSE + PAUSE_STAGGER * u32::from(number) {
+        let value = recorder.read(number, &lease);
+        if is_pause_due(number, grants) {
             // The process stands still, as in a long garbage collection, and does not notice that
             // its lock expires.
-            let pause = world.begin_fault(Target::Client(number), FaultKind::Pause);
+            let pause = recorder.begin_fault(Target::Client(number), FaultKind::Pause);
             sleep(TTL + Duration::from_millis(rng.u64(OVERRUN_MS))).await;
-            world.end_fault(pause);
+            recorder.end_fault(pause);
         } else {
             sleep(Duration::from_millis(rng.u64(WORK_MS))).await;
         }
-        if let Some(read) = read {
-            world.write(number, &lease, read);
+        if let Some(value) = value {
+            recorder.write(number, &lease, value);
         }
 
         let end = if guard.is_valid() { What::Release } else { What::Lost { token } };
-        world.give_up(number, end);
+        recorder.record_end_of_hold(number, end);
         // If the release fails, the lock expires.
         drop(guard.release().await);
         sleep(Duration::from_millis(rng.u64(REST_MS))).await;
     }
+}
+
+/// Returns whether a client that has had this many grants pauses during the latest one.
+fn is_pause_due(client: u8, grants: u32) -> bool {
+    let first_pause = FIRST_PAUSE + PAUSE_STAGGER * u32::from(client);
+    grants % PAUSE_EVERY == first_pause
 }

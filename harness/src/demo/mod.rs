@@ -1,5 +1,8 @@
 //! Redlatch's client on five in-memory nodes that fail, and a check that the lock never has two
 //! holders.
+//!
+//! Clients compete for one lock for a few seconds, while one node after another fails. A recorder
+//! checks each grant, and the demo ends by writing the run's timeline as a web page.
 
 /// As `println!`, but a closed pipe is no error.
 macro_rules! say {
@@ -10,7 +13,7 @@ macro_rules! say {
 }
 
 mod client;
-mod world;
+mod recorder;
 
 use std::fs;
 use std::ops::Range;
@@ -29,7 +32,7 @@ use redlatch_core::Op;
 use redlatch_node::{Command, Node, Notify, Value, WallMillis};
 use tokio::time::sleep;
 
-use world::World;
+use recorder::Recorder;
 
 const NODES: u8 = 5;
 const CLIENTS: u8 = 4;
@@ -37,13 +40,17 @@ const CLIENTS: u8 = 4;
 const LOCK: &str = "nightly-report";
 /// The ttl of the lock. It is short, so that many grants fit into a few seconds.
 const TTL: Duration = Duration::from_millis(300);
-const LENGTH: Duration = Duration::from_secs(4);
+const RUN_DURATION: Duration = Duration::from_secs(4);
 /// The number of grants below which a run is inconclusive.
 const MIN_GRANTS: usize = 10;
 /// How long the fault of a node lasts.
 const FAULT_MS: Range<u64> = 150..300;
+/// The time between two faults. It is below the ttl, so the last node may still be recovering.
+const FAULT_GAP: Duration = TTL.checked_div(2).expect("not zero");
+/// How long the final acquire waits. Old keys have to expire, and restarted nodes to vote again.
+const RECOVERY_WAIT: Duration = TTL.saturating_mul(4);
 /// The interval at which the keys on the nodes are recorded.
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The upper bound for random seeds, which keeps them easy to type.
 const RANDOM_SEEDS: u64 = 1_000_000;
 /// The exit code if the demo could not run, or proved nothing.
@@ -75,6 +82,7 @@ pub fn main(words: impl IntoIterator<Item = String>) -> ExitCode {
     for word in words {
         match (word.as_str(), word.parse()) {
             ("--broken", _) => args.is_broken = true,
+            // `--seed 7` means the same as `7`.
             ("--seed", _) => {}
             (_, Ok(seed)) => args.seed = seed,
             ("--help" | "-h", Err(_)) => {
@@ -102,13 +110,13 @@ fn run(args: &Args) -> Result<ExitCode, Error> {
 
     let behaviour = if args.is_broken { give_to_everyone } else { Node::run };
     let cluster = Arc::new(Cluster::builder(NODES.into()).behaviour(behaviour).start()?);
-    let world = Arc::new(World::new(Arc::clone(&cluster)));
+    let recorder = Arc::new(Recorder::new(Arc::clone(&cluster)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(play(args.seed, &cluster, &world))?;
+    runtime.block_on(run_workload(args.seed, &cluster, &recorder))?;
 
-    let case = world.case(args);
+    let case = recorder.to_case(args);
     write_files(&case)?;
-    let code = conclude(&case, &world);
+    let code = conclude(&case, &recorder);
 
     say!("\nSee what happened:   {PAGE}");
     if !args.is_broken {
@@ -129,7 +137,7 @@ fn write_files(case: &Case) -> Result<(), Error> {
 }
 
 /// Prints the verdict, and returns its exit code.
-fn conclude(case: &Case, world: &World) -> ExitCode {
+fn conclude(case: &Case, recorder: &Recorder) -> ExitCode {
     match (&case.violation, &case.proven) {
         (Some(violation), _) => {
             say!("\nVIOLATED  {violation}");
@@ -137,7 +145,7 @@ fn conclude(case: &Case, world: &World) -> ExitCode {
         }
         (None, Some(proven)) => {
             say!("\n{proven}");
-            say!("{} late writes were rejected by their fencing tokens.", world.late_writes());
+            say!("{} late writes were rejected by their fencing tokens.", recorder.late_writes());
             ExitCode::SUCCESS
         }
         (None, None) => {
@@ -148,24 +156,28 @@ fn conclude(case: &Case, world: &World) -> ExitCode {
 }
 
 /// Lets clients compete while nodes fail, until the time is over or the lock has two holders.
-async fn play(seed: u64, cluster: &Arc<Cluster>, world: &Arc<World>) -> Result<(), Error> {
-    let clients = (0..CLIENTS).map(|_| client(cluster)).collect::<Result<Vec<_>, _>>()?;
+async fn run_workload(
+    seed: u64,
+    cluster: &Arc<Cluster>,
+    recorder: &Arc<Recorder>,
+) -> Result<(), Error> {
+    let clients = (0..CLIENTS).map(|_| build_client(cluster)).collect::<Result<Vec<_>, _>>()?;
     clients[0].declare_fresh().await;
 
-    let stop_at = Instant::now() + LENGTH;
-    let watcher = tokio::spawn(watch_nodes(Arc::clone(world)));
+    let stop_at = Instant::now() + RUN_DURATION;
+    let watcher = tokio::spawn(watch_nodes(Arc::clone(recorder)));
     let mut tasks = Vec::new();
     for (number, redlatch) in (0..CLIENTS).zip(&clients) {
         let rng = Rng::with_seed(seed.wrapping_add(number.into()));
-        let compete = client::compete(number, redlatch.clone(), Arc::clone(world), rng, stop_at);
+        let compete = client::compete(number, redlatch.clone(), Arc::clone(recorder), rng, stop_at);
         tasks.push(tokio::spawn(compete));
     }
 
-    fail_nodes(&mut Rng::with_seed(seed), cluster, world, stop_at).await?;
+    fail_nodes(&mut Rng::with_seed(seed), cluster, recorder, stop_at).await?;
     for task in tasks {
         task.await?;
     }
-    check_progress(&clients[0], world).await;
+    check_progress(&clients[0], recorder).await;
 
     watcher.abort();
     for client in clients {
@@ -174,27 +186,30 @@ async fn play(seed: u64, cluster: &Arc<Cluster>, world: &Arc<World>) -> Result<(
     Ok(())
 }
 
-async fn watch_nodes(world: Arc<World>) {
+async fn watch_nodes(recorder: Arc<Recorder>) {
     loop {
-        world.look();
-        sleep(LOOK_EVERY).await;
+        recorder.poll_nodes();
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Checks that the lock is free, after all faults have ended and all clients have stopped.
-async fn check_progress(redlatch: &Redlatch, world: &World) {
-    let was_violated = world.is_violated();
-    let acquired = redlatch.acquire(LOCK, Options::new(TTL).wait(4 * TTL)).await;
+async fn check_progress(redlatch: &Redlatch, recorder: &Recorder) {
+    let was_violated = recorder.is_violated();
+    let acquired = redlatch.acquire(LOCK, Options::new(TTL).wait(RECOVERY_WAIT)).await;
 
     if !was_violated && let Err(error) = acquired {
         let story = format!("the lock is free, but c0 cannot get it: {error}");
-        world.violate(Broken { invariant: Invariant::Progress, story });
+        recorder.record_violation(Broken { invariant: Invariant::Progress, story });
     }
 }
 
-fn client(cluster: &Cluster) -> Result<Redlatch, redlatch::Error> {
-    let builder = Redlatch::builder().restart_guard(TTL).connect_timeout(TTL);
-    cluster.urls().into_iter().fold(builder, |builder, url| builder.node(url)).build()
+fn build_client(cluster: &Cluster) -> Result<Redlatch, redlatch::Error> {
+    let mut builder = Redlatch::builder().restart_guard(TTL).connect_timeout(TTL);
+    for url in cluster.urls() {
+        builder = builder.node(url);
+    }
+    builder.build()
 }
 
 /// Makes one node fail after another. A node takes a while to recover: after a restart it does not
@@ -204,7 +219,7 @@ fn client(cluster: &Cluster) -> Result<Redlatch, redlatch::Error> {
 async fn fail_nodes(
     rng: &mut Rng,
     cluster: &Cluster,
-    world: &World,
+    recorder: &Recorder,
     stop_at: Instant,
 ) -> Result<(), Error> {
     let kinds = [
@@ -215,31 +230,38 @@ async fn fail_nodes(
     ];
 
     let mut node = 0;
-    while Instant::now() < stop_at && !world.has_two_holders() {
+    while Instant::now() < stop_at && !recorder.has_two_holders() {
         // Never the same node twice in a row.
         node = (node + rng.u8(1..NODES)) % NODES;
         let kind = kinds[rng.usize(..kinds.len())];
 
-        let fault = world.begin_fault(Target::Node(node), kind);
-        change(&cluster[node.into()], kind, true)?;
+        let fault = recorder.begin_fault(Target::Node(node), kind);
+        inject_fault(&cluster[node.into()], kind);
         sleep(Duration::from_millis(rng.u64(FAULT_MS))).await;
 
-        change(&cluster[node.into()], kind, false)?;
-        world.end_fault(fault);
-        sleep(TTL / 2).await;
+        heal_fault(&cluster[node.into()], kind)?;
+        recorder.end_fault(fault);
+        sleep(FAULT_GAP).await;
     }
     Ok(())
 }
 
-/// Begins or ends a fault.
-fn change(node: &Server, kind: FaultKind, begins: bool) -> std::io::Result<()> {
-    match (kind, begins) {
-        (FaultKind::Pause, true) => node.hang(),
-        (FaultKind::Cut { .. }, true) => node.deafen(),
-        (FaultKind::Crash { .. }, true) => node.kill(),
-        (FaultKind::Crash { keep }, false) => node.restart(keep)?,
-        (_, _) => node.resume(),
+fn inject_fault(node: &Server, kind: FaultKind) {
+    if matches!(kind, FaultKind::Pause) {
+        node.hang();
+    } else if matches!(kind, FaultKind::Cut { .. }) {
+        node.deafen();
+    } else if matches!(kind, FaultKind::Crash { .. }) {
+        node.kill();
     }
+}
+
+fn heal_fault(node: &Server, kind: FaultKind) -> std::io::Result<()> {
+    if let FaultKind::Crash { keep } = kind {
+        return node.restart(keep);
+    }
+
+    node.resume();
     Ok(())
 }
 

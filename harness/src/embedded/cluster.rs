@@ -90,8 +90,9 @@ impl Cluster {
 
     /// Calls `look` with a snapshot of all nodes. No node runs a command meanwhile.
     pub fn look<T>(&self, look: impl FnOnce(&[Snapshot<'_>]) -> T) -> T {
-        let worlds: Vec<_> = self.iter().map(Node::world).collect();
-        let snapshots: Vec<Snapshot<'_>> = worlds.iter().map(|world| world.snapshot()).collect();
+        let machines: Vec<_> = self.iter().map(Node::machine).collect();
+        let snapshots: Vec<Snapshot<'_>> =
+            machines.iter().map(|machine| machine.snapshot()).collect();
         look(&snapshots)
     }
 }

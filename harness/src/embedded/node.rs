@@ -1,4 +1,7 @@
-//! One node and its faults.
+//! The handle through which a test inspects one in-memory node, and injects faults into it.
+//!
+//! The node's `Server` thread answers clients. Most faults only change the `Machine`, which holds
+//! the data and the clock, and which that thread reads for each command.
 
 use std::fmt;
 use std::io;
@@ -9,7 +12,7 @@ use std::time::Duration;
 use redlatch_core::Token;
 
 use super::server::Server;
-use super::shared::{Behaviour, NANOS_PER_MILLI, Shared, State, World};
+use super::shared::{Behaviour, Machine, NANOS_PER_MILLI, Shared, State};
 use crate::plan::Keep;
 use crate::port::Port;
 
@@ -27,8 +30,8 @@ pub struct Node {
 impl Node {
     pub(super) fn start(port: u16, behaviour: Behaviour) -> io::Result<Self> {
         let port = Port::take(port)?;
-        let world = Mutex::new(World::new(behaviour));
-        let shared = Arc::new(Shared { world, resumed: tokio::sync::Notify::new() });
+        let machine = Mutex::new(Machine::new(behaviour));
+        let shared = Arc::new(Shared { machine, resumed: tokio::sync::Notify::new() });
         let server = Mutex::new(Some(Server::start(port.addr(), shared.clone())?));
         Ok(Self { port, shared, server })
     }
@@ -48,41 +51,41 @@ impl Node {
     /// Returns whether the node is serving, or which fault it has.
     #[must_use]
     pub fn state(&self) -> State {
-        self.world().state
+        self.machine().state
     }
 
     /// Stops the node as SIGSTOP does: see [`State::Hung`]. Does nothing if it is down.
     pub fn hang(&self) {
-        self.change(State::Hung);
+        self.set_state_unless_down(State::Hung);
     }
 
     /// Loses every request: see [`State::Deaf`]. Does nothing if the node is down.
     pub fn deafen(&self) {
-        self.change(State::Deaf);
+        self.set_state_unless_down(State::Deaf);
     }
 
     /// Loses every reply: see [`State::Mute`]. Does nothing if the node is down.
     pub fn mute(&self) {
-        self.change(State::Mute);
+        self.set_state_unless_down(State::Mute);
     }
 
     /// Ends [`hang`](Self::hang), [`deafen`](Self::deafen) and [`mute`](Self::mute). Does nothing
     /// if the node is down.
     pub fn resume(&self) {
-        self.change(State::Serving);
+        self.set_state_unless_down(State::Serving);
     }
 
-    fn change(&self, state: State) {
-        let mut world = self.world();
-        if world.state != State::Down {
-            world.state = state;
+    fn set_state_unless_down(&self, state: State) {
+        let mut machine = self.machine();
+        if machine.state != State::Down {
+            machine.state = state;
             self.shared.resumed.notify_waiters();
         }
     }
 
     /// Kills the node: every connection breaks, and new ones are refused.
     pub fn kill(&self) {
-        self.world().state = State::Down;
+        self.machine().state = State::Down;
         *self.server() = None;
     }
 
@@ -95,7 +98,7 @@ impl Node {
         self.kill();
 
         let mut server = self.server();
-        self.world().restart(keep);
+        self.machine().restart(keep);
         *server = Some(Server::start(self.address(), self.shared.clone())?);
         Ok(())
     }
@@ -103,25 +106,25 @@ impl Node {
     /// Makes the node's wall clock run `rate_ppm` parts per million faster than true time from now
     /// on.
     pub fn drift(&self, rate_ppm: i32) {
-        let mut world = self.world();
-        let elapsed = world.elapsed();
-        world.clock.set_rate(elapsed, rate_ppm.into());
+        let mut machine = self.machine();
+        let elapsed = machine.elapsed();
+        machine.clock.set_rate(elapsed, rate_ppm.into());
     }
 
     /// Steps the node's wall clock by `millis`, forward or back.
     pub fn jump(&self, millis: i64) {
-        let mut world = self.world();
-        let elapsed = world.elapsed();
-        world.clock.jump(elapsed, millis.saturating_mul(NANOS_PER_MILLI as i64));
+        let mut machine = self.machine();
+        let elapsed = machine.elapsed();
+        machine.clock.jump(elapsed, millis.saturating_mul(NANOS_PER_MILLI as i64));
     }
 
     /// How far the node's wall clock is ahead, in milliseconds.
     #[must_use]
     pub fn clock_offset_ms(&self) -> i64 {
-        let world = self.world();
-        let elapsed = world.elapsed();
-        let node_time = i128::from(world.clock.read(elapsed));
-        let true_time = i128::from(world.origin + elapsed);
+        let machine = self.machine();
+        let elapsed = machine.elapsed();
+        let node_time = i128::from(machine.clock.read(elapsed));
+        let true_time = i128::from(machine.start_unix_nanos + elapsed);
 
         let offset_nanos = (node_time - true_time).clamp(i64::MIN.into(), i64::MAX.into()) as i64;
         offset_nanos / NANOS_PER_MILLI as i64
@@ -129,24 +132,24 @@ impl Node {
 
     /// Delays every command by this much before it runs.
     pub fn slow(&self, delay: Duration) {
-        self.world().delay = delay;
+        self.machine().delay = delay;
     }
 
     /// Deletes all data, as `FLUSHALL` does.
     pub fn flush(&self) {
-        let mut world = self.world();
-        world.sync();
-        world.data.flush();
+        let mut machine = self.machine();
+        machine.sync_disk();
+        machine.data.flush();
     }
 
     /// Deletes the lock key of a resource, as a server that is short of memory does. Returns
     /// whether it was there.
     pub fn evict(&self, resource: impl AsRef<[u8]>) -> bool {
-        let mut world = self.world();
-        world.sync();
+        let mut machine = self.machine();
+        machine.sync_disk();
 
-        let was_there = world.data.key(world.now(), resource.as_ref()).is_some();
-        world.data.set_key(resource.as_ref(), None);
+        let was_there = machine.data.key(machine.now(), resource.as_ref()).is_some();
+        machine.data.set_key(resource.as_ref(), None);
         was_there
     }
 
@@ -155,18 +158,18 @@ impl Node {
     /// This also works while the node is down.
     #[must_use]
     pub fn owner(&self, resource: impl AsRef<[u8]>) -> Option<Token> {
-        let world = self.world();
-        world.data.key(world.now(), resource.as_ref()).map(|key| key.token)
+        let machine = self.machine();
+        machine.data.key(machine.now(), resource.as_ref()).map(|key| key.token)
     }
 
     /// How many commands the node has run.
     #[must_use]
     pub fn commands(&self) -> u64 {
-        self.world().commands
+        self.machine().commands
     }
 
-    pub(super) fn world(&self) -> MutexGuard<'_, World> {
-        self.shared.world()
+    pub(super) fn machine(&self) -> MutexGuard<'_, Machine> {
+        self.shared.machine()
     }
 
     fn server(&self) -> MutexGuard<'_, Option<Server>> {

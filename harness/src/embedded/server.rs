@@ -1,4 +1,7 @@
-//! The thread of a node: its port and its connections.
+//! The TCP server of an in-memory node.
+//!
+//! Each node has a thread with its own runtime, so it answers even while the test blocks. A
+//! connection is a pipeline of three loops: read commands, execute them, and write replies.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::shared::Shared;
+use super::shared::{Execution, Shared};
 use crate::frames::Frames;
 use crate::port::listen;
 
@@ -25,6 +28,7 @@ const LISTEN_RETRIES: u32 = 300;
 
 /// Serves a node until it is dropped, which breaks every connection.
 pub(super) struct Server {
+    /// Stops the thread when it is dropped.
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -101,29 +105,37 @@ async fn serve(stream: TcpStream, shared: Arc<Shared>) {
     drop(stream.set_nodelay(true));
 
     let (input, output) = stream.into_split();
-    let (commands, received) = mpsc::unbounded_channel();
-    let (replies, sent) = mpsc::unbounded_channel();
-    tokio::join!(read(input, commands), run(received, shared, replies), write(sent, output));
+    let (command_tx, command_rx) = mpsc::unbounded_channel();
+    let (reply_tx, reply_rx) = mpsc::unbounded_channel();
+    tokio::join!(
+        read_commands(input, command_tx),
+        execute_commands(command_rx, shared, reply_tx),
+        write_replies(reply_rx, output)
+    );
 }
 
-/// A command, and when it arrived.
-type Received = (Instant, Vec<u8>);
+/// A command that waits to be executed.
+struct Received {
+    received_at: Instant,
+    command: Vec<u8>,
+}
 
-async fn read(input: OwnedReadHalf, commands: mpsc::UnboundedSender<Received>) {
+async fn read_commands(input: OwnedReadHalf, commands: mpsc::UnboundedSender<Received>) {
     let mut input = Frames::new(input);
     while let Ok(Some(command)) = input.next().await {
-        if commands.send((Instant::now(), command)).is_err() {
+        if commands.send(Received { received_at: Instant::now(), command }).is_err() {
             return;
         }
     }
 }
 
-async fn run(
+/// Executes commands in order. Each waits for the node's delay, and for as long as the node hangs.
+async fn execute_commands(
     mut commands: mpsc::UnboundedReceiver<Received>,
     shared: Arc<Shared>,
     replies: mpsc::UnboundedSender<Vec<u8>>,
 ) {
-    while let Some((received_at, command)) = commands.recv().await {
+    while let Some(Received { received_at, command }) = commands.recv().await {
         let delay = shared.delay();
         if !delay.is_zero() {
             sleep_until(received_at + delay).await;
@@ -134,8 +146,8 @@ async fn run(
             // Register for the wakeup before `execute`, or a resume right after it would be missed.
             let resumed = shared.resumed.notified();
             match shared.execute(&args, &replies.downgrade()) {
-                Ok(reply) => break reply,
-                Err(_) => resumed.await,
+                Execution::Finished { reply } => break reply,
+                Execution::Blocked => resumed.await,
             }
         };
 
@@ -146,7 +158,7 @@ async fn run(
     }
 }
 
-async fn write(mut replies: mpsc::UnboundedReceiver<Vec<u8>>, mut output: OwnedWriteHalf) {
+async fn write_replies(mut replies: mpsc::UnboundedReceiver<Vec<u8>>, mut output: OwnedWriteHalf) {
     while let Some(reply) = replies.recv().await {
         if output.write_all(&reply).await.is_err() {
             return;

@@ -1,4 +1,8 @@
-//! The state that a node shares with its server thread, and how commands change it.
+//! The state of an in-memory node, and how commands change it.
+//!
+//! `redlatch_node::Node` models the keys and the lock commands. `Machine` adds what a real server
+//! has around them: a wall clock, a disk, subscriptions and faults. The server thread, which runs
+//! commands, shares the machine with the test's handle, which injects faults.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -50,13 +54,13 @@ pub(super) type Outbox = mpsc::WeakUnboundedSender<Vec<u8>>;
 
 /// State that the node's thread and its owner share.
 pub(super) struct Shared {
-    pub(super) world: Mutex<World>,
+    pub(super) machine: Mutex<Machine>,
     /// Wakes the connections of a node that hung.
     pub(super) resumed: tokio::sync::Notify,
 }
 
 /// The data of a node and its clock.
-pub(super) struct World {
+pub(super) struct Machine {
     pub(super) data: redlatch_node::Node,
     behaviour: Behaviour,
     pub(super) state: State,
@@ -65,14 +69,29 @@ pub(super) struct World {
     pub(super) commands: u64,
     started: Instant,
     /// This machine's wall clock at `started`, in nanoseconds.
-    pub(super) origin: u64,
+    pub(super) start_unix_nanos: u64,
     /// The node's clock, as a function of the time since `started`.
     pub(super) clock: Clock,
-    /// The simulated disk: a copy of `data` from the start of `second`, counted from `started`.
-    pub(super) synced: redlatch_node::Node,
-    second: u64,
-    /// Channels and the connections that are subscribed to them.
-    pub(super) subscriptions: Vec<(Vec<u8>, Outbox)>,
+    /// The simulated disk: a copy of `data` that is updated once a second, as by Redis's
+    /// `appendfsync everysec`.
+    disk: redlatch_node::Node,
+    /// When `disk` was last updated, in whole seconds since `started`.
+    last_sync_second: u64,
+    subscriptions: Vec<Subscription>,
+}
+
+/// A connection that has sent `SUBSCRIBE`.
+struct Subscription {
+    channel: Vec<u8>,
+    outbox: Outbox,
+}
+
+/// The result of passing a command to a node.
+pub(super) enum Execution {
+    /// The node is done with the command. There is no reply if the node is deaf or mute.
+    Finished { reply: Option<Vec<u8>> },
+    /// The node is hung or down. The caller must try again when it resumes.
+    Blocked,
 }
 
 /// A node at one instant.
@@ -86,26 +105,27 @@ pub struct Snapshot<'a> {
     pub state: State,
 }
 
-impl World {
+impl Machine {
     pub(super) fn new(behaviour: Behaviour) -> Self {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let origin = nanos(since_epoch);
+        let start_unix_nanos = nanos(since_epoch);
         let data = redlatch_node::Node::new(run_id());
         Self {
-            synced: data.clone(),
+            disk: data.clone(),
             data,
             behaviour,
             state: State::Serving,
             delay: Duration::ZERO,
             commands: 0,
             started: Instant::now(),
-            origin,
-            clock: Clock::new(origin, 0),
-            second: 0,
+            start_unix_nanos,
+            clock: Clock::new(start_unix_nanos, 0),
+            last_sync_second: 0,
             subscriptions: Vec::new(),
         }
     }
 
+    /// Returns the true time since `started`, in nanoseconds.
     pub(super) fn elapsed(&self) -> u64 {
         nanos(self.started.elapsed())
     }
@@ -118,21 +138,21 @@ impl World {
         Snapshot { data: &self.data, now: self.now(), state: self.state }
     }
 
-    /// Copies `data` to `synced` if a new second has begun. Must be called before each change.
-    pub(super) fn sync(&mut self) {
+    /// Copies `data` to `disk` if a new second has begun. Must be called before each change.
+    pub(super) fn sync_disk(&mut self) {
         let second = self.started.elapsed().as_secs();
-        if second != self.second {
-            self.second = second;
-            self.synced = self.data.clone();
+        if second != self.last_sync_second {
+            self.last_sync_second = second;
+            self.disk = self.data.clone();
         }
     }
 
     /// Simulates a restart, with a new `run_id` and the data that `keep` selects.
     pub(super) fn restart(&mut self, keep: Keep) {
-        self.sync();
+        self.sync_disk();
         match keep {
             Keep::All => {}
-            Keep::Synced => self.data = self.synced.clone(),
+            Keep::Synced => self.data = self.disk.clone(),
             Keep::Nothing => self.data.flush(),
         }
 
@@ -143,32 +163,33 @@ impl World {
 
     /// Runs a command. Returns the reply, if the client is to get one.
     fn run(&mut self, args: &[&[u8]], outbox: &Outbox) -> Option<Vec<u8>> {
-        self.sync();
+        self.sync_disk();
         self.commands += 1;
 
         if let [command, channel] = args
             && command.eq_ignore_ascii_case(b"SUBSCRIBE")
         {
-            self.subscriptions.push((channel.to_vec(), outbox.clone()));
+            self.subscriptions
+                .push(Subscription { channel: channel.to_vec(), outbox: outbox.clone() });
             return Some(Value::encode_push("subscribe", channel, &Value::Int(1)));
         }
 
-        let report = self.report(args);
+        let doctor_reply = self.answer_doctor(args);
         let now = self.now();
         let is_mute = self.state == State::Mute;
         let subscriptions = &mut self.subscriptions;
         let notify: Notify<'_> = &mut |nonce| notify_waiter(subscriptions, nonce, is_mute);
 
-        let reply = match (report, Command::parse(args)) {
-            (Some(report), _) => report,
+        let reply = match (doctor_reply, Command::parse(args)) {
+            (Some(reply), _) => reply,
             (None, Ok(command)) => (self.behaviour)(&mut self.data, now, &command, notify),
             (None, Err(text)) => Value::Error(text.to_owned()),
         };
-        (!is_mute).then(|| reply.encode())
+        if is_mute { None } else { Some(reply.encode()) }
     }
 
     /// Answers the commands that only `redlatch doctor` sends.
-    fn report(&self, args: &[&[u8]]) -> Option<Value> {
+    fn answer_doctor(&self, args: &[&[u8]]) -> Option<Value> {
         match args {
             [command] if command.eq_ignore_ascii_case(b"TIME") => {
                 let micros = self.clock.read(self.elapsed()) / NANOS_PER_MICRO;
@@ -186,38 +207,32 @@ impl World {
 }
 
 impl Shared {
-    pub(super) fn world(&self) -> MutexGuard<'_, World> {
+    pub(super) fn machine(&self) -> MutexGuard<'_, Machine> {
         // Ignore poisoning: no panic can leave the state half-changed.
-        self.world.lock().unwrap_or_else(PoisonError::into_inner)
+        self.machine.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// How long each command waits before it runs.
     pub(super) fn delay(&self) -> Duration {
-        self.world().delay
+        self.machine().delay
     }
 
-    /// Runs a command and returns the reply, if there is one; `Err` if the node hangs and the
-    /// command has to wait.
-    pub(super) fn execute(
-        &self,
-        args: &[&[u8]],
-        outbox: &Outbox,
-    ) -> Result<Option<Vec<u8>>, Hangs> {
-        let mut world = self.world();
-        match world.state {
-            State::Serving | State::Mute => Ok(world.run(args, outbox)),
-            State::Deaf => Ok(None),
-            State::Hung | State::Down => Err(Hangs),
+    /// Runs a command, unless the node's fault drops or blocks it.
+    pub(super) fn execute(&self, args: &[&[u8]], outbox: &Outbox) -> Execution {
+        let mut machine = self.machine();
+        match machine.state {
+            State::Serving | State::Mute => {
+                Execution::Finished { reply: machine.run(args, outbox) }
+            }
+            State::Deaf => Execution::Finished { reply: None },
+            State::Hung | State::Down => Execution::Blocked,
         }
     }
 }
 
-/// The error for a command that has to wait, because the node is hung or down.
-pub(super) struct Hangs;
-
 /// Publishes a notification for the waiter with this nonce. A mute node loses it on the way.
 fn notify_waiter(
-    subscriptions: &mut Vec<(Vec<u8>, Outbox)>,
+    subscriptions: &mut Vec<Subscription>,
     nonce: &[u8; 16],
     is_mute: bool,
 ) -> Notified {
@@ -226,12 +241,13 @@ fn notify_waiter(
     let payload = Value::Bytes(hex[..NONCE_DIGITS].to_vec());
     let message = Value::encode_push("message", &channel, &payload);
 
-    subscriptions.retain(|(_, outbox)| outbox.upgrade().is_some());
+    // Forget the clients that have disconnected.
+    subscriptions.retain(|subscription| subscription.outbox.upgrade().is_some());
 
     let mut notified = Notified::NoListener;
-    for (_, outbox) in subscriptions.iter().filter(|(of, _)| *of == channel) {
+    for subscription in subscriptions.iter().filter(|candidate| candidate.channel == channel) {
         notified = Notified::Delivered;
-        if !is_mute && let Some(outbox) = outbox.upgrade() {
+        if !is_mute && let Some(outbox) = subscription.outbox.upgrade() {
             // The client may have just gone.
             drop(outbox.send(message.clone()));
         }

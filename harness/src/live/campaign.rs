@@ -1,4 +1,8 @@
-//! Runs many plans, several at a time.
+//! Runs many plans on real servers, several at a time, and repeats runs that were inconclusive.
+//!
+//! A busy machine can *stall*: it does not schedule our threads for a while, and a correct client
+//! then seems slow. So each run measures its longest stall. If that can explain the result, the run
+//! is repeated at twice the *scale*, which is the factor on the ttl and all other times of a plan.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -20,7 +24,10 @@ use crate::check::Invariant;
 const MAX_DOUBLINGS: u32 = 4;
 /// The maximum number of doublings after a timeout. It is small, because such runs take long.
 const MAX_TIMEOUTS: u32 = 2;
-/// The threshold above which a stall can explain several seconds without progress.
+/// A longer stall can explain a late event: the judge allows this much for a client's messages.
+const SHORT_STALL: Duration = PIPE;
+/// A longer stall can explain several seconds without progress. Stalls add up, and only the longest
+/// is known, so a tenth of the time that the judge allows a slow call is enough.
 const LONG_STALL: Duration = PATIENCE.checked_div(10).expect("not zero");
 
 /// A run to be made.
@@ -40,8 +47,8 @@ pub fn campaign(
     until: Option<Instant>,
     mut report: impl FnMut(&Job, Result<Run, RunError>),
 ) -> usize {
-    let usual = Scale::new(Pace::Quick, None);
-    campaign_at(todo, jobs, until, usual, |job, _, run| report(job, run))
+    let default_scale = Scale::new(Pace::Quick, None);
+    campaign_at(todo, jobs, until, default_scale, |job, _, run| report(job, run))
 }
 
 /// Like `campaign`, but stretches all times by `scale`.
@@ -56,25 +63,26 @@ pub fn campaign_at(
     mut report: impl FnMut(&Job, Scale, Result<Run, RunError>),
 ) -> usize {
     let queue = Mutex::new(todo.into_iter().collect::<VecDeque<Job>>());
-    let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
-    let (done, ended) = mpsc::channel();
+    let next_job = || queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+    let (sender, receiver) = mpsc::channel();
 
     thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
-            let done = done.clone();
+            let sender = sender.clone();
             scope.spawn(move || {
                 while until.is_none_or(|until| Instant::now() < until) {
-                    let Some(job) = next() else { return };
-                    let outcome = run_until_it_tells(&job, scale);
-                    if done.send((job, outcome)).is_err() {
+                    let Some(job) = next_job() else { return };
+                    let (scale, outcome) = run_until_it_tells(&job, scale);
+                    if sender.send((job, scale, outcome)).is_err() {
                         return;
                     }
                 }
             });
         }
 
-        drop(done);
-        for (job, (scale, outcome)) in ended {
+        // The loop below ends when all senders are gone, so only the workers may keep one.
+        drop(sender);
+        for (job, scale, outcome) in receiver {
             report(&job, scale, outcome);
         }
     });
@@ -83,57 +91,107 @@ pub fn campaign_at(
 }
 
 /// Runs a job, and repeats it if a slow machine or unlucky timing may have caused the result.
-pub(super) fn run_until_it_tells(job: &Job, mut scale: Scale) -> (Scale, Result<Run, RunError>) {
-    let mut doublings = 0;
-    let mut has_missed = false;
-    let announce = |why: &str| {
-        let Plan { scenario, seed, .. } = &job.plan;
-        show_progress(&format!("{scenario}, seed {seed:#x}, runs again with doubled times: {why}"));
-    };
+///
+/// Returns the scale and the result of the last attempt.
+pub(super) fn run_until_it_tells(job: &Job, scale: Scale) -> (Scale, Result<Run, RunError>) {
+    let mut retries =
+        Retries { plan: &job.plan, scale, doublings: 0, has_retried_unchanged: false };
 
     loop {
-        let (mut run, stall) = match run_at(&job.setup, &job.plan, scale) {
-            Ok(ended) => ended,
-            Err(error) if is_timeout(&error) && doublings < MAX_TIMEOUTS => {
-                announce(&error.to_string());
-                scale = scale.doubled();
-                doublings += 1;
-                continue;
+        match run_at(&job.setup, &job.plan, retries.scale) {
+            Ok((mut run, stall)) => {
+                excuse_violations(&mut run, stall, retries.scale);
+                if !retries.prepare_retry(&run, stall) {
+                    return (retries.scale, Ok(run));
+                }
             }
-            Err(error) => return (scale, Err(error)),
-        };
-
-        if let Some(first) = run.violations.first() {
-            let headline = first.headline();
-            if !run.violations.iter().all(|it| may_explain(stall, scale, it)) {
-                return (scale, Ok(run));
+            Err(error) if is_timeout(&error) && retries.doublings < MAX_TIMEOUTS => {
+                retries.double_scale(&error.to_string());
             }
-            excuse(&mut run, headline);
-        }
-
-        let Some(why) = &run.unknown else { return (scale, Ok(run)) };
-        if why == NO_KEY {
-            return (scale, Ok(run));
-        }
-
-        let has_worked = run.judgement.counts.grants > 0 && !why.starts_with(NO_LOCK);
-        let max_stall = scale.of(if has_worked { PIPE } else { LONG_STALL });
-        let was_too_busy = why.starts_with(TOO_BUSY) || stall > max_stall;
-        if was_too_busy && doublings < MAX_DOUBLINGS {
-            announce(why);
-            scale = scale.doubled();
-            doublings += 1;
-        } else if has_worked && !has_missed {
-            // Timing varies on real machines, so another run may hit the right moment.
-            has_missed = true;
-        } else {
-            return (scale, Ok(run));
+            Err(error) => return (retries.scale, Err(error)),
         }
     }
 }
 
-/// Makes a run inconclusive, because a stall may explain its violations.
-fn excuse(run: &mut Run, headline: &str) {
+/// Tracks how one plan has been retried so far.
+struct Retries<'a> {
+    plan: &'a Plan,
+    /// The scale of the current attempt.
+    scale: Scale,
+    doublings: u32,
+    /// Whether the plan has had its one retry at the same scale.
+    has_retried_unchanged: bool,
+}
+
+impl Retries<'_> {
+    /// Prepares another attempt if `run` was inconclusive, and one could help. Otherwise returns
+    /// `false`, and `run` is final.
+    fn prepare_retry(&mut self, run: &Run, stall: Duration) -> bool {
+        let Some(reason) = &run.unknown else { return false };
+        let cause = Cause::from_reason(reason);
+        if !run.violations.is_empty() || cause == Cause::KeyMissing {
+            return false;
+        }
+
+        // A short stall can make a fault miss its moment. Only a long one can prevent all grants.
+        let made_progress = run.judgement.counts.grants > 0 && cause != Cause::NoLockDuringFault;
+        let max_stall = self.scale.of(if made_progress { SHORT_STALL } else { LONG_STALL });
+        let was_too_busy = cause == Cause::MachineTooBusy || stall > max_stall;
+        if was_too_busy && self.doublings < MAX_DOUBLINGS {
+            self.double_scale(reason);
+            return true;
+        }
+
+        // Timing varies on real machines, so another run may hit the right moment.
+        if made_progress && !self.has_retried_unchanged {
+            self.has_retried_unchanged = true;
+            return true;
+        }
+        false
+    }
+
+    fn double_scale(&mut self, why: &str) {
+        let Plan { scenario, seed, .. } = self.plan;
+        show_progress(&format!("{scenario}, seed {seed:#x}, runs again with doubled times: {why}"));
+
+        self.scale = self.scale.doubled();
+        self.doublings += 1;
+    }
+}
+
+/// Why a run was inconclusive.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// The fault targets a key that this client does not have. No retry can change that.
+    KeyMissing,
+    NoLockDuringFault,
+    MachineTooBusy,
+    Other,
+}
+
+impl Cause {
+    /// Parses `Run::unknown`, which the public API defines as text.
+    fn from_reason(reason: &str) -> Self {
+        if reason == NO_KEY {
+            Self::KeyMissing
+        } else if reason.starts_with(NO_LOCK) {
+            Self::NoLockDuringFault
+        } else if reason.starts_with(TOO_BUSY) {
+            Self::MachineTooBusy
+        } else {
+            Self::Other
+        }
+    }
+}
+
+/// Makes a failed run inconclusive if the stall can explain all of its violations.
+fn excuse_violations(run: &mut Run, stall: Duration, scale: Scale) {
+    let Some(first_violation) = run.violations.first() else { return };
+    if !run.violations.iter().all(|violation| may_explain(stall, scale, violation)) {
+        return;
+    }
+
+    let headline = first_violation.headline();
     let why = format!("{TOO_BUSY} to blame the client for `{headline}`");
     run.case.violation = None;
     run.case.proven = Some(format!("Unknown: {why}."));
@@ -143,7 +201,7 @@ fn excuse(run: &mut Run, headline: &str) {
 
 /// Whether a thread of the harness, or the start of a client, was too slow.
 fn is_timeout(error: &RunError) -> bool {
-    matches!(error, RunError::Io(it) if it.kind() == ErrorKind::TimedOut)
+    matches!(error, RunError::Io(source) if source.kind() == ErrorKind::TimedOut)
         || matches!(error, RunError::Adapter(AdapterError::Hung { what: "init", .. }))
 }
 
@@ -153,7 +211,7 @@ fn may_explain(stall: Duration, scale: Scale, finding: &Finding) -> bool {
     match (finding.problem, finding.invariant) {
         (Problem::Violated, _) | (Problem::Stuck, Invariant::Termination) => false,
         (Problem::Hung, _) => stall > scale.of(LONG_STALL),
-        _ => stall > scale.of(PIPE),
+        _ => stall > scale.of(SHORT_STALL),
     }
 }
 

@@ -1,4 +1,13 @@
 //! The result of each client in each scenario, as a table for people and for programs.
+//!
+//! A [`Scorecard`] has a [`Column`] for each lock client, and a column has a [`Cell`] for each
+//! scenario. `redlatch-harness scorecard` runs each cell several times, and counts its findings by
+//! *headline*: a short name such as "two holders". A finding is one of two things:
+//!
+//! - A *failure* counts against the client's score.
+//! - A *remark* appears in the table, but does not count against the score.
+//!
+//! Either is *confirmed* once two runs have had it. A cell's text names only confirmed findings.
 
 mod html;
 mod markdown;
@@ -13,12 +22,15 @@ use super::adapter::Ability;
 use super::judge::{Finding, Problem};
 use super::scenario::{Breaks, Scenario};
 
-/// A failure that happens only once may be an accident of a busy machine.
+/// How many runs must have a finding to confirm it. A single one may be due to a busy machine.
 pub const MIN_SEEN: usize = 2;
 
-/// The opposite of the failure "late write accepted".
+/// The headline of the only finding that is good news: a fencing token stopped a late write.
 #[doc(hidden)]
 pub const WRITE_REJECTED: &str = "late write rejected";
+
+const TWO_HOLDERS: &str = "two holders";
+const HOLDER_WITHOUT_MAJORITY: &str = "holder without a majority";
 
 /// The results of each client in each scenario.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -53,7 +65,7 @@ pub struct Column {
     pub about: String,
     /// The abilities that it claims.
     pub caps: Vec<Ability>,
-    /// How many losses it had to report, and how many of them it reported in time.
+    /// How many locks the client lost, and how many of those losses it reported in time.
     pub losses: (usize, usize),
     /// One for each scenario, in their order.
     pub cells: Vec<Cell>,
@@ -67,30 +79,40 @@ pub struct Cell {
     /// How many runs were conclusive.
     pub runs: usize,
     /// The findings of those runs, the gravest first.
-    #[serde(flatten, with = "by_verdict")]
+    #[serde(flatten, with = "separate_remarks")]
     pub found: Vec<Found>,
     /// Why no run was conclusive, if none was.
     pub unknown: Option<String>,
     /// The command that repeats these runs.
     pub replay: String,
-    /// Where the picture of the most telling run is.
+    /// The path to the timeline of the run with the most kinds of finding.
     pub timeline: Option<String>,
 }
 
 /// One kind of finding in a cell.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
-    /// The problem, in the words of a cell.
+    /// The headline, such as "two holders".
     pub problem: String,
     /// How many runs had this finding.
     pub seen: usize,
-    /// The story of the finding in one of those runs.
+    /// A description of what happened in the first of those runs.
     pub story: String,
+    /// The sort key within a cell. The gravest finding has the lowest rank.
     #[serde(skip)]
     rank: usize,
-    /// The table shows it, but it does not count for the client's verdict.
+    /// Whether this is a remark rather than a failure.
     #[serde(skip)]
     is_remark: bool,
+}
+
+/// Selects the symbol and the colour of a cell.
+#[derive(Clone, Copy)]
+enum Status {
+    Passed,
+    Failed,
+    /// The scenario was not run, or no run was conclusive.
+    Untested,
 }
 
 impl Column {
@@ -101,82 +123,110 @@ impl Column {
 }
 
 impl Cell {
-    /// Counts a finding of one run.
+    /// Counts a failure of one run.
     pub fn add(&mut self, problem: Problem, story: &str) {
-        self.add_named(problem.words().0, story);
+        let (headline, _meaning) = problem.words();
+        self.add_named(headline, story);
     }
 
-    /// Counts a finding with this [headline](Finding::headline).
+    /// Counts a failure with this [headline](Finding::headline).
     #[doc(hidden)]
     pub fn add_named(&mut self, headline: &str, story: &str) {
-        self.count(headline, story, false);
+        self.record(Found::failure(headline, story));
     }
 
-    /// A run showed something that does not fail this client, such as two holders whose fences
-    /// protected the resource. The table still shows it.
+    /// Counts a remark, such as two holders whose fencing tokens protected the resource.
     #[doc(hidden)]
     pub fn add_remark(&mut self, headline: &str, story: &str) {
-        self.count(headline, story, true);
+        self.record(Found::failure(headline, story).into_remark());
     }
 
-    /// Whether something was seen, but not often enough to be reported.
+    /// Returns whether a finding needs more runs to be confirmed.
     #[must_use]
     pub fn is_in_doubt(&self) -> bool {
-        self.found.iter().any(|found| found.seen < MIN_SEEN)
+        self.found.iter().any(|finding| !finding.is_confirmed())
     }
 
-    /// Returns the findings that fail the client, and were seen often enough to be reported.
+    /// Returns the confirmed failures.
     pub fn told(&self) -> impl Iterator<Item = &Found> {
-        self.shown().filter(|found| !found.is_remark)
+        self.confirmed_findings().filter(|finding| !finding.is_remark)
     }
 
-    /// Returns the cell's text. An event has the same words and the same mark for each client,
-    /// whatever that client claims.
+    /// Returns the cell's symbol and its confirmed headlines, such as `❌ two holders; hangs`.
     #[must_use]
     pub fn text(&self) -> String {
-        let mut words: Vec<&str> = self.shown().map(|found| found.problem.as_str()).collect();
-        // Two holders cannot both have a majority.
-        if words.contains(&"two holders") {
-            words.retain(|word| *word != "holder without a majority");
+        let mut headlines: Vec<&str> =
+            self.confirmed_findings().map(|finding| finding.problem.as_str()).collect();
+
+        // Two holders cannot both have a majority, so the second headline would add nothing.
+        if headlines.contains(&TWO_HOLDERS) {
+            headlines.retain(|headline| *headline != HOLDER_WITHOUT_MAJORITY);
         }
 
-        let mark = match (self.shows_failure(), &self.unknown) {
-            (true, _) => "❌",
-            (false, None) => "✅",
-            (false, Some(_)) => "–",
+        let symbol = match self.status() {
+            Status::Passed => "✅",
+            Status::Failed => "❌",
+            Status::Untested => "–",
         };
-        format!("{mark} {}", words.join("; ")).trim_end().to_owned()
+        format!("{symbol} {}", headlines.join("; ")).trim_end().to_owned()
     }
 
-    fn shown(&self) -> impl Iterator<Item = &Found> {
-        self.found.iter().filter(|found| found.seen >= MIN_SEEN)
-    }
-
-    fn shows_failure(&self) -> bool {
-        self.shown().any(|found| found.problem != WRITE_REJECTED)
-    }
-
-    fn count(&mut self, headline: &str, story: &str, is_remark: bool) {
-        match self.found.iter_mut().find(|found| found.problem == headline) {
-            Some(found) => found.seen += 1,
-            None => {
-                let rank = Finding::headlines().iter().position(|it| it.0 == headline);
-                let rank = rank.unwrap_or(usize::MAX);
-                self.found.push(Found {
-                    problem: headline.to_owned(),
-                    seen: 1,
-                    story: story.to_owned(),
-                    rank,
-                    is_remark,
-                });
-            }
+    /// Returns how the table marks this cell.
+    ///
+    /// Unlike the score, this includes remarks, so that the same event gets the same symbol for
+    /// every client, whatever that client claims to prevent.
+    fn status(&self) -> Status {
+        if self.confirmed_findings().any(Found::is_harmful) {
+            Status::Failed
+        } else if self.unknown.is_some() {
+            Status::Untested
+        } else {
+            Status::Passed
         }
-        self.found.sort_by_key(|found| found.rank);
+    }
+
+    fn confirmed_findings(&self) -> impl Iterator<Item = &Found> {
+        self.found.iter().filter(|finding| finding.is_confirmed())
+    }
+
+    /// Adds a finding, or increments the count of an earlier one with the same headline.
+    fn record(&mut self, finding: Found) {
+        match self.found.iter_mut().find(|earlier| earlier.problem == finding.problem) {
+            Some(earlier) => earlier.seen += 1,
+            None => self.found.push(finding),
+        }
+        self.found.sort_by_key(|finding| finding.rank);
     }
 }
 
-/// In JSON, `found` has only what counts for the verdict, and `remarks` has the rest.
-mod by_verdict {
+impl Found {
+    /// Creates a failure that one run has had. A headline that the judge does not know sorts last.
+    fn failure(headline: &str, story: &str) -> Self {
+        let rank = Finding::headlines().iter().position(|(name, _meaning)| *name == headline);
+        Self {
+            problem: headline.to_owned(),
+            seen: 1,
+            story: story.to_owned(),
+            rank: rank.unwrap_or(usize::MAX),
+            is_remark: false,
+        }
+    }
+
+    fn into_remark(self) -> Self {
+        Self { is_remark: true, ..self }
+    }
+
+    fn is_confirmed(&self) -> bool {
+        self.seen >= MIN_SEEN
+    }
+
+    fn is_harmful(&self) -> bool {
+        self.problem != WRITE_REJECTED
+    }
+}
+
+/// Stores a cell's findings as two lists in JSON: failures in `found`, and remarks in `remarks`.
+mod separate_remarks {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
     use super::Found;
@@ -188,22 +238,28 @@ mod by_verdict {
         remarks: Vec<Found>,
     }
 
-    pub(super) fn serialize<S: Serializer>(all: &[Found], to: S) -> Result<S::Ok, S::Error> {
-        let (remarks, found) = all.iter().cloned().partition(|it| it.is_remark);
-        Lists { found, remarks }.serialize(to)
+    pub(super) fn serialize<S: Serializer>(
+        findings: &[Found],
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        let (remarks, failures) = findings.iter().cloned().partition(|finding| finding.is_remark);
+        Lists { found: failures, remarks }.serialize(serializer)
     }
 
-    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Vec<Found>, D::Error> {
-        let Lists { found, remarks } = Lists::deserialize(from)?;
-        let remarks = remarks.into_iter().map(|it| Found { is_remark: true, ..it });
-        Ok(found.into_iter().chain(remarks).collect())
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(
+        deserializer: D,
+    ) -> Result<Vec<Found>, D::Error> {
+        let lists = Lists::deserialize(deserializer)?;
+        let mut findings = lists.found;
+        findings.extend(lists.remarks.into_iter().map(Found::into_remark));
+        Ok(findings)
     }
 }
 
 /// Parses the output of [`json`].
 ///
 /// # Errors
-/// If it is no scorecard.
+/// If the text is not a scorecard.
 pub fn from_json(text: &str) -> serde_json::Result<Scorecard> {
     serde_json::from_str(text)
 }
@@ -214,7 +270,7 @@ pub fn json(card: &Scorecard) -> String {
     serde_json::to_string_pretty(card).unwrap_or_default()
 }
 
-/// Returns the mark of the note that says what a scenario destroys.
+/// Returns the footnote marker for a scenario in which nodes lose data (¹) or keys vanish (²).
 const fn footnote(scenario: &Scenario) -> &'static str {
     match scenario.breaks {
         Breaks::Nothing => "",

@@ -1,4 +1,4 @@
-//! Writes a scorecard to its files.
+//! The last step of the `scorecard` command: writes the finished table as Markdown, JSON or HTML.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -12,13 +12,16 @@ use crate::cli::{self, Error, read};
 
 /// Writes each file of `--out`, and prints the score of each client.
 pub(super) fn write(args: &Args, card: &Scorecard) -> Result<(), Error> {
-    let one_server = args.one_server.as_ref().map(|path| read(path, from_json)).transpose()?;
+    let one_server = match &args.one_server {
+        Some(path) => Some(read(path, from_json)?),
+        None => None,
+    };
 
     for path in &args.out {
         let text = match path.extension().and_then(OsStr::to_str) {
             Some("md") => markdown_with(card, one_server.as_ref()),
             Some("json") => json(card),
-            Some("html") => html(&linked_from(card, path)),
+            Some("html") => html(&with_relative_links(card, path)),
             Some(_) | None => {
                 let message = format!("{}: a table ends in .md, .json or .html", path.display());
                 return Err(message.into());
@@ -32,19 +35,26 @@ pub(super) fn write(args: &Args, card: &Scorecard) -> Result<(), Error> {
     Ok(())
 }
 
+/// Prints how many scenarios a client has passed, of those that had a conclusive run.
 fn print_score(client: &Column) {
-    let tested = client.cells.iter().filter(|cell| cell.runs > 0);
-    let all = tested.clone().count();
-    let passed = tested.filter(|cell| cell.told().next().is_none()).count();
+    let mut tested = 0;
+    let mut passed = 0;
+    for cell in client.cells.iter().filter(|cell| cell.runs > 0) {
+        tested += 1;
+        let confirmed_failures = cell.told().count();
+        if confirmed_failures == 0 {
+            passed += 1;
+        }
+    }
 
     say!(
-        "{:<18}passed {passed} of {all} scenarios (failures count if they happened in {MIN_SEEN} runs)",
+        "{:<18}passed {passed} of {tested} scenarios (failures count if they happened in {MIN_SEEN} runs)",
         client.adapter
     );
 }
 
-/// Returns the scorecard with links relative to the page.
-fn linked_from(card: &Scorecard, page: &Path) -> Scorecard {
+/// Makes the paths of timelines relative to `page`. A path that cannot be resolved stays as it is.
+fn with_relative_links(card: &Scorecard, page: &Path) -> Scorecard {
     let mut card = card.clone();
     let Some(base) = page.parent().and_then(|folder| folder.canonicalize().ok()) else {
         return card;
@@ -59,6 +69,8 @@ fn linked_from(card: &Scorecard, page: &Path) -> Scorecard {
 }
 
 /// Returns the link from the folder `base` to `path`. Both are absolute.
+///
+/// For example, the link from `/a/b` to `/a/c/d.html` is `../c/d.html`.
 fn relative_link(base: &Path, path: &Path) -> String {
     let shared = path.components().zip(base.components()).take_while(|(a, b)| a == b).count();
     let up = base.components().skip(shared).map(|_| "..".to_owned());

@@ -1,15 +1,17 @@
 //! Decides which runs a scorecard needs, and on which server.
+//!
+//! A *cell* is one client in one scenario, and a *job* is one run of a cell. Each *round* runs all
+//! cells once, with a new seed and on the next server program, such as Redis or Valkey.
 
 use std::sync::Arc;
 
-use redlatch_harness::live::adapter::AdapterCommand;
 use redlatch_harness::live::campaign::Job;
 use redlatch_harness::live::node::Ability;
 use redlatch_harness::live::run::Setup;
 use redlatch_harness::live::scenario::{SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::scorecard::Scorecard;
 
-use super::Args;
+use super::{Args, Client};
 use crate::cli::Error;
 use crate::cli::nodes::Nodes;
 
@@ -19,7 +21,7 @@ const EXTRA_RUNS: u64 = 2;
 pub(super) struct Schedule<'a> {
     args: &'a Args,
     /// The clients under test, in the order of the scorecard's columns.
-    clients: &'a [AdapterCommand],
+    clients: &'a [Client],
     servers: Vec<Server>,
     sizes: Sizes,
 }
@@ -27,11 +29,12 @@ pub(super) struct Schedule<'a> {
 /// A server program or image. Successive runs of a cell rotate through these.
 struct Server {
     nodes: Nodes,
+    /// The faults that the harness can inject into this server.
     abilities: Vec<Ability>,
 }
 
 impl<'a> Schedule<'a> {
-    pub(super) fn new(args: &'a Args, clients: &'a [AdapterCommand]) -> Result<Self, Error> {
+    pub(super) fn new(args: &'a Args, clients: &'a [Client]) -> Result<Self, Error> {
         let mut servers = Vec::new();
         for nodes in args.servers() {
             servers.push(Server { abilities: nodes.abilities()?, nodes });
@@ -45,38 +48,59 @@ impl<'a> Schedule<'a> {
     /// Returns the runs that every cell gets.
     pub(super) fn regular_jobs(&self) -> Result<Vec<Job>, Error> {
         let mut jobs = Vec::new();
-        for (round, server) in (0..self.args.runs).zip(self.servers.iter().cycle()) {
-            // Fall back to the first server if this one does not support the scenario's faults.
-            let candidates = [server, &self.servers[0]];
-
+        for (round, preferred) in (0..self.args.runs).zip(self.servers.iter().cycle()) {
             for client in self.clients {
                 for scenario in SCENARIOS {
-                    if let Some(server) = candidates.iter().find(|it| self.can_run(it, scenario)) {
-                        jobs.push(self.job(server, client, scenario, round)?);
-                    }
+                    let Some(server) = self.choose_server(preferred, scenario) else { continue };
+                    jobs.push(self.job(server, client, scenario, round)?);
                 }
             }
         }
         Ok(jobs)
     }
 
-    /// Returns the runs for cells in which something was seen only once.
+    /// Returns further runs for the cells in which a finding occurred only once.
+    ///
+    /// They run on every server, because the finding may be specific to one of them.
     pub(super) fn extra_jobs(&self, card: &Scorecard) -> Result<Vec<Job>, Error> {
+        let cells = self.unconfirmed_cells(card);
+        let extra_rounds = self.args.runs..self.args.runs + EXTRA_RUNS;
+
         let mut jobs = Vec::new();
         for server in &self.servers {
-            for (client, column) in self.clients.iter().zip(&card.clients) {
-                for (cell, scenario) in column.cells.iter().zip(SCENARIOS) {
-                    if !cell.is_in_doubt() || !self.can_run(server, scenario) {
-                        continue;
-                    }
-
-                    for extra in 0..EXTRA_RUNS {
-                        jobs.push(self.job(server, client, scenario, self.args.runs + extra)?);
-                    }
+            for &(client, scenario) in &cells {
+                if !self.can_run(server, scenario) {
+                    continue;
+                }
+                for round in extra_rounds.clone() {
+                    jobs.push(self.job(server, client, scenario, round)?);
                 }
             }
         }
         Ok(jobs)
+    }
+
+    /// Returns the client and the scenario of each cell in which a finding occurred only once.
+    fn unconfirmed_cells(&self, card: &Scorecard) -> Vec<(&Client, &Scenario)> {
+        let mut cells = Vec::new();
+        for (client, column) in self.clients.iter().zip(&card.clients) {
+            for (cell, scenario) in column.cells.iter().zip(SCENARIOS) {
+                if cell.is_in_doubt() {
+                    cells.push((client, scenario));
+                }
+            }
+        }
+        cells
+    }
+
+    /// Returns `preferred` if it supports the scenario, or else the main server if that does.
+    fn choose_server<'s>(
+        &'s self,
+        preferred: &'s Server,
+        scenario: &Scenario,
+    ) -> Option<&'s Server> {
+        let main_server = &self.servers[0];
+        [preferred, main_server].into_iter().find(|server| self.can_run(server, scenario))
     }
 
     fn can_run(&self, server: &Server, scenario: &Scenario) -> bool {
@@ -86,15 +110,15 @@ impl<'a> Schedule<'a> {
     fn job(
         &self,
         server: &Server,
-        client: &AdapterCommand,
+        client: &Client,
         scenario: &Scenario,
         round: u64,
     ) -> Result<Job, Error> {
         let plan = scenario.plan(self.args.seed + round, self.sizes);
         let setup = Setup {
             backend: server.nodes.backend()?,
-            adapter: client.clone(),
-            prefix: format!("card-{:x}-{}", plan.seed, client.name),
+            adapter: client.adapter.clone(),
+            prefix: format!("card-{:x}-{}", plan.seed, client.adapter.name),
         };
         Ok(Job { setup: Arc::new(setup), plan })
     }

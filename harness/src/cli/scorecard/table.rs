@@ -1,116 +1,122 @@
-//! Makes the runs of a scorecard, and enters their results into its cells.
+//! Executes the runs of a scorecard, and enters their results into its cells.
+//!
+//! A cell is one client in one scenario. It counts findings by *headline*, a short name such as
+//! "two holders". A *failure* counts against the client's score, while a *remark* is only shown.
+//! Each cell also links to the *timeline* of one run, a web page that shows what happened.
 
 use std::collections::{BTreeMap, HashMap};
 
 use redlatch_harness::check::Invariant;
-use redlatch_harness::live::adapter::Limits;
 use redlatch_harness::live::campaign::{Job, campaign_at};
 use redlatch_harness::live::run::{Run, RunError};
 use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::SCENARIOS;
-use redlatch_harness::live::scorecard::{Cell, Scorecard, WRITE_REJECTED};
+use redlatch_harness::live::scorecard::{Cell, Column, Scorecard, WRITE_REJECTED};
 use redlatch_harness::report::{self, Case};
 
-use super::{Args, replay};
+use super::{Args, Client, replay_command};
 use crate::cli::Error;
-use crate::cli::artefacts::folder as as_folder;
+use crate::cli::artefacts::slug;
 
 /// A scorecard that is being filled with results.
 pub(super) struct Table<'a> {
     args: &'a Args,
     pub(super) card: Scorecard,
-    /// How many headlines the timeline of each cell shows, by column and row.
-    timelines: HashMap<(usize, usize), usize>,
-    /// The first failure to write a timeline.
+    /// For each cell with a timeline, how many distinct findings that timeline shows.
+    findings_in_timeline: HashMap<Position, usize>,
+    /// The first failure to write a timeline. It does not stop the runs.
     write_error: Option<Error>,
+}
+
+/// The position of a cell.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Position {
+    /// An index into the scorecard's clients.
+    column: usize,
+    /// An index into `SCENARIOS`.
+    row: usize,
 }
 
 impl<'a> Table<'a> {
     pub(super) fn new(args: &'a Args, card: Scorecard) -> Self {
-        Self { args, card, timelines: HashMap::new(), write_error: None }
+        Self { args, card, findings_in_timeline: HashMap::new(), write_error: None }
     }
 
-    /// Runs each client's jobs, with durations scaled to fit that client's limits.
-    pub(super) fn play(&mut self, jobs: &[Job], limits: &[Limits]) {
+    /// Runs the jobs client by client, because each client may need its own scale of durations.
+    pub(super) fn run_jobs(&mut self, jobs: &[Job], clients: &[Client]) {
         let nodes = &self.args.nodes;
-        let at_once = nodes.jobs(self.args.jobs);
+        let parallelism = nodes.jobs(self.args.jobs);
+        let deadline = None;
 
-        for (column, limits) in limits.iter().enumerate() {
-            let name = &self.card.clients[column].adapter;
-            let jobs = jobs.iter().filter(|job| job.setup.adapter.name == *name).cloned().collect();
-            let scale = Scale::new(nodes.pace(), None).within(*limits);
-            campaign_at(jobs, at_once, None, scale, |job, _, result| self.add(job, result));
+        for client in clients {
+            let mut client_jobs = jobs.to_vec();
+            client_jobs.retain(|job| job.setup.adapter.name == client.adapter.name);
+
+            let scale = Scale::new(nodes.pace(), None).within(client.limits);
+            campaign_at(client_jobs, parallelism, deadline, scale, |job, _, result| match result {
+                Ok(run) => self.record_run(job, &run),
+                Err(error) => self.record_error(job, &error),
+            });
         }
     }
 
     /// Returns the scorecard, unless a timeline could not be written.
     pub(super) fn finish(self) -> Result<Scorecard, Error> {
-        self.write_error.map_or(Ok(self.card), Err)
+        match self.write_error {
+            Some(error) => Err(error),
+            None => Ok(self.card),
+        }
     }
 
-    /// Enters the result of a job into its cell, and prints it.
-    fn add(&mut self, job: &Job, result: Result<Run, RunError>) {
-        let Some((column, row)) = self.position(job) else { return };
-        let client = &mut self.card.clients[column];
-        let cell = &mut client.cells[row];
+    /// Records and prints why a job could not run.
+    fn record_error(&mut self, job: &Job, error: &RunError) {
+        let Some(Position { column, row }) = self.position(job) else { return };
 
-        let run = match result {
-            Ok(run) => run,
-            Err(error) => {
-                print_result(job, &error.to_string());
-                mark_unknown(cell, &error.to_string());
-                return;
-            }
-        };
+        let reason = error.to_string();
+        print_result(job, &reason);
+        mark_inconclusive(&mut self.card.clients[column].cells[row], &reason);
+    }
 
-        client.title.clone_from(&run.hello.name);
-        client.caps.clone_from(&run.hello.abilities);
-        client.losses.0 += run.judgement.counts.losses;
-        client.losses.1 += run.judgement.counts.losses_in_time;
+    /// Enters a finished run into its cell, and prints its result.
+    fn record_run(&mut self, job: &Job, run: &Run) {
+        let Some(position) = self.position(job) else { return };
+        let client = &mut self.card.clients[position.column];
+        update_client_details(client, run);
 
-        let failures = add_failures(cell, &run);
-        let remarks = remarks(&run, &failures);
-        for (headline, story) in &remarks {
-            cell.add_remark(headline, story);
+        let cell = &mut client.cells[position.row];
+        let failures = add_failures(cell, run);
+        let remarks = collect_remarks(run, &failures);
+        for (headline, description) in &remarks {
+            cell.add_remark(headline, description);
         }
-
-        // Failures count even if the rest of the run was inconclusive.
-        if let Some(why) = &run.unknown
-            && failures.is_empty()
-        {
-            mark_unknown(cell, why);
-        } else {
-            cell.runs += 1;
-            cell.unknown = None;
-        }
-        print_result(job, &summary(&run, &failures));
+        count_if_conclusive(cell, run, &failures);
+        print_result(job, &summary(run, &failures));
 
         // A cell links to the run with the most distinct findings.
-        let headlines = failures.len() + remarks.len();
-        let shows_more = self.timelines.get(&(column, row)).is_none_or(|most| *most < headlines);
-        if shows_more {
-            self.timelines.insert((column, row), headlines);
-            self.write_timeline(&run, column, row);
+        let finding_count = failures.len() + remarks.len();
+        let previous_count = self.findings_in_timeline.get(&position);
+        if previous_count.is_none_or(|previous| finding_count > *previous) {
+            self.findings_in_timeline.insert(position, finding_count);
+            self.write_timeline(run, position);
         }
     }
 
-    /// Returns the column and the row of a job's cell.
-    fn position(&self, job: &Job) -> Option<(usize, usize)> {
-        let column =
-            self.card.clients.iter().position(|it| it.adapter == job.setup.adapter.name)?;
-        let row = SCENARIOS.iter().position(|it| it.name == job.plan.scenario)?;
-        Some((column, row))
+    fn position(&self, job: &Job) -> Option<Position> {
+        let adapter = &job.setup.adapter.name;
+        let column = self.card.clients.iter().position(|client| client.adapter == *adapter)?;
+        let row = SCENARIOS.iter().position(|scenario| scenario.name == job.plan.scenario)?;
+        Some(Position { column, row })
     }
 
-    /// Writes the artefacts of a run, and links its cell to them.
-    fn write_timeline(&mut self, run: &Run, column: usize, row: usize) {
-        let client = &mut self.card.clients[column];
-        let name = as_folder(&client.adapter);
+    /// Writes the timeline of a run, and links its cell to it.
+    fn write_timeline(&mut self, run: &Run, position: Position) {
+        let client = &mut self.card.clients[position.column];
+        let name = slug(&client.adapter);
         let folder = self.args.artefacts.join(format!("{name}-{}", run.plan.scenario));
 
         // The command has to repeat this run, not the first of the cell.
-        let cell = &mut client.cells[row];
-        cell.replay = replay(self.args, &run.plan.scenario, run.plan.seed, &client.adapter);
+        let cell = &mut client.cells[position.row];
+        cell.replay = replay_command(self.args, &run.plan.scenario, run.plan.seed, &client.adapter);
 
         let case = Case { replay: cell.replay.clone(), ..run.case.clone() };
         match report::write(&folder, &case) {
@@ -123,14 +129,39 @@ impl<'a> Table<'a> {
     }
 }
 
+/// Stores how the client described itself in its greeting, and adds up its lost locks.
+fn update_client_details(client: &mut Column, run: &Run) {
+    client.title.clone_from(&run.hello.name);
+    client.caps.clone_from(&run.hello.abilities);
+
+    let (lost, reported_in_time) = &mut client.losses;
+    *lost += run.judgement.counts.losses;
+    *reported_in_time += run.judgement.counts.losses_in_time;
+}
+
+/// Counts a run that has passed or failed. A failure counts even if the rest was inconclusive.
+fn count_if_conclusive(cell: &mut Cell, run: &Run, failures: &[&str]) {
+    if let Some(reason) = &run.unknown
+        && failures.is_empty()
+    {
+        mark_inconclusive(cell, reason);
+        return;
+    }
+
+    cell.runs += 1;
+    cell.unknown = None;
+}
+
 /// Notes why a cell has no verdict, unless another run has given it one.
-fn mark_unknown(cell: &mut Cell, why: &str) {
+fn mark_inconclusive(cell: &mut Cell, why: &str) {
     if cell.runs == 0 {
         cell.unknown = Some(why.to_owned());
     }
 }
 
 /// Adds the first finding with each headline to the cell, and returns the headlines.
+///
+/// Warnings, which a client does not claim to prevent, count too: one rule judges all clients.
 fn add_failures(cell: &mut Cell, run: &Run) -> Vec<&'static str> {
     let mut headlines = Vec::new();
     for finding in run.violations.iter().chain(&run.warnings) {
@@ -158,12 +189,14 @@ fn print_result(job: &Job, result: &str) {
 /// Returns a run's observations other than its `failures`, as descriptions by headline.
 ///
 /// Two holders do not fail a client with fencing tokens, but the table must still show them.
-fn remarks<'a>(run: &'a Run, failures: &[&str]) -> BTreeMap<&'static str, &'a str> {
-    let findings = run.judgement.findings.iter();
-    let overlaps =
-        findings.filter(|it| matches!(it.invariant, Invariant::Mutex | Invariant::Witness));
-    let mut remarks: BTreeMap<_, _> = overlaps.map(|it| (it.headline(), &*it.story)).collect();
-    remarks.retain(|headline, _| !failures.contains(headline));
+fn collect_remarks<'a>(run: &'a Run, failures: &[&str]) -> BTreeMap<&'static str, &'a str> {
+    let mut remarks = BTreeMap::new();
+    for finding in &run.judgement.findings {
+        let breaks_exclusion = matches!(finding.invariant, Invariant::Mutex | Invariant::Witness);
+        if breaks_exclusion && !failures.contains(&finding.headline()) {
+            remarks.insert(finding.headline(), finding.story.as_str());
+        }
+    }
 
     if run.judgement.counts.rejected_writes > 0 {
         remarks.insert(WRITE_REJECTED, "the resource rejected the fence of a former holder");

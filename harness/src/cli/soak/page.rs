@@ -1,4 +1,6 @@
-//! Renders the soak report as Markdown.
+//! Renders the report of the `soak` command as Markdown, with a function for each section.
+//!
+//! A *check* is one way of testing, such as the simulator. A *round* runs each check once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -7,7 +9,7 @@ use std::time::SystemTime;
 use redlatch_harness::check::Situation;
 use redlatch_harness::live::count;
 
-use super::{Check, Covered, Round};
+use super::{CheckTotals, Failure, Round, Totals};
 
 /// The maximum number of rounds in the table. Longer runs show evenly spaced rounds.
 const MAX_ROWS: usize = 20;
@@ -49,43 +51,47 @@ A combination is the set of situations above that came about in one run. As long
 | --: | --: | --: | --: | --: | --: |
 ";
 
-pub(super) fn markdown(covered: &Covered, commit: Option<&str>) -> String {
+pub(super) fn markdown(totals: &Totals, commit: Option<&str>) -> String {
     let mut out = INTRODUCTION.to_owned();
-    verdict(covered, commit, &mut out);
-    checks(&covered.checks, &mut out);
-    faults(&covered.checks, &mut out);
-    near_misses(covered, &mut out);
-    over_time(&covered.rounds, &mut out);
+    write_verdict(totals, commit, &mut out);
+    write_checks(&totals.checks, &mut out);
+    write_faults(&totals.checks, &mut out);
+    write_near_misses(totals, &mut out);
+    write_rounds(&totals.rounds, &mut out);
     out
 }
 
-fn verdict(covered: &Covered, commit: Option<&str>, out: &mut String) {
+fn write_verdict(totals: &Totals, commit: Option<&str>, out: &mut String) {
     let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let (day, _) = now.split_once('T').unwrap_or_default();
-    let failures = match covered.failures.len() {
+    let failures = match totals.failures.len() {
         0 => "no failure".to_owned(),
         many => count(many, "failure"),
     };
     let minutes =
-        covered.rounds.last().map_or(0, |round| round.elapsed.as_secs() / SECONDS_PER_MINUTE);
+        totals.rounds.last().map_or(0, |round| round.elapsed.as_secs() / SECONDS_PER_MINUTE);
     let commit = commit.map(|commit| format!(", commit {commit}")).unwrap_or_default();
 
     let _ = writeln!(out, "\n**{minutes} minutes on {day}{commit}: {failures}.**");
-    for (story, replay) in &covered.failures {
-        let _ = writeln!(out, "\n- {story}. Repeat it: `{replay}`");
+    for Failure { description, replay } in &totals.failures {
+        let _ = writeln!(out, "\n- {description}. Repeat it: `{replay}`");
     }
 }
 
-fn near_misses(covered: &Covered, out: &mut String) {
+fn write_near_misses(totals: &Totals, out: &mut String) {
     out.push_str(NEAR_MISSES);
     for situation in Situation::ALL {
-        let met = covered.situations.iter().filter(|(met, _)| met.contains(situation));
-        let runs: u64 = met.map(|(_, runs)| runs).sum();
+        let mut runs = 0;
+        for (combination, run_count) in &totals.situations {
+            if combination.contains(situation) {
+                runs += run_count;
+            }
+        }
         let _ = writeln!(out, "| {} | {runs} |", situation.about().trim_end_matches('.'));
     }
 }
 
-fn over_time(rounds: &[Round], out: &mut String) {
+fn write_rounds(rounds: &[Round], out: &mut String) {
     // Counts from the end, so that the last round is always shown.
     let step = rounds.len().div_ceil(MAX_ROWS).max(1);
     let mut shown: Vec<_> = rounds.iter().rev().step_by(step).collect();
@@ -93,27 +99,27 @@ fn over_time(rounds: &[Round], out: &mut String) {
 
     out.push_str(OVER_TIME);
     for round in shown {
-        let _ = writeln!(out, "{}", row(round));
+        let _ = writeln!(out, "{}", format_round(round));
     }
 }
 
-fn checks(checks: &BTreeMap<String, Check>, out: &mut String) {
+fn write_checks(checks: &BTreeMap<String, CheckTotals>, out: &mut String) {
     out.push_str(CHECKS);
-    for (name, Check { runs, took, seconds, grants, faults }) in checks {
-        let hours = seconds / SECONDS_PER_HOUR;
+    for (name, CheckTotals { runs, wall_time, tested_seconds, grants, faults }) in checks {
+        let hours = tested_seconds / SECONDS_PER_HOUR;
         let faults: u64 = faults.values().sum();
-        let a_second = |number: u64| number as f64 / took.as_secs_f64();
+        let per_second = |number: u64| number as f64 / wall_time.as_secs_f64();
         let _ = writeln!(
             out,
             "| {name} | {runs} | {hours:.1} | {grants} | {faults} | {:.1} | {:.1} |",
-            a_second(*grants),
-            a_second(faults),
+            per_second(*grants),
+            per_second(faults),
         );
     }
 }
 
 /// Writes the table of fault counts, with a row for each kind and a column for each check.
-fn faults(checks: &BTreeMap<String, Check>, out: &mut String) {
+fn write_faults(checks: &BTreeMap<String, CheckTotals>, out: &mut String) {
     let names: Vec<&str> = checks.keys().map(String::as_str).collect();
     let _ = writeln!(out, "\n## Faults\n\n| fault | {} |", names.join(" | "));
     let _ = writeln!(out, "| --- |{}", " --: |".repeat(names.len()));
@@ -121,13 +127,14 @@ fn faults(checks: &BTreeMap<String, Check>, out: &mut String) {
     let kinds: BTreeSet<&str> =
         checks.values().flat_map(|check| check.faults.keys().copied()).collect();
     for kind in kinds {
-        let times = |check: &Check| check.faults.get(kind).map_or("–".to_owned(), u64::to_string);
+        let times =
+            |check: &CheckTotals| check.faults.get(kind).map_or("–".to_owned(), u64::to_string);
         let times: Vec<String> = checks.values().map(times).collect();
         let _ = writeln!(out, "| {kind} | {} |", times.join(" | "));
     }
 }
 
-pub(super) fn row(round: &Round) -> String {
+pub(super) fn format_round(round: &Round) -> String {
     let Round { elapsed, runs, grants, faults, combinations, failures } = round;
     let minutes = elapsed.as_secs() / SECONDS_PER_MINUTE;
     format!("| {minutes} | {runs} | {grants} | {faults} | {combinations} | {failures} |")

@@ -1,4 +1,7 @@
-//! The scorecard as a page of the manual.
+//! Renders the scorecard as a page of the manual.
+//!
+//! The page has three tables: the result of each client in each scenario, a legend of the failures,
+//! and the versions and abilities of the clients.
 
 use std::fmt::Write as _;
 
@@ -12,6 +15,7 @@ How well do Redis lock clients cope with failures? `redlatch-harness scorecard` 
 causes one kind of failure, and writes this page. ✅ means passed, and ❌ says what went wrong in at least two runs. One rule judges all clients, whatever they claim.
 ";
 
+/// The footnotes below the table of results.
 const NOTES: &str = "
 ¹ Nodes lose data. Only clients with a restart guard claim to stay exclusive.\\
 ² Keys disappear before their ttl has passed. No client can rule out a second holder. With fencing tokens, the resource rejects the former holder's late write, and `live` passes such a client. With one server, the eviction also removes the marker of the restart guard, which then keeps other clients out.\\
@@ -21,6 +25,14 @@ A failure in one of these rows may not matter to you: many applications need les
 Clients have their default timeouts. On a faster or busier machine, results may differ.
 Where nodes hang, the ttl is 2 s, so that a client does not fail for being slow. All times grow for a client that counts in whole seconds, and if the machine stalls. When an extension fails, rslock deletes its keys before its caller learns of it.
 If the votes are split, node-redlock waits for a hung node without a timeout. That fails `node-hung`, whose outage is longer than a call may take, but not `two-hung`, whose outage is shorter.
+";
+
+const HOW_TO_RUN: &str = "
+## Run it yourself
+
+`redlatch-harness live --scenario NAME --adapter CLIENT --pictures` runs one cell and writes its \
+timeline. `redlatch-harness scorecard --out scorecard.html` runs all of them. To add a client, \
+write an [adapter](adapters.md).
 ";
 
 /// Renders the scorecard as Markdown.
@@ -36,7 +48,7 @@ pub fn markdown_with(card: &Scorecard, one_server: Option<&Scorecard>) -> String
     let mut out = format!("# Scorecard\n\n{INTRODUCTION}\n");
     write_results(card, &mut out);
     out.push_str(NOTES);
-    write_problems(&mut out);
+    write_legend(&mut out);
     out.push_str("\n## Clients\n");
     write_clients(card, &mut out);
 
@@ -46,14 +58,11 @@ pub fn markdown_with(card: &Scorecard, one_server: Option<&Scorecard>) -> String
         write_clients(card, &mut out);
     }
 
-    out.push_str(
-        "\n## Run it yourself\n\n`redlatch-harness live --scenario NAME --adapter CLIENT --pictures` runs one cell and writes its \
-         timeline. `redlatch-harness scorecard --out scorecard.html` runs all of them. To add a client, write an \
-         [adapter](adapters.md).\n",
-    );
+    out.push_str(HOW_TO_RUN);
     out
 }
 
+/// Writes the table of results, and a line that says how they were measured.
 fn write_results(card: &Scorecard, out: &mut String) {
     let names: Vec<&str> = card.clients.iter().map(Column::name).collect();
     let _ = writeln!(out, "| scenario | {} |", names.join(" | "));
@@ -69,18 +78,24 @@ fn write_results(card: &Scorecard, out: &mut String) {
     }
 
     let Scorecard { nodes, runs, harness, .. } = card;
-    let shape = in_words(&card.shape);
+    let shape = spell_out_shape(&card.shape);
     let _ = writeln!(out, "\nThe {nodes}; {shape}; at least {runs} runs for each cell; {harness}.");
 }
 
-/// Spells out the start of a shape, such as `n5 k3 r2`. JSON keeps the short form.
-fn in_words(shape: &str) -> String {
-    let Some(rest) = shape.strip_prefix('n') else { return shape.to_owned() };
-    let servers = if rest.starts_with("1 ") { " server, " } else { " servers, " };
-    rest.replacen(',', " locks,", 1).replacen(" k", servers, 1).replacen(" r", " clients, ", 1)
+/// Turns `n5 k3 r2, …` into `5 servers, 3 clients, 2 locks, …`. Other text stays as it is.
+///
+/// This has to work on text, because a scorecard that is read from JSON has only the short form.
+fn spell_out_shape(shape: &str) -> String {
+    let Some(sizes) = shape.strip_prefix('n') else { return shape.to_owned() };
+    let servers = if sizes.starts_with("1 ") { " server, " } else { " servers, " };
+
+    // Each noun replaces the text after its number. The locks go first, as the others add commas.
+    let sizes = sizes.replacen(',', " locks,", 1);
+    let sizes = sizes.replacen(" k", servers, 1);
+    sizes.replacen(" r", " clients, ", 1)
 }
 
-fn write_problems(out: &mut String) {
+fn write_legend(out: &mut String) {
     let _ = writeln!(out, "\n## Failures\n\n| failure | meaning |\n| --- | --- |");
     for (name, meaning) in Finding::headlines() {
         let _ = writeln!(out, "| {name} | {meaning} |");
@@ -95,11 +110,6 @@ fn write_clients(card: &Scorecard, out: &mut String) {
     );
 
     for client in &card.clients {
-        let can = |ability| if client.caps.contains(&ability) { "yes" } else { "no" };
-        let losses = match client.losses {
-            _ if !client.caps.contains(&Ability::LostEvent) => "no".to_owned(),
-            (all, in_time) => format!("{in_time} of {all} in time"),
-        };
         let versions = match client.versions.as_slice() {
             [] => client.title.clone(),
             versions => versions.join(", "),
@@ -107,11 +117,26 @@ fn write_clients(card: &Scorecard, out: &mut String) {
 
         let _ = writeln!(
             out,
-            "| {} | `{}` | {versions} | {} | {} | {losses} |",
+            "| {} | `{}` | {versions} | {} | {} | {} |",
             client.name(),
             client.adapter,
-            can(Ability::Fence),
-            can(Ability::Guard)
+            describe_ability(client, Ability::Fence),
+            describe_ability(client, Ability::Guard),
+            describe_loss_reports(client)
         );
     }
+}
+
+fn describe_ability(client: &Column, ability: Ability) -> &'static str {
+    if client.caps.contains(&ability) { "yes" } else { "no" }
+}
+
+/// Says whether the client reports lost locks, and how often it did so in time.
+fn describe_loss_reports(client: &Column) -> String {
+    if !client.caps.contains(&Ability::LostEvent) {
+        return "no".to_owned();
+    }
+
+    let (lost, reported_in_time) = client.losses;
+    format!("{reported_in_time} of {lost} in time")
 }

@@ -1,4 +1,10 @@
-//! Records the history of the demo, and judges it.
+//! Records the history of the demo, and checks it as it grows.
+//!
+//! Clients report each step to the `Recorder`, which also polls the keys on the nodes. It passes
+//! grants, reads and writes to the judge, which returns each invariant that they break as a
+//! `Broken`. At the end, the record becomes a `Case`, from which the timeline is drawn.
+//!
+//! Times of type `u64` are nanoseconds since the run began.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,21 +22,26 @@ use redlatch_core::Token;
 use super::{Args, CLIENTS, COMMAND, LOCK, MIN_GRANTS, NODES, TTL};
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
+/// The index of the demo's only resource.
+const RESOURCE: u8 = 0;
+/// An estimate of how long a restarted node may not vote. The real end is recorded when it comes.
+const ESTIMATED_QUARANTINE_NANOS: u64 = 2 * TTL.as_nanos() as u64;
 
 /// Everything that is known about a run.
-pub(crate) struct World {
+pub(crate) struct Recorder {
     cluster: Arc<Cluster>,
-    begin: Instant,
+    started: Instant,
     state: Mutex<State>,
 }
 
 struct State {
-    events: Vec<(u64, Process, What)>,
-    keys: Vec<KeyChange>,
-    /// The client and the number of its acquire, by the nonce of a token.
-    owners: HashMap<[u8; 16], (u8, u32)>,
-    /// The last observation of each node.
-    seen: [Observation; NODES as usize],
+    events: Vec<Event>,
+    /// These become events only at the end, because a key's owner is unknown until its grant.
+    key_changes: Vec<KeyChange>,
+    /// The name of each granted token, by its nonce. All attempts of an acquire share the nonce.
+    granted_tokens: HashMap<[u8; 16], TokenName>,
+    last_observations: [Observation; NODES as usize],
+    /// The judge's view of who holds the lock.
     lock: Lock,
     /// The protected resource.
     resource: Resource,
@@ -40,7 +51,14 @@ struct State {
     violation: Option<Violation>,
 }
 
-/// A change of the lock's key on a node. Times are nanoseconds since the run began.
+#[derive(Clone)]
+struct Event {
+    time: u64,
+    process: Process,
+    what: What,
+}
+
+/// A change of the lock's key on a node.
 struct KeyChange {
     time: u64,
     node: u8,
@@ -56,13 +74,13 @@ struct Observation {
     is_quarantined: bool,
 }
 
-impl World {
+impl Recorder {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
         let state = State {
             events: Vec::new(),
-            keys: Vec::new(),
-            owners: HashMap::new(),
-            seen: Default::default(),
+            key_changes: Vec::new(),
+            granted_tokens: HashMap::new(),
+            last_observations: Default::default(),
             lock: Lock::new(0, Tolerance::default()),
             resource: Resource::default(),
             faults: Vec::new(),
@@ -70,7 +88,7 @@ impl World {
             late_writes: 0,
             violation: None,
         };
-        Self { cluster, begin: Instant::now(), state: Mutex::new(state) }
+        Self { cluster, started: Instant::now(), state: Mutex::new(state) }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -78,11 +96,11 @@ impl World {
     }
 
     fn now(&self) -> u64 {
-        self.begin.elapsed().as_nanos() as u64
+        self.started.elapsed().as_nanos() as u64
     }
 
-    fn note(&self, state: &mut State, process: Process, what: What) {
-        state.events.push((self.now(), process, what));
+    fn record(&self, state: &mut State, process: Process, what: What) {
+        state.events.push(Event { time: self.now(), process, what });
     }
 
     pub(crate) fn is_violated(&self) -> bool {
@@ -93,13 +111,13 @@ impl World {
         self.state().violation.as_ref().is_some_and(is_two_holders)
     }
 
-    pub(crate) fn violate(&self, broken: Broken) {
-        self.judge(&mut self.state(), None, [broken]);
+    pub(crate) fn record_violation(&self, broken: Broken) {
+        self.keep_violation(&mut self.state(), None, [broken]);
     }
 
     /// Keeps the first violation with two holders, or else the first one. Broken nodes often hand
     /// out fences in the wrong order first, but two holders are what the demo is there to show.
-    fn judge(
+    fn keep_violation(
         &self,
         state: &mut State,
         client: Option<u8>,
@@ -107,22 +125,29 @@ impl World {
     ) {
         let time = self.now();
         let client = client.map(Into::into);
-        let violation = |Broken { invariant, story }| Violation { invariant, time, client, story };
 
-        let all = state.violation.take().into_iter().chain(broken.into_iter().map(violation));
-        state.violation = all.min_by_key(|violation| !is_two_holders(violation));
+        for Broken { invariant, story } in broken {
+            let violation = Violation { invariant, time, client, story };
+            let is_preferred = match &state.violation {
+                None => true,
+                Some(earlier) => is_two_holders(&violation) && !is_two_holders(earlier),
+            };
+            if is_preferred {
+                state.violation = Some(violation);
+            }
+        }
     }
 
     /// Records and prints the beginning of a fault. Returns its number.
     pub(crate) fn begin_fault(&self, target: Target, kind: FaultKind) -> u16 {
         let mut state = self.state();
         let number = state.faults.len() as u16;
-        say!("{:6.2} s  {target}: {kind}", self.begin.elapsed().as_secs_f64());
+        say!("{:6.2} s  {target}: {kind}", self.started.elapsed().as_secs_f64());
         state.faults.push((target, kind));
 
-        self.note(&mut state, Process::Harness, What::FaultBegan { fault: number });
+        self.record(&mut state, Process::Harness, What::FaultBegan { fault: number });
         if let (Target::Node(node), FaultKind::Crash { .. }) = (target, kind) {
-            self.note(&mut state, Process::Node(node), What::Crashed);
+            self.record(&mut state, Process::Node(node), What::Crashed);
         }
         number
     }
@@ -130,54 +155,68 @@ impl World {
     pub(crate) fn end_fault(&self, fault: u16) {
         let mut state = self.state();
         if let (Target::Node(node), FaultKind::Crash { .. }) = state.faults[usize::from(fault)] {
-            self.note(&mut state, Process::Node(node), What::Restarted);
+            self.record(&mut state, Process::Node(node), What::Restarted);
         }
-        self.note(&mut state, Process::Harness, What::FaultEnded { fault });
+        self.record(&mut state, Process::Harness, What::FaultEnded { fault });
     }
 
     /// Records that a client is about to request the lock.
-    pub(crate) fn ask(&self, client: u8, acquire: u32) {
+    pub(crate) fn record_acquire(&self, client: u8, acquire: u32) {
         let mut state = self.state();
-        state.lock.ask(self.begin.elapsed(), client.into());
-        self.note(&mut state, Process::Client(client), What::Acquire { resource: 0, acquire });
+        state.lock.ask(self.started.elapsed(), client.into());
+        self.record(
+            &mut state,
+            Process::Client(client),
+            What::Acquire { resource: RESOURCE, acquire },
+        );
     }
 
     /// Records that a client did not get the lock.
-    pub(crate) fn reject(&self, client: u8) {
+    pub(crate) fn record_rejection(&self, client: u8) {
         let mut state = self.state();
         state.lock.reject(client.into());
-        self.note(&mut state, Process::Client(client), What::Failed);
+        self.record(&mut state, Process::Client(client), What::Failed);
     }
 
     /// Records and checks a grant. Returns the name of its token in the history.
-    pub(crate) fn grant(&self, client: u8, acquire: u32, lease: &LeaseView) -> TokenName {
-        // Take the token that most nodes store to be the holder's.
-        let kept: Vec<Token> = self.cluster.iter().filter_map(|node| node.owner(LOCK)).collect();
-        let count = |token: &&Token| kept.iter().filter(|other| other == token).count();
-        let token = kept.iter().max_by_key(count);
-        let name = TokenName { client, acquire, attempt: token.map_or(1, Token::attempt) };
+    pub(crate) fn record_grant(&self, client: u8, acquire: u32, lease: &LeaseView) -> TokenName {
+        let token = self.most_common_token();
+        let name = TokenName { client, acquire, attempt: token.as_ref().map_or(1, Token::attempt) };
 
         let mut state = self.state();
-        state.owners.extend(token.map(|token| (token.nonce(), (client, acquire))));
+        if let Some(token) = token {
+            state.granted_tokens.insert(token.nonce(), name);
+        }
         state.grants += 1;
 
         let until = self.now() + lease.remaining().as_nanos() as u64;
         let fence = lease.fence().unwrap_or(0);
-        self.note(&mut state, Process::Client(client), What::Granted { token: name, fence, until });
+        self.record(
+            &mut state,
+            Process::Client(client),
+            What::Granted { token: name, fence, until },
+        );
 
-        let now = self.begin.elapsed();
+        let now = self.started.elapsed();
         let view = lease.clone();
         let remaining = Box::new(move |_| view.remaining());
         let broken = state.lock.grant(now, client.into(), lease.fence(), remaining);
-        self.judge(&mut state, Some(client), broken);
+        self.keep_violation(&mut state, Some(client), broken);
         name
     }
 
+    /// Returns the token that most nodes store. Right after a grant, that is the holder's.
+    fn most_common_token(&self) -> Option<Token> {
+        let tokens: Vec<Token> = self.cluster.iter().filter_map(|node| node.owner(LOCK)).collect();
+        let occurrences = |token: &Token| tokens.iter().filter(|other| *other == token).count();
+        tokens.iter().copied().max_by_key(occurrences)
+    }
+
     /// Records that a client is about to release the lock, or has lost it.
-    pub(crate) fn give_up(&self, client: u8, how: What) {
+    pub(crate) fn record_end_of_hold(&self, client: u8, how: What) {
         let mut state = self.state();
         state.lock.give_up(client.into());
-        self.note(&mut state, Process::Client(client), how);
+        self.record(&mut state, Process::Client(client), how);
     }
 
     /// Reads the protected resource. Returns `None` if it rejects the client's fencing token.
@@ -188,7 +227,7 @@ impl World {
         let accepted = read.is_some();
         let value = read.unwrap_or(0);
         let what = What::Read { client, fence: lease.fence().unwrap_or(0), accepted, value };
-        self.note(&mut state, Process::Resource(0), what);
+        self.record(&mut state, Process::Resource(RESOURCE), what);
 
         let access = if accepted { Access::Accepted } else { Access::Rejected };
         self.judge_access(&mut state, client, lease, access);
@@ -205,37 +244,43 @@ impl World {
         let fence = lease.fence().unwrap_or(0);
         let value = state.resource.value();
         let what = What::Written { client, fence, accepted, value, lost_update };
-        self.note(&mut state, Process::Resource(0), what);
+        self.record(&mut state, Process::Resource(RESOURCE), what);
 
-        state.late_writes += usize::from(!accepted);
+        if !accepted {
+            state.late_writes += 1;
+        }
         self.judge_access(&mut state, client, lease, access);
     }
 
     fn judge_access(&self, state: &mut State, client: u8, lease: &LeaseView, access: Access) {
-        let now = self.begin.elapsed();
+        let now = self.started.elapsed();
         let broken = state.lock.judge_access(now, client.into(), lease.fence(), access);
-        self.judge(state, Some(client), broken);
+        self.keep_violation(state, Some(client), broken);
     }
 
-    /// Notes which keys have changed on the nodes.
-    pub(crate) fn look(&self) {
+    /// Records which keys and quarantines have changed since the last call.
+    pub(crate) fn poll_nodes(&self) {
         let mut state = self.state();
         let observations: Vec<_> = self.cluster.look(|nodes| nodes.iter().map(observe).collect());
         let now = self.now();
 
         for (node, observation) in (0..).zip(observations) {
             let Observation { token, ttl_nanos, is_quarantined } = observation;
-            let before = state.seen[usize::from(node)];
+            let before = state.last_observations[usize::from(node)];
 
             if token != before.token {
-                state.keys.push(KeyChange { time: now, node, token, until: now + ttl_nanos });
+                state.key_changes.push(KeyChange {
+                    time: now,
+                    node,
+                    token,
+                    until: now + ttl_nanos,
+                });
             }
             if is_quarantined != before.is_quarantined {
-                // The end of a quarantine is known only once it is over.
-                let until = if is_quarantined { now + 2 * TTL.as_nanos() as u64 } else { now };
-                self.note(&mut state, Process::Node(node), What::Quarantined { until });
+                let until = if is_quarantined { now + ESTIMATED_QUARANTINE_NANOS } else { now };
+                self.record(&mut state, Process::Node(node), What::Quarantined { until });
             }
-            state.seen[usize::from(node)] = observation;
+            state.last_observations[usize::from(node)] = observation;
         }
     }
 
@@ -245,7 +290,7 @@ impl World {
     }
 
     /// The run as a report.
-    pub(crate) fn case(&self, args: &Args) -> Case {
+    pub(crate) fn to_case(&self, args: &Args) -> Case {
         let state = self.state();
         let faults = state.faults.iter();
         let faults = faults.map(|(target, kind)| Fault::new(*target, *kind, CLIENTS, NODES));
@@ -283,14 +328,15 @@ impl State {
     /// Merges the events and the changes of keys, in the order of time.
     fn history(&self) -> History {
         let mut events = self.events.clone();
-        for &KeyChange { time, node, token, until } in &self.keys {
+        for &KeyChange { time, node, token, until } in &self.key_changes {
             let owner = token.and_then(|token| self.name_of(&token));
-            events.push((time, Process::Node(node), What::Key { resource: 0, owner, until }));
+            let what = What::Key { resource: RESOURCE, owner, until };
+            events.push(Event { time, process: Process::Node(node), what });
         }
-        events.sort_by_key(|(time, ..)| *time);
+        events.sort_by_key(|event| event.time);
 
         let mut history = History::recording();
-        for (time, process, what) in events {
+        for Event { time, process, what } in events {
             history.note(time, process, what);
         }
         history
@@ -298,8 +344,8 @@ impl State {
 
     /// Returns a token's name in the history, or `None` if its acquire was never granted.
     fn name_of(&self, token: &Token) -> Option<TokenName> {
-        let (client, acquire) = *self.owners.get(&token.nonce())?;
-        Some(TokenName { client, acquire, attempt: token.attempt() })
+        let granted = *self.granted_tokens.get(&token.nonce())?;
+        Some(TokenName { attempt: token.attempt(), ..granted })
     }
 }
 

@@ -1,4 +1,7 @@
-//! The result of a finished run, and how reports describe it.
+//! The result of one run, in the form in which `live` and `rehearse` pass it to the reporter.
+//!
+//! Failures have short names, such as `hangs`. A *baseline* is a file that lists those which a
+//! project accepts. A failure is *excused* if the baseline accepts it, or if it does not repeat.
 
 use redlatch_harness::live::plan::Plan;
 use redlatch_harness::report::{Case, CaseResult};
@@ -9,7 +12,7 @@ use crate::cli::findings::{Entry, Severity};
 
 /// A run that has ended.
 #[derive(Clone, Debug)]
-pub(crate) struct Ended {
+pub(crate) struct FinishedRun {
     pub(crate) plan: Plan,
     pub(crate) result: CaseResult,
     /// The names of the run's failures, as written in a baseline.
@@ -18,20 +21,31 @@ pub(crate) struct Ended {
     pub(crate) findings: Vec<Entry>,
     /// Activity counts for the run's first line of output, such as "12 grants, 3 extensions".
     pub(crate) counts: String,
+    /// The details to print below that line.
     pub(crate) lines: Vec<String>,
     /// A sentence about two holders, which all reports show whatever the verdict is.
     pub(crate) overlap: Option<String>,
     /// An explanation of what a passing run proves, for the summary.
-    pub(crate) shown: Option<String>,
-    /// The name and contents of the artefact folder. `None` if the run could not be carried out.
-    pub(crate) artefacts: Option<(String, Case)>,
+    pub(crate) caveats: Option<String>,
+    /// `None` if the run could not be carried out.
+    pub(crate) artefacts: Option<Artefacts>,
+    /// The command line that repeats the run.
     pub(crate) replay: String,
     /// Whether the run's setup was broken. A baseline cannot accept such a run.
-    pub(crate) is_void: bool,
+    pub(crate) has_broken_setup: bool,
 }
 
-impl Ended {
-    pub(crate) fn not_made(plan: &Plan, why: String, replay: String) -> Self {
+/// The data for a run's files, such as its timeline.
+#[derive(Clone, Debug)]
+pub(crate) struct Artefacts {
+    /// The name of their folder below `--out`.
+    pub(crate) folder: String,
+    pub(crate) case: Case,
+}
+
+impl FinishedRun {
+    /// Creates the result of a run that could not be carried out.
+    pub(crate) fn setup_failed(plan: &Plan, why: String, replay: String) -> Self {
         Self {
             plan: plan.clone(),
             result: CaseResult::Unknown { why: why.clone() },
@@ -40,29 +54,30 @@ impl Ended {
             counts: String::new(),
             lines: vec![why],
             overlap: None,
-            shown: None,
+            caveats: None,
             artefacts: None,
-            is_void: true,
+            has_broken_setup: true,
             replay,
         }
     }
 
     /// Returns the names to look up in the baseline: the failures, or `unknown` if inconclusive.
-    pub(super) fn names(&self) -> Vec<&'static str> {
+    pub(super) fn baseline_names(&self) -> Vec<&'static str> {
         let is_unknown = matches!(self.result, CaseResult::Unknown { .. });
-        if is_unknown && !self.is_void { vec![UNKNOWN] } else { self.failures.clone() }
+        if is_unknown && !self.has_broken_setup { vec![UNKNOWN] } else { self.failures.clone() }
     }
 
     /// Returns the run's findings, with accepted or unconfirmed failures marked as excused.
     pub(super) fn entries(&self) -> Vec<Entry> {
         let mut entries = self.findings.clone();
         for Entry { kind, .. } in &mut entries {
-            if kind.severity == Severity::Failure && !self.failures.contains(&kind.title.as_str()) {
+            let still_counts = self.failures.contains(&kind.title.as_str());
+            if kind.severity == Severity::Failure && !still_counts {
                 kind.severity = Severity::Excused;
             }
         }
 
-        // A rehearsal has only the names of its failures.
+        // `rehearse` reports only the names of failures, without findings.
         if entries.is_empty() {
             entries.extend(self.failures.iter().map(|name| Entry::new(Severity::Failure, name)));
         }
@@ -73,29 +88,37 @@ impl Ended {
     }
 
     /// Whether the run has only findings that any client with the same abilities would have.
-    pub(super) fn is_expected(&self) -> bool {
-        let worst = self.findings.iter().map(|it| it.kind.severity).min();
+    pub(super) fn has_only_expected_findings(&self) -> bool {
+        let worst = self.findings.iter().map(|entry| entry.kind.severity).min();
         self.lines.is_empty() && worst == Some(Severity::Expected)
     }
 
     /// Returns the reason for its verdict, for the summary.
     pub(super) fn reason(&self) -> String {
         match &self.result {
-            CaseResult::Valid => self.shown.clone().unwrap_or_default(),
+            CaseResult::Valid => self.caveats.clone().unwrap_or_default(),
             CaseResult::Skipped { why } | CaseResult::Unknown { why } => why.clone(),
             CaseResult::Violated { story, .. } => {
-                // The result's `story` may describe an accepted failure, so prefer that of a new
-                // one.
+                // `story` may be about an excused failure, so prefer one that still counts.
                 let story = self.first_failure_story().unwrap_or(story);
                 format!("{}: {story}", self.failures.join(", "))
             }
         }
     }
 
-    /// Finds the story in a line of the form `FAILURE (INVARIANT): STORY`.
+    /// Returns the sentence about two holders, unless the reason for the verdict includes it.
+    pub(super) fn unmentioned_overlap(&self) -> Option<&str> {
+        let overlap = self.overlap.as_deref()?;
+        if self.reason().contains(overlap) { None } else { Some(overlap) }
+    }
+
+    /// Returns the description of the first failure that is not excused, as it was printed.
     fn first_failure_story(&self) -> Option<&str> {
         let is_failure = |line: &&String| self.failures.iter().any(|name| line.starts_with(name));
-        let (_, story) = self.lines.iter().find(is_failure)?.split_once("): ")?;
+        let line = self.lines.iter().find(is_failure)?;
+
+        // The line has the form `FAILURE (INVARIANT): STORY`.
+        let (_, story) = line.split_once("): ")?;
         Some(story)
     }
 
