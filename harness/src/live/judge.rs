@@ -1,17 +1,27 @@
 //! Finds violations in a [`Record`].
 //!
+//! The judge runs after a run has ended. It checks safety (`safety`), that no keys are left behind
+//! (`keys`), and that the clients make progress (`liveness`). Whether a finding counts against the
+//! client depends on the scenario, and is decided later.
+//!
 //! The judge is conservative: any delay that a busy machine may have caused counts in the client's
-//! favour. A grant lasts from when its line was read until [`PIPE`] before its reported end. A key
-//! counts only while the node certainly stored it. Intervals shorter than [`SHORTEST`] are ignored.
+//! favour. Clients report to the harness through a pipe, so a grant lasts from when the harness
+//! read it until [`PIPE`] before its reported end. A key counts only while the node certainly
+//! stored it. Intervals shorter than [`SHORTEST`] are ignored. A *stall* is an interval in which
+//! the machine did not run the harness.
 
 mod claims;
 mod keys;
 mod liveness;
+mod losses;
+mod outage;
+mod progress;
+mod safety;
 
 use std::ops::{Deref, Range};
 use std::time::Duration;
 
-use self::liveness::is_loss_in_time;
+use self::losses::LossReport;
 pub use super::problem::Problem;
 use super::record::{End, Record};
 use super::scale::Scale;
@@ -57,13 +67,14 @@ impl Finding {
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub const fn headline(&self) -> &'static str {
-        words(self.problem, self.invariant).0
+        let (headline, _) = headline_and_meaning(self.problem, self.invariant);
+        headline
     }
 
     /// Whether judging this finding requires knowing who owns each key. A late extension is correct
     /// if the client's own keys still existed.
     pub(super) fn needs_owner(&self) -> bool {
-        self.story.ends_with(claims::LEASE_ENDED)
+        self.story.ends_with(safety::LEASE_ENDED)
     }
 
     /// Returns each headline with its meaning, the gravest first.
@@ -71,15 +82,26 @@ impl Finding {
     #[must_use]
     pub fn headlines() -> Vec<(&'static str, &'static str)> {
         use Invariant::{Api, FenceOrder, LeaseSound, Mutex, NoFalseLoss, Resource, Witness};
-        let violated = [Mutex, Witness, FenceOrder, Resource, Api, LeaseSound, NoFalseLoss];
-        let violated = violated.map(|invariant| words(Problem::Violated, invariant));
-        let others = Problem::ALL[1..].iter().map(|it| it.words());
-        let crashes = words(Problem::Stuck, Invariant::Termination);
-        violated.into_iter().chain([crashes]).chain(others).collect()
+
+        let mut headlines = Vec::new();
+        for invariant in [Mutex, Witness, FenceOrder, Resource, Api, LeaseSound, NoFalseLoss] {
+            headlines.push(headline_and_meaning(Problem::Violated, invariant));
+        }
+
+        let crash = headline_and_meaning(Problem::Stuck, Invariant::Termination);
+        headlines.push(crash);
+
+        let other_problems = Problem::ALL.into_iter().filter(|other| *other != Problem::Violated);
+        headlines.extend(other_problems.map(Problem::words));
+        headlines
     }
 }
 
-const fn words(problem: Problem, invariant: Invariant) -> (&'static str, &'static str) {
+/// Describes a problem, more precisely than `Problem::words` where the invariant allows it.
+const fn headline_and_meaning(
+    problem: Problem,
+    invariant: Invariant,
+) -> (&'static str, &'static str) {
     use Invariant::{
         Api, FenceOrder, FenceUnique, HoldOrder, LeaseSound, NoFalseLoss, Resource, Witness,
     };
@@ -151,7 +173,7 @@ pub fn judge(record: &Record) -> Judgement {
 /// Like `judge`, for a run whose times were stretched by `scale`.
 pub(super) fn judge_at(record: &Record, scale: Scale) -> Judgement {
     let record = &Scaled::new(record, scale);
-    let mut findings = claims::judge(record);
+    let mut findings = safety::judge(record);
     keys::judge(record, &mut findings);
     liveness::judge(record, &mut findings);
     findings.sort_by_key(|finding| finding.at);
@@ -159,18 +181,20 @@ pub(super) fn judge_at(record: &Record, scale: Scale) -> Judgement {
 }
 
 /// Returns the kinds of findings that are missing from `found` only because the machine stalled.
-pub(super) fn dropped(record: &Record, scale: Scale, found: &[Finding]) -> Vec<Finding> {
+pub(super) fn excused_by_stalls(record: &Record, scale: Scale, found: &[Finding]) -> Vec<Finding> {
     if record.stalls.is_empty() {
         return Vec::new();
     }
 
-    let mut all = judge_at(&Record { stalls: Vec::new(), ..record.clone() }, scale).findings;
-    let record = &Scaled::new(record, scale);
-    all.extend(liveness::find_blocked_in_stall(record));
-    all.extend(liveness::find_unextended_in_stall(record));
+    let without_stalls = Record { stalls: Vec::new(), ..record.clone() };
+    let mut suspected = judge_at(&without_stalls, scale).findings;
 
-    all.retain(|it| found.iter().all(|other| other.headline() != it.headline()));
-    all
+    let record = &Scaled::new(record, scale);
+    suspected.extend(outage::suspect_blocked_call(record));
+    suspected.extend(progress::suspect_failing_extensions(record));
+
+    suspected.retain(|suspect| found.iter().all(|known| known.headline() != suspect.headline()));
+    suspected
 }
 
 /// A record, and the scale of the tolerances that apply to it.
@@ -183,7 +207,7 @@ struct Scaled<'a> {
 
 impl<'a> Scaled<'a> {
     fn new(record: &'a Record, scale: Scale) -> Self {
-        let clients = record.acquires.iter().map(|it| it.client + 1).max().unwrap_or(0);
+        let clients = record.acquires.iter().map(|acquire| acquire.client + 1).max().unwrap_or(0);
         let kills = (0..clients).map(|client| record.killed(client)).collect();
         Self { record, scale, kills }
     }
@@ -193,8 +217,26 @@ impl<'a> Scaled<'a> {
         self.kills[client]
     }
 
-    fn pipe(&self) -> Duration {
+    /// Returns how long a client's report may take to reach the harness.
+    fn report_delay(&self) -> Duration {
         self.scale.of(PIPE)
+    }
+
+    /// Sums the stalls within `span`.
+    fn stall_time(&self, span: Range<Duration>) -> Duration {
+        total_overlap(self.stalls.iter(), &span)
+    }
+
+    /// Sums the stalls within `span`, except those that are short beside this run's timeouts.
+    fn long_stall_time(&self, span: Range<Duration>) -> Duration {
+        let min_length = self.scale.of(MIN_STALL);
+        let long_stalls = self.stalls.iter().filter(|stall| stall.end - stall.start > min_length);
+        total_overlap(long_stalls, &span)
+    }
+
+    /// Sums the time within `span` in which `client` was paused or the machine stalled.
+    fn suspended_time(&self, client: usize, span: Range<Duration>) -> Duration {
+        total_overlap(self.pauses_of(client), &span) + self.stall_time(span)
     }
 }
 
@@ -212,11 +254,12 @@ fn counts(record: &Scaled<'_>) -> Counts {
         match &acquire.end {
             End::Granted(hold) => {
                 counts.grants += 1;
-                let extended = hold.extensions.iter().filter(|extension| extension.until.is_some());
+                let extended = hold.extensions.iter().filter(|extension| extension.has_succeeded());
                 counts.extensions += extended.count();
-                let loss = is_loss_in_time(record, acquire.client, hold);
-                counts.losses += usize::from(loss.is_some());
-                counts.losses_in_time += usize::from(loss == Some(true));
+
+                let report = losses::classify_report(record, acquire.client, hold);
+                counts.losses += usize::from(report != LossReport::NotRequired);
+                counts.losses_in_time += usize::from(report == LossReport::InTime);
             }
             End::Rejected { .. } => counts.rejections += 1,
             End::Hung(_) | End::Killed(_) => {}
@@ -232,24 +275,12 @@ fn counts(record: &Scaled<'_>) -> Counts {
     counts
 }
 
-/// Sums the client's pauses and the harness's stalls within `from..to`.
-fn standstill(record: &Record, client: usize, from: Duration, to: Duration) -> Duration {
-    let own = record.pauses.iter().filter(|(paused, _)| *paused == client);
-    overlap(own.map(|(_, span)| span), from, to) + stalled(record, from, to)
-}
-
-/// Sums the harness's stalls within `from..to`.
-fn stalled(record: &Record, from: Duration, to: Duration) -> Duration {
-    overlap(record.stalls.iter(), from, to)
-}
-
-/// Sums the parts of `spans` that lie in `from..to`.
-fn overlap<'a>(
+/// Sums the parts of `spans` that lie in `window`.
+fn total_overlap<'a>(
     spans: impl Iterator<Item = &'a Range<Duration>>,
-    from: Duration,
-    to: Duration,
+    window: &Range<Duration>,
 ) -> Duration {
-    spans.map(|span| span.end.min(to).saturating_sub(span.start.max(from))).sum()
+    spans.map(|span| span.end.min(window.end).saturating_sub(span.start.max(window.start))).sum()
 }
 
 /// Formats a time, such as `412.3 ms`.

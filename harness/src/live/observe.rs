@@ -1,7 +1,11 @@
 //! Observes the keys of each node over time.
+//!
+//! A client may believe that it holds a lock whose keys are gone. To find that out, a [`Watch`]
+//! polls the nodes directly during a run, and records each change of a key as a [`Sighting`].
 
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -19,17 +23,20 @@ use super::proxy::{Answer, reply};
 use crate::frames::Frames;
 
 /// The pause between two polls of a node. Polling this often takes a few percent of its time.
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A node that is silent for this long counts as unreachable. The poll still waits for its reply.
-const SILENCE: Duration = Duration::from_millis(20);
+const MAX_SILENCE: Duration = Duration::from_millis(20);
 
 /// How much two readings of the same expiry may differ, since Redis counts whole milliseconds.
 const ROUNDING: Duration = Duration::from_millis(2);
 
 /// The read-only script for one poll. Returns the value and `PTTL` of each key, whether the restart
 /// guard's marker matches the server's `run_id`, and whether the node is in quarantine.
-const LOOK: &str = "
+///
+/// `KEYS` has the marker, the quarantine key, and then the watched keys. `ARGV` may have a database
+/// for each watched key. A hash or a set is returned as its joined elements.
+const POLL_SCRIPT: &str = "
     local seen = {}
     for i = 3, #KEYS do
         if ARGV[i - 2] then redis.call('SELECT', ARGV[i - 2]) end
@@ -61,8 +68,9 @@ pub enum Guard {
 #[derive(Debug)]
 pub struct Watch {
     sightings: Arc<Mutex<Vec<Sighting>>>,
+    /// For each node, the send times of the polls that it answered.
     looks: Arc<Mutex<Vec<Vec<Duration>>>>,
-    /// Dropping the host stops the polling.
+    /// The thread that runs the polls. Dropping it stops the polling.
     host: Arc<Host>,
 }
 
@@ -93,21 +101,19 @@ impl Watch {
         let sightings = Arc::default();
         let looks = Arc::new(Mutex::new(vec![Vec::new(); nodes.len()]));
 
-        for (node, at) in nodes.iter().enumerate() {
+        for (index, node) in nodes.iter().enumerate() {
             let observer = NodeObserver {
-                node,
-                addr: at.addr(),
-                login: login(&at.url()),
-                question: question(databases, keys),
-                keys: keys.len(),
+                node: index,
+                addr: node.addr(),
+                auth_command: auth_command(&node.url()),
+                poll_command: poll_command(databases, keys),
                 guard,
                 origin,
-                last: vec![None; keys.len()],
-                asked: vec![Duration::ZERO; keys.len()],
+                keys: vec![WatchedKey::default(); keys.len()],
                 sightings: Arc::clone(&sightings),
                 looks: Arc::clone(&looks),
             };
-            host.spawn(observer.look());
+            host.spawn(observer.run());
         }
         Ok(Self { sightings, looks, host })
     }
@@ -200,19 +206,19 @@ impl fmt::Debug for Seen {
 impl Sighting {
     /// Returns whether `later` shows the same state with the same expiry.
     fn is_same_as(&self, later: &Self) -> bool {
-        match (&self.seen, &later.seen) {
-            (
-                Seen::Value { value, remaining: Some(remaining) },
-                Seen::Value { value: same, remaining: Some(left) },
-            ) => {
-                let soonest = self.at + *remaining;
-                let latest = self.until + *remaining + ROUNDING;
-                let has_same_expiry =
-                    later.at + *left <= latest && soonest <= later.until + *left + ROUNDING;
-                value == same && has_same_expiry
-            }
-            (one, other) => one == other,
-        }
+        let Some((expiry, later_expiry)) = self.expiry().zip(later.expiry()) else {
+            return self.seen == later.seen;
+        };
+
+        let may_be_same_expiry =
+            later_expiry.start <= expiry.end && expiry.start <= later_expiry.end;
+        self.seen.value() == later.seen.value() && may_be_same_expiry
+    }
+
+    /// Returns the earliest and the latest time at which the key may expire, if it has a ttl.
+    fn expiry(&self) -> Option<Range<Duration>> {
+        let Seen::Value { remaining: Some(remaining), .. } = self.seen else { return None };
+        Some(self.at + remaining..self.until + remaining + ROUNDING)
     }
 }
 
@@ -220,64 +226,66 @@ impl Sighting {
 struct NodeObserver {
     node: usize,
     addr: std::net::SocketAddr,
-    login: Option<Vec<u8>>,
-    question: Vec<u8>,
-    keys: usize,
+    auth_command: Option<Vec<u8>>,
+    poll_command: Vec<u8>,
     guard: Guard,
     origin: Instant,
-    last: Vec<Option<Sighting>>,
-    /// For each key, when the last poll was sent.
-    asked: Vec<Duration>,
+    keys: Vec<WatchedKey>,
     sightings: Arc<Mutex<Vec<Sighting>>>,
     looks: Arc<Mutex<Vec<Vec<Duration>>>>,
 }
 
+#[derive(Clone, Default)]
+struct WatchedKey {
+    last_change: Option<Sighting>,
+    last_polled_at: Duration,
+}
+
 impl NodeObserver {
-    async fn look(mut self) {
+    /// Polls the node until the task is dropped, and reconnects after each error.
+    async fn run(mut self) {
         loop {
             let at = self.origin.elapsed();
             // However the connection ends, the node then counts as unreachable.
-            let _ = self.look_while_connected().await;
-            self.note_all(at, &Seen::Unreachable);
-            time::sleep(LOOK_EVERY).await;
+            let _ = self.poll_while_connected().await;
+            self.note_unreachable(at);
+            time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn look_while_connected(&mut self) -> io::Result<()> {
+    async fn poll_while_connected(&mut self) -> io::Result<()> {
         let connecting = time::timeout(PATIENCE, TcpStream::connect(self.addr));
         let stream = connecting.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
         stream.set_nodelay(true)?;
         let (reader, mut writer) = stream.into_split();
         let mut frames = Frames::new(reader);
 
-        if let Some(login) = self.login.take() {
-            let asked = self.ask(&mut frames, &mut writer, &login).await;
-            self.login = Some(login);
-            asked?;
+        if let Some(auth_command) = self.auth_command.clone() {
+            self.request(&mut frames, &mut writer, &auth_command).await?;
         }
 
-        let question = self.question.clone();
+        let poll_command = self.poll_command.clone();
         loop {
-            let (at, answer) = self.ask(&mut frames, &mut writer, &question).await?;
+            let (at, answer) = self.request(&mut frames, &mut writer, &poll_command).await?;
             self.note_answer(at, answer)?;
-            time::sleep(LOOK_EVERY).await;
+            time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Sends a command, and returns its send time and reply. A silent node counts as unreachable.
-    async fn ask(
+    async fn request(
         &mut self,
         frames: &mut Frames<OwnedReadHalf>,
         writer: &mut OwnedWriteHalf,
-        question: &[u8],
+        command: &[u8],
     ) -> io::Result<(Duration, Answer)> {
         let at = self.origin.elapsed();
-        writer.write_all(question).await?;
+        writer.write_all(command).await?;
 
-        let frame = match time::timeout(SILENCE, frames.next()).await {
+        let frame = match time::timeout(MAX_SILENCE, frames.next()).await {
             Ok(frame) => frame?,
             Err(_) => {
-                self.note_all(at, &Seen::Unreachable);
+                self.note_unreachable(at);
                 frames.next().await?
             }
         };
@@ -286,72 +294,88 @@ impl NodeObserver {
         Ok((at, reply::answer(&frame)))
     }
 
+    /// Records the reply to the poll that was sent at `at`.
     fn note_answer(&mut self, at: Duration, answer: Answer) -> io::Result<()> {
-        let unexpected = || io::Error::from(io::ErrorKind::InvalidData);
-        let Answer::Array(parts) = answer else { return Err(unexpected()) };
-        let Ok([Answer::Array(seen), Answer::Integer(is_known), Answer::Integer(is_quarantined)]) =
-            <[Answer; 3]>::try_from(parts)
+        let [Answer::Array(keys), Answer::Integer(has_marker), Answer::Integer(is_quarantined)] =
+            into_array(answer)?
         else {
-            return Err(unexpected());
+            return Err(unexpected_reply());
         };
+        self.note_poll(at);
 
-        if let Some(looks) =
-            self.looks.lock().unwrap_or_else(PoisonError::into_inner).get_mut(self.node)
-        {
-            looks.push(at);
-        }
-
-        let votes = self.guard == Guard::Off || (is_known == 1 && is_quarantined == 0);
-        for (key, seen) in seen.into_iter().enumerate() {
-            let Answer::Array(seen) = seen else { return Err(unexpected()) };
-            let seen = match <[Answer; 2]>::try_from(seen) {
+        let may_vote = self.guard == Guard::Off || (has_marker == 1 && is_quarantined == 0);
+        for (key, state) in keys.into_iter().enumerate() {
+            let seen = match into_array(state)? {
                 // The node grants no lock, regardless of its keys. A replica may still have the key
                 // of an earlier owner.
-                Ok([_, Answer::Integer(_)]) if !votes => Seen::Withheld,
-                Ok([Answer::Text(value), Answer::Integer(left_ms)]) => {
-                    let remaining = u64::try_from(left_ms).ok().map(Duration::from_millis);
+                [_, Answer::Integer(_)] if !may_vote => Seen::Withheld,
+                [Answer::Text(value), Answer::Integer(pttl)] => {
+                    // `PTTL` is negative for a key that never expires.
+                    let remaining = u64::try_from(pttl).ok().map(Duration::from_millis);
                     Seen::Value { value, remaining }
                 }
-                Ok([Answer::Nil, Answer::Integer(_)]) => Seen::Nobody,
-                Ok(_) | Err(_) => return Err(unexpected()),
+                [Answer::Nil, Answer::Integer(_)] => Seen::Nobody,
+                _ => return Err(unexpected_reply()),
             };
-            self.note(key, at, seen);
+            self.note_key(key, at, seen);
         }
         Ok(())
     }
 
-    fn note_all(&mut self, at: Duration, seen: &Seen) {
-        (0..self.keys).for_each(|key| self.note(key, at, seen.clone()));
+    fn note_poll(&self, at: Duration) {
+        let mut times_by_node = self.looks.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(times) = times_by_node.get_mut(self.node) {
+            times.push(at);
+        }
     }
 
-    fn note(&mut self, key: usize, at: Duration, seen: Seen) {
-        let Some(last) = self.last.get_mut(key) else { return };
-        let Some(asked) = self.asked.get_mut(key) else { return };
+    fn note_unreachable(&mut self, at: Duration) {
+        for key in 0..self.keys.len() {
+            self.note_key(key, at, Seen::Unreachable);
+        }
+    }
 
-        let since = std::mem::replace(asked, at);
+    /// Records a sighting, if the key has changed.
+    fn note_key(&mut self, key: usize, at: Duration, seen: Seen) {
+        let Some(watched) = self.keys.get_mut(key) else { return };
+
+        let since = std::mem::replace(&mut watched.last_polled_at, at);
         let until = self.origin.elapsed();
         let sighting = Sighting { node: self.node, key, at, until, since, seen };
-        if last.as_ref().is_some_and(|last| last.is_same_as(&sighting)) {
+        if watched.last_change.as_ref().is_some_and(|last| last.is_same_as(&sighting)) {
             return;
         }
 
-        *last = Some(sighting.clone());
+        watched.last_change = Some(sighting.clone());
         self.sightings.lock().unwrap_or_else(PoisonError::into_inner).push(sighting);
     }
 }
 
+/// Unpacks a reply that has to be an array of `N` elements.
+fn into_array<const N: usize>(answer: Answer) -> io::Result<[Answer; N]> {
+    let Answer::Array(elements) = answer else { return Err(unexpected_reply()) };
+    elements.try_into().map_err(|_| unexpected_reply())
+}
+
+fn unexpected_reply() -> io::Error {
+    io::ErrorKind::InvalidData.into()
+}
+
 /// Returns the command that authenticates with this node, if its URL has credentials.
-fn login(url: &str) -> Option<Vec<u8>> {
+fn auth_command(url: &str) -> Option<Vec<u8>> {
     let info = url.into_connection_info().ok()?;
     let settings = info.redis_settings();
     let password = settings.password()?;
     Some(redis::cmd("AUTH").arg(settings.username()).arg(password).get_packed_command())
 }
 
-fn question(databases: &[u32], keys: &[String]) -> Vec<u8> {
-    let mut question = redis::cmd("EVAL");
-    question.arg(LOOK).arg(keys.len() + 2).arg(MARKER).arg(QUARANTINE).arg(keys).arg(databases);
-    question.get_packed_command()
+fn poll_command(databases: &[u32], keys: &[String]) -> Vec<u8> {
+    let guard_keys = [MARKER, QUARANTINE];
+    let key_count = guard_keys.len() + keys.len();
+
+    let mut command = redis::cmd("EVAL");
+    command.arg(POLL_SCRIPT).arg(key_count).arg(guard_keys.as_slice()).arg(keys).arg(databases);
+    command.get_packed_command()
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The base times of a run.
+//! The base ttl and node timeout of a run, from which scenarios derive most other times.
 
 /// How long things take: servers in containers are slower to kill and to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,11 +10,19 @@ pub enum Pace {
 }
 
 impl Pace {
-    /// Returns the ttl and the node timeout of most scenarios.
-    pub(super) const fn times_ms(self) -> (u32, u32) {
+    /// Returns the ttl of most scenarios.
+    pub(super) const fn ttl_ms(self) -> u32 {
         match self {
-            Self::Quick => (500, 80),
-            Self::Containers => (1_600, 200),
+            Self::Quick => 500,
+            Self::Containers => 1_600,
+        }
+    }
+
+    /// Returns how long a node may take to answer in most scenarios.
+    pub(super) const fn node_timeout_ms(self) -> u32 {
+        match self {
+            Self::Quick => 80,
+            Self::Containers => 200,
         }
     }
 }

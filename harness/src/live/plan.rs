@@ -163,20 +163,22 @@ impl Plan {
     }
 
     /// Returns how long a key may stay: a slow clock keeps it for longer than its ttl.
-    pub(super) fn max_keep(&self) -> Duration {
+    pub(super) fn max_key_lifetime(&self) -> Duration {
         let is_node =
             |target: Target| (0..self.shape.nodes).any(|node| target.is_node(node.into()));
-        let slowest = f64::from(self.rates(is_node).min().unwrap_or(0).clamp(MIN_RATE_PPM, 0));
-        self.ttl().mul_f64(TRUE_SPEED_PPM / (TRUE_SPEED_PPM + slowest))
+        let slowest_ppm = self.clock_rates(is_node).min().unwrap_or(0).clamp(MIN_RATE_PPM, 0);
+
+        let speed_ppm = TRUE_SPEED_PPM + f64::from(slowest_ppm);
+        self.ttl().mul_f64(TRUE_SPEED_PPM / speed_ppm)
     }
 
     /// Returns how much faster than true time this client's clock runs, in parts per million.
     pub(super) fn client_rate(&self, client: usize) -> i32 {
-        self.rates(|target| target.is_client(client)).next().unwrap_or(0)
+        self.clock_rates(|target| target.is_client(client)).next().unwrap_or(0)
     }
 
     /// Returns the ppm of each `Rate` fault whose target satisfies `is_chosen`.
-    fn rates(&self, is_chosen: impl Fn(Target) -> bool) -> impl Iterator<Item = i32> {
+    fn clock_rates(&self, is_chosen: impl Fn(Target) -> bool) -> impl Iterator<Item = i32> {
         let chosen = self.faults.iter().filter(move |fault| is_chosen(fault.target));
         chosen.filter_map(|fault| {
             let FaultKind::Rate { ppm } = fault.kind else { return None };
@@ -184,28 +186,19 @@ impl Plan {
         })
     }
 
-    /// Returns the nodes on which a deleted key may reappear. They may come back with old data, or
-    /// run a delayed command whose reply the client never sees.
-    pub(super) fn restored(&self) -> Vec<usize> {
-        let is_restored = |node: &usize| {
-            self.faults.iter().any(|fault| match (fault.kind, fault.target) {
-                (FaultKind::HoldRequest { reset: true }, Target::Link(_, late)) => {
-                    usize::from(late) == *node
-                }
-                (kind, target) => {
-                    matches!(kind, FaultKind::Crash { .. } | FaultKind::Failover)
-                        && target.is_node(*node)
-                }
-            })
-        };
-        (0..self.shape.nodes.into()).filter(is_restored).collect()
+    /// Returns the nodes on which a deleted key may reappear.
+    pub(super) fn nodes_that_may_restore_keys(&self) -> Vec<usize> {
+        let nodes = 0..usize::from(self.shape.nodes);
+        nodes.filter(|node| self.faults.iter().any(|fault| fault.may_restore_key(*node))).collect()
     }
 }
 
 impl Shape {
     /// Whether a round trip with this one-way delay takes at most two thirds of the node timeout.
     pub(super) const fn allows_delay(self, by_us: u32) -> bool {
-        3 * by_us as u64 <= self.node_timeout_ms as u64 * 1_000
+        let node_timeout_us = self.node_timeout_ms as u64 * 1_000;
+        let max_one_way_us = node_timeout_us / 3;
+        by_us as u64 <= max_one_way_us
     }
 }
 
@@ -228,6 +221,19 @@ impl Fault {
         match self.for_ms {
             0 => format!("at {} ms, {self}", self.at_ms),
             for_ms => format!("at {} ms for {for_ms} ms, {self}", self.at_ms),
+        }
+    }
+
+    /// Whether this fault can bring back a key that a client has deleted from `node`.
+    fn may_restore_key(&self, node: usize) -> bool {
+        match (self.kind, self.target) {
+            // The node runs a delayed command, whose reply the client never sees.
+            (FaultKind::HoldRequest { reset: true }, Target::Link(_, linked_node)) => {
+                usize::from(linked_node) == node
+            }
+            // The node may come back with old data.
+            (FaultKind::Crash { .. } | FaultKind::Failover, target) => target.is_node(node),
+            _ => false,
         }
     }
 }

@@ -1,5 +1,9 @@
 //! The record of a run, for [`judge`](super::judge).
 //!
+//! A record says what the clients did (`Acquire`, and `Hold` if they got the lock), what the nodes
+//! stored meanwhile (`Kept`), and when the faults were active (`FaultRecord`). Runs on real servers
+//! and in the simulator produce the same kind of record, so one judge serves both.
+//!
 //! All times are since the run's origin, on one clock.
 
 use std::ops::Range;
@@ -63,9 +67,42 @@ impl Record {
     /// Returns when the client was killed, if it was.
     #[must_use]
     pub fn killed(&self, client: usize) -> Option<Duration> {
-        let is_its =
+        let is_crash =
             |event: &&Event| event.process == client_of(client) && event.what == What::Crashed;
-        self.events.iter().find(is_its).map(|event| Duration::from_nanos(event.time))
+        self.events.iter().find(is_crash).map(|event| Duration::from_nanos(event.time))
+    }
+
+    /// Returns the interval in which a healthy majority had to grant locks, if there is one.
+    pub(super) const fn progress_window(&self) -> Option<&Range<Duration>> {
+        self.goes_on.as_ref()
+    }
+
+    /// Drops the requirement that locks are granted during the faults.
+    pub(super) const fn waive_progress(&mut self) {
+        self.goes_on = None;
+    }
+
+    /// Returns the acquires that were granted, each with its hold.
+    pub(super) fn holds(&self) -> impl Iterator<Item = (&Acquire, &Hold)> {
+        self.acquires.iter().filter_map(|acquire| {
+            let End::Granted(hold) = &acquire.end else { return None };
+            Some((acquire, hold))
+        })
+    }
+
+    /// Returns the observed states of all keys on `node`.
+    pub(super) fn key_states(&self, node: usize) -> impl Iterator<Item = &Kept> + Clone {
+        self.kept.iter().filter(move |state| state.node == node)
+    }
+
+    /// Counts the nodes on which some observed state of a key satisfies `predicate`.
+    pub(super) fn count_nodes_with(&self, predicate: impl Fn(&Kept) -> bool) -> usize {
+        (0..self.nodes).filter(|node| self.key_states(*node).any(&predicate)).count()
+    }
+
+    /// Returns the intervals in which a fault paused `client`.
+    pub(super) fn pauses_of(&self, client: usize) -> impl Iterator<Item = &Range<Duration>> {
+        self.pauses.iter().filter(move |(paused, _)| *paused == client).map(|(_, pause)| pause)
     }
 }
 
@@ -83,6 +120,16 @@ pub struct Acquire {
     pub asked: Duration,
     /// The outcome.
     pub end: End,
+}
+
+impl Acquire {
+    /// Returns when the call ended, whatever its outcome.
+    pub(super) const fn ended_at(&self) -> Duration {
+        match &self.end {
+            End::Granted(hold) => hold.at,
+            End::Rejected { at, .. } | End::Hung(at) | End::Killed(at) => *at,
+        }
+    }
 }
 
 /// The outcome of an acquire.
@@ -137,6 +184,11 @@ impl Hold {
         let extended = self.extensions.iter().filter_map(|extension| extension.until);
         extended.fold(self.until, Duration::max)
     }
+
+    /// Returns when the lock expired or its release started, whichever came first.
+    pub(super) fn held_until(&self) -> Duration {
+        self.max_until().min(self.given_up.unwrap_or(Duration::MAX))
+    }
 }
 
 /// An extension of a lock.
@@ -153,6 +205,12 @@ pub struct Extension {
     pub knew: Option<Duration>,
 }
 
+impl Extension {
+    pub(super) const fn has_succeeded(&self) -> bool {
+        self.until.is_some()
+    }
+}
+
 /// A node's key for a resource, during an interval.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(not(all_promised), doc(hidden))]
@@ -165,6 +223,14 @@ pub struct Kept {
     pub during: Range<Duration>,
     /// Its content.
     pub content: Content,
+}
+
+impl Kept {
+    /// Whether this acquire has set the key, as opposed to another client or an earlier acquire.
+    pub(super) const fn is_key_of(&self, owner: &Acquire) -> bool {
+        let Content::Key { client, acquire, .. } = self.content else { return false };
+        client == owner.client && acquire == owner.number
+    }
 }
 
 /// The content of a node's key for a resource.

@@ -5,7 +5,12 @@
 //! Scenario ──▶ Plan ────┤            ├──▶ Record ──judge──▶ Run
 //!                       └─ simulate ─┘
 //! ```
+//!
+//! A *scenario* names a fault, and draws a *plan* with exact times from a seed. The *record* holds
+//! what clients and nodes did under that plan. The client under test is a child process, called an
+//! *adapter*.
 
+mod context;
 pub(super) mod nodes;
 mod pulse;
 pub(super) mod renewal;
@@ -19,9 +24,10 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
+use self::context::Context;
 pub(super) use self::stage::MAX_START;
-use self::stage::{MAX_SLOW_START, Stage};
-use self::verdict::Context;
+use self::stage::{MAX_SLOW_START, Recording, Stage};
+use self::verdict::FinishedRun;
 use super::adapter::{
     Ability, Adapter, AdapterCommand, AdapterError, Hello, Init, Limits, Options,
 };
@@ -35,7 +41,7 @@ use crate::report::Case;
 use crate::system::System;
 
 /// The polling interval of a run.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The longest stall that cannot explain a bug that has lasted for seconds.
 const MAX_SHORT_STALL: Duration = Duration::from_secs(1);
 
@@ -112,26 +118,28 @@ pub fn introduce(
     command: &AdapterCommand,
 ) -> Result<(Hello, Limits), RunError> {
     let nodes = backend.start_with_true_clocks(nodes.into())?;
+
+    // The client acquires no lock, so any plausible settings will do.
     let options = Options {
         max_ttl: Duration::from_secs(1),
         restart_guard: true,
         node_timeout: Some(Duration::from_millis(160)),
     };
-    let init =
-        Init { nodes: nodes.iter().map(|it| it.url()).collect(), client: "c0".into(), options };
+    let urls = nodes.iter().map(|node| node.url()).collect();
+    let init = Init { nodes: urls, client: "c0".into(), options };
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (adapter, hello) = runtime.block_on(start_patiently(command, &init, MAX_START))?;
     Ok((hello, adapter.limits))
 }
 
-/// Starts a client. If that takes longer than `first`, tries once more with `MAX_SLOW_START`.
+/// Starts a client. After `first_timeout`, tries once more with `MAX_SLOW_START`.
 async fn start_patiently(
     command: &AdapterCommand,
     init: &Init,
-    first: Duration,
+    first_timeout: Duration,
 ) -> Result<(Adapter, Hello), AdapterError> {
-    match Adapter::start(command, init, first).await {
+    match Adapter::start(command, init, first_timeout).await {
         Err(error @ AdapterError::Hung { .. }) => {
             show_progress(&format!(
                 "the client starts again with more time: {error}. Does it flush each line?"
@@ -161,27 +169,42 @@ pub fn run_at(setup: &Setup, plan: &Plan, scale: Scale) -> Result<(Run, Duration
     let scenario = &scenario_of(plan)?;
     let origin = Instant::now();
     let max_run = scale.of(MAX_RUN);
-    let stage = Stage::new(setup, scenario, &scale.plan(plan), scale, origin)?;
+    let scaled_plan = &scale.plan(plan);
+    let stage = Stage::new(setup, scenario, scaled_plan, scale, origin)?;
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let played = runtime.block_on(async { timeout(max_run, stage.play()).await });
     // Tasks that are still blocked will finish, so there is no need to wait for them.
     runtime.shutdown_background();
 
-    let too_long = |_| {
-        let text = format!("the run did not end within {max_run:?}");
-        std::io::Error::new(std::io::ErrorKind::TimedOut, text)
+    let Ok(recording) = played else {
+        let message = format!("the run did not end within {max_run:?}");
+        return Err(std::io::Error::new(std::io::ErrorKind::TimedOut, message).into());
     };
-    let (record, hello, context) = played.map_err(too_long)??;
-    let lag = context.lag();
-    let lasting = context.rules.lasting;
-    let run = verdict::of(scenario, (plan, scale), &record, hello, context, origin.elapsed());
+    let Recording { record, hello, context } = recording?;
 
-    let have_all_lasted = lasting > 0 && lasting == run.violations.len();
-    if have_all_lasted && lag <= MAX_SHORT_STALL {
-        return Ok((run, Duration::ZERO));
-    }
-    Ok((run, lag))
+    let finished = FinishedRun {
+        scenario,
+        original_plan: plan,
+        plan: scaled_plan,
+        scale,
+        record: &record,
+        context: &context,
+        hello,
+        elapsed: origin.elapsed(),
+    };
+    let run = finished.into_verdict();
+    let stall = relevant_stall(&run, &context);
+    Ok((run, stall))
+}
+
+/// Returns the longest stall, or zero if it was short and each violation has lasted for seconds.
+fn relevant_stall(run: &Run, context: &Context) -> Duration {
+    let stall = context.longest_stall();
+    let lasting_bugs = context.adapter_bugs.lasting;
+    let are_all_lasting = lasting_bugs > 0 && lasting_bugs == run.violations.len();
+
+    if are_all_lasting && stall <= MAX_SHORT_STALL { Duration::ZERO } else { stall }
 }
 
 /// Carries `plan` out in the simulator, with a lock that claims these abilities, and judges it as
@@ -204,22 +227,35 @@ pub fn simulate_at(
 ) -> Result<Run, RunError> {
     let scenario = &scenario_of(plan)?;
     let origin = Instant::now();
-    let record = simulation::play(system, abilities, scenario, &scale.plan(plan), scale)
+    let scaled_plan = &scale.plan(plan);
+    let record = simulation::play(system, abilities, scenario, scaled_plan, scale)
         .map_err(|error| RunError::Plan(error.to_string()))?;
 
     let hello =
         Hello { name: "simulated".into(), abilities: abilities.into(), key: "{resource}".into() };
-    Ok(verdict::of(scenario, (plan, scale), &record, hello, Context::default(), origin.elapsed()))
+    let finished = FinishedRun {
+        scenario,
+        original_plan: plan,
+        plan: scaled_plan,
+        scale,
+        record: &record,
+        context: &Context::default(),
+        hello,
+        elapsed: origin.elapsed(),
+    };
+    Ok(finished.into_verdict())
 }
 
+/// Returns the scenario that `plan` names, with only the guarantees that its faults allow.
 fn scenario_of(plan: &Plan) -> Result<Scenario, RunError> {
     let named = if plan.scenario == RANDOM.name { &RANDOM } else { scenario(&plan.scenario)? };
     Ok(named.under(plan))
 }
 
+/// Looks up a scenario. The error lists the valid names.
 pub(super) fn scenario(name: &str) -> Result<&'static Scenario, RunError> {
     Scenario::named(name).ok_or_else(|| {
-        let names: Vec<&str> = SCENARIOS.iter().map(|it| it.name).collect();
+        let names: Vec<&str> = SCENARIOS.iter().map(|scenario| scenario.name).collect();
         RunError::Plan(format!("there is no scenario {name:?}; choose from {}", names.join(", ")))
     })
 }

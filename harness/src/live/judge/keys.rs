@@ -1,164 +1,199 @@
-//! Keys that are left behind.
+//! The judge's rules for keys that stay on a node for too long, and block the lock for no holder.
+//!
+//! The harness polls the nodes during a run, and records each state of a key as a `Kept`. A lock's
+//! key must never outlive its ttl, and a client should delete it after a release or a failed
+//! acquire. A *reservation*, which keeps a released lock for the next waiter, only has to expire.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use redlatch_node::RESERVATION_MS;
 
-use super::{CLEAN_UP, Finding, Problem, Scaled, ms, standstill};
+use super::{CLEAN_UP, Finding, Problem, Scaled, ms};
 use crate::check::Invariant;
 use crate::live::record::{Acquire, Content, End, Kept};
 
 /// How long a key may be seen beyond its ttl, to allow for clock error and the observer's delay.
-const BEYOND: Duration = Duration::from_millis(150);
-/// How long Redlatch reserves a key for a waiter (R18).
-const RESERVATION: Duration = Duration::from_millis(RESERVATION_MS);
+const EXPIRY_TOLERANCE: Duration = Duration::from_millis(150);
+/// How long Redlatch reserves a key for a waiter.
+const RESERVATION_TTL: Duration = Duration::from_millis(RESERVATION_MS);
 
-/// I9: finds keys that should be gone. Reports each problem once per client.
+/// Finds keys that should be gone. Reports each problem once per client.
 pub(super) fn judge(record: &Scaled<'_>, findings: &mut Vec<Finding>) {
     // Until the last fault ended, a release may have failed to reach its node.
-    let disturbed = record.faults.iter().filter_map(|fault| fault.ended).max().unwrap_or_default();
-    let mut reported = Vec::new();
-    // The current content of each key, by node and resource. Commands of other clients split one
-    // content into several intervals, which are merged here.
-    let mut latest: HashMap<(usize, usize), Kept> = HashMap::new();
+    let healed_at = record.faults.iter().filter_map(|fault| fault.ended).max().unwrap_or_default();
+    let mut current_states = HashMap::new();
+    let mut reported = HashSet::new();
 
-    for piece in &record.kept {
-        let kept = latest.entry((piece.node, piece.resource)).or_insert_with(|| piece.clone());
-        if kept.content != piece.content || may_be_new_reservation(record, kept, piece) {
-            kept.clone_from(piece);
+    for next in &record.kept {
+        // Commands of other clients split one state of a key into several intervals. Merge them.
+        let key = current_states.entry((next.node, next.resource)).or_insert_with(|| next.clone());
+        if key.content == next.content && !may_be_new_reservation(record, key, next) {
+            key.during.end = next.during.end;
+        } else {
+            key.clone_from(next);
         }
-        kept.during.end = piece.during.end;
 
-        let finding = match kept.content {
-            Content::Free | Content::Withheld | Content::Foreign => continue,
-            Content::Key { client, acquire, last } => {
-                let mut acquires = record.acquires.iter();
-                let acquire = acquires.find(|it| it.client == client && it.number == acquire);
-                acquire.and_then(|acquire| judge_key(record, kept, disturbed.max(last), acquire))
-            }
-            Content::Reserved { client } => judge_reservation(record, kept, disturbed, client),
+        let finding = match key.content {
+            Content::Free | Content::Withheld | Content::Foreign => None,
+            Content::Key { last, .. } => judge_lock_key(record, key, healed_at, last),
+            Content::Reserved { client } => judge_reservation(record, key, healed_at, client),
         };
-
         if let Some(finding) = finding
-            && !reported.contains(&(finding.problem, finding.client))
+            && reported.insert((finding.problem, finding.client))
         {
-            reported.push((finding.problem, finding.client));
             findings.push(finding);
         }
     }
 }
 
-/// Reservations for one client look alike, so after a long gap `piece` may be another one. While
-/// the client waits, any gap may hide an attempt, which ends with a new reservation.
-fn may_be_new_reservation(record: &Scaled<'_>, kept: &Kept, piece: &Kept) -> bool {
-    if !matches!(piece.content, Content::Reserved { .. }) {
-        return false;
+/// Whether two observations with the same content may be different reservations for one client.
+fn may_be_new_reservation(record: &Scaled<'_>, previous: &Kept, next: &Kept) -> bool {
+    let Content::Reserved { client } = next.content else { return false };
+
+    let gap = previous.during.end..next.during.start;
+    let is_long_gap = gap.end > gap.start + record.report_delay();
+    if is_long_gap {
+        return true;
     }
 
-    let is_waiting = |acquire: &Acquire| {
-        let is_for_it = kept.content == Content::Reserved { client: acquire.client }
-            && kept.resource == acquire.resource;
-        is_for_it && (acquire.asked..end_of(record, acquire).0).contains(&kept.during.end)
-    };
-    let is_long_gap = piece.during.start > kept.during.end + record.pipe();
-    is_long_gap || record.acquires.iter().any(is_waiting)
+    // While the client waits, even a short gap may hide an attempt, and so a new reservation.
+    record
+        .acquires
+        .iter()
+        .filter(|acquire| acquire.client == client && acquire.resource == previous.resource)
+        .any(|acquire| (acquire.asked..ending(record, acquire).at).contains(&gap.start))
 }
 
-fn judge_key(
+/// Checks that the key of a lock expired in time, and that its client deleted it if it could.
+/// `last_command` is when the node last ran a command with the key's token.
+fn judge_lock_key(
     record: &Scaled<'_>,
-    kept: &Kept,
-    disturbed: Duration,
-    acquire: &Acquire,
+    key: &Kept,
+    healed_at: Duration,
+    last_command: Duration,
 ) -> Option<Finding> {
-    let (over, could_remove) = end_of(record, acquire);
+    let acquire = record.acquires.iter().find(|acquire| key.is_key_of(acquire))?;
     let Acquire { client, resource, number, .. } = *acquire;
-    let undisturbed = over.max(disturbed);
+    let ending = ending(record, acquire);
 
-    let late = if let Content::Key { last, .. } = kept.content
-        && last.min(kept.during.start) > over + record.scale.of(CLEAN_UP)
-    {
-        format!(
-            ". The key appeared only at {}: a command of that acquire was late",
-            ms(kept.during.start)
-        )
+    let unused_since = ending.at.max(healed_at).max(last_command);
+    let expiry_due = unused_since + record.max_keep + record.scale.of(EXPIRY_TOLERANCE);
+    let cleanup_due = cleanup_deadline(record, client, key.during.start.max(unused_since));
+    let has_missed_cleanup = key.during.end > cleanup_due + record.report_delay();
+
+    let (problem, at) = if key.during.end > expiry_due {
+        (Problem::KeyBeyondTtl, expiry_due.max(key.during.start))
+    } else if has_missed_cleanup && must_clean_up(record, key, ending) {
+        (Problem::KeyLeft, cleanup_due)
     } else {
-        String::new()
-    };
-    let found = |problem, at, than: &str| {
-        let story = format!(
-            "n{} still stored the key of r{resource} from c{client}'s acquire {number} at {}, which had ended at {}{than}{late}",
-            kept.node,
-            ms(at),
-            ms(over)
-        );
-        Some(Finding { invariant: Invariant::NoGhost, problem, at, client: Some(client), story })
+        return None;
     };
 
-    let beyond = undisturbed + record.max_keep + record.scale.of(BEYOND);
-    if kept.during.end > beyond {
-        return found(
-            Problem::KeyBeyondTtl,
-            beyond.max(kept.during.start),
-            ", more than a ttl before",
-        );
+    let mut story = format!(
+        "n{} still stored the key of r{resource} from c{client}'s acquire {number} at {}, which \
+         had ended at {}",
+        key.node,
+        ms(at),
+        ms(ending.at)
+    );
+    if problem == Problem::KeyBeyondTtl {
+        story += ", more than a ttl before";
     }
 
-    let seen = kept.during.start.max(undisturbed);
-    let due = seen + record.scale.of(CLEAN_UP);
-    let cleaned = due + standstill(record, client, seen, due);
+    let set_at = last_command.min(key.during.start);
+    if set_at > ending.at + record.scale.of(CLEAN_UP) {
+        let seen_at = ms(key.during.start);
+        story +=
+            &format!(". The key appeared only at {seen_at}: a command of that acquire was late");
+    }
 
-    let is_restored = record.restored.contains(&kept.node);
+    Some(Finding { invariant: Invariant::NoGhost, problem, at, client: Some(client), story })
+}
+
+/// Returns by when `client` has to delete a key, if it can do so from `start` on.
+fn cleanup_deadline(record: &Scaled<'_>, client: usize, start: Duration) -> Duration {
+    let deadline = start + record.scale.of(CLEAN_UP);
+    deadline + record.suspended_time(client, start..deadline)
+}
+
+/// Whether the client is responsible for deleting `key`.
+fn must_clean_up(record: &Scaled<'_>, key: &Kept, ending: Ending) -> bool {
+    let may_have_reappeared = record.restored.contains(&key.node);
     // A client need not clean up after a command that arrives more than a ttl late.
-    let is_forgotten = kept.during.start > over + record.ttl;
-    let had_to_remove = could_remove && !is_forgotten && !is_restored;
-    if had_to_remove && kept.during.end > cleaned + record.pipe() {
-        return found(Problem::KeyLeft, cleaned, "");
-    }
-    None
+    let was_set_too_late = key.during.start > ending.at + record.ttl;
+
+    ending.could_clean_up && !may_have_reappeared && !was_set_too_late
 }
 
-/// Returns when `acquire` and its hold ended, and whether the client could have removed its keys.
-fn end_of(record: &Scaled<'_>, acquire: &Acquire) -> (Duration, bool) {
-    let (at, is_reported, could_remove) = match &acquire.end {
-        End::Rejected { at, .. } => (*at, true, true),
-        End::Hung(at) | End::Killed(at) => (*at, false, false),
-        End::Granted(hold) => match (hold.released, hold.hung) {
-            (Some((at, worked)), _) => (at, true, worked && hold.lost.is_none_or(|lost| lost > at)),
-            (None, Some((_, at))) => (at.max(hold.max_until()), false, false),
-            (None, None) => (hold.max_until(), false, false),
-        },
-    };
+/// The end of an acquire, including its hold if it was granted.
+#[derive(Clone, Copy)]
+struct Ending {
+    at: Duration,
+    /// Whether the client was in a position to delete its keys.
+    could_clean_up: bool,
+}
 
-    match record.killed(acquire.client) {
-        Some(killed) if !is_reported || at >= killed => (killed, false),
-        Some(_) | None => (at, could_remove),
+fn ending(record: &Scaled<'_>, acquire: &Acquire) -> Ending {
+    let killed_at = record.killed(acquire.client);
+    if let Some(ending) = reported_ending(acquire)
+        && killed_at.is_none_or(|killed_at| ending.at < killed_at)
+    {
+        return ending;
+    }
+
+    Ending { at: killed_at.unwrap_or(abandoned_at(acquire)), could_clean_up: false }
+}
+
+/// Returns the ending that the client reported: a failed acquire, or the result of a release.
+fn reported_ending(acquire: &Acquire) -> Option<Ending> {
+    match &acquire.end {
+        End::Rejected { at, .. } => Some(Ending { at: *at, could_clean_up: true }),
+        End::Granted(hold) => {
+            let (at, is_confirmed) = hold.released?;
+            let was_lost = hold.lost.is_some_and(|lost_at| lost_at <= at);
+            Some(Ending { at, could_clean_up: is_confirmed && !was_lost })
+        }
+        End::Hung(_) | End::Killed(_) => None,
     }
 }
 
-/// Checks a key that is reserved for a waiter. It is not a lock, and expires without a release.
+/// Returns when an acquire was over whose client never reported an ending.
+fn abandoned_at(acquire: &Acquire) -> Duration {
+    let End::Granted(hold) = &acquire.end else { return acquire.ended_at() };
+    match hold.hung {
+        Some((_operation, deadline)) => deadline.max(hold.max_until()),
+        None => hold.max_until(),
+    }
+}
+
+/// Checks that a reservation for `client` expired in time.
 fn judge_reservation(
     record: &Scaled<'_>,
-    kept: &Kept,
-    disturbed: Duration,
+    key: &Kept,
+    healed_at: Duration,
     client: usize,
 ) -> Option<Finding> {
     // A slow node clock prolongs a reservation by the same factor as a lock.
-    let slower = record.max_keep.as_secs_f64() / record.ttl.as_secs_f64().max(f64::EPSILON);
-    let since = kept.during.start.max(disturbed);
-    let beyond = since + RESERVATION.mul_f64(slower.max(1.0)) + record.scale.of(BEYOND);
+    let slowdown = record.max_keep.as_secs_f64() / record.ttl.as_secs_f64().max(f64::EPSILON);
+    let lifetime = RESERVATION_TTL.mul_f64(slowdown.max(1.0));
 
-    (kept.during.end > beyond).then(|| Finding {
+    let expiry_due = key.during.start.max(healed_at) + lifetime + record.scale.of(EXPIRY_TOLERANCE);
+    if key.during.end <= expiry_due {
+        return None;
+    }
+
+    Some(Finding {
         invariant: Invariant::NoGhost,
         problem: Problem::KeyBeyondTtl,
-        at: beyond,
+        at: expiry_due,
         client: Some(client),
         story: format!(
             "n{} reserved r{} for c{client}, which was waiting, and still did at {}, since {}",
-            kept.node,
-            kept.resource,
-            ms(beyond),
-            ms(kept.during.start)
+            key.node,
+            key.resource,
+            ms(expiry_due),
+            ms(key.during.start)
         ),
     })
 }

@@ -1,10 +1,14 @@
 //! Translates a plan for the simulator, whose faults have fixed times.
+//!
+//! On real servers, a fault can wait for a *cue*: client 0 is about to acquire, or has just got its
+//! lock. The simulator has no cues, but it is deterministic. So a trial run finds out when client 0
+//! takes these steps, and the faults are then scheduled for those times.
 
 use std::time::Duration;
 
 use super::{Cue, Fault, First, MAX_RUN, Plan, Work};
 use crate::check::{Invariants, Nodes};
-use crate::history::{Answered, Process, What};
+use crate::history::{Answered, Event, Process, What};
 use crate::live::adapter::Ability;
 use crate::plan::{self as sim, Direction, FaultKind, PlanError, Profile, Target};
 use crate::sim::World;
@@ -31,43 +35,54 @@ impl Plan {
         system: &impl System,
         abilities: &[Ability],
     ) -> Result<sim::Plan, PlanError> {
-        let ends = self.faults.iter().map(|fault| micros(fault.at_ms) + micros(fault.for_ms));
-        let Work { before_ms, during_ms, after_ms, .. } = self.work;
-        // At the horizon all holders release, so a lock that a fault has met must be over by then.
-        let lasts_us =
-            ends.fold(micros(during_ms), u64::max) + micros(self.shape.ttl_ms.max(after_ms));
-        if Duration::from_micros(micros(before_ms) + lasts_us) > MAX_RUN {
+        let earliest_start_us = micros(self.work.before_ms);
+        let length_us = self.length_after_cue_us();
+        if Duration::from_micros(earliest_start_us + length_us) > MAX_RUN {
             return Err(PlanError::new(format!("the plan takes longer than {MAX_RUN:?}")));
         }
 
         let mut plan = self.without_faults(abilities);
-        let calm_us = micros(before_ms);
-        // A simulated client holds a lock for long only by chance, so search for a time when client
-        // 0 does.
-        let is_cued = self.work.first == First::Slow
-            || self.faults.iter().any(|fault| fault.when != Cue::Start);
-        let (start_us, held_us) = if is_cued {
-            // The faults affect how clients wait, so the search includes them, at its very end.
-            let end_us = micros(MAX_SEARCH_MS) - lasts_us;
-            plan.faults = self.faults.iter().map(|fault| fault.simulated(end_us)).collect();
-            find_cues(system, &with_strictest_profile(plan.clone())?, calm_us)?
+        let cues = if self.needs_long_hold() {
+            // The faults affect how clients wait, so the trial run includes them, at its very end.
+            let end_of_search = CueTimes::all_at(micros(MAX_SEARCH_MS) - length_us);
+            plan.faults = self.faults_at(end_of_search);
+            find_cues(system, &with_strictest_profile(plan.clone())?, earliest_start_us)?
         } else {
-            (calm_us, calm_us)
+            CueTimes::all_at(earliest_start_us)
         };
 
-        let cue_us = |fault: &Fault| if fault.when == Cue::Granted { held_us } else { start_us };
-        plan.faults = self.faults.iter().map(|fault| fault.simulated(cue_us(fault))).collect();
-
-        let horizon_ms = (held_us + lasts_us) / 1_000;
-        plan.shape.horizon_ms = horizon_ms.try_into().unwrap_or(u32::MAX);
+        plan.faults = self.faults_at(cues);
+        plan.shape.horizon_ms = whole_millis(cues.granted_us + length_us);
         // The nodes last write to disk before client 0 starts its acquire.
-        plan.shape.sync_ms = (start_us / 1_000).try_into().unwrap_or(u32::MAX);
+        plan.shape.sync_ms = whole_millis(cues.acquire_us);
         with_strictest_profile(plan)
     }
 
+    /// Returns for how long the run continues after the faults have been triggered.
+    fn length_after_cue_us(&self) -> u64 {
+        let Work { during_ms, after_ms, .. } = self.work;
+        let fault_ends = self.faults.iter().map(|fault| micros(fault.at_ms) + micros(fault.for_ms));
+        let fault_phase_us = fault_ends.fold(micros(during_ms), u64::max);
+
+        // At the end all holders release, so a lock that a fault has hit must have expired by then.
+        fault_phase_us + micros(self.shape.ttl_ms.max(after_ms))
+    }
+
+    /// Whether the faults need client 0 to hold a lock for long, which it does only by chance.
+    fn needs_long_hold(&self) -> bool {
+        self.work.first == First::Slow || self.faults.iter().any(|fault| fault.when != Cue::Start)
+    }
+
+    fn faults_at(&self, cues: CueTimes) -> Vec<sim::Fault> {
+        self.faults.iter().map(|fault| fault.simulated(cues.time_us(fault.when))).collect()
+    }
+
+    /// Translates the sizes, the timeouts and the workload.
     fn without_faults(&self, abilities: &[Ability]) -> sim::Plan {
         let super::Shape { nodes, clients, ttl_ms, wait_ms, node_timeout_ms, .. } = self.shape;
         let can = |ability| abilities.contains(&ability);
+        let (_, max_hold_ms) = self.work.hold_ms;
+        let (_, max_rest_ms) = self.work.rest_ms;
         let calm = sim::Shape::calm();
 
         let shape = sim::Shape {
@@ -88,8 +103,8 @@ impl Plan {
             restart_guard_ms: can(Ability::Guard).then_some(ttl_ms),
             // Cues need a lock that is free at times, and at times held to its end.
             work: sim::Work {
-                think_ms: self.work.rest_ms.1.max(self.work.hold_ms.1),
-                hold_ms: self.work.hold_ms.1,
+                think_ms: max_rest_ms.max(max_hold_ms),
+                hold_ms: max_hold_ms,
                 extend_permille: if can(Ability::Extend) { self.work.extend_permille } else { 0 },
                 access_permille: 1_000,
                 lapse_permille: self.work.lapse_permille.max(MIN_LAPSE_PERMILLE),
@@ -102,7 +117,7 @@ impl Plan {
     }
 }
 
-/// Gives a plan the strictest profile that allows its faults.
+/// Gives a plan the strictest profile, or set of assumptions, that allows its faults.
 fn with_strictest_profile(mut plan: sim::Plan) -> Result<sim::Plan, PlanError> {
     for profile in Profile::ALL {
         plan.profile = profile;
@@ -113,48 +128,98 @@ fn with_strictest_profile(mut plan: sim::Plan) -> Result<sim::Plan, PlanError> {
     plan.checked().map(|()| plan)
 }
 
-/// Finds a lock that client 0 gets from all nodes and holds until it expires.
+/// The simulated times that stand in for the cues.
+#[derive(Clone, Copy)]
+struct CueTimes {
+    /// Just before client 0 starts its acquire.
+    acquire_us: u64,
+    /// When client 0 has the lock, and has read the resource.
+    granted_us: u64,
+}
+
+impl CueTimes {
+    const fn all_at(time_us: u64) -> Self {
+        Self { acquire_us: time_us, granted_us: time_us }
+    }
+
+    const fn time_us(self, cue: Cue) -> u64 {
+        match cue {
+            Cue::Start | Cue::Asking => self.acquire_us,
+            Cue::Granted => self.granted_us,
+        }
+    }
+}
+
+/// Runs `trial` until client 0 has got a lock from all nodes, and has held it until it expired.
 ///
-/// Returns the times just before its acquire and when it reads the resource, in microseconds.
-/// Moving the faults to those times does not change the run before them.
-fn find_cues(
-    system: &impl System,
-    calm: &sim::Plan,
-    from_us: u64,
-) -> Result<(u64, u64), PlanError> {
-    let mut world = World::new(system, calm, Invariants::NONE)?;
-    let mut seen = 0;
-    let mut asked = None;
-    let mut read = None;
-    let mut free_since_us = None;
+/// Moving the faults to the times of that lock does not change the run before them.
+fn find_cues(system: &impl System, trial: &sim::Plan, from_us: u64) -> Result<CueTimes, PlanError> {
+    let mut world = World::new(system, trial, Invariants::NONE)?;
+    let mut search = CueSearch { from_us, ..CueSearch::default() };
+    let mut events_seen = 0;
 
     while world.step() {
-        let is_free = |node: u8| world.nodes().owner(node.into(), 0, world.now()).is_none();
-        let is_free_everywhere = (0..calm.shape.nodes).all(is_free);
-        free_since_us = is_free_everywhere.then(|| free_since_us.unwrap_or(world.now() / 1_000));
+        let now_ns = world.now();
+        let mut nodes = 0..usize::from(trial.shape.nodes);
+        let is_lock_free = nodes.all(|node| world.nodes().owner(node, 0, now_ns).is_none());
+        if is_lock_free {
+            search.free_since_us.get_or_insert(now_ns / 1_000);
+        } else {
+            search.free_since_us = None;
+        }
 
-        for event in &world.history().events()[seen..] {
-            let now_us = event.time / 1_000;
-            match (event.process, event.what, asked.zip(read)) {
-                (Process::Client(0), What::Acquire { .. }, _) if now_us > from_us => {
-                    let was_free = free_since_us.is_some_and(|us| us + MIN_FREE_US < now_us);
-                    asked = was_free.then_some(now_us - 1);
-                    read = None;
-                }
-                (Process::Client(0), What::Answer { answered: Answered::Rejected, .. }, _) => {
-                    asked = None
-                }
-                (_, What::Read { client: 0, .. }, _) => {
-                    read = asked.map(|us| now_us.max(us + ACQUIRE_US))
-                }
-                (Process::Client(0), What::Lost { .. }, Some(cues)) => return Ok(cues),
-                _ => {}
+        let events = world.history().events();
+        for event in &events[events_seen..] {
+            if let Some(cues) = search.handle(event) {
+                return Ok(cues);
             }
         }
-        seen = world.history().events().len();
+        events_seen = events.len();
     }
 
     Err(PlanError::new("client 0 never held a lock to its end, which the faults wait for"))
+}
+
+/// Follows the acquires of client 0 through a trial run.
+#[derive(Default)]
+struct CueSearch {
+    /// Acquires up to this time are ignored.
+    from_us: u64,
+    /// Since when no node has had a key for client 0's resource.
+    free_since_us: Option<u64>,
+    /// Just before the current acquire. `None` if that acquire is unsuitable.
+    acquire_us: Option<u64>,
+    /// When the current acquire had its lock. `None` until then.
+    granted_us: Option<u64>,
+}
+
+impl CueSearch {
+    /// Returns the cues if this event is the expiry of a suitable lock.
+    fn handle(&mut self, event: &Event) -> Option<CueTimes> {
+        let now_us = event.time / 1_000;
+
+        match (event.process, event.what) {
+            (Process::Client(0), What::Acquire { .. }) if now_us > self.from_us => {
+                let was_free = self.free_since_us.is_some_and(|since| since + MIN_FREE_US < now_us);
+                self.acquire_us = if was_free { Some(now_us - 1) } else { None };
+                self.granted_us = None;
+            }
+            // The client does not get all nodes.
+            (Process::Client(0), What::Answer { answered: Answered::Rejected, .. }) => {
+                self.acquire_us = None;
+            }
+            (_, What::Read { client: 0, .. }) => {
+                self.granted_us = self.acquire_us.map(|start| now_us.max(start + ACQUIRE_US));
+            }
+            (Process::Client(0), What::Lost { .. }) => {
+                let acquire_us = self.acquire_us?;
+                let granted_us = self.granted_us?;
+                return Some(CueTimes { acquire_us, granted_us });
+            }
+            _ => {}
+        }
+        None
+    }
 }
 
 impl Fault {
@@ -166,6 +231,7 @@ impl Fault {
         let cut = |direction| (FaultKind::Cut { direction }, lasts_us);
 
         let (kind, for_us) = match (self.kind, self.target) {
+            // Only the messages of one acquire are delayed, by the duration of the original fault.
             (FaultKind::HoldRequest { reset: false }, _) => (FaultKind::Slow { by_us }, ACQUIRE_US),
             (FaultKind::HoldRequest { reset: true }, _) => {
                 (FaultKind::Reorder { by_us }, ACQUIRE_US)
@@ -182,6 +248,10 @@ impl Fault {
 
         sim::Fault { at_us: cue_us + micros(self.at_ms), for_us, target: self.target, kind }
     }
+}
+
+fn whole_millis(micros: u64) -> u32 {
+    (micros / 1_000).try_into().unwrap_or(u32::MAX)
 }
 
 fn micros(millis: u32) -> u64 {

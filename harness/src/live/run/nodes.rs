@@ -1,16 +1,16 @@
-//! Starts the nodes that a plan needs.
+//! Starts the Redis nodes for a run, with the clocks, persistence and replica that its faults need.
 
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{LOOK_EVERY, RunError};
+use super::{POLL_INTERVAL, RunError};
 use crate::live::node::{Ability, Backend, Fsync, Node, NodeError};
 use crate::live::plan::Plan;
 use crate::plan::{FaultKind, Keep};
 
 /// How long a replica may take for its initial sync.
-const MAX_FOLLOW: Duration = Duration::from_secs(5);
+const MAX_INITIAL_SYNC: Duration = Duration::from_secs(5);
 
 /// Starts and configures the nodes for a plan. For a failover, appends a replica of the first node.
 pub(in crate::live) fn start(
@@ -19,15 +19,13 @@ pub(in crate::live) fn start(
 ) -> Result<Vec<Arc<dyn Node>>, RunError> {
     let is_failover = plan.has(FaultKind::Failover);
     let count = usize::from(plan.shape.nodes) + usize::from(is_failover);
-    let has_drift = plan.faults.iter().any(|it| matches!(it.kind, FaultKind::Rate { .. }));
-    let nodes = match has_drift {
-        true => backend.start(count)?,
-        false => backend.start_with_true_clocks(count)?,
-    };
+    let has_drift = plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Rate { .. }));
+    let nodes =
+        if has_drift { backend.start(count)? } else { backend.start_with_true_clocks(count)? };
 
     keep_on_disk(&nodes, plan)?;
     if is_failover && let [first, .., replica] = nodes.as_slice() {
-        follow(&**replica, &**first)?;
+        start_replication(&**replica, &**first)?;
     }
     Ok(nodes)
 }
@@ -47,7 +45,10 @@ pub(in crate::live) fn keep_on_disk(nodes: &[Arc<dyn Node>], plan: &Plan) -> Res
 }
 
 /// Makes `replica` replicate `node`, and waits until the replication link is up.
-fn follow(replica: &(dyn Node + 'static), node: &(dyn Node + 'static)) -> Result<(), RunError> {
+fn start_replication(
+    replica: &(dyn Node + 'static),
+    node: &(dyn Node + 'static),
+) -> Result<(), RunError> {
     // By default, Redis waits 5 s for more replicas before it starts the sync.
     node.command(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"])?;
 
@@ -56,13 +57,13 @@ fn follow(replica: &(dyn Node + 'static), node: &(dyn Node + 'static)) -> Result
     let port = address.port().to_string();
     replica.command(&["REPLICAOF", &host, &port])?;
 
-    let deadline = Instant::now() + MAX_FOLLOW;
+    let deadline = Instant::now() + MAX_INITIAL_SYNC;
     while Instant::now() < deadline {
         let info: String = replica.query(&["INFO", "replication"])?;
         if info.contains("master_link_status:up") {
             return Ok(());
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
     Err(RunError::Plan(format!("{} did not follow {}", replica.name(), node.name())))
 }

@@ -1,4 +1,7 @@
 //! Notices when the machine is too busy to run a thread.
+//!
+//! Such an interval is a *stall*. The judge does not blame a client for a delay that a stall may
+//! have caused.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -6,12 +9,13 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use super::LOOK_EVERY;
+use super::POLL_INTERVAL;
 use crate::live::judge::MIN_STALL;
 use crate::live::record::Recorder;
 
 /// A thread that wakes regularly, and records late wakeups as stalls. Dropping it ends the thread.
 pub(super) struct Pulse {
+    /// Nothing is sent on this channel. The thread ends when it is closed.
     alive: mpsc::Sender<()>,
     thread: thread::JoinHandle<Vec<Range<Duration>>>,
 }
@@ -24,7 +28,7 @@ impl Pulse {
             let mut stalls = Vec::new();
             let mut before = recorder.now();
 
-            while dropped.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
+            while dropped.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 probe();
                 let now = recorder.now();
                 if now - before > MIN_STALL {

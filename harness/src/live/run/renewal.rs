@@ -1,4 +1,8 @@
 //! Tests background renewal: a holder must notice a loss, and stop renewing after a release.
+//!
+//! Many libraries can keep a lock alive by extending it in the background. Each `Trial` starts one
+//! such holder, called `c0`, and then takes its lock away or makes its release fail. The scenario
+//! `calm` runs the trials through `find_bugs`, and the command `scripted` runs them one at a time.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -42,6 +46,7 @@ pub(in crate::live) enum Loss {
     Gone,
 }
 
+/// The result of a trial.
 pub(in crate::live) enum Outcome {
     Correct,
     /// The holder went on as if nothing had happened.
@@ -56,8 +61,10 @@ pub(in crate::live) enum Outcome {
     LostEarly,
 }
 
+/// The description of `Outcome::LostEarly`.
 pub(in crate::live) const LOST_EARLY: &str = "c0 ended or lost its lock on healthy nodes";
 
+/// The setup for one test of one holder.
 pub(in crate::live) struct Trial<'a> {
     pub(in crate::live) adapter: &'a AdapterCommand,
     pub(in crate::live) nodes: &'a [Arc<dyn Node>],
@@ -76,69 +83,94 @@ struct Holder {
 /// Runs the renewal tests of the scenario `calm`.
 pub(super) async fn find_bugs(setup: &Setup, nodes: &[Arc<dyn Node>], usual_ttl: Duration) -> Bugs {
     // A multiple of the run's ttl is one that the client can set.
-    let ttl = (1..).map(|it| usual_ttl * it).find(|it| *it >= TTL).unwrap_or(TTL);
-    let trial = |name: &str, number| {
-        let resource = format!("{}-{name}-{number}", setup.prefix);
-        Trial { adapter: &setup.adapter, nodes, resource, ttl: ttl * number }
-    };
+    let mut multiples = (1..).map(|factor| usual_ttl * factor);
+    let ttl = multiples.find(|multiple| *multiple >= TTL).unwrap_or(TTL);
 
-    // The machine may have stalled, so a second trial with a longer ttl decides.
-    let lose = async |loss, name| {
-        let first = trial(name, 1).play(loss).await;
-        if matches!(first, Ok(Outcome::Correct | Outcome::Unclaimed(_))) {
-            return (name, first);
-        }
-
-        // The longer ttl can hide a client that reports a loss only after a fixed timeout. So if
-        // the two trials disagree, a third one uses the original ttl.
-        let second = trial(name, 2).play(loss).await;
-        if matches!((first, &second), (Ok(Outcome::Missed(_)), Ok(Outcome::Correct)))
-            && let third @ Ok(Outcome::Missed(_)) =
-                (Trial { ttl, ..trial(name, 3) }).play(loss).await
-        {
-            return (name, third);
-        }
-        (name, second)
-    };
-    let release = async |name| match trial(name, 1).fail_release().await {
-        outcome @ Ok(Outcome::Correct | Outcome::Unclaimed(_) | Outcome::NotAcquired(_)) => outcome,
-        Ok(_) | Err(_) => trial(name, 2).fail_release().await,
-    };
-    let (taken, silent, released) = tokio::join!(
-        lose(Loss::Taken, "renewal-taken"),
-        lose(Loss::Silent, "renewal-silent"),
-        release("renewal-released")
+    let taken = TrialSeries { name: "renewal-taken", setup, nodes, ttl };
+    let silent = TrialSeries { name: "renewal-silent", ..taken };
+    let release = TrialSeries { name: "renewal-released", ..taken };
+    let (taken_outcome, silent_outcome, release_outcome) = tokio::join!(
+        taken.test_loss(Loss::Taken),
+        silent.test_loss(Loss::Silent),
+        release.test_failed_release()
     );
 
-    let mut bugs = judge_losses([taken, silent]);
-    match released {
-        Ok(Outcome::Missed(seen)) => {
-            let story = format!("with renewal in the background, {seen}");
+    let mut bugs = judge_losses([(taken.name, taken_outcome), (silent.name, silent_outcome)]);
+    match release_outcome {
+        Ok(Outcome::Missed(symptom)) => {
+            let story = format!("with renewal in the background, {symptom}");
             bugs.certain.push(((Invariant::NoGhost, Problem::KeyBeyondTtl), story));
         }
         // The other trials say why a client cannot renew.
         Ok(_) => {}
         Err(error) => bugs.skipped.push(format!("A release that fails was skipped: {error}.")),
     }
+
+    // Each of these bugs has lasted for more than a ttl, so no short stall explains it.
     bugs.lasting = bugs.certain.len();
     bugs
+}
+
+/// Repeats a trial that fails, because a busy machine can fail a correct client.
+struct TrialSeries<'a> {
+    name: &'static str,
+    setup: &'a Setup,
+    nodes: &'a [Arc<dyn Node>],
+    ttl: Duration,
+}
+
+impl TrialSeries<'_> {
+    /// A repeated trial has a longer ttl, so that it outlasts a stall of the machine.
+    const RETRY_TTL_FACTOR: u32 = 2;
+
+    async fn test_loss(&self, loss: Loss) -> Result<Outcome, RunError> {
+        let first = self.trial(1, self.ttl).play(loss).await;
+        if matches!(first, Ok(Outcome::Correct | Outcome::Unclaimed(_))) {
+            return first;
+        }
+
+        let second = self.trial(2, self.ttl * Self::RETRY_TTL_FACTOR).play(loss).await;
+        let trials_disagree =
+            matches!(first, Ok(Outcome::Missed(_))) && matches!(second, Ok(Outcome::Correct));
+        if !trials_disagree {
+            return second;
+        }
+
+        // The longer ttl can hide a client that reports a loss only after a fixed timeout.
+        let third = self.trial(3, self.ttl).play(loss).await;
+        if matches!(third, Ok(Outcome::Missed(_))) { third } else { second }
+    }
+
+    async fn test_failed_release(&self) -> Result<Outcome, RunError> {
+        let first = self.trial(1, self.ttl).fail_release().await;
+        if matches!(first, Ok(Outcome::Correct | Outcome::Unclaimed(_) | Outcome::NotAcquired(_))) {
+            return first;
+        }
+        self.trial(2, self.ttl * Self::RETRY_TTL_FACTOR).fail_release().await
+    }
+
+    /// Each attempt locks a new resource, because the keys of earlier ones may still exist.
+    fn trial(&self, attempt: u32, ttl: Duration) -> Trial<'_> {
+        let resource = format!("{}-{}-{attempt}", self.setup.prefix, self.name);
+        Trial { adapter: &self.setup.adapter, nodes: self.nodes, resource, ttl }
+    }
 }
 
 /// Turns the outcomes into bugs. Some libraries cannot report losses at all, so a missed loss is a
 /// certain bug only if the client reported the other one.
 fn judge_losses(outcomes: [(&str, Result<Outcome, RunError>); 2]) -> Bugs {
-    let can_report = outcomes.iter().any(|(_, it)| matches!(it, Ok(Outcome::Correct)));
+    let can_report = outcomes.iter().any(|(_, outcome)| matches!(outcome, Ok(Outcome::Correct)));
 
     let mut bugs = Bugs::default();
     for (name, outcome) in outcomes {
         let is_certain = can_report && matches!(outcome, Ok(Outcome::Missed(_)));
-        let seen = match outcome {
+        let symptom = match outcome {
             Ok(Outcome::Correct | Outcome::Unclaimed(_)) => continue,
             Ok(Outcome::NotAcquired(why)) => {
                 bugs.skipped.push(format!("`scripted {name}` was skipped: {why}."));
                 continue;
             }
-            Ok(Outcome::Missed(seen) | Outcome::Violated(seen)) => seen,
+            Ok(Outcome::Missed(symptom) | Outcome::Violated(symptom)) => symptom,
             Ok(Outcome::LostEarly) => LOST_EARLY.to_owned(),
             Err(error) => {
                 bugs.skipped.push(format!("`scripted {name}` was skipped: {error}."));
@@ -147,7 +179,7 @@ fn judge_losses(outcomes: [(&str, Result<Outcome, RunError>); 2]) -> Bugs {
         };
 
         let story =
-            format!("with renewal in the background, {seen} (`scripted {name}` repeats this)");
+            format!("with renewal in the background, {symptom} (`scripted {name}` repeats this)");
         let list = if is_certain { &mut bugs.certain } else { &mut bugs.doubtful };
         list.push(((Invariant::Termination, Problem::LossLate), story));
     }
@@ -155,21 +187,22 @@ fn judge_losses(outcomes: [(&str, Result<Outcome, RunError>); 2]) -> Bugs {
 }
 
 impl Trial<'_> {
+    /// Takes the lock away from a holder, which then has to report the loss.
     pub(in crate::live) async fn play(&self, loss: Loss) -> Result<Outcome, RunError> {
         let Self { nodes, ttl, .. } = *self;
-        let limit = self.limit();
+        let limit = self.max_reaction_time();
         let Holder { adapter: mut holder, links, key, .. } = match self.start_holder().await? {
             Ok(holder) => holder,
             Err(outcome) => return Ok(outcome),
         };
 
+        // First wait for more than a ttl, to see that renewal works on healthy nodes.
         if timeout(limit, holder.lost()).await.is_ok() {
             return Ok(Outcome::LostEarly);
         }
-
         if !self.has_key(&key) {
-            let seen = "the keys of c0 expired on healthy nodes, and it reported no loss";
-            return Ok(Outcome::Violated(seen.to_owned()));
+            let symptom = "the keys of c0 expired on healthy nodes, and it reported no loss";
+            return Ok(Outcome::Violated(symptom.to_owned()));
         }
 
         // Leave just under a majority of nodes intact, so that the holder has to count its votes.
@@ -177,11 +210,14 @@ impl Trial<'_> {
             Loss::Silent | Loss::Taken => nodes.len().div_ceil(2),
             Loss::Gone => nodes.len(),
         };
+        // The keys of another holder must not expire while this one has time to react.
+        let rival_ttl = limit * 2;
         for (node, link) in nodes.iter().zip(&links).take(affected) {
-            loss.inject(&**node, link, &key, limit * 2)?;
+            loss.inject(&**node, link, &key, rival_ttl)?;
         }
 
-        let (fault, advice) = loss.words();
+        let fault = loss.description();
+        let advice = loss.advice();
         Ok(match timeout(limit, holder.lost()).await {
             Ok(Some(_)) => Outcome::Correct,
             Ok(None) => {
@@ -206,23 +242,24 @@ impl Trial<'_> {
         }
 
         // The keys are back before the first renewal is due, even if the release retries.
+        let max_hidden_time = self.ttl / 6;
         self.run_on_nodes(HIDE_KEY, &holder.key)?;
         let mut releasing = pin!(holder.adapter.release(&holder.handle, self.ttl + PATIENCE));
-        let answer = timeout(self.ttl / 6, &mut releasing).await;
+        let answer = timeout(max_hidden_time, &mut releasing).await;
         self.run_on_nodes(RESTORE_KEY, &holder.key)?;
         match answer {
             Ok(answer) => answer?,
             Err(_) => releasing.await?,
         };
 
-        sleep(self.limit()).await;
+        sleep(self.max_reaction_time()).await;
         if !self.expires_within_ttl(&holder.key) {
             return Ok(Outcome::Correct);
         }
         Ok(Outcome::Missed(format!(
             "c0 still renewed its lock {} s after the nodes had answered its release with an \
              error, so no other client can get it. Stop the renewal before the release is sent",
-            self.limit().as_secs()
+            self.max_reaction_time().as_secs()
         )))
     }
 
@@ -232,8 +269,10 @@ impl Trial<'_> {
         let links = nodes.iter().map(|node| Link::alone(&node.url(), node.addr()));
         let links = links.collect::<Result<Vec<_>, _>>()?;
 
+        // 400 ms for the base ttl, so that a renewal times out long before the lock expires.
+        let node_timeout = ttl * 2 / 15;
         let options =
-            Options { max_ttl: ttl, node_timeout: Some(ttl * 2 / 15), ..Options::default() };
+            Options { max_ttl: ttl, node_timeout: Some(node_timeout), ..Options::default() };
         let init =
             Init { nodes: links.iter().map(Link::url).collect(), client: "c0".into(), options };
         let (mut adapter, hello) = Adapter::start(adapter, &init, MAX_START).await?;
@@ -255,11 +294,13 @@ impl Trial<'_> {
         Ok(Ok(Holder { adapter, links, handle, key }))
     }
 
-    /// Returns how long a holder may take to react. On a busy machine, that is more than the ttl.
-    fn limit(&self) -> Duration {
-        self.ttl + self.ttl / 3
+    /// Returns how long a holder may take to react.
+    fn max_reaction_time(&self) -> Duration {
+        let busy_machine_margin = self.ttl / 3;
+        self.ttl + busy_machine_margin
     }
 
+    /// Whether any node has the key. A node that does not answer may have it.
     fn has_key(&self, key: &str) -> bool {
         self.nodes.iter().any(|node| node.query(&["EXISTS", key]).unwrap_or(true))
     }
@@ -267,8 +308,9 @@ impl Trial<'_> {
     /// Whether a node has the key, for no longer than the ttl.
     fn expires_within_ttl(&self, key: &str) -> bool {
         let answers = self.nodes.iter().filter_map(|node| node.query::<i64>(&["PTTL", key]).ok());
-        let mut left_ms = answers.filter_map(|it| u64::try_from(it).ok());
-        left_ms.any(|it| Duration::from_millis(it) <= self.ttl)
+        // A negative answer means that the key is missing, or never expires.
+        let mut remaining_ms = answers.filter_map(|answer| u64::try_from(answer).ok());
+        remaining_ms.any(|millis| Duration::from_millis(millis) <= self.ttl)
     }
 
     fn run_on_nodes(&self, script: &str, key: &str) -> Result<(), RunError> {
@@ -283,33 +325,39 @@ impl Loss {
         node: &dyn Node,
         link: &Link,
         key: &str,
-        lasts: Duration,
+        rival_ttl: Duration,
     ) -> Result<(), RunError> {
         match self {
             Self::Silent => link.cut(Some(Direction::Both)),
-            Self::Taken => {
-                send(node, &["SET", key, "the next holder", "EX", &lasts.as_secs().to_string()])?
-            }
+            Self::Taken => send(
+                node,
+                &["SET", key, "the next holder", "EX", &rival_ttl.as_secs().to_string()],
+            )?,
             Self::Gone => send(node, &["DEL", key])?,
         }
         Ok(())
     }
 
-    /// Returns what has happened, and the advice for a client that has not noticed it.
-    const fn words(self) -> (&'static str, &'static str) {
+    const fn description(self) -> &'static str {
         match self {
-            Self::Silent => (
-                "its links to most nodes went silent",
-                "Give each renewal a deadline, and report the loss by a timer when the validity ends",
-            ),
-            Self::Taken => (
-                "another holder got its keys on most nodes",
-                "Compare the token in each renewal, and report the loss if no majority accepts it",
-            ),
-            Self::Gone => (
-                "its keys were deleted",
-                "Never set a key again that is gone: another client may have had the lock since",
-            ),
+            Self::Silent => "its links to most nodes went silent",
+            Self::Taken => "another holder got its keys on most nodes",
+            Self::Gone => "its keys were deleted",
+        }
+    }
+
+    /// Returns the advice for a client that has not noticed this loss.
+    const fn advice(self) -> &'static str {
+        match self {
+            Self::Silent => {
+                "Give each renewal a deadline, and report the loss by a timer when the validity ends"
+            }
+            Self::Taken => {
+                "Compare the token in each renewal, and report the loss if no majority accepts it"
+            }
+            Self::Gone => {
+                "Never set a key again that is gone: another client may have had the lock since"
+            }
         }
     }
 }

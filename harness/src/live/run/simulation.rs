@@ -1,5 +1,10 @@
 //! Carries out a plan in the simulator, and records what could be seen of it on real servers.
+//!
+//! The simulator knows everything about a run, and has its own checks. Here it only stands in for
+//! the servers: its nodes are polled like real ones, and the result is a `Record` for the same
+//! judge. That tests the scenarios and the judge quickly and deterministically.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use redlatch_node::is_reservation;
@@ -16,8 +21,9 @@ use crate::sim::World;
 use crate::system::System;
 
 /// The simulated time between two polls of the nodes, in nanoseconds.
-const LOOK_EVERY: usize = 1_000_000;
+const POLL_INTERVAL_NS: usize = 1_000_000;
 
+/// Simulates `plan`, whose times `scale` has already stretched, and returns its record.
 pub(super) fn play(
     system: &impl System,
     abilities: &[Ability],
@@ -32,14 +38,13 @@ pub(super) fn play(
 
     // Disable the simulator's checks, which would end the run before the judge sees a violation.
     let mut world = World::new(system, &simulated, Invariants::NONE)?;
-    let mut kept = vec![Vec::new(); usize::from(plan.shape.nodes) * resources];
+    let mut key_logs = KeyLog::for_all_keys(plan.shape.nodes.into(), resources);
     while world.now() < nanos(ended) && world.step() {
-        let next = world.next_step().unwrap_or(0).min(nanos(ended));
-        for at in (world.now()..next).step_by(LOOK_EVERY) {
-            for (index, kept) in kept.iter_mut().enumerate() {
-                let node = index / resources;
-                let resource = index % resources;
-                look(world.nodes(), node, resource, at, kept);
+        // Keys also expire between two steps.
+        let next_step = world.next_step().unwrap_or(0).min(nanos(ended));
+        for at_ns in (world.now()..next_step).step_by(POLL_INTERVAL_NS) {
+            for log in &mut key_logs {
+                log.poll(world.nodes(), at_ns);
             }
         }
     }
@@ -47,36 +52,43 @@ pub(super) fn play(
         return Err(PlanError::new("the run has too many events"));
     }
 
-    let injected = |fault: &crate::plan::Fault| FaultRecord {
-        began: Some(Duration::from_micros(fault.at_us)),
-        ended: Some(Duration::from_micros(fault.at_us + fault.for_us).min(healed)),
-        ..FaultRecord::default()
-    };
     let events = world.history().events().to_vec();
-    let faults = simulated.faults.iter().map(injected).collect();
+    let faults = simulated.faults.iter().map(|fault| fault_record(fault, healed)).collect();
     let mut record =
         Record::read(scenario, plan, abilities, events, faults, Duration::ZERO..healed);
     add_evidence(&mut record, plan);
 
-    let demand = |client| Demand {
-        client,
-        resource: client % resources,
-        asked: healed,
-        due: ended,
-        granted: first_grant(&record, client, healed),
-        last: "no acquire succeeded".to_owned(),
-    };
-    let alive = (0..record.clients).filter(|client| record.killed(*client).is_none());
-    let demands = alive.map(demand).collect();
+    // After the faults, each surviving client has to get its lock again.
+    let mut demands = Vec::new();
+    for client in (0..record.clients).filter(|client| record.killed(*client).is_none()) {
+        demands.push(Demand {
+            client,
+            resource: client % resources,
+            asked: healed,
+            due: ended,
+            granted: first_grant(&record, client, healed),
+            last: "no acquire succeeded".to_owned(),
+        });
+    }
 
+    let key_states = key_logs.into_iter().flat_map(|log| log.states).collect();
     // Simulated clients have no error messages to judge, so leave out the outage.
-    Ok(Record { kept: kept.concat(), demands, ended, outage: None, ..record })
+    Ok(Record { kept: key_states, demands, ended, outage: None, ..record })
+}
+
+/// A simulated fault happens exactly as planned, but ends at `healed` at the latest.
+fn fault_record(fault: &crate::plan::Fault, healed: Duration) -> FaultRecord {
+    FaultRecord {
+        began: Some(Duration::from_micros(fault.at_us)),
+        ended: Some(Duration::from_micros(fault.at_us + fault.for_us).min(healed)),
+        ..FaultRecord::default()
+    }
 }
 
 /// Adds what the proxies would have shown.
 fn add_evidence(record: &mut Record, plan: &Plan) {
     for acquire in &mut record.acquires {
-        // A simulated client reports its results without delay.
+        // A simulated client reports a result at the moment when it knows it.
         if let End::Granted(hold) = &mut acquire.end {
             hold.knew = Some(hold.at);
             hold.extensions.iter_mut().for_each(|extension| extension.knew = Some(extension.at));
@@ -88,24 +100,63 @@ fn add_evidence(record: &mut Record, plan: &Plan) {
     }
 }
 
-/// Adds the state of a resource's key on `node` to `kept`. `at` is in nanoseconds.
-fn look(nodes: &impl Nodes, node: usize, resource: usize, at: u64, kept: &mut Vec<Kept>) {
-    let owner = nodes.owner(node, resource, at);
-    let now = Duration::from_nanos(at);
-    let content = |since| match owner.map(|token| (TokenName::of(&token), is_reservation(&token))) {
-        _ if nodes.is_withheld(node, at) => Content::Withheld,
-        None => Content::Free,
-        Some((name, true)) => Content::Reserved { client: name.client.into() },
-        Some((name, false)) => {
-            Content::Key { client: name.client.into(), acquire: name.acquire, last: since }
-        }
-    };
+/// The observed states of one resource's key on one node.
+struct KeyLog {
+    node: usize,
+    resource: usize,
+    states: Vec<Kept>,
+}
 
-    match kept.last_mut() {
-        Some(last) if last.content == content(last.during.start) => last.during.end = now,
-        Some(_) | None => {
-            kept.push(Kept { node, resource, during: now..now, content: content(now) })
+impl KeyLog {
+    fn for_all_keys(nodes: usize, resources: usize) -> Vec<Self> {
+        let mut logs = Vec::new();
+        for node in 0..nodes {
+            for resource in 0..resources {
+                logs.push(Self { node, resource, states: Vec::new() });
+            }
         }
+        logs
+    }
+
+    /// Reads the key. Prolongs its last state if nothing has changed, and else begins a new one.
+    fn poll(&mut self, nodes: &impl Nodes, at_ns: u64) {
+        let Self { node, resource, .. } = *self;
+        let now = Duration::from_nanos(at_ns);
+        let content = self.read(nodes, at_ns);
+
+        if let Some(previous) = self.states.last_mut()
+            && is_unchanged(previous.content, content)
+        {
+            previous.during.end = now;
+        } else {
+            self.states.push(Kept { node, resource, during: now..now, content });
+        }
+    }
+
+    fn read(&self, nodes: &impl Nodes, at_ns: u64) -> Content {
+        if nodes.is_withheld(self.node, at_ns) {
+            return Content::Withheld;
+        }
+        let Some(token) = nodes.owner(self.node, self.resource, at_ns) else {
+            return Content::Free;
+        };
+
+        let TokenName { client, acquire, .. } = TokenName::of(&token);
+        if is_reservation(&token) {
+            return Content::Reserved { client: client.into() };
+        }
+        // Without a proxy's log, the time of the poll stands in for that of the last command.
+        Content::Key { client: client.into(), acquire, last: Duration::from_nanos(at_ns) }
+    }
+}
+
+/// Compares two readings of a key, ignoring their times.
+fn is_unchanged(previous: Content, current: Content) -> bool {
+    match (previous, current) {
+        (Content::Key { last, .. }, Content::Key { client, acquire, .. }) => {
+            previous == Content::Key { client, acquire, last }
+        }
+        _ => previous == current,
     }
 }
 
@@ -115,25 +166,36 @@ fn evidence(record: &Record, fault: &Fault, times: &FaultRecord) -> Option<Strin
     let began = times.began?;
     let ended = times.ended?;
 
-    let is_met = |acquire: &&Acquire| {
-        let (granted, over) = match &acquire.end {
-            End::Granted(hold) => (hold.at, hold.given_up.unwrap_or(hold.max_until())),
-            End::Rejected { at, .. } | End::Hung(at) | End::Killed(at) => (*at, *at),
-        };
-        let is_target = (0..record.nodes).any(|node| fault.target.is_link(acquire.client, node));
-        match fault.when {
-            Cue::Granted => acquire.client == 0 && (granted..over).contains(&began),
-            Cue::Start | Cue::Asking => is_target && acquire.asked <= ended && began <= over,
-        }
-    };
+    for acquire in &record.acquires {
+        let Acquire { client, number, .. } = *acquire;
+        let held = hold_interval(acquire);
 
-    let Acquire { client, number, .. } = record.acquires.iter().find(is_met)?;
-    Some(format!("it met c{client}'s acquire {number}"))
+        let is_affected = match fault.when {
+            Cue::Granted => client == 0 && held.contains(&began),
+            Cue::Start | Cue::Asking => {
+                let is_target = (0..record.nodes).any(|node| fault.target.is_link(client, node));
+                let overlaps_fault = acquire.asked <= ended && began <= held.end;
+                is_target && overlaps_fault
+            }
+        };
+        if is_affected {
+            return Some(format!("it met c{client}'s acquire {number}"));
+        }
+    }
+    None
 }
 
+/// Returns when the lock was held. For a failed acquire, that is an empty interval at its end.
+fn hold_interval(acquire: &Acquire) -> Range<Duration> {
+    match &acquire.end {
+        End::Granted(hold) => hold.at..hold.given_up.unwrap_or(hold.max_until()),
+        End::Rejected { at, .. } | End::Hung(at) | End::Killed(at) => *at..*at,
+    }
+}
+
+/// Returns when `client` first got a lock, from `since` on.
 fn first_grant(record: &Record, client: usize, since: Duration) -> Option<Duration> {
-    record.acquires.iter().find_map(|acquire| {
-        let End::Granted(hold) = &acquire.end else { return None };
-        (acquire.client == client && hold.at >= since).then_some(hold.at)
-    })
+    let (_, hold) =
+        record.holds().find(|(acquire, hold)| acquire.client == client && hold.at >= since)?;
+    Some(hold.at)
 }

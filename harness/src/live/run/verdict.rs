@@ -1,207 +1,235 @@
-//! Decides which findings count against a client, and explains them.
+//! The last step of a run: turns its record into a result and a report.
+//!
+//! The judge lists everything that went wrong as *findings*. A finding is a *violation* if the
+//! client claims to prevent it under this scenario's faults, and otherwise a *warning*. For
+//! example, two holders after a node has lost its data count only against a client that claims a
+//! restart guard. A run can also be *inconclusive*, which `coverage` decides.
 
+mod blind_spots;
 mod coverage;
 mod explain;
 
-use std::ops::Range;
 use std::time::Duration;
 
-use self::coverage::why_unknown;
+use self::coverage::why_inconclusive;
 use self::explain::{remedy, with_circumstances};
 use super::Run;
+use super::context::Context;
 use crate::check::{Invariant, Violation};
 use crate::history::{Event, History};
-use crate::live::adapter::check::Bugs;
 use crate::live::adapter::{Ability, Hello};
-use crate::live::judge::{Finding, Problem, judge_at};
+use crate::live::judge::{Finding, Judgement, Problem, judge_at};
 use crate::live::plan::Plan;
-use crate::live::record::{Acquire, End, Hold, Record, nanos};
+use crate::live::record::{Record, nanos};
 use crate::live::scale::Scale;
 use crate::live::scenario::Scenario;
-use crate::live::traffic::Keys;
-use crate::live::workload::Output;
 use crate::report::{Case, Fault, Shape};
 
-/// Begins the reason of a run that needs longer times.
+// Reasons for an inconclusive run, with which `Run::unknown` can begin. Callers look for them to
+// decide whether to repeat the run.
+
+/// The machine stalled, so the run needs longer times.
 pub(in crate::live) const TOO_BUSY: &str = "the machine was too busy";
-/// Begins the reason of a run whose client asked in vain for seconds.
+/// A fault waited in vain for client 0 to get a lock.
 pub(in crate::live) const NO_LOCK: &str = "c0 got no lock during the fault";
-/// Begins the reason of a run whose faults have met no client.
+/// A fault affected no client.
 pub(in crate::live) const MISSED: &str = "the fault did not happen in time";
-/// The reason of a run whose faults need a key that the client does not have.
+/// A fault targets the lock's key, but the harness found no such key on the nodes.
 pub(in crate::live) const NO_KEY: &str = "this fault needs the lock's key";
 
-/// Helps to explain a record. The judge does not need it.
+/// A run that has ended, and has yet to be judged.
+pub(super) struct FinishedRun<'a> {
+    pub(super) scenario: &'a Scenario,
+    /// The plan as it was given, which the report includes for a replay.
+    pub(super) original_plan: &'a Plan,
+    /// The plan as it was carried out, with its times stretched by `scale`.
+    pub(super) plan: &'a Plan,
+    pub(super) scale: Scale,
+    pub(super) record: &'a Record,
+    pub(super) context: &'a Context,
+    /// The client's description of itself.
+    pub(super) hello: Hello,
+    pub(super) elapsed: Duration,
+}
+
+/// The findings that are reported, by whether they fail the run.
 #[derive(Default)]
-pub(super) struct Context {
-    /// The output of each client, and whether it has died.
-    pub(super) outputs: Vec<Output>,
-    /// Commands, replies and keys, for the timeline.
-    pub(super) messages: Vec<Event>,
-    /// When a client changed the key of another, and how.
-    pub(super) foreign_writes: Vec<(Duration, String)>,
-    /// Findings in the commands themselves.
-    pub(super) mistakes: Vec<Finding>,
-    pub(super) keys: Keys,
-    /// Set if a client got no lock before the faults, which were then left out. It says why.
-    pub(super) cold: Option<String>,
-    pub(super) is_log_cut: bool,
-    /// Findings of the rules of `adapter check`, which the record does not show.
-    pub(super) rules: Bugs,
-    /// When the machine held up the harness or its proxies.
-    pub(super) lags: Vec<Range<Duration>>,
+struct ReportedFindings {
+    violations: Vec<Finding>,
+    warnings: Vec<Finding>,
 }
 
-impl Context {
-    fn can_judge(&self, finding: &Finding) -> bool {
-        self.keys == Keys::Owned || !finding.needs_owner()
-    }
+impl FinishedRun<'_> {
+    /// Judges the run, and builds its report.
+    pub(super) fn into_verdict(self) -> Run {
+        let mut judgement = self.judge();
+        let mut reported = self.classify(&judgement.findings);
 
-    /// Says which checks were left out.
-    fn gaps(&self) -> Vec<String> {
-        // A client that got no lock has no keys either.
-        let of_keys = self.keys.remark().filter(|_| self.cold.is_none());
-        let mut gaps = Vec::from_iter(of_keys.map(str::to_owned));
+        // The rules of `adapter check` ran without faults, so no scenario excuses their findings.
+        let adapter = self.adapter_findings();
+        judgement.findings.extend_from_slice(&adapter.violations);
+        judgement.findings.extend_from_slice(&adapter.warnings);
+        reported.violations.extend(adapter.violations);
+        reported.warnings.extend(adapter.warnings);
 
-        // That remark stands for the rules that need the key.
-        let is_repeated = |it: &String| self.keys == Keys::Absent && it.contains("no node has the");
-        gaps.extend(self.rules.skipped.iter().filter(|it| !is_repeated(it)).cloned());
-        gaps
-    }
+        let inconclusive_reason = why_inconclusive(&self, &judgement);
+        let report = self.report(reported.main_finding(), inconclusive_reason.as_deref());
 
-    /// Returns the longest lag that may have decided the run. That is zero if a client has
-    /// crashed, because a lag cannot cause a crash.
-    pub(super) fn lag(&self) -> Duration {
-        let longest = self.lags.iter().map(|it| it.end - it.start).max();
-        longest.filter(|_| self.outputs.iter().all(|it| it.died.is_none())).unwrap_or_default()
-    }
-}
-
-/// Judges the record of a run, and builds its report.
-pub(super) fn of(
-    scenario: &Scenario,
-    (original, scale): (&Plan, Scale),
-    record: &Record,
-    hello: Hello,
-    context: Context,
-    elapsed: Duration,
-) -> Run {
-    let plan = &scale.plan(original);
-    let mut judgement = judge_at(record, scale);
-    judgement.findings.retain(|finding| context.can_judge(finding));
-    // Crashes and wrong commands come first, because they cause the other findings.
-    judgement.findings.splice(..0, crashes(&context).chain(context.mistakes.iter().cloned()));
-
-    let (violations, warnings) =
-        classify(scenario, plan, record, &context, &mut judgement.findings);
-
-    // Where two clients held a lock, the picture shows them, and not the keys that were lost
-    // before.
-    let wrong = if violations.is_empty() { &warnings } else { &violations };
-    let is_mutex = |finding: &&Finding| finding.invariant == Invariant::Mutex;
-    let shown = wrong.iter().find(is_mutex).or(wrong.first());
-
-    let unknown = why_unknown(scenario, (plan, scale), record, &judgement, &context);
-    let headline = unknown.as_ref().map(|why| format!("Unknown: {why}."));
-    let headline = headline.filter(|_| shown.is_none());
-    let remarks: Vec<_> =
-        headline.into_iter().chain(context.gaps()).map(|it| it.replace('\n', " ")).collect();
-
-    let mut events = context.messages;
-    events.extend(&record.events);
-
-    let case = Case {
-        tier: "live".to_owned(),
-        title: format!("{}: {}", plan.scenario, hello.name),
-        seed: Some(plan.seed),
-        elapsed,
-        shape: shape(plan, record),
-        plan: Some(original.to_json_pretty()),
-        history: history(events, shown.map(|finding| finding.at + record.ttl)),
-        violation: shown.map(|finding| Violation {
-            invariant: finding.invariant,
-            time: nanos(finding.at),
-            client: finding.client,
-            story: finding.story.clone(),
-        }),
-        proven: (!remarks.is_empty()).then(|| remarks.join("\n")),
-        ..Case::default()
-    };
-    Run { plan: original.clone(), hello, judgement, violations, warnings, unknown, case }
-}
-
-/// Returns the violations and the warnings. Adds the findings of the rules to `all`.
-fn classify(
-    scenario: &Scenario,
-    plan: &Plan,
-    record: &Record,
-    context: &Context,
-    all: &mut Vec<Finding>,
-) -> (Vec<Finding>, Vec<Finding>) {
-    let mut violations = Vec::new();
-    let mut warnings = Vec::new();
-
-    for reported in all.iter().filter(|it| scenario.is_told(it, &record.caps)) {
-        let mut finding = with_circumstances(reported.clone(), plan, record, context);
-        if scenario.is_broken_promise(&finding, &record.caps) {
-            violations.push(finding);
-        } else {
-            let advice = remedy(scenario, &finding);
-            finding.story += advice;
-            warnings.push(finding);
+        Run {
+            plan: self.original_plan.clone(),
+            hello: self.hello,
+            judgement,
+            violations: reported.violations,
+            warnings: reported.warnings,
+            unknown: inconclusive_reason,
+            case: report,
         }
     }
 
-    // The rules were tried without any fault, so they hold whatever the client claims.
-    let Bugs { certain, doubtful, .. } = &context.rules;
-    for (bugs, list) in [(certain, &mut violations), (doubtful, &mut warnings)] {
-        for ((invariant, problem), story) in bugs.iter().cloned() {
-            let finding = Finding { invariant, problem, at: record.ended, client: None, story };
-            all.push(finding.clone());
-            list.push(finding);
+    /// Collects the findings in the record, in the clients' commands and in their output.
+    fn judge(&self) -> Judgement {
+        let Judgement { findings: in_record, counts } = judge_at(self.record, self.scale);
+
+        // Crashes and unsafe commands come first, because they cause the other findings.
+        let mut findings = self.client_crashes();
+        findings.extend_from_slice(&self.context.unsafe_commands);
+        findings.extend(in_record.into_iter().filter(|finding| self.context.can_judge(finding)));
+
+        Judgement { findings, counts }
+    }
+
+    fn client_crashes(&self) -> Vec<Finding> {
+        // Unless all clients have had a lock, the setup may be at fault.
+        if self.context.warm_up_error.is_some() {
+            return Vec::new();
+        }
+
+        let mut crashes = Vec::new();
+        for (client, output) in self.context.outputs.iter().enumerate() {
+            if let Some(at) = output.crashed_at
+                && let Some(error) = &output.fatal_error
+            {
+                crashes.push(Finding {
+                    invariant: Invariant::Termination,
+                    problem: Problem::Stuck,
+                    at,
+                    client: Some(client),
+                    story: format!("c{client} died: {error}"),
+                });
+            }
+        }
+        crashes
+    }
+
+    /// Sorts findings into violations and warnings, and adds an explanation to each.
+    fn classify(&self, findings: &[Finding]) -> ReportedFindings {
+        let abilities = &self.record.caps;
+        let mut reported = ReportedFindings::default();
+
+        for finding in findings {
+            let is_worth_reporting = self.scenario.is_told(finding, abilities);
+            if !is_worth_reporting {
+                continue;
+            }
+
+            let mut explained = with_circumstances(finding, self);
+            if self.scenario.is_broken_promise(finding, abilities) {
+                reported.violations.push(explained);
+            } else {
+                explained.story += remedy(self.scenario, finding);
+                reported.warnings.push(explained);
+            }
+        }
+        reported
+    }
+
+    /// Converts the bugs that the rules of `adapter check` found after the workload had ended.
+    fn adapter_findings(&self) -> ReportedFindings {
+        let at = self.record.ended;
+        let to_finding =
+            |((invariant, problem), story)| Finding { invariant, problem, at, client: None, story };
+
+        let bugs = &self.context.adapter_bugs;
+        ReportedFindings {
+            violations: bugs.certain.iter().cloned().map(to_finding).collect(),
+            warnings: bugs.doubtful.iter().cloned().map(to_finding).collect(),
         }
     }
 
-    (violations, warnings)
-}
+    /// Builds the report, whose timeline illustrates `main_finding`.
+    fn report(&self, main_finding: Option<&Finding>, inconclusive_reason: Option<&str>) -> Case {
+        let mut remarks = Vec::new();
+        if main_finding.is_none()
+            && let Some(reason) = inconclusive_reason
+        {
+            remarks.push(format!("Unknown: {reason}."));
+        }
+        remarks.extend(self.context.skipped_checks());
 
-fn holds(record: &Record) -> impl Iterator<Item = (&Acquire, &Hold)> {
-    record.acquires.iter().filter_map(|acquire| {
-        let End::Granted(hold) = &acquire.end else { return None };
-        Some((acquire, hold))
-    })
-}
+        let mut events = self.context.traffic_events.clone();
+        events.extend(&self.record.events);
+        // Events long after a finding do not help to explain it.
+        let timeline_end = main_finding.map(|finding| finding.at + self.record.ttl);
 
-/// Finds the clients that have died. Unless all have had a lock, the setup may be at fault.
-fn crashes(context: &Context) -> impl Iterator<Item = Finding> {
-    let outputs = context.outputs.iter().enumerate().filter(|_| context.cold.is_none());
-    outputs.filter_map(|(client, output)| {
-        Some(Finding {
-            invariant: Invariant::Termination,
-            problem: Problem::Stuck,
-            at: output.died?,
-            client: Some(client),
-            story: format!("c{client} died: {}", output.broken.as_ref()?),
-        })
-    })
-}
+        Case {
+            tier: "live".to_owned(),
+            title: format!("{}: {}", self.plan.scenario, self.hello.name),
+            seed: Some(self.plan.seed),
+            elapsed: self.elapsed,
+            shape: self.report_shape(),
+            plan: Some(self.original_plan.to_json_pretty()),
+            history: history(events, timeline_end),
+            violation: main_finding.map(|finding| Violation {
+                invariant: finding.invariant,
+                time: nanos(finding.at),
+                client: finding.client,
+                story: finding.story.clone(),
+            }),
+            proven: one_per_line(&remarks),
+            ..Case::default()
+        }
+    }
 
-fn shape(plan: &Plan, record: &Record) -> Shape {
-    let faults = plan
-        .faults
-        .iter()
-        .map(|fault| Fault::new(fault.target, fault.kind, plan.shape.clients, plan.shape.nodes));
-    Shape {
-        nodes: record.nodes,
-        clients: record.clients,
-        resources: plan.shape.resources.into(),
-        majority: record.majority(),
-        guarded: record.can(Ability::Guard),
-        faults: faults.collect(),
+    /// Describes the sizes and the faults of the run for its report.
+    fn report_shape(&self) -> Shape {
+        let Plan { shape, faults, .. } = self.plan;
+        let faults = faults
+            .iter()
+            .map(|fault| Fault::new(fault.target, fault.kind, shape.clients, shape.nodes));
+
+        Shape {
+            nodes: self.record.nodes,
+            clients: self.record.clients,
+            resources: shape.resources.into(),
+            majority: self.record.majority(),
+            guarded: self.record.can(Ability::Guard),
+            faults: faults.collect(),
+        }
     }
 }
 
-/// The events up to a moment: what happens long after a violation explains nothing.
+impl ReportedFindings {
+    /// Chooses the finding that the report's timeline shows.
+    fn main_finding(&self) -> Option<&Finding> {
+        let gravest = if self.violations.is_empty() { &self.warnings } else { &self.violations };
+
+        // Two holders make a clearer picture than the loss of keys that led to them.
+        let two_holders = gravest.iter().find(|finding| finding.invariant == Invariant::Mutex);
+        two_holders.or(gravest.first())
+    }
+}
+
+/// Joins remarks so that each takes exactly one line. Returns `None` if there are none.
+fn one_per_line(remarks: &[String]) -> Option<String> {
+    if remarks.is_empty() {
+        return None;
+    }
+
+    let lines: Vec<_> = remarks.iter().map(|remark| remark.replace('\n', " ")).collect();
+    Some(lines.join("\n"))
+}
+
+/// Sorts `events` into a history, and leaves out those after `until`.
 pub(in crate::live) fn history(mut events: Vec<Event>, until: Option<Duration>) -> History {
     let until = until.map_or(u64::MAX, nanos);
     events.sort_by_key(|event| event.time);

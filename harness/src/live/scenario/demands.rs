@@ -1,4 +1,8 @@
-//! The guarantees that apply under a plan. A custom plan names a scenario, but may have any faults.
+//! Works out which guarantees can be demanded of a client under the faults of a plan.
+//!
+//! A custom or random plan names a scenario, but may have any faults. If those cut off most nodes,
+//! no client can get a lock; if they erase keys, no client can prevent two holders. So the scenario
+//! is weakened to fit the plan, and a correct client never fails.
 
 use super::{Breaks, HUNG_TTL_MS, Scenario};
 use crate::live::plan::{Fault, Plan};
@@ -12,54 +16,63 @@ impl Scenario {
     pub(in crate::live) fn under(&self, plan: &Plan) -> Self {
         let clients = usize::from(plan.shape.clients);
         let is_reachable = (0..clients).any(|client| reaches_majority(client, plan));
+        let must_grant_locks = self.goes_on && is_reachable && !may_block_progress(plan);
 
-        let is_broken = |assumption| {
-            self.breaks == assumption || plan.faults.iter().any(|fault| breaks(fault) == assumption)
-        };
-        let may_expire_early = is_broken(Breaks::Keys);
-        let may_forget = is_broken(Breaks::Memory);
+        let may_expire_early = self.is_broken(Breaks::Keys, plan);
+        let may_lose_data = self.is_broken(Breaks::Memory, plan);
         let has_wrong_clock = plan.faults.iter().any(is_wrong_clock);
 
         let breaks = if may_expire_early {
             Breaks::Keys
-        } else if may_forget {
+        } else if may_lose_data {
             Breaks::Memory
         } else {
             Breaks::Nothing
         };
 
         Self {
-            goes_on: self.goes_on && is_reachable && !may_stall(plan),
-            breaks_fences: may_forget && (may_expire_early || has_wrong_clock),
+            goes_on: must_grant_locks,
+            breaks_fences: may_lose_data && (may_expire_early || has_wrong_clock),
             is_outage: self.is_outage && !is_reachable,
             breaks,
             ..*self
         }
     }
+
+    /// Whether this scenario or a fault of `plan` breaks an assumption that locks rely on.
+    fn is_broken(&self, assumption: Breaks, plan: &Plan) -> bool {
+        self.breaks == assumption
+            || plan.faults.iter().any(|fault| broken_assumption(fault) == assumption)
+    }
 }
 
 /// Whether the faults spare the links from this client to a majority of nodes.
 fn reaches_majority(client: usize, plan: &Plan) -> bool {
-    let is_spared = |node: &usize| {
-        let blocks = |fault: &Fault| fault.target.is_link(client, *node) && hinders(fault, plan);
-        !plan.faults.iter().any(blocks)
-    };
-
     let nodes = usize::from(plan.shape.nodes);
-    let spared = (0..nodes).filter(is_spared).count();
-    2 * spared > nodes
+    let reachable = (0..nodes).filter(|node| !is_link_blocked(client, *node, plan)).count();
+    reachable > nodes / 2
+}
+
+fn is_link_blocked(client: usize, node: usize, plan: &Plan) -> bool {
+    plan.faults
+        .iter()
+        .any(|fault| fault.target.is_link(client, node) && may_block_votes(fault, plan))
 }
 
 /// Whether correct clients may get no lock for a while, although they reach a majority of nodes.
-fn may_stall(plan: &Plan) -> bool {
-    let hindering = plan.faults.iter().filter(|fault| hinders(fault, plan));
-    let (of_nodes, of_clients): (Vec<&Fault>, Vec<_>) =
-        hindering.partition(|fault| matches!(fault.target, Target::Node(_) | Target::All));
+fn may_block_progress(plan: &Plan) -> bool {
+    let blocking = plan.faults.iter().filter(|fault| may_block_votes(fault, plan));
+    let (node_faults, client_faults): (Vec<&Fault>, Vec<_>) =
+        blocking.partition(|fault| matches!(fault.target, Target::Node(_) | Target::All));
 
-    let is_silent = |it: &&Fault| matches!(it.kind, FaultKind::Pause | FaultKind::Cut { .. });
-    let timeout_may_exceed_ttl = plan.shape.ttl_ms < HUNG_TTL_MS && of_nodes.iter().any(is_silent);
+    // A client with a fixed timeout may wait for a silent node until a short lock has expired.
+    let has_silent_node = node_faults
+        .iter()
+        .any(|fault| matches!(fault.kind, FaultKind::Pause | FaultKind::Cut { .. }));
+    let timeout_may_exceed_ttl = has_silent_node && plan.shape.ttl_ms < HUNG_TTL_MS;
+
     // The keys that one client cannot release may block the last available votes.
-    let may_lack_votes = !of_nodes.is_empty() && !of_clients.is_empty();
+    let may_lack_votes = !node_faults.is_empty() && !client_faults.is_empty();
 
     timeout_may_exceed_ttl || may_lack_votes || plan.faults.iter().any(is_wrong_clock)
 }
@@ -71,7 +84,7 @@ const fn is_wrong_clock(fault: &Fault) -> bool {
 
 /// Whether a correct client may get no vote while the fault lasts.
 #[expect(clippy::wildcard_enum_match_arm, reason = "in doubt, the client is not accused")]
-const fn hinders(fault: &Fault, plan: &Plan) -> bool {
+const fn may_block_votes(fault: &Fault, plan: &Plan) -> bool {
     match fault.kind {
         FaultKind::Duplicate { .. } | FaultKind::ForgetScripts | FaultKind::Rate { .. } => false,
         FaultKind::Slow { by_us } => !plan.shape.allows_delay(by_us),
@@ -79,8 +92,10 @@ const fn hinders(fault: &Fault, plan: &Plan) -> bool {
     }
 }
 
-const fn breaks(fault: &Fault) -> Breaks {
+/// Returns whether a fault ends keys before their lease (`Keys`), or erases data (`Memory`).
+const fn broken_assumption(fault: &Fault) -> Breaks {
     match (fault.kind, fault.target) {
+        // A slow clock on a client has the same effect as a fast clock on a node.
         (FaultKind::Rate { ppm }, Target::Client(_)) if ppm < -MAX_DRIFT_PPM => Breaks::Keys,
         (_, Target::Client(_)) => Breaks::Nothing,
         (FaultKind::Rate { ppm }, _) if ppm > MAX_DRIFT_PPM => Breaks::Keys,
@@ -111,20 +126,22 @@ mod tests {
     /// Returns the parts of `holds` that nothing would check in a run of this scenario.
     fn unenforced(scenario: &Scenario) -> Vec<&'static str> {
         let plan = plan(scenario.name, 1, 5);
-        let ms = |it: u32| Duration::from_millis(it.into());
-        let on_time = |it: &Fault| FaultRecord {
-            began: Some(ms(it.at_ms)),
-            ended: Some(ms(it.at_ms + it.for_ms)),
+        let ms = |millis: u32| Duration::from_millis(millis.into());
+        let on_time = |fault: &Fault| FaultRecord {
+            began: Some(ms(fault.at_ms)),
+            ended: Some(ms(fault.at_ms + fault.for_ms)),
             ..FaultRecord::default()
         };
         let faults = plan.faults.iter().map(on_time).collect();
         let during = ms(0)..ms(plan.work.during_ms);
         let record = Record::read(scenario, &plan, &[], Vec::new(), faults, during);
 
+        let min_judged_outage = PATIENCE + plan.ttl() / 4;
         let promises = |invariant| scenario.promised(&[]).contains(invariant);
         // The lock of client 0 is at stake, and the fault waits for it.
-        let meets =
-            |cue| plan.work.first != First::Alike && plan.faults.iter().any(|it| it.when == cue);
+        let hits_client_at = |cue| {
+            plan.work.first != First::Alike && plan.faults.iter().any(|fault| fault.when == cue)
+        };
         let is_enforced = |clause: &str| match clause {
             "everything" => scenario.promised(&[]) == Invariants::ALL,
             "everything if the client has a restart guard" => {
@@ -135,7 +152,7 @@ mod tests {
             "calls end with an error that names the outage" => record
                 .outage
                 .as_ref()
-                .is_some_and(|it| it.end - it.start > PATIENCE + plan.ttl() / 4),
+                .is_some_and(|outage| outage.end - outage.start > min_judged_outage),
             "the client learns in time that the lock is lost" => {
                 plan.work.first == First::Careless && promises(Invariant::Termination)
             }
@@ -145,9 +162,11 @@ mod tests {
             "keys that are left expire after the ttl"
             | "the client removes these keys when it gets the late replies"
             | "the client removes the keys of the failed attempt" => {
-                meets(Cue::Asking) && promises(Invariant::NoGhost)
+                hits_client_at(Cue::Asking) && promises(Invariant::NoGhost)
             }
-            "its keys expire after the ttl" => meets(Cue::Granted) && promises(Invariant::NoGhost),
+            "its keys expire after the ttl" => {
+                hits_client_at(Cue::Granted) && promises(Invariant::NoGhost)
+            }
             "fencing"
             | "the resource rejects late writes"
             | "the resource rejects the late write by its fencing token" => {
@@ -161,7 +180,7 @@ mod tests {
         };
 
         let clauses = scenario.holds.split([':', ';', ',', '.']);
-        let clauses = clauses.map(|it| it.trim().trim_start_matches("and "));
+        let clauses = clauses.map(|clause| clause.trim().trim_start_matches("and "));
         clauses.filter(|clause| !is_enforced(clause)).collect()
     }
 
@@ -178,13 +197,13 @@ mod tests {
     #[test]
     fn the_plans_of_a_scenario_keep_its_demands() {
         for (seed, nodes) in (0..20).flat_map(|seed| [3, 5, 7].map(|nodes| (seed, nodes))) {
-            for it in SCENARIOS.iter().filter(|it| it.fits(nodes)) {
+            for scenario in SCENARIOS.iter().filter(|scenario| scenario.fits(nodes)) {
                 let Scenario { goes_on, is_outage, breaks, .. } =
-                    it.under(&plan(it.name, seed, nodes));
+                    scenario.under(&plan(scenario.name, seed, nodes));
                 assert_eq!(
                     (goes_on, is_outage, breaks),
-                    (it.goes_on, it.is_outage, it.breaks),
-                    "{it:?}"
+                    (scenario.goes_on, scenario.is_outage, scenario.breaks),
+                    "{scenario:?}"
                 );
             }
         }

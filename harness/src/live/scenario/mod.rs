@@ -1,10 +1,15 @@
 //! The scenarios: one fault each, what must hold under it, and what its users would notice.
 //!
+//! A scenario has two jobs. Before a run, it draws a `Plan` from a seed. After the run, it decides
+//! which of the judge's findings count against the client, given the abilities that it claims.
+//!
 //! `live --list`, the scorecard and `docs/live.md` all take their scenarios from `SCENARIOS`.
 
+mod builder;
 mod demands;
+mod faults;
+mod planning;
 mod record;
-mod stage;
 mod table;
 
 use std::fmt::{self, Write as _};
@@ -12,38 +17,26 @@ use std::fmt::{self, Write as _};
 use fastrand::Rng;
 use serde::{Deserialize, Serialize};
 
-use self::stage::Stage;
+use self::builder::FaultBuilder;
 use crate::check::{Invariant, Invariants};
-use crate::live::adapter::Ability as Cap;
+use crate::live::adapter::Ability as ClientAbility;
 use crate::live::judge::{Finding, Problem};
 use crate::live::node::Ability;
-use crate::live::plan::{Fault, First, Plan, Shape, VERSION, Work};
+use crate::live::plan::{Fault, First};
 
+#[cfg(feature = "proptest")]
+pub(super) use faults::{DOUBLE_SPEED_PPM, DRIFT_PPM, HALF_SPEED_PPM};
 pub(super) use table::RANDOM;
 pub use table::SCENARIOS;
-#[cfg(feature = "proptest")]
-pub(super) use table::{DOUBLE_SPEED_PPM, DRIFT_PPM, HALF_SPEED_PPM};
 
 pub use super::pace::Pace;
 
 /// The minimum ttl when nodes hang. It exceeds the fixed timeout of some libraries, such as 500 ms,
 /// so that a client does not fail just for being slow.
 const HUNG_TTL_MS: u32 = 2_000;
-/// The shortest ttl with [`Timing::Restart`].
-const RESTART_TTL_MS: u32 = 1_500;
-/// The shortest ttl with [`Timing::LongLocks`].
-const LONG_TTL_MS: u32 = 3_000;
 
 /// The shortest time for which a client holds a lock.
 pub(super) const MIN_HOLD_MS: u32 = 5;
-/// How many locks in 1,000 are held until they expire, in scenarios that let locks expire.
-const LAPSE_PERMILLE: u16 = 60;
-/// How many locks in 1,000 are extended: usually, and if a node fails.
-const EXTEND_PERMILLE: u16 = 300;
-const EXTEND_OFTEN_PERMILLE: u16 = 600;
-
-/// The multiplier of the hash FNV-1a.
-const FNV_PRIME: u64 = 0x0100_0000_01B3;
 
 /// A named fault, and the guarantees that a client must keep under it.
 #[derive(Clone, Copy)]
@@ -64,12 +57,7 @@ pub struct Scenario {
     pub breaks: Breaks,
     /// The abilities that it needs of nodes.
     pub needs: &'static [Ability],
-    /// The minimum number of nodes.
-    min_nodes: u8,
-    /// Whether it also fits a single node, for which its fault is an outage.
-    fits_one: bool,
-    /// Whether the number of nodes has to be even.
-    even: bool,
+    nodes: NodeCount,
     /// Whether locks must still be granted during the fault, because a majority is healthy.
     pub goes_on: bool,
     /// Whether no lock can be granted while it lasts, because no client reaches a majority of
@@ -79,8 +67,19 @@ pub struct Scenario {
     breaks_fences: bool,
     pub(super) focus: Focus,
     timing: Timing,
-    first: First,
-    draw: fn(&Stage, &mut Rng) -> Vec<Fault>,
+    /// The behavior of client 0, which faults target if they have to hit a holder.
+    targeted_client: First,
+    draw_faults: fn(&FaultBuilder, &mut Rng) -> Vec<Fault>,
+}
+
+/// The numbers of nodes on which a scenario can run.
+#[derive(Clone, Copy)]
+enum NodeCount {
+    AtLeast(u8),
+    /// Also allows a single node, for which the scenario's fault is an outage.
+    OneOrAtLeast(u8),
+    /// Two or more. Of an odd number, one node is left out.
+    Even,
 }
 
 /// The kind of a scenario's fault: what `--faults` picks from.
@@ -142,6 +141,7 @@ pub enum Breaks {
 /// The behaviour that a scenario tests on real servers, besides the faults of its plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Focus {
+    /// Nothing but the faults.
     Faults,
     /// Whether each command would be safe if it were late.
     Commands,
@@ -213,7 +213,11 @@ impl Scenario {
     /// leave one node out.
     #[must_use]
     pub const fn fits(&self, nodes: u8) -> bool {
-        self.nodes_of(nodes) >= self.min_nodes || (self.fits_one && nodes == 1)
+        match self.nodes {
+            NodeCount::AtLeast(min) => nodes >= min,
+            NodeCount::OneOrAtLeast(min) => nodes == 1 || nodes >= min,
+            NodeCount::Even => nodes >= 2,
+        }
     }
 
     /// Returns whether a plan describes the whole scenario, so that the simulator can run it.
@@ -223,73 +227,9 @@ impl Scenario {
         self.focus != Focus::Start
     }
 
-    const fn nodes_of(&self, nodes: u8) -> u8 {
-        if self.even { nodes - nodes % 2 } else { nodes }
-    }
-
-    /// Generates the plan for this seed.
-    #[must_use]
-    pub fn plan(&self, seed: u64, sizes: Sizes) -> Plan {
-        // Mix the name into the seed, so that each scenario gets independent random numbers.
-        let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
-        let mut rng = Rng::with_seed(self.name.bytes().fold(seed, mix));
-
-        let shape = self.shape(sizes);
-        let stage = Stage { shape, lasts_ms: shape.ttl_ms * 3 / 2 };
-        let work = self.work(&stage);
-        let faults = (self.draw)(&stage, &mut rng);
-
-        Plan { version: VERSION, scenario: self.name.to_owned(), seed, shape, work, faults }
-    }
-
-    fn shape(&self, sizes: Sizes) -> Shape {
-        let (ttl_ms, node_timeout_ms) = sizes.pace.times_ms();
-        let usual = Shape {
-            nodes: self.nodes_of(sizes.nodes),
-            clients: sizes.clients,
-            resources: 2,
-            ttl_ms,
-            wait_ms: ttl_ms * 3 / 4,
-            node_timeout_ms,
-        };
-
-        match self.timing {
-            Timing::Usual | Timing::ShortHolds => usual,
-            Timing::SlowNodes => Shape { node_timeout_ms: node_timeout_ms * 2, ..usual },
-            Timing::ShortWait => Shape { wait_ms: ttl_ms / 8, ..usual },
-            Timing::Restart => Shape { ttl_ms: ttl_ms.max(RESTART_TTL_MS), ..usual },
-            Timing::HungNodes => {
-                Shape { ttl_ms: ttl_ms.max(HUNG_TTL_MS), wait_ms: ttl_ms / 2, ..usual }
-            }
-            Timing::LongLocks => Shape { ttl_ms: ttl_ms.max(LONG_TTL_MS), ..usual },
-        }
-    }
-
-    fn work(&self, stage: &Stage) -> Work {
-        let ttl_ms = stage.shape.ttl_ms;
-        let rests_longer = self.timing == Timing::ShortWait;
-        let lets_locks_expire = matches!(self.timing, Timing::Usual | Timing::ShortWait);
-        // The judge needs several extensions while a node fails.
-        let fails_node = matches!(self.timing, Timing::ShortHolds | Timing::HungNodes);
-
-        Work {
-            hold_ms: (MIN_HOLD_MS, ttl_ms / 8),
-            rest_ms: if rests_longer { (ttl_ms / 20, ttl_ms / 10) } else { (1, ttl_ms / 20) },
-            extend_permille: if fails_node { EXTEND_OFTEN_PERMILLE } else { EXTEND_PERMILLE },
-            lapse_permille: if lets_locks_expire { LAPSE_PERMILLE } else { 0 },
-            first: self.first,
-            before_ms: ttl_ms / 4,
-            during_ms: match self.first {
-                First::Alike => stage.lasts_ms,
-                First::Slow | First::Careless => ttl_ms / 2,
-            },
-            after_ms: ttl_ms / 2,
-        }
-    }
-
     /// Returns the guarantees that a client with these abilities has to keep.
     #[must_use]
-    pub fn promised(&self, caps: &[Cap]) -> Invariants {
+    pub fn promised(&self, abilities: &[ClientAbility]) -> Invariants {
         let liveness = Invariants::NONE
             .with(Invariant::Progress)
             .with(Invariant::Termination)
@@ -299,10 +239,12 @@ impl Scenario {
             .with(Invariant::FenceOrder)
             .with(Invariant::Resource);
 
+        if self.breaks_fences {
+            return liveness;
+        }
         match self.breaks {
-            _ if self.breaks_fences => liveness,
             Breaks::Nothing => Invariants::ALL,
-            Breaks::Memory if caps.contains(&Cap::Guard) => Invariants::ALL,
+            Breaks::Memory if abilities.contains(&ClientAbility::Guard) => Invariants::ALL,
             // A fencing token that the node has lost may be issued again.
             Breaks::Memory => liveness.with(Invariant::NoGhost),
             Breaks::Keys => fences,
@@ -311,10 +253,11 @@ impl Scenario {
 
     /// Returns whether `finding` violates a guarantee of a client with these abilities.
     #[must_use]
-    pub fn is_broken_promise(&self, finding: &Finding, caps: &[Cap]) -> bool {
+    pub fn is_broken_promise(&self, finding: &Finding, abilities: &[ClientAbility]) -> bool {
         match finding.problem {
             Problem::KeyLeft => {
-                caps.contains(&Cap::Cleanup) && self.promised(caps).contains(finding.invariant)
+                abilities.contains(&ClientAbility::Cleanup)
+                    && self.promised(abilities).contains(finding.invariant)
             }
             // No lock without a fence can prevent late writes, and an unclear error breaks nothing.
             Problem::ErrorUnclear | Problem::LateWrite => false,
@@ -322,20 +265,20 @@ impl Scenario {
             | Problem::Hung
             | Problem::Stuck
             | Problem::KeyBeyondTtl
-            | Problem::LossLate => self.promised(caps).contains(finding.invariant),
+            | Problem::LossLate => self.promised(abilities).contains(finding.invariant),
         }
     }
 
     /// Whether `finding` is worth reporting. If keys expire early, a client with fences is judged
     /// by the writes that the resource accepted. Without fences, two holders are reported.
     #[must_use]
-    pub fn is_told(&self, finding: &Finding, caps: &[Cap]) -> bool {
+    pub fn is_told(&self, finding: &Finding, abilities: &[ClientAbility]) -> bool {
         match self.breaks {
             Breaks::Nothing | Breaks::Memory => true,
             Breaks::Keys => {
-                let is_promised = self.promised(caps).contains(finding.invariant);
+                let is_promised = self.promised(abilities).contains(finding.invariant);
                 let is_overlap = matches!(finding.invariant, Invariant::Witness | Invariant::Mutex);
-                let is_unfenced_overlap = is_overlap && !caps.contains(&Cap::Fence);
+                let is_unfenced_overlap = is_overlap && !abilities.contains(&ClientAbility::Fence);
                 self.breaks_fences || is_promised || is_unfenced_overlap
             }
         }

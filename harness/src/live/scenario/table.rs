@@ -1,15 +1,24 @@
-//! All scenarios. A new one needs an entry here, and a planted bug that it finds.
+//! The list of all scenarios. Each names a fault, and the guarantees that a client keeps under it.
 //!
-//! A scenario that targets nodes always includes node 0, which is the one that single-node clients
-//! use.
+//! To add one, write an entry here and a function in `faults` that draws its faults. An entry lists
+//! only what differs from `CALM`. `Scenario` documents all fields; these are the main ones:
+//!
+//! - `fault`, `holds` and `notice` are text for users: what happens, which guarantees must hold,
+//!   and the symptom of a client that fails.
+//! - `canary` proves that the scenario can fail. It names a bug that is planted in the client
+//!   `toy`, and the problem that the scenario must then report.
+//! - `goes_on` says whether locks must still be granted during the fault.
+//! - `breaks` names the assumption of locks that the fault breaks, which waives some guarantees.
+//! - `needs` lists what the harness must be able to do to the nodes.
+//! - `targeted_client` makes client 0 hold its lock long enough for a fault to hit it: for most of
+//!   its lease (`Slow`), or beyond it (`Careless`).
 
-use super::stage::SOON_AFTER_MS;
-use super::{Breaks, Focus, Group, Scenario, Timing};
-use crate::live::judge::{PATIENCE, Problem};
+use super::{Breaks, Focus, Group, NodeCount, Scenario, Timing, faults};
+use crate::live::judge::Problem;
 use crate::live::node::Ability;
-use crate::live::plan::{Cue, Fault, First, Shape};
-use crate::plan::{Direction, FaultKind, Keep, Target};
+use crate::live::plan::First as Behavior;
 
+/// A run without faults, in which all guarantees hold. It supplies the defaults for all entries.
 const CALM: Scenario = Scenario {
     name: "calm",
     canary: ("overwrite", Problem::Violated),
@@ -19,27 +28,19 @@ const CALM: Scenario = Scenario {
     notice: "two clients hold the lock at once, without any fault",
     breaks: Breaks::Nothing,
     needs: &[],
-    min_nodes: 1,
-    fits_one: false,
-    even: false,
+    nodes: NodeCount::AtLeast(1),
     goes_on: true,
     is_outage: false,
     breaks_fences: false,
     focus: Focus::Faults,
     timing: Timing::Usual,
-    first: First::Alike,
-    draw: |_, _| Vec::new(),
+    targeted_client: Behavior::Alike,
+    draw_faults: faults::none,
 };
 
 /// Random plans name this scenario, and bring their own faults.
 pub(in crate::live) const RANDOM: Scenario =
     Scenario { name: "random", fault: "several faults at once", focus: Focus::Mixture, ..CALM };
-
-/// How much a clock is off in `clock-drift`, in parts per million: less than 1 % between node and
-/// client.
-pub(in crate::live) const DRIFT_PPM: i32 = 4_500;
-pub(in crate::live) const DOUBLE_SPEED_PPM: i32 = 1_000_000;
-pub(in crate::live) const HALF_SPEED_PPM: i32 = -500_000;
 
 /// Every scenario.
 pub const SCENARIOS: &[Scenario] = &[
@@ -57,9 +58,8 @@ pub const SCENARIOS: &[Scenario] = &[
         notice: "every acquire fails, or takes as long as a timeout, while one node is down",
         needs: &[Ability::Process],
         timing: Timing::ShortHolds,
-        min_nodes: 3,
-        fits_one: true,
-        draw: |stage, rng| vec![stage.lasting(rng, 0, FaultKind::Crash { keep: Keep::All })],
+        nodes: NodeCount::OneOrAtLeast(3),
+        draw_faults: faults::node_down,
         ..CALM
     },
     Scenario {
@@ -71,14 +71,8 @@ pub const SCENARIOS: &[Scenario] = &[
         notice: "calls wait for the hung node, forever if there is no timeout",
         needs: &[Ability::Pause],
         timing: Timing::HungNodes,
-        min_nodes: 3,
-        fits_one: true,
-        draw: |stage, rng| {
-            // Pause for longer than any call may take, so that waiting for this node is a hang.
-            let patience =
-                stage.shape.wait_ms + stage.shape.ttl_ms * 2 + PATIENCE.as_millis() as u32;
-            vec![Fault { for_ms: patience, ..stage.lasting(rng, 0, FaultKind::Pause) }]
-        },
+        nodes: NodeCount::OneOrAtLeast(3),
+        draw_faults: faults::node_hung,
         ..CALM
     },
     Scenario {
@@ -90,11 +84,8 @@ pub const SCENARIOS: &[Scenario] = &[
         notice: "timeouts add up: when a lock is granted, most of its ttl has passed",
         needs: &[Ability::Pause],
         timing: Timing::HungNodes,
-        min_nodes: 5,
-        draw: |stage, rng| {
-            let another = rng.u8(1..stage.shape.nodes);
-            [0, another].map(|node| stage.lasting(rng, node, FaultKind::Pause)).into()
-        },
+        nodes: NodeCount::AtLeast(5),
+        draw_faults: faults::two_hung,
         ..CALM
     },
     Scenario {
@@ -108,9 +99,8 @@ pub const SCENARIOS: &[Scenario] = &[
         // during the fault, the node stays a replica.
         needs: &[Ability::Process, Ability::Command],
         timing: Timing::ShortHolds,
-        min_nodes: 3,
-        fits_one: true,
-        draw: |stage, rng| vec![stage.lasting(rng, 0, FaultKind::ReadOnly)],
+        nodes: NodeCount::OneOrAtLeast(3),
+        draw_faults: faults::node_read_only,
         ..CALM
     },
     Scenario {
@@ -120,13 +110,9 @@ pub const SCENARIOS: &[Scenario] = &[
         fault: "a client that holds a lock can only reach a minority of nodes",
         holds: "everything: the client learns in time that the lock is lost, and other clients get it after the ttl",
         notice: "a job continues although another client has the lock",
-        first: First::Careless,
-        min_nodes: 3,
-        fits_one: true,
-        draw: |stage, _| {
-            let kind = FaultKind::Cut { direction: Direction::Both };
-            stage.majority(|node| stage.fault(Cue::Granted, Target::Link(0, node), kind))
-        },
+        targeted_client: Behavior::Careless,
+        nodes: NodeCount::OneOrAtLeast(3),
+        draw_faults: faults::partition_minority,
         ..CALM
     },
     Scenario {
@@ -138,22 +124,7 @@ pub const SCENARIOS: &[Scenario] = &[
         notice: "the error says that the lock is taken, or calls hang",
         goes_on: false,
         is_outage: true,
-        draw: |stage, rng| {
-            let cut = |target, direction| stage.outage(target, FaultKind::Cut { direction });
-            let directions = [Direction::Both, Direction::Requests, Direction::Replies];
-            if stage.shape.clients == 1 {
-                let direction = directions[rng.usize(..directions.len())];
-                return stage.majority(|node| cut(Target::Node(node), direction));
-            }
-
-            // Each direction hides some bug, so the clients differ. Client 0 gets no replies: the
-            // nodes accept its extension, and it learns that only when the keys have expired.
-            let clients = (0..stage.shape.clients).zip(directions.into_iter().rev().cycle());
-            let cut_off = |(client, direction)| {
-                stage.majority(|node| cut(Target::Link(client, node), direction))
-            };
-            clients.flat_map(cut_off).collect()
-        },
+        draw_faults: faults::partition_majority,
         ..CALM
     },
     Scenario {
@@ -162,8 +133,7 @@ pub const SCENARIOS: &[Scenario] = &[
         group: Group::Network,
         fault: "each client starts while it can reach only a minority of nodes; then all are back",
         notice: "two clients hold the lock at once, because each counts only the nodes that it found",
-        min_nodes: 3,
-        fits_one: true,
+        nodes: NodeCount::OneOrAtLeast(3),
         focus: Focus::Start,
         ..CALM
     },
@@ -176,18 +146,7 @@ pub const SCENARIOS: &[Scenario] = &[
         focus: Focus::Validity,
         timing: Timing::SlowNodes,
         notice: "the validity of a lock does not account for the time that it took to acquire it",
-        draw: |stage, rng| {
-            // The round trip stays below the node timeout, but exceeds the judge's tolerance.
-            let permille_of_timeout = rng.u32(230..=280);
-            let by_us = stage.shape.node_timeout_ms * permille_of_timeout;
-
-            // A client that asks one node after another has to extend, release and acquire in time.
-            let for_ms = stage.shape.ttl_ms * 4;
-            stage.majority(|node| Fault {
-                for_ms,
-                ..stage.lasting(rng, node, FaultKind::Slow { by_us })
-            })
-        },
+        draw_faults: faults::slow_link,
         ..CALM
     },
     Scenario {
@@ -197,12 +156,8 @@ pub const SCENARIOS: &[Scenario] = &[
         fault: "the client's connections break, and its commands reach a majority of nodes only after it has cleaned up",
         holds: "everything: keys that are left expire after the ttl",
         notice: "a free lock cannot be acquired",
-        first: First::Slow,
-        draw: |stage, rng| {
-            // The delay outlasts the client's cleanup, but is shorter than the ttl.
-            let for_ms = stage.shape.node_timeout_ms * 3 + rng.u32(0..=stage.shape.ttl_ms / 8);
-            stage.at_asking(for_ms, FaultKind::HoldRequest { reset: true })
-        },
+        targeted_client: Behavior::Slow,
+        draw_faults: faults::late_set,
         ..CALM
     },
     Scenario {
@@ -213,12 +168,8 @@ pub const SCENARIOS: &[Scenario] = &[
         holds: "everything: the client removes these keys when it gets the late replies",
         notice: "a free lock cannot be acquired until the ttl has passed",
         timing: Timing::ShortWait,
-        first: First::Slow,
-        draw: |stage, rng| {
-            // The commands arrive just after the client has begun its cleanup, before it retries.
-            let for_ms = stage.shape.node_timeout_ms + rng.u32(10..=20);
-            stage.at_asking(for_ms, FaultKind::HoldRequest { reset: false })
-        },
+        targeted_client: Behavior::Slow,
+        draw_faults: faults::late_reply,
         ..CALM
     },
     Scenario {
@@ -228,10 +179,7 @@ pub const SCENARIOS: &[Scenario] = &[
         fault: "every command for a lock arrives twice",
         holds: "everything",
         notice: "the second copy of a command breaks what the first one did",
-        draw: |stage, rng| {
-            let kind = FaultKind::Duplicate { permille: 1_000 };
-            vec![Fault { target: Target::All, ..stage.lasting(rng, 0, kind) }]
-        },
+        draw_faults: faults::duplicate_acquire,
         ..CALM
     },
     Scenario {
@@ -242,8 +190,8 @@ pub const SCENARIOS: &[Scenario] = &[
         holds: "everything: the client removes the keys of the failed attempt",
         notice: "a free lock cannot be acquired until the ttl has passed",
         timing: Timing::ShortWait,
-        first: First::Slow,
-        draw: |stage, _| stage.at_asking(stage.shape.node_timeout_ms * 2, FaultKind::DropReply),
+        targeted_client: Behavior::Slow,
+        draw_faults: faults::reply_lost,
         ..CALM
     },
     Scenario {
@@ -253,8 +201,8 @@ pub const SCENARIOS: &[Scenario] = &[
         fault: "a majority of nodes grants the lock, but the connections break before the reply",
         holds: "everything: the client removes the keys of the failed attempt, and connects again",
         notice: "a free lock cannot be acquired, or the client never connects again",
-        first: First::Slow,
-        draw: |stage, _| stage.at_asking(stage.shape.node_timeout_ms * 2, FaultKind::ResetReply),
+        targeted_client: Behavior::Slow,
+        draw_faults: faults::reset_after_request,
         ..CALM
     },
     Scenario {
@@ -264,18 +212,10 @@ pub const SCENARIOS: &[Scenario] = &[
         fault: "each client can reach only half of an even number of nodes",
         holds: "everything: calls end with an error that names the outage",
         notice: "both halves grant the lock, or calls hang",
-        min_nodes: 2,
-        even: true,
+        nodes: NodeCount::Even,
         goes_on: false,
         is_outage: true,
-        draw: |stage, _| {
-            let half = stage.shape.nodes / 2;
-            // One half for the even clients, the other for the odd ones.
-            let refused = |client| if client % 2 == 0 { half..half * 2 } else { 0..half };
-            let links = (0..stage.shape.clients)
-                .flat_map(|client| refused(client).map(move |node| Target::Link(client, node)));
-            links.map(|link| stage.outage(link, FaultKind::Refuse)).collect()
-        },
+        draw_faults: faults::even_split,
         ..CALM
     },
     Scenario {
@@ -286,17 +226,10 @@ pub const SCENARIOS: &[Scenario] = &[
         holds: "everything",
         notice: "two clients hold the lock at once",
         needs: &[Ability::Process],
-        first: First::Slow,
+        targeted_client: Behavior::Slow,
         goes_on: false,
         timing: Timing::Restart,
-        draw: |stage, rng| {
-            let mut faults = stage.at_grant(rng, FaultKind::Crash { keep: Keep::All });
-            let last = Target::Node(stage.shape.nodes / 2);
-            faults.extend(faults.last().map(|fault| Fault { target: last, ..*fault }));
-            // With a single node, both crashes target node 0.
-            faults.dedup();
-            faults
-        },
+        draw_faults: faults::restart_with_data,
         ..CALM
     },
     Scenario {
@@ -308,9 +241,9 @@ pub const SCENARIOS: &[Scenario] = &[
         notice: "two clients hold the lock at once",
         breaks: Breaks::Memory,
         needs: &[Ability::Process, Ability::Wipe],
-        first: First::Slow,
+        targeted_client: Behavior::Slow,
         goes_on: false,
-        draw: |stage, rng| stage.at_grant(rng, FaultKind::Crash { keep: Keep::Nothing }),
+        draw_faults: faults::restart_without_data,
         ..CALM
     },
     Scenario {
@@ -322,9 +255,9 @@ pub const SCENARIOS: &[Scenario] = &[
         notice: "two clients hold the lock at once, although the append-only file is on",
         breaks: Breaks::Memory,
         needs: &[Ability::Process, Ability::PowerLoss],
-        first: First::Slow,
+        targeted_client: Behavior::Slow,
         goes_on: false,
-        draw: |stage, rng| stage.at_grant(rng, FaultKind::Crash { keep: Keep::Synced }),
+        draw_faults: faults::restart_everysec,
         ..CALM
     },
     Scenario {
@@ -336,9 +269,9 @@ pub const SCENARIOS: &[Scenario] = &[
         notice: "two clients hold the lock at once",
         breaks: Breaks::Memory,
         needs: &[Ability::Command],
-        first: First::Slow,
+        targeted_client: Behavior::Slow,
         goes_on: false,
-        draw: |stage, rng| stage.at_grant(rng, FaultKind::Flush),
+        draw_faults: faults::flush,
         ..CALM
     },
     Scenario {
@@ -350,9 +283,9 @@ pub const SCENARIOS: &[Scenario] = &[
         notice: "two clients hold the lock at once; without fencing tokens, updates are lost",
         breaks: Breaks::Keys,
         needs: &[Ability::Command],
-        first: First::Slow,
+        targeted_client: Behavior::Slow,
         goes_on: false,
-        draw: |stage, rng| stage.at_grant(rng, FaultKind::Evict),
+        draw_faults: faults::eviction,
         ..CALM
     },
     Scenario {
@@ -364,15 +297,9 @@ pub const SCENARIOS: &[Scenario] = &[
         notice: "two clients hold the lock at once",
         breaks: Breaks::Memory,
         needs: &[Ability::Process, Ability::Command],
-        first: First::Slow,
+        targeted_client: Behavior::Slow,
         goes_on: false,
-        draw: |stage, _| {
-            let mut faults = stage.no_vote_to_spare();
-            // Replication stops just before the lock is acquired.
-            let failover = stage.fault(Cue::Asking, Target::Node(0), FaultKind::Failover);
-            faults.push(Fault { for_ms: 0, ..failover });
-            faults
-        },
+        draw_faults: faults::failover,
         ..CALM
     },
     Scenario {
@@ -383,10 +310,7 @@ pub const SCENARIOS: &[Scenario] = &[
         holds: "everything, and locks are still granted",
         notice: "acquire and release fail until the program is restarted",
         needs: &[Ability::Command],
-        draw: |stage, rng| {
-            let fault = stage.lasting(rng, 0, FaultKind::ForgetScripts);
-            vec![Fault { target: Target::All, ..fault }]
-        },
+        draw_faults: faults::scripts_flushed,
         ..CALM
     },
     Scenario {
@@ -399,13 +323,7 @@ pub const SCENARIOS: &[Scenario] = &[
         needs: &[Ability::ClockRate],
         focus: Focus::Validity,
         timing: Timing::LongLocks,
-        draw: |stage, _| {
-            let Shape { nodes, clients, .. } = stage.shape;
-            let rate = |target, ppm| stage.fault(Cue::Start, target, FaultKind::Rate { ppm });
-            let nodes = (0..nodes).map(|node| rate(Target::Node(node), DRIFT_PPM));
-            let clients = (0..clients).map(|client| rate(Target::Client(client), -DRIFT_PPM));
-            nodes.chain(clients).collect()
-        },
+        draw_faults: faults::clock_drift,
         ..CALM
     },
     Scenario {
@@ -417,9 +335,9 @@ pub const SCENARIOS: &[Scenario] = &[
         notice: "two clients hold the lock at once; without fencing tokens, updates are lost",
         breaks: Breaks::Keys,
         needs: &[Ability::ClockRate],
-        first: First::Slow,
+        targeted_client: Behavior::Slow,
         goes_on: false,
-        draw: |stage, _| stage.clocks(stage.shape.ttl_ms * 3, DOUBLE_SPEED_PPM),
+        draw_faults: faults::clock_fast,
         ..CALM
     },
     Scenario {
@@ -431,7 +349,7 @@ pub const SCENARIOS: &[Scenario] = &[
         notice: "fencing tokens that depend on the nodes' clocks are out of order",
         needs: &[Ability::ClockRate],
         goes_on: false,
-        draw: |stage, _| stage.clocks(stage.lasts_ms, HALF_SPEED_PPM),
+        draw_faults: faults::clock_slow,
         ..CALM
     },
     Scenario {
@@ -443,18 +361,9 @@ pub const SCENARIOS: &[Scenario] = &[
         notice: "two clients hold the lock at once; without fencing tokens, updates are lost",
         breaks: Breaks::Keys,
         needs: &[Ability::Command],
-        first: First::Slow,
+        targeted_client: Behavior::Slow,
         goes_on: false,
-        draw: |stage, rng| {
-            let ttl_us = i64::from(stage.shape.ttl_ms) * 1_000;
-            let by_us = ttl_us * rng.i64(2..=10);
-            let at_ms = rng.u32(SOON_AFTER_MS);
-
-            stage.majority(|node| {
-                let jump = FaultKind::Jump { by_us };
-                Fault { at_ms, for_ms: 0, ..stage.fault(Cue::Granted, Target::Node(node), jump) }
-            })
-        },
+        draw_faults: faults::clock_jump,
         ..CALM
     },
     Scenario {
@@ -464,11 +373,8 @@ pub const SCENARIOS: &[Scenario] = &[
         fault: "a client is paused while it holds a lock, and writes after the lock has expired",
         holds: "everything: the resource rejects the late write by its fencing token",
         notice: "without fencing tokens, updates are lost",
-        first: First::Slow,
-        draw: |stage, rng| {
-            let fault = stage.fault(Cue::Granted, Target::Client(0), FaultKind::Pause);
-            vec![Fault { at_ms: rng.u32(SOON_AFTER_MS), ..fault }]
-        },
+        targeted_client: Behavior::Slow,
+        draw_faults: faults::client_paused,
         ..CALM
     },
     Scenario {
@@ -478,12 +384,8 @@ pub const SCENARIOS: &[Scenario] = &[
         fault: "a client is killed while it holds a lock",
         holds: "everything: its keys expire after the ttl, and other clients get the lock",
         notice: "the lock stays locked",
-        first: First::Slow,
-        draw: |stage, rng| {
-            let kind = FaultKind::Crash { keep: Keep::Nothing };
-            let fault = stage.fault(Cue::Granted, Target::Client(0), kind);
-            vec![Fault { at_ms: rng.u32(SOON_AFTER_MS), for_ms: 0, ..fault }]
-        },
+        targeted_client: Behavior::Slow,
+        draw_faults: faults::client_killed,
         ..CALM
     },
 ];

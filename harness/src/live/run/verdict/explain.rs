@@ -1,12 +1,15 @@
-//! Adds the likely cause and the remedy to the story of a finding.
+//! Adds the likely cause and the remedy to the description (`story`) of a finding.
+//!
+//! The judge only says what went wrong, for example that two clients held a lock. The sentences
+//! that are added here help the client's author to find out why. They never change the verdict.
 
 use std::time::Duration;
 
-use super::{Context, holds};
+use super::FinishedRun;
 use crate::check::Invariant;
-use crate::live::judge::{Finding, PIPE, Problem};
+use crate::live::judge::{Finding, PIPE as REPORT_DELAY, Problem};
 use crate::live::plan::Plan;
-use crate::live::record::{Acquire, Hold, Record};
+use crate::live::record::{Hold, Record};
 use crate::live::scenario::{Breaks, Scenario};
 use crate::live::workload::Output;
 use crate::plan::Target;
@@ -19,73 +22,112 @@ const MAX_QUOTED: usize = 300;
 const ONE_SERVER: &str = "The client has used only the first node. If it is made for one server, \
                           pass --nodes 1, or reply to init with \"one_server\":true";
 
-/// Adds what explains a finding, for the report and the timeline: the faults that had begun, and
-/// what the client said.
-pub(super) fn with_circumstances(
-    mut finding: Finding,
-    plan: &Plan,
-    record: &Record,
-    context: &Context,
-) -> Finding {
-    let mut parts = vec![finding.story.clone()];
+const NO_DRIFT_MARGIN: &str = "The validity that the client reports has too little margin for \
+                               drift: subtract 1 % of the ttl";
+const VALIDITY_FROM_GRANT: &str = "The client relies on the whole ttl from the grant or extension, \
+                                   but its keys were set earlier";
 
-    match context.foreign_writes.iter().rfind(|(at, _)| is_recent(*at, &finding, record)) {
-        Some((_, story)) => parts.push(story.clone()),
-        None => parts.extend(overstated_validity(&finding, plan, record).map(str::to_owned)),
+/// Returns `finding` with its likely cause, the faults that had begun, and what the client said.
+pub(super) fn with_circumstances(finding: &Finding, run: &FinishedRun<'_>) -> Finding {
+    let FinishedRun { plan, record, context, .. } = run;
+    let mut sentences = vec![finding.story.clone()];
+
+    let mut foreign_writes = context.foreign_writes.iter();
+    if let Some((_, write)) = foreign_writes.rfind(|(at, _)| is_recent(*at, finding, record)) {
+        sentences.push(write.clone());
+    } else if let Some(hint) = overstated_validity(finding, plan, record) {
+        sentences.push(hint.to_owned());
     }
 
     let has_ignored_nodes = record.nodes == 1 && plan.shape.nodes > 1;
     if has_ignored_nodes && finding.invariant == Invariant::Progress {
-        parts.push(ONE_SERVER.to_owned());
+        sentences.push(ONE_SERVER.to_owned());
     }
 
-    let begun = name_faults(&finding, plan, record);
-    if !begun.is_empty() {
-        parts.push(format!("Faults: {}", begun.join("; ")));
+    let faults = name_faults(finding, plan, record);
+    if !faults.is_empty() {
+        sentences.push(format!("Faults: {}", faults.join("; ")));
     }
 
-    parts.extend(quote_clients(&finding, record, &context.outputs));
-    finding.story = parts.join(". ");
-    finding
+    sentences.extend(quote_error(finding, &context.outputs));
+    sentences.extend(quote_stderr(finding, record, &context.outputs));
+    Finding { story: sentences.join(". "), ..*finding }
 }
 
-/// Whether something at this time happened shortly before a finding.
+/// Whether something that the harness noted at this time may have happened before a finding.
+fn precedes(at: Duration, finding: &Finding) -> bool {
+    at <= finding.at + REPORT_DELAY
+}
+
+/// Whether something happened so shortly before a finding that it may concern the same lock.
 fn is_recent(at: Duration, finding: &Finding, record: &Record) -> bool {
-    at <= finding.at + PIPE && finding.at <= at + record.ttl * 2
+    let lease_with_extension = record.ttl * 2;
+    precedes(at, finding) && finding.at <= at + lease_with_extension
 }
 
-/// Quotes the last error and the last line of standard error that may explain a finding.
-fn quote_clients(finding: &Finding, record: &Record, outputs: &[Output]) -> Vec<String> {
-    let is_concerned = |(client, _): &(usize, _)| finding.client.is_none_or(|it| it == *client);
-    let concerned = outputs.iter().enumerate().filter(is_concerned);
-
-    // An old message can explain a client that is stuck, but not two holders.
-    let is_unsafe = matches!(finding.problem, Problem::Violated | Problem::LateWrite);
-    let is_relevant =
-        |at| if is_unsafe { is_recent(at, finding, record) } else { at <= finding.at + PIPE };
-
-    let error = concerned.clone().filter(|_| !is_unsafe).find_map(|(client, output)| {
-        let (at, operation, failure) = output.errors.iter().rfind(|it| is_relevant(it.0))?;
-        let millis = at.as_millis();
-        let text = &failure.text;
-        Some(format!("c{client}'s {operation} failed at {millis} ms: \"{text}\""))
-    });
-
-    // Skip crashed clients: the finding for a crash already quotes their stderr.
-    let stderr = concerned.filter(|(_, it)| it.died.is_none()).find_map(|(client, output)| {
-        let (at, line) = output.stderr.iter().rfind(|it| is_relevant(it.0) && !it.1.is_empty())?;
-        Some(format!("c{client}'s stderr at {} ms: \"{line:.MAX_QUOTED$}\"", at.as_millis()))
-    });
-
-    error.into_iter().chain(stderr).collect()
+const fn is_about_safety(finding: &Finding) -> bool {
+    matches!(finding.problem, Problem::Violated | Problem::LateWrite)
 }
 
-/// Names the faults that had begun before a finding. Those on the links of other clients come last.
+/// Whether a finding is about this client, or about all clients.
+fn concerns(finding: &Finding, client: usize) -> bool {
+    finding.client.is_none() || finding.client == Some(client)
+}
+
+/// Quotes the last error before a finding.
+fn quote_error(finding: &Finding, outputs: &[Output]) -> Option<String> {
+    // A failed call can explain a client that is stuck, but not two holders.
+    if is_about_safety(finding) {
+        return None;
+    }
+
+    for (client, output) in outputs.iter().enumerate() {
+        if concerns(finding, client)
+            && let Some(call) = output.failed_calls.iter().rfind(|call| precedes(call.at, finding))
+        {
+            let operation = call.operation.name();
+            let millis = call.at.as_millis();
+            let text = &call.failure.text;
+            return Some(format!("c{client}'s {operation} failed at {millis} ms: \"{text}\""));
+        }
+    }
+    None
+}
+
+/// Quotes the last line of standard error before a finding.
+fn quote_stderr(finding: &Finding, record: &Record, outputs: &[Output]) -> Option<String> {
+    for (client, output) in outputs.iter().enumerate() {
+        // The finding for a crash already quotes the client's stderr.
+        if !concerns(finding, client) || output.crashed_at.is_some() {
+            continue;
+        }
+
+        for (at, line) in output.stderr.iter().rev() {
+            // An old message can explain a client that is stuck, but not two holders.
+            let is_relevant = if is_about_safety(finding) {
+                is_recent(*at, finding, record)
+            } else {
+                precedes(*at, finding)
+            };
+            if is_relevant && !line.is_empty() {
+                let millis = at.as_millis();
+                return Some(format!("c{client}'s stderr at {millis} ms: \"{line:.MAX_QUOTED$}\""));
+            }
+        }
+    }
+    None
+}
+
+/// Names the faults that had begun before a finding.
 fn name_faults(finding: &Finding, plan: &Plan, record: &Record) -> Vec<String> {
     let mut faults: Vec<_> = plan.faults.iter().zip(&record.faults).collect();
     faults.retain(|(_, injected)| injected.began.is_some_and(|began| began <= finding.at));
-    let is_other = |client: u8| finding.client.is_some_and(|it| it != usize::from(client));
-    faults.sort_by_key(|(fault, _)| matches!(fault.target, Target::Link(it, _) if is_other(it)));
+
+    // Faults on the links of other clients matter least, so they come last.
+    faults.sort_by_key(|(fault, _)| {
+        let Target::Link(client, _) = fault.target else { return false };
+        !concerns(finding, client.into())
+    });
 
     let mut names = Vec::new();
     for (fault, injected) in faults.iter().take(MAX_NAMED) {
@@ -113,26 +155,30 @@ pub(super) const fn remedy(scenario: &Scenario, finding: &Finding) -> &'static s
 
 /// Explains a finding late in a lease by the validity that its client has reported.
 fn overstated_validity(finding: &Finding, plan: &Plan, record: &Record) -> Option<&'static str> {
-    let explain = |(it, hold): (&Acquire, &Hold)| {
-        let late =
-            hold.max_until().saturating_sub(record.ttl / 2)..hold.given_up.unwrap_or(hold.until);
-        let last =
-            hold.extensions.iter().rfind(|it| it.until.is_some()).map_or(hold.at, |it| it.at);
-        if hold.max_until() < last + record.ttl || !late.contains(&finding.at) {
-            return None;
-        }
-
-        // The record has stretched the lease of a client whose clock is slow.
-        Some(match plan.client_rate(it.client) {
-            ..0 => {
-                "The validity that the client reports has too little margin for drift: subtract 1 % of the ttl"
-            }
-            0.. => {
-                "The client relies on the whole ttl from the grant or extension, but its keys were set earlier"
-            }
-        })
-    };
-
     let is_about_keys = matches!(finding.invariant, Invariant::Witness | Invariant::Mutex);
-    holds(record).filter(|_| is_about_keys).find_map(explain)
+    if !is_about_keys {
+        return None;
+    }
+
+    let (acquire, _) = record.holds().find(|(_, hold)| {
+        relies_on_whole_ttl(hold, record.ttl) && is_late_in_lease(finding.at, hold, record.ttl)
+    })?;
+
+    // The record is in real time, in which the lease of a client with a slow clock lasts longer.
+    let has_slow_clock = plan.client_rate(acquire.client) < 0;
+    Some(if has_slow_clock { NO_DRIFT_MARGIN } else { VALIDITY_FROM_GRANT })
+}
+
+/// Whether the last lease of a hold has no safety margin at all.
+fn relies_on_whole_ttl(hold: &Hold, ttl: Duration) -> bool {
+    let last_extension = hold.extensions.iter().rfind(|extension| extension.has_succeeded());
+    let lease_start = last_extension.map_or(hold.at, |extension| extension.at);
+    hold.max_until() >= lease_start + ttl
+}
+
+/// Whether the lock was still held at this time, with at most half a ttl left.
+fn is_late_in_lease(at: Duration, hold: &Hold, ttl: Duration) -> bool {
+    let halfway = hold.max_until().saturating_sub(ttl / 2);
+    let end = hold.given_up.unwrap_or(hold.until);
+    (halfway..end).contains(&at)
 }

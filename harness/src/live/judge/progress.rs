@@ -1,0 +1,173 @@
+//! The judge's rules for progress: clients get and extend locks whenever enough nodes work.
+//!
+//! That is checked twice in a run. The *progress window* is the interval in which faults were
+//! active, but left a majority of nodes healthy. After the faults, each client has to acquire each
+//! free lock, which is recorded as a `Demand`.
+//!
+//! A *stall* is an interval in which the machine was too busy to run the harness. Requests may time
+//! out then, through no fault of the client.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::{Finding, Problem, Scaled, ms};
+use crate::check::Invariant;
+use crate::live::record::{Acquire, Demand, End};
+
+/// The window is not judged if the machine stalled for more than its length divided by this: 5 %.
+const MAX_STALL_DIVISOR: u32 = 20;
+/// The number of failed extensions that a finding needs. Fewer may all time out by chance.
+const MIN_FAILED_EXTENSIONS: usize = 3;
+
+/// Adds the violations of the rules for progress to `findings`.
+pub(super) fn judge(record: &Scaled<'_>, findings: &mut Vec<Finding>) {
+    findings.extend(record.demands.iter().filter_map(find_failed_recovery));
+
+    let Some(window) = record.progress_window() else { return };
+    let max_stall_time = (window.end - window.start) / MAX_STALL_DIVISOR;
+    if record.long_stall_time(window.clone()) > max_stall_time {
+        return;
+    }
+
+    findings.extend(find_no_grant(record, window));
+    findings.extend(find_failing_extensions(record, window));
+}
+
+/// Finds what `find_failing_extensions` may miss after a stall, which can leave too few extensions
+/// or let some succeed before the fault began.
+pub(super) fn suspect_failing_extensions(record: &Scaled<'_>) -> Option<Finding> {
+    let window = record.progress_window()?;
+
+    // The fault is injected shortly before the window, and a stall may have delayed it.
+    let injection_time = record.ttl / 4;
+    let before_fault = window.start.saturating_sub(injection_time);
+    let has_stalled = !record.long_stall_time(before_fault..window.end).is_zero();
+
+    let ExtensionCounts { succeeded, failed } = count_extensions(record, window);
+    if has_stalled && failed > succeeded {
+        return Some(failing_extensions(window, failed));
+    }
+    None
+}
+
+/// Checks that a free lock was granted in time, after all faults had ended.
+fn find_failed_recovery(demand: &Demand) -> Option<Finding> {
+    if demand.granted.is_some_and(|granted| granted <= demand.due) {
+        return None;
+    }
+
+    let Demand { client, resource, last: last_error, .. } = demand;
+    Some(Finding {
+        invariant: Invariant::Progress,
+        problem: Problem::Stuck,
+        at: demand.due,
+        client: Some(*client),
+        story: format!(
+            "r{resource} was free and all nodes worked from {} on, but c{client} could not acquire \
+             it until {}: {last_error}",
+            ms(demand.asked),
+            ms(demand.due)
+        ),
+    })
+}
+
+/// Checks that some lock was granted in the window, if any acquire had the chance.
+fn find_no_grant(record: &Scaled<'_>, window: &Range<Duration>) -> Option<Finding> {
+    let mut was_grant_possible = false;
+    let mut last_error = String::new();
+
+    for acquire in record.acquires.iter().filter(|acquire| acquire.asked < window.end) {
+        if window.contains(&acquire.ended_at()) {
+            match &acquire.end {
+                End::Granted(_) => return None,
+                End::Rejected { text, .. } => last_error = format!(": {text}"),
+                End::Hung(_) | End::Killed(_) => {}
+            }
+        }
+        was_grant_possible |= could_have_succeeded(record, acquire, window);
+    }
+
+    if !was_grant_possible {
+        return None;
+    }
+    Some(Finding {
+        invariant: Invariant::Progress,
+        problem: Problem::Stuck,
+        at: window.end,
+        client: None,
+        story: format!(
+            "a majority of nodes worked, but no lock was granted between {} and {}{last_error}",
+            ms(window.start),
+            ms(window.end)
+        ),
+    })
+}
+
+/// Whether `acquire` ran while its lock was free, with at least a ttl of the window left.
+///
+/// Waiting for a holder is not a failure, and neither is a slow acquire that began late.
+fn could_have_succeeded(record: &Scaled<'_>, acquire: &Acquire, window: &Range<Duration>) -> bool {
+    let mut free_since = window.start;
+    for (holder, hold) in record.holds() {
+        if holder.resource == acquire.resource && hold.at < window.end {
+            free_since = free_since.max(hold.held_until());
+        }
+    }
+
+    let ran_while_free = acquire.ended_at() >= free_since;
+    let had_enough_time = acquire.asked.max(free_since) + record.ttl <= window.end;
+    ran_while_free && had_enough_time
+}
+
+/// Checks that some extension succeeded in the window, if enough were tried.
+fn find_failing_extensions(record: &Scaled<'_>, window: &Range<Duration>) -> Option<Finding> {
+    let ExtensionCounts { succeeded, failed } = count_extensions(record, window);
+    if succeeded == 0 && failed >= MIN_FAILED_EXTENSIONS {
+        return Some(failing_extensions(window, failed));
+    }
+    None
+}
+
+#[derive(Default)]
+struct ExtensionCounts {
+    succeeded: usize,
+    failed: usize,
+}
+
+/// Counts the extensions in `window`, leaving out those that had a good reason to fail.
+fn count_extensions(record: &Scaled<'_>, window: &Range<Duration>) -> ExtensionCounts {
+    // A client that waits for hung nodes may run out of validity, and then rightly fails.
+    let min_validity_left = record.ttl / 4;
+
+    let mut counts = ExtensionCounts::default();
+    for (acquire, hold) in record.holds() {
+        // An earlier grant may depend on a node that has failed since.
+        if acquire.asked < window.start {
+            continue;
+        }
+
+        for extension in hold.extensions.iter().filter(|extension| extension.at < window.end) {
+            if extension.has_succeeded() {
+                counts.succeeded += 1;
+            } else if extension.at + min_validity_left < hold.until {
+                counts.failed += 1;
+            }
+        }
+    }
+    counts
+}
+
+fn failing_extensions(window: &Range<Duration>, failed: usize) -> Finding {
+    Finding {
+        invariant: Invariant::Progress,
+        problem: Problem::Stuck,
+        at: window.end,
+        client: None,
+        story: format!(
+            "a majority of nodes granted locks between {} and {}, but all {failed} extensions of \
+             them failed. A majority is enough for an extension too",
+            ms(window.start),
+            ms(window.end)
+        ),
+    }
+}

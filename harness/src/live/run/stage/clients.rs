@@ -1,0 +1,94 @@
+//! Starts the client processes of a run, each with its own proxies in front of the nodes.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::Stage;
+use crate::live::adapter::{Adapter, CLIENT_RATE, Hello, Init, Options};
+use crate::live::proxy::Connections;
+use crate::live::run::RunError;
+
+/// How long `start_clients_partitioned` waits for the clients before it heals the partition.
+const MAX_PARTITION: Duration = Duration::from_secs(3);
+
+impl Stage<'_> {
+    /// Starts all clients at the same time.
+    pub(super) async fn start_clients(
+        &self,
+        clients: usize,
+    ) -> Result<(Vec<Adapter>, Hello), RunError> {
+        let options = Options {
+            max_ttl: self.plan.ttl(),
+            restart_guard: true,
+            node_timeout: Some(Duration::from_millis(self.plan.shape.node_timeout_ms.into())),
+        };
+        let max_start = self.max_start();
+
+        let mut starting = Vec::new();
+        for client in 0..clients {
+            let mut command = self.setup.adapter.clone();
+            let rate = self.plan.client_rate(client);
+            if rate != 0 {
+                // Ask the client to let its clock drift. If it ignores this variable, the worker
+                // stretches its leases. libfaketime is no alternative: under it, timed futex waits,
+                // such as those of Rust's `std`, never end.
+                command.environment.insert(CLIENT_RATE.to_owned(), rate.to_string());
+            }
+
+            let init =
+                Init { nodes: self.network.urls(client), client: format!("c{client}"), options };
+            let start = async move { Adapter::start(&command, &init, max_start).await };
+            starting.push(tokio::spawn(start));
+        }
+
+        let mut adapters = Vec::new();
+        // All clients are the same program, so one description is enough.
+        let mut first_hello = None;
+        for started in starting {
+            let started = started.await.map_err(|error| RunError::Plan(error.to_string()))?;
+            let (adapter, hello) = started?;
+            adapters.push(adapter);
+            first_hello.get_or_insert(hello);
+        }
+
+        let hello = first_hello.ok_or_else(|| RunError::Plan("there are no clients".to_owned()))?;
+        Ok((adapters, hello))
+    }
+
+    /// Starts the clients while each can reach only a different minority of the nodes. A client is
+    /// allowed to wait for the other nodes, or to refuse to start without them.
+    pub(super) async fn start_clients_partitioned(
+        &self,
+        clients: usize,
+    ) -> Result<(Vec<Adapter>, Hello), RunError> {
+        let nodes = usize::from(self.plan.shape.nodes);
+        let minority = (nodes - 1) / 2;
+        for client in 0..clients {
+            // With five nodes, client 0 reaches nodes 0 and 1, client 1 nodes 2 and 3, and so on.
+            let first_reachable = client * minority;
+            for offset in minority..nodes {
+                let node = (first_reachable + offset) % nodes;
+                self.network.link(client, node).connections(Connections::Refuse)?;
+            }
+        }
+
+        let mut starting = pin!(self.start_clients(clients));
+        let started = timeout(MAX_PARTITION, &mut starting).await;
+        // Some clients connect only after they have replied to `init`.
+        sleep(self.plan.ttl()).await;
+        self.network.heal()?;
+
+        let started = match started {
+            Ok(started) => started,
+            // A client is waiting for the other nodes.
+            Err(_) => starting.await,
+        };
+        match started {
+            Ok(started) => Ok(started),
+            // A client has refused to start without them.
+            Err(_) => self.start_clients(clients).await,
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Observes a run on real servers, and joins the observations when it has ended.
+//!
+//! There are four sources. The workers record the clients' calls, the proxies log their commands, a
+//! `Watch` polls the keys on the nodes, and a `Pulse` notices *stalls*, in which the machine is too
+//! busy to run the harness. The judge's input goes into a `Record`, and the rest into a `Context`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+
+use super::{FaultPhase, FinishedWorkload, Stage};
+use crate::live::adapter::check::Bugs;
+use crate::live::adapter::{Ability, Hello};
+use crate::live::observe::{Guard, Watch};
+use crate::live::record::{End, Record};
+use crate::live::run::RunError;
+use crate::live::run::context::Context;
+use crate::live::run::pulse::Pulse;
+use crate::live::scenario::Focus;
+use crate::live::traffic::Traffic;
+use crate::live::workload::{Output, Worker};
+use crate::plan::FaultKind;
+
+/// The threads that watch the keys on the nodes, and detect stalls of the harness and its proxies.
+pub(super) struct Observers {
+    watch: Watch,
+    pulse: Pulse,
+    proxy_pulse: Pulse,
+}
+
+impl Stage<'_> {
+    pub(super) fn start_observers(
+        &self,
+        keys: &[String],
+        hello: &Hello,
+    ) -> Result<Observers, RunError> {
+        let guard = if hello.can(Ability::Guard) { Guard::On } else { Guard::Off };
+        let origin = self.recorder.instant(Duration::ZERO);
+        let watch = Watch::start(&self.nodes, keys.to_vec(), origin, guard)?;
+        let pulse = Pulse::start(Arc::clone(&self.recorder), || {});
+
+        // The scheduler favors a mostly idle thread, so `pulse` can miss stalls of the busy proxy
+        // thread. Ping that thread twice, since a command needs it for both request and reply.
+        let proxies = Arc::clone(&self.network);
+        let round_trip = move || proxies.links().take(2).for_each(|link| drop(link.ping()));
+        let proxy_pulse = Pulse::start(Arc::clone(&self.recorder), round_trip);
+
+        Ok(Observers { watch, pulse, proxy_pulse })
+    }
+
+    /// Stops the observers, and joins what they, the proxies and the clients have seen.
+    pub(super) async fn collect(
+        &self,
+        observers: Observers,
+        workload: FinishedWorkload,
+        keys: &[String],
+        hello: &Hello,
+    ) -> (Record, Context) {
+        let Self { scenario, plan, recorder, .. } = self;
+        let Observers { watch, pulse, proxy_pulse } = observers;
+        let FinishedWorkload { workers, warm_up_error, fault_phase, demands } = workload;
+        let FaultPhase { faults, during } = fault_phase;
+
+        let events = recorder.events();
+        let stalls = pulse.stop();
+        let looks = watch.looks();
+        let all_stalls = [proxy_pulse.stop(), stalls.clone()].concat();
+
+        let record = Record::read(scenario, plan, &hello.abilities, events, faults, during);
+        let mut record = Record { stalls, demands, ended: recorder.now(), ..record };
+
+        // Without a first lock, the harness cannot tell a wrong client from a busy machine.
+        // And a delay that was stretched may exceed the fixed timeout of a correct client.
+        if warm_up_error.is_some() || self.has_stretched_delay() {
+            record.waive_progress();
+        }
+
+        let sightings = spawn_blocking(move || watch.stop()).await.unwrap_or_default();
+        let seen = (&sightings[..], &looks[..]);
+        let log = self.network.log().without_batches();
+        let traffic =
+            Traffic::new(plan, keys, seen, &log.commands, &record.acquires, &record.faults);
+        self.add_evidence(&mut record, &traffic);
+
+        let judges_commands = scenario.focus == Focus::Commands;
+        let context = Context {
+            traffic_events: traffic.events(&record.acquires, record.ended),
+            foreign_writes: traffic.foreign_writes(&record),
+            outputs: workers.into_iter().map(Worker::into_output).collect(),
+            unsafe_commands: if judges_commands { traffic.mistakes() } else { Vec::new() },
+            keys: traffic.shown,
+            is_log_truncated: log.missed > 0,
+            adapter_bugs: Bugs::default(),
+            warm_up_error,
+            stalls: all_stalls,
+        };
+        add_errors(&mut record, &context.outputs);
+        (record, context)
+    }
+
+    /// Whether a link is slower than the plan's scenario intended, because of the run's scale.
+    fn has_stretched_delay(&self) -> bool {
+        let is_stretched = self.scale.ttl().is_some();
+        let mut faults = self.plan.faults.iter();
+        is_stretched && faults.any(|fault| matches!(fault.kind, FaultKind::Slow { .. }))
+    }
+
+    /// Adds what was seen on the nodes and in the proxies.
+    fn add_evidence(&self, record: &mut Record, traffic: &Traffic<'_>) {
+        record.nodes = traffic.nodes();
+        record.kept = traffic.kept();
+
+        for acquire in &mut record.acquires {
+            traffic.note_knowledge(acquire);
+            traffic.note_timer(acquire);
+        }
+
+        for (fault, injected) in self.plan.faults.iter().zip(&mut record.faults) {
+            let has_failed = injected.trouble.is_some();
+            if injected.evidence.is_none() && !has_failed {
+                injected.evidence = traffic.evidence(fault, injected);
+            }
+        }
+    }
+}
+
+/// Adds the clients' reasons to the acquires that failed.
+fn add_errors(record: &mut Record, outputs: &[Output]) {
+    for acquire in &mut record.acquires {
+        let End::Rejected { at, kind, text } = &mut acquire.end else { continue };
+        let failed_calls = &outputs[acquire.client].failed_calls;
+
+        if let Some(call) = failed_calls.iter().find(|call| call.at == *at) {
+            *kind = call.failure.kind;
+            text.clone_from(&call.failure.text);
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Draws the faults of each scenario. The functions are named after their entries in `table`.
+//!
+//! A fault starts `at_ms` after its trigger (`Cue`), and lasts `for_ms`. Faults that have to hit a
+//! certain step of a client target client 0. Faults of nodes always include node 0, which is the
+//! one that single-node clients use.
+
+use fastrand::Rng;
+
+use super::builder::{FaultBuilder, HANG_TOLERANCE_MS, SOON_AFTER_GRANT_MS};
+use crate::live::plan::{Cue, Fault};
+use crate::plan::{Direction, FaultKind, Keep, Target};
+
+/// How much a clock is off in `clock-drift`, in parts per million: less than 1 % between node and
+/// client.
+pub(in crate::live) const DRIFT_PPM: i32 = 4_500;
+pub(in crate::live) const DOUBLE_SPEED_PPM: i32 = 1_000_000;
+pub(in crate::live) const HALF_SPEED_PPM: i32 = -500_000;
+
+pub(super) fn none(_: &FaultBuilder, _: &mut Rng) -> Vec<Fault> {
+    Vec::new()
+}
+
+// Nodes fail.
+
+pub(super) fn node_down(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    vec![builder.after_random_delay(rng, Target::Node(0), FaultKind::Crash { keep: Keep::All })]
+}
+
+pub(super) fn node_hung(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    // Pause for a ttl longer than any call may take, so that waiting for this node is a hang.
+    let max_call_ms = builder.shape.wait_ms + builder.shape.ttl_ms + HANG_TOLERANCE_MS;
+    let for_ms = max_call_ms + builder.shape.ttl_ms;
+
+    let pause = builder.after_random_delay(rng, Target::Node(0), FaultKind::Pause);
+    vec![Fault { for_ms, ..pause }]
+}
+
+pub(super) fn two_hung(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    let other_node = rng.u8(1..builder.shape.nodes);
+    vec![
+        builder.after_random_delay(rng, Target::Node(0), FaultKind::Pause),
+        builder.after_random_delay(rng, Target::Node(other_node), FaultKind::Pause),
+    ]
+}
+
+pub(super) fn node_read_only(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    vec![builder.after_random_delay(rng, Target::Node(0), FaultKind::ReadOnly)]
+}
+
+// The network fails.
+
+pub(super) fn partition_minority(builder: &FaultBuilder, _: &mut Rng) -> Vec<Fault> {
+    let cut = FaultKind::Cut { direction: Direction::Both };
+    builder.on_majority(|node| builder.fault(Cue::Granted, Target::Link(0, node), cut))
+}
+
+pub(super) fn partition_majority(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    if builder.shape.clients == 1 {
+        let directions = [Direction::Both, Direction::Requests, Direction::Replies];
+        let cut = FaultKind::Cut { direction: directions[rng.usize(..directions.len())] };
+        return builder.on_majority(|node| builder.outage(Target::Node(node), cut));
+    }
+
+    // Each direction hides some bug, so the clients differ. Client 0 gets no replies: the nodes
+    // accept its extension, and it learns that only when the keys have expired.
+    let directions = [Direction::Replies, Direction::Requests, Direction::Both];
+    let mut faults = Vec::new();
+    for client in 0..builder.shape.clients {
+        let cut = FaultKind::Cut { direction: directions[usize::from(client) % directions.len()] };
+        faults.extend(builder.on_majority(|node| builder.outage(Target::Link(client, node), cut)));
+    }
+    faults
+}
+
+pub(super) fn slow_link(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    // The round trip stays below the node timeout, but exceeds the judge's tolerance.
+    let delay_us_per_timeout_ms = rng.u32(230..=280);
+    let delay = FaultKind::Slow { by_us: builder.shape.node_timeout_ms * delay_us_per_timeout_ms };
+
+    // A client that asks one node after another needs this long to extend, release and acquire.
+    let for_ms = builder.shape.ttl_ms * 4;
+    builder.on_majority(|node| {
+        let fault = builder.after_random_delay(rng, Target::Node(node), delay);
+        Fault { for_ms, ..fault }
+    })
+}
+
+pub(super) fn late_set(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    // The delay outlasts the timeouts of the attempt and its cleanup, but is shorter than the ttl.
+    let cleaned_up_ms = builder.shape.node_timeout_ms * 3;
+    let delay_ms = cleaned_up_ms + builder.jitter_ms(rng);
+    builder.during_acquire(delay_ms, FaultKind::HoldRequest { reset: true })
+}
+
+pub(super) fn late_reply(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    // The commands arrive just after the client has begun its cleanup, before it retries.
+    let past_timeout_ms = rng.u32(10..=20);
+    let delay_ms = builder.shape.node_timeout_ms + past_timeout_ms;
+    builder.during_acquire(delay_ms, FaultKind::HoldRequest { reset: false })
+}
+
+pub(super) fn duplicate_acquire(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    let duplicate_all = FaultKind::Duplicate { permille: 1_000 };
+    vec![builder.after_random_delay(rng, Target::All, duplicate_all)]
+}
+
+pub(super) fn reply_lost(builder: &FaultBuilder, _: &mut Rng) -> Vec<Fault> {
+    builder.during_acquire(builder.failed_attempt_ms(), FaultKind::DropReply)
+}
+
+pub(super) fn reset_after_request(builder: &FaultBuilder, _: &mut Rng) -> Vec<Fault> {
+    builder.during_acquire(builder.failed_attempt_ms(), FaultKind::ResetReply)
+}
+
+/// Even clients reach only the lower half of the nodes, and odd clients only the upper half.
+pub(super) fn even_split(builder: &FaultBuilder, _: &mut Rng) -> Vec<Fault> {
+    let nodes = builder.shape.nodes;
+    let half = nodes / 2;
+
+    let mut faults = Vec::new();
+    for client in 0..builder.shape.clients {
+        let unreachable_nodes = if client % 2 == 0 { half..nodes } else { 0..half };
+        for node in unreachable_nodes {
+            faults.push(builder.outage(Target::Link(client, node), FaultKind::Refuse));
+        }
+    }
+    faults
+}
+
+// Nodes restart or lose data.
+
+/// Restarts the first and the last node of the holder's majority at the same time.
+pub(super) fn restart_with_data(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    let crash = FaultKind::Crash { keep: Keep::All };
+    let first_crash = builder.just_after_grant(rng, Target::Node(0), crash);
+
+    let mut faults = builder.occupy_minority();
+    faults.push(first_crash);
+
+    let last_of_majority = builder.majority() - 1;
+    if last_of_majority != 0 {
+        faults.push(Fault { target: Target::Node(last_of_majority), ..first_crash });
+    }
+    faults
+}
+
+pub(super) fn restart_without_data(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    builder.on_deciding_node(rng, FaultKind::Crash { keep: Keep::Nothing })
+}
+
+pub(super) fn restart_everysec(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    builder.on_deciding_node(rng, FaultKind::Crash { keep: Keep::Synced })
+}
+
+pub(super) fn flush(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    builder.on_deciding_node(rng, FaultKind::Flush)
+}
+
+pub(super) fn eviction(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    builder.on_deciding_node(rng, FaultKind::Evict)
+}
+
+pub(super) fn failover(builder: &FaultBuilder, _: &mut Rng) -> Vec<Fault> {
+    // Replication stops just before the lock is acquired, so the replica never gets its key.
+    let failover = builder.fault(Cue::Asking, Target::Node(0), FaultKind::Failover);
+
+    let mut faults = builder.occupy_minority();
+    faults.push(Fault { for_ms: 0, ..failover });
+    faults
+}
+
+pub(super) fn scripts_flushed(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    vec![builder.after_random_delay(rng, Target::All, FaultKind::ForgetScripts)]
+}
+
+// Clocks are wrong.
+
+/// Drifts in the dangerous direction: keys expire early, and clients think that they have time.
+pub(super) fn clock_drift(builder: &FaultBuilder, _: &mut Rng) -> Vec<Fault> {
+    let fast = FaultKind::Rate { ppm: DRIFT_PPM };
+    let slow = FaultKind::Rate { ppm: -DRIFT_PPM };
+
+    let mut faults = Vec::new();
+    for node in 0..builder.shape.nodes {
+        faults.push(builder.fault(Cue::Start, Target::Node(node), fast));
+    }
+    for client in 0..builder.shape.clients {
+        faults.push(builder.fault(Cue::Start, Target::Client(client), slow));
+    }
+    faults
+}
+
+pub(super) fn clock_fast(builder: &FaultBuilder, _: &mut Rng) -> Vec<Fault> {
+    // Long enough for client 0 to wait for its lock, and then hold it for most of a lease.
+    let for_ms = builder.shape.ttl_ms * 3;
+    builder.drifting_clocks(for_ms, DOUBLE_SPEED_PPM)
+}
+
+pub(super) fn clock_slow(builder: &FaultBuilder, _: &mut Rng) -> Vec<Fault> {
+    builder.drifting_clocks(builder.default_duration_ms(), HALF_SPEED_PPM)
+}
+
+pub(super) fn clock_jump(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    let ttl_us = i64::from(builder.shape.ttl_ms) * 1_000;
+    let ttls_skipped = rng.i64(2..=10);
+    let jump = FaultKind::Jump { by_us: ttl_us * ttls_skipped };
+
+    // All clocks jump at the same moment.
+    let first_jump = builder.just_after_grant(rng, Target::Node(0), jump);
+    builder.on_majority(|node| Fault { target: Target::Node(node), ..first_jump })
+}
+
+// A holder fails.
+
+pub(super) fn client_paused(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    let pause = builder.fault(Cue::Granted, Target::Client(0), FaultKind::Pause);
+    vec![Fault { at_ms: rng.u32(SOON_AFTER_GRANT_MS), ..pause }]
+}
+
+pub(super) fn client_killed(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    vec![builder.just_after_grant(rng, Target::Client(0), FaultKind::Crash { keep: Keep::Nothing })]
+}

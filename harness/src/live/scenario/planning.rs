@@ -1,0 +1,110 @@
+//! Turns a scenario and a seed into a `Plan`: its timeouts, its workload and its faults.
+//!
+//! Most times are fractions of the ttl, so that a plan keeps its proportions on slower servers.
+
+use fastrand::Rng;
+
+use super::builder::FaultBuilder;
+use super::{HUNG_TTL_MS, MIN_HOLD_MS, NodeCount, Scenario, Sizes, Timing};
+use crate::live::plan::{First, Plan, Shape, VERSION, Work};
+
+/// The shortest ttl with `Timing::Restart`.
+const RESTART_TTL_MS: u32 = 1_500;
+/// The shortest ttl with `Timing::LongLocks`.
+const LONG_TTL_MS: u32 = 3_000;
+
+/// Few enough for contention, and one to spare while the first is reserved for client 0.
+const RESOURCES: u8 = 2;
+
+/// How many locks in 1,000 are held until they expire, in scenarios that let locks expire.
+const LAPSE_PERMILLE: u16 = 60;
+/// How many locks in 1,000 are usually extended.
+const EXTEND_PERMILLE: u16 = 300;
+/// The same if a node fails, because the judge needs several extensions during that fault.
+const EXTEND_OFTEN_PERMILLE: u16 = 600;
+
+/// The multiplier of the hash FNV-1a.
+const FNV_PRIME: u64 = 0x0100_0000_01B3;
+
+impl Scenario {
+    /// Generates the plan for this seed.
+    #[must_use]
+    pub fn plan(&self, seed: u64, sizes: Sizes) -> Plan {
+        // Mix the name into the seed, so that each scenario gets independent random numbers.
+        let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
+        let mut rng = Rng::with_seed(self.name.bytes().fold(seed, mix));
+
+        let shape = self.shape(sizes);
+        let builder = FaultBuilder { shape };
+        let work = self.workload(shape.ttl_ms, builder.default_duration_ms());
+        let faults = (self.draw_faults)(&builder, &mut rng);
+
+        Plan { version: VERSION, scenario: self.name.to_owned(), seed, shape, work, faults }
+    }
+
+    /// Chooses the sizes and the timeouts. `Timing` gives the reason for each deviation.
+    fn shape(&self, sizes: Sizes) -> Shape {
+        let nodes = match self.nodes {
+            NodeCount::AtLeast(_) | NodeCount::OneOrAtLeast(_) => sizes.nodes,
+            NodeCount::Even => sizes.nodes - sizes.nodes % 2,
+        };
+
+        let ttl_ms = sizes.pace.ttl_ms();
+        let node_timeout_ms = sizes.pace.node_timeout_ms();
+        let usual = Shape {
+            nodes,
+            clients: sizes.clients,
+            resources: RESOURCES,
+            ttl_ms,
+            // An acquire outwaits several usual holds, but not a key that is left to expire.
+            wait_ms: ttl_ms * 3 / 4,
+            node_timeout_ms,
+        };
+
+        match self.timing {
+            Timing::Usual | Timing::ShortHolds => usual,
+            Timing::SlowNodes => Shape { node_timeout_ms: node_timeout_ms * 2, ..usual },
+            // This is at most one node timeout, so an attempt that times out is the last.
+            Timing::ShortWait => Shape { wait_ms: ttl_ms / 8, ..usual },
+            Timing::Restart => Shape { ttl_ms: ttl_ms.max(RESTART_TTL_MS), ..usual },
+            // A node has to hang for longer than the wait, so a short wait shortens the run.
+            Timing::HungNodes => {
+                Shape { ttl_ms: ttl_ms.max(HUNG_TTL_MS), wait_ms: ttl_ms / 2, ..usual }
+            }
+            Timing::LongLocks => Shape { ttl_ms: ttl_ms.max(LONG_TTL_MS), ..usual },
+        }
+    }
+
+    fn workload(&self, ttl_ms: u32, fault_duration_ms: u32) -> Work {
+        // Holds are short and pauses shorter, so that locks are contended and often change hands.
+        let max_hold_ms = ttl_ms / 8;
+        let short_pause_ms = ttl_ms / 20;
+        let long_pause_ms = ttl_ms / 10;
+        let rest_ms = if self.timing == Timing::ShortWait {
+            (short_pause_ms, long_pause_ms)
+        } else {
+            (1, short_pause_ms)
+        };
+
+        // Each phase has room for a few holds. A fault that waits for client 0 prolongs its phase.
+        let before_ms = ttl_ms / 4;
+        let during_ms = match self.targeted_client {
+            First::Alike => fault_duration_ms,
+            First::Slow | First::Careless => ttl_ms / 2,
+        };
+        let after_ms = ttl_ms / 2;
+
+        let fails_node = matches!(self.timing, Timing::ShortHolds | Timing::HungNodes);
+        let lets_locks_expire = matches!(self.timing, Timing::Usual | Timing::ShortWait);
+        Work {
+            hold_ms: (MIN_HOLD_MS, max_hold_ms),
+            rest_ms,
+            extend_permille: if fails_node { EXTEND_OFTEN_PERMILLE } else { EXTEND_PERMILLE },
+            lapse_permille: if lets_locks_expire { LAPSE_PERMILLE } else { 0 },
+            first: self.targeted_client,
+            before_ms,
+            during_ms,
+            after_ms,
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! The calls of a worker to the client under test: acquire, extend and release.
+//!
+//! Each call records one event when it starts and one when it ends, for the judge. A call may fail,
+//! for example because the lock is taken. Only a client that hangs, crashes or violates the
+//! protocol stops its worker.
+
+use std::time::{Duration, Instant};
+
+use super::{FailedCall, Lease, Operation, Stopped, Worker};
+use crate::history::{TokenName, What};
+use crate::live::adapter::{AdapterError, Answer, Grant};
+use crate::live::judge::PATIENCE;
+use crate::live::plan::{MIN_RATE_PPM, TRUE_SPEED_PPM};
+use crate::live::record::{nanos, small};
+
+/// The factor on `PATIENCE` for the first acquire, during which a library may have to connect.
+const FIRST_CALL_FACTOR: u32 = 4;
+
+impl Worker {
+    /// Sends one acquire request. Returns `None` if the lock was not granted.
+    pub(super) async fn acquire(
+        &mut self,
+        resource: usize,
+        wait: Duration,
+    ) -> Result<Option<Lease>, Stopped> {
+        self.acquire_count += 1;
+        self.note(
+            self.now(),
+            What::Acquire { resource: small(resource), acquire: self.acquire_count },
+        );
+
+        let name = &self.shared.resources[resource].name;
+        let ttl = self.ttl();
+        let factor = if self.acquire_count == 1 { FIRST_CALL_FACTOR } else { 1 };
+        let patience = self.patience() * factor;
+        let timeout = wait + ttl + patience;
+        let answer = self.adapter.acquire(name, ttl, wait, timeout).await;
+
+        let (at, grant) = self.finish_call(Operation::Acquire, answer)?;
+        let Some(Grant { handle, valid: validity, fence }) = grant else {
+            self.note(at, What::Failed);
+            return Ok(None);
+        };
+
+        let token = self.token();
+        let until = at + self.to_real_time(validity);
+        self.note(at, What::Granted { token, fence: fence.unwrap_or(0), until: nanos(until) });
+        Ok(Some(Lease { handle, fence, granted_at: at, valid_until: until, is_lost: false }))
+    }
+
+    /// Returns whether the extension has succeeded.
+    pub(super) async fn extend(&mut self, lease: &mut Lease) -> Result<bool, Stopped> {
+        self.note(self.now(), What::Extend);
+        let answer =
+            self.adapter.extend(&lease.handle, self.ttl(), self.ttl() + self.patience()).await;
+        self.note_losses(lease);
+
+        let (at, validity) = self.finish_call(Operation::Extension, answer)?;
+        let Some(validity) = validity else {
+            self.note(at, What::AtRisk);
+            return Ok(false);
+        };
+
+        let until = at + self.to_real_time(validity);
+        lease.valid_until = lease.valid_until.max(until);
+        self.note(at, What::Extended { token: self.token(), until: nanos(until) });
+        Ok(true)
+    }
+
+    pub(super) async fn release(&mut self, mut lease: Lease) -> Result<(), Stopped> {
+        self.note(self.now(), What::Release);
+        let answer = self.adapter.release(&lease.handle, self.ttl() + self.patience()).await;
+        self.note_losses(&mut lease);
+
+        let (at, released) = self.finish_call(Operation::Release, answer)?;
+        self.note(at, What::Released { confirmed: released.is_some() });
+        Ok(())
+    }
+
+    /// Records a loss of `lease` that the client has reported during the last call.
+    fn note_losses(&mut self, lease: &mut Lease) {
+        for loss in self.adapter.losses() {
+            if loss.handle == lease.handle && !lease.is_lost {
+                self.note_loss(loss.read, lease);
+            }
+        }
+    }
+
+    pub(super) fn note_loss(&self, reported_at: Instant, lease: &mut Lease) {
+        lease.is_lost = true;
+
+        // Another thread of the client may have reported the loss before the grant.
+        let at = self.to_run_time(reported_at).max(lease.granted_at);
+        self.note(at, What::Lost { token: self.token() });
+    }
+
+    /// Returns when an operation ended, and its result unless it failed.
+    fn finish_call<T>(
+        &mut self,
+        operation: Operation,
+        answer: Result<Answer<T>, AdapterError>,
+    ) -> Result<(Duration, Option<T>), Stopped> {
+        let Answer { read, outcome, .. } = answer.map_err(|error| self.abandon(&error))?;
+        let at = self.to_run_time(read);
+
+        match outcome {
+            Ok(value) => Ok((at, Some(value))),
+            Err(failure) => {
+                self.output.failed_calls.push(FailedCall { at, operation, failure });
+                Ok((at, None))
+            }
+        }
+    }
+
+    /// Records that the client has hung, crashed or violated the protocol, and stops using it.
+    fn abandon(&mut self, error: &AdapterError) -> Stopped {
+        let is_hung = matches!(error, AdapterError::Hung { .. });
+        self.note(self.now(), if is_hung { What::Hung } else { What::Crashed });
+        self.output.fatal_error = Some(error.to_string());
+        self.output.crashed_at = if is_hung { None } else { Some(self.now()) };
+
+        // An invalid line may be a fatal error that the runtime printed to stdout. Leave the
+        // process alone, so that `into_output` can check whether it has exited.
+        if !matches!(error, AdapterError::Nonsense { .. }) {
+            self.adapter.kill();
+        }
+        Stopped
+    }
+
+    /// Returns the extra time that a call gets before it counts as hung.
+    fn patience(&self) -> Duration {
+        self.shared.scale.of(PATIENCE)
+    }
+
+    /// Converts a duration on the client's drifting clock to real time.
+    fn to_real_time(&self, time: Duration) -> Duration {
+        match self.shared.plan.client_rate(self.client) {
+            0 => time,
+            ppm => {
+                let speed_ppm = TRUE_SPEED_PPM + f64::from(ppm.max(MIN_RATE_PPM));
+                time.mul_f64(TRUE_SPEED_PPM / speed_ppm)
+            }
+        }
+    }
+
+    /// The token of the last acquire, as histories name it.
+    fn token(&self) -> TokenName {
+        TokenName { client: small(self.client), acquire: self.acquire_count, attempt: 1 }
+    }
+}

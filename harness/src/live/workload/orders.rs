@@ -1,0 +1,90 @@
+//! The part of a worker that waits between two calls, and meanwhile pauses or kills its client.
+//!
+//! The worker owns the client's process, so a fault sends it an `Order`. The reply says whether the
+//! client held a lock, which shows that the fault had its intended effect.
+
+use std::time::Instant;
+
+use tokio::sync::oneshot;
+use tokio::time::sleep_until;
+
+use super::{Lease, Order, Stopped, Worker};
+use crate::history::What;
+
+/// Why `idle_until` returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wakeup {
+    /// The time has passed.
+    Elapsed,
+    /// The client was paused while it held a lock, and has resumed.
+    Paused,
+    /// The client reported the loss of its lock.
+    Lost,
+}
+
+impl Worker {
+    /// Sleeps, and handles orders from faults meanwhile. A pause or a loss wakes a holder early.
+    pub(super) async fn idle_until(
+        &mut self,
+        until: Instant,
+        mut lock: Option<&mut Lease>,
+    ) -> Result<Wakeup, Stopped> {
+        loop {
+            tokio::select! {
+                biased;
+                order = self.orders.recv() => match order {
+                    Some(Order::Pause(reply)) => {
+                        self.pause_client(reply, lock.is_some()).await?;
+                        if lock.is_some() {
+                            return Ok(Wakeup::Paused);
+                        }
+                    }
+                    Some(Order::Kill(reply)) => return Err(self.kill_client(reply, lock.is_some())),
+                    Some(Order::Resume(reply)) => drop(reply.send(())),
+                    None => return Err(Stopped),
+                },
+                // If the client has closed its stdout, the next operation reports that.
+                Some(loss) = self.adapter.lost(), if lock.is_some() => {
+                    if let Some(lease) = lock.as_mut().filter(|lease| lease.handle == loss.handle) {
+                        self.note_loss(loss.read, lease);
+                        return Ok(Wakeup::Lost);
+                    }
+                }
+                () = sleep_until(until.into()) => return Ok(Wakeup::Elapsed),
+            }
+        }
+    }
+
+    /// Pauses the client's process, and waits for the order to resume or kill it.
+    async fn pause_client(
+        &mut self,
+        reply: oneshot::Sender<bool>,
+        holds_lock: bool,
+    ) -> Result<(), Stopped> {
+        let paused = self.adapter.pause();
+        let _ = reply.send(holds_lock && paused.is_ok());
+
+        loop {
+            match self.orders.recv().await {
+                Some(Order::Resume(reply)) => {
+                    // If the process has died meanwhile, the next operation reports that.
+                    let _ = self.adapter.resume();
+                    let _ = reply.send(());
+                    return Ok(());
+                }
+                Some(Order::Kill(reply)) => return Err(self.kill_client(reply, holds_lock)),
+                Some(Order::Pause(reply)) => drop(reply.send(holds_lock)),
+                None => return Err(Stopped),
+            }
+        }
+    }
+
+    fn kill_client(&mut self, reply: oneshot::Sender<bool>, holds_lock: bool) -> Stopped {
+        // Record the crash before the kill: from here on, the client relies on no lock.
+        self.is_killed = true;
+        self.note(self.now(), What::Crashed);
+        self.adapter.kill();
+        let _ = reply.send(holds_lock);
+        Stopped
+    }
+}
