@@ -1,4 +1,6 @@
 //! A runtime on a separate thread, whose tasks keep running while a test or its runtime is blocked.
+//!
+//! The proxies in front of the Redis nodes, the polling of keys and the Docker client run on one.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +18,9 @@ use super::PATIENCE;
 #[derive(Debug)]
 pub(crate) struct Host {
     handle: Handle,
+    /// Dropping this tells the thread to stop.
     stop: Option<oneshot::Sender<()>>,
+    /// Disconnects when the thread has dropped its runtime. The mutex only makes `Host` `Sync`.
     ended: std::sync::Mutex<Receiver<()>>,
 }
 
@@ -65,7 +69,7 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         drop(self.stop.take());
-        // Wait with a timeout, because a rule's predicate may block the thread forever.
+        // Wait with a timeout, because a proxy calls closures of the user, which may block forever.
         if let Ok(ended) = self.ended.lock() {
             let _ = ended.recv_timeout(PATIENCE);
         }

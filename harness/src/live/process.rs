@@ -25,6 +25,7 @@ use super::{LOOK_EVERY, PATIENCE};
 /// How often to search for processes to kill. One of them may start another meanwhile.
 const KILL_PASSES: usize = 3;
 
+/// A request to the forking thread.
 struct Job {
     command: Command,
     answer: SyncSender<io::Result<Child>>,
@@ -59,8 +60,8 @@ fn spawner() -> io::Result<Sender<Job>> {
     thread::Builder::new().name("spawner".into()).spawn(move || {
         for mut job in jobs {
             // If the caller no longer waits for the child, this thread has to kill it.
-            if let Err(unwanted) = job.answer.send(job.command.spawn()) {
-                kill_and_wait(unwanted.0);
+            if let Err(mpsc::SendError(child)) = job.answer.send(job.command.spawn()) {
+                kill_and_wait(child);
             }
         }
     })?;
@@ -95,18 +96,28 @@ fn kill_and_wait(child: io::Result<Child>) {
 
 /// Kills all processes that have this `NAME=VALUE` in their environment. Needs `/proc`.
 pub(super) fn kill_all_with(variable: &str) {
-    let marked = |entry: io::Result<fs::DirEntry>| {
-        let entry = entry.ok()?;
-        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
-        let environment = fs::read(entry.path().join("environ")).ok()?;
-        environment.split(|byte| *byte == 0).any(|it| it == variable.as_bytes()).then_some(pid)
-    };
-
     for _ in 0..KILL_PASSES {
-        for pid in fs::read_dir("/proc").into_iter().flatten().filter_map(marked) {
-            let _gone = kill_process(pid, Signal::KILL);
+        let Ok(entries) = fs::read_dir("/proc") else { continue };
+        for entry in entries.flatten() {
+            if let Some(pid) = pid_of(&entry)
+                && has_variable(&entry, variable)
+            {
+                // The process may have exited meanwhile.
+                let _ = kill_process(pid, Signal::KILL);
+            }
         }
     }
+}
+
+/// Returns the process that an entry of `/proc` describes, if any.
+fn pid_of(entry: &fs::DirEntry) -> Option<Pid> {
+    let number = entry.file_name().to_str()?.parse().ok()?;
+    Pid::from_raw(number)
+}
+
+fn has_variable(process: &fs::DirEntry, variable: &str) -> bool {
+    let Ok(environment) = fs::read(process.path().join("environ")) else { return false };
+    environment.split(|byte| *byte == 0).any(|entry| entry == variable.as_bytes())
 }
 
 /// A child process with its own children, which are paused and killed together. `Drop` kills them.

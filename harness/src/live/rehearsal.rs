@@ -1,5 +1,9 @@
 //! Real servers that fail, for tests of one's own code.
 //!
+//! A [`Rehearsal`] starts Redis servers, each behind a proxy, and injects faults while your code
+//! uses them. A *scenario* is a named kind of failure, such as `node-hung`. With a seed it yields a
+//! *plan*, the list of faults to inject.
+//!
 //! ```
 //! use std::time::Duration;
 //!
@@ -41,18 +45,25 @@ use super::run::{self, RunError, nodes::keep_on_disk};
 use super::scenario::{Focus, Pace, Scenario, Sizes};
 use crate::plan::{FaultKind, Keep, Target};
 
+/// The proxies treat all of the user's code as a single client.
+const CLIENTS: usize = 1;
+/// The index of that client.
+const ONLY_CLIENT: usize = 0;
+/// How many times the remaining ttl of a lock is added to a clock jump. Once would not be enough
+/// if the lock is being renewed right now.
+const JUMP_TTLS: i64 = 2;
 /// How long the first faults may take to come into effect. Stopping containers can be slow.
-const MAX_ONSET: Duration = Duration::from_secs(120);
+const ONSET_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a node may take to get a lock that a majority has granted.
-const MAX_STRAGGLER: Duration = Duration::from_secs(2);
+const SLOW_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Commands that clients send without taking a lock.
-const WITHOUT_KEY: [&str; 7] = ["AUTH", "CLIENT", "HELLO", "INFO", "PING", "SCRIPT", "SELECT"];
+const KEYLESS_COMMANDS: [&str; 7] = ["AUTH", "CLIENT", "HELLO", "INFO", "PING", "SCRIPT", "SELECT"];
 
-const NO_LOCK: &str = "there is no lock to destroy. Call `during` while you hold one, and name its \
-                       key with `with_keys`";
-const NOT_USED: &str = "the run proved nothing, because the work asked for no lock in time. It has \
-                        to take its servers from `urls()`, and lock within a second";
-const NOT_MET: &str = "the run proved nothing, because the fault met no command of a lock";
+const NO_LOCK_HELD: &str = "there is no lock to destroy. Call `during` while you hold one, and \
+    name its key with `with_keys`";
+const NO_LOCK_REQUESTED: &str = "the run proved nothing, because the work asked for no lock in \
+    time. It has to take its servers from `urls()`, and lock within a second";
+const NO_COMMAND_HIT: &str = "the run proved nothing, because the fault met no command of a lock";
 
 /// Real servers, each behind a proxy that can inject faults. Dropping it stops them.
 #[derive(Debug)]
@@ -79,12 +90,12 @@ impl Rehearsal {
     /// # Errors
     /// If they do not start.
     pub fn on(backend: &dyn Backend, nodes: u8) -> Result<Self, RunError> {
-        Self::of(backend.start(nodes.into())?, backend.pace())
+        Self::with_proxies(backend.start(nodes.into())?, backend.pace())
     }
 
-    fn of(nodes: Vec<Arc<dyn Node>>, pace: Pace) -> Result<Self, RunError> {
+    fn with_proxies(nodes: Vec<Arc<dyn Node>>, pace: Pace) -> Result<Self, RunError> {
         let origin = Instant::now();
-        let network = Arc::new(Network::start(&nodes, 1, origin)?);
+        let network = Arc::new(Network::start(&nodes, CLIENTS, origin)?);
         Ok(Self { nodes, network, keys: Vec::new(), pace, origin })
     }
 
@@ -98,7 +109,7 @@ impl Rehearsal {
     /// Returns the URLs of the proxies for your client, with credentials if the servers need them.
     #[must_use]
     pub fn urls(&self) -> Vec<String> {
-        self.network.urls(0)
+        self.network.urls(ONLY_CLIENT)
     }
 
     /// The servers, for a test that kills or pauses them itself.
@@ -113,7 +124,7 @@ impl Rehearsal {
     /// If there is no such server.
     #[must_use]
     pub fn link(&self, node: usize) -> &Link {
-        self.network.link(0, node)
+        self.network.link(ONLY_CLIENT, node)
     }
 
     /// Returns the commands that each server has received.
@@ -130,47 +141,47 @@ impl Rehearsal {
     ///
     /// # Errors
     /// As [`play`](Self::play) and [`Faults::over`], and [`RunError::Unknown`] if the faults have
-    /// not met the work.
+    /// not affected the work, so that its success would prove nothing.
     pub async fn during<T>(
         &self,
         scenario: &str,
         seed: u64,
         work: impl Future<Output = T>,
     ) -> Result<T, RunError> {
-        let unknown = |why| RunError::Unknown(format!("{scenario}, seed {seed:#x}: {why}"));
+        let inconclusive = |why| RunError::Unknown(format!("{scenario}, seed {seed:#x}: {why}"));
         let mut plan = self.plan(scenario, seed)?;
         let grants_locks = run::scenario(scenario)?.under(&plan).goes_on;
-        let destroys_lock = plan.faults.iter().any(destroys_at_once);
-        if destroys_lock && !self.expose_lock(&mut plan)? {
-            return Err(unknown(NO_LOCK));
+        let destroys_lock = plan.faults.iter().any(destroys_locks_at_once);
+        if destroys_lock && !self.aim_at_held_lock(&mut plan)? {
+            return Err(inconclusive(NO_LOCK_HELD));
         }
 
         // `OccupyKey` works only if the client delays its acquire until the key is occupied.
         plan.faults.retain(|fault| fault.kind != FaultKind::OccupyKey);
         let faults = plan.faults.clone();
-        let playing = self.carry_out(plan)?;
+        let running_faults = self.carry_out(plan)?;
 
         // Each scenario affects the first node.
         let uses_before = self.link(0).uses();
         let began = self.origin.elapsed();
         let output = work.await;
-        let ended = playing.end().await?;
+        let ended = running_faults.end().await?;
 
-        let is_used = faults.is_empty() || ended.uses > uses_before;
+        let has_used_node = faults.is_empty() || ended.uses > uses_before;
         // In an outage, a correct client may not get beyond its handshake.
         let has_locked = !grants_locks || self.has_lock_command_since(began);
-        let has_met_work = destroys_lock || (is_used && has_locked);
-        if !has_met_work {
-            return Err(unknown(NOT_USED));
+        let was_work_exposed = destroys_lock || (has_used_node && has_locked);
+        if !was_work_exposed {
+            return Err(inconclusive(NO_LOCK_REQUESTED));
         }
         if !faults.is_empty() && !inject::has_fired(&faults, &ended.records) {
-            return Err(unknown(NOT_MET));
+            return Err(inconclusive(NO_COMMAND_HIT));
         }
         Ok(output)
     }
 
     /// Makes sure that the faults take the held lock away. Returns `false` if there is none.
-    fn expose_lock(&self, plan: &mut Plan) -> Result<bool, RunError> {
+    fn aim_at_held_lock(&self, plan: &mut Plan) -> Result<bool, RunError> {
         if plan.has(FaultKind::Crash { keep: Keep::Synced }) {
             let why =
                 "this fault has to begin before the lock is taken: use `restart-without-data`";
@@ -178,21 +189,15 @@ impl Rehearsal {
         }
 
         let Some(key) = self.keys.first() else { return Ok(false) };
-        // A grant needs only a majority, so the first node may get the key a little later.
-        let deadline = Instant::now() + MAX_STRAGGLER;
-        while !self.nodes[0].query::<bool>(&["EXISTS", key])? {
-            if Instant::now() >= deadline {
-                return Ok(false);
-            }
-            thread::sleep(LOOK_EVERY);
+        if !self.wait_for_key_on_first_node(key)? {
+            return Ok(false);
         }
 
         let left_ms: i64 = self.nodes[0].query(&["PTTL", key])?;
         for fault in &mut plan.faults {
             if let FaultKind::Jump { by_us } = &mut fault.kind {
                 let left_us = left_ms.max(0) * 1_000;
-                // Add twice the remaining ttl, in case the lock is being renewed right now.
-                *by_us += 2 * left_us;
+                *by_us += JUMP_TTLS * left_us;
             } else if let (FaultKind::OccupyKey, Target::Node(spare)) = (fault.kind, fault.target) {
                 // Delete the spare vote, so that the holder's majority depends on the first node.
                 self.nodes[usize::from(spare)].command(&["DEL", key])?;
@@ -201,16 +206,30 @@ impl Rehearsal {
         Ok(true)
     }
 
-    fn has_lock_command_since(&self, since: Duration) -> bool {
-        let is_of_lock = |it: &Command| !WITHOUT_KEY.iter().any(|name| it.is(name));
-        let log = self.log();
-        log.missed > 0 || log.commands.iter().any(|it| it.seen >= since && is_of_lock(&it.command))
+    /// Returns whether the first node has `key`. A grant needs only a majority, so this node may
+    /// get the key a little later.
+    fn wait_for_key_on_first_node(&self, key: &str) -> Result<bool, RunError> {
+        let deadline = Instant::now() + SLOW_NODE_TIMEOUT;
+        while !self.nodes[0].query::<bool>(&["EXISTS", key])? {
+            if Instant::now() >= deadline {
+                return Ok(false);
+            }
+            thread::sleep(LOOK_EVERY);
+        }
+        Ok(true)
     }
 
-    /// Begins the faults of a scenario, and blocks until they are in effect. They go on in the
-    /// background, and wait for no grant. The clock of the client stays right.
+    /// Whether the client may have used a lock since then. An incomplete log cannot rule that out.
+    fn has_lock_command_since(&self, since: Duration) -> bool {
+        let log = self.log();
+        let mut recent = log.commands.iter().filter(|logged| logged.seen >= since);
+        log.missed > 0 || recent.any(|logged| !is_keyless(&logged.command))
+    }
+
+    /// Begins the faults of a scenario, and blocks until they are in effect. They continue in the
+    /// background, whether or not a lock is held. Faults of the client's clock have no effect.
     ///
-    /// Unlike [`during`](Self::during), it does not check that they meet your code.
+    /// Unlike [`during`](Self::during), it does not check that they affect your code.
     ///
     /// # Errors
     /// If there is no such scenario, it takes more nodes, or it starts or stops a client's process.
@@ -220,7 +239,7 @@ impl Rehearsal {
 
     fn plan(&self, scenario: &str, seed: u64) -> Result<Plan, RunError> {
         let nodes = u8::try_from(self.nodes.len()).unwrap_or(u8::MAX);
-        plan(run::scenario(scenario)?, seed, nodes, self.pace)
+        draw_plan(run::scenario(scenario)?, seed, nodes, self.pace)
     }
 
     /// Injects each fault of a plan when it is due. Blocks until those at 0 ms are in effect.
@@ -228,7 +247,7 @@ impl Rehearsal {
     /// # Errors
     /// If the faults cannot be set up on these servers, or the thread cannot be started.
     pub fn carry_out(&self, plan: Plan) -> Result<Faults, RunError> {
-        check(&plan)?;
+        reject_client_stops(&plan)?;
         if plan.has(FaultKind::Failover) {
             let why = "a failover takes a server that follows another: `redlatch-harness live` and `rehearse` have one";
             return Err(RunError::Plan(why.to_owned()));
@@ -240,18 +259,20 @@ impl Rehearsal {
 
         keep_on_disk(&self.nodes, &plan)?;
 
-        let mut pending = immediate(&plan.faults);
-        let deadline = Instant::now() + MAX_ONSET;
+        let mut pending = immediate_faults(&plan.faults);
+        let deadline = Instant::now() + ONSET_TIMEOUT;
         let (announce, in_effect) = mpsc::channel();
         let faults = Faults::start(Field {
             in_effect: Some(announce),
-            ..Field::without_clients(plan.faults, &self.nodes, &self.network, &self.keys, 1)
+            ..Field::without_clients(plan.faults, &self.nodes, &self.network, &self.keys, CLIENTS)
         })?;
 
         while !pending.is_empty() {
             let left = deadline.saturating_duration_since(Instant::now());
             let Ok(number) = in_effect.recv_timeout(left) else {
-                return Err(RunError::Plan(format!("a fault did not begin within {MAX_ONSET:?}")));
+                return Err(RunError::Plan(format!(
+                    "a fault did not begin within {ONSET_TIMEOUT:?}"
+                )));
             };
             pending.remove(&number);
         }
@@ -259,20 +280,30 @@ impl Rehearsal {
     }
 }
 
-const fn destroys_at_once(fault: &Fault) -> bool {
+fn is_keyless(command: &Command) -> bool {
+    KEYLESS_COMMANDS.iter().any(|name| command.is(name))
+}
+
+/// Whether this fault removes a node's locks at the moment when it is injected.
+const fn destroys_locks_at_once(fault: &Fault) -> bool {
     use FaultKind::{Crash, Evict, Flush, Jump};
     matches!(fault.kind, Evict | Flush | Jump { .. } | Crash { keep: Keep::Synced | Keep::Nothing })
 }
 
 /// Returns the numbers of the faults that begin at once.
-fn immediate(faults: &[Fault]) -> BTreeSet<u16> {
-    // The caller may hold the key that is to be occupied.
-    let is_awaited = |it: &Fault| it.at_ms == 0 && it.kind != FaultKind::OccupyKey;
-    (0..).zip(faults).filter(|(_, it)| is_awaited(it)).map(|(number, _)| number).collect()
+fn immediate_faults(faults: &[Fault]) -> BTreeSet<u16> {
+    let mut numbers = BTreeSet::new();
+    for (number, fault) in (0..).zip(faults) {
+        // `OccupyKey` may have to wait for a key that the caller holds.
+        if fault.at_ms == 0 && fault.kind != FaultKind::OccupyKey {
+            numbers.insert(number);
+        }
+    }
+    numbers
 }
 
 /// Draws the plan of a scenario for a client that the harness does not run.
-fn plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Plan, RunError> {
+fn draw_plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Plan, RunError> {
     if !scenario.fits(nodes) {
         return Err(RunError::Plan(format!("{} needs more than {nodes} nodes", scenario.name)));
     }
@@ -282,17 +313,17 @@ fn plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Plan, R
     }
 
     let mut plan = scenario.plan(seed, Sizes { nodes, clients: 1, pace });
-    check(&plan)?;
+    reject_client_stops(&plan)?;
     // Start all faults at once, or work that takes a single lock would finish before them.
     plan.faults.iter_mut().for_each(|fault| fault.at_ms = 0);
     Ok(plan)
 }
 
 /// Refuses faults that a rehearsal cannot cause.
-fn check(plan: &Plan) -> Result<(), RunError> {
-    let stops_client = |it: &Fault| {
+fn reject_client_stops(plan: &Plan) -> Result<(), RunError> {
+    let stops_client = |fault: &Fault| {
         matches!(
-            (it.target, it.kind),
+            (fault.target, fault.kind),
             (Target::Client(_), FaultKind::Pause | FaultKind::Crash { .. })
         )
     };
@@ -309,6 +340,7 @@ pub struct Faults {
     ended: oneshot::Receiver<Ended>,
 }
 
+/// The result of the thread that injects the faults.
 #[derive(Debug, Default)]
 struct Ended {
     records: Vec<FaultRecord>,

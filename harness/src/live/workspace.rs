@@ -81,7 +81,7 @@ impl Workspace {
             return Ok(workspace);
         }
 
-        for folder in abandoned(&std::env::temp_dir()) {
+        for folder in abandoned_folders(&std::env::temp_dir()) {
             // The folder of another user cannot be removed.
             let _ = fs::remove_dir_all(folder);
         }
@@ -134,7 +134,7 @@ impl Workspace {
     /// If the marker file for the cleaner cannot be created.
     pub fn label_for_containers(&self) -> io::Result<String> {
         File::create(self.folder.join(CONTAINERS))?;
-        Ok(owner_of(&self.folder))
+        Ok(workspace_name(&self.folder))
     }
 }
 
@@ -151,30 +151,40 @@ impl Drop for Workspace {
 #[must_use]
 pub fn is_abandoned(name: &str) -> bool {
     let Some((machine, folder)) = name.split_once(':') else { return false };
-    machine == self::machine() && (!Path::new(folder).exists() || is_free(Path::new(folder)))
+    let folder = Path::new(folder);
+    machine == host_name() && (!folder.exists() || is_unlocked(folder))
 }
 
-fn owner_of(folder: &Path) -> String {
-    format!("{}:{}", machine(), folder.display())
+/// Returns the name of a workspace, `HOST:FOLDER`.
+fn workspace_name(folder: &Path) -> String {
+    format!("{}:{}", host_name(), folder.display())
 }
 
 fn label(folder: &Path) -> String {
-    format!("{LABEL}={}", owner_of(folder))
+    format!("{LABEL}={}", workspace_name(folder))
 }
 
 /// Returns the host name. Labels include it, because machines may share a container engine.
-fn machine() -> String {
+fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 /// Returns the workspace folders in `place` whose owner has exited.
-fn abandoned(place: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(place).into_iter().flatten().flatten();
-    let named = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX));
-    named.map(|entry| entry.path()).filter(|folder| is_free(folder)).collect()
+fn abandoned_folders(place: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(place) else { return Vec::new() };
+
+    let mut folders = Vec::new();
+    for entry in entries.flatten() {
+        let is_workspace = entry.file_name().to_string_lossy().starts_with(PREFIX);
+        if is_workspace && is_unlocked(&entry.path()) {
+            folders.push(entry.path());
+        }
+    }
+    folders
 }
 
-fn is_free(folder: &Path) -> bool {
+/// Whether the folder's `OWNER` file exists and no process has locked it.
+fn is_unlocked(folder: &Path) -> bool {
     let path = folder.join(OWNER);
     // Without the file, the workspace is being created or removed. Accept only a regular file,
     // because opening a FIFO that another user left there would block forever.
@@ -209,13 +219,13 @@ mod tests {
         File::create(left.join(OWNER)).expect("a file");
         fs::create_dir(place.path().join("somebody-elses")).expect("a folder");
 
-        assert_eq!(abandoned(place.path()), std::slice::from_ref(&left));
-        assert!(is_abandoned(&owner_of(&left)) && !is_abandoned(&owner_of(&held)));
-        assert!(is_abandoned(&owner_of(&place.path().join("gone"))));
-        assert!(!is_abandoned(&format!("another-{}", owner_of(&left))));
+        assert_eq!(abandoned_folders(place.path()), std::slice::from_ref(&left));
+        assert!(is_abandoned(&workspace_name(&left)) && !is_abandoned(&workspace_name(&held)));
+        assert!(is_abandoned(&workspace_name(&place.path().join("gone"))));
+        assert!(!is_abandoned(&format!("another-{}", workspace_name(&left))));
         drop(owner);
         // A child that another test is starting shares the file lock between its fork and exec.
-        while !is_abandoned(&owner_of(&held)) {
+        while !is_abandoned(&workspace_name(&held)) {
             std::thread::yield_now();
         }
     }
@@ -226,7 +236,7 @@ mod tests {
         let folder = workspace.folder().to_owned();
         let part = workspace.part("n0").expect("a part");
         assert!(part.path().starts_with(&folder));
-        assert!(!abandoned(&std::env::temp_dir()).contains(&folder));
+        assert!(!abandoned_folders(&std::env::temp_dir()).contains(&folder));
         drop(part);
         drop(workspace);
         assert!(!folder.exists());

@@ -1,4 +1,7 @@
 //! Reads `adapter.toml`, which says how to start a client and install its dependencies.
+//!
+//! An *adapter* is the program through which the harness drives a lock library. Each bundled one
+//! has a folder with such a manifest in `harness/adapters`. Users give a command line instead.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -132,42 +135,46 @@ impl AdapterCommand {
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub fn load(folder: &Path) -> Result<Self, ManifestError> {
         let path = folder.join("adapter.toml");
-        let flawed = |flaw: String| ManifestError::Flawed(path.clone(), flaw);
+        let invalid = |flaw: String| ManifestError::Flawed(path.clone(), flaw);
         let unreadable = |error| ManifestError::Io(path.clone(), error);
 
         let folder = folder.canonicalize().map_err(unreadable)?;
         let text = fs::read_to_string(&path).map_err(unreadable)?;
         let manifest: Manifest =
-            toml::from_str(&text).map_err(|error| flawed(error.to_string()))?;
+            toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
 
         let name = folder.file_name().map(|name| name.to_string_lossy().into_owned());
-        let name = name.ok_or_else(|| flawed("a folder without a name".into()))?;
+        let name = name.ok_or_else(|| invalid("a folder without a name".into()))?;
         // The folder is `harness/adapters/NAME`, three levels below the root of the checkout.
-        let root = folder.ancestors().nth(3).ok_or_else(|| flawed("not below a tree".into()))?;
+        let root = folder.ancestors().nth(3).ok_or_else(|| invalid("not below a tree".into()))?;
         let target = root.join("target/adapters").join(&name);
         let harness = env::current_exe().unwrap_or_else(|_| "redlatch-harness".into());
 
-        let fill = |text: &String| {
+        let expand = |text: &String| {
             text.replace("{here}", &folder.to_string_lossy())
                 .replace("{root}", &root.to_string_lossy())
                 .replace("{target}", &target.to_string_lossy())
                 .replace("{harness}", &harness.to_string_lossy())
         };
-        let install = match (manifest.install.as_slice(), manifest.pinned.as_slice()) {
-            ([], _) => None,
-            (_, []) => return Err(flawed("`install` needs `pinned`, files with versions".into())),
-            (commands, pinned) => Some(Install {
-                commands: commands.iter().map(|it| it.iter().map(fill).collect()).collect(),
-                pinned: pinned.iter().map(|file| folder.join(fill(file))).collect(),
+        let expand_all = |argv: &Vec<String>| argv.iter().map(expand).collect::<Vec<_>>();
+
+        let install = if manifest.install.is_empty() {
+            None
+        } else if manifest.pinned.is_empty() {
+            return Err(invalid("`install` needs `pinned`, files with versions".into()));
+        } else {
+            Some(Install {
+                commands: manifest.install.iter().map(expand_all).collect(),
+                pinned: manifest.pinned.iter().map(|file| folder.join(expand(file))).collect(),
                 target: target.clone(),
-            }),
+            })
         };
 
         Ok(Self {
             library: manifest.library.unwrap_or_else(|| name.clone()),
             name,
-            argv: manifest.argv.iter().map(fill).collect(),
-            environment: manifest.environment.iter().map(|(k, v)| (k.clone(), fill(v))).collect(),
+            argv: expand_all(&manifest.argv),
+            environment: manifest.environment.iter().map(|(k, v)| (k.clone(), expand(v))).collect(),
             versions: manifest.versions,
             about: manifest.about,
             install,
@@ -194,8 +201,8 @@ impl AdapterCommand {
             self.run(argv)?;
         }
 
-        let receipt = install.pins().map_err(io)?;
-        fs::write(install.receipt(), receipt).map_err(io)
+        let receipt = install.read_pinned().map_err(io)?;
+        fs::write(install.receipt_path(), receipt).map_err(io)
     }
 
     fn run(&self, argv: &[String]) -> Result<(), ManifestError> {
@@ -210,10 +217,10 @@ impl AdapterCommand {
         }
 
         let status = command.status().map_err(|error| failed(format!("{program}: {error}")))?;
-        match status.success() {
-            true => Ok(()),
-            false => Err(failed(format!("`{}` ended with {status}", argv.join(" ")))),
+        if !status.success() {
+            return Err(failed(format!("`{}` ended with {status}", argv.join(" "))));
         }
+        Ok(())
     }
 
     pub(super) fn program(&self) -> &str {
@@ -244,17 +251,18 @@ impl AdapterCommand {
 
 impl Install {
     /// Returns the path of the file that stores the pinned versions of the last installation.
-    fn receipt(&self) -> PathBuf {
+    fn receipt_path(&self) -> PathBuf {
         self.target.join("installed")
     }
 
-    fn pins(&self) -> io::Result<Vec<u8>> {
+    /// Returns the contents of all files that pin versions.
+    fn read_pinned(&self) -> io::Result<Vec<u8>> {
         let files: Vec<_> = self.pinned.iter().map(fs::read).collect::<io::Result<_>>()?;
         Ok(files.concat())
     }
 
     fn is_done(&self) -> bool {
-        match (self.pins(), fs::read(self.receipt())) {
+        match (self.read_pinned(), fs::read(self.receipt_path())) {
             (Ok(pinned), Ok(installed)) => pinned == installed,
             _ => false,
         }

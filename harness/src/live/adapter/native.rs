@@ -1,11 +1,14 @@
 //! The adapter for Redlatch's Rust client: `redlatch-harness adapter native`.
+//!
+//! An *adapter* is a child process through which the harness drives a lock library. The module
+//! `serve` speaks the protocol, and this one maps its operations and errors to Redlatch's.
 
 use std::marker::PhantomData;
 use std::time::Duration;
 
 use redlatch::{Error, Guard, Redlatch};
 
-use super::nodes::{Nodes, Urls};
+use super::nodes::{Connector, DefaultTransport};
 use super::serve::{Client, Events, Failure, Granted, Options, serve};
 
 /// The longest time for which a lock is renewed, as a multiple of its ttl.
@@ -15,21 +18,21 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves requests until the harness sends `quit` or closes stdin.
 pub async fn native() {
-    serve_with::<Urls>().await;
+    serve_with::<DefaultTransport>().await;
 }
 
-pub(super) async fn serve_with<N: Nodes>() {
+pub(super) async fn serve_with<N: Connector>() {
     super::apply_client_rate();
     serve::<Native<N>>().await;
 }
 
 struct Native<N> {
-    nodes: PhantomData<N>,
+    connector: PhantomData<N>,
     redlatch: Redlatch,
     node_timeout: Option<Duration>,
 }
 
-impl<N: Nodes> Client for Native<N> {
+impl<N: Connector> Client for Native<N> {
     type Lock = Guard;
     const NAME: &'static str = concat!("redlatch ", env!("CARGO_PKG_VERSION"));
     const CAPS: &'static [&'static str] =
@@ -41,7 +44,11 @@ impl<N: Nodes> Client for Native<N> {
 
     fn start(nodes: Vec<String>, options: &Options) -> Result<Self, Failure> {
         let node_timeout = options.node_timeout_ms.map(Duration::from_millis);
-        Ok(Self { nodes: PhantomData, redlatch: N::client(&nodes, options)?, node_timeout })
+        Ok(Self {
+            connector: PhantomData,
+            redlatch: N::build_client(&nodes, options)?,
+            node_timeout,
+        })
     }
 
     async fn acquire(

@@ -1,4 +1,7 @@
-//! How the native adapter reaches its nodes: by their URLs, or through a transport of the user's.
+//! Builds the Redlatch client that the built-in adapter, `native`, offers to the harness.
+//!
+//! The harness names each node by a URL. The client either connects to it as usual, or the URL is
+//! parsed into a custom `Transport`, so that users can test theirs.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -9,13 +12,14 @@ use redlatch::{Builder, Redlatch};
 
 use super::serve::{Failure, Options};
 
-pub(super) trait Nodes {
-    fn add(builder: Builder, url: &str) -> Result<Builder, Failure>;
+/// A way to connect a client to its nodes.
+pub(super) trait Connector {
+    fn add_node(builder: Builder, url: &str) -> Result<Builder, Failure>;
 
-    fn client(urls: &[String], options: &Options) -> Result<Redlatch, Failure> {
+    fn build_client(urls: &[String], options: &Options) -> Result<Redlatch, Failure> {
         let mut builder = Redlatch::builder();
         for url in urls {
-            builder = Self::add(builder, url)?;
+            builder = Self::add_node(builder, url)?;
         }
         if options.restart_guard {
             builder = builder.restart_guard(Duration::from_millis(options.ttl_max_ms));
@@ -25,16 +29,17 @@ pub(super) trait Nodes {
     }
 }
 
-pub(super) struct Urls;
+/// Connects with the transport that Redlatch uses by default.
+pub(super) struct DefaultTransport;
 
-impl Nodes for Urls {
-    fn add(builder: Builder, url: &str) -> Result<Builder, Failure> {
+impl Connector for DefaultTransport {
+    fn add_node(builder: Builder, url: &str) -> Result<Builder, Failure> {
         Ok(builder.node(url))
     }
 }
 
-impl<T: Transport + FromStr<Err: Display>> Nodes for T {
-    fn add(builder: Builder, url: &str) -> Result<Builder, Failure> {
+impl<T: Transport + FromStr<Err: Display>> Connector for T {
+    fn add_node(builder: Builder, url: &str) -> Result<Builder, Failure> {
         let transport: T = url.parse().map_err(|error| Failure::new("other", error))?;
         // The name appears in errors, and the URL may have a password.
         let name = url.rsplit_once('@').map_or(url, |(_, host)| host);

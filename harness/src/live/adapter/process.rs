@@ -1,4 +1,8 @@
-//! One lock client in a process of its own.
+//! The harness's handle to an *adapter*: a child process that wraps a lock library, reads requests
+//! from stdin and writes replies to stdout, one line of JSON each.
+//!
+//! Each request takes a timeout, called `patience`. An `AdapterError` means that the process gave
+//! no usable reply. A lock that is not granted is a normal reply, with a `Failure` as its outcome.
 //!
 //! Three threads serve its pipes, so that each line is timestamped on arrival and a paused process
 //! never blocks the harness.
@@ -26,11 +30,11 @@ const MAX_LINE: u64 = 64 * 1024;
 /// The maximum number of characters that an error quotes from an invalid line.
 const MAX_QUOTE: usize = 200;
 /// The maximum number of unread lines. Beyond it, the process has to wait.
-const MAX_LINES: usize = 64;
+const MAX_QUEUED_LINES: usize = 64;
 /// The maximum number of unread `lost` events. A client holds only a few locks at a time.
 const MAX_LOSSES: usize = 1024;
 /// How many bytes of stderr are kept. Only the end is kept, since it usually explains a failure.
-const MAX_ERRORS: usize = 16 * 1024;
+const MAX_STDERR_BYTES: usize = 16 * 1024;
 /// The interval at which to check whether the process has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long to wait for a process to exit after its stdout has closed.
@@ -44,11 +48,14 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct Adapter {
     process: Process,
+    /// The lines for the process's stdin. `None` once that is closed.
     requests: Option<SyncSender<String>>,
+    /// The replies from its stdout.
     arrived: mpsc::Receiver<Arrived>,
     losses: mpsc::Receiver<Loss>,
     /// The last bytes of stderr, each with its arrival time.
     errors: Arc<Mutex<VecDeque<(Instant, u8)>>>,
+    /// The number of requests so far, which is also the id of the latest.
     asked: u64,
     outstanding: Option<Outstanding>,
     /// The limits that the client declared in its reply to `init`.
@@ -183,19 +190,22 @@ impl Adapter {
             return Err(not_started(io::ErrorKind::BrokenPipe.into()));
         };
 
-        let (requests, queued) = sync_channel::<String>(MAX_LINES);
-        let (reply_sender, arrived) = mpsc::channel(MAX_LINES);
+        let (requests, queued) = sync_channel::<String>(MAX_QUEUED_LINES);
+        let (reply_sender, arrived) = mpsc::channel(MAX_QUEUED_LINES);
         let (loss_sender, losses) = mpsc::channel(MAX_LOSSES);
         let errors = Arc::new(Mutex::new(VecDeque::new()));
-        let kept = Arc::clone(&errors);
+        let stderr_tail = Arc::clone(&errors);
 
-        let named = |name: &str| thread::Builder::new().name(format!("adapter {name}"));
-        let write_requests = move || queued.into_iter().try_for_each(|line| write(&stdin, &line));
-        named("stdin").spawn(write_requests).map_err(not_started)?;
-        named("stdout")
-            .spawn(move || read(stdout, &reply_sender, &loss_sender))
+        let named_thread = |name: &str| thread::Builder::new().name(format!("adapter {name}"));
+        let write_requests =
+            move || queued.into_iter().try_for_each(|line| write_line(&stdin, &line));
+        named_thread("stdin").spawn(write_requests).map_err(not_started)?;
+        named_thread("stdout")
+            .spawn(move || read_stdout(stdout, &reply_sender, &loss_sender))
             .map_err(not_started)?;
-        named("stderr").spawn(move || keep_tail(stderr, &kept)).map_err(not_started)?;
+        named_thread("stderr")
+            .spawn(move || keep_tail(stderr, &stderr_tail))
+            .map_err(not_started)?;
 
         Ok(Self {
             process,
@@ -224,8 +234,8 @@ impl Adapter {
             client: &init.client,
             options: (&init.options).into(),
         };
-        let read = |fields: Fields| Ok((fields.limits()?, fields.hello()?));
-        let answer = self.ask("init", op, read, patience).await?;
+        let parse = |fields: Fields| Ok((fields.limits()?, fields.hello()?));
+        let answer = self.request("init", op, parse, patience).await?;
 
         let (limits, hello) = answer.outcome.map_err(AdapterError::Refused)?;
         self.limits = limits;
@@ -242,7 +252,7 @@ impl Adapter {
         patience: Duration,
     ) -> Result<Answer<Grant>, AdapterError> {
         let op = Op::Acquire { resource, ttl_ms: to_ms(ttl), wait_ms: to_ms(wait) };
-        self.ask("acquire", op, Fields::grant, patience).await
+        self.request("acquire", op, Fields::grant, patience).await
     }
 
     /// Asks for a lock that the client renews by itself until it is released.
@@ -254,7 +264,7 @@ impl Adapter {
         patience: Duration,
     ) -> Result<Answer<Grant>, AdapterError> {
         let op = Op::AcquireRenewed { resource, ttl_ms: to_ms(ttl), wait_ms: to_ms(wait) };
-        self.ask("acquire_renewed", op, Fields::grant, patience).await
+        self.request("acquire_renewed", op, Fields::grant, patience).await
     }
 
     /// Extends a lock to `ttl` from now, and returns its new validity.
@@ -265,7 +275,7 @@ impl Adapter {
         patience: Duration,
     ) -> Result<Answer<Duration>, AdapterError> {
         let op = Op::Extend { handle, ttl_ms: to_ms(ttl) };
-        self.ask("extend", op, |fields| fields.valid(), patience).await
+        self.request("extend", op, |fields| fields.valid(), patience).await
     }
 
     /// Returns the remaining validity of a lock, according to the client.
@@ -274,7 +284,7 @@ impl Adapter {
         handle: &Handle,
         patience: Duration,
     ) -> Result<Answer<Duration>, AdapterError> {
-        self.ask("check", Op::Check { handle }, |fields| fields.valid(), patience).await
+        self.request("check", Op::Check { handle }, |fields| fields.valid(), patience).await
     }
 
     /// Releases a lock.
@@ -283,7 +293,7 @@ impl Adapter {
         handle: &Handle,
         patience: Duration,
     ) -> Result<Answer<()>, AdapterError> {
-        self.ask("release", Op::Release { handle }, |_| Ok(()), patience).await
+        self.request("release", Op::Release { handle }, |_| Ok(()), patience).await
     }
 
     /// Sends an op that the protocol does not define.
@@ -292,15 +302,15 @@ impl Adapter {
         patience: Duration,
     ) -> Result<Answer<()>, AdapterError> {
         let op = Op::Dance { future_field: true };
-        self.ask("an unknown op", op, |_| Ok(()), patience).await
+        self.request("an unknown op", op, |_| Ok(()), patience).await
     }
 
     /// Asks the process to end, and waits until it has.
     pub async fn quit(mut self, patience: Duration) -> Result<ExitStatus, AdapterError> {
         let since = Instant::now();
-        self.ask("quit", Op::Quit, |_| Ok(()), patience).await?;
+        self.request("quit", Op::Quit, |_| Ok(()), patience).await?;
         let left = patience.saturating_sub(since.elapsed());
-        self.exited(left).await.ok_or(AdapterError::Hung { what: "quit", after: patience })
+        self.wait_for_exit(left).await.ok_or(AdapterError::Hung { what: "quit", after: patience })
     }
 
     /// Closes the process's stdin, and waits until the process has ended.
@@ -310,12 +320,12 @@ impl Adapter {
     ) -> Result<ExitStatus, AdapterError> {
         self.requests = None;
         let hung = AdapterError::Hung { what: "the end of its stdin", after: patience };
-        self.exited(patience).await.ok_or(hung)
+        self.wait_for_exit(patience).await.ok_or(hung)
     }
 
     /// Waits for the reply to an acquire that failed with [`Hung`](AdapterError::Hung).
     pub async fn overdue(&mut self, patience: Duration) -> Result<Answer<Grant>, AdapterError> {
-        self.reply(Fields::grant, patience).await
+        self.wait_for_reply(Fields::grant, patience).await
     }
 
     /// Takes the `lost` events that have arrived so far, without waiting.
@@ -350,19 +360,22 @@ impl Adapter {
 
     /// Returns the last lines of stderr without secrets, each with its arrival time.
     pub(in crate::live) fn stderr_lines(&self) -> Vec<(Instant, String)> {
-        let mut kept = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
-        let decode = |line: &[(Instant, u8)]| {
+        let mut stderr_tail = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = Vec::new();
+        for line in stderr_tail.make_contiguous().split_inclusive(|(_, byte)| *byte == b'\n') {
+            let (arrived_at, _) = line[0];
             let bytes: Vec<u8> = line.iter().map(|(_, byte)| *byte).collect();
-            (line[0].0, redact(&String::from_utf8_lossy(&bytes)))
-        };
-        kept.make_contiguous().split_inclusive(|(_, byte)| *byte == b'\n').map(decode).collect()
+            lines.push((arrived_at, redact(&String::from_utf8_lossy(&bytes))));
+        }
+        lines
     }
 
-    async fn ask<T>(
+    /// Sends a request and waits for its reply. `what` names the request in errors.
+    async fn request<T>(
         &mut self,
         what: &'static str,
         op: Op<'_>,
-        take: impl FnOnce(Fields) -> Result<T, Flaw>,
+        parse: impl FnOnce(Fields) -> Result<T, Flaw>,
         patience: Duration,
     ) -> Result<Answer<T>, AdapterError> {
         if self.outstanding.is_some() {
@@ -372,24 +385,24 @@ impl Adapter {
         self.asked += 1;
         let id = self.asked;
         let mut line = serde_json::to_string(&Request { id, op })
-            .map_err(|error| nonsense(String::new(), error.to_string()))?;
+            .map_err(|error| protocol_error(String::new(), error.to_string()))?;
         line.push('\n');
 
         self.outstanding = Some(Outstanding { id, what, sent: Instant::now() });
-        let sent = self.requests.as_ref().map(|requests| requests.try_send(line));
-        match sent {
-            Some(Ok(())) => self.reply(take, patience).await,
-            Some(Err(TrySendError::Full(_))) => {
-                Err(AdapterError::Hung { what, after: Duration::ZERO })
-            }
-            // The process no longer reads its stdin. Its earlier output may say why.
-            Some(Err(TrySendError::Disconnected(_))) | None => self.reply(take, patience).await,
+        if let Some(requests) = &self.requests
+            && let Err(TrySendError::Full(_)) = requests.try_send(line)
+        {
+            return Err(AdapterError::Hung { what, after: Duration::ZERO });
         }
+
+        // Read on even if the process has closed its stdin: its earlier output may say why.
+        self.wait_for_reply(parse, patience).await
     }
 
-    async fn reply<T>(
+    /// Waits for the reply to the outstanding request. `parse` extracts the result of a success.
+    async fn wait_for_reply<T>(
         &mut self,
-        take: impl FnOnce(Fields) -> Result<T, Flaw>,
+        parse: impl FnOnce(Fields) -> Result<T, Flaw>,
         patience: Duration,
     ) -> Result<Answer<T>, AdapterError> {
         let Some(Outstanding { id, what, sent }) = self.outstanding else {
@@ -398,35 +411,35 @@ impl Adapter {
 
         let arrived = match tokio::time::timeout(patience, self.arrived.recv()).await {
             Err(_) => return Err(AdapterError::Hung { what, after: patience }),
-            Ok(None) => return Err(self.died().await),
+            Ok(None) => return Err(self.exit_error().await),
             Ok(Some(arrived)) => arrived,
         };
         self.outstanding = None;
 
         let (answered, body, read) = match arrived {
             Arrived::Reply { id, body, read } => (id, body, read),
-            Arrived::Nonsense { line, flaw } => return Err(nonsense(line, flaw)),
+            Arrived::Nonsense { line, flaw } => return Err(protocol_error(line, flaw)),
         };
         let quote = || redact(&format!("{body:?}"));
         if answered != id {
             let flaw =
                 format!("a reply with id {answered}, where the request {id} was outstanding");
-            return Err(nonsense(quote(), flaw));
+            return Err(protocol_error(quote(), flaw));
         }
 
         let outcome = match body.clone() {
             Body::Failed(failure) => Err(failure),
-            Body::Done(fields) => Ok(take(fields).map_err(|flaw| nonsense(quote(), flaw))?),
+            Body::Done(fields) => Ok(parse(fields).map_err(|flaw| protocol_error(quote(), flaw))?),
         };
         Ok(Answer { sent, read, outcome })
     }
 
-    async fn died(&mut self) -> AdapterError {
-        let status = self.exited(EXIT_TIMEOUT).await;
+    async fn exit_error(&mut self) -> AdapterError {
+        let status = self.wait_for_exit(EXIT_TIMEOUT).await;
         AdapterError::Died { status, errors: self.errors() }
     }
 
-    async fn exited(&mut self, patience: Duration) -> Option<ExitStatus> {
+    async fn wait_for_exit(&mut self, patience: Duration) -> Option<ExitStatus> {
         let until = Instant::now() + patience;
         loop {
             if let Some(status) = self.process.exited() {
@@ -440,18 +453,17 @@ impl Adapter {
     }
 }
 
-fn nonsense(line: String, flaw: Flaw) -> AdapterError {
+fn protocol_error(line: String, flaw: Flaw) -> AdapterError {
     AdapterError::Nonsense { line, flaw }
 }
 
-fn write(mut stdin: impl Write, line: &str) -> io::Result<()> {
+fn write_line(mut stdin: impl Write, line: &str) -> io::Result<()> {
     stdin.write_all(line.as_bytes())?;
     stdin.flush()
 }
 
-/// Dispatches the output of the process until it ends, a line is invalid, or the receiver is
-/// dropped.
-fn read(stdout: impl Read, replies: &mpsc::Sender<Arrived>, losses: &mpsc::Sender<Loss>) {
+/// Sorts the lines of stdout into replies and losses, until it ends or the `Adapter` is dropped.
+fn read_stdout(stdout: impl Read, replies: &mpsc::Sender<Arrived>, losses: &mpsc::Sender<Loss>) {
     let mut stdout = BufReader::new(stdout);
     let mut bytes = Vec::new();
     loop {
@@ -494,6 +506,7 @@ fn parse_line(bytes: &[u8]) -> Result<Line, Flaw> {
     Line::parse(line)
 }
 
+/// Prepares an invalid line for an error message: shortened, and without secrets.
 fn quote(line: &str) -> String {
     let line = redact(line.trim_end());
     match line.char_indices().nth(MAX_QUOTE) {
@@ -502,14 +515,15 @@ fn quote(line: &str) -> String {
     }
 }
 
-fn keep_tail(mut stderr: impl Read, kept: &Mutex<VecDeque<(Instant, u8)>>) {
+/// Reads stderr until it ends, and keeps its last bytes.
+fn keep_tail(mut stderr: impl Read, stderr_tail: &Mutex<VecDeque<(Instant, u8)>>) {
     let mut bytes = [0; 4096];
     while let Ok(length @ 1..) = stderr.read(&mut bytes) {
-        let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stderr_tail = stderr_tail.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        kept.extend(bytes[..length].iter().map(|byte| (now, *byte)));
+        stderr_tail.extend(bytes[..length].iter().map(|byte| (now, *byte)));
 
-        let excess = kept.len().saturating_sub(MAX_ERRORS);
-        kept.drain(..excess);
+        let excess = stderr_tail.len().saturating_sub(MAX_STDERR_BYTES);
+        stderr_tail.drain(..excess);
     }
 }

@@ -1,4 +1,8 @@
 //! The requests and replies of version 1 of the line protocol, as defined in `docs/adapters.md`.
+//!
+//! The harness drives a lock client through an *adapter*, a child process that reads and writes one
+//! line of JSON for each message. This is the harness's side. It reads a reply in two steps:
+//! `Line::parse` checks the general form, and a method of `Fields` extracts what the request needs.
 
 use std::fmt;
 use std::time::Duration;

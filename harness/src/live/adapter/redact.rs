@@ -16,18 +16,18 @@ pub fn redact(text: &str) -> String {
 }
 
 fn hide_tokens(text: &str) -> String {
-    let is_part = |c: char| c.is_ascii_alphanumeric() || "+=-_".contains(c);
+    let is_word_char = |c: char| c.is_ascii_alphanumeric() || "+=-_".contains(c);
 
-    let mut shown = String::with_capacity(text.len());
+    let mut redacted = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
-        let inside = is_part(first);
-        let end = rest.find(|c| is_part(c) != inside).unwrap_or(rest.len());
+        let is_word = is_word_char(first);
+        let end = rest.find(|c| is_word_char(c) != is_word).unwrap_or(rest.len());
         let (word, tail) = rest.split_at(end);
-        shown.push_str(if inside && is_token(word) { PLACEHOLDER } else { word });
+        redacted.push_str(if is_word && is_token(word) { PLACEHOLDER } else { word });
         rest = tail;
     }
-    shown
+    redacted
 }
 
 fn is_token(word: &str) -> bool {
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn credentials_and_tokens_are_not_shown() {
-        for (text, shown) in [
+        for (text, redacted) in [
             ("redis://me:sec/ret@h:1/0\nand x", "redis://***@h:1/0\nand x"),
             ("redis+unix:///r?pass=secret", "redis+unix:///r?pass=***"),
             ("\"rediss://:p@w@h\" redis://h:1", "\"rediss://***@h\" redis://h:1"),
@@ -54,7 +54,7 @@ mod tests {
             ),
             ("résumé://é@ü", "résumé://***@ü"),
         ] {
-            assert_eq!(redact(text), shown);
+            assert_eq!(redact(text), redacted);
         }
     }
 }

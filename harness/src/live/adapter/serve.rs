@@ -1,6 +1,9 @@
 //! The adapter's side of the protocol, for lock clients in Rust: implement [`Client`], call
 //! [`serve`].
 //!
+//! An *adapter* is a child process through which the harness drives a lock library. It reads
+//! requests from stdin and writes replies to stdout, as `docs/adapters.md` defines.
+//!
 //! The adapters in `harness/adapters` compile this very file, so that they need not build the
 //! harness.
 
@@ -27,7 +30,7 @@ pub trait Client: Sized {
     const NAME: &'static str;
     /// Its abilities beyond acquire and release: the words of `caps`.
     const CAPS: &'static [&'static str];
-    /// Where the lock is on each node.
+    /// The Redis key of a lock, in which `{resource}` stands for the resource's name.
     const KEY: &'static str = "{resource}";
 
     /// Whether it locks on the first node alone.
@@ -50,13 +53,13 @@ pub trait Client: Sized {
         Self::CAPS.to_vec()
     }
 
-    /// A client of these nodes.
+    /// Creates a client for these nodes.
     ///
     /// # Errors
     /// If it cannot work with these nodes or options.
     fn start(nodes: Vec<String>, options: &Options) -> Result<Self, Failure>;
 
-    /// Asks for a lock. `events` tells of its loss, later.
+    /// Acquires a lock, waiting for up to `wait`. Keep `events` to report a later loss of the lock.
     fn acquire(
         &mut self,
         resource: &str,
@@ -65,21 +68,21 @@ pub trait Client: Sized {
         events: Events,
     ) -> impl Future<Output = Result<Granted<Self::Lock>, Failure>>;
 
-    /// Holds a lock for `ttl` from now. Says for how long it is good.
+    /// Extends a lock to `ttl` from now, and returns its new validity.
     fn extend(
         &mut self,
         _lock: &mut Self::Lock,
         _ttl: Duration,
     ) -> impl Future<Output = Result<Duration, Failure>> {
-        async { Err(Failure::unknown()) }
+        async { Err(Failure::unknown_op()) }
     }
 
-    /// Says for how long a lock is still good.
+    /// Returns the remaining validity of a lock.
     fn check(&mut self, _lock: &mut Self::Lock) -> impl Future<Output = Result<Duration, Failure>> {
-        async { Err(Failure::unknown()) }
+        async { Err(Failure::unknown_op()) }
     }
 
-    /// Gives a lock back.
+    /// Releases a lock.
     fn release(&mut self, lock: Self::Lock) -> impl Future<Output = Result<(), Failure>>;
 
     /// Cleans up before the process ends.
@@ -93,13 +96,13 @@ pub trait Client: Sized {
 pub struct Granted<L> {
     /// The lock.
     pub lock: L,
-    /// For how long it is good.
+    /// For how long it is valid, from now.
     pub valid: Duration,
     /// Its fencing token.
     pub fence: Option<u64>,
 }
 
-/// Why something was not done.
+/// The reason why an operation failed.
 #[derive(Debug, Serialize)]
 pub struct Failure {
     error: String,
@@ -112,7 +115,7 @@ impl Failure {
         Self { error: error.to_string(), kind }
     }
 
-    fn unknown() -> Self {
+    fn unknown_op() -> Self {
         Self::new("other", "this adapter does not know that op")
     }
 }
@@ -142,9 +145,9 @@ impl Events {
         self.wants_renewal
     }
 
-    /// The lock is lost.
+    /// Reports that the lock is lost.
     pub fn lost(self) {
-        write(&json!({ "event": "lost", "handle": self.handle }));
+        write_line(&json!({ "event": "lost", "handle": self.handle }));
     }
 }
 
@@ -188,12 +191,11 @@ enum Op {
     Unknown,
 }
 
-/// Answers the harness until it says quit, or goes away: then the process ends.
+/// Answers requests until the harness sends `quit`. Exits the process if stdin ends.
 pub async fn serve<C: Client>() {
-    let mut lines = read();
-    let mut locks: HashMap<String, C::Lock> = HashMap::new();
+    let mut lines = read_stdin();
+    let mut locks = HeldLocks::<C> { by_handle: HashMap::new(), acquires: 0 };
     let mut client: Option<C> = None;
-    let mut count = 0;
 
     while let Some(line) = lines.recv().await {
         let request = parse_or_exit(&line);
@@ -208,41 +210,74 @@ pub async fn serve<C: Client>() {
                 if let Some(client) = client.take() {
                     client.quit().await;
                 }
-                write(&json!({ "id": request.id, "ok": true }));
+                write_line(&json!({ "id": request.id, "ok": true }));
                 return;
             }
-            (Op::AcquireRenewed { .. }, _) if !C::can_renew() => Err(Failure::unknown()),
+
+            (Op::Unknown, _) => Err(Failure::unknown_op()),
+            (Op::AcquireRenewed { .. }, _) if !C::can_renew() => Err(Failure::unknown_op()),
+            (_, None) => Err(Failure::new("other", "init comes first")),
+
             (
                 Op::Acquire { resource, ttl_ms, wait_ms }
                 | Op::AcquireRenewed { resource, ttl_ms, wait_ms },
                 Some(client),
-            ) => {
-                count += 1;
-                let handle = format!("h{count}");
-                let events = Events { handle: handle.clone(), wants_renewal };
-
-                client.acquire(&resource, ms(ttl_ms), ms(wait_ms), events).await.map(|granted| {
-                    locks.insert(handle.clone(), granted.lock);
-                    grant_reply(&handle, granted.valid, granted.fence)
-                })
+            ) => locks.acquire(client, &resource, ms(ttl_ms), ms(wait_ms), wants_renewal).await,
+            (Op::Extend { handle, ttl_ms }, Some(client)) => {
+                locks.extend(client, &handle, ms(ttl_ms)).await
             }
-            (Op::Extend { handle, ttl_ms }, Some(client)) => match locks.get_mut(&handle) {
-                Some(lock) => client.extend(lock, ms(ttl_ms)).await.map(valid),
-                None => Err(no_lock()),
-            },
-            (Op::Check { handle }, Some(client)) => match locks.get_mut(&handle) {
-                Some(lock) => client.check(lock).await.map(valid),
-                None => Err(no_lock()),
-            },
-            (Op::Release { handle }, Some(client)) => match locks.remove(&handle) {
-                Some(lock) => client.release(lock).await.map(|()| json!({})),
-                None => Err(no_lock()),
-            },
-            (Op::Unknown, _) => Err(Failure::unknown()),
-            (_, None) => Err(Failure::new("other", "init comes first")),
+            (Op::Check { handle }, Some(client)) => locks.check(client, &handle).await,
+            (Op::Release { handle }, Some(client)) => locks.release(client, &handle).await,
         };
 
         write_reply(request.id, outcome);
+    }
+}
+
+/// The locks that the client holds. Each method runs one operation, and returns its reply.
+struct HeldLocks<C: Client> {
+    /// A handle is the name by which the harness refers to a lock: `h1`, `h2` and so on.
+    by_handle: HashMap<String, C::Lock>,
+    acquires: u64,
+}
+
+impl<C: Client> HeldLocks<C> {
+    async fn acquire(
+        &mut self,
+        client: &mut C,
+        resource: &str,
+        ttl: Duration,
+        wait: Duration,
+        wants_renewal: bool,
+    ) -> Result<Value, Failure> {
+        self.acquires += 1;
+        let handle = format!("h{}", self.acquires);
+        let events = Events { handle: handle.clone(), wants_renewal };
+
+        let granted = client.acquire(resource, ttl, wait, events).await?;
+        self.by_handle.insert(handle.clone(), granted.lock);
+        Ok(grant_reply(&handle, granted.valid, granted.fence))
+    }
+
+    async fn extend(
+        &mut self,
+        client: &mut C,
+        handle: &str,
+        ttl: Duration,
+    ) -> Result<Value, Failure> {
+        let lock = self.by_handle.get_mut(handle).ok_or_else(unknown_handle)?;
+        client.extend(lock, ttl).await.map(validity_reply)
+    }
+
+    async fn check(&mut self, client: &mut C, handle: &str) -> Result<Value, Failure> {
+        let lock = self.by_handle.get_mut(handle).ok_or_else(unknown_handle)?;
+        client.check(lock).await.map(validity_reply)
+    }
+
+    async fn release(&mut self, client: &mut C, handle: &str) -> Result<Value, Failure> {
+        let lock = self.by_handle.remove(handle).ok_or_else(unknown_handle)?;
+        client.release(lock).await?;
+        Ok(json!({}))
     }
 }
 
@@ -258,7 +293,7 @@ fn write_reply(id: u64, outcome: Result<Value, Failure>) {
     let mut reply = outcome.unwrap_or_else(|failure| json!(failure));
     reply["id"] = json!(id);
     reply["ok"] = json!(is_ok);
-    write(&reply);
+    write_line(&reply);
 }
 
 fn grant_reply(handle: &str, valid: Duration, fence: Option<u64>) -> Value {
@@ -281,11 +316,11 @@ fn hello<C: Client>() -> Value {
     hello
 }
 
-fn no_lock() -> Failure {
+fn unknown_handle() -> Failure {
     Failure::new("lost", "no lock is held under this handle")
 }
 
-fn valid(valid: Duration) -> Value {
+fn validity_reply(valid: Duration) -> Value {
     json!({ "valid_ms": to_ms(valid) })
 }
 
@@ -297,15 +332,15 @@ fn to_ms(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
 }
 
-fn write(line: &Value) {
+fn write_line(line: &Value) {
     let mut out = io::stdout().lock();
     // The write fails if the harness has exited, which the end of stdin also signals.
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
 
-/// Reads from a thread, so that the client's tasks go on meanwhile, and the end of stdin ends all
-/// of it.
-fn read() -> tokio::sync::mpsc::Receiver<String> {
+/// Returns the lines of stdin. A separate thread reads them, so that the client's tasks keep
+/// running, and so that the process exits at the end of stdin even if an operation hangs.
+fn read_stdin() -> tokio::sync::mpsc::Receiver<String> {
     let (sender, lines) = tokio::sync::mpsc::channel(MAX_QUEUED_LINES);
     std::thread::spawn(move || {
         for line in io::stdin().lines().map_while(Result::ok) {

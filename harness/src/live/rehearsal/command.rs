@@ -1,283 +1,234 @@
-//! Runs a command of the user, such as its tests, while the faults of a scenario come and go.
+//! Implements `redlatch-harness rehearse`, which runs a user's program against failing Redis nodes.
+//!
+//! The program, often a test suite, reaches the nodes through proxies and reports nothing to the
+//! harness. So the harness infers its locks and their holders from the traffic and the keys.
+//!
+//! A *plan* lists the faults to inject. A *round* injects them once, and rounds repeat until the
+//! program exits. A *worker* is a part of the program that takes locks, such as a thread.
 
+mod plans;
+mod program;
 mod rounds;
 
-use std::fs::File;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::sleep;
 
-use self::rounds::Rounds;
+pub use self::plans::{destroys_locks, is_harmless, outage, plan, set_outage, wipes_data};
+use self::rounds::{Rounds, Trigger};
 use super::Rehearsal;
 use super::holders::Holders;
-use super::locks::{Keys, Traffic};
+use super::locks::{KeyObserver, Traffic};
 use super::output::Output;
+use super::roles::Roles;
 use crate::live::node::Backend;
 use crate::live::plan::{Fault, Plan};
-use crate::live::process::{Process, kill_all_with};
 use crate::live::record::Recorder;
 use crate::live::run::{RunError, nodes, verdict};
-use crate::live::scenario::{Breaks, Pace, Scenario};
-use crate::plan::{FaultKind, Keep, Target};
 use crate::report::{Case, Shape};
 
-/// Between two looks at the command.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
-
-/// The command, and how long it may take.
+/// The program to run, and its settings.
 #[derive(Debug)]
 pub struct Task<'a> {
     pub argv: &'a [String],
-    /// Patterns for the keys of locks. Without any, the commands tell.
+    /// Patterns for the keys of locks. Without any, locks are detected from the traffic.
     pub locks: &'a [String],
     pub timeout: Duration,
     /// Whether an outage begins with the first command of a lock. Otherwise it begins with the
     /// handshake, and may be over before the application asks for a lock.
     pub aims_outage: bool,
-    /// Stops the command when it is set.
+    /// Stops the program when it is set.
     pub is_cancelled: &'a AtomicBool,
 }
 
-/// How a rehearsal has ended.
+/// The result of running a program under faults.
 #[derive(Debug)]
 pub struct Rehearsed {
-    /// `None` if the command was stopped.
+    /// The exit status, or `None` if the program was stopped at its timeout.
     pub status: Option<ExitStatus>,
-    /// Whether the command has sent anything to a node.
+    /// Whether the program has sent anything to a node.
     pub has_used_nodes: bool,
-    /// How often the faults fired while the command ran.
+    /// How many rounds of faults took effect.
     pub rounds: usize,
-    /// A sentence about what the servers did while the command ran.
+    /// A sentence about what the servers did while the program ran.
     pub servers: String,
-    /// For how long the command ran after the faults had first begun.
+    /// For how long the program ran after the faults had first begun.
     pub exposed: Duration,
-    /// The keys of the resources in the timeline.
+    /// The keys of the locks that the report's timeline shows.
     pub keys: Vec<String>,
-    /// All keys that the harness took for locks.
+    /// All keys that the harness classified as locks.
     pub locks: Vec<String>,
     /// Whether the faults were probably wasted: they hit only keys that behaved less like locks
     /// than other keys did.
     pub is_misspent: bool,
-    /// A sentence about the first lock that a fault met.
+    /// A sentence about the first held lock that a fault hit.
     pub met: Option<String>,
     /// A sentence about the first two workers that held a lock at once.
     pub overlap: Option<String>,
     /// Whether only the lock's own code can have caused the overlap.
     pub is_broken: bool,
-    /// The end of the command's output.
+    /// The end of the program's output.
     pub output: String,
+    /// The history of the run, from which the report is drawn.
     pub case: Case,
 }
 
-/// Draws the plan of a scenario.
+/// How and when the program ended.
+struct Exit {
+    status: Option<ExitStatus>,
+    at: Duration,
+}
+
+/// Runs the program until it ends. The faults begin when it first uses a node, and are repeated.
 ///
 /// # Errors
-/// If a rehearsal cannot cause its fault.
-pub fn plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Plan, RunError> {
-    let mut plan = super::plan(scenario, seed, nodes, pace)?;
-    // The clock of the command stays right.
-    plan.faults.retain(|fault| !matches!(fault.target, Target::Client(_)));
-    Ok(plan)
-}
-
-/// Whether every correct application keeps getting its locks under this plan.
-#[must_use]
-pub fn is_harmless(scenario: &Scenario, plan: &Plan) -> bool {
-    let demands = scenario.under(plan);
-    demands.goes_on && demands.breaks == Breaks::Nothing
-}
-
-/// Whether this plan destroys locks, so that a second worker can get one.
-#[must_use]
-pub fn destroys_locks(scenario: &Scenario, plan: &Plan) -> bool {
-    scenario.under(plan).breaks != Breaks::Nothing
-}
-
-/// Returns for how long this plan leaves the command without a majority of nodes, if it does.
-#[must_use]
-pub fn outage(plan: &Plan) -> Option<Duration> {
-    let nodes = usize::from(plan.shape.nodes);
-    let blocking = || plan.faults.iter().filter(|fault| blocks_node(fault));
-    let is_spared = |node: &usize| !blocking().any(|fault| fault.target.is_link(0, *node));
-    if 2 * (0..nodes).filter(is_spared).count() > nodes {
-        return None;
-    }
-
-    blocking().map(|fault| Duration::from_millis(fault.for_ms.into())).min()
-}
-
-/// Gives the outage of this plan, if it has one, this length, and lets its partitions refuse
-/// connections.
-pub fn set_outage(plan: &mut Plan, length: Duration) {
-    if outage(plan).is_none() {
-        return;
-    }
-
-    for fault in &mut plan.faults {
-        fault.for_ms = length.as_millis().try_into().unwrap_or(u32::MAX);
-        // A client without a timeout would sit out a silence of any length, and see no error.
-        if matches!(fault.kind, FaultKind::Cut { .. }) {
-            fault.kind = FaultKind::Refuse;
-        }
-    }
-}
-
-/// Whether this plan also deletes keys that are no locks and have no ttl.
-#[must_use]
-pub fn wipes_data(plan: &Plan) -> bool {
-    let crashes = [Keep::Nothing, Keep::Synced].map(|keep| FaultKind::Crash { keep });
-    plan.has(FaultKind::Flush) || crashes.into_iter().any(|crash| plan.has(crash))
-}
-
-/// Runs the command until it ends. The faults begin when it first uses a node, and are repeated.
-///
-/// # Errors
-/// If the nodes or the command do not start, or a fault cannot be caused.
+/// If the nodes or the program do not start, or a fault cannot be injected.
 pub fn rehearse(
     backend: &dyn Backend,
     plan: &Plan,
     task: &Task<'_>,
 ) -> Result<Rehearsed, RunError> {
+    // The nodes come first. A plan with a failover has one more server, the replica.
     let servers = nodes::start(backend, plan)?;
-    let cluster = Rehearsal::of(servers[..plan.shape.nodes.into()].to_vec(), backend.pace())?;
+    let nodes = servers[..plan.shape.nodes.into()].to_vec();
+    let cluster = Rehearsal::with_proxies(nodes, backend.pace())?;
     let recorder = Arc::new(Recorder::new(cluster.origin));
     let traffic = Traffic::tap(&cluster, task.locks);
 
-    let mut rounds = Rounds::new(&cluster, &servers, plan, &recorder, traffic.clone());
-    rounds.waits_for_lock = task.aims_outage && outage(plan).is_some();
-    rounds.catch_first_commands();
+    let trigger = if task.aims_outage && outage(plan).is_some() {
+        Trigger::LockCommand
+    } else {
+        Trigger::AnyCommand
+    };
+    let mut rounds = Rounds::new(&cluster, &servers, plan, &recorder, traffic.clone(), trigger);
+    rounds.intercept_first_commands();
 
-    let mut observer = Keys::default();
+    let mut observer = KeyObserver::new(&servers, cluster.origin, &traffic);
     let output = Output::default();
-    let ended = watch::Sender::new(false);
+    let has_exited = watch::Sender::new(false);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let ((status, ended_at), ()) = runtime.block_on(async {
-        let command = async {
-            let look = || {
-                // A copy, so that the proxies need not wait.
-                let traffic = traffic.borrow().clone();
-                observer.watch(&servers, cluster.origin, &traffic)
-            };
-            let status = run(&cluster, plan, task, &output, look).await;
-            ended.send_replace(true);
-            match task.is_cancelled.load(Ordering::Relaxed) {
-                // Without a wait for the end of the fault.
-                true => Err(RunError::Plan("stopped by a signal".to_owned())),
-                false => Ok((status?, recorder.now())),
-            }
-        };
-        tokio::try_join!(command, rounds.repeat(ended.subscribe()))
-    })?;
+
+    let run_program = async {
+        let status = program::run(&cluster, &plan.scenario, task, &output, &mut observer).await;
+        has_exited.send_replace(true);
+
+        // An error ends the join below at once, without waiting for the current round.
+        if task.is_cancelled.load(Ordering::Relaxed) {
+            return Err(RunError::Plan("stopped by a signal".to_owned()));
+        }
+        Ok(Exit { status: status?, at: recorder.now() })
+    };
+    let inject_faults = rounds.repeat(has_exited.subscribe());
+    let (exit, ()) = runtime.block_on(async { tokio::try_join!(run_program, inject_faults) })?;
 
     let traffic = traffic.borrow().clone();
-    let roles = std::mem::take(&mut *traffic.roles());
-    let (keys, mut sightings) = observer.stop(&roles);
-    sightings.retain_mut(|sighting| rounds.place(sighting));
-
-    let log = cluster.log().without_batches();
-    let holders = Holders::of(&keys, &sightings, &log.commands, traffic.majority(), recorder.now());
-    // An incomplete log may lack the command that deleted a lock.
-    let harmed = if log.missed > 0 { Some(Duration::ZERO) } else { rounds.harmed };
-    let (overlap, is_broken) = holders.overlap(&keys, &log.commands, harmed).unzip();
-
-    let shape = shape(plan.shape.nodes, holders.workers(), keys.len(), &rounds.faults);
-    let case = Case {
-        tier: "rehearse".to_owned(),
-        title: plan.scenario.clone(),
-        seed: Some(plan.seed),
-        elapsed: cluster.origin.elapsed(),
-        shape,
-        history: verdict::history([holders.events, recorder.events()].concat(), None),
-        ..Case::default()
+    let run = FinishedRun {
+        plan,
+        cluster: &cluster,
+        recorder: &recorder,
+        rounds: &rounds,
+        traffic,
+        exit,
     };
-
-    let met =
-        rounds.met.first().map(|key| format!("The fault first struck while {key:?} was held."));
-    let best_proof = rounds.met.iter().filter_map(|key| roles.proven.get(key)).max();
-    let has_used_faulty_node = rounds.faults.iter().any(|fault| traffic.has_used(fault.target));
-    Ok(Rehearsed {
-        status,
-        has_used_nodes: traffic.is_used(),
-        rounds: if has_used_faulty_node { rounds.fired } else { 0 },
-        servers: rounds.describe(ended_at),
-        exposed: ended_at.saturating_sub(rounds.spans.first().map_or(ended_at, |it| it.start)),
-        keys,
-        is_misspent: met.is_some() && best_proof < roles.proven.values().max(),
-        locks: roles.locks.into_iter().collect(),
-        met,
-        overlap,
-        is_broken: is_broken == Some(true),
-        output: output.finish(),
-        case,
-    })
+    Ok(run.evaluate(observer, output))
 }
 
-fn shape(nodes: u8, clients: usize, resources: usize, faults: &[Fault]) -> Shape {
-    let describe = |it: &Fault| crate::report::Fault::new(it.target, it.kind, 1, nodes);
-    Shape {
-        nodes: nodes.into(),
-        clients,
-        resources,
-        majority: usize::from(nodes) / 2 + 1,
-        faults: faults.iter().map(describe).collect(),
-        ..Shape::default()
-    }
+/// The records of a run whose program and faults have ended.
+struct FinishedRun<'a> {
+    plan: &'a Plan,
+    cluster: &'a Rehearsal,
+    recorder: &'a Recorder,
+    rounds: &'a Rounds<'a>,
+    traffic: Traffic,
+    exit: Exit,
 }
 
-/// Runs the command, and calls `look` again and again meanwhile.
-async fn run(
-    cluster: &Rehearsal,
-    plan: &Plan,
-    task: &Task<'_>,
-    output: &Output,
-    mut look: impl FnMut() -> std::io::Result<()>,
-) -> Result<Option<ExitStatus>, RunError> {
-    let [program, args @ ..] = task.argv else {
-        return Err(RunError::Plan("name a command after --".to_owned()));
-    };
+impl FinishedRun<'_> {
+    /// Works out who held which lock, and what the faults have hit.
+    fn evaluate(&self, observer: KeyObserver<'_>, output: Output) -> Rehearsed {
+        let roles = std::mem::take(&mut *self.traffic.roles());
+        let (keys, mut sightings) = observer.stop(&roles);
+        self.rounds.merge_replica_sightings(&mut sightings);
 
-    let mut command = Command::new(program);
-    let urls = cluster.urls().join(",");
-    command.args(args).env("REDLATCH_NODES", &urls).env("REDLATCH_SCENARIO", &plan.scenario);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let log = self.cluster.log().without_batches();
+        let majority = self.traffic.majority();
+        let holders =
+            Holders::infer(&keys, &sightings, &log.commands, majority, self.recorder.now());
 
-    // No other process has these ports.
-    let _descendants = Descendants(format!("REDLATCH_NODES={urls}"));
+        // An incomplete log may lack the command that deleted a lock, so it excuses any overlap.
+        let excused_since =
+            if log.missed > 0 { Some(Duration::ZERO) } else { self.rounds.destructive_since };
+        let overlap = holders.find_overlap(&keys, &log.commands, excused_since);
 
-    // In a process group of its own, it would be stopped when it uses the terminal.
-    let has_terminal = File::open("/dev/tty").is_ok();
-    let start = if has_terminal { Process::start_in_our_group } else { Process::start };
-    let mut process =
-        start(command).map_err(|error| RunError::Plan(format!("cannot run {program}: {error}")))?;
-    output.follow(process.child())?;
-
-    let started = Instant::now();
-    let may_go_on =
-        || started.elapsed() < task.timeout && !task.is_cancelled.load(Ordering::Relaxed);
-    while process.is_running() && may_go_on() {
-        look()?;
-        sleep(LOOK_EVERY).await;
+        let case = self.report_case(holders, keys.len());
+        let first_hit = self.rounds.hit_keys.first();
+        Rehearsed {
+            status: self.exit.status,
+            has_used_nodes: self.traffic.has_any_command(),
+            rounds: self.effective_rounds(),
+            servers: self.rounds.describe(self.exit.at),
+            exposed: self.time_since_first_round(),
+            keys,
+            is_misspent: self.has_missed_likeliest_locks(&roles),
+            locks: roles.locks.into_iter().collect(),
+            met: first_hit.map(|key| format!("The fault first struck while {key:?} was held.")),
+            is_broken: overlap.as_ref().is_some_and(|overlap| overlap.is_lock_bug),
+            overlap: overlap.map(|overlap| overlap.description),
+            output: output.finish(),
+            case,
+        }
     }
 
-    look()?;
-    Ok(process.exited())
-}
-
-/// Kills the processes that have this variable when it is dropped. Test runners put their workers
-/// into other process groups.
-struct Descendants(String);
-
-impl Drop for Descendants {
-    fn drop(&mut self) {
-        kill_all_with(&self.0);
+    /// Counts the rounds that took effect. Faults on nodes that the program never used have none.
+    fn effective_rounds(&self) -> usize {
+        let has_used_faulty_node =
+            self.rounds.faults.iter().any(|fault| self.traffic.has_used(fault.target));
+        if has_used_faulty_node { self.rounds.fired } else { 0 }
     }
-}
 
-const fn blocks_node(fault: &Fault) -> bool {
-    use FaultKind::{Crash, Cut, Pause, ReadOnly, Refuse};
-    fault.for_ms > 0 && matches!(fault.kind, Crash { .. } | Cut { .. } | Pause | ReadOnly | Refuse)
+    fn time_since_first_round(&self) -> Duration {
+        match self.rounds.spans.first() {
+            Some(first_round) => self.exit.at.saturating_sub(first_round.start),
+            None => Duration::ZERO,
+        }
+    }
+
+    /// Whether some key is more likely to be a lock than all the keys that the faults have hit.
+    fn has_missed_likeliest_locks(&self, roles: &Roles) -> bool {
+        let hit_keys = &self.rounds.hit_keys;
+        let strongest_hit = hit_keys.iter().filter_map(|key| roles.evidence.get(key)).max();
+        let strongest_overall = roles.evidence.values().max();
+        !hit_keys.is_empty() && strongest_hit < strongest_overall
+    }
+
+    /// Combines the events of the workers and of the faults for the report.
+    fn report_case(&self, holders: Holders<'_>, resources: usize) -> Case {
+        let nodes = self.plan.shape.nodes;
+        // The whole program is one client to the proxies, however many workers it has.
+        let proxy_clients = 1;
+        let describe = |fault: &Fault| {
+            crate::report::Fault::new(fault.target, fault.kind, proxy_clients, nodes)
+        };
+        let shape = Shape {
+            nodes: nodes.into(),
+            clients: holders.worker_count(),
+            resources,
+            majority: usize::from(nodes) / 2 + 1,
+            faults: self.rounds.faults.iter().map(describe).collect(),
+            ..Shape::default()
+        };
+
+        Case {
+            tier: "rehearse".to_owned(),
+            title: self.plan.scenario.clone(),
+            seed: Some(self.plan.seed),
+            elapsed: self.cluster.origin.elapsed(),
+            shape,
+            history: verdict::history([holders.events, self.recorder.events()].concat(), None),
+            ..Case::default()
+        }
+    }
 }

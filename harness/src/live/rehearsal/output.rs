@@ -1,4 +1,5 @@
-//! Passes the output of a command on, and keeps its end for the report.
+//! Forwards the output of the program that `redlatch-harness rehearse` runs, and keeps its end for
+//! the report.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -17,22 +18,30 @@ const MAX_DRAIN: Duration = Duration::from_secs(2);
 
 /// The end of stdout and stderr. Each thread that copies one of them has a reference.
 #[derive(Default)]
-pub(super) struct Output(Arc<Mutex<VecDeque<u8>>>);
+pub(super) struct Output {
+    tail: Arc<Mutex<VecDeque<u8>>>,
+}
 
 impl Output {
+    /// Starts copying the child's stdout and stderr to ours.
     pub(super) fn follow(&self, child: &mut Child) -> io::Result<()> {
-        child.stdout.take().map_or(Ok(()), |pipe| self.copy(pipe, io::stdout()))?;
-        child.stderr.take().map_or(Ok(()), |pipe| self.copy(pipe, io::stderr()))
+        if let Some(stdout) = child.stdout.take() {
+            self.copy(stdout, io::stdout())?;
+        }
+        if let Some(stderr) = child.stderr.take() {
+            self.copy(stderr, io::stderr())?;
+        }
+        Ok(())
     }
 
     /// Waits for the pipes to end, and returns the text without passwords.
     pub(super) fn finish(self) -> String {
         let deadline = Instant::now() + MAX_DRAIN;
-        while Arc::strong_count(&self.0) > 1 && Instant::now() < deadline {
+        while Arc::strong_count(&self.tail) > 1 && Instant::now() < deadline {
             thread::sleep(LOOK_EVERY);
         }
 
-        let mut tail = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
         // A line that was cut may begin in the middle of a password.
         let cut_lines = usize::from(tail.len() == MAX_BYTES);
         let text = String::from_utf8_lossy(tail.make_contiguous());
@@ -44,7 +53,7 @@ impl Output {
         mut from: impl Read + Send + 'static,
         mut to: impl Write + Send + 'static,
     ) -> io::Result<()> {
-        let tail = Arc::clone(&self.0);
+        let tail = Arc::clone(&self.tail);
         let mut buffer = [0; READ_BYTES];
 
         let copy = move || {

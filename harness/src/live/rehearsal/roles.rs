@@ -1,6 +1,13 @@
 //! Distinguishes locks from counters, caches and queues, by the commands that use their keys.
 //!
-//! A fault has to meet even the first acquire, so this decides before the node has answered.
+//! `redlatch-harness rehearse` aims its faults at the locks of a program that it knows nothing
+//! about. It guesses the *role* of each command, such as taking or removing a key, and looks for
+//! *tokens*, the unique values by which holders identify themselves. A key counts as a lock if
+//!
+//! - a command sets it only if it is free, as `SET NX` does, or
+//! - one operation stores a token in it, and another removes it with the same token.
+//!
+//! A fault has to hit even the first acquire, so all this is decided before the node has answered.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -8,13 +15,28 @@ use crate::live::inject::is_reading;
 use crate::live::proxy::Command;
 
 /// Redlatch keeps its records under this name, after any prefix of the client.
-const RECORDS: &str = "redlatch:";
+const REDLATCH_RECORDS: &str = "redlatch:";
 /// The maximum number of remembered tokens, which bounds memory if a test suite fills a cache.
 const MAX_TOKENS: usize = 200_000;
 const MIN_TOKEN_BYTES: usize = 3;
 const MAX_TOKEN_BYTES: usize = 256;
 /// The smallest number that counts as a token. Smaller ones may be amounts or timestamps.
 const MIN_NUMERIC_TOKEN: f64 = 1e16;
+
+/// Commands whose first argument is no key. Even the pattern `*` must not match a password.
+const KEYLESS_COMMANDS: [&str; 11] = [
+    "AUTH",
+    "HELLO",
+    "CLIENT",
+    "SELECT",
+    "SCRIPT",
+    "FUNCTION",
+    "INFO",
+    "CONFIG",
+    "PING",
+    "SUBSCRIBE",
+    "UNSUBSCRIBE",
+];
 
 /// The effect of a command on its first key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,19 +51,45 @@ enum Role {
     Other,
 }
 
+/// A sign that a key is a lock, and not a cache that `SET NX` fills. The weaker one comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Evidence {
+    /// The key was removed without its token, which may just have invalidated a cache.
+    Removed,
+    /// The key was released or extended with its token.
+    TokenSentAgain,
+}
+
+/// The classification of all keys so far.
 #[derive(Debug, Default)]
 pub(super) struct Roles {
     /// Patterns for the keys of locks. If there are any, they replace the automatic detection.
     patterns: Vec<String>,
     pub(super) locks: BTreeSet<String>,
-    /// The locks that were also released or extended, unlike a cache that `SET NX` fills. The value
-    /// says whether the token was sent, since a plain `DEL` may just invalidate a cache.
-    pub(super) proven: HashMap<String, bool>,
+    /// The strongest evidence for each lock that has any.
+    pub(super) evidence: HashMap<String, Evidence>,
     counters: HashSet<String>,
     /// The quoted words of each script, by its hash. They include the commands that it calls.
     scripts: HashMap<String, HashSet<String>>,
     /// The operation that first sent each token for a key.
     tokens: HashMap<(String, Vec<u8>), String>,
+}
+
+/// A command that may change a key.
+struct Write {
+    key: String,
+    role: Role,
+    /// The name of the command or function, or the hash of the script.
+    operation: String,
+    is_script: bool,
+    /// The arguments that could be tokens.
+    tokens: Vec<Vec<u8>>,
+}
+
+impl Write {
+    fn may_store_token(&self) -> bool {
+        matches!(self.role, Role::Takes | Role::MayTake) && !self.tokens.is_empty()
+    }
 }
 
 impl Roles {
@@ -50,21 +98,25 @@ impl Roles {
     }
 
     /// Learns from a command. Returns its key if that is a lock, or may turn out to be one.
-    pub(super) fn note(&mut self, command: &Command) -> Option<String> {
+    pub(super) fn record(&mut self, command: &Command) -> Option<String> {
         let operation = operation(command);
-        self.note_script(command, &operation);
+        self.record_script(command, &operation);
 
-        let role = self.role(command);
-        let (mut keys, values) = parts(command);
-        keys.retain(|key| !key.contains(RECORDS) && !is_reading(command));
+        if is_reading(command) {
+            return None;
+        }
+        let (mut keys, values) = keys_and_values(command);
+        keys.retain(|key| !key.contains(REDLATCH_RECORDS));
         if !self.patterns.is_empty() {
-            keys.retain(|key| self.patterns.iter().any(|it| matches(it, key)));
-            self.locks.extend(keys.clone());
-            return keys.into_iter().next();
+            return self.record_matching_keys(keys);
         }
 
-        let key = keys.iter().find(|key| self.locks.contains(*key)).or(keys.first())?.clone();
-        if role == Role::Counts && !self.proven.contains_key(&key) {
+        let known_lock = keys.iter().find(|key| self.locks.contains(*key));
+        let key = known_lock.or(keys.first())?.clone();
+        let role = self.role(command);
+
+        // A rate limiter may create its counter with `SET NX`, which has looked like a lock.
+        if role == Role::Counts && !self.evidence.contains_key(&key) {
             self.locks.remove(&key);
             self.counters.insert(key.clone());
         }
@@ -72,51 +124,88 @@ impl Roles {
             return None;
         }
 
-        let tokens = || values.iter().filter(|it| is_token(it)).map(|it| (key.clone(), it.clone()));
-        let is_owner = tokens().any(|it| self.tokens.get(&it).is_some_and(|it| *it != operation));
-        let is_unread = is_script(command) && !self.scripts.contains_key(&operation);
-        let is_proven = match self.locks.contains(&key) {
-            true => (is_owner && is_script(command)) || role == Role::Removes,
-            false => is_owner && (is_unread || role == Role::Removes),
-        };
-        if is_proven {
-            *self.proven.entry(key.clone()).or_default() |= is_owner;
+        let tokens = values.iter().filter(|value| is_token(value)).cloned().collect();
+        let write = Write { key, role, operation, is_script: is_script(command), tokens };
+        self.record_write(&write);
+
+        let may_be_lock = write.may_store_token() || self.locks.contains(&write.key);
+        if may_be_lock { Some(write.key) } else { None }
+    }
+
+    /// Records the keys that match a pattern as locks, and returns the first of them.
+    fn record_matching_keys(&mut self, mut keys: Vec<String>) -> Option<String> {
+        keys.retain(|key| self.patterns.iter().any(|pattern| matches_pattern(pattern, key)));
+        self.locks.extend(keys.clone());
+        keys.into_iter().next()
+    }
+
+    fn record_write(&mut self, write: &Write) {
+        let evidence = self.evidence_from(write);
+        if let Some(evidence) = evidence {
+            let strongest = self.evidence.entry(write.key.clone()).or_insert(evidence);
+            *strongest = evidence.max(*strongest);
         }
-        if is_proven || role == Role::Takes {
-            self.locks.insert(key.clone());
+        if evidence.is_some() || write.role == Role::Takes {
+            self.locks.insert(write.key.clone());
         }
 
-        let may_take = matches!(role, Role::Takes | Role::MayTake) && tokens().next().is_some();
-        if may_take && self.tokens.len() < MAX_TOKENS {
-            for token in tokens() {
-                self.tokens.entry(token).or_insert_with(|| operation.clone());
+        if write.may_store_token() && self.tokens.len() < MAX_TOKENS {
+            for token in &write.tokens {
+                let entry = self.tokens.entry((write.key.clone(), token.clone()));
+                entry.or_insert_with(|| write.operation.clone());
             }
         }
-        (may_take || self.locks.contains(&key)).then_some(key)
+    }
+
+    /// Returns the evidence that a write gives, if it looks like a release or an extension.
+    fn evidence_from(&self, write: &Write) -> Option<Evidence> {
+        let is_lock = self.locks.contains(&write.key);
+        let removes = write.role == Role::Removes;
+        if !self.repeats_token(write) {
+            return if is_lock && removes { Some(Evidence::Removed) } else { None };
+        }
+
+        let may_extend = write.is_script && is_lock;
+        // A script whose text was never sent may do anything.
+        let may_remove = write.is_script && !self.scripts.contains_key(&write.operation);
+        if removes || may_remove || may_extend { Some(Evidence::TokenSentAgain) } else { None }
+    }
+
+    /// Whether a write has a token that another operation has sent for its key. The same operation
+    /// would just be a retry.
+    fn repeats_token(&self, write: &Write) -> bool {
+        write.tokens.iter().any(|token| {
+            let first_operation = self.tokens.get(&(write.key.clone(), token.clone()));
+            first_operation.is_some_and(|first| *first != write.operation)
+        })
     }
 
     /// Whether a command acquires, extends or releases a lock. A script that checks a lock before
     /// it changes other data does not.
-    pub(super) fn is_of_lock(&self, command: &Command) -> bool {
-        let (keys, _) = parts(command);
+    pub(super) fn is_lock_command(&self, command: &Command) -> bool {
+        let (keys, _) = keys_and_values(command);
         let locks = keys.iter().filter(|key| self.locks.contains(*key)).count();
-        let is_only = locks == keys.len() && !is_reading(command);
-        locks > 0 && (is_only || matches!(self.role(command), Role::Takes | Role::Removes))
+        let writes_only_locks = locks == keys.len() && !is_reading(command);
+        locks > 0
+            && (writes_only_locks || matches!(self.role(command), Role::Takes | Role::Removes))
     }
 
     /// Remembers the words of a script, for later calls that have only its hash.
-    fn note_script(&mut self, command: &Command, operation: &str) {
+    fn record_script(&mut self, command: &Command, operation: &str) {
         if command.is("EVAL") {
-            self.scripts.entry(operation.to_owned()).or_insert_with(|| words(&command.arg(1)));
+            self.scripts
+                .entry(operation.to_owned())
+                .or_insert_with(|| quoted_words(&command.arg(1)));
         } else if command.is("SCRIPT") {
-            self.scripts.insert(hash(&command.arg(2)), words(&command.arg(2)));
+            self.scripts.insert(hash(&command.arg(2)), quoted_words(&command.arg(2)));
         }
     }
 
     fn role(&self, command: &Command) -> Role {
-        let (keys, values) = parts(command);
-        let has_nx = values.iter().skip(1).any(|it| it.eq_ignore_ascii_case(b"NX"));
-        let is_data = values.first().is_none_or(|it| it == b"0" || is_document(it));
+        let (keys, values) = keys_and_values(command);
+        let has_nx = values.iter().skip(1).any(|value| value.eq_ignore_ascii_case(b"NX"));
+        // A zero starts a counter, and a document fills a cache.
+        let is_data = values.first().is_none_or(|value| value == b"0" || is_document(value));
 
         match command.name().as_str() {
             "SET" if has_nx && !is_data => Role::Takes,
@@ -125,7 +214,7 @@ impl Roles {
             "DEL" | "UNLINK" | "DELEX" | "DELIFEQ" | "HDEL" | "ZREM" => Role::Removes,
             "INCR" | "INCRBY" | "INCRBYFLOAT" | "DECR" | "DECRBY" => Role::Counts,
             _ if !is_script(command) => Role::Other,
-            _ if keys.iter().any(|key| key.contains(RECORDS)) => Role::Takes,
+            _ if keys.iter().any(|key| key.contains(REDLATCH_RECORDS)) => Role::Takes,
             _ => match self.scripts.get(&operation(command)) {
                 Some(words) => role_of_script(words, values),
                 None => Role::MayTake,
@@ -136,25 +225,27 @@ impl Roles {
 
 /// Returns the role of a script with these words and arguments.
 fn role_of_script(words: &HashSet<String>, values: &[Vec<u8>]) -> Role {
-    let has = |any: &str| any.split(' ').any(|word| words.contains(word));
-    let expires = has("px ex pxat setex psetex expire pexpire pexpireat");
-    let sets = has("set setnx setex psetex");
-    let counts = has("incr incrby decr decrby hincrby");
+    let has_any = |list: &str| list.split(' ').any(|word| words.contains(word));
+    let expires = has_any("px ex pxat setex psetex expire pexpire pexpireat");
+    let sets = has_any("set setnx setex psetex");
+    let counts = has_any("incr incrby decr decrby hincrby");
 
-    let sets_if_free = sets && has("nx setnx");
-    let checks_and_sets = sets && has("get exists") && !counts;
-    let is_exclusive = match values.iter().any(|it| is_token(it)) {
+    let sets_if_free = sets && has_any("nx setnx");
+    let checks_and_sets = sets && has_any("get exists") && !counts;
+    let has_token = values.iter().any(|value| is_token(value));
+    let is_exclusive = if has_token {
         // A lock script may also increment a counter: its fence, or its reentrancy count.
-        true => sets_if_free || checks_and_sets || has("hexists hsetnx"),
-        false => sets_if_free && !counts,
+        sets_if_free || checks_and_sets || has_any("hexists hsetnx")
+    } else {
+        sets_if_free && !counts
     };
-    let takes = expires && is_exclusive && !values.iter().any(|it| is_document(it));
+    let takes = expires && is_exclusive && !values.iter().any(|value| is_document(value));
 
-    if has("xadd lpush rpush rpoplpush lmove srem") {
+    if has_any("xadd lpush rpush rpoplpush lmove srem") {
         Role::Other // a queue
     } else if takes {
         Role::Takes
-    } else if has("del unlink hdel zrem") && !has("zadd") {
+    } else if has_any("del unlink hdel zrem") && !has_any("zadd") {
         Role::Removes
     } else if expires {
         Role::MayTake
@@ -177,12 +268,15 @@ pub(super) fn operation(command: &Command) -> String {
 }
 
 /// Returns the keys of a command, and the arguments after them.
-fn parts(command: &Command) -> (Vec<String>, &[Vec<u8>]) {
-    // Even the pattern `*` must not mistake a password for a key.
-    let keyless = "AUTH HELLO CLIENT SELECT SCRIPT FUNCTION INFO CONFIG PING SUBSCRIBE UNSUBSCRIBE";
-    let (first, count) = match is_script(command) {
-        true => (3, command.arg(2).parse().unwrap_or(0)),
-        false => (1, usize::from(!keyless.split(' ').any(|name| command.is(name)))),
+fn keys_and_values(command: &Command) -> (Vec<String>, &[Vec<u8>]) {
+    let (first, count) = if is_script(command) {
+        // EVAL script numkeys key... value...
+        (3, command.arg(2).parse().unwrap_or(0))
+    } else if KEYLESS_COMMANDS.iter().any(|name| command.is(name)) {
+        (1, 0)
+    } else {
+        // NAME key value...
+        (1, 1)
     };
 
     let args = command.args().get(first..).unwrap_or_default();
@@ -193,10 +287,11 @@ fn parts(command: &Command) -> (Vec<String>, &[Vec<u8>]) {
 /// Whether an argument could be a lock token, rather than an option like `PX`, an amount or a time.
 fn is_token(value: &[u8]) -> bool {
     let is_number =
-        String::from_utf8_lossy(value).parse().is_ok_and(|it: f64| it < MIN_NUMERIC_TOKEN);
+        String::from_utf8_lossy(value).parse().is_ok_and(|number: f64| number < MIN_NUMERIC_TOKEN);
     (MIN_TOKEN_BYTES..=MAX_TOKEN_BYTES).contains(&value.len()) && !is_number
 }
 
+/// Whether a value looks like cached data: it is long, or JSON or XML.
 fn is_document(value: &[u8]) -> bool {
     value.len() > MAX_TOKEN_BYTES
         || matches!(value, [b'{', .., b'}'] | [b'[', .., b']'] | [b'<', .., b'>'])
@@ -206,15 +301,16 @@ fn hash(script: &str) -> String {
     sha1_smol::Sha1::from(script).hexdigest()
 }
 
-fn words(script: &str) -> HashSet<String> {
+/// Splits a script at its quotes, so that `redis.call('SET', …)` yields the word `set`.
+fn quoted_words(script: &str) -> HashSet<String> {
     script.split(['"', '\'']).map(str::to_lowercase).collect()
 }
 
 /// Whether `key` matches `pattern`, in which `*` stands for any text.
-fn matches(pattern: &str, key: &str) -> bool {
+fn matches_pattern(pattern: &str, key: &str) -> bool {
     let Some((start, pattern)) = pattern.split_once('*') else { return pattern == key };
     let Some(key) = key.strip_prefix(start) else { return false };
-    (0..=key.len()).filter_map(|at| key.get(at..)).any(|rest| matches(pattern, rest))
+    (0..=key.len()).filter_map(|at| key.get(at..)).any(|rest| matches_pattern(pattern, rest))
 }
 
 #[cfg(test)]
@@ -246,8 +342,12 @@ mod tests {
             for text in commands.split("; ") {
                 let args = text.trim_end_matches('!').split(' ').map(Vec::from);
                 let command = Command::new(1, args.collect());
-                roles.note(&command);
-                assert_eq!(roles.is_of_lock(&command), text.ends_with('!'), "{text} in {commands}");
+                roles.record(&command);
+                assert_eq!(
+                    roles.is_lock_command(&command),
+                    text.ends_with('!'),
+                    "{text} in {commands}"
+                );
             }
         }
     }

@@ -1,53 +1,67 @@
 //! Finds mistakes in a client's commands, even if they did no harm in this run.
+//!
+//! Some bugs of a lock library cause two holders only in a rare race, but show in every command.
+//! Most concern the *token*, the unique value in a lock's key. A client has to compare it before it
+//! deletes or extends the key, which may belong to the next holder by then.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use super::explain::unchecked;
-use super::{MIN_TOKEN_BYTES, Traffic};
+use super::Traffic;
+use super::explain::tokenless_operation;
+use super::tokens::MIN_TOKEN_BYTES;
 use crate::check::Invariant;
 use crate::history::Asked;
 use crate::live::judge::{Finding, Problem};
-use crate::live::observe::Seen;
+use crate::live::observe::{Seen, Sighting};
 use crate::live::proxy::LoggedCommand;
 use crate::live::record::Content;
+
+/// The most that a ttl grows if a library rounds it up to whole seconds.
+const MAX_ROUNDING: Duration = Duration::from_secs(1);
 
 impl Traffic<'_> {
     /// Returns the first case of each mistake.
     pub(in crate::live) fn mistakes(&self) -> Vec<Finding> {
         let mut findings = self.commands_without_token();
         findings.extend(self.shared_token());
-        findings.extend(self.long_ttl());
+        findings.extend(self.sightings.iter().find_map(|sighting| self.excessive_ttl(sighting)));
         findings
     }
 
-    /// Finds a key whose ttl is far longer than requested. It blocks the lock if its holder
+    /// Reports a key whose ttl is far longer than requested. It blocks the lock if its holder
     /// crashes.
-    fn long_ttl(&self) -> Option<Finding> {
+    fn excessive_ttl(&self, sighting: &Sighting) -> Option<Finding> {
+        let Seen::Value { remaining: Some(left), .. } = sighting.seen else { return None };
         let ttl = self.plan.ttl();
-        self.sightings.iter().find_map(|it| {
-            let Seen::Value { remaining: Some(left), .. } = it.seen else { return None };
-            let client = match self.content(it) {
-                Some(Content::Key { client, .. }) => Some(client),
-                Some(_) => return None,
-                None => None,
-            };
-            let owner = client.map_or_else(|| "a client".to_owned(), |it| format!("c{it}"));
+        // Only a gross excess counts, such as that of a wrong unit.
+        let tolerance = ttl / 2;
+        if left <= ttl + tolerance {
+            return None;
+        }
 
-            let cause = match left <= ttl + Duration::from_secs(1) {
-                true => "If the library knows only whole seconds, reply to init with \"ttl_step_ms\":1000",
-                false => "Check the unit of the ttl in acquire and extend",
-            };
-            (left > ttl + ttl / 2).then(|| Finding {
-                invariant: Invariant::NoGhost,
-                problem: Problem::KeyBeyondTtl,
-                at: it.until,
-                client,
-                story: format!(
-                    "{owner} was asked for a ttl of {ttl:?}, but its key for r{} had {left:?} left. {cause}",
-                    it.key
-                ),
-            })
+        let client = match self.content(sighting) {
+            Some(Content::Key { client, .. }) => Some(client),
+            // Reservations and the harness's own keys have other ttls.
+            Some(_) => return None,
+            None => None,
+        };
+        let owner = client.map_or_else(|| "a client".to_owned(), |client| format!("c{client}"));
+        let advice = if left <= ttl + MAX_ROUNDING {
+            "If the library knows only whole seconds, reply to init with \"ttl_step_ms\":1000"
+        } else {
+            "Check the unit of the ttl in acquire and extend"
+        };
+
+        Some(Finding {
+            invariant: Invariant::NoGhost,
+            problem: Problem::KeyBeyondTtl,
+            at: sighting.until,
+            client,
+            story: format!(
+                "{owner} was asked for a ttl of {ttl:?}, but its key for r{} had {left:?} left. {advice}",
+                sighting.key
+            ),
         })
     }
 
@@ -55,26 +69,32 @@ impl Traffic<'_> {
     /// until the key belongs to the next holder.
     fn commands_without_token(&self) -> Vec<Finding> {
         let mut in_transaction = HashSet::new();
-        let mut found: Vec<(Asked, Finding)> = Vec::new();
+        let mut reported_operations = Vec::new();
+        let mut findings = Vec::new();
 
         for logged in self.log {
             let LoggedCommand { client, node, connection, command, .. } = logged;
             let name = command.name();
-            let place = (client, node, connection);
-            match &*name {
-                "MULTI" => drop(in_transaction.insert(place)),
-                "EXEC" | "DISCARD" => drop(in_transaction.remove(&place)),
-                _ => {}
+            let connection_id = (client, node, connection);
+            if name == "MULTI" {
+                in_transaction.insert(connection_id);
+            } else if name == "EXEC" || name == "DISCARD" {
+                in_transaction.remove(&connection_id);
             }
 
-            let Some((asked, resource)) = unchecked(command).zip(self.resource_of(command)) else {
-                continue;
-            };
-            if in_transaction.contains(&place) || found.iter().any(|(seen, _)| *seen == asked) {
+            // Before a transaction, the client may have compared the token under `WATCH`.
+            if in_transaction.contains(&connection_id) {
                 continue;
             }
 
-            let harm = if asked == Asked::Release {
+            let Some(operation) = tokenless_operation(command) else { continue };
+            let Some(resource) = self.resource_of(command) else { continue };
+            if reported_operations.contains(&operation) {
+                continue;
+            }
+            reported_operations.push(operation);
+
+            let harm = if operation == Asked::Release {
                 "If it is late, it deletes the key of the next holder. Compare and delete in one script"
             } else {
                 "If it is late, it changes the key of the next holder; if it is lost after SETNX, the \
@@ -82,32 +102,45 @@ impl Traffic<'_> {
             };
             let story =
                 format!("c{client} sent {name} for r{resource}, which compares no token. {harm}");
-            found.push((asked, finding(logged, story)));
+            findings.push(safety_violation(logged, story));
         }
-
-        found.into_iter().map(|(_, finding)| finding).collect()
+        findings
     }
 
+    /// Finds two clients that use the same token for a lock.
     fn shared_token(&self) -> Option<Finding> {
         let mut first_senders = HashMap::new();
-        self.log.iter().find_map(|logged| {
-            let resource = self.resource_of(&logged.command)?;
-            let token = self.token_of(&logged.command).filter(|it| self.values.contains(it))?;
+        for logged in self.log {
+            let Some(resource) = self.resource_of(&logged.command) else { continue };
+            let Some(token) = self.token_of(&logged.command) else { continue };
+            if !self.stored_values.contains(token) {
+                continue;
+            }
+
             let client = logged.client;
-            let first = *first_senders.entry((resource, token)).or_insert(client);
+            let first_sender = *first_senders.entry((resource, token)).or_insert(client);
+            if first_sender == client {
+                continue;
+            }
 
             // A counter may briefly equal a number that all clients send, such as the ttl.
-            let is_token = || token.len() >= MIN_TOKEN_BYTES || self.has_returned(token, resource);
+            let may_be_counter =
+                token.len() < MIN_TOKEN_BYTES && !self.has_reappeared(token, resource);
+            if may_be_counter {
+                continue;
+            }
+
             let story = format!(
-                "c{first} and c{client} use the same token, so each can release or extend the lock \
-                 of the other. Draw a random token for each attempt"
+                "c{first_sender} and c{client} use the same token, so each can release or extend \
+                 the lock of the other. Draw a random token for each attempt"
             );
-            (first != client && is_token()).then(|| finding(logged, story))
-        })
+            return Some(safety_violation(logged, story));
+        }
+        None
     }
 }
 
-fn finding(logged: &LoggedCommand, story: String) -> Finding {
+fn safety_violation(logged: &LoggedCommand, story: String) -> Finding {
     Finding {
         invariant: Invariant::LeaseSound,
         problem: Problem::Violated,

@@ -1,8 +1,14 @@
-//! Decides whether the values of keys identify their owners.
+//! Decides which client owns each lock key that was seen in a `live` run.
+//!
+//! A *sighting* is a poll that found a key changed. Most libraries store a unique *token* in the
+//! key, so its owner is the client that sent this token. Others store a counter or a constant. The
+//! harness detects that, and then skips the checks that need to know the owner.
 
-use super::{MIN_TOKEN_BYTES, Token, Traffic};
+use super::Traffic;
+use super::tokens::{MIN_TOKEN_BYTES, TokenUse};
 use crate::live::inject::FOREIGN;
 use crate::live::observe::{Seen, Sighting};
+use crate::live::record::Content;
 
 /// How much the observed keys reveal about the holders of locks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,48 +46,101 @@ impl Traffic<'_> {
     /// Classifies the keys of the run. If most have no known owner, all count as anonymous, because
     /// the rest may match a token by chance.
     pub(super) fn classify_keys(&self) -> Keys {
-        let is_of_client = |sighting: &&Sighting| {
-            sighting.seen.value().is_some_and(|value| value != FOREIGN.as_bytes())
-        };
-        let keys = self.sightings.iter().filter(is_of_client);
-        let anonymous = keys.clone().filter(|it| self.content(it).is_none()).count();
+        let mut owned = 0;
+        let mut anonymous = 0;
+        for sighting in self.sightings {
+            if sighting.seen.value().is_none_or(is_set_by_harness) {
+                continue;
+            }
+            match self.content(sighting) {
+                Some(_) => owned += 1,
+                None => anonymous += 1,
+            }
+        }
 
-        // A key that is set but never seen has expired at once, which is a bug.
-        let mut commands = self.log.iter().map(|it| &it.command);
-        let is_set = commands.any(|it| it.is("SET") && self.keys.contains(&it.arg(1).into_owned()));
-
-        match keys.count() {
-            0 if !is_set => Keys::Absent,
-            all if 2 * anonymous > all => Keys::Anonymous,
-            _ => Keys::Owned,
+        // A key that is set but never seen has expired at once, a bug that the checks must find.
+        if owned + anonymous == 0 && !self.has_set_any_key() {
+            Keys::Absent
+        } else if anonymous > owned {
+            Keys::Anonymous
+        } else {
+            Keys::Owned
         }
     }
 
+    fn has_set_any_key(&self) -> bool {
+        let mut sets = self.log.iter().filter(|logged| logged.command.is("SET"));
+        sets.any(|set| self.keys.contains(&set.command.arg(1).into_owned()))
+    }
+
+    /// Interprets a sighting. Returns `None` if the node was unreachable or the owner is unknown.
+    pub(super) fn content(&self, sighting: &Sighting) -> Option<Content> {
+        let value = match &sighting.seen {
+            Seen::Nobody => return Some(Content::Free),
+            Seen::Withheld => return Some(Content::Withheld),
+            Seen::Unreachable => return None,
+            Seen::Value { value, .. } => value.as_slice(),
+        };
+
+        if let Some(waiter) = self.waiter_of(value) {
+            return Some(Content::Reserved { client: waiter.client });
+        }
+        if self.shown == Keys::Owned
+            && let Some(TokenUse { client, acquire, last_run, .. }) = self.owner_of(sighting)
+        {
+            return Some(Content::Key { client, acquire, last: last_run });
+        }
+        if is_set_by_harness(value) {
+            return Some(Content::Foreign);
+        }
+
+        // The key may belong to any client, so none is blamed for it.
+        None
+    }
+
     /// Returns the acquire that set this key, or `None` if its value does not identify one.
-    pub(super) fn owner_of(&self, key: &Sighting) -> Option<Token> {
-        let token = self.token_in(key.seen.value()?)?;
-        let owner = self.token_at(token, key.key, key.until)?;
+    fn owner_of(&self, sighting: &Sighting) -> Option<TokenUse> {
+        let token = self.token_in(sighting.seen.value()?)?;
+        let owner = self.token_use_at(token, sighting.key, sighting.until)?;
 
         // A small number in a command may as well be a ttl or a flag.
         let is_number = token.len() < MIN_TOKEN_BYTES && token.iter().all(u8::is_ascii_digit);
-        let mut uses = self.tokens.get(token)?.iter();
-        let is_shared = uses.any(|it| it.resource == owner.resource && it.client != owner.client);
+        let mut uses = self.token_uses.get(token)?.iter();
+        let is_shared =
+            uses.any(|other| other.resource == owner.resource && other.client != owner.client);
 
-        (!is_number && !is_shared).then_some(owner)
+        if is_number || is_shared { None } else { Some(owner) }
     }
 
     /// Whether a key had this value, lost it, and had it again, which a growing counter never does.
-    pub(super) fn has_returned(&self, value: &[u8], resource: usize) -> bool {
-        (0..usize::from(self.plan.shape.nodes)).any(|node| {
-            let sightings =
-                self.sightings.iter().filter(|it| (it.node, it.key) == (node, resource));
-            let answers = sightings.filter(|it| it.seen != Seen::Unreachable);
-            let mut has_value: Vec<_> = answers.map(|it| it.seen.value() == Some(value)).collect();
-
-            has_value.dedup();
-            has_value.windows(3).any(|it| it == [true, false, true])
-        })
+    pub(super) fn has_reappeared(&self, value: &[u8], resource: usize) -> bool {
+        let nodes = usize::from(self.plan.shape.nodes);
+        (0..nodes).any(|node| self.count_appearances(value, node, resource) > 1)
     }
+
+    /// Counts how often the key on one node changed to this value.
+    fn count_appearances(&self, value: &[u8], node: usize, resource: usize) -> usize {
+        let mut appearances = 0;
+        let mut had_value = false;
+        for sighting in self.sightings {
+            let is_same_key = sighting.node == node && sighting.key == resource;
+            if !is_same_key || sighting.seen == Seen::Unreachable {
+                continue;
+            }
+
+            let has_value = sighting.seen.value() == Some(value);
+            if has_value && !had_value {
+                appearances += 1;
+            }
+            had_value = has_value;
+        }
+        appearances
+    }
+}
+
+/// Whether this is the value with which a fault occupies a key, to imitate another application.
+fn is_set_by_harness(value: &[u8]) -> bool {
+    value == FOREIGN.as_bytes()
 }
 
 #[cfg(test)]
@@ -90,7 +149,7 @@ mod tests {
 
     use super::*;
     use crate::live::proxy::LoggedCommand;
-    use crate::live::record::{Acquire, Content, End};
+    use crate::live::record::{Acquire, End};
     use crate::live::scenario::{Pace, Scenario, Sizes};
 
     /// Two clients hold a lock in turn. `$` in their command stands for the value of their key.
@@ -129,8 +188,8 @@ mod tests {
                 }
             }
 
-            let looks = [seen.iter().map(|it| it.at).collect()];
-            let traffic = Traffic::new(&plan, &names, (&seen, &looks), &log, &acquires, &[]);
+            let poll_times = [seen.iter().map(|it| it.at).collect()];
+            let traffic = Traffic::new(&plan, &names, (&seen, &poll_times), &log, &acquires, &[]);
             let kept = traffic.kept();
             let has_owner = kept.iter().any(|it| matches!(it.content, Content::Key { .. }));
 

@@ -1,4 +1,6 @@
-//! Reads and deletes a key directly from the nodes.
+//! Reads and deletes keys directly on the Redis nodes, bypassing the client under test.
+//!
+//! The tests of `adapter check` use this to compare a client's replies with what it really stored.
 
 use std::time::Duration;
 
@@ -13,58 +15,70 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const PTTL_NO_KEY: i64 = -2;
 const PTTL_NO_EXPIRY: i64 = -1;
 
-/// The URLs of the nodes.
+/// The index of a node that failed, and its error.
+type NodeError = (usize, RedisError);
+
+/// The nodes on which the client stores its locks.
 #[derive(Clone)]
-pub(super) struct Nodes(Vec<String>);
+pub(super) struct Nodes {
+    urls: Vec<String>,
+}
 
 /// The state of a key on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Key {
+pub(super) enum KeyState {
     Absent,
-    Forever,
-    For(Duration),
+    NoExpiry,
+    ExpiresIn(Duration),
 }
 
 impl Nodes {
     /// Checks that each node answers.
-    pub(super) fn connect(urls: &[String]) -> Result<Self, (usize, RedisError)> {
-        let nodes = Self(urls.to_vec());
+    pub(super) fn connect(urls: &[String]) -> Result<Self, NodeError> {
+        let nodes = Self { urls: urls.to_vec() };
         nodes.ask_all::<()>(&["PING"])?;
         Ok(nodes)
     }
 
+    /// Ignores all nodes but the first, for a client that uses a single server.
     pub(super) fn keep_first(&mut self) {
-        self.0.truncate(1);
+        self.urls.truncate(1);
     }
 
     pub(super) fn majority(&self) -> usize {
-        self.0.len() / 2 + 1
+        self.urls.len() / 2 + 1
     }
 
-    /// Returns how many nodes had `key`.
-    pub(super) fn delete(&self, key: &str) -> Result<usize, (usize, RedisError)> {
+    /// Deletes `key` everywhere, and returns how many nodes had it.
+    pub(super) fn delete(&self, key: &str) -> Result<usize, NodeError> {
         Ok(self.ask_all::<usize>(&["DEL", key])?.iter().sum())
     }
 
     /// Deletes `key` on just enough nodes that the rest are not a majority.
-    pub(super) fn leave_minority(&self, key: &str) -> Result<(), (usize, RedisError)> {
-        let half = self.0.len().div_ceil(2);
-        Self(self.0[..half].to_vec()).delete(key).map(drop)
+    pub(super) fn leave_minority(&self, key: &str) -> Result<(), NodeError> {
+        let half = self.urls.len().div_ceil(2);
+        let first_half = Self { urls: self.urls[..half].to_vec() };
+        first_half.delete(key)?;
+        Ok(())
     }
 
     /// Reads `key` from each node.
-    pub(super) fn read(&self, key: &str) -> Result<Vec<Key>, (usize, RedisError)> {
+    pub(super) fn read(&self, key: &str) -> Result<Vec<KeyState>, NodeError> {
         let state = |remaining_ms: i64| match remaining_ms {
-            PTTL_NO_KEY => Key::Absent,
-            PTTL_NO_EXPIRY => Key::Forever,
-            ms => Key::For(Duration::from_millis(u64::try_from(ms).unwrap_or(0))),
+            PTTL_NO_KEY => KeyState::Absent,
+            PTTL_NO_EXPIRY => KeyState::NoExpiry,
+            ms => KeyState::ExpiresIn(Duration::from_millis(u64::try_from(ms).unwrap_or(0))),
         };
         Ok(self.ask_all(&["PTTL", key])?.into_iter().map(state).collect())
     }
 
     /// Returns the answer of each node, or the index and the error of the first that fails.
-    fn ask_all<T: FromRedisValue>(&self, args: &[&str]) -> Result<Vec<T>, (usize, RedisError)> {
-        let answers = self.0.iter().map(|url| ask(url.as_str(), args, PATIENCE));
-        answers.enumerate().map(|(index, answer)| answer.map_err(|error| (index, error))).collect()
+    fn ask_all<T: FromRedisValue>(&self, args: &[&str]) -> Result<Vec<T>, NodeError> {
+        let mut answers = Vec::new();
+        for (index, url) in self.urls.iter().enumerate() {
+            let answer = ask(url.as_str(), args, PATIENCE).map_err(|error| (index, error))?;
+            answers.push(answer);
+        }
+        Ok(answers)
     }
 }

@@ -1,4 +1,8 @@
-//! The list of rules, and their shared state and helpers. The submodules test the rules.
+//! The rules that `adapter check` tests, and the state and helpers that their tests share.
+//!
+//! A *rule* is one requirement of `docs/adapters.md` for an *adapter*, the program through which
+//! the harness drives a lock library. Each rule has one test, a method of `Checker` in a submodule.
+//! A test starts adapter processes, sends them requests, and reads the keys on the Redis nodes.
 
 mod aftermath;
 mod client;
@@ -10,19 +14,24 @@ mod outcome;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use self::client::Client;
-pub(super) use self::outcome::{Attempt, Found, Harm, RuleError};
-use self::outcome::{OUTLIVES, STUCK, UNBACKED, bug};
-use super::nodes::{Key, Nodes};
-use crate::live::adapter::{Ability, Adapter, AdapterCommand, Hello, Init, Options};
+pub(super) use self::outcome::{Harm, Outcome, RuleError, RuleResult};
+use self::outcome::{KEY_OUTLIVES_TTL, NO_PROGRESS, NOT_ON_MAJORITY, client_bug};
+use super::nodes::{KeyState, Nodes};
+use crate::live::adapter::{Ability, Adapter, AdapterCommand, AdapterError, Hello, Init, Options};
 
 /// The ttl of locks that must not expire during an attempt.
 const LONG_TTL: Duration = Duration::from_secs(120);
+/// A ttl that also outlasts a test, but whose keys are easily told from those with `LONG_TTL`.
+const MEDIUM_TTL: Duration = Duration::from_secs(30);
 /// The ttl of locks that a rule lets expire.
 const SHORT_TTL_MS: u32 = 500;
-/// How long a client waits for a lock that is not released.
-const BRIEF: Duration = Duration::from_millis(300);
+/// Enough time for a command to reach all nodes, or for a waiting client to retry.
+const SHORT_WAIT: Duration = Duration::from_millis(300);
 /// The polling interval. Each poll blocks the rules that run concurrently with this one.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The rule whose test has to run first, because it records the client's abilities and limits.
+pub(super) const START_RULE: &str = "start";
 
 /// The name and the text of every rule, in the order in which they are tried.
 #[rustfmt::skip]
@@ -53,83 +62,97 @@ pub(super) const RULES: &[(&str, &str)] = &[
     ("end", "the process ends when stdin ends"),
 ];
 
-/// State that all attempts share.
+/// Tests rules against one adapter.
 #[derive(Clone)]
-pub(super) struct Trial<'a> {
+pub(super) struct Checker<'a> {
     pub(super) command: &'a AdapterCommand,
+    /// The URLs that each client is given.
     pub(super) servers: &'a [String],
-    pub(super) patience: Duration,
-    pub(super) max_start: Duration,
+    /// How long a reply may take, beyond any time for which the client was asked to wait.
+    pub(super) reply_timeout: Duration,
+    /// How long a process may take to start and to reply to `init`.
+    pub(super) start_timeout: Duration,
     /// On how many nodes a release may leave its key.
-    pub(super) max_left: usize,
+    pub(super) max_leftover_keys: usize,
+    /// Direct access to the servers that the client really uses.
     pub(super) nodes: Nodes,
+    /// The client's reply to `init`. `None` until the rule `start` has passed.
     pub(super) hello: Option<Hello>,
-    /// At least [`SHORT_TTL_MS`], rounded up to the client's step once it has started.
+    /// The ttl of locks that a test lets expire. The rule `start` raises it to at least
+    /// `SHORT_TTL_MS`, rounded up to a value that the client can set.
     pub(super) short_ttl: Duration,
 }
 
-impl Trial<'_> {
-    pub(super) async fn attempt(&mut self, rule: &str) -> Attempt {
+impl Checker<'_> {
+    /// Runs the test of the rule with this name once.
+    pub(super) async fn test_rule(&mut self, rule: &str) -> RuleResult {
         match rule {
-            "start" => self.starts().await,
-            "free" => self.grants().await,
-            "key" => self.stores_key().await,
-            "taken" => self.excludes().await,
-            "wait" => self.waits().await,
-            "long-wait" => self.is_valid_after_wait().await,
-            "wake" => self.wakes_at_expiry().await,
-            "refused" => self.stays_refused().await,
-            "release" => self.releases().await,
-            "handle" => self.knows_handles().await,
-            "extend" => self.extends().await,
-            "revive" => self.revives_nothing().await,
-            "check" => self.checks().await,
-            "fence" => self.fences().await,
-            "expiry" => self.expires().await,
-            "stale" => self.compares_tokens().await,
-            "own-next" => self.spares_own_next_lock().await,
-            "renewal" => self.renews_nothing_gone().await,
-            "lost" => self.reports_loss().await,
-            "nobody" => self.fails_without_nodes().await,
-            "unknown" => self.rejects_unknown_op().await,
-            "pause" => self.pauses().await,
-            "quit" => self.quits().await,
-            "end" => self.ends().await,
+            "start" => self.test_start().await,
+            "free" => self.test_free_lock().await,
+            "key" => self.test_stored_key().await,
+            "taken" => self.test_exclusion().await,
+            "wait" => self.test_wait().await,
+            "long-wait" => self.test_long_wait().await,
+            "wake" => self.test_wake_at_expiry().await,
+            "refused" => self.test_failed_acquire().await,
+            "release" => self.test_release().await,
+            "handle" => self.test_unknown_handle().await,
+            "extend" => self.test_extend().await,
+            "revive" => self.test_extend_after_expiry().await,
+            "check" => self.test_check().await,
+            "fence" => self.test_fence().await,
+            "expiry" => self.test_expiry().await,
+            "stale" => self.test_stale_holder().await,
+            "own-next" => self.test_late_release().await,
+            "renewal" => self.test_renewal_of_deleted_key().await,
+            "lost" => self.test_lost_event().await,
+            "nobody" => self.test_unreachable_nodes().await,
+            "unknown" => self.test_unknown_op().await,
+            "pause" => self.test_pause().await,
+            "quit" => self.test_quit().await,
+            "end" => self.test_end_of_stdin().await,
             _ => Err(RuleError::Skipped("there is no such rule".to_owned())),
         }
     }
 
-    /// Fails with `Unclaimed` unless the client claims `ability`, whose name in `caps` is `word`.
+    /// Fails with `Unsupported` unless the client claims `ability`, whose name in `caps` is `word`.
     fn require(&self, ability: Ability, word: &str) -> Result<(), RuleError> {
         match &self.hello {
             Some(hello) if hello.can(ability) => Ok(()),
-            Some(_) | None => Err(RuleError::Unclaimed(format!("`caps` does not have \"{word}\""))),
+            Some(_) | None => {
+                Err(RuleError::Unsupported(format!("`caps` does not have \"{word}\"")))
+            }
         }
     }
 
-    async fn client(&self) -> Result<Client, RuleError> {
-        self.client_of(self.servers, self.max_start).await
+    async fn start_client(&self) -> Result<Client, RuleError> {
+        Ok(self.start_client_for(self.servers, self.start_timeout).await?)
     }
 
-    async fn client_of(&self, nodes: &[String], max_start: Duration) -> Result<Client, RuleError> {
+    async fn start_client_for(
+        &self,
+        nodes: &[String],
+        start_timeout: Duration,
+    ) -> Result<Client, AdapterError> {
         let init = Init {
             nodes: nodes.to_vec(),
             client: "check".into(),
             options: Options { max_ttl: LONG_TTL, ..Options::default() },
         };
-        let (adapter, hello) = Adapter::start(self.command, &init, max_start).await?;
-        Ok(Client { adapter, hello, patience: self.patience })
+        let (adapter, hello) = Adapter::start(self.command, &init, start_timeout).await?;
+        Ok(Client { adapter, hello, reply_timeout: self.reply_timeout })
     }
 
+    /// Waits until a lock with the short ttl has expired on all nodes.
     async fn wait_for_expiry(&mut self, key: &str) -> Result<(), RuleError> {
         // If the client stores its lock under another key, all we can do is wait out the ttl.
         if !has_key(&self.nodes.read(key)?) {
-            tokio::time::sleep(self.short_ttl + BRIEF).await;
+            tokio::time::sleep(self.short_ttl + SHORT_WAIT).await;
         }
 
         if let Some(left) = self.wait_until_gone(key, 0).await? {
-            return Err(bug(
-                OUTLIVES,
+            return Err(client_bug(
+                KEY_OUTLIVES_TTL,
                 format!(
                     "{left} nodes still have the key long after the ttl of {} ms",
                     self.short_ttl.as_millis()
@@ -142,7 +165,7 @@ impl Trial<'_> {
 
     /// Waits until at most `max` nodes have the key. On a timeout, returns how many still have it.
     async fn wait_until_gone(&mut self, key: &str, max: usize) -> Result<Option<usize>, RuleError> {
-        let until = Instant::now() + self.patience;
+        let until = Instant::now() + self.reply_timeout;
         loop {
             let seen = self.nodes.read(key)?;
             let left = count_present(&seen);
@@ -157,27 +180,29 @@ impl Trial<'_> {
     }
 }
 
+/// Checks the validity that a client has reported for a fresh lock with `LONG_TTL`.
 fn check_validity(valid: Duration) -> Result<(), RuleError> {
     if valid <= LONG_TTL && !valid.is_zero() {
         return Ok(());
     }
-    Err(bug(
-        if valid.is_zero() { STUCK } else { UNBACKED },
+    Err(client_bug(
+        if valid.is_zero() { NO_PROGRESS } else { NOT_ON_MAJORITY },
         format!("valid_ms {} for ttl_ms {}", ms(valid), LONG_TTL.as_millis()),
         "return for how many milliseconds the lock is valid from now; the ttl less what has \
          passed, if the library does not tell",
     ))
 }
 
-fn check_ttl(keys: &[Key], ttl: Duration) -> Result<(), RuleError> {
-    let is_too_long = |key: &Key| match *key {
-        Key::Absent => false,
-        Key::Forever => true,
-        Key::For(remaining) => remaining > ttl,
+/// Checks that no key has more time left than the requested `ttl`.
+fn check_ttl(keys: &[KeyState], ttl: Duration) -> Result<(), RuleError> {
+    let is_too_long = |key: &KeyState| match *key {
+        KeyState::Absent => false,
+        KeyState::NoExpiry => true,
+        KeyState::ExpiresIn(remaining) => remaining > ttl,
     };
     if keys.iter().any(is_too_long) {
-        return Err(bug(
-            OUTLIVES,
+        return Err(client_bug(
+            KEY_OUTLIVES_TTL,
             "a key that lives for longer than ttl_ms, or for ever",
             "let the library set the ttl that it is asked for, in milliseconds; if it knows only \
              whole seconds, reply to init with \"ttl_step_ms\":1000",
@@ -186,13 +211,13 @@ fn check_ttl(keys: &[Key], ttl: Duration) -> Result<(), RuleError> {
     Ok(())
 }
 
-fn has_key(keys: &[Key]) -> bool {
-    keys.iter().any(|it| *it != Key::Absent)
+fn has_key(keys: &[KeyState]) -> bool {
+    keys.iter().any(|key| *key != KeyState::Absent)
 }
 
 /// Counts the nodes that have the key.
-fn count_present(keys: &[Key]) -> usize {
-    keys.iter().filter(|key| **key != Key::Absent).count()
+fn count_present(keys: &[KeyState]) -> usize {
+    keys.iter().filter(|key| **key != KeyState::Absent).count()
 }
 
 /// Returns a resource name that has not been used before.

@@ -1,4 +1,11 @@
-//! Repeats the faults of a plan while a command runs, each time at a moment when they matter.
+//! Injects faults repeatedly while `redlatch-harness rehearse` runs a user's program.
+//!
+//! A *round* injects all faults of the plan once. The harness does not control when the program
+//! takes its locks, so a fixed schedule could miss them all. Instead, the first round waits for the
+//! program's first Redis command, and faults that destroy locks always wait until one is held.
+//! Between the rounds, the program gets time to recover.
+//!
+//! A *link* is the proxy in front of one node, and a *rule* makes it hold back or drop commands.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,7 +15,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::{LOOK_EVERY, is_harmless};
+use super::{is_harmless, program};
 use crate::live::count;
 use crate::live::inject::{self, Field};
 use crate::live::node::Node;
@@ -16,21 +23,35 @@ use crate::live::observe::Sighting;
 use crate::live::plan::{Cue, Fault, Plan};
 use crate::live::proxy::{self, Match, Rule, Then};
 use crate::live::record::Recorder;
-use crate::live::rehearsal::locks::{self, Key, Traffic};
-use crate::live::rehearsal::{Rehearsal, destroys_at_once};
+use crate::live::rehearsal::locks::{self, HeldLock, Key, Traffic};
+use crate::live::rehearsal::{CLIENTS, ONLY_CLIENT, Rehearsal, destroys_locks_at_once};
 use crate::live::run::RunError;
 use crate::live::scenario::Scenario;
 use crate::plan::FaultKind;
 
-/// How long the first command waits, so that the fault meets even a program that takes one lock.
-/// Far below the timeouts of clients.
+/// How long the first command is held back, so that the faults affect even a program that takes a
+/// single lock. It is far below the timeouts of clients.
 const HEAD_START: Duration = Duration::from_millis(10);
 /// The minimum pause between two rounds of faults.
-const CALM: Duration = Duration::from_millis(500);
+const MIN_PAUSE: Duration = Duration::from_millis(500);
+/// How many times longer a pause is than the round and the pause before it.
+const PAUSE_FACTOR: u32 = 2;
+/// How long the observer of keys needs for a new one: a poll to learn of it, and one to read it.
+const OBSERVER_DELAY: Duration = program::POLL_INTERVAL.saturating_mul(2);
 /// The pause between two searches for a held lock.
-const SEARCH_EVERY: Duration = Duration::from_millis(1);
+const SEARCH_INTERVAL: Duration = Duration::from_millis(1);
 /// How far a clock jumps beyond the whole seconds that a lock has left.
 const JUMP_MARGIN_SECS: i64 = 2;
+const MICROS_PER_SEC: i64 = 1_000_000;
+
+/// The Redis command of the program that starts the first round.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Trigger {
+    /// The first command of any kind, which is usually part of the handshake.
+    AnyCommand,
+    /// The first command that uses a lock.
+    LockCommand,
+}
 
 /// Injects the faults of a plan in repeated rounds.
 pub(super) struct Rounds<'a> {
@@ -40,14 +61,13 @@ pub(super) struct Rounds<'a> {
     recorder: &'a Arc<Recorder>,
     traffic: watch::Sender<Traffic>,
     pub(super) faults: Vec<Fault>,
-    /// The nodes whose votes a holder must not have, so that it depends on the others.
-    spare: Vec<usize>,
+    /// The nodes from which a held lock is deleted first, to leave its holder a bare majority.
+    spare_nodes: Vec<usize>,
     /// The rules that hold back the first command on each link.
-    first: Vec<Rule>,
+    holding_rules: Vec<Rule>,
     /// The rules that drop lock commands on the links that the first round refuses.
-    refused: Vec<Rule>,
-    /// Whether the first round waits for a command of a lock, and not for any command.
-    pub(super) waits_for_lock: bool,
+    dropping_rules: Vec<Rule>,
+    trigger: Trigger,
     /// Whether a correct application makes progress during the faults.
     is_harmless: bool,
     /// When each round began and ended.
@@ -55,11 +75,11 @@ pub(super) struct Rounds<'a> {
     /// How many rounds have taken effect.
     pub(super) fired: usize,
     /// The keys of the locks that faults have hit.
-    pub(super) met: Vec<String>,
+    pub(super) hit_keys: Vec<String>,
     /// When the first fault that can destroy a lock began. `None` until then.
-    pub(super) harmed: Option<Duration>,
+    pub(super) destructive_since: Option<Duration>,
     /// When the replica replaced the first node. `None` until then.
-    failed_over: Option<Duration>,
+    failover_at: Option<Duration>,
 }
 
 impl<'a> Rounds<'a> {
@@ -69,11 +89,14 @@ impl<'a> Rounds<'a> {
         plan: &Plan,
         recorder: &'a Arc<Recorder>,
         traffic: watch::Sender<Traffic>,
+        trigger: Trigger,
     ) -> Self {
+        // `OccupyKey` denies a holder the vote of a node by setting the key first. The program's
+        // keys are not known in advance, so the vote is deleted afterwards instead.
         let (occupied, faults): (Vec<Fault>, _) =
             plan.faults.iter().partition(|fault| fault.kind == FaultKind::OccupyKey);
         let is_spare = |node: &usize| occupied.iter().any(|fault| fault.target.is_node(*node));
-        let spare = (0..cluster.nodes.len()).filter(is_spare).collect();
+        let spare_nodes = (0..cluster.nodes.len()).filter(is_spare).collect();
 
         Self {
             cluster,
@@ -81,96 +104,114 @@ impl<'a> Rounds<'a> {
             recorder,
             traffic,
             faults,
-            spare,
-            first: Vec::new(),
-            refused: Vec::new(),
-            waits_for_lock: false,
-            is_harmless: Scenario::named(&plan.scenario).is_some_and(|it| is_harmless(it, plan)),
+            spare_nodes,
+            holding_rules: Vec::new(),
+            dropping_rules: Vec::new(),
+            trigger,
+            is_harmless: Scenario::named(&plan.scenario)
+                .is_some_and(|scenario| is_harmless(scenario, plan)),
             spans: Vec::new(),
             fired: 0,
-            met: Vec::new(),
-            harmed: None,
-            failed_over: None,
+            hit_keys: Vec::new(),
+            destructive_since: None,
+            failover_at: None,
         }
     }
 
     /// Intercepts the commands that trigger the faults, so that they cannot outrun the faults.
-    pub(super) fn catch_first_commands(&mut self) {
+    pub(super) fn intercept_first_commands(&mut self) {
         if self.faults.is_empty() || self.needs_holder() {
             return;
         }
 
         for (node, link) in self.cluster.network.links().enumerate() {
             let traffic = self.traffic.borrow().clone();
-            let commands = match self.waits_for_lock {
-                true => Match::any().when(move |command| traffic.roles().is_of_lock(command)),
-                false => Match::any(),
+            let commands = match self.trigger {
+                Trigger::AnyCommand => Match::any(),
+                Trigger::LockCommand => {
+                    Match::any().when(move |command| traffic.roles().is_lock_command(command))
+                }
             };
 
-            let refuses = |it: &Fault| it.kind == FaultKind::Refuse && it.target.is_link(0, node);
-            if self.waits_for_lock && self.faults.iter().any(refuses) {
+            if self.trigger == Trigger::LockCommand && self.refuses_connections_to(node) {
                 // A held acquire would still arrive, and its key would outlast the outage.
-                self.refused.push(link.inject(commands, proxy::Fault::DropRequest(Then::Reset)));
+                let drop_and_reset = proxy::Fault::DropRequest(Then::Reset);
+                self.dropping_rules.push(link.inject(commands, drop_and_reset));
             } else {
-                self.first.push(link.inject(commands.nth(1), proxy::Fault::HoldRequest));
+                self.holding_rules.push(link.inject(commands.nth(1), proxy::Fault::HoldRequest));
             }
         }
     }
 
+    fn refuses_connections_to(&self, node: usize) -> bool {
+        let mut refusals = self.faults.iter().filter(|fault| fault.kind == FaultKind::Refuse);
+        refusals.any(|fault| fault.target.is_link(ONLY_CLIENT, node))
+    }
+
+    /// Whether the faults only matter while the program holds a lock.
     fn needs_holder(&self) -> bool {
         self.faults
             .iter()
             .any(|fault| fault.when == Cue::Granted || fault.kind == FaultKind::Failover)
     }
 
-    /// Renumbers a sighting of the replica as one of node 0. Returns `false` if it is from before
-    /// the failover, when the command could not reach the replica.
-    pub(super) fn place(&self, sighting: &mut Sighting) -> bool {
-        if sighting.node < self.cluster.nodes.len() {
-            return true;
-        }
-        sighting.node = 0;
-        self.failed_over.is_some_and(|at| sighting.until >= at)
+    /// Attributes the observations of the replica to node 0, which it has replaced. Drops those
+    /// from before the failover, when the program could not reach the replica.
+    pub(super) fn merge_replica_sightings(&self, sightings: &mut Vec<Sighting>) {
+        sightings.retain_mut(|sighting| {
+            if sighting.node < self.cluster.nodes.len() {
+                return true;
+            }
+            sighting.node = 0;
+            self.failover_at.is_some_and(|at| sighting.until >= at)
+        });
     }
 
-    /// Injects rounds of faults until the command exits or a failover has happened.
+    /// Injects rounds of faults until the program exits or a failover has happened.
     pub(super) async fn repeat(
         &mut self,
-        mut ended: watch::Receiver<bool>,
+        mut has_exited: watch::Receiver<bool>,
     ) -> Result<(), RunError> {
         let mut pause = Duration::ZERO;
-        while !self.faults.is_empty() && self.failed_over.is_none() {
+        while !self.faults.is_empty() && self.failover_at.is_none() {
             let key = tokio::select! {
                 biased;
-                _ = ended.wait_for(|ended| *ended) => break,
-                key = self.wait_for_moment(pause) => key,
+                _ = has_exited.wait_for(|has_exited| *has_exited) => break,
+                key = self.wait_for_next_round(pause) => key,
             };
 
             let began = self.recorder.now();
             self.inject_round(key).await?;
             let span = began..self.recorder.now();
 
-            // The application may need any time to recover: a key that a fault has left blocks it
-            // for its whole ttl, and a job that has lost its lock starts again. So the pauses grow.
-            pause = match self.is_harmless {
-                true => CALM,
-                false => CALM.max(2 * (span.end - span.start)).max(2 * pause),
-            };
+            pause = self.next_pause(span.end - span.start, pause);
             self.spans.push(span);
         }
         Ok(())
     }
 
-    /// Says what the servers did until `end`.
+    fn next_pause(&self, round_length: Duration, previous_pause: Duration) -> Duration {
+        if self.is_harmless {
+            return MIN_PAUSE;
+        }
+
+        // The application may need any time to recover: a key that a fault has left blocks it for
+        // its whole ttl, and a job that has lost its lock starts again. So the pauses grow.
+        MIN_PAUSE.max(PAUSE_FACTOR * round_length.max(previous_pause))
+    }
+
+    /// Returns a sentence about the faults up to the time `end`.
     pub(super) fn describe(&self, end: Duration) -> String {
-        let Some((last, fault)) = self.spans.last().zip(self.faults.first()) else {
+        let (Some(last), Some(fault)) = (self.spans.last(), self.faults.first()) else {
             return "The servers were healthy all the time".to_owned();
         };
 
-        let lengths = self.spans.iter().map(|it| it.end.min(end).saturating_sub(it.start));
+        let lengths = self.spans.iter().map(|span| span.end.min(end).saturating_sub(span.start));
         let total = lengths.sum::<Duration>().as_secs_f64();
         let at_the_end = match end.checked_sub(last.end) {
-            Some(calm) => format!("the servers had been healthy for {:.1} s", calm.as_secs_f64()),
+            Some(healthy) => {
+                format!("the servers had been healthy for {:.1} s", healthy.as_secs_f64())
+            }
             None => "it was still going on".to_owned(),
         };
         format!(
@@ -179,84 +220,89 @@ impl<'a> Rounds<'a> {
         )
     }
 
-    /// Waits until the command uses a node, asks for a lock, or holds one, as the faults need it.
-    /// Returns the key of the held lock.
-    async fn wait_for_moment(&mut self, pause: Duration) -> Option<Key> {
+    /// Waits until the next round is due. Returns the key of a held lock, if the faults need one.
+    async fn wait_for_next_round(&mut self, pause: Duration) -> Option<Key> {
         sleep(pause).await;
-        let is_due = if self.waits_for_lock { Traffic::has_lock } else { Traffic::is_used };
-        drop(self.traffic.subscribe().wait_for(is_due).await);
+        let is_triggered = match self.trigger {
+            Trigger::AnyCommand => Traffic::has_any_command,
+            Trigger::LockCommand => Traffic::has_lock_command,
+        };
+        drop(self.traffic.subscribe().wait_for(is_triggered).await);
 
-        let mut has_waited = !self.met.is_empty();
-        while self.needs_holder() {
-            let Some((key, left)) = self.find_held().await else {
-                sleep(SEARCH_EVERY).await;
+        if !self.needs_holder() {
+            return None;
+        }
+        let lock = self.wait_for_observed_lock().await;
+        self.lengthen_clock_jumps(lock.ttl.unwrap_or_default());
+        Some(lock.key)
+    }
+
+    /// Waits for a held lock that the observer of keys has had time to see. Otherwise the report's
+    /// timeline would lack the very lock that the fault destroys.
+    async fn wait_for_observed_lock(&self) -> HeldLock {
+        let mut has_observer_started = !self.hit_keys.is_empty();
+        loop {
+            let Some(lock) = self.find_held_lock().await else {
+                sleep(SEARCH_INTERVAL).await;
                 continue;
             };
 
-            // The timeline has to see the lock before the fault destroys it.
-            let is_new = self.traffic.send_if_modified(|traffic| traffic.show(&key));
-            if is_new || !has_waited {
-                has_waited = true;
-                sleep(2 * LOOK_EVERY).await;
-                continue;
+            let is_new_key =
+                self.traffic.send_if_modified(|traffic| traffic.add_to_timeline(&lock.key));
+            if has_observer_started && !is_new_key {
+                return lock;
             }
 
-            self.jump_beyond(left.unwrap_or_default());
-            return Some(key);
+            // The lock may be released meanwhile, so search again afterwards.
+            has_observer_started = true;
+            sleep(OBSERVER_DELAY).await;
         }
-        None
     }
 
-    /// Returns a lock that is held, and its ttl if it has one.
-    async fn find_held(&self) -> Option<(Key, Option<Duration>)> {
+    async fn find_held_lock(&self) -> Option<HeldLock> {
         let traffic = self.traffic.borrow().clone();
         let nodes = self.cluster.nodes.clone();
-        let spare = self.spare.clone();
-        let needs_ttl = self.faults.iter().any(|it| matches!(it.kind, FaultKind::Jump { .. }));
+        let spare_nodes = self.spare_nodes.clone();
+        // A clock jump does nothing to a key that never expires.
+        let needs_ttl =
+            self.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Jump { .. }));
 
-        let find = move || locks::find_held(&nodes, &traffic, &spare, needs_ttl);
+        let find = move || locks::find_held_lock(&nodes, &traffic, &spare_nodes, needs_ttl);
         spawn_blocking(find).await.ok().flatten()
     }
 
-    /// Lets clocks jump by more than a lock has `left`. The plan does not know the command's ttl.
-    fn jump_beyond(&mut self, left: Duration) {
+    /// Makes clocks jump by more than a lock has `left`. The plan does not know the program's ttl.
+    fn lengthen_clock_jumps(&mut self, left: Duration) {
         for fault in &mut self.faults {
             if let FaultKind::Jump { by_us } = &mut fault.kind {
-                let min_us = (left.as_secs() as i64 + JUMP_MARGIN_SECS) * 1_000_000;
+                let min_us = (left.as_secs() as i64 + JUMP_MARGIN_SECS) * MICROS_PER_SEC;
                 *by_us = min_us.max(*by_us);
             }
         }
     }
 
+    /// Injects all faults once, and waits until they have ended. `key` is the lock to hit, if any.
     async fn inject_round(&mut self, key: Option<Key>) -> Result<(), RunError> {
-        let Rehearsal { nodes, network, .. } = self.cluster;
-        if self.faults.iter().any(can_destroy) {
-            self.harmed.get_or_insert(self.recorder.now());
+        if self.faults.iter().any(can_destroy_locks) {
+            self.destructive_since.get_or_insert(self.recorder.now());
         }
 
-        if let Some((replica, key)) = self.servers.get(nodes.len()).zip(key.as_ref()) {
-            // The replica lags: it has everything but the lock.
-            self.failed_over = Some(self.recorder.now());
+        if let Some(replica) = self.servers.get(self.cluster.nodes.len())
+            && let Some(key) = &key
+        {
+            // Imitate a replica that lags: it takes over with everything but the lock.
+            self.failover_at = Some(self.recorder.now());
             replica.command(&["REPLICAOF", "NO", "ONE"])?;
             replica.query_in::<()>(key.database, &["DEL", &key.name])?;
         }
 
-        let keys: Vec<_> = key.iter().map(|key| key.name.clone()).collect();
-        let traffic = self.traffic.borrow().clone();
-        let field = Arc::new(Field {
-            filter: Some(Arc::new(move |command| traffic.roles().is_of_lock(command))),
-            nodes: self.servers.to_vec(),
-            database: key.as_ref().map_or(0, |key| key.database),
-            recorder: Arc::clone(self.recorder),
-            ..Field::without_clients(self.faults.clone(), nodes, network, &keys, 1)
-        });
-
-        let go_on = async {
+        let injection = Arc::new(self.prepare_injection(key.as_ref()));
+        let release_first_commands = async {
             sleep(HEAD_START).await;
-            self.first.drain(..).for_each(|rule| rule.release());
+            self.holding_rules.drain(..).for_each(|rule| rule.release());
         };
-        let (records, ()) = tokio::join!(inject::inject_all(&field), go_on);
-        self.refused.drain(..).for_each(|rule| rule.release());
+        let (records, ()) = tokio::join!(inject::inject_all(&injection), release_first_commands);
+        self.dropping_rules.drain(..).for_each(|rule| rule.release());
 
         if let Some(problem) = records.iter().find_map(|record| record.trouble.clone()) {
             return Err(RunError::Plan(problem));
@@ -264,12 +310,28 @@ impl<'a> Rounds<'a> {
 
         if inject::has_fired(&self.faults, &records) {
             self.fired += 1;
-            self.met.extend(keys);
+            self.hit_keys.extend(key.map(|key| key.name));
         }
         Ok(())
     }
+
+    /// Aims the faults at the commands of locks, and at `key` if there is one.
+    fn prepare_injection(&self, key: Option<&Key>) -> Field {
+        let Rehearsal { nodes, network, .. } = self.cluster;
+        let keys: Vec<_> = key.iter().map(|key| key.name.clone()).collect();
+        let traffic = self.traffic.borrow().clone();
+        Field {
+            filter: Some(Arc::new(move |command| traffic.roles().is_lock_command(command))),
+            nodes: self.servers.to_vec(),
+            database: key.map_or(0, |key| key.database),
+            recorder: Arc::clone(self.recorder),
+            ..Field::without_clients(self.faults.clone(), nodes, network, &keys, CLIENTS)
+        }
+    }
 }
 
-const fn can_destroy(fault: &Fault) -> bool {
-    destroys_at_once(fault) || matches!(fault.kind, FaultKind::Failover | FaultKind::Rate { .. })
+/// Whether this fault can remove a lock before its holder expects it to expire.
+const fn can_destroy_locks(fault: &Fault) -> bool {
+    destroys_locks_at_once(fault)
+        || matches!(fault.kind, FaultKind::Failover | FaultKind::Rate { .. })
 }

@@ -1,56 +1,79 @@
-//! The rules about locks that have expired.
+//! Tests how a client treats a lock that has expired.
+//!
+//! Each `test_` method tests one rule of `docs/adapters.md` for `adapter check`. It drives the lock
+//! library through its *adapter*, a child process. An error has two texts: what was seen, and
+//! advice for the adapter's author.
 
 use std::time::{Duration, Instant};
 
+use super::client::Client;
 use super::outcome::{
-    Attempt, Found, REVIVED, RuleError, STUCK, TWO_HOLDERS, UNBACKED, UNSAFE, bug, wrong,
+    CHANGES_OTHER_LOCK, HELD_AFTER_END, Harm, NO_PROGRESS, NOT_ON_MAJORITY, Outcome, RuleError,
+    RuleResult, TWO_HOLDERS, adapter_mistake, client_bug,
 };
-use super::{BRIEF, Key, LONG_TTL, Trial, check_validity, fresh_resource};
+use super::{Checker, KeyState, LONG_TTL, MEDIUM_TTL, SHORT_WAIT, check_validity, fresh_resource};
 use crate::check::Invariant;
-use crate::live::adapter::Ability;
+use crate::live::adapter::{Ability, Handle};
 use crate::live::problem::Problem;
 
-impl Trial<'_> {
-    pub(super) async fn revives_nothing(&mut self) -> Attempt {
+/// A lock whose keys are gone, although its holder has not released it.
+struct StaleLock {
+    resource: String,
+    handle: Handle,
+    ttl: Duration,
+    /// Whether the ttl has passed. Otherwise the test has deleted the keys.
+    has_expired: bool,
+}
+
+impl Checker<'_> {
+    /// An expired lock cannot be extended.
+    pub(super) async fn test_extend_after_expiry(&mut self) -> RuleResult {
         self.require(Ability::Extend, "extend")?;
-        let mut client = self.client().await?;
+        let mut client = self.start_client().await?;
         let resource = fresh_resource();
         let grant = client.acquire_short(&resource, self.short_ttl).await?;
         let key = client.hello.key_of(&resource);
         self.wait_for_expiry(&key).await?;
 
-        let answer = client.adapter.extend(&grant.handle, self.short_ttl, self.patience).await?;
+        let answer =
+            client.adapter.extend(&grant.handle, self.short_ttl, self.reply_timeout).await?;
         match answer.outcome {
-            Err(_) => Ok(Found::Kept),
-            Ok(_) => Err(bug(
-                REVIVED,
+            Err(_) => Ok(Outcome::Passed),
+            Ok(_) => Err(client_bug(
+                HELD_AFTER_END,
                 "`ok` true for a lock whose keys had expired: another client may have held it since",
                 "answer with `ok` false and kind \"lost\" when the lock is over",
             )),
         }
     }
 
-    pub(super) async fn checks(&mut self) -> Attempt {
+    /// The operation `check` reports a held lock as valid, and an expired one as lost.
+    pub(super) async fn test_check(&mut self) -> RuleResult {
         self.require(Ability::Check, "check")?;
-        let mut client = self.client().await?;
+        let mut client = self.start_client().await?;
         let grant = client.acquire(&fresh_resource(), LONG_TTL).await?;
 
-        let answer = client.adapter.check(&grant.handle, self.patience).await?;
+        let answer = client.adapter.check(&grant.handle, self.reply_timeout).await?;
         let valid = answer.outcome.map_err(|failure| {
             let seen = format!("check of a lock that is held failed: {failure}");
-            bug(STUCK, seen, "return for how many milliseconds the lock is valid from now")
+            client_bug(
+                NO_PROGRESS,
+                seen,
+                "return for how many milliseconds the lock is valid from now",
+            )
         })?;
         check_validity(valid)?;
         client.release(&grant.handle).await?;
 
         let grant = client.acquire_short(&fresh_resource(), self.short_ttl).await?;
-        tokio::time::sleep(self.short_ttl + BRIEF).await;
+        tokio::time::sleep(self.short_ttl + SHORT_WAIT).await;
         client.check_expired(&grant.handle).await
     }
 
-    pub(super) async fn expires(&mut self) -> Attempt {
-        let mut holder = self.client().await?;
-        let mut other = self.client().await?;
+    /// A lock that is not extended expires, so that another client can acquire it.
+    pub(super) async fn test_expiry(&mut self) -> RuleResult {
+        let mut holder = self.start_client().await?;
+        let mut other = self.start_client().await?;
         let resource = fresh_resource();
         let key = holder.hello.key_of(&resource);
 
@@ -59,91 +82,111 @@ impl Trial<'_> {
 
         let grant = other.acquire(&resource, LONG_TTL).await?;
         other.release(&grant.handle).await?;
-        Ok(Found::Kept)
+        Ok(Outcome::Passed)
     }
 
     /// Checks that a former holder cannot extend or release the next holder's lock. That would be a
     /// bug in the library, not the adapter, so it is a note here and a failure in `live`.
-    pub(super) async fn compares_tokens(&mut self) -> Attempt {
-        let mut old = self.client().await?;
-        let mut new = self.client().await?;
+    pub(super) async fn test_stale_holder(&mut self) -> RuleResult {
+        let mut former = self.start_client().await?;
+        let mut next = self.start_client().await?;
+
+        let resource = fresh_resource();
+        let handle = former.acquire_short(&resource, self.short_ttl).await?.handle;
+        self.wait_for_expiry(&former.hello.key_of(&resource)).await?;
+
+        let expired = StaleLock { resource, handle, ttl: self.short_ttl, has_expired: true };
+        let outcome = self.use_stale_lock(&mut former, &mut next, &expired).await?;
+        if !matches!(outcome, Outcome::Passed) {
+            return Ok(outcome);
+        }
 
         // A library may see on its own clock that a lock has expired and send nothing, which hides
         // a missing token check. So the second pass deletes the keys of a lock that is still valid.
-        for (ttl, expires) in [(self.short_ttl, true), (LONG_TTL / 4, false)] {
-            let resource = fresh_resource();
-            let key = old.hello.key_of(&resource);
-            let stale = if expires {
-                let grant = old.acquire_short(&resource, ttl).await?;
-                self.wait_for_expiry(&key).await?;
-                grant.handle
-            } else {
-                let grant = old.acquire(&resource, ttl).await?;
-                if self.nodes.delete(&key)? == 0 {
-                    break; // The rule `key` reports this.
-                }
-                grant.handle
-            };
-
-            let grant = new.acquire(&resource, LONG_TTL).await?;
-            if expires && old.hello.can(Ability::Check) {
-                old.check_expired(&stale).await?;
-            }
-
-            let before = self.count_intact(&key, ttl)?;
-            let found = |harm, what| {
-                let seen = format!("{what} the key of another client: compare the token first");
-                Ok(Found::Unsafe(harm, seen))
-            };
-
-            if old.hello.can(Ability::Extend) {
-                let answer = old.adapter.extend(&stale, ttl, self.patience).await?;
-                if self.count_intact(&key, ttl)? < before {
-                    return found(UNSAFE, "extend changes");
-                }
-                if answer.outcome.is_ok() {
-                    return found(TWO_HOLDERS, "extend succeeds despite");
-                }
-            }
-
-            old.adapter.release(&stale, self.patience).await?;
-            if self.count_intact(&key, ttl)? < before {
-                return found(UNBACKED, "release deletes");
-            }
-            new.release(&grant.handle).await?;
+        let resource = fresh_resource();
+        let handle = former.acquire(&resource, MEDIUM_TTL).await?.handle;
+        if self.nodes.delete(&former.hello.key_of(&resource))? == 0 {
+            // The client uses another key than it has declared, which the rule `key` reports.
+            return Ok(Outcome::Passed);
         }
-        Ok(Found::Kept)
+
+        let deleted = StaleLock { resource, handle, ttl: MEDIUM_TTL, has_expired: false };
+        self.use_stale_lock(&mut former, &mut next, &deleted).await
+    }
+
+    /// Lets `next` take the lock, whose keys then have to survive each operation of `former`.
+    async fn use_stale_lock(
+        &self,
+        former: &mut Client,
+        next: &mut Client,
+        stale: &StaleLock,
+    ) -> RuleResult {
+        let key = former.hello.key_of(&stale.resource);
+        let grant = next.acquire(&stale.resource, LONG_TTL).await?;
+        if stale.has_expired && former.hello.can(Ability::Check) {
+            former.check_expired(&stale.handle).await?;
+        }
+        let intact_before = self.count_intact(&key, stale.ttl)?;
+
+        if former.hello.can(Ability::Extend) {
+            let answer =
+                former.adapter.extend(&stale.handle, stale.ttl, self.reply_timeout).await?;
+            if self.count_intact(&key, stale.ttl)? < intact_before {
+                return Ok(missing_token_check(CHANGES_OTHER_LOCK, "extend changes"));
+            }
+            if answer.outcome.is_ok() {
+                return Ok(missing_token_check(TWO_HOLDERS, "extend succeeds despite"));
+            }
+        }
+
+        former.adapter.release(&stale.handle, self.reply_timeout).await?;
+        if self.count_intact(&key, stale.ttl)? < intact_before {
+            return Ok(missing_token_check(NOT_ON_MAJORITY, "release deletes"));
+        }
+
+        next.release(&grant.handle).await?;
+        Ok(Outcome::Passed)
     }
 
     /// Counts the keys that still have the ttl of the new holder, which is above `stale_ttl`.
     fn count_intact(&self, key: &str, stale_ttl: Duration) -> Result<usize, RuleError> {
-        let is_intact =
-            |key: &Key| matches!(*key, Key::For(ttl) if stale_ttl < ttl && ttl <= LONG_TTL);
+        let is_intact = |key: &KeyState| matches!(*key, KeyState::ExpiresIn(ttl) if stale_ttl < ttl && ttl <= LONG_TTL);
         Ok(self.nodes.read(key)?.into_iter().filter(is_intact).count())
     }
 
-    pub(super) async fn reports_loss(&mut self) -> Attempt {
+    /// The client sends the event `lost` soon after its lock has expired.
+    pub(super) async fn test_lost_event(&mut self) -> RuleResult {
         self.require(Ability::LostEvent, "lost_event")?;
-        let mut client = self.client().await?;
+        let mut client = self.start_client().await?;
         let grant = client.acquire_short(&fresh_resource(), self.short_ttl).await?;
-        let taken = Instant::now();
+        let granted_at = Instant::now();
 
         let advice =
             "write the event as soon as the library tells, or leave \"lost_event\" out of `caps`";
-        match tokio::time::timeout(self.short_ttl + self.patience, client.adapter.lost()).await {
+        match tokio::time::timeout(self.short_ttl + self.reply_timeout, client.adapter.lost()).await
+        {
             Ok(Some(loss)) if loss.handle == grant.handle => {
-                let late = loss.read.saturating_duration_since(taken + grant.valid);
-                if late <= BRIEF {
-                    return Ok(Found::Kept);
+                let late = loss.read.saturating_duration_since(granted_at + grant.valid);
+                if late <= SHORT_WAIT {
+                    return Ok(Outcome::Passed);
                 }
-                Ok(Found::Note(format!("{} ms after the end of its validity", late.as_millis())))
+                Ok(Outcome::Note(format!("{} ms after the end of its validity", late.as_millis())))
             }
-            Ok(Some(loss)) => Err(wrong(
+            Ok(Some(loss)) => Err(adapter_mistake(
                 format!("lost: {}, where {} was lost", loss.handle, grant.handle),
                 "name the handle of the lock that is lost",
             )),
             Ok(None) => Err(client.explain_closed_stdout().await),
-            Err(_) => Err(bug((Invariant::Termination, Problem::LossLate), "no event", advice)),
+            Err(_) => {
+                Err(client_bug((Invariant::Termination, Problem::LossLate), "no event", advice))
+            }
         }
     }
+}
+
+fn missing_token_check(harm: Harm, effect: &str) -> Outcome {
+    Outcome::LibraryBug(
+        harm,
+        format!("{effect} the key of another client: compare the token first"),
+    )
 }

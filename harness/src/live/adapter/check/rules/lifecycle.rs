@@ -1,18 +1,22 @@
-//! The rules about the process: how it starts and ends, and what it has to survive.
+//! Tests how an adapter's process starts and ends, and what it has to survive.
+//!
+//! An *adapter* is the program through which the harness drives a lock library. Each method tests
+//! one rule of `docs/adapters.md` for `adapter check`.
 
 use std::time::Duration;
 
-use super::outcome::{Attempt, Found, RuleError, UNBACKED, bug, wrong};
-use super::{LONG_TTL, SHORT_TTL_MS, Trial, fresh_resource};
+use super::outcome::{NOT_ON_MAJORITY, Outcome, RuleResult, adapter_mistake, client_bug};
+use super::{Checker, LONG_TTL, SHORT_TTL_MS, fresh_resource};
 use crate::live::adapter::{AdapterError, FailureKind};
 use crate::port::Port;
 
 /// How long a paused client is watched for signs of activity.
 const WATCH_PAUSED: Duration = Duration::from_millis(300);
 
-impl Trial<'_> {
-    pub(super) async fn starts(&mut self) -> Attempt {
-        let client = self.client().await?;
+impl Checker<'_> {
+    /// The client replies to `init`. Its abilities and limits are recorded for the other tests.
+    pub(super) async fn test_start(&mut self) -> RuleResult {
+        let client = self.start_client().await?;
         let name = client.hello.name.clone();
         self.hello = Some(client.hello.clone());
 
@@ -22,49 +26,54 @@ impl Trial<'_> {
         if limits.is_one_server {
             self.nodes.keep_first();
         }
-        Ok(Found::Note(format!("it is {name}")))
+        Ok(Outcome::Note(format!("it is {name}")))
     }
 
-    pub(super) async fn fails_without_nodes(&mut self) -> Attempt {
+    /// A client whose nodes are all unreachable grants no lock.
+    pub(super) async fn test_unreachable_nodes(&mut self) -> RuleResult {
         let ports: Result<Vec<_>, _> = self.servers.iter().map(|_| Port::reserve()).collect();
         let ports = ports.map_err(|error| {
-            wrong(format!("no free port on this machine: {error}"), "free some")
+            adapter_mistake(format!("no free port on this machine: {error}"), "free some")
         })?;
-        let nowhere: Vec<_> = ports.iter().map(|it| format!("redis://{}", it.addr())).collect();
+        let unreachable_urls: Vec<_> =
+            ports.iter().map(|port| format!("redis://{}", port.addr())).collect();
 
-        let started = self.client_of(&nowhere, self.patience).await;
+        let started = self.start_client_for(&unreachable_urls, self.reply_timeout).await;
         let mut client = match started {
             Ok(client) => client,
             // Rejecting `init` is a valid answer too.
-            Err(RuleError::Wrong { seen, .. }) if seen.starts_with("init is refused") => {
-                return Ok(Found::Kept);
-            }
-            Err(error) => return Err(error),
+            Err(AdapterError::Refused(_)) => return Ok(Outcome::Passed),
+            Err(error) => return Err(error.into()),
         };
 
         let resource = fresh_resource();
-        let asked =
-            client.adapter.acquire(&resource, LONG_TTL, Duration::ZERO, self.patience).await;
+        let answer =
+            client.adapter.acquire(&resource, LONG_TTL, Duration::ZERO, self.reply_timeout).await;
         // Some libraries wait for nodes forever. The scenarios report that.
-        if let Err(error @ AdapterError::Hung { .. }) = asked {
-            return Ok(Found::Note(error.to_string()));
+        if let Err(error @ AdapterError::Hung { .. }) = answer {
+            return Ok(Outcome::Note(error.to_string()));
         }
-        let Err(failure) = asked?.outcome else {
-            return Err(bug(UNBACKED, "granted without any node", "answer with `ok` false"));
+        let Err(failure) = answer?.outcome else {
+            return Err(client_bug(
+                NOT_ON_MAJORITY,
+                "granted without any node",
+                "answer with `ok` false",
+            ));
         };
 
         Ok(match failure.kind {
             FailureKind::Contended | FailureKind::Lost => {
-                Found::Note(format!("it is said to be {}: {}", failure.kind.name(), failure.text))
+                Outcome::Note(format!("it is said to be {}: {}", failure.kind.name(), failure.text))
             }
-            FailureKind::Unavailable | FailureKind::Timeout | FailureKind::Other => Found::Kept,
+            FailureKind::Unavailable | FailureKind::Timeout | FailureKind::Other => Outcome::Passed,
         })
     }
 
-    pub(super) async fn rejects_unknown_op(&mut self) -> Attempt {
-        let mut client = self.client().await?;
-        if client.adapter.send_unknown_op(self.patience).await?.outcome.is_ok() {
-            return Err(wrong(
+    /// The client rejects an unknown operation, and still works afterwards.
+    pub(super) async fn test_unknown_op(&mut self) -> RuleResult {
+        let mut client = self.start_client().await?;
+        if client.adapter.send_unknown_op(self.reply_timeout).await?.outcome.is_ok() {
+            return Err(adapter_mistake(
                 "`ok` true for an op that does not exist",
                 "answer every op that you do not know with `ok` false and kind \"other\"",
             ));
@@ -72,13 +81,14 @@ impl Trial<'_> {
 
         let grant = client.acquire(&fresh_resource(), LONG_TTL).await?;
         client.release(&grant.handle).await?;
-        Ok(Found::Kept)
+        Ok(Outcome::Passed)
     }
 
-    pub(super) async fn pauses(&mut self) -> Attempt {
-        let mut client = self.client().await?;
+    /// SIGSTOP really stops the client, which the scenarios with paused holders rely on.
+    pub(super) async fn test_pause(&mut self) -> RuleResult {
+        let mut client = self.start_client().await?;
         let not_stopped = |error: std::io::Error| {
-            wrong(
+            adapter_mistake(
                 format!("it cannot be stopped: {error}"),
                 "stay in the process group you were started in",
             )
@@ -86,13 +96,13 @@ impl Trial<'_> {
 
         client.adapter.pause().map_err(not_stopped)?;
         let resource = fresh_resource();
-        let asking =
+        let request =
             client.adapter.acquire(&resource, self.short_ttl, Duration::ZERO, WATCH_PAUSED);
-        match asking.await {
+        match request.await {
             Err(AdapterError::Hung { .. }) => {}
             Err(error) => return Err(error.into()),
             Ok(_) => {
-                return Err(wrong(
+                return Err(adapter_mistake(
                     "it answered while its process group was stopped",
                     "do the work in the process group you were started in: no setsid, no daemon",
                 ));
@@ -100,24 +110,29 @@ impl Trial<'_> {
         }
 
         client.adapter.resume().map_err(not_stopped)?;
-        client.adapter.overdue(self.patience).await?;
-        Ok(Found::Kept)
+        client.adapter.overdue(self.reply_timeout).await?;
+        Ok(Outcome::Passed)
     }
 
-    pub(super) async fn quits(&mut self) -> Attempt {
-        let client = self.client().await?;
-        let status = client.adapter.quit(self.patience).await?;
-        match status.success() {
-            true => Ok(Found::Kept),
-            false => Err(wrong(format!("it ended with {status}"), "end with status 0 after quit")),
+    /// The process exits with status 0 after `quit`.
+    pub(super) async fn test_quit(&mut self) -> RuleResult {
+        let client = self.start_client().await?;
+        let status = client.adapter.quit(self.reply_timeout).await?;
+        if !status.success() {
+            return Err(adapter_mistake(
+                format!("it ended with {status}"),
+                "end with status 0 after quit",
+            ));
         }
+        Ok(Outcome::Passed)
     }
 
-    pub(super) async fn ends(&mut self) -> Attempt {
-        let client = self.client().await?;
-        match client.adapter.close_stdin(self.patience).await {
-            Ok(_) => Ok(Found::Kept),
-            Err(error) => Err(wrong(
+    /// The process exits when its stdin ends.
+    pub(super) async fn test_end_of_stdin(&mut self) -> RuleResult {
+        let client = self.start_client().await?;
+        match client.adapter.close_stdin(self.reply_timeout).await {
+            Ok(_) => Ok(Outcome::Passed),
+            Err(error) => Err(adapter_mistake(
                 format!("still running: {error}"),
                 "end when stdin ends, whatever else is going on: the harness may have been killed",
             )),

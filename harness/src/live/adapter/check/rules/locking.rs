@@ -1,10 +1,18 @@
-//! The rules about acquiring, extending and releasing a lock within its ttl.
+//! Tests how a client acquires, extends and releases a lock within its ttl.
+//!
+//! Each method tests one rule of `docs/adapters.md` for `adapter check`. It drives the lock library
+//! through its *adapter*, a child process, and compares the replies with the keys on the nodes. An
+//! error has two texts: what was seen, and advice for the adapter's author.
 
 use std::time::{Duration, Instant};
 
-use super::outcome::{Attempt, Found, RuleError, STUCK, TWO_HOLDERS, UNBACKED, bug, wrong};
+use super::outcome::{
+    NO_PROGRESS, NOT_ON_MAJORITY, Outcome, RuleError, RuleResult, TWO_HOLDERS, adapter_mistake,
+    client_bug,
+};
 use super::{
-    BRIEF, Key, LONG_TTL, Trial, check_ttl, check_validity, count_present, fresh_resource, has_key,
+    Checker, KeyState, LONG_TTL, SHORT_WAIT, check_ttl, check_validity, count_present,
+    fresh_resource, has_key,
 };
 use crate::check::Invariant;
 use crate::live::adapter::{Ability, FailureKind, Handle};
@@ -14,17 +22,21 @@ use crate::live::problem::Problem;
 const MAX_WAIT: Duration = Duration::from_secs(5);
 /// How many grants in a row have their fences compared.
 const FENCED_GRANTS: usize = 3;
+/// How much later a key has to expire to count as extended. A real extension gains `SHORT_WAIT`,
+/// and asking for a quarter of that leaves room for imprecise readings.
+const MIN_EXTENSION_GAIN: Duration = SHORT_WAIT.checked_div(4).expect("the divisor is not zero");
 
-impl Trial<'_> {
-    pub(super) async fn grants(&mut self) -> Attempt {
-        let mut client = self.client().await?;
-        let one = fresh_resource();
-        let other = fresh_resource();
+impl Checker<'_> {
+    /// Free locks are granted, each with its own handle and a plausible validity.
+    pub(super) async fn test_free_lock(&mut self) -> RuleResult {
+        let mut client = self.start_client().await?;
+        let first_resource = fresh_resource();
+        let second_resource = fresh_resource();
 
-        let first = client.acquire(&one, LONG_TTL).await?;
-        let second = client.acquire(&other, LONG_TTL).await?;
+        let first = client.acquire(&first_resource, LONG_TTL).await?;
+        let second = client.acquire(&second_resource, LONG_TTL).await?;
         if first.handle == second.handle {
-            return Err(wrong(
+            return Err(adapter_mistake(
                 format!("the handle {} for two locks", first.handle),
                 "give every lock that is granted a handle of its own, such as h1, h2, h3",
             ));
@@ -34,15 +46,17 @@ impl Trial<'_> {
 
         client.release(&first.handle).await?;
         client.release(&second.handle).await?;
-        Ok(Found::Kept)
+        Ok(Outcome::Passed)
     }
 
-    pub(super) async fn stores_key(&mut self) -> Attempt {
-        let mut client = self.client().await?;
+    /// A majority stores the lock under the declared key, for no longer than its ttl.
+    pub(super) async fn test_stored_key(&mut self) -> RuleResult {
+        let mut client = self.start_client().await?;
         let resource = fresh_resource();
         let key = client.hello.key_of(&resource);
 
-        // Use a fraction of a second, unless the client has asked for whole seconds.
+        // A ttl with a fraction of a second exposes a client that rounds it up. For a client that
+        // has asked for whole seconds, `short_ttl` has no fraction.
         let ttl = LONG_TTL - self.short_ttl;
         let grant = client.acquire(&resource, ttl).await?;
         let seen = self.nodes.read(&key)?;
@@ -50,7 +64,7 @@ impl Trial<'_> {
 
         let held = count_present(&seen);
         if held == 0 {
-            return Err(wrong(
+            return Err(adapter_mistake(
                 format!("no node has the key {key}"),
                 "if the library stores the lock under another key, say in the reply to init which key the lock has on the nodes: \"key\":\"prefix:{resource}\"",
             ));
@@ -58,26 +72,27 @@ impl Trial<'_> {
         check_ttl(&seen, ttl)?;
 
         if held >= self.nodes.majority() {
-            return Ok(Found::Kept);
+            return Ok(Outcome::Passed);
         }
-        Ok(Found::Note(format!(
+        Ok(Outcome::Note(format!(
             "{held} of {} nodes have it, which is no majority; if the library uses one server, \
              reply to init with \"one_server\":true",
             seen.len()
         )))
     }
 
-    pub(super) async fn excludes(&mut self) -> Attempt {
-        let mut holder = self.client().await?;
-        let mut other = self.client().await?;
+    /// A lock that one client holds is not granted to another.
+    pub(super) async fn test_exclusion(&mut self) -> RuleResult {
+        let mut holder = self.start_client().await?;
+        let mut other = self.start_client().await?;
         let resource = fresh_resource();
         let grant = holder.acquire(&resource, LONG_TTL).await?;
 
         let answer =
-            other.adapter.acquire(&resource, LONG_TTL, Duration::ZERO, self.patience).await?;
+            other.adapter.acquire(&resource, LONG_TTL, Duration::ZERO, self.reply_timeout).await?;
         let Err(failure) = answer.outcome else {
             // The effect of releasing either lock is now undefined.
-            return Err(bug(
+            return Err(client_bug(
                 TWO_HOLDERS,
                 "the lock was granted to a second client while the first one held it",
                 "reply with `ok` false and kind \"contended\" if another client holds the lock",
@@ -86,35 +101,38 @@ impl Trial<'_> {
         holder.release(&grant.handle).await?;
 
         if failure.kind == FailureKind::Contended {
-            return Ok(Found::Kept);
+            return Ok(Outcome::Passed);
         }
-        Ok(Found::Note(format!(
+        Ok(Outcome::Note(format!(
             "the kind is {}; use contended if the library tells: {}",
             failure.kind.name(),
             failure.text
         )))
     }
 
-    pub(super) async fn waits(&mut self) -> Attempt {
-        let mut holder = self.client().await?;
-        let mut other = self.client().await?;
+    /// A waiting client gives up if the lock stays taken, and gets it if it is released in time.
+    pub(super) async fn test_wait(&mut self) -> RuleResult {
+        let mut holder = self.start_client().await?;
+        let mut other = self.start_client().await?;
         let resource = fresh_resource();
         let grant = holder.acquire(&resource, LONG_TTL).await?;
 
-        let in_vain =
-            other.adapter.acquire(&resource, LONG_TTL, BRIEF, BRIEF + self.patience).await?;
-        if in_vain.outcome.is_ok() {
-            return Err(bug(
+        let while_held = other
+            .adapter
+            .acquire(&resource, LONG_TTL, SHORT_WAIT, SHORT_WAIT + self.reply_timeout)
+            .await?;
+        if while_held.outcome.is_ok() {
+            return Err(client_bug(
                 TWO_HOLDERS,
                 "the lock was granted to a second client while the first one held it",
                 "answer with `ok` false when wait_ms is over",
             ));
         }
 
-        let wait = self.patience.min(MAX_WAIT);
-        let waiting = other.adapter.acquire(&resource, LONG_TTL, wait, wait + self.patience);
+        let wait = self.reply_timeout.min(MAX_WAIT);
+        let waiting = other.adapter.acquire(&resource, LONG_TTL, wait, wait + self.reply_timeout);
         let releasing = async {
-            tokio::time::sleep(BRIEF).await;
+            tokio::time::sleep(SHORT_WAIT).await;
             holder.release(&grant.handle).await
         };
         let (waited, released) = tokio::join!(waiting, releasing);
@@ -123,27 +141,28 @@ impl Trial<'_> {
         match waited?.outcome {
             Ok(grant) => {
                 other.release(&grant.handle).await?;
-                Ok(Found::Kept)
+                Ok(Outcome::Passed)
             }
-            Err(failure) => Ok(Found::Note(format!(
+            Err(failure) => Ok(Outcome::Note(format!(
                 "not granted, though it was free after {} of {} ms: {failure}",
-                BRIEF.as_millis(),
+                SHORT_WAIT.as_millis(),
                 wait.as_millis()
             ))),
         }
     }
 
-    pub(super) async fn releases(&mut self) -> Attempt {
-        let mut holder = self.client().await?;
-        let mut other = self.client().await?;
+    /// A release deletes the keys, so that another client can acquire the lock.
+    pub(super) async fn test_release(&mut self) -> RuleResult {
+        let mut holder = self.start_client().await?;
+        let mut other = self.start_client().await?;
         let resource = fresh_resource();
         let key = holder.hello.key_of(&resource);
         let grant = holder.acquire(&resource, LONG_TTL).await?;
         holder.release(&grant.handle).await?;
 
-        if let Some(left) = self.wait_until_gone(&key, self.max_left).await? {
-            return Err(bug(
-                STUCK,
+        if let Some(left) = self.wait_until_gone(&key, self.max_leftover_keys).await? {
+            return Err(client_bug(
+                NO_PROGRESS,
                 format!("{left} nodes still have the key {key} after release"),
                 "release with the library's own call, and answer when it is done",
             ));
@@ -151,41 +170,48 @@ impl Trial<'_> {
 
         let grant = other.acquire(&resource, LONG_TTL).await?;
         other.release(&grant.handle).await?;
-        Ok(Found::Kept)
+        Ok(Outcome::Passed)
     }
 
-    pub(super) async fn knows_handles(&mut self) -> Attempt {
-        let mut client = self.client().await?;
-        let answer = client.adapter.release(&Handle::new("no-such-handle"), self.patience).await?;
+    /// The release of a handle that was never granted fails.
+    pub(super) async fn test_unknown_handle(&mut self) -> RuleResult {
+        let mut client = self.start_client().await?;
+        let answer =
+            client.adapter.release(&Handle::new("no-such-handle"), self.reply_timeout).await?;
         match answer.outcome {
-            Ok(()) => Err(wrong(
+            Ok(()) => Err(adapter_mistake(
                 "a handle that was never given out is released with `ok` true",
                 "answer with `ok` false and kind \"lost\" if no lock is held under the handle",
             )),
-            Err(_) => Ok(Found::Kept),
+            Err(_) => Ok(Outcome::Passed),
         }
     }
 
-    pub(super) async fn extends(&mut self) -> Attempt {
+    /// An extension moves the expiry of the keys on a majority.
+    pub(super) async fn test_extend(&mut self) -> RuleResult {
         self.require(Ability::Extend, "extend")?;
-        let mut client = self.client().await?;
+        let mut client = self.start_client().await?;
         let resource = fresh_resource();
         let key = client.hello.key_of(&resource);
         let grant = client.acquire(&resource, LONG_TTL).await?;
 
-        tokio::time::sleep(BRIEF).await;
+        tokio::time::sleep(SHORT_WAIT).await;
         let before = self.nodes.read(&key)?;
         let read_at = Instant::now();
         if !has_key(&before) {
             return Err(RuleError::Skipped("no node has the lock's key".to_owned()));
         }
 
-        let answer = client.adapter.extend(&grant.handle, LONG_TTL, self.patience).await?;
+        let answer = client.adapter.extend(&grant.handle, LONG_TTL, self.reply_timeout).await?;
         let passed = read_at.elapsed();
         let after = self.nodes.read(&key)?;
 
         let valid = answer.outcome.map_err(|failure| {
-            bug(STUCK, format!("extend of a lock that is held failed: {failure}"), "extend it")
+            client_bug(
+                NO_PROGRESS,
+                format!("extend of a lock that is held failed: {failure}"),
+                "extend it",
+            )
         })?;
         check_validity(valid)?;
         check_ttl(&after, LONG_TTL)?;
@@ -197,17 +223,18 @@ impl Trial<'_> {
         client.release(&grant.handle).await?;
 
         if grown < self.nodes.majority() {
-            return Ok(Found::Note(format!(
+            return Ok(Outcome::Note(format!(
                 "on {grown} of {} nodes, which is no majority",
                 after.len()
             )));
         }
-        self.extends_no_minority(client).await
+        self.test_extend_on_minority(client).await
     }
 
-    pub(super) async fn fences(&mut self) -> Attempt {
+    /// Each grant has a higher fencing token than the one before.
+    pub(super) async fn test_fence(&mut self) -> RuleResult {
         self.require(Ability::Fence, "fence")?;
-        let mut client = self.client().await?;
+        let mut client = self.start_client().await?;
         let resource = fresh_resource();
 
         let mut highest = None;
@@ -216,42 +243,48 @@ impl Trial<'_> {
             client.release(&grant.handle).await?;
 
             if grant.fence <= highest {
-                let shown = |fence: Option<u64>| match fence {
-                    Some(fence) => fence.to_string(),
-                    None => "no fence".into(),
-                };
-                return Err(bug(
+                return Err(client_bug(
                     (Invariant::FenceOrder, Problem::Violated),
-                    format!("{} after {}", shown(grant.fence), shown(highest)),
+                    format!("{} after {}", describe_fence(grant.fence), describe_fence(highest)),
                     "give the library's fencing token, or leave \"fence\" out of `caps`",
                 ));
             }
             highest = grant.fence;
         }
-        Ok(Found::Kept)
+        Ok(Outcome::Passed)
+    }
+}
+
+fn describe_fence(fence: Option<u64>) -> String {
+    match fence {
+        Some(fence) => fence.to_string(),
+        None => "no fence".into(),
     }
 }
 
 /// Counts the keys that expire later than before. `passed` is the time between the two readings.
-fn count_extended(before: &[Key], after: &[Key], passed: Duration) -> usize {
-    let min_gain = BRIEF / 4;
-    let extended = before.iter().zip(after).filter(|(before, after)| match (before, after) {
-        (Key::For(before), Key::For(after)) => *after + passed > *before + min_gain,
-        (Key::Absent | Key::Forever | Key::For(_), _) => false,
-    });
-    extended.count()
+fn count_extended(before: &[KeyState], after: &[KeyState], passed: Duration) -> usize {
+    let mut extended = 0;
+    for readings in before.iter().zip(after) {
+        if let (KeyState::ExpiresIn(old_ttl), KeyState::ExpiresIn(new_ttl)) = readings
+            && *new_ttl + passed > *old_ttl + MIN_EXTENSION_GAIN
+        {
+            extended += 1;
+        }
+    }
+    extended
 }
 
-fn extension_without_effect(keys: &[Key]) -> RuleError {
+fn extension_without_effect(keys: &[KeyState]) -> RuleError {
     if has_key(keys) {
-        bug(
-            UNBACKED,
+        client_bug(
+            NOT_ON_MAJORITY,
             "`ok` true, and no key lives longer for it",
             "extend with the library's own call, or leave \"extend\" out of `caps`",
         )
     } else {
-        bug(
-            UNBACKED,
+        client_bug(
+            NOT_ON_MAJORITY,
             "`ok` true, and no key lives longer for it: the extension has deleted them",
             "correct the library's extension, which may run the script for a release",
         )

@@ -1,4 +1,7 @@
-//! The outcome of an attempt at a rule.
+//! The result of testing one rule of `docs/adapters.md`.
+//!
+//! Two commands read it. `adapter check` judges the *adapter*, the program that connects a lock
+//! library to the harness. `live` judges the *library*. So a result says which of them is at fault.
 
 use crate::check::Invariant;
 use crate::live::adapter::AdapterError;
@@ -7,44 +10,55 @@ use crate::live::problem::Problem;
 
 /// The invariant and the problem under which `live` reports a possible bug in the library.
 pub(in crate::live::adapter) type Harm = (Invariant, Problem);
-pub(super) const TWO_HOLDERS: Harm = (Invariant::Mutex, Problem::Violated);
-pub(super) const UNBACKED: Harm = (Invariant::Witness, Problem::Violated);
-pub(super) const REVIVED: Harm = (Invariant::Api, Problem::Violated);
-pub(super) const UNSAFE: Harm = (Invariant::LeaseSound, Problem::Violated);
-pub(super) const OUTLIVES: Harm = (Invariant::NoGhost, Problem::KeyBeyondTtl);
-pub(super) const STUCK: Harm = (Invariant::Progress, Problem::Stuck);
 
-/// The result of an attempt that found no violation of the rule.
-pub(in crate::live::adapter) enum Found {
-    Kept,
+/// Two clients held the same lock.
+pub(super) const TWO_HOLDERS: Harm = (Invariant::Mutex, Problem::Violated);
+/// A client relies on a lock that a majority of the nodes does not store for that long.
+pub(super) const NOT_ON_MAJORITY: Harm = (Invariant::Witness, Problem::Violated);
+/// A lock counted as held after it had ended.
+pub(super) const HELD_AFTER_END: Harm = (Invariant::Api, Problem::Violated);
+/// An operation on one lock changed the key of a later one.
+pub(super) const CHANGES_OTHER_LOCK: Harm = (Invariant::LeaseSound, Problem::Violated);
+/// A key lives for longer than the requested ttl.
+pub(super) const KEY_OUTLIVES_TTL: Harm = (Invariant::NoGhost, Problem::KeyBeyondTtl);
+/// An operation failed although nothing stood in its way.
+pub(super) const NO_PROGRESS: Harm = (Invariant::Progress, Problem::Stuck);
+
+/// The outcome of a test in which the adapter followed the protocol.
+pub(in crate::live::adapter) enum Outcome {
+    Passed,
+    /// The test passed, with a remark for the adapter's author.
     Note(String),
     /// The adapter follows the protocol, but its library is unsafe.
-    Unsafe(Harm, String),
+    LibraryBug(Harm, String),
     /// The behavior looks like a bug in the library, but a correct library can show it too.
-    Doubtful(Harm, String),
+    SuspectedBug(Harm, String),
 }
 
-/// Why an attempt did not show that the rule is kept.
+/// The reason why a test did not pass.
 pub(in crate::live::adapter) enum RuleError {
-    Wrong { seen: String, advice: String, harm: Option<Harm> },
+    /// The rule is broken. `harm` is `None` if only the adapter can be the cause.
+    Broken { seen: String, advice: String, harm: Option<Harm> },
+    /// The test could not set up the situation that it needs.
     Skipped(String),
-    // The rule is about an ability that the client does not claim.
-    Unclaimed(String),
-    Ended(CheckError),
+    /// The rule is about an ability that the client does not claim.
+    Unsupported(String),
+    /// No further rule can be tested either.
+    Fatal(CheckError),
 }
 
-pub(in crate::live::adapter) type Attempt = Result<Found, RuleError>;
+pub(in crate::live::adapter) type RuleResult = Result<Outcome, RuleError>;
 
 impl From<(usize, redis::RedisError)> for RuleError {
     fn from(error: (usize, redis::RedisError)) -> Self {
-        Self::Ended(error.into())
+        Self::Fatal(error.into())
     }
 }
 
 impl From<AdapterError> for RuleError {
     fn from(error: AdapterError) -> Self {
         let advice = match &error {
-            AdapterError::NotStarted { .. } => return Self::Ended(CheckError::NotStarted(error)),
+            AdapterError::NotStarted { .. } => return Self::Fatal(CheckError::NotStarted(error)),
             AdapterError::Refused(_) => "it should work with the nodes that it was given",
             AdapterError::Hung { .. } => {
                 "answer every request with one line, end it with a newline, and flush stdout after it"
@@ -56,21 +70,30 @@ impl From<AdapterError> for RuleError {
             AdapterError::Busy => "answer every request once",
         };
 
+        Self::Broken { seen: error.to_string(), advice: advice.into(), harm: harm_of(&error) }
+    }
+}
+
+/// Returns the harm of a failed request, if the library may have caused the failure.
+fn harm_of(error: &AdapterError) -> Option<Harm> {
+    match error {
         // A slow start says nothing about the library.
-        let hangs = matches!(error, AdapterError::Hung { what, .. } if what != "init");
-        let hangs = hangs.then_some(Problem::Hung);
-        let dies = matches!(error, AdapterError::Died { .. }).then_some(Problem::Stuck);
-        let harm = hangs.or(dies).map(|problem| (Invariant::Termination, problem));
-        Self::Wrong { seen: error.to_string(), advice: advice.into(), harm }
+        AdapterError::Hung { what: "init", .. } => None,
+        AdapterError::Hung { .. } => Some((Invariant::Termination, Problem::Hung)),
+        AdapterError::Died { .. } => Some((Invariant::Termination, Problem::Stuck)),
+        AdapterError::NotStarted { .. }
+        | AdapterError::Refused(_)
+        | AdapterError::Nonsense { .. }
+        | AdapterError::Busy => None,
     }
 }
 
 /// Creates the error for a mistake in the adapter.
-pub(super) fn wrong(seen: impl Into<String>, advice: impl Into<String>) -> RuleError {
-    RuleError::Wrong { seen: seen.into(), advice: advice.into(), harm: None }
+pub(super) fn adapter_mistake(seen: impl Into<String>, advice: impl Into<String>) -> RuleError {
+    RuleError::Broken { seen: seen.into(), advice: advice.into(), harm: None }
 }
 
 /// Creates the error for a mistake that may be in the adapter or in its library.
-pub(super) fn bug(harm: Harm, seen: impl Into<String>, advice: &str) -> RuleError {
-    RuleError::Wrong { seen: seen.into(), advice: advice.into(), harm: Some(harm) }
+pub(super) fn client_bug(harm: Harm, seen: impl Into<String>, advice: &str) -> RuleError {
+    RuleError::Broken { seen: seen.into(), advice: advice.into(), harm: Some(harm) }
 }

@@ -1,0 +1,138 @@
+//! Turns the polls of a `live` run into intervals in which the content of a lock's key is known.
+//!
+//! A *sighting* is a poll that found a key changed, and its state lasts until the next one. But a
+//! key can change and change back between two polls. So each command for the key opens a *gap*, in
+//! which its content is uncertain. The checks of a run rely only on the time outside the gaps.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use super::{Keys, Traffic};
+use crate::live::observe::Sighting;
+use crate::live::record::Kept;
+
+/// An interval in which all polls of a key showed the same state.
+pub(super) struct KeyInterval<'a> {
+    /// The node as the clients know it. After a failover, node 0 is the former replica.
+    pub(super) node: usize,
+    pub(super) during: Range<Duration>,
+    pub(super) sighting: &'a Sighting,
+}
+
+impl<'a> Traffic<'a> {
+    /// Returns the intervals in which the content of each key is certain.
+    pub(in crate::live) fn kept(&self) -> Vec<Kept> {
+        if self.shown == Keys::Absent {
+            return Vec::new();
+        }
+
+        let all_gaps = self.gaps();
+        let used_nodes = self.nodes();
+
+        let mut certain = Vec::new();
+        for KeyInterval { node, during, sighting } in self.key_intervals() {
+            if node >= used_nodes {
+                continue;
+            }
+            let Some(content) = self.content(sighting) else { continue };
+            let resource = sighting.key;
+
+            // The state of the key after the last poll is unknown.
+            let last_poll = self.poll_times.get(sighting.node).and_then(|times| times.last());
+            let polled = during.start..during.end.min(last_poll.copied().unwrap_or_default());
+
+            let gaps = all_gaps.get(&(node, resource)).map(Vec::as_slice).unwrap_or_default();
+            for during in subtract(polled, gaps) {
+                certain.push(Kept { node, resource, during, content });
+            }
+        }
+        certain
+    }
+
+    /// Returns the interval of each sighting, sorted by start. Gaps are not taken out.
+    pub(super) fn key_intervals(&self) -> Vec<KeyInterval<'a>> {
+        let nodes = usize::from(self.plan.shape.nodes);
+        // The replica's index follows those of the nodes.
+        let replica = nodes;
+
+        let mut intervals = Vec::new();
+        for (index, sighting) in self.sightings.iter().enumerate() {
+            let mut later = self.sightings[index + 1..].iter();
+            let next = later.find(|next| next.node == sighting.node && next.key == sighting.key);
+            // From the reply of this poll to the last poll before the next change.
+            let mut during = sighting.until..next.map_or(Duration::MAX, |next| next.since);
+
+            let mut node = sighting.node;
+            if let Some(failover_at) = self.failover_at {
+                if node == 0 {
+                    during.end = during.end.min(failover_at);
+                } else if node == replica {
+                    node = 0;
+                    during.start = during.start.max(failover_at);
+                }
+            }
+
+            if node < nodes && !during.is_empty() {
+                intervals.push(KeyInterval { node, during, sighting });
+            }
+        }
+
+        intervals.sort_by_key(|interval| interval.during.start);
+        intervals
+    }
+
+    /// Returns the gaps by node and resource, sorted by start.
+    ///
+    /// Each lasts from when a command for the key was forwarded to the first poll after its reply.
+    fn gaps(&self) -> HashMap<(usize, usize), Vec<Range<Duration>>> {
+        let mut all_gaps: HashMap<_, Vec<_>> = HashMap::new();
+        for logged in self.log {
+            let Some(forwarded_at) = logged.at else { continue };
+            let Some(resource) = self.resource_of(&logged.command) else { continue };
+
+            // An unanswered command was lost with its node or its connection.
+            let finished_at = logged.answered.unwrap_or(forwarded_at);
+            let next_poll = self.next_poll(logged.node, finished_at).unwrap_or(Duration::MAX);
+            all_gaps.entry((logged.node, resource)).or_default().push(forwarded_at..next_poll);
+        }
+
+        for gaps in all_gaps.values_mut() {
+            gaps.sort_by_key(|gap| gap.start);
+        }
+        all_gaps
+    }
+
+    /// Returns the time of the first poll of `node` from `start` on.
+    fn next_poll(&self, node: usize, start: Duration) -> Option<Duration> {
+        let poll = self.poll_times.get(node).and_then(|times| first_from(times, start));
+
+        // If node 0 died before its next poll, use the next poll of its replica.
+        let was_replaced = node == 0 && self.failover_at.is_some();
+        if poll.is_none() && was_replaced {
+            return first_from(self.poll_times.last()?, start);
+        }
+        poll
+    }
+}
+
+fn first_from(sorted_times: &[Duration], start: Duration) -> Option<Duration> {
+    let index = sorted_times.partition_point(|time| *time < start);
+    sorted_times.get(index).copied()
+}
+
+/// Returns the parts of `interval` outside the `gaps`, which are sorted by start and may overlap.
+fn subtract(interval: Range<Duration>, gaps: &[Range<Duration>]) -> Vec<Range<Duration>> {
+    let mut parts = Vec::new();
+    let mut start = interval.start;
+    for gap in gaps {
+        if gap.end > start && gap.start < interval.end {
+            parts.push(start..gap.start);
+            start = gap.end;
+        }
+    }
+    parts.push(start..interval.end);
+
+    parts.retain(|part| !part.is_empty());
+    parts
+}
