@@ -144,8 +144,9 @@ accuracy *ARGS: build-commands
 
 # Write the scorecard: 40 minutes on an idle machine
 scorecard: (harness "scorecard --runs 3 --more-servers target/servers/redis/redis-server target/servers/valkey/valkey-server \
+    --adapter native connect node-redlock pottery redlock redlock-py redlock-universal rslock \
     --out target/scorecard.html --out target/scorecard.json") \
-    (harness "scorecard --nodes 1 --adapter native wasm redis-py-lock python-redis-lock --out target/one-server.json \
+    (harness "scorecard --nodes 1 --adapter native connect redis-py-lock python-redis-lock --out target/one-server.json \
     --artefacts target/redlatch-harness/scorecard-one-server") \
     (harness "scorecard --from target/scorecard.json --one-server target/one-server.json --out docs/scorecard.md")
 

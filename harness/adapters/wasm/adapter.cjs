@@ -1,6 +1,5 @@
 // The npm package of this project with ioredis, or, given `--connect`, with its own connections.
 "use strict";
-const { Redis } = require("ioredis");
 const redlatch = require("redlatch");
 const { connect } = require("redlatch/connect");
 const { Failure, serve } = require("../serve.cjs");
@@ -27,6 +26,7 @@ async function orFailure(promise) {
 /** Without `socketTimeout`, ioredis waits for ever on a connection that has died in use. */
 function node(url) {
     if (url.startsWith("http")) return redlatch.webdis({ url });
+    const { Redis } = require("ioredis");
     return redlatch.ioredis(new Redis(url, { socketTimeout: 1000 }).on("error", (error) => console.error(error.message)));
 }
 

@@ -106,6 +106,7 @@ fn every_adapter_has_a_manifest() {
     let found = adapters(&folder()).expect("all manifests");
     let names: Vec<&str> = found.iter().map(|it| it.name.as_str()).collect();
     let expected = [
+        "connect",
         "native",
         "node-redlock",
         "plain",

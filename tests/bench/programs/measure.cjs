@@ -2,7 +2,6 @@
 "use strict";
 const { performance } = require("node:perf_hooks");
 const readline = require("node:readline");
-const { Redis } = require("ioredis");
 
 const TTL_MS = 60_000;
 const WORK_MS = 1;
@@ -17,11 +16,6 @@ const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 async function say(line) {
     process.stdout.write(`${JSON.stringify(line)}\n`);
     if ((await lines.next()).done) process.exit(1);
-}
-
-function connect() {
-    const options = { commandTimeout: TIMEOUT_MS, connectTimeout: TIMEOUT_MS };
-    return task.nodes.map((url) => new Redis(url, options).on("error", () => {}));
 }
 
 function spread(values) {
@@ -111,9 +105,9 @@ async function measure(clients, workers, seconds, settle_seconds, contended) {
     };
 }
 
-// `client` gets connections of ioredis, and returns a function that acquires a lock.
+// `client` gets the URLs of the nodes, and returns a function that acquires a lock.
 async function main(client) {
-    const clients = Array.from({ length: task.own_clients ? task.workers : 1 }, () => client(connect()));
+    const clients = await Promise.all(Array.from({ length: task.own_clients ? task.workers : 1 }, () => client(task.nodes)));
     await measure(clients, task.contended ? 1 : task.workers, WARM_UP_MS / 1e3, 0, false);
     await say("ready");
     if (task.contended) {
@@ -126,4 +120,4 @@ async function main(client) {
     process.exit(0);
 }
 
-module.exports = { main };
+module.exports = { TIMEOUT_MS, main };

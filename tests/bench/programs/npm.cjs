@@ -1,9 +1,9 @@
-// The npm package of this project with ioredis.
+// The npm package of this project with `connect`.
 "use strict";
-const { Redlatch, ioredis } = require("redlatch");
+const { connect } = require("redlatch/connect");
 const { main } = require("./measure.cjs");
 
-main((nodes) => {
-    const redlatch = new Redlatch(nodes.map((node) => ioredis(node)));
+main(async (urls) => {
+    const redlatch = await connect(urls);
     return (resource, ttl) => redlatch.acquire(resource, ttl, { wait: 300_000 });
 });

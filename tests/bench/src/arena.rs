@@ -190,7 +190,10 @@ fn connect(node: &Arc<dyn Node>) -> Result<Connection, String> {
     client.get_connection_with_timeout(PATIENCE).map_err(|error| error.to_string())
 }
 
-fn ask<T: redis::FromRedisValue>(node: &Arc<dyn Node>, words: &[&str]) -> Result<T, String> {
+pub(crate) fn ask<T: redis::FromRedisValue>(
+    node: &Arc<dyn Node>,
+    words: &[&str],
+) -> Result<T, String> {
     let mut connection = connect(node)?;
     let mut command = redis::Cmd::new();
     command.arg(words);
@@ -206,7 +209,7 @@ fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 
-fn number(info: &str, name: &str) -> f64 {
+pub(crate) fn number(info: &str, name: &str) -> f64 {
     field(info, name).and_then(|text| text.trim().parse().ok()).unwrap_or_default()
 }
 

@@ -14,11 +14,12 @@ const LONGEST: f64 = 330.0;
 const ROW: usize = 26;
 
 /// Clients with their names and styles, from top to bottom.
-const CLIENTS: [(&str, &str, &str); 8] = [
+const CLIENTS: [(&str, &str, &str); 9] = [
     ("raw-1t", "redis-rs alone, without a lock", "raw"),
     ("ours-fenced", "Redlatch", "ours"),
     ("ours-plain", "Redlatch without fences", "ours"),
     ("rslock", "rslock 0.10.0", "other"),
+    ("npm", "Redlatch in Node", "ours"),
     ("node-redlock", "node-redlock 5", "other"),
     ("redlock-rs", "redlock 2.0.0 (Rust)", "other"),
     ("redlock-py", "redlock-py 1.0.8", "other"),
@@ -46,7 +47,7 @@ const PANELS: [Panel; 2] = [
         label: |rate| format!("{rate:.0}"),
     },
     Panel {
-        title: "Time to lock and unlock while one of five servers hangs (shorter is better)",
+        title: "Time for an uncontended lock while one of five servers hangs (shorter is better)",
         scenario: "hung1",
         figure: figures::p50,
         label: |micros| match micros / 1_000.0 {

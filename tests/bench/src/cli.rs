@@ -5,11 +5,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use redlatch_harness::live::adapter::native::native;
+use tokio::runtime::Runtime;
 
 use crate::record::{Record, Run, Task};
 use crate::run::{self, Plan};
 use crate::scenario::Scenario;
-use crate::{chart, measure as child, report, subject};
+use crate::{chart, footprint, measure as child, report, subject};
 
 /// Measures the native driver against the raw floor and other clients, on five servers of this
 /// machine.
@@ -27,6 +29,10 @@ const QUICK_SCENARIOS: [&str; 4] = ["one", "many", "hung1", "contention-8"];
 const QUICK_SUBJECTS: [&str; 7] =
     ["ours-plain", "ours-fenced", "ours-plain-here", "raw-2t", "raw-1t", "raw-apart", "rslock"];
 
+/// The default adapters of `footprint`.
+const FOOTPRINT_ADAPTERS: [&str; 7] =
+    ["native", "connect", "rslock", "node-redlock", "redlock", "redlock-py", "pottery"];
+
 #[derive(Debug, Subcommand)]
 enum Work {
     /// Prints the report of a run that was written by `--json`.
@@ -36,6 +42,21 @@ enum Work {
         /// Where to draw the chart.
         #[arg(long, value_name = "FILE")]
         chart: Option<PathBuf>,
+    },
+    /// Prints the bytes that a lock takes in a node's memory and in its append-only file.
+    Footprint {
+        /// The clients, by their folders in harness/adapters.
+        #[arg(default_values = FOOTPRINT_ADAPTERS)]
+        adapters: Vec<String>,
+        /// How many locks each client takes.
+        #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
+        locks: u32,
+    },
+    /// Serves the adapter `native`, whose manifest starts the running program again.
+    #[command(hide = true)]
+    Adapter {
+        #[arg(value_parser = ["native"])]
+        name: String,
     },
     /// Is one subject: for this program itself.
     #[command(hide = true)]
@@ -93,11 +114,21 @@ fn work(arguments: Arguments) -> Result<(), String> {
             let run = serde_json::from_str(&text).map_err(|error| error.to_string())?;
             tell(&run, chart)
         }
+        Some(Work::Footprint { adapters, locks }) => {
+            let report = block_on(footprint::report(&adapters, locks))?;
+            print!("{}", report.map_err(|error| error.to_string())?);
+            Ok(())
+        }
+        Some(Work::Adapter { .. }) => block_on(native()),
         Some(Work::Subject { task }) => {
             let task: Task = serde_json::from_str(&task).map_err(|error| error.to_string())?;
             child::run(&task)
         }
     }
+}
+
+fn block_on<T>(work: impl Future<Output = T>) -> Result<T, String> {
+    Ok(Runtime::new().map_err(|error| error.to_string())?.block_on(work))
 }
 
 fn measure(arguments: &Measure) -> Result<(), String> {

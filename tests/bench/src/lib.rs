@@ -8,6 +8,7 @@ pub mod arena;
 pub mod chart;
 pub mod cli;
 mod delay;
+mod footprint;
 pub mod measure;
 pub mod record;
 pub mod report;

@@ -40,3 +40,15 @@ fn a_subject_is_measured_on_real_servers_and_leaves_nothing() {
     let report = String::from_utf8(output.stdout).expect("text");
     assert!(report.contains("## One worker"), "{report}");
 }
+
+#[test]
+fn a_released_lock_leaves_its_fence_in_memory_and_its_commands_in_the_log() {
+    let mut bench = Command::new(env!("CARGO_BIN_EXE_redlatch-bench"));
+    let output = bench.args(["footprint", "native", "--locks", "1000"]).output().expect("it runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+    let table = String::from_utf8(output.stdout).expect("text");
+    let figures: Vec<u32> = table.split('|').filter_map(|cell| cell.trim().parse().ok()).collect();
+    let [held, released, log] = figures[..] else { panic!("{table}") };
+    assert!(held > released && released > 0 && log > 0, "{table}");
+}

@@ -1,6 +1,6 @@
 //! The report of a run: a table for each scenario.
 
-mod table;
+pub(crate) mod table;
 
 use std::fmt::Write;
 

@@ -53,7 +53,7 @@ pub const RAW: [&str; 3] = ["raw-2t", "raw-1t", "raw-apart"];
 pub const RUST: [&str; 2] = ["rslock", "redlock-rs"];
 /// Programs in other languages, and the adapters of the harness that install their libraries.
 pub const PROGRAMS: [(&str, &str); 4] = [
-    ("npm", "wasm"),
+    ("npm", "connect"),
     ("node-redlock", "node-redlock"),
     ("redlock-py", "redlock-py"),
     ("pottery", "pottery"),
