@@ -8,7 +8,7 @@ import { storeOf } from "./example-worker/store.js";
 import { validAccount } from "./example-worker/token.js";
 import { startFleet } from "./lib/fleet.js";
 import { until } from "./lib/processes.js";
-import { useVirtualTime } from "./lib/time.js";
+import { freezeTime, useVirtualTime } from "./lib/time.js";
 
 useVirtualTime();
 
@@ -160,4 +160,22 @@ test("jobs share the requests that start them, and each that ends alone takes on
     }
     await previous;
     assert.equal(process.steps, 2 + 10);
+});
+
+test("once does not pause again if it is aborted while it reads the job", async (t) => {
+    await redis.flushall();
+    const rival = await spawn().redlatch.acquire("job@1", MINUTE);
+    const controller = new AbortController();
+    const fetch = (url, init) => {
+        if (init.body.includes("PTTL") && !init.body.includes("SET")) {
+            freezeTime(t);
+            controller.abort(new Error("stopped"));
+        }
+        return realFetch(url, init);
+    };
+    const redlatch = new Redlatch([upstash({ ...fleet.config.nodes[0], insecure: true, fetch })]);
+
+    const options = { wait: MINUTE, signal: controller.signal };
+    await assert.rejects(once(redlatch, "job", 1, DAY, options, assert.fail), /stopped/);
+    await rival.release();
 });

@@ -89,8 +89,10 @@ function isContended(error: unknown): error is AcquireError {
     );
 }
 
-/** Resolves after `ms`, or earlier if the signal aborts meanwhile. */
+/** Resolves after `ms`, or as soon as the signal is aborted. */
 export function pause(ms: number, signal: Signal | undefined): Promise<void> {
+    if (signal?.aborted) return Promise.resolve();
+
     return new Promise((resolve) => {
         const end = (): void => {
             clearTimeout(timer);
