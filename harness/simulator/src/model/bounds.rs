@@ -259,9 +259,6 @@ impl Bounds {
 
     /// The configuration of a client's lock.
     pub(crate) fn config(&self, client: usize) -> Result<Config, BoundsError> {
-        if !self.has_valid_size() {
-            return Err(BoundsError::Size);
-        }
         if let Some(unsupported) =
             self.invariants.iter().find(|invariant| !MODELLED.contains(invariant))
         {
@@ -284,7 +281,7 @@ impl Bounds {
         Ok(config)
     }
 
-    fn has_valid_size(&self) -> bool {
+    pub(crate) fn has_valid_size(&self) -> bool {
         let acquires: usize = self.acquires.into_iter().take(self.clients).map(usize::from).sum();
 
         (1..=MAX_NODES).contains(&self.nodes)

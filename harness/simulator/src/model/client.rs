@@ -177,6 +177,10 @@ impl<M: ModelClient> Setup<M> {
         system: &impl System<Client = M>,
         bounds: &Bounds,
     ) -> Result<Self, BoundsError> {
+        if !bounds.has_valid_size() {
+            return Err(BoundsError::Size);
+        }
+
         let mut locks = Vec::new();
         for client in 0..bounds.clients {
             let config = system.configure(client, bounds.config(client)?);

@@ -226,7 +226,7 @@ impl<S: System> World<'_, S> {
             Stage::Lone => self.acquire_now(seed % self.clients.len()),
             Stage::Hung => {
                 self.hang_minority(seed);
-                self.acquire_now((seed + 1) % self.clients.len());
+                self.acquire_now(seed.wrapping_add(1) % self.clients.len());
             }
             Stage::Lockstep => self.align_resting_clients(),
             Stage::Chaos | Stage::Contend | Stage::Drain | Stage::Last | Stage::Done => {}
@@ -251,7 +251,7 @@ impl<S: System> World<'_, S> {
 
         let nodes = self.cluster.nodes.len();
         for (node, target) in self.cluster.nodes.iter_mut().enumerate() {
-            target.hung = (node + seed) % nodes < minority;
+            target.hung = (node + seed % nodes) % nodes < minority;
         }
     }
 

@@ -118,6 +118,7 @@ fn bounds_that_make_no_model_are_refused() {
     let refused = |bounds: &Bounds| explore(&Shipped, bounds, &Budget::default()).err();
     let pair = Bounds::exclusion(3, 2);
     assert_eq!(refused(&Bounds { nodes: 0, ..pair.clone() }), Some(BoundsError::Size));
+    assert_eq!(refused(&Bounds { clients: 0, ..pair.clone() }), Some(BoundsError::Size));
     assert_eq!(refused(&Bounds { clients: 9, ..pair.clone() }), Some(BoundsError::Size));
     assert_eq!(refused(&Bounds { tries: [0; 3], ..pair.clone() }), Some(BoundsError::Empty));
     let resource = Bounds { invariants: vec![Invariant::Resource], ..pair.clone() };

@@ -27,9 +27,6 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
             [state.crashes, state.requests_twice, state.replies_twice, state.unknowns];
         let mut hash = mix(self.symmetric_hash(state), u32::from_le_bytes(faults_left).into());
 
-        if state.reader_fences != [0; MAX_CLIENTS] {
-            hash = mix(hash, digest(&state.reader_fences.map(u64::from)));
-        }
         for &fence in state.writer_fences.iter().take_while(|fence| **fence > 0) {
             hash = mix(hash, fence.into());
         }
@@ -55,6 +52,11 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
                 let Some(entry) = clients[usize::from(client)] else { continue };
                 let floor = state.fence_floors[usize::from(client)];
                 hash = mix(hash, entry.scalar_digest.wrapping_add(floor.into()));
+
+                let reader_fence = state.reader_fences[usize::from(client)];
+                if reader_fence > 0 {
+                    hash = mix(hash, reader_fence.into());
+                }
 
                 // A client's view of a node goes into that node's hash, so they are sorted
                 // together.
