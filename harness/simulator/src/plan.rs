@@ -21,7 +21,7 @@ use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-pub(crate) use assume::{APART_MS, FENCE_RETENTION_MS};
+pub(crate) use assume::{CLOCK_ORDER_GAP_MS, FENCE_RETENTION_MS};
 pub use fault::{Direction, Effect, Fault, FaultKind, Keep, Target, Tier};
 pub use shape::{
     Clocks, MAX_CLIENTS, MAX_NODES, MAX_RESOURCES, Network, Older, ResourceMode, Retries, Shape,
@@ -206,13 +206,13 @@ impl Plan {
     }
 
     /// Whether all clients know the same nodes.
-    pub(crate) fn has_one_list(&self) -> bool {
+    pub(crate) fn has_one_node_list(&self) -> bool {
         self.shape.older.is_none_or(|older| older.nodes == self.shape.nodes)
     }
 
     /// Whether each fence must exceed all earlier ones, however close in time the grants are.
     pub(crate) fn keeps_fences(&self) -> bool {
-        !self.forgets_fences() || assume::is_guard_long_enough(self, APART_MS)
+        !self.forgets_fences() || assume::is_guard_long_enough(self, CLOCK_ORDER_GAP_MS)
     }
 }
 

@@ -224,7 +224,7 @@ impl Runner for CommandRunner<'_> {
             argv,
             locks,
             timeout: *timeout,
-            aims_outage: self.args.outage().is_some(),
+            outage_waits_for_lock: self.args.outage().is_some(),
             is_cancelled: &self.is_cancelled,
         };
 
@@ -272,8 +272,11 @@ impl CommandRunner<'_> {
         let mut caveats = None;
         let mut findings = Vec::new();
         if has_passed {
-            let passed =
-                PassedRun { plan: &plan, had_two_holders, time_since_fault: rehearsed.exposed };
+            let passed = PassedRun {
+                plan: &plan,
+                had_two_holders,
+                time_since_fault: rehearsed.time_since_first_fault,
+            };
             caveats = passed.explanation();
             findings = passed.untested();
         }

@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::adapter::AdapterError;
-use super::judge::{Finding, PATIENCE, PIPE, Problem};
+use super::judge::{Finding, HANG_TOLERANCE, PIPE, Problem};
 use super::plan::Plan;
 use super::run::verdict::{NO_KEY, NO_LOCK, TOO_BUSY};
 use super::run::{Run, RunError, Setup, run_at};
@@ -28,7 +28,7 @@ const MAX_TIMEOUTS: u32 = 2;
 const SHORT_STALL: Duration = PIPE;
 /// A longer stall can explain several seconds without progress. Stalls add up, and only the longest
 /// is known, so a tenth of the time that the judge allows a slow call is enough.
-const LONG_STALL: Duration = PATIENCE.checked_div(10).expect("not zero");
+const LONG_STALL: Duration = HANG_TOLERANCE.checked_div(10).expect("not zero");
 
 /// A run to be made.
 #[derive(Clone, Debug)]
@@ -72,7 +72,7 @@ pub fn campaign_at(
             scope.spawn(move || {
                 while until.is_none_or(|until| Instant::now() < until) {
                     let Some(job) = next_job() else { return };
-                    let (scale, outcome) = run_until_it_tells(&job, scale);
+                    let (scale, outcome) = run_until_conclusive(&job, scale);
                     if sender.send((job, scale, outcome)).is_err() {
                         return;
                     }
@@ -93,7 +93,7 @@ pub fn campaign_at(
 /// Runs a job, and repeats it if a slow machine or unlucky timing may have caused the result.
 ///
 /// Returns the scale and the result of the last attempt.
-pub(super) fn run_until_it_tells(job: &Job, scale: Scale) -> (Scale, Result<Run, RunError>) {
+pub(super) fn run_until_conclusive(job: &Job, scale: Scale) -> (Scale, Result<Run, RunError>) {
     let mut retries =
         Retries { plan: &job.plan, scale, doublings: 0, has_retried_unchanged: false };
 
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn a_slow_thread_or_a_slow_init_repeats_a_run_but_no_other_error_does() {
-        let hung = |what| RunError::Adapter(AdapterError::Hung { what, after: PATIENCE });
+        let hung = |what| RunError::Adapter(AdapterError::Hung { what, after: HANG_TOLERANCE });
         let io = |kind: ErrorKind| RunError::Io(kind.into());
 
         let errors = [hung("init"), io(ErrorKind::TimedOut), hung("quit"), io(ErrorKind::NotFound)];

@@ -83,12 +83,12 @@ impl Cues {
             is_acquire_announced: watch::Sender::new(false),
             is_granted: watch::Sender::new(false),
             has_reservation_ended: AtomicBool::new(false),
-            ..Self::given()
+            ..Self::already_signalled()
         }
     }
 
     /// Creates cues that have all been signalled, so nothing waits for them.
-    pub(super) fn given() -> Self {
+    pub(super) fn already_signalled() -> Self {
         Self {
             scale: Scale::ONE,
             has_fault_phase_begun: AtomicBool::new(true),
@@ -167,7 +167,7 @@ impl Cues {
     }
 
     /// Waits until client 0 is about to acquire. Returns `false` on a timeout.
-    pub(super) async fn asked(&self) -> bool {
+    pub(super) async fn wait_for_acquire(&self) -> bool {
         let mut announced = self.is_acquire_announced.subscribe();
         timeout(self.scale.of(SIGNAL_TIMEOUT), announced.wait_for(|announced| *announced))
             .await
@@ -175,12 +175,12 @@ impl Cues {
     }
 
     /// Records the start of a fault that waited for client 0's acquire.
-    pub(super) fn begin(&self) {
+    pub(super) fn announce_fault_begun(&self) {
         self.faults_begun.send_modify(|begun| *begun += 1);
     }
 
     /// Waits until client 0's cued acquire is granted. Returns `false` on a timeout.
-    pub(super) async fn granted(&self) -> bool {
+    pub(super) async fn wait_for_grant(&self) -> bool {
         let mut granted = self.is_granted.subscribe();
         timeout(self.scale.of(GRANT_TIMEOUT), granted.wait_for(|granted| *granted)).await.is_ok()
     }

@@ -27,7 +27,7 @@ use crate::history::{Process, What};
 use crate::plan::{FaultKind, Target};
 
 /// The value that `OccupyKey` writes into a lock's key, to imitate another program.
-pub(super) const FOREIGN: &str = "the-key-of-another-program";
+pub(super) const FOREIGN_VALUE: &str = "the-key-of-another-program";
 
 /// The commands that count as lock commands if the lock keys are unknown.
 const LOCKING: [&str; 3] = ["SET", "EVAL", "EVALSHA"];
@@ -42,12 +42,12 @@ const NANOS_PER_MICRO: i128 = 1_000;
 pub(super) type Filter = Arc<dyn Fn(&Command) -> bool + Send + Sync>;
 
 /// The faults of a run, and everything that they act on.
-pub(super) struct Field {
+pub(super) struct FaultContext {
     pub(super) faults: Vec<Fault>,
     /// The nodes, followed by the replica if the plan has a failover.
     pub(super) nodes: Vec<Arc<dyn Node>>,
     /// How many nodes the clients use.
-    pub(super) used: usize,
+    pub(super) nodes_in_use: usize,
     pub(super) network: Arc<Network>,
     /// The key of each resource. Empty if the keys are unknown.
     pub(super) keys: Vec<String>,
@@ -65,7 +65,7 @@ pub(super) struct Field {
     pub(super) in_effect: Option<std::sync::mpsc::Sender<u16>>,
 }
 
-impl Field {
+impl FaultContext {
     /// Prepares faults that never wait for a client, pause it or kill it.
     pub(super) fn without_clients(
         faults: Vec<Fault>,
@@ -77,12 +77,12 @@ impl Field {
         Self {
             faults,
             nodes: nodes.to_vec(),
-            used: nodes.len(),
+            nodes_in_use: nodes.len(),
             network: Arc::clone(network),
             keys: keys.to_vec(),
             filter: None,
             database: 0,
-            cues: Arc::new(Cues::given()),
+            cues: Arc::new(Cues::already_signalled()),
             clients: links_per_node,
             orders: Vec::new(),
             recorder: Arc::new(Recorder::new(Instant::now())),
@@ -138,10 +138,10 @@ fn never_records_evidence(fault: &Fault) -> bool {
 }
 
 /// Injects each fault when it is due, and waits for all to end. Returns the records in plan order.
-pub(super) async fn inject_all(field: &Arc<Field>) -> Vec<FaultRecord> {
+pub(super) async fn inject_all(context: &Arc<FaultContext>) -> Vec<FaultRecord> {
     let mut tasks = Vec::new();
-    for (index, fault) in (0..).zip(&field.faults) {
-        tasks.push(tokio::spawn(inject_when_due(Arc::clone(field), index, *fault)));
+    for (index, fault) in (0..).zip(&context.faults) {
+        tasks.push(tokio::spawn(inject_when_due(Arc::clone(context), index, *fault)));
     }
 
     let mut records = Vec::new();
@@ -152,24 +152,24 @@ pub(super) async fn inject_all(field: &Arc<Field>) -> Vec<FaultRecord> {
 }
 
 /// Runs one fault from its cue to its end. Returns an empty record if the cue never comes.
-async fn inject_when_due(field: Arc<Field>, index: u16, fault: Fault) -> FaultRecord {
+async fn inject_when_due(context: Arc<FaultContext>, index: u16, fault: Fault) -> FaultRecord {
     let is_cued = match fault.when {
         Cue::Start => true,
-        Cue::Asking => field.cues.asked().await,
-        Cue::Granted => field.cues.granted().await,
+        Cue::Asking => context.cues.wait_for_acquire().await,
+        Cue::Granted => context.cues.wait_for_grant().await,
     };
     if !is_cued {
         return FaultRecord::default();
     }
     sleep(Duration::from_millis(fault.at_ms.into())).await;
 
-    let began = field.recorder.now();
-    let injection = Injection::new(&field, index, fault);
+    let began = context.recorder.now();
+    let injection = Injection::new(&context, index, fault);
     let result = injection.run().await;
     // A fault that is instant, or has failed, has not announced itself yet.
     injection.announce();
-    let ended = field.recorder.now();
-    record_events(&field.recorder, index, &fault, began, ended);
+    let ended = context.recorder.now();
+    record_events(&context.recorder, index, &fault, began, ended);
 
     let mut record =
         FaultRecord { began: Some(began), ended: Some(ended), ..FaultRecord::default() };

@@ -42,7 +42,7 @@ pub const LOSS_LATE: Duration = Duration::from_millis(250);
 pub const CLEAN_UP: Duration = Duration::from_millis(200);
 /// The extra time that an operation gets before it counts as hung. Some clients limit their retries
 /// by count rather than by time.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const HANG_TOLERANCE: Duration = Duration::from_secs(2);
 /// If a thread that wakes every few milliseconds is delayed this long, the machine counts as
 /// stalled.
 pub(super) const MIN_STALL: Duration = Duration::from_millis(12);

@@ -67,7 +67,7 @@ pub fn count(number: usize, noun: &str) -> String {
 }
 
 /// The polling interval for conditions that no call can wait for.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Writes a line directly to stderr, because `cargo test` captures the output of `eprintln!`.
 fn show_progress(line: &str) {

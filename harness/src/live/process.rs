@@ -20,7 +20,7 @@ use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid,
 };
 
-use super::{LOOK_EVERY, PATIENCE};
+use super::{PATIENCE, POLL_INTERVAL};
 
 /// How often to search for processes to kill. One of them may start another meanwhile.
 const KILL_PASSES: usize = 3;
@@ -229,7 +229,7 @@ impl Process {
                 let why = format!("it was asked to end, and {PATIENCE:?} later it is still there");
                 return Err(io::Error::new(io::ErrorKind::TimedOut, why));
             }
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }

@@ -336,10 +336,10 @@ pub(super) fn nanos(at: Duration) -> u64 {
 }
 
 /// Converts the index of a client, node or resource to the type that histories use.
-pub(super) fn small(index: usize) -> u8 {
+pub(super) fn history_index(index: usize) -> u8 {
     u8::try_from(index).unwrap_or(u8::MAX)
 }
 
 pub(super) fn client_of(index: usize) -> Process {
-    Process::Client(small(index))
+    Process::Client(history_index(index))
 }

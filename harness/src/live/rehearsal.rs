@@ -34,8 +34,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::LOOK_EVERY;
-use super::inject::{self, Field};
+use super::POLL_INTERVAL;
+use super::inject::{self, FaultContext};
 use super::network::Network;
 use super::node::{Backend, Node, Processes};
 use super::plan::{Fault, Plan};
@@ -150,7 +150,7 @@ impl Rehearsal {
     ) -> Result<T, RunError> {
         let inconclusive = |why| RunError::Unknown(format!("{scenario}, seed {seed:#x}: {why}"));
         let mut plan = self.plan(scenario, seed)?;
-        let grants_locks = run::scenario(scenario)?.under(&plan).goes_on;
+        let grants_locks = run::scenario(scenario)?.adjusted_to(&plan).goes_on;
         let destroys_lock = plan.faults.iter().any(destroys_locks_at_once);
         if destroys_lock && !self.aim_at_held_lock(&mut plan)? {
             return Err(inconclusive(NO_LOCK_HELD));
@@ -214,7 +214,7 @@ impl Rehearsal {
             if Instant::now() >= deadline {
                 return Ok(false);
             }
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(true)
     }
@@ -262,9 +262,15 @@ impl Rehearsal {
         let mut pending = immediate_faults(&plan.faults);
         let deadline = Instant::now() + ONSET_TIMEOUT;
         let (announce, in_effect) = mpsc::channel();
-        let faults = Faults::start(Field {
+        let faults = Faults::start(FaultContext {
             in_effect: Some(announce),
-            ..Field::without_clients(plan.faults, &self.nodes, &self.network, &self.keys, CLIENTS)
+            ..FaultContext::without_clients(
+                plan.faults,
+                &self.nodes,
+                &self.network,
+                &self.keys,
+                CLIENTS,
+            )
         })?;
 
         while !pending.is_empty() {
@@ -357,17 +363,17 @@ impl Faults {
         Ok(self.end().await?.records)
     }
 
-    fn start(field: Field) -> Result<Self, RunError> {
+    fn start(context: FaultContext) -> Result<Self, RunError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (done, ended) = oneshot::channel();
 
         thread::Builder::new().name("faults".into()).spawn(move || {
-            let field = Arc::new(field);
-            let records = runtime.block_on(inject::inject_all(&field));
-            let uses = field.network.links().next().map_or(0, Link::uses);
+            let context = Arc::new(context);
+            let records = runtime.block_on(inject::inject_all(&context));
+            let uses = context.network.links().next().map_or(0, Link::uses);
             // Drop the nodes first. If this thread had the last reference, the test could exit
             // before they have stopped.
-            drop(field);
+            drop(context);
             drop(done.send(Ended { records, uses }));
         })?;
         Ok(Self { ended })

@@ -249,7 +249,7 @@ pub fn simulate_at(
 /// Returns the scenario that `plan` names, with only the guarantees that its faults allow.
 fn scenario_of(plan: &Plan) -> Result<Scenario, RunError> {
     let named = if plan.scenario == RANDOM.name { &RANDOM } else { scenario(&plan.scenario)? };
-    Ok(named.under(plan))
+    Ok(named.adjusted_to(plan))
 }
 
 /// Looks up a scenario. The error lists the valid names.

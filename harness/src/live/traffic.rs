@@ -47,7 +47,7 @@ pub(super) struct Traffic<'a> {
     /// For each token, the acquires that have used it, in order.
     token_uses: HashMap<&'a [u8], Vec<TokenUse>>,
     /// Whether keys were observed, and whether their values identify their owners.
-    pub(super) shown: Keys,
+    pub(super) key_kind: Keys,
 }
 
 impl<'a> Traffic<'a> {
@@ -72,11 +72,11 @@ impl<'a> Traffic<'a> {
             failover_at: failover.and_then(|(_, record)| record.ended),
             stored_values: values.collect(),
             token_uses: HashMap::new(),
-            shown: Keys::Owned,
+            key_kind: Keys::Owned,
         };
 
         traffic.index_tokens(acquires);
-        traffic.shown = traffic.classify_keys();
+        traffic.key_kind = traffic.classify_keys();
         traffic
     }
 
@@ -91,7 +91,7 @@ impl<'a> Traffic<'a> {
     }
 
     /// Returns how many nodes the clients used. A library for one server uses only the first.
-    pub(super) fn nodes(&self) -> usize {
+    pub(super) fn used_nodes(&self) -> usize {
         let available = usize::from(self.plan.shape.nodes);
         let lock_commands =
             self.log.iter().filter(|logged| self.resource_of(&logged.command).is_some());

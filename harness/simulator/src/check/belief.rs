@@ -25,7 +25,7 @@ enum Reason {
 impl Checker {
     /// Checks a grant, and records the client's belief in it. Returns when to check its backing
     /// again, as [`recheck`](Self::recheck) does.
-    pub(crate) fn believe(
+    pub(crate) fn observe_grant(
         &mut self,
         nodes: &impl Nodes,
         client: usize,
@@ -44,7 +44,7 @@ impl Checker {
     }
 
     /// Records a new end of the client's lease. Returns when to check its backing again.
-    pub(crate) fn move_belief(
+    pub(crate) fn update_lease_end(
         &mut self,
         nodes: &impl Nodes,
         client: usize,
@@ -62,7 +62,7 @@ impl Checker {
     }
 
     /// Updates the lease's end in true time after the client's clock has jumped or changed rate.
-    pub(crate) fn move_end(&mut self, client: usize, ends: TrueTime) {
+    pub(crate) fn update_true_lease_end(&mut self, client: usize, ends: TrueTime) {
         if let Some(belief) = &mut self.clients[client].belief {
             belief.ends = ends;
         }
@@ -74,7 +74,7 @@ impl Checker {
     }
 
     /// Whether a client currently relies on a lease with this token.
-    pub(crate) fn rests_on(&self, token: &Token, now: TrueTime) -> bool {
+    pub(crate) fn is_relied_on(&self, token: &Token, now: TrueTime) -> bool {
         let mut beliefs = self.clients.iter().filter_map(|view| view.belief.as_ref());
         beliefs.any(|belief| belief.token == *token && now < belief.ends)
     }
@@ -86,7 +86,7 @@ impl Checker {
 
     /// Checks that enough nodes back a client's lease. If the backing is due to expire before the
     /// lease, returns that time, at which the caller must check again.
-    pub(crate) fn recheck(
+    pub(crate) fn recheck_backing(
         &mut self,
         nodes: &impl Nodes,
         client: usize,

@@ -61,7 +61,7 @@ impl Checker {
     }
 
     /// Checks a client that has no work left: each of its keys is released or has expired.
-    pub(crate) fn check_rest(&mut self, client: usize, now: TrueTime, client_time: u64) {
+    pub(crate) fn check_no_keys_left(&mut self, client: usize, now: TrueTime, client_time: u64) {
         let view = &self.clients[client];
         // A client may stop repeating releases if it has to connect or has a budget of commands.
         if view.limits.must_connect || view.session.has_budget() {
@@ -126,7 +126,7 @@ impl Cleanup {
         }
 
         // A client may ignore a duplicate answer, and its release is not visible while it connects.
-        let is_exempt = answer.is_twice || limits.must_connect;
+        let is_exempt = answer.is_duplicated || limits.must_connect;
         let is_within_ttl = client_time < answer.sent + limits.ttl;
 
         self.late_acceptance = Some(LateAcceptance {

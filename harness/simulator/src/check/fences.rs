@@ -16,7 +16,7 @@ use crate::check::{Checker, ClientView, Invariant, Nodes, Situation, fence_of};
 use crate::clock::TrueTime;
 use crate::history::TokenName;
 use crate::judge::{self, Grant};
-use crate::plan::{APART_MS, ResourceMode};
+use crate::plan::{CLOCK_ORDER_GAP_MS, ResourceMode};
 
 /// A cutoff that lets all earlier grants count.
 const END_OF_TIME: Duration = Duration::MAX;
@@ -50,7 +50,7 @@ impl Checker {
             // A node that has lost its number starts again from the clock. So only grants count
             // that lie well in the past, even on the slowest clock.
             let slowest_clock = wall_clocks(nodes, now).min().unwrap_or(0);
-            Duration::from_millis(slowest_clock.saturating_sub(APART_MS))
+            Duration::from_millis(slowest_clock.saturating_sub(CLOCK_ORDER_GAP_MS))
         };
 
         let view = &mut self.clients[client];
@@ -216,7 +216,7 @@ impl Checker {
     }
 
     /// Checks the resource's decision on an access (I7).
-    pub(crate) fn accessed(&mut self, now: TrueTime, access: &Accessed) {
+    pub(crate) fn check_access(&mut self, now: TrueTime, access: &Accessed) {
         let Accessed { client, resource, token, fence, accepted, is_write, lost_update } = *access;
         if !accepted {
             self.cover(Situation::OldFenceRejected);
@@ -230,7 +230,7 @@ impl Checker {
             self.cover(Situation::LostUpdate);
         }
 
-        let is_fenced = self.mode.fences(is_write);
+        let is_fenced = self.mode.checks_fence(is_write);
         if is_fenced && !token.is_shared() {
             self.check_accepted_fence(now, access);
         }

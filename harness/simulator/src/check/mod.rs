@@ -164,7 +164,7 @@ impl Checker {
             accepted: vec![None; resources],
             keeps_fences: plan.keeps_fences(),
             rollback: plan.first_unguarded_rollback_us().map(|us| us.saturating_mul(MICROSECOND)),
-            shares_fences: vec![plan.has_one_list() && !plan.forgets_fences(); resources],
+            shares_fences: vec![plan.has_one_node_list() && !plan.forgets_fences(); resources],
             latest_wall: 0,
             coverage: Coverage::default(),
             violation: None,

@@ -25,7 +25,7 @@ pub(crate) struct Answer {
     /// When the request was sent, on the client's clock.
     pub(crate) sent: u64,
     /// Whether the request was duplicated. The client may ignore the second answer.
-    pub(crate) is_twice: bool,
+    pub(crate) is_duplicated: bool,
     /// Whether the node denied access, and the client distinguishes that from other errors.
     pub(crate) is_denied: bool,
 }

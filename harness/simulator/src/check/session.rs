@@ -26,7 +26,7 @@ pub(super) struct SessionView {
 
 impl Checker {
     /// Sets the maximum number of commands that the client may send for one acquire.
-    pub(crate) fn limit_cost(&mut self, client: usize, max_commands: u32) {
+    pub(crate) fn set_max_commands(&mut self, client: usize, max_commands: u32) {
         self.clients[client].session.max_commands = Some(max_commands);
     }
 

@@ -354,7 +354,7 @@ impl fmt::Display for Shape {
 
 impl ResourceMode {
     /// Whether the resource checks the fence of a write (if `is_write`) or of a read.
-    pub(crate) const fn fences(self, is_write: bool) -> bool {
+    pub(crate) const fn checks_fence(self, is_write: bool) -> bool {
         match self {
             Self::Unfenced => false,
             Self::FencedWrites => is_write,

@@ -123,13 +123,13 @@ impl<S: System> World<'_, S> {
         };
         self.note(Process::Resource(resource as u8), what);
         let accessed = Accessed { client, resource, token, fence, accepted, is_write, lost_update };
-        self.checker.accessed(self.now(), &accessed);
+        self.checker.check_access(self.now(), &accessed);
 
         self.send_access(Access { is_answer: true, accepted, value, ..access });
     }
 
     fn apply_access(&mut self, resource: usize, access: &Access) -> AccessResult {
-        let checks_fence = self.settings.resource_mode.fences(access.is_write)
+        let checks_fence = self.settings.resource_mode.checks_fence(access.is_write)
             && self.settings.environment.rejects_old_fences;
         let fence = if checks_fence { Some(access.fence) } else { None };
         let register = &mut self.registers[resource];

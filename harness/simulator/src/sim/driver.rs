@@ -123,7 +123,7 @@ impl<S: System> World<'_, S> {
         if let Some(max_commands) = self.settings.max_commands(client)
             && lock.set_max_commands(max_commands)
         {
-            self.checker.limit_cost(client, max_commands);
+            self.checker.set_max_commands(client, max_commands);
         }
         lock
     }
@@ -240,7 +240,7 @@ impl<S: System> World<'_, S> {
         let wake_at = process.lock.wake_at().map(Instant::as_nanos);
         process.set_wake_at(wake_at);
         if process.lock.is_quiet() {
-            self.checker.check_rest(client, now, latest_reading);
+            self.checker.check_no_keys_left(client, now, latest_reading);
         }
         self.checker.observe_state(client, now, latest_reading, lease, wake_at);
 
@@ -312,15 +312,19 @@ impl<S: System> World<'_, S> {
         let clock = &self.clients[client].clock;
 
         let backing_ends = match self.checker.belief(client) {
-            None if is_granted => {
-                self.checker.believe(&self.cluster, client, now, lease, clock.when(valid_until))
-            }
+            None if is_granted => self.checker.observe_grant(
+                &self.cluster,
+                client,
+                now,
+                lease,
+                clock.when(valid_until),
+            ),
             Some(belief) if belief.valid_until != valid_until => {
                 let until = clock.when(valid_until);
                 let token = TokenName::of(&lease.token);
                 let process = Process::Client(client as u8);
                 self.history.note(now, process, What::Extended { token, until });
-                self.checker.move_belief(&self.cluster, client, now, valid_until, until)
+                self.checker.update_lease_end(&self.cluster, client, now, valid_until, until)
             }
             Some(_) | None => None,
         };

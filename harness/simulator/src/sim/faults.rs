@@ -241,7 +241,7 @@ impl<S: System> World<'_, S> {
             let after = &self.cluster.nodes[node].data.cells[resource];
 
             let owner = before.owner(wall);
-            let was_relied_on = owner.is_some_and(|token| self.checker.rests_on(&token, now));
+            let was_relied_on = owner.is_some_and(|token| self.checker.is_relied_on(&token, now));
             if was_relied_on && owner != after.owner(wall) {
                 self.checker.cover(Situation::NodeForgot);
             }
@@ -292,7 +292,7 @@ impl<S: System> World<'_, S> {
 
         if let Some(belief) = self.checker.belief(client) {
             let ends = clock.when(belief.valid_until);
-            self.checker.move_end(client, ends);
+            self.checker.update_true_lease_end(client, ends);
             self.recheck_lease(client);
         }
         self.set_timer(client);

@@ -425,7 +425,7 @@ impl<S: System> World<'_, S> {
             asked: kind,
             answered,
             sent: sent_at,
-            is_twice: message.is_duplicated,
+            is_duplicated: message.is_duplicated,
             is_denied,
         };
         self.drive(client, |lock, now, out| {

@@ -237,7 +237,7 @@ fn clocks_agree(plan: &Plan) -> bool {
 
 /// Whether two lists of nodes can have median clocks that drift apart beyond the lock's allowance.
 fn medians_diverge(plan: &Plan) -> bool {
-    !plan.has_one_list() && plan.shape.clocks.rate_ppm > plan.shape.drift_ppm
+    !plan.has_one_node_list() && plan.shape.clocks.rate_ppm > plan.shape.drift_ppm
 }
 
 /// Whether retry delays can differ by several round trips before the attempts run out. Their upper

@@ -346,7 +346,7 @@ impl<'a, S: System> World<'a, S> {
     /// Checks that enough nodes back a client's lease, and schedules another check for the time
     /// when that backing is expected to end.
     pub(super) fn recheck_lease(&mut self, client: usize) {
-        let backing_ends = self.checker.recheck(&self.cluster, client, self.now());
+        let backing_ends = self.checker.recheck_backing(&self.cluster, client, self.now());
         self.schedule_recheck(client, backing_ends);
     }
 

@@ -24,7 +24,7 @@ pub(super) fn failures(rehearsed: &Rehearsed) -> Vec<&'static str> {
     }
 
     // Some faults cause two holders with any lock. They count only if the lock's code is to blame.
-    if rehearsed.is_broken {
+    if rehearsed.is_lock_bug {
         failures.push(TWO_HOLDERS);
     }
     failures
@@ -53,7 +53,7 @@ pub(super) fn judge(plan: &Plan, rehearsed: &Rehearsed, exit: &str, replay: &str
     let fault_fired = rehearsed.rounds > 0;
     let only_node_failed = fault_fired && plan.shape.nodes == 1;
     let fault_missed = !fault_fired && !plan.faults.is_empty();
-    let fault_hit_wrong_key = rehearsed.is_misspent;
+    let fault_hit_wrong_key = rehearsed.has_missed_likeliest_locks;
     if took_no_lock && only_node_failed {
         unknown("took no lock. If the fault kept it from connecting, it has to try for longer")
     } else if took_no_lock {
@@ -83,7 +83,7 @@ pub(super) fn describe(
         sentences.extend(command::outage(plan).map(describe_outage_length));
     }
 
-    let first_affected_lock = rehearsed.met.clone();
+    let first_affected_lock = rehearsed.first_hit.clone();
     sentences.extend(first_affected_lock);
     sentences.extend(rehearsed.overlap.clone());
 

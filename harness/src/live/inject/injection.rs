@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::Field;
+use super::FaultContext;
 use crate::live::node::{Node, NodeError};
 use crate::live::plan::Fault;
 use crate::live::proxy::{LinkId, Then};
@@ -34,7 +34,7 @@ type Evidence = Vec<String>;
 
 /// A fault, and the nodes, clients and links that it targets.
 pub(super) struct Injection<'a> {
-    field: &'a Field,
+    context: &'a FaultContext,
     /// The index of the fault in its plan.
     index: u16,
     kind: FaultKind,
@@ -45,12 +45,12 @@ pub(super) struct Injection<'a> {
 }
 
 impl<'a> Injection<'a> {
-    pub(super) fn new(field: &'a Field, index: u16, fault: Fault) -> Self {
+    pub(super) fn new(context: &'a FaultContext, index: u16, fault: Fault) -> Self {
         let target = fault.target;
 
         let mut link_ids = Vec::new();
-        for client in 0..field.clients {
-            for node in 0..field.used {
+        for client in 0..context.clients {
+            for node in 0..context.nodes_in_use {
                 if target.is_link(client, node) {
                     link_ids.push(LinkId { client, node });
                 }
@@ -58,12 +58,12 @@ impl<'a> Injection<'a> {
         }
 
         Self {
-            field,
+            context,
             index,
             kind: fault.kind,
             duration: Duration::from_millis(fault.for_ms.into()),
-            nodes: (0..field.used).filter(|node| target.is_node(*node)).collect(),
-            clients: (0..field.clients).filter(|client| target.is_client(*client)).collect(),
+            nodes: (0..context.nodes_in_use).filter(|node| target.is_node(*node)).collect(),
+            clients: (0..context.clients).filter(|client| target.is_client(*client)).collect(),
             link_ids,
         }
     }
@@ -102,7 +102,7 @@ impl<'a> Injection<'a> {
 
     /// Notifies a caller that waits for the fault to take effect.
     pub(super) fn announce(&self) {
-        if let Some(in_effect) = &self.field.in_effect {
+        if let Some(in_effect) = &self.context.in_effect {
             // The receiver is dropped once the initial faults have been announced.
             let _ = in_effect.send(self.index);
         }
@@ -120,7 +120,7 @@ impl<'a> Injection<'a> {
         node: usize,
         operation: impl FnOnce(&(dyn Node + 'static)) -> Result<T, NodeError> + Send + 'static,
     ) -> Result<T, NodeError> {
-        let node = Arc::clone(&self.field.nodes[node]);
+        let node = Arc::clone(&self.context.nodes[node]);
         let name = node.name().to_owned();
         let joined = spawn_blocking(move || operation(&*node)).await;
         joined.unwrap_or_else(|error| Err(failed(&name, &error)))

@@ -7,7 +7,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Finding, PATIENCE, Problem, Scaled, ms};
+use super::{Finding, HANG_TOLERANCE, Problem, Scaled, ms};
 use crate::check::Invariant;
 use crate::live::adapter::FailureKind;
 use crate::live::record::{Acquire, End};
@@ -80,7 +80,7 @@ fn settled_at(record: &Scaled<'_>, outage: &Range<Duration>) -> Duration {
 
 /// Returns by when a client with timeouts has given up a call. A shorter outage proves nothing.
 fn timeout_deadline(record: &Scaled<'_>, outage: &Range<Duration>) -> Duration {
-    settled_at(record, outage) + record.scale.of(PATIENCE)
+    settled_at(record, outage) + record.scale.of(HANG_TOLERANCE)
 }
 
 /// Finds a call that lasted the whole outage, provided that no other call ended meanwhile.

@@ -13,7 +13,7 @@ use super::{Finding, Problem, SHORTEST, Scaled, ms};
 use crate::check::Invariant;
 use crate::history::{Event, Process, What};
 use crate::judge::{Access, Backing, Broken, Lease, Lock, Tolerance, judge_backers};
-use crate::live::record::{Acquire, Content, Hold, Kept, small};
+use crate::live::record::{Acquire, Content, Hold, Kept, history_index};
 
 /// The time within which the observer sees a new key. A key that appears later may be restored.
 const MAX_OBSERVER_DELAY: Duration = Duration::from_millis(50);
@@ -198,7 +198,7 @@ fn lock_history<'a>(
     }
 
     for event in &record.events {
-        if event.process == Process::Resource(small(resource)) {
+        if event.process == Process::Resource(history_index(resource)) {
             steps.push((Duration::from_nanos(event.time), Step::Accessed(event)));
         }
     }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use redis::{FromRedisValue, IntoConnectionInfo, Value};
 
 use super::{Ability, Node, NodeError, ask};
-use crate::live::{LOOK_EVERY, PATIENCE};
+use crate::live::{PATIENCE, POLL_INTERVAL};
 
 /// The timeout of [`Node::command`](trait.Node.html#method.command). It is half the general
 /// timeout, so that the error names the command and not the wait around it.
@@ -178,7 +178,7 @@ impl dyn Node + '_ {
                 let what = "begin an append-only file";
                 return Err(NodeError::failed(self.name(), what, "it takes too long"));
             }
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }

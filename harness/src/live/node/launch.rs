@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use super::{ask, clock};
 use crate::live::process::Process;
-use crate::live::{LOOK_EVERY, PATIENCE, workspace};
+use crate::live::{PATIENCE, POLL_INTERVAL, workspace};
 
 /// How many lines of a server's output an error quotes.
 const MAX_QUOTED: usize = 15;
@@ -70,7 +70,7 @@ pub(super) fn wait_for<T, E>(
     let deadline = Instant::now() + PATIENCE;
     loop {
         match probe() {
-            Err(_) if is_running() && Instant::now() < deadline => thread::sleep(LOOK_EVERY),
+            Err(_) if is_running() && Instant::now() < deadline => thread::sleep(POLL_INTERVAL),
             result => return result.map(drop),
         }
     }

@@ -308,7 +308,7 @@ fn affects_one_command(kind: FaultKind) -> bool {
 
 /// Whether clients must still get locks during the faults of `plan`, because a majority is healthy.
 fn requires_grants(plan: &Plan) -> bool {
-    RANDOM.under(plan).goes_on
+    RANDOM.adjusted_to(plan).goes_on
 }
 
 /// Whether `plan` has no fault on the same node or client yet. Two such faults would interfere: for

@@ -14,10 +14,10 @@ use proptest::test_runner::TestCaseError;
 
 use super::plans::{Plans, plans};
 use crate::live::adapter::{Ability, AdapterCommand};
-use crate::live::campaign::{Job, run_until_it_tells};
+use crate::live::campaign::{Job, run_until_conclusive};
 use crate::live::node::{self, Backend};
 use crate::live::plan::Plan;
-use crate::live::run::verdict::MISSED;
+use crate::live::run::verdict::FAULT_MISSED;
 use crate::live::run::{self, Run, RunError, Setup};
 use crate::live::scale::Scale;
 use crate::live::scenario::{SCENARIOS, Scenario, Sizes};
@@ -209,7 +209,7 @@ impl Subject {
 
         let mut tries = 0;
         loop {
-            let (scale, result) = on_own_thread(|| run_until_it_tells(&job, self.scale));
+            let (scale, result) = on_own_thread(|| run_until_conclusive(&job, self.scale));
             let run = result?;
             tries += 1;
 
@@ -257,7 +257,7 @@ impl Subject {
 
 /// Whether a run is unknown because its faults had no effect on the client.
 fn have_faults_missed(run: &Run) -> bool {
-    run.unknown.as_ref().is_some_and(|why| why.starts_with(MISSED))
+    run.unknown.as_ref().is_some_and(|why| why.starts_with(FAULT_MISSED))
 }
 
 /// Returns the runs if all have passed, or else one error that lists all the others.

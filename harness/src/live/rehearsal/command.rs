@@ -39,7 +39,7 @@ pub struct Task<'a> {
     pub timeout: Duration,
     /// Whether an outage begins with the first command of a lock. Otherwise it begins with the
     /// handshake, and may be over before the application asks for a lock.
-    pub aims_outage: bool,
+    pub outage_waits_for_lock: bool,
     /// Stops the program when it is set.
     pub is_cancelled: &'a AtomicBool,
 }
@@ -56,20 +56,20 @@ pub struct Rehearsed {
     /// A sentence about what the servers did while the program ran.
     pub servers: String,
     /// For how long the program ran after the faults had first begun.
-    pub exposed: Duration,
+    pub time_since_first_fault: Duration,
     /// The keys of the locks that the report's timeline shows.
     pub keys: Vec<String>,
     /// All keys that the harness classified as locks.
     pub locks: Vec<String>,
     /// Whether the faults were probably wasted: they hit only keys that behaved less like locks
     /// than other keys did.
-    pub is_misspent: bool,
+    pub has_missed_likeliest_locks: bool,
     /// A sentence about the first held lock that a fault hit.
-    pub met: Option<String>,
+    pub first_hit: Option<String>,
     /// A sentence about the first two workers that held a lock at once.
     pub overlap: Option<String>,
     /// Whether only the lock's own code can have caused the overlap.
-    pub is_broken: bool,
+    pub is_lock_bug: bool,
     /// The end of the program's output.
     pub output: String,
     /// The history of the run, from which the report is drawn.
@@ -98,7 +98,7 @@ pub fn rehearse(
     let recorder = Arc::new(Recorder::new(cluster.origin));
     let traffic = Traffic::tap(&cluster, task.locks);
 
-    let trigger = if task.aims_outage && outage(plan).is_some() {
+    let trigger = if task.outage_waits_for_lock && outage(plan).is_some() {
         Trigger::LockCommand
     } else {
         Trigger::AnyCommand
@@ -170,12 +170,13 @@ impl FinishedRun<'_> {
             has_used_nodes: self.traffic.has_any_command(),
             rounds: self.effective_rounds(),
             servers: self.rounds.describe(self.exit.at),
-            exposed: self.time_since_first_round(),
+            time_since_first_fault: self.time_since_first_round(),
             keys,
-            is_misspent: self.has_missed_likeliest_locks(&roles),
+            has_missed_likeliest_locks: self.has_missed_likeliest_locks(&roles),
             locks: roles.locks.into_iter().collect(),
-            met: first_hit.map(|key| format!("The fault first struck while {key:?} was held.")),
-            is_broken: overlap.as_ref().is_some_and(|overlap| overlap.is_lock_bug),
+            first_hit: first_hit
+                .map(|key| format!("The fault first struck while {key:?} was held.")),
+            is_lock_bug: overlap.as_ref().is_some_and(|overlap| overlap.is_lock_bug),
             overlap: overlap.map(|overlap| overlap.description),
             output: output.finish(),
             case,

@@ -18,7 +18,7 @@ use self::tokens::{Connection, Token};
 use crate::history::{Event, Process, TokenName, What};
 use crate::live::observe::{Seen, Sighting};
 use crate::live::proxy::LoggedCommand;
-use crate::live::record::{client_of, nanos, small};
+use crate::live::record::{client_of, history_index, nanos};
 
 /// With more workers than this, new ones take the names of those that hold no lock.
 const MAX_WORKERS: usize = 12;
@@ -127,7 +127,7 @@ impl<'a> Holders<'a> {
     ) {
         for sighting in sightings {
             let at = sighting.until;
-            let resource = small(sighting.key);
+            let resource = history_index(sighting.key);
             let what = match &sighting.seen {
                 Seen::Value { value, remaining } => What::Key {
                     resource,
@@ -137,7 +137,7 @@ impl<'a> Holders<'a> {
                 Seen::Nobody => What::Key { resource, owner: None, until: 0 },
                 Seen::Withheld | Seen::Unreachable => continue,
             };
-            self.add_event(at, Process::Node(small(sighting.node)), what);
+            self.add_event(at, Process::Node(history_index(sighting.node)), what);
         }
     }
 
@@ -153,13 +153,13 @@ impl<'a> Holders<'a> {
         let worker = self.idle_worker(token.connection(), requested_at);
         self.workers[worker].acquires += 1;
         let acquire = self.workers[worker].acquires;
-        let name = TokenName { client: small(worker), acquire, attempt: 1 };
+        let name = TokenName { client: history_index(worker), acquire, attempt: 1 };
 
         let expiry = token.majority_expiry(majority).unwrap_or(run_end);
         let Some(time) = token.hold_time(majority, expiry) else { return name };
 
         let client = client_of(worker);
-        let resource = small(token.resource);
+        let resource = history_index(token.resource);
         self.add_event(requested_at, client, What::Acquire { resource, acquire });
         let granted = What::Granted { token: name, fence: 0, until: nanos(expiry) };
         self.add_event(time.start, client, granted);
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     /// Judges commands that are 10 ms apart. The text after `>` is the key's new value.
-    fn is_broken(history: &str, harmed: Option<Duration>) -> Option<bool> {
+    fn is_lock_bug(history: &str, harmed: Option<Duration>) -> Option<bool> {
         let ms = Duration::from_millis;
         let keys = ["k".to_owned()];
         let mut log = Vec::new();
@@ -245,8 +245,8 @@ mod tests {
             ("EVAL read 1 k a > a 1; EVAL read 1 k b > b 1 a 1", None),
         ] {
             let history = format!("{history}; EVAL free 1 k a");
-            assert_eq!(is_broken(&history, None), expected, "{history}");
-            assert_eq!(is_broken(&history, Some(Duration::ZERO)), expected.and(Some(false)));
+            assert_eq!(is_lock_bug(&history, None), expected, "{history}");
+            assert_eq!(is_lock_bug(&history, Some(Duration::ZERO)), expected.and(Some(false)));
         }
     }
 }

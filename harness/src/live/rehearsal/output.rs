@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::live::LOOK_EVERY;
+use crate::live::POLL_INTERVAL;
 use crate::live::adapter::redact;
 
 const MAX_BYTES: usize = 16 << 10;
@@ -38,7 +38,7 @@ impl Output {
     pub(super) fn finish(self) -> String {
         let deadline = Instant::now() + MAX_DRAIN;
         while Arc::strong_count(&self.tail) > 1 && Instant::now() < deadline {
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
 
         let mut tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);

@@ -54,7 +54,7 @@ pub(in crate::live) enum Outcome {
     /// The holder misbehaved in another way.
     Violated(String),
     /// The adapter has answered `acquire_renewed` as an op that it does not know.
-    Unclaimed(String),
+    Unsupported(String),
     /// `acquire_renewed` gave no usable lock, for this reason.
     NotAcquired(String),
     /// The holder did not keep its lock until the fault.
@@ -124,12 +124,12 @@ impl TrialSeries<'_> {
     const RETRY_TTL_FACTOR: u32 = 2;
 
     async fn test_loss(&self, loss: Loss) -> Result<Outcome, RunError> {
-        let first = self.trial(1, self.ttl).play(loss).await;
-        if matches!(first, Ok(Outcome::Correct | Outcome::Unclaimed(_))) {
+        let first = self.trial(1, self.ttl).inject_loss(loss).await;
+        if matches!(first, Ok(Outcome::Correct | Outcome::Unsupported(_))) {
             return first;
         }
 
-        let second = self.trial(2, self.ttl * Self::RETRY_TTL_FACTOR).play(loss).await;
+        let second = self.trial(2, self.ttl * Self::RETRY_TTL_FACTOR).inject_loss(loss).await;
         let trials_disagree =
             matches!(first, Ok(Outcome::Missed(_))) && matches!(second, Ok(Outcome::Correct));
         if !trials_disagree {
@@ -137,13 +137,14 @@ impl TrialSeries<'_> {
         }
 
         // The longer ttl can hide a client that reports a loss only after a fixed timeout.
-        let third = self.trial(3, self.ttl).play(loss).await;
+        let third = self.trial(3, self.ttl).inject_loss(loss).await;
         if matches!(third, Ok(Outcome::Missed(_))) { third } else { second }
     }
 
     async fn test_failed_release(&self) -> Result<Outcome, RunError> {
         let first = self.trial(1, self.ttl).fail_release().await;
-        if matches!(first, Ok(Outcome::Correct | Outcome::Unclaimed(_) | Outcome::NotAcquired(_))) {
+        if matches!(first, Ok(Outcome::Correct | Outcome::Unsupported(_) | Outcome::NotAcquired(_)))
+        {
             return first;
         }
         self.trial(2, self.ttl * Self::RETRY_TTL_FACTOR).fail_release().await
@@ -165,7 +166,7 @@ fn judge_losses(outcomes: [(&str, Result<Outcome, RunError>); 2]) -> Bugs {
     for (name, outcome) in outcomes {
         let is_certain = can_report && matches!(outcome, Ok(Outcome::Missed(_)));
         let symptom = match outcome {
-            Ok(Outcome::Correct | Outcome::Unclaimed(_)) => continue,
+            Ok(Outcome::Correct | Outcome::Unsupported(_)) => continue,
             Ok(Outcome::NotAcquired(why)) => {
                 bugs.skipped.push(format!("`scripted {name}` was skipped: {why}."));
                 continue;
@@ -188,7 +189,7 @@ fn judge_losses(outcomes: [(&str, Result<Outcome, RunError>); 2]) -> Bugs {
 
 impl Trial<'_> {
     /// Takes the lock away from a holder, which then has to report the loss.
-    pub(in crate::live) async fn play(&self, loss: Loss) -> Result<Outcome, RunError> {
+    pub(in crate::live) async fn inject_loss(&self, loss: Loss) -> Result<Outcome, RunError> {
         let Self { nodes, ttl, .. } = *self;
         let limit = self.max_reaction_time();
         let Holder { adapter: mut holder, links, key, .. } = match self.start_holder().await? {
@@ -281,7 +282,7 @@ impl Trial<'_> {
         let handle = match answer.outcome {
             Ok(grant) => grant.handle,
             Err(failure) if failure.kind == FailureKind::Other => {
-                return Ok(Err(Outcome::Unclaimed(failure.to_string())));
+                return Ok(Err(Outcome::Unsupported(failure.to_string())));
             }
             Err(failure) => return Ok(Err(Outcome::NotAcquired(failure.to_string()))),
         };

@@ -27,7 +27,7 @@ use crate::history::{Process, What};
 use crate::live::adapter::check::{Bugs, find_bugs};
 use crate::live::adapter::{Ability, Adapter, Hello};
 use crate::live::cues::Cues;
-use crate::live::inject::{self, Field};
+use crate::live::inject::{self, FaultContext};
 use crate::live::judge;
 use crate::live::network::Network;
 use crate::live::node::Node;
@@ -183,10 +183,10 @@ impl<'a> Stage<'a> {
         let warm_up_error = self.warm_up(&cues, &tasks).await.err();
         let is_warmed_up = warm_up_error.is_none();
 
-        let field = Arc::new(Field {
+        let context = Arc::new(FaultContext {
             faults: self.plan.faults.clone(),
             nodes: self.nodes.clone(),
-            used: self.plan.shape.nodes.into(),
+            nodes_in_use: self.plan.shape.nodes.into(),
             network: Arc::clone(&self.network),
             keys: keys.to_vec(),
             database: 0,
@@ -197,7 +197,7 @@ impl<'a> Stage<'a> {
             recorder: Arc::clone(&self.recorder),
             in_effect: None,
         });
-        let fault_phase = self.run_fault_phase(&field, is_warmed_up, can_extend).await?;
+        let fault_phase = self.run_fault_phase(&context, is_warmed_up, can_extend).await?;
 
         cues.stop();
         let mut workers = Vec::new();
@@ -266,7 +266,7 @@ impl<'a> Stage<'a> {
     /// Injects and heals the faults. The workload runs undisturbed for a while before and after.
     async fn run_fault_phase(
         &self,
-        field: &Arc<Field>,
+        context: &Arc<FaultContext>,
         is_warmed_up: bool,
         can_extend: bool,
     ) -> Result<FaultPhase, RunError> {
@@ -276,22 +276,22 @@ impl<'a> Stage<'a> {
         sleep(millis(work.before_ms)).await;
         // Begin an outage while a lock is held, so that it tests an extension too.
         if self.scenario.is_outage && is_warmed_up && can_extend {
-            field.cues.wait_for_holder().await;
+            context.cues.wait_for_holder().await;
         }
 
         let began = recorder.now();
-        field.cues.begin_fault_phase();
+        context.cues.begin_fault_phase();
 
         // An overstated validity shows only in a lock that is held until it expires.
         if self.scenario.focus == Focus::Validity {
             let span = grants_under_faults(&self.plan);
-            field.cues.set_long_hold_window(began + span.start..began + span.end);
+            context.cues.set_long_hold_window(began + span.start..began + span.end);
         }
 
         let mut faults = Vec::new();
         if is_warmed_up {
             let min_duration = sleep(millis(work.during_ms));
-            (faults, ()) = tokio::join!(inject::inject_all(field), min_duration);
+            (faults, ()) = tokio::join!(inject::inject_all(context), min_duration);
         }
 
         let network = Arc::clone(&self.network);

@@ -33,7 +33,7 @@ pub(in crate::live) const TOO_BUSY: &str = "the machine was too busy";
 /// A fault waited in vain for client 0 to get a lock.
 pub(in crate::live) const NO_LOCK: &str = "c0 got no lock during the fault";
 /// A fault affected no client.
-pub(in crate::live) const MISSED: &str = "the fault did not happen in time";
+pub(in crate::live) const FAULT_MISSED: &str = "the fault did not happen in time";
 /// A fault targets the lock's key, but the harness found no such key on the nodes.
 pub(in crate::live) const NO_KEY: &str = "this fault needs the lock's key";
 

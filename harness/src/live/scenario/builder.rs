@@ -7,14 +7,14 @@ use std::ops::RangeInclusive;
 
 use fastrand::Rng;
 
-use crate::live::judge::PATIENCE;
+use crate::live::judge::HANG_TOLERANCE;
 use crate::live::plan::{Cue, Fault, Shape};
 use crate::plan::{FaultKind, Target};
 
 /// The time from a grant to a fault that has to hit its holder.
 pub(super) const SOON_AFTER_GRANT_MS: RangeInclusive<u32> = 1..=10;
 /// A call counts as hung if it takes this much longer than a ttl and its wait.
-pub(super) const HANG_TOLERANCE_MS: u32 = PATIENCE.as_millis() as u32;
+pub(super) const HANG_TOLERANCE_MS: u32 = HANG_TOLERANCE.as_millis() as u32;
 
 /// Creates faults that suit the sizes and timeouts of a plan.
 #[derive(Clone, Copy, Debug)]

@@ -13,7 +13,7 @@ const MAX_DRIFT_PPM: i32 = 5_000;
 
 impl Scenario {
     /// This scenario, without the demands that the faults of `plan` make impossible.
-    pub(in crate::live) fn under(&self, plan: &Plan) -> Self {
+    pub(in crate::live) fn adjusted_to(&self, plan: &Plan) -> Self {
         let clients = usize::from(plan.shape.clients);
         let is_reachable = (0..clients).any(|client| reaches_majority(client, plan));
         let must_grant_locks = self.goes_on && is_reachable && !may_block_progress(plan);
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
     use crate::check::{Invariant, Invariants};
     use crate::live::adapter::Ability;
-    use crate::live::judge::PATIENCE;
+    use crate::live::judge::HANG_TOLERANCE;
     use crate::live::plan::{Cue, First};
     use crate::live::record::{FaultRecord, Record};
 
@@ -136,7 +136,7 @@ mod tests {
         let during = ms(0)..ms(plan.work.during_ms);
         let record = Record::read(scenario, &plan, &[], Vec::new(), faults, during);
 
-        let min_judged_outage = PATIENCE + plan.ttl() / 4;
+        let min_judged_outage = HANG_TOLERANCE + plan.ttl() / 4;
         let promises = |invariant| scenario.promised(&[]).contains(invariant);
         // The lock of client 0 is at stake, and the fault waits for it.
         let hits_client_at = |cue| {

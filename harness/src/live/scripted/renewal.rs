@@ -36,11 +36,11 @@ pub async fn renewal_gone(adapter: &AdapterCommand) -> Result<Option<String>, Ru
 async fn play(adapter: &AdapterCommand, loss: Loss) -> Result<Option<String>, RunError> {
     let nodes = Processes::new().without_clocks().start(NODES)?;
     let trial = Trial { adapter, nodes: &nodes, resource: "report".to_owned(), ttl: TTL };
-    match trial.play(loss).await? {
+    match trial.inject_loss(loss).await? {
         Outcome::Correct => Ok(None),
         Outcome::Missed(story) | Outcome::Violated(story) => Ok(Some(story)),
         Outcome::LostEarly => Err(RunError::Plan(LOST_EARLY.to_owned())),
-        Outcome::Unclaimed(why) | Outcome::NotAcquired(why) => Err(RunError::Plan(format!(
+        Outcome::Unsupported(why) | Outcome::NotAcquired(why) => Err(RunError::Plan(format!(
             "c0 got no lock by the op `acquire_renewed`, on healthy nodes: {why}"
         ))),
     }

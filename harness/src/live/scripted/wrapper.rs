@@ -14,7 +14,7 @@ use super::NODES;
 use crate::live::node::{Backend, Node, Processes};
 use crate::live::process::Process;
 use crate::live::run::RunError;
-use crate::live::{LOOK_EVERY, PATIENCE};
+use crate::live::{PATIENCE, POLL_INTERVAL};
 
 /// The servers and the folder that the scripts of one scenario share.
 pub(super) struct Scripts {
@@ -50,7 +50,7 @@ impl Scripts {
         let file = self.folder.path().join(file);
         let deadline = Instant::now() + within;
         while !file.exists() && Instant::now() < deadline {
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         file.exists()
     }

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::{LINKS_PER_NODE, TTL};
-use crate::live::inject::{self, Field};
+use crate::live::inject::{self, FaultContext};
 use crate::live::network::Network;
 use crate::live::node::Node;
 use crate::live::plan::{Cue, Fault};
@@ -83,7 +83,7 @@ impl<'a> Faults<'a> {
 
     /// Injects these faults together, and waits until all have ended.
     async fn inject_set(&self, faults: &[Fault]) -> Result<(), RunError> {
-        let targets = Field::without_clients(
+        let targets = FaultContext::without_clients(
             faults.to_vec(),
             self.nodes,
             &self.network,

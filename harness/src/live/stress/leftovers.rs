@@ -12,7 +12,7 @@ use super::Finding;
 use super::process::Clients;
 use crate::live::node::Node;
 use crate::live::run::RunError;
-use crate::live::{LOOK_EVERY, count};
+use crate::live::{POLL_INTERVAL, count};
 
 /// How long threads, files and connections may outlive the clients before they count as leaked.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -112,7 +112,7 @@ fn wait_for_decline(
         if now <= target || Instant::now() > deadline {
             return Ok(now);
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 

@@ -34,9 +34,9 @@ struct Attempt<'a> {
 impl<'a> Traffic<'a> {
     /// Records in the fields `knew` when a majority had answered the grant and each extension. That
     /// is the earliest time at which the client can have made its claim.
-    pub(in crate::live) fn note_knowledge(&self, acquire: &mut Acquire) {
+    pub(in crate::live) fn record_majority_times(&self, acquire: &mut Acquire) {
         let End::Granted(hold) = &mut acquire.end else { return };
-        let majority = self.nodes() / 2 + 1;
+        let majority = self.used_nodes() / 2 + 1;
 
         let grant = Call {
             client: acquire.client,
@@ -107,7 +107,7 @@ impl<'a> Traffic<'a> {
     /// The harness cannot slow the clock of most clients. To imitate a slow clock, it *stretches*
     /// the validity that they claim. But their timers still run at normal speed, so a client may
     /// rightly give up its lock before the stretched end.
-    pub(in crate::live) fn note_timer(&self, acquire: &mut Acquire) {
+    pub(in crate::live) fn unstretch_if_ended_by_timer(&self, acquire: &mut Acquire) {
         let Acquire { client, resource, .. } = *acquire;
         let End::Granted(hold) = &mut acquire.end else { return };
         let drift_ppm = self.plan.client_rate(client);

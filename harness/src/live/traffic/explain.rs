@@ -14,7 +14,7 @@ use super::tokens::TokenUse;
 use crate::history::{Answered, Asked, Event, Process, TokenName, What};
 use crate::live::observe::{Seen, Sighting};
 use crate::live::proxy::{Answer, Command, Fate, LoggedCommand};
-use crate::live::record::{Acquire, Content, End, client_of, nanos, small};
+use crate::live::record::{Acquire, Content, End, client_of, history_index, nanos};
 
 /// The meaning of a command.
 #[derive(Clone, Copy)]
@@ -41,7 +41,7 @@ impl<'a> Traffic<'a> {
     }
 
     fn key_events(&self, run_end: Duration) -> Vec<Event> {
-        let used_nodes = self.nodes();
+        let used_nodes = self.used_nodes();
         let mut events = Vec::new();
         // The keys that have an owner, as node and resource.
         let mut owned_keys = HashSet::new();
@@ -51,7 +51,7 @@ impl<'a> Traffic<'a> {
                 continue;
             }
             let Some(content) = self.content(sighting) else { continue };
-            let process = Process::Node(small(node));
+            let process = Process::Node(history_index(node));
 
             // The restart guard keeps the node from voting.
             if content == Content::Withheld {
@@ -67,7 +67,7 @@ impl<'a> Traffic<'a> {
 
             // A key that stays free needs no event.
             if owner.is_some() || had_owner {
-                let resource = small(sighting.key);
+                let resource = history_index(sighting.key);
                 let until = expiry_of(sighting).map_or(0, nanos);
                 events.push(event(during.start, process, What::Key { resource, owner, until }));
             }
@@ -88,7 +88,7 @@ impl<'a> Traffic<'a> {
     }
 
     fn command_events(&self, acquires: &[Acquire]) -> Vec<Event> {
-        let used_nodes = self.nodes();
+        let used_nodes = self.used_nodes();
         let mut events = Vec::new();
         let mut last_operations = HashMap::new();
 
@@ -144,10 +144,16 @@ fn push_round_trip(
 ) {
     let Request { operation: asked, token } = request;
     let client = client_of(logged.client);
-    let node = Process::Node(small(logged.node));
+    let node = Process::Node(history_index(logged.node));
     let is_copy = logged.fate == Fate::Copied;
 
-    let sent = What::Sent { message, node: small(logged.node), asked, token, copy: is_copy.into() };
+    let sent = What::Sent {
+        message,
+        node: history_index(logged.node),
+        asked,
+        token,
+        copy: is_copy.into(),
+    };
     events.push(event(logged.seen, client, sent));
 
     let Some(answered_at) = logged.answered else {

@@ -22,13 +22,13 @@ pub(super) struct KeyInterval<'a> {
 
 impl<'a> Traffic<'a> {
     /// Returns the intervals in which the content of each key is certain.
-    pub(in crate::live) fn kept(&self) -> Vec<Kept> {
-        if self.shown == Keys::Absent {
+    pub(in crate::live) fn certain_intervals(&self) -> Vec<Kept> {
+        if self.key_kind == Keys::Absent {
             return Vec::new();
         }
 
         let all_gaps = self.gaps();
-        let used_nodes = self.nodes();
+        let used_nodes = self.used_nodes();
 
         let mut certain = Vec::new();
         for KeyInterval { node, during, sighting } in self.key_intervals() {

@@ -6,7 +6,7 @@
 
 use super::Traffic;
 use super::tokens::{MIN_TOKEN_BYTES, TokenUse};
-use crate::live::inject::FOREIGN;
+use crate::live::inject::FOREIGN_VALUE;
 use crate::live::observe::{Seen, Sighting};
 use crate::live::record::Content;
 
@@ -85,7 +85,7 @@ impl Traffic<'_> {
         if let Some(waiter) = self.waiter_of(value) {
             return Some(Content::Reserved { client: waiter.client });
         }
-        if self.shown == Keys::Owned
+        if self.key_kind == Keys::Owned
             && let Some(TokenUse { client, acquire, last_run, .. }) = self.owner_of(sighting)
         {
             return Some(Content::Key { client, acquire, last: last_run });
@@ -140,7 +140,7 @@ impl Traffic<'_> {
 
 /// Whether this is the value with which a fault occupies a key, to imitate another application.
 fn is_set_by_harness(value: &[u8]) -> bool {
-    value == FOREIGN.as_bytes()
+    value == FOREIGN_VALUE.as_bytes()
 }
 
 #[cfg(test)]
@@ -169,7 +169,7 @@ mod tests {
             ("FCALL take 1 k 500", &["1", "1"], Keys::Anonymous, 0),
             ("SET k $", &["1", "1"], Keys::Anonymous, 1),
             ("SET k $", &["constant", "constant"], Keys::Anonymous, 1),
-            ("PING", &[FOREIGN], Keys::Absent, 0),
+            ("PING", &[FOREIGN_VALUE], Keys::Absent, 0),
         ] {
             let mut acquires = Vec::new();
             let mut log = Vec::new();

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use super::{FailedCall, Lease, Operation, Stopped, Worker};
 use crate::history::{TokenName, What};
 use crate::live::adapter::{AdapterError, Answer, Grant};
-use crate::live::judge::PATIENCE;
+use crate::live::judge::HANG_TOLERANCE;
 use crate::live::plan::{MIN_RATE_PPM, TRUE_SPEED_PPM};
-use crate::live::record::{nanos, small};
+use crate::live::record::{history_index, nanos};
 
-/// The factor on `PATIENCE` for the first acquire, during which a library may have to connect.
+/// The factor on `HANG_TOLERANCE` for the first acquire, during which a library may have to connect.
 const FIRST_CALL_FACTOR: u32 = 4;
 
 impl Worker {
@@ -26,7 +26,7 @@ impl Worker {
         self.acquire_count += 1;
         self.note(
             self.now(),
-            What::Acquire { resource: small(resource), acquire: self.acquire_count },
+            What::Acquire { resource: history_index(resource), acquire: self.acquire_count },
         );
 
         let name = &self.shared.resources[resource].name;
@@ -129,7 +129,7 @@ impl Worker {
 
     /// Returns the extra time that a call gets before it counts as hung.
     fn patience(&self) -> Duration {
-        self.shared.scale.of(PATIENCE)
+        self.shared.scale.of(HANG_TOLERANCE)
     }
 
     /// Converts a duration on the client's drifting clock to real time.
@@ -145,6 +145,6 @@ impl Worker {
 
     /// The token of the last acquire, as histories name it.
     fn token(&self) -> TokenName {
-        TokenName { client: small(self.client), acquire: self.acquire_count, attempt: 1 }
+        TokenName { client: history_index(self.client), acquire: self.acquire_count, attempt: 1 }
     }
 }

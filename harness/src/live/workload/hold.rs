@@ -13,7 +13,7 @@ use crate::history::{Process, What};
 use crate::judge::Access;
 use crate::live::judge::LOSS_LATE;
 use crate::live::plan::First;
-use crate::live::record::small;
+use crate::live::record::history_index;
 
 /// How long a client keeps an expired lock after the deadline for reporting its loss.
 const LOSS_REPORT_MARGIN: Duration = Duration::from_millis(60);
@@ -164,12 +164,12 @@ impl Worker {
         let read = cell.lock().unwrap_or_else(PoisonError::into_inner).read(fence);
 
         let what = What::Read {
-            client: small(self.client),
+            client: history_index(self.client),
             fence: fence.unwrap_or(0),
             accepted: read.is_some(),
             value: read.unwrap_or(0),
         };
-        self.shared.recorder.note(self.now(), Process::Resource(small(resource)), what);
+        self.shared.recorder.note(self.now(), Process::Resource(history_index(resource)), what);
         read
     }
 
@@ -180,12 +180,12 @@ impl Worker {
         let access = cell.write(fence, read);
 
         let what = What::Written {
-            client: small(self.client),
+            client: history_index(self.client),
             fence: fence.unwrap_or(0),
             accepted: access != Access::Rejected,
             value: cell.value(),
             lost_update: access == Access::LostUpdate,
         };
-        self.shared.recorder.note(self.now(), Process::Resource(small(resource)), what);
+        self.shared.recorder.note(self.now(), Process::Resource(history_index(resource)), what);
     }
 }

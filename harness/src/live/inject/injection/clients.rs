@@ -43,7 +43,7 @@ impl Injection<'_> {
         client: usize,
         make_order: fn(oneshot::Sender<T>) -> Order,
     ) -> T {
-        let Some(worker) = self.field.orders.get(client) else { return T::default() };
+        let Some(worker) = self.context.orders.get(client) else { return T::default() };
 
         let (reply_sender, reply) = oneshot::channel();
         if worker.send(make_order(reply_sender)).await.is_err() {

@@ -30,7 +30,7 @@ impl Injection<'_> {
         }
 
         // A client's clock has run at this rate since the harness started its process.
-        if self.field.controls_clients() {
+        if self.context.controls_clients() {
             let percent = f64::from(ppm) / PPM_PER_PERCENT;
             for client in &self.clients {
                 evidence.push(format!("c{client}'s clock ran at {percent:+} %"));

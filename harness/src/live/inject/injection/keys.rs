@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{Evidence, Injection, RETRY_PAUSE, TARGET_TIMEOUT};
-use crate::live::inject::FOREIGN;
+use crate::live::inject::FOREIGN_VALUE;
 use crate::live::node::{Node, NodeError};
 
 /// The ttl of the key that `OccupyKey` sets.
@@ -21,7 +21,7 @@ const NO_EXPIRY: i64 = -1;
 impl Injection<'_> {
     /// Shifts the expiry of all keys, as a jump of the wall clock does.
     pub(super) async fn jump_clocks(&self, by_us: i64) -> Result<Evidence, NodeError> {
-        let database = self.field.database;
+        let database = self.context.database;
         let by_ms = by_us / 1_000;
 
         self.remove_keys("dropped a key", move |node, key| {
@@ -33,7 +33,7 @@ impl Injection<'_> {
     }
 
     pub(super) async fn flush(&self) -> Result<Evidence, NodeError> {
-        let database = self.field.database;
+        let database = self.context.database;
 
         self.remove_keys("lost its keys", move |node, _key| {
             let keys_before = node.query_in(database, &["DBSIZE"])?;
@@ -45,10 +45,10 @@ impl Injection<'_> {
 
     /// Lowers the nodes' memory limits until they evict the first key.
     pub(super) async fn evict(&self) -> Result<Evidence, NodeError> {
-        let database = self.field.database;
+        let database = self.context.database;
         // A single server is often a cache too, which evicts any key. But if the client is a user's
         // application, spare its other keys.
-        let is_cache = self.field.used == 1 && self.field.controls_clients();
+        let is_cache = self.context.nodes_in_use == 1 && self.context.controls_clients();
 
         self.remove_keys("evicted keys", move |node, key| {
             let expires = node.query_in::<i64>(database, &["PTTL", key])? != NO_EXPIRY;
@@ -66,7 +66,7 @@ impl Injection<'_> {
     {
         let mut evidence = Evidence::new();
         for &node in &self.nodes {
-            let key = self.field.first_key();
+            let key = self.context.first_key();
             let affected_keys = self.on_node(node, move |node| remove(node, &key)).await?;
             if affected_keys > 0 {
                 evidence.push(format!("n{node} {effect}"));
@@ -77,24 +77,24 @@ impl Injection<'_> {
 
     /// Sets the lock's key as another program would, and deletes it once client 0 has the lock.
     pub(super) async fn occupy_key(&self) -> Result<Evidence, NodeError> {
-        let cues = &self.field.cues;
+        let cues = &self.context.cues;
         let ttl = cues.scale.of(FOREIGN_KEY_TTL);
         let deadline = Instant::now() + cues.scale.of(TARGET_TIMEOUT);
 
         let mut occupied_nodes = Vec::new();
         for &node in &self.nodes {
-            let key = self.field.first_key();
+            let key = self.context.first_key();
             if self.on_node(node, move |node| set_foreign_key(node, &key, ttl, deadline)).await? {
                 occupied_nodes.push(node);
             }
         }
 
         // Client 0 has put off its acquire until this signal.
-        cues.begin();
-        let is_granted = cues.granted().await;
+        cues.announce_fault_begun();
+        let is_granted = cues.wait_for_grant().await;
 
         for &node in &occupied_nodes {
-            let key = self.field.first_key();
+            let key = self.context.first_key();
             self.on_node(node, move |node| delete_foreign_key(node, &key)).await?;
         }
 
@@ -114,7 +114,7 @@ fn set_foreign_key(
 ) -> Result<bool, NodeError> {
     let ttl_ms = ttl.as_millis().to_string();
     while Instant::now() < deadline {
-        let reply = node.command(&["SET", key, FOREIGN, "NX", "PX", &ttl_ms])?;
+        let reply = node.command(&["SET", key, FOREIGN_VALUE, "NX", "PX", &ttl_ms])?;
         if matches!(reply, redis::Value::Okay) {
             return Ok(true);
         }
@@ -124,6 +124,6 @@ fn set_foreign_key(
 }
 
 fn delete_foreign_key(node: &dyn Node, key: &str) -> Result<(), NodeError> {
-    node.command(&["EVAL", DELETE_IF_SAME, "1", key, FOREIGN])?;
+    node.command(&["EVAL", DELETE_IF_SAME, "1", key, FOREIGN_VALUE])?;
     Ok(())
 }

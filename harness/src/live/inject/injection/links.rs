@@ -58,7 +58,7 @@ impl Injection<'_> {
     pub(super) async fn duplicate_commands(&self, permille: u16) -> Evidence {
         let mut rules = Vec::new();
         for link in self.links() {
-            let is_lock_command = self.field.lock_command_predicate();
+            let is_lock_command = self.context.lock_command_predicate();
             let chosen = Match::any()
                 .when(move |command| is_lock_command(command) && fastrand::u16(..1_000) < permille);
             rules.push(link.inject(chosen, Fault::Duplicate));
@@ -108,20 +108,20 @@ impl Injection<'_> {
     fn inject_into_next_command(&self, fault: Fault) -> Vec<Rule> {
         let mut rules = Vec::new();
         for link in self.links() {
-            let next_lock_command = Match::any().when(self.field.lock_command_predicate()).nth(1);
+            let next_lock_command = Match::any().when(self.context.lock_command_predicate()).nth(1);
             rules.push(link.inject(next_lock_command, fault));
         }
 
         self.announce();
         // Client 0 may have put off its acquire until the rules are in place.
-        self.field.cues.begin();
+        self.context.cues.announce_fault_begun();
         rules
     }
 
     /// Waits until the rule fires. Returns whether it did in time.
     async fn wait_until_fired(&self, rule: &Rule) -> bool {
         let has_fired = || rule.struck() > 0;
-        let deadline = Instant::now() + self.field.cues.scale.of(TARGET_TIMEOUT);
+        let deadline = Instant::now() + self.context.cues.scale.of(TARGET_TIMEOUT);
         while !has_fired() && Instant::now() < deadline {
             sleep(RETRY_PAUSE).await;
         }
@@ -129,7 +129,7 @@ impl Injection<'_> {
     }
 
     fn links(&self) -> impl Iterator<Item = &Link> {
-        self.link_ids.iter().map(|id| self.field.network.link(id.client, id.node))
+        self.link_ids.iter().map(|id| self.context.network.link(id.client, id.node))
     }
 
     /// Runs a blocking operation on a link, on another thread.
@@ -138,8 +138,8 @@ impl Injection<'_> {
         id: LinkId,
         operation: impl FnOnce(&Link) -> io::Result<()> + Send + 'static,
     ) -> Result<(), NodeError> {
-        let network = Arc::clone(&self.field.network);
-        let name = self.field.nodes[id.node].name();
+        let network = Arc::clone(&self.context.network);
+        let name = self.context.nodes[id.node].name();
 
         let joined = spawn_blocking(move || operation(network.link(id.client, id.node))).await;
         let result = joined.map_err(|error| failed(name, &error))?;

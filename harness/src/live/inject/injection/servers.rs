@@ -64,17 +64,17 @@ impl Injection<'_> {
     /// Fails over to the last node, which replicates the first from the start. Replication stops
     /// when client 0 is about to acquire, and the replica takes over the address after the grant.
     pub(super) async fn fail_over(&self) -> Result<Evidence, NodeError> {
-        let replica = self.field.nodes.len() - 1;
+        let replica = self.context.nodes.len() - 1;
         self.stop_replication(replica).await?;
-        if self.field.controls_clients() {
+        if self.context.controls_clients() {
             // A replica that has missed the last release, too, would keep other clients out.
-            let key = self.field.first_key();
+            let key = self.context.first_key();
             self.on_node(replica, move |replica| replica.command(&["DEL", &key])).await?;
         }
 
         // Client 0 has put off its acquire until this signal.
-        self.field.cues.begin();
-        let is_granted = self.field.cues.granted().await;
+        self.context.cues.announce_fault_begun();
+        let is_granted = self.context.cues.wait_for_grant().await;
         if !is_granted {
             return Ok(Evidence::new());
         }
@@ -140,16 +140,16 @@ impl Injection<'_> {
 
     /// Routes all new connections for `primary` to `replica`.
     fn redirect_clients(&self, primary: usize, replica: usize) {
-        let address = self.field.nodes[replica].addr();
-        for client in 0..self.field.clients {
-            self.field.network.link(client, primary).lead_to(address);
+        let address = self.context.nodes[replica].addr();
+        for client in 0..self.context.clients {
+            self.context.network.link(client, primary).lead_to(address);
         }
     }
 
     /// Returns the value of the first key, which need not be a string.
     async fn dump_first_key(&self, node: usize) -> Result<Option<Vec<u8>>, NodeError> {
-        let database = self.field.database;
-        let key = self.field.first_key();
+        let database = self.context.database;
+        let key = self.context.first_key();
         self.on_node(node, move |node| node.query_in(database, &["DUMP", &key])).await
     }
 }

@@ -25,7 +25,7 @@ pub fn plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Pla
 /// Whether every correct application keeps getting its locks under this plan.
 #[must_use]
 pub fn is_harmless(scenario: &Scenario, plan: &Plan) -> bool {
-    let expected = scenario.under(plan);
+    let expected = scenario.adjusted_to(plan);
     let keeps_granting_locks = expected.goes_on;
     keeps_granting_locks && expected.breaks == Breaks::Nothing
 }
@@ -33,7 +33,7 @@ pub fn is_harmless(scenario: &Scenario, plan: &Plan) -> bool {
 /// Whether this plan destroys locks, so that a second worker can get one.
 #[must_use]
 pub fn destroys_locks(scenario: &Scenario, plan: &Plan) -> bool {
-    scenario.under(plan).breaks != Breaks::Nothing
+    scenario.adjusted_to(plan).breaks != Breaks::Nothing
 }
 
 /// Returns the length of the outage that this plan causes, if it causes one.

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use super::{is_harmless, program};
 use crate::live::count;
-use crate::live::inject::{self, Field};
+use crate::live::inject::{self, FaultContext};
 use crate::live::node::Node;
 use crate::live::observe::Sighting;
 use crate::live::plan::{Cue, Fault, Plan};
@@ -316,16 +316,16 @@ impl<'a> Rounds<'a> {
     }
 
     /// Aims the faults at the commands of locks, and at `key` if there is one.
-    fn prepare_injection(&self, key: Option<&Key>) -> Field {
+    fn prepare_injection(&self, key: Option<&Key>) -> FaultContext {
         let Rehearsal { nodes, network, .. } = self.cluster;
         let keys: Vec<_> = key.iter().map(|key| key.name.clone()).collect();
         let traffic = self.traffic.borrow().clone();
-        Field {
+        FaultContext {
             filter: Some(Arc::new(move |command| traffic.roles().is_lock_command(command))),
             nodes: self.servers.to_vec(),
             database: key.map_or(0, |key| key.database),
             recorder: Arc::clone(self.recorder),
-            ..Field::without_clients(self.faults.clone(), nodes, network, &keys, CLIENTS)
+            ..FaultContext::without_clients(self.faults.clone(), nodes, network, &keys, CLIENTS)
         }
     }
 }

@@ -89,7 +89,7 @@ impl Stage<'_> {
             foreign_writes: traffic.foreign_writes(&record),
             outputs: workers.into_iter().map(Worker::into_output).collect(),
             unsafe_commands: if judges_commands { traffic.mistakes() } else { Vec::new() },
-            keys: traffic.shown,
+            keys: traffic.key_kind,
             is_log_truncated: log.missed > 0,
             adapter_bugs: Bugs::default(),
             warm_up_error,
@@ -108,12 +108,12 @@ impl Stage<'_> {
 
     /// Adds what was seen on the nodes and in the proxies.
     fn add_evidence(&self, record: &mut Record, traffic: &Traffic<'_>) {
-        record.nodes = traffic.nodes();
-        record.kept = traffic.kept();
+        record.nodes = traffic.used_nodes();
+        record.kept = traffic.certain_intervals();
 
         for acquire in &mut record.acquires {
-            traffic.note_knowledge(acquire);
-            traffic.note_timer(acquire);
+            traffic.record_majority_times(acquire);
+            traffic.unstretch_if_ended_by_timer(acquire);
         }
 
         for (fault, injected) in self.plan.faults.iter().zip(&mut record.faults) {

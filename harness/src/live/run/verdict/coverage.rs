@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::{FinishedRun, MISSED, NO_KEY, NO_LOCK, blind_spots};
+use super::{FAULT_MISSED, FinishedRun, NO_KEY, NO_LOCK, blind_spots};
 use crate::live::judge::{Judgement, PIPE as REPORT_DELAY, Problem};
 use crate::live::plan::{Cue, Fault};
 use crate::live::record::{Content, FaultRecord, Record};
@@ -101,7 +101,7 @@ fn explain_missed_fault(run: &FinishedRun<'_>, fault: &Fault, injected: &FaultRe
     } else if run.context.keys == Keys::Absent {
         NO_KEY.to_owned()
     } else {
-        format!("{MISSED} ({fault})")
+        format!("{FAULT_MISSED} ({fault})")
     }
 }
 
