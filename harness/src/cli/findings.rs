@@ -238,8 +238,7 @@ mod tests {
             ("calm", Failure, Violated, Mutex, "both"),
         ] {
             let story = story.to_owned();
-            let finding =
-                Finding { invariant, problem, adapter_folder: Duration::ZERO, client: None, story };
+            let finding = Finding { invariant, problem, at: Duration::ZERO, client: None, story };
             findings.add(scenario, Entry::from_finding(severity, &finding));
         }
 

@@ -258,7 +258,7 @@ pub(crate) fn heading(what: &str) -> String {
 pub(crate) fn progress(length: u64, unit: &str) -> Result<ProgressBar, Error> {
     let bar =
         if io::stdout().is_terminal() { ProgressBar::new(length) } else { ProgressBar::hidden() };
-    let template = format!("{{bar:30}} {{pos}}/{{len}} {unit}  {{eta}} left");
+    let template = format!("{{bar:30}} {{pos}}/{{len}} {unit}  {{eta}} left  {{msg}}");
     bar.set_style(ProgressStyle::with_template(&template)?);
     Ok(bar)
 }

@@ -119,7 +119,7 @@ fn reproduce(
     Ok(reproduced)
 }
 
-/// Runs the plans, and returns the first run to shrink. Reports those that need no shrinking.
+/// Runs the plans, and returns the first run to shrink. Reports all other runs.
 fn first_failure(
     runner: &dyn Runner,
     reporter: &mut Reporter<'_>,
@@ -127,10 +127,11 @@ fn first_failure(
 ) -> Result<Option<FinishedRun>, Error> {
     let mut failed = None;
     reporter.run_plans(runner, plans, &mut |reporter, run| {
-        if run.failures.is_empty() || reporter.is_writing_baseline() {
-            reporter.add(with_faults(run));
+        let is_first_failure = failed.is_none() && !run.failures.is_empty();
+        if is_first_failure && !reporter.is_writing_baseline() {
+            failed = Some(run);
         } else {
-            failed.get_or_insert(run);
+            reporter.add(with_faults(run));
         }
     })?;
     Ok(failed)

@@ -89,13 +89,14 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         return Ok(Verdict::Valid);
     }
 
+    output::check_formats(args)?;
     let clients = select_clients(args)?;
     let mut card = empty_card(args, &clients)?;
     let schedule = Schedule::new(args, &clients)?;
 
     let jobs = schedule.regular_jobs()?;
-    if let Some(job) = jobs.first() {
-        card.shape = job.plan.shape.to_string();
+    if let Some(first) = jobs.first() {
+        card.shape = first.job.plan.shape.to_string();
     }
     say!("{}", heading(&format!("seed {:#x}  {} runs", args.seed, jobs.len())));
     let mut table = Table::new(args, card);
@@ -157,15 +158,15 @@ fn select_adapters(args: &Args) -> Result<Vec<AdapterCommand>, Error> {
 fn column_order(adapter: &AdapterCommand) -> u8 {
     match adapter.name.as_str() {
         "native" => 0,
-        "wasm" => 1,
+        "connect" | "wasm" => 1,
         "toy" => 3,
         _ => 2,
     }
 }
 
 /// Returns the command that repeats one run.
-fn replay_command(args: &Args, scenario: &str, seed: u64, adapter: &str) -> String {
-    let nodes = args.nodes.to_flags();
+fn replay_command(args: &Args, nodes: &Nodes, scenario: &str, seed: u64, adapter: &str) -> String {
+    let nodes = nodes.to_flags();
     let clients = args.clients;
     format!(
         "redlatch-harness live --scenario {scenario} --seed {seed:#x}{nodes} --clients {clients} \
@@ -204,7 +205,7 @@ fn empty_cell(args: &Args, adapter: &AdapterCommand, scenario: &Scenario) -> Cel
     Cell {
         scenario: scenario.name.to_owned(),
         unknown: Some("not possible with these nodes".to_owned()),
-        replay: replay_command(args, scenario.name, args.seed, &adapter.name),
+        replay: replay_command(args, &args.nodes, scenario.name, args.seed, &adapter.name),
         ..Cell::default()
     }
 }

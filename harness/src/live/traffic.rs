@@ -175,7 +175,8 @@ mod tests {
         let seen = [Sighting { node: 1, key: 0, at, until: at, since: at, seen: Seen::Nobody }];
         let poll_times = [vec![at], vec![at, ms(13), ms(99)]];
 
-        let kept = Traffic::new(&plan, &keys, (&seen, &poll_times), &log, &[], &faults).kept();
+        let kept = Traffic::new(&plan, &keys, (&seen, &poll_times), &log, &[], &faults)
+            .certain_intervals();
         let during = ms(13)..ms(99);
         assert_eq!(kept, [Kept { node: 0, resource: 0, during, content: Content::Free }]);
     }

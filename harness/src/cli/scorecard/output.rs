@@ -10,6 +10,31 @@ use redlatch_harness::live::scorecard::{
 use super::Args;
 use crate::cli::{self, Error, read};
 
+enum Format {
+    Markdown,
+    Json,
+    Html,
+}
+
+impl Format {
+    fn of(path: &Path) -> Result<Self, Error> {
+        match path.extension().and_then(OsStr::to_str) {
+            Some("md") => Ok(Self::Markdown),
+            Some("json") => Ok(Self::Json),
+            Some("html") => Ok(Self::Html),
+            _ => Err(format!("{}: a table ends in .md, .json or .html", path.display()).into()),
+        }
+    }
+}
+
+/// Refuses an unknown extension in `--out` before the runs, whose results would be lost.
+pub(super) fn check_formats(args: &Args) -> Result<(), Error> {
+    for path in &args.out {
+        Format::of(path)?;
+    }
+    Ok(())
+}
+
 /// Writes each file of `--out`, and prints the score of each client.
 pub(super) fn write(args: &Args, card: &Scorecard) -> Result<(), Error> {
     let one_server = match &args.one_server {
@@ -18,14 +43,10 @@ pub(super) fn write(args: &Args, card: &Scorecard) -> Result<(), Error> {
     };
 
     for path in &args.out {
-        let text = match path.extension().and_then(OsStr::to_str) {
-            Some("md") => markdown_with(card, one_server.as_ref()),
-            Some("json") => json(card),
-            Some("html") => html(&with_relative_links(card, path)),
-            Some(_) | None => {
-                let message = format!("{}: a table ends in .md, .json or .html", path.display());
-                return Err(message.into());
-            }
+        let text = match Format::of(path)? {
+            Format::Markdown => markdown_with(card, one_server.as_ref()),
+            Format::Json => json(card),
+            Format::Html => html(&with_relative_links(card, path)),
         };
         cli::write(path, &text)?;
         say!("{}", path.display());

@@ -11,12 +11,18 @@ use redlatch_harness::live::run::Setup;
 use redlatch_harness::live::scenario::{SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::scorecard::Scorecard;
 
-use super::{Args, Client};
+use super::{Args, Client, replay_command};
 use crate::cli::Error;
 use crate::cli::nodes::Nodes;
 
 /// How many more runs a cell gets in which something was seen only once.
 const EXTRA_RUNS: u64 = 2;
+
+pub(super) struct ScheduledJob {
+    pub(super) job: Job,
+    /// The command that repeats the job, with its seed and its server.
+    pub(super) replay: String,
+}
 
 pub(super) struct Schedule<'a> {
     args: &'a Args,
@@ -46,7 +52,7 @@ impl<'a> Schedule<'a> {
     }
 
     /// Returns the runs that every cell gets.
-    pub(super) fn regular_jobs(&self) -> Result<Vec<Job>, Error> {
+    pub(super) fn regular_jobs(&self) -> Result<Vec<ScheduledJob>, Error> {
         let mut jobs = Vec::new();
         for (round, preferred) in (0..self.args.runs).zip(self.servers.iter().cycle()) {
             for client in self.clients {
@@ -62,7 +68,7 @@ impl<'a> Schedule<'a> {
     /// Returns further runs for the cells in which a finding occurred only once.
     ///
     /// They run on every server, because the finding may be specific to one of them.
-    pub(super) fn extra_jobs(&self, card: &Scorecard) -> Result<Vec<Job>, Error> {
+    pub(super) fn extra_jobs(&self, card: &Scorecard) -> Result<Vec<ScheduledJob>, Error> {
         let cells = self.unconfirmed_cells(card);
         let extra_rounds = self.args.runs..self.args.runs + EXTRA_RUNS;
 
@@ -113,13 +119,21 @@ impl<'a> Schedule<'a> {
         client: &Client,
         scenario: &Scenario,
         round: u64,
-    ) -> Result<Job, Error> {
-        let plan = scenario.plan(self.args.seed + round, self.sizes);
+    ) -> Result<ScheduledJob, Error> {
+        let plan = scenario.plan(self.args.seed.wrapping_add(round), self.sizes);
         let setup = Setup {
             backend: server.nodes.backend()?,
             adapter: client.adapter.clone(),
             prefix: format!("card-{:x}-{}", plan.seed, client.adapter.name),
         };
-        Ok(Job { setup: Arc::new(setup), plan })
+
+        let replay = replay_command(
+            self.args,
+            &server.nodes,
+            scenario.name,
+            plan.seed,
+            &client.adapter.name,
+        );
+        Ok(ScheduledJob { job: Job { setup: Arc::new(setup), plan }, replay })
     }
 }

@@ -5,6 +5,7 @@
 //! Each cell also links to the *timeline* of one run, a web page that shows what happened.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 use redlatch_harness::check::Invariant;
 use redlatch_harness::live::campaign::{Job, campaign_at};
@@ -14,7 +15,8 @@ use redlatch_harness::live::scenario::SCENARIOS;
 use redlatch_harness::live::scorecard::{Cell, Column, Scorecard, WRITE_REJECTED};
 use redlatch_harness::report::{self, Case};
 
-use super::{Args, Client, replay_command};
+use super::schedule::ScheduledJob;
+use super::{Args, Client};
 use crate::cli::Error;
 use crate::cli::artefacts::slug;
 
@@ -43,18 +45,19 @@ impl<'a> Table<'a> {
     }
 
     /// Runs the jobs client by client, because each client may need its own scale of durations.
-    pub(super) fn run_jobs(&mut self, jobs: &[Job], clients: &[Client]) {
+    pub(super) fn run_jobs(&mut self, jobs: &[ScheduledJob], clients: &[Client]) {
         let nodes = &self.args.nodes;
         let parallelism = nodes.jobs(self.args.jobs);
         let deadline = None;
 
         for client in clients {
-            let mut client_jobs = jobs.to_vec();
+            let mut client_jobs: Vec<Job> =
+                jobs.iter().map(|scheduled| scheduled.job.clone()).collect();
             client_jobs.retain(|job| job.setup.adapter.name == client.adapter.name);
 
             let scale = Scale::new(nodes.pace(), None).within(client.limits);
             campaign_at(client_jobs, parallelism, deadline, scale, |job, _, result| match result {
-                Ok(run) => self.record_run(job, &run),
+                Ok(run) => self.record_run(job, &run, replay_of(job, jobs)),
                 Err(error) => self.record_error(job, &error),
             });
         }
@@ -78,7 +81,7 @@ impl<'a> Table<'a> {
     }
 
     /// Enters a finished run into its cell, and prints its result.
-    fn record_run(&mut self, job: &Job, run: &Run) {
+    fn record_run(&mut self, job: &Job, run: &Run, replay: &str) {
         let Some(position) = self.position(job) else { return };
         let client = &mut self.card.clients[position.column];
         update_client_details(client, run);
@@ -97,7 +100,7 @@ impl<'a> Table<'a> {
         let previous_count = self.findings_in_timeline.get(&position);
         if previous_count.is_none_or(|previous| finding_count > *previous) {
             self.findings_in_timeline.insert(position, finding_count);
-            self.write_timeline(run, position);
+            self.write_timeline(run, position, replay);
         }
     }
 
@@ -109,14 +112,14 @@ impl<'a> Table<'a> {
     }
 
     /// Writes the timeline of a run, and links its cell to it.
-    fn write_timeline(&mut self, run: &Run, position: Position) {
+    fn write_timeline(&mut self, run: &Run, position: Position, replay: &str) {
         let client = &mut self.card.clients[position.column];
         let name = slug(&client.adapter);
         let folder = self.args.artefacts.join(format!("{name}-{}", run.plan.scenario));
 
         // The command has to repeat this run, not the first of the cell.
         let cell = &mut client.cells[position.row];
-        cell.replay = replay_command(self.args, &run.plan.scenario, run.plan.seed, &client.adapter);
+        replay.clone_into(&mut cell.replay);
 
         let case = Case { replay: cell.replay.clone(), ..run.case.clone() };
         match report::write(&folder, &case) {
@@ -127,6 +130,12 @@ impl<'a> Table<'a> {
             }
         }
     }
+}
+
+/// Returns the command that repeats `job`. No two jobs share a `Setup`, so that identifies it.
+fn replay_of<'a>(job: &Job, jobs: &'a [ScheduledJob]) -> &'a str {
+    let scheduled = jobs.iter().find(|other| Arc::ptr_eq(&other.job.setup, &job.setup));
+    scheduled.map_or("", |scheduled| &scheduled.replay)
 }
 
 /// Stores how the client described itself in its greeting, and adds up its lost locks.
@@ -175,7 +184,11 @@ fn add_failures(cell: &mut Cell, run: &Run) -> Vec<&'static str> {
 
 /// Describes the result of a run in one line.
 fn summary(run: &Run, failures: &[&str]) -> String {
-    let mut text = if failures.is_empty() { "passed".to_owned() } else { failures.join(", ") };
+    let mut text = match failures {
+        [] if run.unknown.is_some() => "unknown".to_owned(),
+        [] => "passed".to_owned(),
+        _ => failures.join(", "),
+    };
     if let Some(why) = &run.unknown {
         text = format!("{text} ({why})");
     }

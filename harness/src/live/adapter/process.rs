@@ -523,7 +523,31 @@ fn keep_tail(mut stderr: impl Read, stderr_tail: &Mutex<VecDeque<(Instant, u8)>>
         let now = Instant::now();
         stderr_tail.extend(bytes[..length].iter().map(|byte| (now, *byte)));
 
-        let excess = stderr_tail.len().saturating_sub(MAX_STDERR_BYTES);
-        stderr_tail.drain(..excess);
+        // Drop whole words, because `redact` would not recognize the rest of a URL or a token.
+        while stderr_tail.len() > MAX_STDERR_BYTES {
+            match stderr_tail.iter().position(|(_, byte)| byte.is_ascii_whitespace()) {
+                Some(end_of_word) => drop(stderr_tail.drain(..=end_of_word)),
+                // Of one huge word, keep the beginning.
+                None => stderr_tail.truncate(MAX_STDERR_BYTES),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tail_of_stderr_does_not_begin_inside_an_address() {
+        let line = "redis://me:secret@host\n";
+        for padding in 0..line.len() {
+            let stderr = line.repeat(1_000) + &".".repeat(padding);
+            let tail = Mutex::default();
+            keep_tail(stderr.as_bytes(), &tail);
+
+            let tail: Vec<u8> = tail.into_inner().unwrap().iter().map(|(_, byte)| *byte).collect();
+            assert!(tail.starts_with(line.as_bytes()) && tail.len() <= MAX_STDERR_BYTES);
+        }
     }
 }

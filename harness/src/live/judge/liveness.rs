@@ -22,10 +22,15 @@ pub(super) fn judge(record: &Scaled<'_>, findings: &mut Vec<Finding>) {
 /// Checks that an acquire, its extensions and its release all ended by their deadlines.
 fn find_hung_call(acquire: &Acquire) -> Option<Finding> {
     let (operation, started, deadline) = match &acquire.end {
-        End::Hung(deadline) => ("acquire", acquire.asked, *deadline),
+        End::Hung(deadline) => ("acquire", format!("at {}", ms(acquire.asked)), *deadline),
         End::Granted(hold) => {
             let (operation, deadline) = hold.hung?;
-            (operation, hold.given_up.unwrap_or(hold.at), deadline)
+            let started = match hold.given_up {
+                Some(release_start) => format!("at {}", ms(release_start)),
+                // The record does not say when a hung extension began.
+                None => format!("after its grant at {}", ms(hold.at)),
+            };
+            (operation, started, deadline)
         }
         End::Rejected { .. } | End::Killed(_) => return None,
     };
@@ -37,8 +42,7 @@ fn find_hung_call(acquire: &Acquire) -> Option<Finding> {
         at: deadline,
         client: Some(client),
         story: format!(
-            "c{client} started the {operation} of r{resource} at {}, and it had not ended at {}",
-            ms(started),
+            "c{client} started the {operation} of r{resource} {started}, and it had not ended at {}",
             ms(deadline)
         ),
     })

@@ -378,7 +378,8 @@ mod tests {
     #[test]
     fn plans_stay_within_what_a_client_claims_unless_they_are_strict() {
         let keeps_fences = |it: Invariants| it.contains(Invariant::FenceOrder);
-        let demands = |plans: Plans| (0..500).map(move |seed| RANDOM.under(&plans.draw(seed)));
+        let demands =
+            |plans: Plans| (0..500).map(move |seed| RANDOM.adjusted_to(&plans.draw(seed)));
         let all = [Ability::Fence, Ability::Guard];
         assert!(demands(plans(SIZES)).all(|it| it.promised(&[]) == Invariants::ALL));
         assert!(demands(plans(SIZES).within(&all)).all(|it| keeps_fences(it.promised(&all))));
@@ -393,7 +394,7 @@ mod tests {
         let demands = |plan: &Plan| {
             let max_call_ms = plan.shape.wait_ms + plan.shape.ttl_ms + 2_000;
             let lasts = plan.faults.iter().all(|it| it.for_ms > max_call_ms);
-            lasts && plan.has(FaultKind::Pause) && RANDOM.under(plan).goes_on
+            lasts && plan.has(FaultKind::Pause) && RANDOM.adjusted_to(plan).goes_on
         };
         assert_eq!((0..500).map(|seed| plans(SIZES).draw(seed)).filter(demands).count(), 250);
     }

@@ -199,7 +199,7 @@ mod tests {
         for (seed, nodes) in (0..20).flat_map(|seed| [3, 5, 7].map(|nodes| (seed, nodes))) {
             for scenario in SCENARIOS.iter().filter(|scenario| scenario.fits(nodes)) {
                 let Scenario { goes_on, is_outage, breaks, .. } =
-                    scenario.under(&plan(scenario.name, seed, nodes));
+                    scenario.adjusted_to(&plan(scenario.name, seed, nodes));
                 assert_eq!(
                     (goes_on, is_outage, breaks),
                     (scenario.goes_on, scenario.is_outage, scenario.breaks),
@@ -214,7 +214,7 @@ mod tests {
         for name in ["node-down", "node-hung", "node-read-only", "restart-with-data"] {
             let scenario = Scenario::named(name).expect("a scenario");
             let plan = plan(name, 1, 1);
-            assert!(scenario.fits(1) && !scenario.under(&plan).goes_on, "{name}");
+            assert!(scenario.fits(1) && !scenario.adjusted_to(&plan).goes_on, "{name}");
             assert_eq!(plan.faults.len(), 1, "{name}");
         }
     }
@@ -222,10 +222,10 @@ mod tests {
     #[test]
     fn the_faults_of_a_plan_count_and_not_the_name_of_its_scenario() {
         let calm = Scenario::named("calm").expect("a scenario");
-        assert!(!calm.under(&plan("partition-majority", 1, 5)).goes_on);
-        assert_eq!(calm.under(&plan("flush", 1, 5)).breaks, Breaks::Memory);
-        assert_eq!(calm.under(&plan("clock-jump", 1, 5)).breaks, Breaks::Keys);
+        assert!(!calm.adjusted_to(&plan("partition-majority", 1, 5)).goes_on);
+        assert_eq!(calm.adjusted_to(&plan("flush", 1, 5)).breaks, Breaks::Memory);
+        assert_eq!(calm.adjusted_to(&plan("clock-jump", 1, 5)).breaks, Breaks::Keys);
         let outage = Scenario::named("partition-majority").expect("a scenario");
-        assert!(!outage.under(&plan("node-down", 1, 5)).is_outage);
+        assert!(!outage.adjusted_to(&plan("node-down", 1, 5)).is_outage);
     }
 }

@@ -190,10 +190,10 @@ mod tests {
 
             let poll_times = [seen.iter().map(|it| it.at).collect()];
             let traffic = Traffic::new(&plan, &names, (&seen, &poll_times), &log, &acquires, &[]);
-            let kept = traffic.kept();
+            let kept = traffic.certain_intervals();
             let has_owner = kept.iter().any(|it| matches!(it.content, Content::Key { .. }));
 
-            let found = (traffic.shown, traffic.mistakes().len(), has_owner, kept.is_empty());
+            let found = (traffic.key_kind, traffic.mistakes().len(), has_owner, kept.is_empty());
             let expected = (keys, mistakes, keys == Keys::Owned, keys == Keys::Absent);
             assert_eq!(found, expected, "{command} with {values:?}");
         }

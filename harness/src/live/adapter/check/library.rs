@@ -4,7 +4,7 @@
 //! test of a *rule*, which is one requirement of `docs/adapters.md`, sets up such a case directly.
 //!
 //! The tests first run concurrently, to save time. The load can make a correct client miss a
-//! timeout, so a test that fails is repeated alone before its result counts.
+//! timeout, so a test is repeated alone if the load may explain its result.
 
 use std::collections::HashMap;
 use std::time::Duration;

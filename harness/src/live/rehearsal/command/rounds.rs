@@ -2,7 +2,7 @@
 //!
 //! A *round* injects all faults of the plan once. The harness does not control when the program
 //! takes its locks, so a fixed schedule could miss them all. Instead, the first round waits for the
-//! program's first Redis command, and faults that destroy locks always wait until one is held.
+//! program's first Redis command, and faults that have to hit a holder wait until a lock is held.
 //! Between the rounds, the program gets time to recover.
 //!
 //! A *link* is the proxy in front of one node, and a *rule* makes it hold back or drop commands.
