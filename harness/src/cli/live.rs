@@ -88,6 +88,7 @@ pub(crate) struct Args {
     client: Client,
     #[command(flatten)]
     reports: Reports,
+    // Not a flag: `fitted_to` fills in the limits of the client under test.
     #[arg(skip)]
     limits: Limits,
 }
@@ -184,7 +185,9 @@ fn run_scenarios(
     reporter.register(plans.iter().map(|plan| plan.scenario.clone()).collect(), left_out)?;
     reporter.show_progress()?;
     reporter.run_plans(live, plans, &mut Reporter::add)?;
-    reporter.finish("the time was over")
+
+    let why_pending = "the time was over"; // Shown only if some runs never started.
+    reporter.finish(why_pending)
 }
 
 /// Returns the plans to run, and the scenarios that are not possible here.
@@ -369,7 +372,8 @@ impl LiveRunner<'_> {
         }
         lines.extend(run.unknown.clone());
 
-        // The rerun was already announced. Mention it again, to explain the findings' longer times.
+        // After a stall of the machine, the plan was repeated with longer times. Say so here,
+        // because the findings show those times.
         if scale != self.args.scale() && !lines.is_empty() {
             let flags = ttl_flag(scale);
             lines.push(format!("the machine stood still too long, so this ran again with{flags}"));
@@ -383,8 +387,10 @@ impl LiveRunner<'_> {
     fn replay_command(&self, plan: &Plan, scale: Scale, folder: Option<&str>) -> String {
         let args = self.args;
         let selection = self.plan_flags(plan, folder);
-        let nodes = args.nodes.to_flags();
         let clients = args.clients;
+
+        // Each of these is empty, or begins with a space.
+        let nodes = args.nodes.to_flags();
         let client = args.client.to_flags();
         let ttl = ttl_flag(scale);
         let strict = if args.strict { " --strict" } else { "" };
