@@ -1,8 +1,8 @@
 //! Searches for planted bugs, and reports how many were found.
 //!
-//! This tests the harness itself. Each bug names the invariant that must find it, and its *tier*:
-//! the model checker or the simulator. Some bugs must also be missed by all other invariants, which
-//! shows that theirs is needed.
+//! This tests the harness itself. Each bug names the invariant that must find it, and the [`Place`]
+//! to search: the model checker or the simulator. A bug that is marked [`Seen::Once`] must also be
+//! missed by all other invariants, which shows that its own invariant is needed.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,6 +16,9 @@ use crate::model::{Bounds, Budget, Story, explore};
 use crate::plan::{Plan, Profile};
 use crate::sim::{Campaign, Counterexample, Failure, check_only};
 use crate::system::{ModelClient, ModelNode, Sessions, Shared, Shipped, System};
+
+/// The value of `Campaign::jobs` that lets the campaign choose its number of threads.
+const AUTOMATIC_JOBS: usize = 0;
 
 /// The outcome of looking for a planted bug.
 #[derive(Clone, Debug)]
@@ -84,7 +87,7 @@ pub fn run_one(id: &str, budget: Budget) -> Option<Row> {
     Some(Row { bug, verdict, others })
 }
 
-/// Looks for `bug` in its tier, with the `checked` invariants.
+/// Looks for `bug` in the model checker or the simulator, with the `checked` invariants.
 fn search(bug: &PlantedBug, budget: Budget, checked: Invariants) -> Verdict {
     match bug.place {
         Place::Model(make_bounds) => {
@@ -96,7 +99,7 @@ fn search(bug: &PlantedBug, budget: Budget, checked: Invariants) -> Verdict {
             search_in_model(bug, &bounds, budget)
         }
         Place::Simulator(profile, seeds) => {
-            let jobs = budget.threads.map_or(0, NonZeroUsize::get);
+            let jobs = budget.threads.map_or(AUTOMATIC_JOBS, NonZeroUsize::get);
             let campaign = Campaign { checked, jobs, ..Campaign::new(profile, seeds) };
             search_in_simulator(bug, &campaign, profile)
         }

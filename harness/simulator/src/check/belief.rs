@@ -24,7 +24,7 @@ enum Reason {
 
 impl Checker {
     /// Checks a grant, and records the client's belief in it. Returns when to check its backing
-    /// again, as [`recheck`](Self::recheck) does.
+    /// again, as `recheck_backing` does.
     pub(crate) fn observe_grant(
         &mut self,
         nodes: &impl Nodes,

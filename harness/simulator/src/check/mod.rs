@@ -6,7 +6,10 @@
 //! assumes and on what the plan breaks ([`Invariant::holds_under`]).
 //!
 //! The simulator calls the checker after each step, and the checker keeps the first violation. Each
-//! submodule adds the methods for one group of invariants.
+//! submodule adds the methods for one group of invariants; `observe` has the main entry points.
+//!
+//! *True time* is the simulator's clock, from which those of clients and nodes may drift. A *fence*
+//! is a number that grows with each grant. *Readers* are clients that share a lock.
 
 mod attempt;
 mod belief;

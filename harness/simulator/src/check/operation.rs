@@ -39,8 +39,8 @@ pub(super) enum Operation {
 }
 
 impl Checker {
-    /// Checks that `event` fits the current operation. Call it before `believe`, `observe_reply`
-    /// and `observe_state` for the same input.
+    /// Checks that `event` fits the current operation. Call it before `observe_grant`,
+    /// `observe_reply` and `observe_state` for the same input.
     pub(crate) fn observe_event(
         &mut self,
         client: usize,

@@ -113,7 +113,8 @@ impl Checker {
         });
     }
 
-    /// Returns until when a majority of nodes has promised to keep the client's key.
+    /// Returns until when a majority of nodes has promised to keep the client's key. If three
+    /// nodes have promised it until 90, 70 and 40, then two of them keep it until 70.
     fn majority_promised_until(&self, client: usize) -> u64 {
         let view = &self.clients[client];
         let mut latest_first = view.attempt.promises.kept_until;
