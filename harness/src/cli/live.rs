@@ -14,7 +14,7 @@ use redlatch_harness::client::Native;
 use redlatch_harness::live::adapter::{Ability, AdapterCommand, Limits};
 use redlatch_harness::live::campaign::{Job, campaign_at};
 use redlatch_harness::live::plan::Plan;
-use redlatch_harness::live::random::plans;
+use redlatch_harness::live::random::plans as plan_generator;
 use redlatch_harness::live::run::{Run, RunError, Setup, introduce, simulate_at};
 use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::{SCENARIOS, Scenario, Sizes};
@@ -147,8 +147,8 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let backend = if args.simulated { "simulated nodes" } else { backend.name() };
 
     let args = &args.fitted_to(&adapter)?;
-    let until = args.budget.map(|budget| Instant::now() + budget);
-    let live = LiveRunner { args, adapter, seed, until };
+    let deadline = args.budget.map(|budget| Instant::now() + budget);
+    let live = LiveRunner { args, adapter, seed, deadline };
 
     match args.random {
         Some(plan_count) => {
@@ -246,24 +246,25 @@ fn run_random_plans(
     reporter: Reporter<'_>,
     count: usize,
 ) -> Result<Verdict, Error> {
-    let LiveRunner { args, seed, until, .. } = *live;
-    let plans = plans(args.sizes());
+    let LiveRunner { args, seed, deadline, .. } = *live;
+    let generator = plan_generator(args.sizes());
     let abilities = args.nodes.abilities()?;
     if !abilities.contains(&node::Ability::ClockRate) {
         let reason = args.nodes.explain_missing(node::Ability::ClockRate);
         say!("{:<21} wrong clocks: {reason}", "left out");
     }
 
-    let plans = if args.strict {
-        plans.strict()
+    let generator = if args.strict {
+        generator.strict()
     } else {
         // Start the client once, to learn which faults it claims to survive.
         let (hello, _) = introduce(&*args.nodes.backend()?, args.nodes.count(), &live.adapter)?;
-        plans.within(&hello.abilities)
+        generator.within(&hello.abilities)
     };
 
     let parallelism = args.nodes.jobs(args.jobs);
-    let search = random::Search { plans: plans.on(&abilities), seed, count, parallelism, until };
+    let search =
+        random::Search { generator: generator.on(&abilities), seed, count, parallelism, deadline };
     search.run(live, reporter)
 }
 
@@ -273,7 +274,7 @@ struct LiveRunner<'a> {
     adapter: AdapterCommand,
     seed: u64,
     /// When `--budget` runs out. `None` means no time limit.
-    until: Option<Instant>,
+    deadline: Option<Instant>,
 }
 
 impl Runner for LiveRunner<'_> {
@@ -282,7 +283,7 @@ impl Runner for LiveRunner<'_> {
         plans: Vec<Plan>,
         on_finish: &mut dyn FnMut(FinishedRun),
     ) -> Result<(), Error> {
-        self.run_until(plans, self.until, on_finish)
+        self.run_until(plans, self.deadline, on_finish)
     }
 
     fn rerun(&self, plans: Vec<Plan>, on_finish: &mut dyn FnMut(FinishedRun)) -> Result<(), Error> {
@@ -299,11 +300,11 @@ impl Runner for LiveRunner<'_> {
 }
 
 impl LiveRunner<'_> {
-    /// Runs the plans, but starts none after `until`.
+    /// Runs the plans, but starts none after `deadline`.
     fn run_until(
         &self,
         plans: Vec<Plan>,
-        until: Option<Instant>,
+        deadline: Option<Instant>,
         on_finish: &mut dyn FnMut(FinishedRun),
     ) -> Result<(), Error> {
         let Args { nodes, jobs, simulated, .. } = self.args;
@@ -311,7 +312,7 @@ impl LiveRunner<'_> {
 
         if *simulated {
             for plan in &plans {
-                if until.is_some_and(|until| Instant::now() >= until) {
+                if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                     break;
                 }
 
@@ -328,7 +329,7 @@ impl LiveRunner<'_> {
             queue.push(Job { setup: Arc::new(setup), plan });
         }
 
-        campaign_at(queue, nodes.jobs(*jobs), until, scale, |job, scale, run| {
+        campaign_at(queue, nodes.jobs(*jobs), deadline, scale, |job, scale, run| {
             on_finish(self.finish_run(&job.plan, scale, run));
         });
         Ok(())

@@ -17,18 +17,17 @@ use super::{Error, Verdict};
 /// How long a failure is shrunk if there is no budget.
 const MAX_SHRINKING: Duration = Duration::from_secs(300);
 /// How often a simpler plan is run: on real machines, a failure does not show every time.
-const TRIES: usize = 2;
+const RUNS_PER_CANDIDATE: usize = 2;
 
 /// The settings of a search for a failing plan.
 pub(crate) struct Search {
-    /// The generator of plans.
-    pub(crate) plans: Plans,
+    pub(crate) generator: Plans,
     pub(crate) seed: u64,
     pub(crate) count: usize,
     /// How many plans run at the same time.
     pub(crate) parallelism: usize,
     /// When `--budget` runs out. `None` means no time limit.
-    pub(crate) until: Option<Instant>,
+    pub(crate) deadline: Option<Instant>,
 }
 
 impl Search {
@@ -41,7 +40,7 @@ impl Search {
         let mut proptest = TestRunner::new(config);
         let mut trees = Vec::new();
         for _ in 0..self.count {
-            trees.push(self.plans.new_tree(&mut proptest).map_err(|why| why.to_string())?);
+            trees.push(self.generator.new_tree(&mut proptest).map_err(|why| why.to_string())?);
         }
 
         reporter
@@ -55,7 +54,7 @@ impl Search {
             if let Some(tree) = batch.iter_mut().find(|tree| tree.current() == failed.plan) {
                 failed = self.shrink(runner, &reporter, tree, failed)?;
             }
-            reporter.add(with_faults(failed));
+            reporter.add(with_fault_lines(failed));
             return reporter.finish("a plan has failed");
         }
         reporter.finish("the time was over")
@@ -73,9 +72,9 @@ impl Search {
         let faults = count(failed.plan.faults.len(), "fault");
         reporter.say(&format!("shrinking a plan of {faults}: {}", failures.join(", ")));
 
-        let until = self.until.unwrap_or_else(|| Instant::now() + MAX_SHRINKING);
-        let mut has_next = tree.simplify();
-        while has_next && Instant::now() < until {
+        let deadline = self.deadline.unwrap_or_else(|| Instant::now() + MAX_SHRINKING);
+        let mut has_candidate = tree.simplify();
+        while has_candidate && Instant::now() < deadline {
             let Plan { faults, shape, .. } = tree.current();
             reporter.say(&format!(
                 "trying {} and {} clients",
@@ -85,17 +84,17 @@ impl Search {
 
             if let Some(simpler) = reproduce(runner, tree.current(), &failures)? {
                 failed = simpler;
-                has_next = tree.simplify();
+                has_candidate = tree.simplify();
             } else {
                 // The last step removed something that the failure needs.
-                has_next = tree.complicate();
+                has_candidate = tree.complicate();
             }
         }
 
         let faults = count(failed.plan.faults.len(), "fault");
         let clients = count(failed.plan.shape.clients.into(), "client");
         let size = format!("{faults} and {clients}");
-        if has_next {
+        if has_candidate {
             reporter.say(&format!("the time was over; the smallest plan so far has {size}"));
         } else {
             reporter.say(&format!("the smallest plan has {size}"));
@@ -111,7 +110,7 @@ fn reproduce(
     failures: &[&str],
 ) -> Result<Option<FinishedRun>, Error> {
     let mut reproduced = None;
-    runner.run_plans(vec![plan; TRIES], &mut |run| {
+    runner.run_plans(vec![plan; RUNS_PER_CANDIDATE], &mut |run| {
         if run.failures.iter().any(|failure| failures.contains(failure)) {
             reproduced = Some(run);
         }
@@ -131,14 +130,14 @@ fn first_failure(
         if is_first_failure && !reporter.is_writing_baseline() {
             failed = Some(run);
         } else {
-            reporter.add(with_faults(run));
+            reporter.add(with_fault_lines(run));
         }
     })?;
     Ok(failed)
 }
 
 /// Adds a run's faults to its output, because the scenario name `random` does not describe them.
-fn with_faults(mut run: FinishedRun) -> FinishedRun {
+fn with_fault_lines(mut run: FinishedRun) -> FinishedRun {
     run.lines.splice(..0, run.plan.faults.iter().map(Fault::with_times));
     run
 }

@@ -30,14 +30,15 @@ use super::scenarios::{Scenarios, Times, ttl_flag, why_unsupported};
 use super::{Error, Verdict, heading, quote, random_seed};
 
 /// How many keys the list of locks names.
-const MAX_LISTED: usize = 20;
+const MAX_LISTED_KEYS: usize = 20;
 
 /// The scenarios of `--smoke`: no fault, a lock that vanishes, and an outage.
-const SMOKE: [&str; 3] = ["calm", "clock-jump", "partition-majority"];
+const SMOKE_SCENARIOS: [&str; 3] = ["calm", "clock-jump", "partition-majority"];
 /// The outage length for `--smoke`. It outlasts a client's default wait, even on a busy machine.
 const SMOKE_OUTAGE: Duration = Duration::from_secs(15);
 
-const WIPES_DATA: &str = "this also deletes all other keys of the first server, such as a queue";
+const DATA_LOSS_WARNING: &str =
+    "this also deletes all other keys of the first server, such as a queue";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -132,7 +133,7 @@ fn schedule(args: &Args, seed: u64) -> Result<(Vec<Plan>, Vec<LeftOut>), Error> 
     let mut possible = Vec::new();
     let mut left_out = Vec::new();
     for scenario in args.scenarios.chosen() {
-        if args.smoke && !SMOKE.contains(&scenario.name) {
+        if args.smoke && !SMOKE_SCENARIOS.contains(&scenario.name) {
             continue;
         }
 
@@ -167,8 +168,8 @@ fn schedule(args: &Args, seed: u64) -> Result<(Vec<Plan>, Vec<LeftOut>), Error> 
 /// Names the keys that the harness took for locks.
 fn describe_locks(locks: &BTreeSet<String>) -> String {
     let name = |key: &String| format!(" `{}`", key.replace('`', "'").escape_debug());
-    let names: String = locks.iter().take(MAX_LISTED).map(name).collect();
-    let more = if locks.len() > MAX_LISTED { " …" } else { "" };
+    let names: String = locks.iter().take(MAX_LISTED_KEYS).map(name).collect();
+    let more = if locks.len() > MAX_LISTED_KEYS { " …" } else { "" };
     format!("Taken for locks: {}{names}{more}. `--lock` selects others.", count(locks.len(), "key"))
 }
 
@@ -232,7 +233,7 @@ impl Runner for CommandRunner<'_> {
             let fault = Scenario::named(&plan.scenario).map_or("", |scenario| scenario.fault);
             say!("{:<8}{:<21} {fault}", "running", plan.scenario);
             if command::wipes_data(&plan) {
-                say!("{:<8}{WIPES_DATA}", "warning");
+                say!("{:<8}{DATA_LOSS_WARNING}", "warning");
             }
 
             let rehearsed = command::rehearse(&*nodes.backend()?, &plan, &task);

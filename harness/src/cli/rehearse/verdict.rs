@@ -51,10 +51,10 @@ pub(super) fn judge(plan: &Plan, rehearsed: &Rehearsed, exit: &str, replay: &str
 
     let took_no_lock = rehearsed.keys.is_empty();
     let fault_fired = rehearsed.rounds > 0;
-    let only_node_failed = fault_fired && plan.shape.nodes == 1;
+    let hit_the_only_node = fault_fired && plan.shape.nodes == 1;
     let fault_missed = !fault_fired && !plan.faults.is_empty();
     let fault_hit_wrong_key = rehearsed.has_missed_likeliest_locks;
-    if took_no_lock && only_node_failed {
+    if took_no_lock && hit_the_only_node {
         unknown("took no lock. If the fault kept it from connecting, it has to try for longer")
     } else if took_no_lock {
         unknown("took no lock. Name their keys with --lock")
