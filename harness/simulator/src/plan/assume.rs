@@ -15,8 +15,8 @@ const ROUNDING_MS: u64 = 1;
 /// Clocks alone order the fences of two grants that are further apart than this plus the skew
 /// between nodes. Each of the two fences may be off.
 pub(crate) const CLOCK_ORDER_GAP_MS: u64 = 2 * (TOLERATED_CLOCK_ERROR_MS + ROUNDING_MS);
-/// Like `CLOCK_ORDER_GAP_MS`, for a reader after a node has gone back to older data. It is a second longer,
-/// because a reader's fence uses the time in whole seconds.
+/// Like `CLOCK_ORDER_GAP_MS`, for a reader after a node has gone back to older data. It is a second
+/// longer, because a reader's fence uses the time in whole seconds.
 pub(super) const READER_APART_MS: u64 = CLOCK_ORDER_GAP_MS + 1_000;
 
 /// How long nodes keep fence numbers, in milliseconds.

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::plan::PlanError;
 
-/// A fault with its target and its time. It ends at the horizon at the latest. A fault whose target
-/// does not exist does nothing.
+/// A fault with its target and its time. It ends at the latest at `Shape::horizon_ms`, when all
+/// faults end. A fault whose target does not exist does nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Fault {
@@ -204,11 +204,11 @@ pub enum Tier {
 /// The effect of a fault on its target while it lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// The target does not run.
+    /// The target is paused, and resumes where it was when the fault ends.
     Stops,
     /// The fault happens at one moment, and has no duration.
     Moment,
-    /// The target keeps running, and is affected until the fault ends.
+    /// The target is affected until the fault ends: a link stays slow, a crashed process down.
     Lasts,
 }
 

@@ -331,6 +331,7 @@ fn is_partitioned(kind: FaultKind, client: usize, node: usize, node_count: usize
             usize::from(bridge) != node && side(nodes, node) != side(clients, client)
         }
         FaultKind::MajoritiesRing { first } => {
+            // With five nodes and `first` = 0, client 3 reaches nodes 3, 4 and 0.
             let first_reached = (client + usize::from(first)) % node_count;
             let distance = (node + node_count - first_reached) % node_count;
             let majority = node_count / 2 + 1;

@@ -425,6 +425,7 @@ impl<S: System> World<'_, S> {
         let rivals = self.rivals();
         let latency =
             self.settings.latency.min(self.settings.node_timeout / LOCKSTEP_TRIPS_PER_TIMEOUT);
+        // Three rivals reach node 0 in the order 0, 1, 2, and node 1 in the order 2, 0, 1.
         let arrival_rank = (client / self.settings.resources + node) % rivals;
 
         // Spread the rivals evenly between half of the latency and all of it.
