@@ -85,7 +85,7 @@ impl Exit {
         }
     }
 
-    /// Whether the command has exited with a code that [`TABLE`] lists for redlatch's own failures.
+    /// Whether the command has exited with a code in the ranges of redlatch's own failures.
     pub(crate) const fn is_reserved_command_code(self) -> bool {
         matches!(self, Self::Command(64..=76 | 126 | 127))
     }

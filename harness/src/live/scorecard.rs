@@ -65,7 +65,7 @@ pub struct Column {
     pub about: String,
     /// The abilities that it claims.
     pub caps: Vec<Ability>,
-    /// How many locks the client lost, and how many of those losses it reported in time.
+    /// How many losses the client had to report, and how many of them it reported in time.
     pub losses: (usize, usize),
     /// One for each scenario, in their order.
     pub cells: Vec<Cell>,

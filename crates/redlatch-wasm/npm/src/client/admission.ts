@@ -2,6 +2,7 @@
 //
 // - The *window* limits the attempts that are under way. Each attempt takes one of its *slots*.
 // - The *line* orders the client's calls for the same lock. Only the first asks the nodes.
+//   Readers, calls that do not wait or have `maxAttempts`, and calls in Workers skip it.
 //
 // Time spent waiting for a slot counts against the call's `wait` only while too few nodes answer.
 // `outage` is that time, in ms.

@@ -1,4 +1,4 @@
-// The client's public methods. Each checks its arguments, and passes the call to admission.ts.
+// The client's public methods. Those that acquire check their arguments, and go to admission.ts.
 // A granted lock is a `Hold` inside the package, and the application gets a `Lock` around it.
 import { namesOf } from "../base/arguments.js";
 import { ContendedError, traced } from "../base/error.js";

@@ -2,7 +2,7 @@
 //
 // A replica first takes the run's lock with a short ttl, as a *claim*, so that the keys of a failed
 // attempt expire soon. The winner extends its claim to the full ttl. The others read the key until
-// a majority shows a winner, or another attempt is due.
+// a majority shows a winner, or another attempt is due. A `keep` under `MIN_KEEP` needs no claim.
 import { sleep } from "../base/clock.js";
 import {
     ASK_TIMEOUT,

@@ -1,5 +1,5 @@
 // Takes locks away from their holders, for operators. Each key gets a new token and keeps its ttl,
-// so the holder cannot extend it, and no other client gets the lock before the lease ends.
+// so the holder cannot extend it. Without `now`, nobody gets the lock before the lease ends.
 import { namesOf } from "../base/arguments.js";
 import {
     ANY_TEXT,

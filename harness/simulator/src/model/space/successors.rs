@@ -2,7 +2,7 @@
 //!
 //! `client` and `node` define what a single process does. This module combines those steps, and
 //! adds the faults that the bounds still allow. Clients, nodes, operations and replies are
-//! interned, so they appear as ids here, and each transition between them is computed only once.
+//! interned, so they appear as ids here, and each thread computes a transition at most once.
 
 use redlatch_core::Reply;
 use rustc_hash::FxHashMap;
