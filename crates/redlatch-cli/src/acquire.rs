@@ -43,7 +43,7 @@ pub(crate) async fn acquire(
         }
     };
 
-    await_with_reports(acquire, redlatch, resources, permits, log).await
+    await_with_reports(acquire, Wait { redlatch, resources, permits, log }).await
 }
 
 /// Takes the lock of a job that runs once, unless another host has won it.
@@ -58,7 +58,7 @@ pub(crate) async fn compete(
     let log = if may_wait { log } else { Log::Quiet };
 
     let compete = redlatch.compete(resources.iter().collect(), options);
-    await_with_reports(compete, redlatch, resources, None, log).await
+    await_with_reports(compete, Wait { redlatch, resources, permits: None, log }).await
 }
 
 /// Waits until this host is elected. `has_led` says whether it has been the leader before.
@@ -77,35 +77,37 @@ pub(crate) async fn elect(
 
     let role = resources.iter().collect();
     let elect = redlatch.elect(&role, &options, has_led, report_outage);
-    await_with_reports(elect, redlatch, resources, None, log).await
+    await_with_reports(elect, Wait { redlatch, resources, permits: None, log }).await
+}
+
+/// A wait for a lock, with all that is needed to report on it.
+struct Wait<'a> {
+    redlatch: &'a Redlatch,
+    resources: &'a [String],
+    /// The size of the semaphore, if the lock is one of its permits.
+    permits: Option<usize>,
+    log: Log,
 }
 
 /// Awaits `acquire`. Reports a long wait, and explains a failure.
 async fn await_with_reports<T>(
     acquire: impl Future<Output = Result<T, Error>>,
-    redlatch: &Redlatch,
-    resources: &[String],
-    permits: Option<usize>,
-    log: Log,
+    wait: Wait<'_>,
 ) -> Result<T, Failure> {
     let result = tokio::select! {
         result = acquire => result,
-        never = report_wait(redlatch, resources, permits, log) => match never {},
+        never = report_wait(&wait) => match never {},
     };
 
     match result {
         Ok(acquired) => Ok(acquired),
-        Err(error) => Err(diagnose(redlatch, resources, error).await),
+        Err(error) => Err(diagnose(wait.redlatch, wait.resources, error).await),
     }
 }
 
 /// Says after a second what redlatch is waiting for. Never returns, so it cannot end the wait.
-async fn report_wait(
-    redlatch: &Redlatch,
-    resources: &[String],
-    permits: Option<usize>,
-    log: Log,
-) -> Infallible {
+async fn report_wait(wait: &Wait<'_>) -> Infallible {
+    let Wait { redlatch, resources, permits, log } = *wait;
     sleep(WAIT_MESSAGE_DELAY).await;
 
     let lock: Resources = resources.iter().collect();
@@ -161,12 +163,16 @@ async fn diagnose(redlatch: &Redlatch, resources: &[String], error: Error) -> Fa
         return Failure::new(Exit::Contended, message);
     }
 
-    diagnose_with_votes(redlatch, resources, error).await
+    diagnose_timeout_or_no_quorum(redlatch, resources, error).await
 }
 
 /// Tells a held lock from a lack of nodes, after a timeout or a missed quorum. An attempt can end
 /// before every node has answered, so if its votes do not decide this, the nodes are inspected.
-async fn diagnose_with_votes(redlatch: &Redlatch, resources: &[String], error: Error) -> Failure {
+async fn diagnose_timeout_or_no_quorum(
+    redlatch: &Redlatch,
+    resources: &[String],
+    error: Error,
+) -> Failure {
     let has_timed_out = matches!(error, Error::DeadlineExceeded { votes: Some(_), .. });
     if !has_timed_out && !matches!(error, Error::NoQuorum { .. }) {
         return error.into();

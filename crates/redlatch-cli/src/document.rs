@@ -1,4 +1,5 @@
-//! A lease as text, for scripts.
+//! Formats and parses a *lease*: the text that `redlatch acquire` prints, and with which a script
+//! later extends or releases the lock.
 
 use std::time::{Duration, SystemTime};
 

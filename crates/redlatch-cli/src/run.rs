@@ -2,20 +2,22 @@
 //!
 //! This module acquires and releases the lock, and the [`Supervisor`] runs the command in between.
 //!
-//! - `run` runs the command once.
+//! - `run` runs the command when it gets the lock, and then exits.
 //! - `run --once` treats it as a *job*: a success marks it as done, so that other hosts skip it.
 //! - `lead` waits for the lock without a limit (an *election*), and begins again if it is lost.
 
+mod job;
+
 use std::env;
 use std::ffi::OsString;
-use std::io::{self, IsTerminal};
 use std::pin::pin;
 use std::time::Duration;
 
-use redlatch::{Guard, Loss, Options, Outcome, Redlatch, Resources};
+use redlatch::{Guard, Loss, Options, Redlatch};
 use rustix::process::Signal;
 use tokio::time::{Instant, timeout};
 
+use self::job::Job;
 use crate::acquire;
 use crate::args::{LeadArgs, ProgramFlags, RunArgs};
 use crate::config::{NODES_VARIABLE, RESOURCE_VARIABLE, Settings};
@@ -28,9 +30,9 @@ use crate::supervisor::{CommandResult, Limits, Supervisor};
 /// Runs a command while holding a lock.
 pub(crate) async fn run(args: RunArgs, log: Log) -> Result<Exit, Failure> {
     // A job's lease lasts for the shorter of `--once` and `--recover-after`.
-    let ttl = args.once.into_iter().chain(args.recover_after).min();
+    let job_ttl = args.once.into_iter().chain(args.recover_after).min();
     let mut settings =
-        Settings::load(&args.common)?.with_acquire_flags(&args.acquire).with_ttl(ttl);
+        Settings::load(&args.common)?.with_acquire_flags(&args.acquire).with_ttl(job_ttl);
     let max_hold = args.max_hold.or(settings.max_hold).unwrap_or(Options::MAX_HOLD);
     if args.once.is_some() {
         // The configuration file's `wait` does not apply to jobs.
@@ -43,8 +45,11 @@ pub(crate) async fn run(args: RunArgs, log: Log) -> Result<Exit, Failure> {
     }
 
     let result = match args.once {
-        Some(done_for) => runner.run_once(done_for, args.exit_if_done, args.exit_if_running).await,
-        None => runner.run(args.limit).await,
+        Some(done_for) => {
+            let RunArgs { exit_if_done, exit_if_running, .. } = args;
+            runner.run_or_skip_job(Job { done_for, exit_if_done, exit_if_running }).await
+        }
+        None => runner.acquire_and_run(args.limit).await,
     };
     runner.shut_down(result).await
 }
@@ -54,7 +59,8 @@ pub(crate) async fn lead(args: LeadArgs, log: Log) -> Result<Exit, Failure> {
     let mut settings = Settings::load(&args.common)?.with_ttl(args.ttl);
     settings.is_shared = args.shared;
 
-    let mut runner = Runner::new(settings, vec![args.role], args.program, Duration::MAX, log)?;
+    let max_hold = Duration::MAX;
+    let mut runner = Runner::new(settings, vec![args.role], args.program, max_hold, log)?;
     runner.supervisor.treat_as_service();
 
     let result = runner.lead().await;
@@ -70,8 +76,7 @@ struct Runner {
     keeps_nodes: bool,
     max_release_wait: Duration,
     supervisor: Supervisor,
-    /// Whether this runner has held a lock before.
-    has_run: bool,
+    has_held_lock: bool,
     log: Log,
 }
 
@@ -85,20 +90,20 @@ impl Runner {
     ) -> Result<Self, Failure> {
         let limits = Limits::new(&settings, program.grace, max_hold);
         Ok(Self {
-            redlatch: settings.connect_to_lock(log)?,
+            redlatch: settings.client_with_warnings(log)?,
             resources,
             // The supervisor stops the command once only this margin is left of the lease.
             options: settings.options().renew_up_to(max_hold).min_validity(limits.stop_margin),
             max_release_wait: max_release_wait(&settings),
             keeps_nodes: program.keep_nodes,
             supervisor: Supervisor::new(program, limits, log)?,
-            has_run: false,
+            has_held_lock: false,
             log,
         })
     }
 
     /// Runs the command under the lock or, if `permits` is set, under a semaphore of that size.
-    async fn run(&mut self, permits: Option<usize>) -> Result<Exit, Failure> {
+    async fn acquire_and_run(&mut self, permits: Option<usize>) -> Result<Exit, Failure> {
         let waiting_since = Instant::now();
         let options = self.options.clone();
         let acquire = acquire::acquire(&self.redlatch, &self.resources, permits, options, self.log);
@@ -110,96 +115,14 @@ impl Runner {
         self.run_and_release(guard, waiting_since).await
     }
 
-    /// Runs the command as a job that only one host runs, and that stays done for `done_for`.
-    ///
-    /// The exit code is `exit_if_done` if another host has finished the job, and `exit_if_running`
-    /// if another host is running it. `None` means 0.
-    async fn run_once(
-        &mut self,
-        done_for: Duration,
-        exit_if_done: Option<u8>,
-        exit_if_running: Option<u8>,
-    ) -> Result<Exit, Failure> {
-        let waiting_since = Instant::now();
-        let options = self.options.clone().ttl(done_for);
-        let compete = acquire::compete(&self.redlatch, &self.resources, options, self.log);
-        let outcome = match self.supervisor.unless_stopped(compete).await {
-            Ok(outcome) => outcome?,
-            Err(signal) => return Ok(self.cancel_acquire(signal).await),
-        };
-
-        match outcome {
-            Outcome::Ran(guard) => self.run_job(guard, done_for, waiting_since).await,
-            Outcome::DoneElsewhere => Ok(self.skip_job("has run", exit_if_done)),
-            Outcome::RunningElsewhere => Ok(self.skip_job("is running", exit_if_running)),
-        }
-    }
-
-    /// Runs a job that this host has won. Marks it as done, or releases it for another host to try.
-    async fn run_job(
-        &mut self,
-        guard: Guard,
-        done_for: Duration,
-        waiting_since: Instant,
-    ) -> Result<Exit, Failure> {
-        let ended = self.run_command(&guard, waiting_since).await;
-        if let Ok(CommandResult { exit: Exit::Command(0), stopped_by: None }) = ended {
-            if let Some(diagnostic) = self.redlatch.mark_done(guard, done_for).await? {
-                self.log.warn(diagnostic);
-            }
-            return Ok(Exit::Command(0));
-        }
-
-        let result = ended.and_then(|ended| self.report_unfinished_job(&ended));
-        let released = self.release(guard).await;
-
-        let exit = result?;
-        released?;
-        Ok(exit)
-    }
-
-    fn skip_job(&self, why: &str, code: Option<u8>) -> Exit {
-        let job: Resources = self.resources.iter().collect();
-        let message = format!("job {job} was skipped: another client {why} it");
-
-        // Cron would send a mail from each host that skips the job.
-        if io::stderr().is_terminal() {
-            self.log.warn(message);
-        } else {
-            self.log.info(message);
-        }
-
-        code.map_or(Exit::Done, Exit::Command)
-    }
-
-    fn report_unfinished_job(&self, ended: &CommandResult) -> Result<Exit, Failure> {
-        let job: Resources = self.resources.iter().collect();
-
-        // Many programs exit with 0 when a signal interrupts their work.
-        if let CommandResult { exit: Exit::Command(0), stopped_by: Some(signal) } = *ended {
-            let message = format!("job {job} was stopped, so it is not done");
-            return Err(Failure::new(signals::exit(signal), message));
-        }
-
-        let code = ended.exit.code();
-        let message = format!("job {job} has failed with exit code {code}, so it is not done");
-
-        // A reserved exit code plus a `redlatch:` message would look like redlatch's own failure.
-        if ended.exit.is_reserved_command_code() {
-            self.log.info(message);
-        } else {
-            self.log.warn(message);
-        }
-        Ok(ended.exit)
-    }
-
     /// Runs the command after each election, until it ends without losing the lock.
     async fn lead(&mut self) -> Result<Exit, Failure> {
         let log = self.log;
         loop {
             let waiting_since = Instant::now();
             let options = self.options.clone();
-            let elect = acquire::elect(&self.redlatch, &self.resources, options, self.has_run, log);
+            let elect =
+                acquire::elect(&self.redlatch, &self.resources, options, self.has_held_lock, log);
             let guard = match self.supervisor.unless_stopped(elect).await {
                 Ok(guard) => guard?,
                 Err(signal) => return Ok(self.cancel_acquire(signal).await),
@@ -209,6 +132,7 @@ impl Runner {
             match self.run_and_release(guard, waiting_since).await {
                 // A second copy of the command must not start beside one that could not be stopped.
                 Err(failure) if self.supervisor.has_survivors() => return Err(failure),
+                // The lock was lost while the command ran, or before it started: stand by again.
                 Err(failure) if matches!(failure.exit, Exit::Lost | Exit::Contended) => {
                     log.fail(&failure);
                 }
@@ -237,7 +161,7 @@ impl Runner {
         guard: &Guard,
         waiting_since: Instant,
     ) -> Result<CommandResult, Failure> {
-        self.has_run = true;
+        self.has_held_lock = true;
 
         let fence = guard.fence().map(|fence| format!(", with fence {fence}")).unwrap_or_default();
         let lock = guard.resources();
@@ -267,7 +191,7 @@ impl Runner {
 
     /// Waits for releases, for a limited time.
     async fn shut_down(self, result: Result<Exit, Failure>) -> Result<Exit, Failure> {
-        let max_wait = if self.has_run { WAIT_AFTER_SUCCESS } else { WAIT_AFTER_FAILURE };
+        let max_wait = if self.has_held_lock { WAIT_AFTER_SUCCESS } else { WAIT_AFTER_FAILURE };
         self.redlatch.shutdown_within(max_wait).await;
         result
     }
@@ -279,15 +203,16 @@ impl Runner {
 
         let mut release = pin!(guard.release());
         let mut result = timeout(self.max_release_wait, &mut release).await.ok();
-        if result.is_none() && was_held {
-            // Keep waiting unless a signal asks to stop: a long node timeout can outlast a node
-            // restart.
-            result = self.supervisor.unless_stopped(release).await.ok();
-        }
-
         if !was_held {
             // The supervisor has reported this loss.
             return Ok(());
+        }
+
+        let has_timed_out = result.is_none();
+        if has_timed_out {
+            // Keep waiting unless a signal asks to stop: a long node timeout can outlast a node
+            // restart.
+            result = self.supervisor.unless_stopped(release).await.ok();
         }
 
         let log = self.log;

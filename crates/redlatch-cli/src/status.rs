@@ -176,11 +176,12 @@ fn describe_lock(inspection: &Inspection) -> String {
             format_duration(remaining.unwrap_or_default())
         ),
         LockState::Revoked { remaining: None } => "revoked".to_owned(),
-        LockState::Done { remaining } => {
-            let left = remaining
-                .map(|left| format!("in {}, or ", format_duration(left)))
-                .unwrap_or_default();
-            format!("done; the job can run again {left}after `revoke --now`")
+        LockState::Done { remaining: Some(remaining) } => {
+            let left = format_duration(remaining);
+            format!("done; the job can run again in {left}, or after `revoke --now`")
+        }
+        LockState::Done { remaining: None } => {
+            "done; the job can run again after `revoke --now`".to_owned()
         }
         LockState::Undecided | _ => "undecided".to_owned(),
     }

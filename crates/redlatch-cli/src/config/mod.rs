@@ -164,7 +164,7 @@ impl Settings {
 
     /// Creates a client that warns about unused parts of node addresses, and about other clients
     /// with a different node list or permit count.
-    pub(crate) fn connect_to_lock(&self, log: Log) -> Result<Redlatch, Failure> {
+    pub(crate) fn client_with_warnings(&self, log: Log) -> Result<Redlatch, Failure> {
         let builder = self.builder().on_diagnostic(move |diagnostic| {
             if matches!(
                 diagnostic.problem,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use redlatch::{Error, LeaseParts, Loss, Redlatch};
 use serde::Serialize;
 
-use self::file::{LeaseFile, read, write};
+use self::file::LeaseFile;
 use crate::acquire;
 use crate::args::{AcquireArgs, ExtendArgs, ReleaseArgs};
 use crate::config::Settings;
@@ -27,7 +27,7 @@ pub(crate) async fn acquire(args: AcquireArgs, log: Log) -> Result<Exit, Failure
     // Open the file first: if the lease cannot be written, nothing can release the lock.
     let file = args.lease_file.as_deref().map(LeaseFile::prepare).transpose()?;
 
-    let redlatch = settings.connect_to_lock(log)?;
+    let redlatch = settings.client_with_warnings(log)?;
     let mut signals = Signals::while_waiting()?;
     let result = signals.unless_stopped(acquire_lease(&redlatch, &args, &settings, log)).await;
 
@@ -55,7 +55,10 @@ async fn acquire_lease(
     settings: &Settings,
     log: Log,
 ) -> Result<LeaseParts, Failure> {
-    let guard = acquire::acquire(redlatch, &args.resources, None, settings.options(), log).await?;
+    // Only `run` offers semaphores.
+    let permits = None;
+    let guard =
+        acquire::acquire(redlatch, &args.resources, permits, settings.options(), log).await?;
     Ok(guard.into_parts()?)
 }
 
@@ -67,7 +70,7 @@ async fn write_or_release(
     file: Option<LeaseFile>,
     log: Log,
 ) -> Result<Exit, Failure> {
-    if let Err(failure) = write(lease, form, file) {
+    if let Err(failure) = file::write(lease, form, file) {
         drop(redlatch.release(lease).await);
         return Err(failure);
     }
@@ -84,14 +87,14 @@ async fn write_or_release(
 /// Extends a lock and prints its lease again.
 pub(crate) async fn extend(args: ExtendArgs, log: Log) -> Result<Exit, Failure> {
     let settings = Settings::load(&args.common)?;
-    let file = args.source.lease_file.as_deref();
-    let (lease, form) = document::read(&read(file)?)?;
-    let form = if args.json { Form::Json } else { form };
-    let file = file.map(LeaseFile::prepare).transpose()?;
+    let path = args.source.lease_file.as_deref();
+    let (lease, input_form) = document::read(&file::read(path)?)?;
+    let form = if args.json { Form::Json } else { input_form };
+    let file = path.map(LeaseFile::prepare).transpose()?;
 
     let redlatch = settings.connect().await?;
     let result = match extend_lease(&redlatch, &lease, args.duration, &settings).await {
-        Ok(lease) => write(&lease, form, file).map(|()| {
+        Ok(lease) => file::write(&lease, form, file).map(|()| {
             let ttl = args.duration.unwrap_or_default().max(lease.ttl);
             log.info(format_args!("extended {} for {}", lease.resources, format_duration(ttl)));
             Exit::Done
@@ -110,7 +113,7 @@ async fn extend_lease(
     duration: Option<Duration>,
     settings: &Settings,
 ) -> Result<LeaseParts, Failure> {
-    redlatch.connect_within(Duration::MAX).await;
+    connect_to_majority(redlatch).await;
     let guard = redlatch.adopt(lease, &settings.options())?;
     let extended = match duration {
         Some(ttl) => guard.extend_for(ttl).await,
@@ -140,11 +143,11 @@ struct ReleasedDocument {
 /// Releases a lock.
 pub(crate) async fn release(args: ReleaseArgs, log: Log) -> Result<Exit, Failure> {
     let settings = Settings::load(&args.common)?;
-    let text = read(args.source.lease_file.as_deref())?;
+    let text = file::read(args.source.lease_file.as_deref())?;
     let (lease, _) = document::read(&text)?;
 
     let redlatch = settings.connect().await?;
-    redlatch.connect_within(Duration::MAX).await;
+    connect_to_majority(&redlatch).await;
     let result = redlatch.release(&lease).await;
     redlatch.shutdown_within(WAIT_AFTER_SUCCESS).await;
 
@@ -172,4 +175,10 @@ pub(crate) async fn release(args: ReleaseArgs, log: Log) -> Result<Exit, Failure
         }
         Err(error) => Err(error.into()),
     }
+}
+
+/// Connects ahead of a request, so that handshakes do not use up its node timeout.
+async fn connect_to_majority(redlatch: &Redlatch) {
+    // Each connection has its own timeout, so this needs no further limit.
+    redlatch.connect_within(Duration::MAX).await;
 }

@@ -7,21 +7,23 @@
 //! - If the lock is being lost, or a signal ends the command, all of them are stopped.
 //! - If a *service* (the command of `lead`) fails, its workers are stopped, so that another host
 //!   can take over.
+//!
+//! Stopping goes through the [`Stage`]s `Running`, `Terminated` (SIGTERM) and `Killed` (SIGKILL).
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use redlatch::{Guard, Loss};
-use rustix::process::Signal;
+use redlatch::Guard;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::stage::{Limits, Stage};
-use super::tree::{ProcessTree, list_names};
+use super::loss::{loss_failure, loss_warning};
+use super::signal_history::SignalHistory;
+use super::stage::Stage;
+use super::tree::{AlreadySignalled, ProcessTree, list_names};
 use super::{CommandResult, Supervisor, command};
 use crate::exit::{Exit, Failure};
-use crate::output::format_duration;
-use crate::signals::{self, Received, STOP_SIGNALS};
+use crate::signals::{Received, STOP_SIGNALS};
 
 /// How long after the command has exited or was killed to report the processes that remain.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
@@ -31,10 +33,6 @@ const SIGNAL_DELAY: Duration = Duration::from_millis(2);
 /// worker has become a daemon.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Signals that count as stopping the command, whatever exit code follows.
-///
-/// These are the [`STOP_SIGNALS`] without HUP, on which many programs reload their configuration.
-const SHUTDOWN_SIGNALS: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::TERM];
 
 /// Watches the command that was just started, until the lock of `guard` may be released or is lost.
 pub(super) async fn supervise(
@@ -49,13 +47,13 @@ pub(super) async fn supervise(
         held_since: Instant::now(),
         stage: Stage::Running,
         has_command_ended: false,
-        latest_signal: None,
-        stopped_by: None,
+        signal_history: SignalHistory::default(),
         report_at: None,
         poll_interval: MIN_POLL_INTERVAL,
     };
 
     let ended = execution.wait_until_finished().await;
+    execution.supervisor.shutdown_signal = execution.signal_history.shutdown_signal();
     execution.tree.detach();
     ended
 }
@@ -70,10 +68,7 @@ struct Execution<'a> {
     stage: Stage,
     /// Whether the command's own exit has been handled, so that only its descendants may be left.
     has_command_ended: bool,
-    /// The latest signal that may have ended the command.
-    latest_signal: Option<Received>,
-    /// The signal that asked the command or its descendants to stop.
-    stopped_by: Option<Signal>,
+    signal_history: SignalHistory,
     /// When to report the processes that are still running. `None` if no report is scheduled.
     report_at: Option<Instant>,
     poll_interval: Duration,
@@ -95,12 +90,13 @@ impl Execution<'_> {
         if let Ok(received) =
             timeout(SIGNAL_DELAY, self.supervisor.signals.next_of(&STOP_SIGNALS)).await
         {
-            self.record_signal(received);
+            self.signal_history.record(received);
         }
 
         match self.stage {
             Stage::Running => self.handle_command_exit(status),
-            Stage::Terminated { .. } => self.tree.terminate_missed(),
+            // The command may have started more processes since it got SIGTERM.
+            Stage::Terminated { .. } => self.tree.terminate_outside_group(),
             Stage::Killed { .. } => {}
         }
 
@@ -115,37 +111,37 @@ impl Execution<'_> {
 
     /// Returns how the command has ended, or fails if it has not kept its lock until then.
     fn outcome(&self, status: ExitStatus) -> Result<CommandResult, Failure> {
-        match self.stage.loss() {
-            Some(loss) => Err(loss_failure(self.guard, loss, self.supervisor.limits)),
-            None if self.guard.is_valid() => {
-                Ok(CommandResult { exit: command::exit(status), stopped_by: self.stopped_by })
-            }
-            None => Err(Failure::new(
-                Exit::Lost,
-                format!(
-                    "lock {} was lost just before the command ended; another client may have held it",
-                    self.guard.resources()
-                ),
-            )),
+        if let Some(loss) = self.stage.loss() {
+            return Err(loss_failure(self.guard, loss, self.supervisor.limits));
         }
+
+        if !self.guard.is_valid() {
+            let message = format!(
+                "lock {} was lost just before the command ended; another client may have held it",
+                self.guard.resources()
+            );
+            return Err(Failure::new(Exit::Lost, message));
+        }
+
+        let stopped_by = self.signal_history.interrupted_by();
+        Ok(CommandResult { exit: command::exit(status), stopped_by })
     }
 
     /// Decides what becomes of the processes that the command has left.
     fn handle_command_exit(&mut self, status: ExitStatus) {
-        if let Some(received) = self.latest_signal
-            && was_ended_by(received.signal, status)
-        {
+        if let Some(received) = self.signal_history.record_exit(status) {
             return self.stop_all_for_signal(received);
         }
 
         let Supervisor { program, is_service, .. } = &*self.supervisor;
+        // With `--close`, they go on without the lock.
         if program.close {
             return;
         }
 
         // The command has crashed, or was killed by a signal that redlatch did not receive.
         if status.signal().is_some() {
-            return self.stop_all(None);
+            return self.stop_all(AlreadySignalled::None);
         }
 
         self.tree.spares_daemons = !program.wait_for_daemons;
@@ -194,7 +190,7 @@ impl Execution<'_> {
                     self.enter_stage(stage);
                 }
             }
-            received = signals.next() => self.forward_signal(received),
+            received = signals.next() => self.handle_signal(received),
             _ = child_ended.recv() => {}
             () = sleep(self.poll_interval), if self.has_command_ended || is_killed => {
                 self.handle_poll_timer()?;
@@ -239,56 +235,50 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Records whether the signal stops this run, and whether it also stops redlatch.
-    fn record_signal(&mut self, received: Received) {
-        let Received { signal, .. } = received;
-        if signals::terminating_signals().any(|other| other == signal) {
-            self.stopped_by = Some(signal);
-        }
-        if SHUTDOWN_SIGNALS.contains(&signal) {
-            self.supervisor.shutdown_signal = Some(signal);
+    /// Forwards a signal. Once the command has ended, a stop signal also stops what it has left.
+    fn handle_signal(&mut self, received: Received) {
+        self.signal_history.record(received);
+        self.forward_signal(received);
+
+        if !self.has_command_ended || !STOP_SIGNALS.contains(&received.signal) {
+            return;
         }
 
-        // A later signal must not overwrite a stop signal: `timeout` and systemd follow TERM with
-        // CONT, and a window may be resized while the command finishes.
-        let is_harmless = [Signal::CONT, Signal::WINCH, Signal::URG].contains(&signal);
-        let may_end_command = !is_harmless && self.supervisor.shutdown_signal.is_none();
-        if SHUTDOWN_SIGNALS.contains(&signal) || may_end_command {
-            self.latest_signal = Some(received);
+        // If only the workers of a failed service are being stopped, its daemons must follow now.
+        let is_stopping_all = self.stage != Stage::Running && !self.tree.spares_daemons;
+        if !is_stopping_all {
+            self.stop_all_for_signal(received);
         }
     }
 
     /// Passes a signal on to the command, unless the terminal has sent it there too.
-    fn forward_signal(&mut self, received: Received) {
-        let Received { signal, is_from_terminal } = received;
-        self.record_signal(received);
-
-        if !is_from_terminal {
-            if self.supervisor.program.signal_command_only {
-                self.tree.signal_command(signal);
-            } else {
-                self.tree.signal(signal);
-            }
+    fn forward_signal(&self, received: Received) {
+        if received.is_from_terminal {
+            return;
         }
 
-        // Stopping a failed service's workers spares its daemons, so a signal must still stop
-        // those.
-        let is_stopping_all = self.stage != Stage::Running && !self.tree.spares_daemons;
-        let stops_remaining = self.has_command_ended && STOP_SIGNALS.contains(&signal);
-        if stops_remaining && !is_stopping_all {
-            self.stop_all_for_signal(received);
+        if self.supervisor.program.signal_command_only {
+            self.tree.signal_command(received.signal);
+        } else {
+            self.tree.signal_group_or_command(received.signal);
         }
     }
 
     /// Stops all remaining processes, because redlatch has received a signal.
     fn stop_all_for_signal(&mut self, received: Received) {
-        self.stopped_by = Some(received.signal);
+        let Received { signal, is_from_terminal } = received;
 
-        let reached_group =
-            received.is_from_terminal || !self.supervisor.program.signal_command_only;
-        let was_group_asked = reached_group && STOP_SIGNALS.contains(&received.signal);
-        let group_signal = if was_group_asked { Some(received) } else { None };
-        self.stop_all(group_signal);
+        let already_signalled = if !STOP_SIGNALS.contains(&signal) {
+            // A signal such as USR1 has killed the command, but does not ask the others to stop.
+            AlreadySignalled::None
+        } else if is_from_terminal {
+            AlreadySignalled::ForegroundGroup(signal)
+        } else if self.supervisor.program.signal_command_only {
+            AlreadySignalled::None
+        } else {
+            AlreadySignalled::CommandGroup(signal)
+        };
+        self.stop_all(already_signalled);
     }
 
     /// Stops the workers of a failed service, and spares its daemons.
@@ -301,13 +291,12 @@ impl Execution<'_> {
             ));
         }
 
-        self.tree.terminate_remaining(None);
-        self.stage = Stage::terminated(None, self.supervisor.limits);
+        self.tree.terminate_remaining(AlreadySignalled::None);
+        self.stage = Stage::terminated_while_held(self.supervisor.limits);
     }
 
-    /// Stops workers and daemons. `group_signal` is a stop signal that the process group already
-    /// got.
-    fn stop_all(&mut self, group_signal: Option<Received>) {
+    /// Stops workers and daemons.
+    fn stop_all(&mut self, already_signalled: AlreadySignalled) {
         self.tree.spares_daemons = false;
 
         let mut daemons = self.tree.members();
@@ -319,8 +308,8 @@ impl Execution<'_> {
             ));
         }
 
-        self.tree.terminate_remaining(group_signal);
-        self.stage = Stage::terminated(None, self.supervisor.limits);
+        self.tree.terminate_remaining(already_signalled);
+        self.stage = Stage::terminated_while_held(self.supervisor.limits);
     }
 
     /// Begins a stage of stopping the processes. SIGKILL is left to `handle_next_event`.
@@ -334,7 +323,7 @@ impl Execution<'_> {
         match stage {
             Stage::Running | Stage::Terminated { loss: None, .. } => {}
             Stage::Terminated { loss: Some(loss), .. } => {
-                self.warn_of_loss(loss);
+                self.warn(loss_warning(self.guard, loss, self.supervisor.limits));
                 self.tree.terminate();
             }
             Stage::Killed { .. } => {
@@ -359,43 +348,4 @@ impl Execution<'_> {
             Stage::Killed { .. } => {}
         }
     }
-
-    fn warn_of_loss(&self, loss: Loss) {
-        let time_left = self.guard.remaining();
-        self.warn(match loss {
-            _ if time_left.is_zero() => "the lock was lost; stopping the command".to_owned(),
-            Loss::Expired => format!(
-                "the lock could not be renewed and will be lost in {}; stopping the command",
-                format_duration(time_left)
-            ),
-            Loss::Rejected => {
-                "most nodes do not have the lock any more; stopping the command".to_owned()
-            }
-            Loss::MaxHold => format!(
-                "the lock reaches its limit of {} (--max-hold) in {}; stopping the command",
-                format_duration(self.supervisor.limits.max_hold),
-                format_duration(time_left)
-            ),
-        });
-    }
-}
-
-/// Whether the command has ended because of the latest signal that it got.
-fn was_ended_by(signal: Signal, status: ExitStatus) -> bool {
-    SHUTDOWN_SIGNALS.contains(&signal) || status.signal() == Some(signal.as_raw())
-}
-
-/// Creates the error for a command that was stopped because it lost its lock.
-fn loss_failure(guard: &Guard, loss: Loss, limits: Limits) -> Failure {
-    let lock = guard.resources();
-    let message = match loss {
-        Loss::Expired | Loss::Rejected => {
-            format!("command stopped: its lock was lost ({lock}), because {}", loss.reason())
-        }
-        Loss::MaxHold => {
-            let limit = format_duration(limits.max_hold);
-            format!("command stopped: it reached the limit of {limit} (--max-hold) for {lock}")
-        }
-    };
-    Failure::new(Exit::Lost, message)
 }

@@ -4,13 +4,16 @@
 //! granted, it starts the command and watches it until the lock may be released:
 //!
 //! - `execution` decides what happens after a signal, an exit or the loss of the lock.
-//! - `stage` times SIGTERM and SIGKILL.
+//! - `signal_history` interprets the signals that redlatch has received.
+//! - `stage` times SIGTERM and SIGKILL, and `loss` has the messages for a lost lock.
 //! - `tree` finds and signals the command's processes, which `process` reads from `/proc`.
 //! - `command` starts the command so that it cannot outlive redlatch.
 
 mod command;
 mod execution;
+mod loss;
 mod process;
+mod signal_history;
 mod stage;
 mod tree;
 
@@ -38,7 +41,8 @@ pub(crate) struct Supervisor {
     is_service: bool,
     signals: Signals,
     child_ended: unix::Signal,
-    /// The signal that asked the command to stop, if any. It also ends redlatch's later waits.
+    /// The INT, QUIT or TERM that arrived while the command ran. It ends all later waits, so the
+    /// command is not started again.
     shutdown_signal: Option<Signal>,
     /// Whether processes could not be stopped, and go on without a lock.
     has_survivors: bool,
@@ -48,7 +52,7 @@ pub(crate) struct Supervisor {
 /// The result of a command that ended without losing its lock.
 pub(crate) struct CommandResult {
     pub(crate) exit: Exit,
-    /// The signal that asked the command or its descendants to stop.
+    /// The signal that interrupted the command or its descendants, even if the exit code is 0.
     pub(crate) stopped_by: Option<Signal>,
 }
 

@@ -1,7 +1,14 @@
 //! Times the stopping of the supervised command: first SIGTERM, and after a *grace* period SIGKILL.
 //!
 //! The command should be gone before another client can get the lock. So if the lease is not
-//! renewed, SIGTERM comes a *stop margin* ahead of its end.
+//! renewed, SIGTERM comes a *stop margin* ahead of its end. With the defaults:
+//!
+//! ```text
+//!  0 s  the last successful renewal, for a ttl of 30 s
+//! 10 s  the next renewal is due, and keeps failing
+//! 20 s  SIGTERM, because only the stop margin of 10 s is left
+//! 30 s  SIGKILL, after the grace period of 10 s; the lease ends
+//! ```
 
 use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
@@ -56,8 +63,9 @@ pub(super) enum Stage {
 }
 
 impl Stage {
-    pub(super) fn terminated(loss: Option<Loss>, limits: Limits) -> Self {
-        Self::Terminated { loss, kill_at: Instant::now() + limits.grace }
+    /// Begins the grace period for processes that are stopped although the lock is still held.
+    pub(super) fn terminated_while_held(limits: Limits) -> Self {
+        Self::Terminated { loss: None, kill_at: Instant::now() + limits.grace }
     }
 
     pub(super) fn loss(self) -> Option<Loss> {
@@ -82,6 +90,7 @@ impl Stage {
                 sleep_until(kill_at).await;
                 Self::Killed { loss }
             }
+            // Processes of another user may survive SIGKILL, so a loss still has to be noticed.
             Self::Killed { loss: None } => Self::Killed { loss: Some(coming_loss.await) },
             Self::Killed { loss: Some(_) } => pending().await,
         }
@@ -95,7 +104,7 @@ impl Stage {
         if has_missed_margin {
             Self::Killed { loss: Some(loss) }
         } else {
-            Self::terminated(Some(loss), limits)
+            Self::Terminated { loss: Some(loss), kill_at: Instant::now() + limits.grace }
         }
     }
 }

@@ -19,7 +19,7 @@ use rustix::process::{
 
 use super::command::{self, Environment, Watchdog};
 use super::process::Process;
-use crate::signals::{Received, Terminal};
+use crate::signals::Terminal;
 
 pub(super) struct ProcessTree {
     command: Pid,
@@ -30,16 +30,15 @@ pub(super) struct ProcessTree {
     /// Descendants that predate the command, such as the `tee` of `exec redlatch > >(tee)`.
     preexisting: Vec<Process>,
     watchdog: Option<Watchdog>,
-    /// The members that were sent SIGTERM individually, by their [`Member::pid`].
-    sent_sigterm: Vec<Option<Pid>>,
+    /// The members that were sent SIGTERM individually.
+    sent_sigterm: Vec<Target>,
     /// Whether daemons are left out when the members are terminated or killed.
     pub(super) spares_daemons: bool,
 }
 
 /// A process of the tree that has not ended.
 pub(super) struct Member {
-    /// `None` if this member stands for a whole `group` whose processes cannot be listed.
-    pid: Option<Pid>,
+    target: Target,
     group: Option<Pid>,
     name: String,
     ignores_interrupt: bool,
@@ -47,6 +46,24 @@ pub(super) struct Member {
     is_nested: bool,
     /// The process created a session, or is in one that a member created.
     pub(super) is_daemon: bool,
+}
+
+/// The recipient of the signals for a member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Target {
+    Process(Pid),
+    /// A whole group, whose processes cannot be listed.
+    Group(Pid),
+}
+
+/// The process group that has already been asked to stop, and the signal that it got.
+#[derive(Clone, Copy)]
+pub(super) enum AlreadySignalled {
+    None,
+    /// The command's own group, if it has one.
+    CommandGroup(Signal),
+    /// Redlatch's group, to which the terminal sends Ctrl-C.
+    ForegroundGroup(Signal),
 }
 
 impl ProcessTree {
@@ -60,6 +77,7 @@ impl ProcessTree {
         #[cfg(target_os = "linux")]
         let _refused = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
 
+        // Usually there are no children yet, which saves a scan of `/proc`.
         let preexisting = match Process::current() {
             Some(redlatch) if has_children() => redlatch.descendants(|_| false),
             Some(_) | None => Vec::new(),
@@ -137,7 +155,7 @@ impl ProcessTree {
         let mut members = Vec::new();
         for process in processes.iter().filter(|process| !process.has_ended) {
             members.push(Member {
-                pid: Some(process.pid),
+                target: Target::Process(process.pid),
                 group: process.group,
                 name: format!("{} ({})", process.name, process.pid),
                 ignores_interrupt: process.ignores_interrupt,
@@ -161,7 +179,7 @@ impl ProcessTree {
     }
 
     /// Passes a signal on to the process group of the command, or at a terminal to the command.
-    pub(super) fn signal(&self, signal: Signal) {
+    pub(super) fn signal_group_or_command(&self, signal: Signal) {
         let Some(group) = self.group else { return self.signal_command(signal) };
         // Errors are ignored: the supervisor checks later which processes are left.
         let _failed = kill_process_group(group, signal);
@@ -176,44 +194,47 @@ impl ProcessTree {
 
     /// Asks the command and all other members to end.
     pub(super) fn terminate(&mut self) {
-        self.signal(Signal::TERM);
+        self.signal_group_or_command(Signal::TERM);
         // A suspended process handles TERM only after CONT.
-        self.signal(Signal::CONT);
-        self.sent_sigterm.push(Some(self.command));
+        self.signal_group_or_command(Signal::CONT);
+        self.sent_sigterm.push(Target::Process(self.command));
 
-        self.terminate_missed();
+        self.terminate_outside_group();
     }
 
-    /// Sends SIGTERM to the members that [`terminate`](Self::terminate) did not reach.
-    pub(super) fn terminate_missed(&mut self) {
-        self.terminate_remaining(Some(Received { signal: Signal::TERM, is_from_terminal: false }));
+    /// Sends SIGTERM to the members that a SIGTERM to the command's group did not reach.
+    pub(super) fn terminate_outside_group(&mut self) {
+        self.terminate_remaining(AlreadySignalled::CommandGroup(Signal::TERM));
     }
 
     /// Sends SIGTERM to the members that have not been asked to stop yet.
     ///
-    /// `group_signal` is the signal that the command's process group has already received, if any.
     /// No process is asked twice, because some programs then abandon their work.
-    pub(super) fn terminate_remaining(&mut self, group_signal: Option<Received>) {
-        let signalled_group = match group_signal {
-            // The terminal signals the foreground group, which is redlatch's.
-            Some(received) if received.is_from_terminal => Some(getpgrp()),
-            Some(_) => self.group,
-            None => None,
-        };
-        let was_interrupt = group_signal.is_some_and(|received| received.signal == Signal::INT);
-
+    pub(super) fn terminate_remaining(&mut self, already_signalled: AlreadySignalled) {
         for member in self.members_to_stop() {
-            let is_in_group = signalled_group.is_some() && member.group == signalled_group;
-            let has_ignored_signal = was_interrupt && member.ignores_interrupt;
-            let was_signalled =
-                (is_in_group && !has_ignored_signal) || self.sent_sigterm.contains(&member.pid);
+            let was_asked = self.was_asked_with_group(&member, already_signalled)
+                || self.sent_sigterm.contains(&member.target);
 
-            if !was_signalled && !member.is_nested {
+            if !was_asked && !member.is_nested {
                 member.signal(Signal::TERM);
-                self.sent_sigterm.push(member.pid);
+                self.sent_sigterm.push(member.target);
             }
             member.signal(Signal::CONT);
         }
+    }
+
+    /// Whether the signal to a whole group has already asked `member` to stop.
+    fn was_asked_with_group(&self, member: &Member, already_signalled: AlreadySignalled) -> bool {
+        let (group, signal) = match already_signalled {
+            AlreadySignalled::None => return false,
+            AlreadySignalled::CommandGroup(signal) => (self.group, signal),
+            AlreadySignalled::ForegroundGroup(signal) => (Some(getpgrp()), signal),
+        };
+
+        let is_in_group = group.is_some() && member.group == group;
+        // The background jobs of a script ignore SIGINT.
+        let has_ignored_signal = signal == Signal::INT && member.ignores_interrupt;
+        is_in_group && !has_ignored_signal
     }
 
     pub(super) fn kill(&self) {
@@ -221,7 +242,7 @@ impl ProcessTree {
         for member in self.members_to_stop() {
             member.signal(Signal::KILL);
         }
-        self.signal(Signal::KILL);
+        self.signal_group_or_command(Signal::KILL);
     }
 
     pub(super) fn members_to_stop(&self) -> Vec<Member> {
@@ -237,7 +258,7 @@ impl Member {
     /// Stands for the processes of a group that the system does not show.
     fn whole_group(group: Pid) -> Self {
         Self {
-            pid: None,
+            target: Target::Group(group),
             group: Some(group),
             name: format!("process group {group}"),
             ignores_interrupt: false,
@@ -247,10 +268,9 @@ impl Member {
     }
 
     fn signal(&self, signal: Signal) {
-        let _failed = match (self.pid, self.group) {
-            (Some(pid), _) => kill_process(pid, signal),
-            (None, Some(group)) => kill_process_group(group, signal),
-            (None, None) => return,
+        let _failed = match self.target {
+            Target::Process(pid) => kill_process(pid, signal),
+            Target::Group(group) => kill_process_group(group, signal),
         };
     }
 }

@@ -63,9 +63,10 @@ pub struct Bounds {
     pub replies_twice: u8,
     /// How often a client gets an error for a command that may still arrive.
     pub unknowns: u8,
-    /// Whether waiters queue on the nodes, and can be notified at any time (R18). Every client
-    /// starts in every queue, and a release reserves a free key for any of them, or for none. A
-    /// client with several attempts is explored both as a listener and as a poller.
+    /// Whether waiters queue on the nodes, and can be notified at any time (R18 in
+    /// `docs/protocol.md`). Every client starts in every queue, and a release reserves a free key
+    /// for any of them, or for none. A client with several attempts may either listen for
+    /// notifications or poll; both are explored.
     pub queues: bool,
     /// Whether a client may give up in the middle of an `acquire`.
     pub cancels: bool,
@@ -266,6 +267,7 @@ impl Bounds {
         }
 
         let tries = NonZeroU32::new(self.tries[client].into()).ok_or(BoundsError::Empty)?;
+        // The search itself varies clocks and the start of a retry, so drift and delays are zero.
         let drift = Drift::from_ppm(0).ok_or(BoundsError::Empty)?;
         let retry = Retry::attempts(tries)
             .with_free_attempts(0)

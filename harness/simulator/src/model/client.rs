@@ -3,17 +3,17 @@
 //! The model has no separate network. A request stays in its client's `messages` until a node
 //! executes it, and the reply then stays there until the client receives it.
 //!
-//! `transitions` enumerates what a client can do next. `canonical` discards the differences between
+//! `actions` enumerates what a client can do next. `canonical` discards the differences between
 //! client states that cannot affect the search.
 
+mod actions;
 mod canonical;
-mod transitions;
 
 use redlatch_core::{
     Cause, CommandId, Event, Instant, Lease, NodeSet, Op, Proposal, Quorum, Reply, Token,
 };
 
-pub(crate) use self::transitions::Transition;
+pub(crate) use self::actions::ActionResult;
 use super::bounds::{Bounds, BoundsError, MARGIN_MS, MAX_CLIENTS, Reductions, TICK_NANOS, Time};
 use super::dissect::CLIENT_EPOCH;
 use crate::check::{Coverage, Situation};
@@ -25,13 +25,16 @@ const ACQUIRE_BYTE: usize = 4;
 
 /// Parameters that the clients of a model share.
 #[derive(Clone, Debug)]
-pub(crate) struct Setup<M> {
+pub(crate) struct Setup<Client> {
     /// Each client's lock as it is when its process starts.
-    locks: Vec<M>,
+    locks: Vec<Client>,
     nodes: NodeSet,
+    /// The fence that each client proposes. `None` if the model has no fences.
     proposals: Option<[Proposal; MAX_CLIENTS]>,
     pub(crate) time: Time,
+    /// Whether a client may give up in the middle of an acquire.
     cancels: bool,
+    /// Whether waiters queue on the nodes.
     queues: bool,
     /// Whether each client may wait as a poller. Only a client that retries joins a queue.
     may_poll: [bool; MAX_CLIENTS],
@@ -43,11 +46,12 @@ pub(crate) struct Setup<M> {
 /// A client's lock, its application, and its messages. States that differ only in the origin of
 /// time are interned as one, so each state carries its own clock.
 #[derive(Clone, Debug)]
-pub(crate) struct ClientState<M> {
+pub(crate) struct ClientState<Client> {
+    /// The client's number.
     pub(crate) client: u8,
     /// Nanoseconds of the client's clock.
     pub(crate) now: u64,
-    pub(crate) lock: M,
+    pub(crate) lock: Client,
     pub(crate) app: App,
     pub(crate) messages: Vec<Message>,
 }
@@ -56,7 +60,7 @@ pub(crate) struct ClientState<M> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct App {
     acquires_left: u8,
-    pub(crate) acquires: u32,
+    pub(crate) acquires_begun: u32,
     extensions_left: u8,
     pub(crate) stage: Stage,
 }
@@ -67,11 +71,10 @@ pub(crate) enum Stage {
     /// Nothing is under way.
     Ready,
     Acquiring,
-    /// Between two attempts.
-    Waiting,
+    BetweenAttempts,
     Held,
     /// The operation is over; the lock may still be cleaning up.
-    Over,
+    CleaningUp,
     /// The client has finished its last operation.
     Retired,
 }
@@ -167,14 +170,15 @@ impl MessageSet {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Effects {
     pub(crate) granted: Option<Lease>,
+    /// The situations that occurred, such as a retry.
     pub(crate) coverage: Coverage,
     /// Whether there was a command or an event.
     is_visible: bool,
 }
 
-impl<M: ModelClient> Setup<M> {
+impl<Client: ModelClient> Setup<Client> {
     pub(crate) fn new(
-        system: &impl System<Client = M>,
+        system: &impl System<Client = Client>,
         bounds: &Bounds,
     ) -> Result<Self, BoundsError> {
         if !bounds.has_valid_size() {
@@ -226,8 +230,8 @@ pub(crate) const fn client_of(token: &Token) -> u8 {
     token.nonce()[CLIENT_BYTE]
 }
 
-impl<M: ModelClient> ClientState<M> {
-    pub(crate) fn new(setup: &Setup<M>, client: u8, bounds: &Bounds) -> Self {
+impl<Client: ModelClient> ClientState<Client> {
+    pub(crate) fn new(setup: &Setup<Client>, client: u8, bounds: &Bounds) -> Self {
         let index = usize::from(client);
         Self {
             client,
@@ -235,7 +239,7 @@ impl<M: ModelClient> ClientState<M> {
             lock: setup.locks[index].clone(),
             app: App {
                 acquires_left: bounds.acquires[index],
-                acquires: 0,
+                acquires_begun: 0,
                 extensions_left: bounds.extensions,
                 stage: Stage::Ready,
             },
@@ -256,8 +260,8 @@ impl<M: ModelClient> ClientState<M> {
     /// Whether an `acquire` is under way.
     pub(crate) const fn is_acquiring(&self) -> bool {
         match self.app.stage {
-            Stage::Acquiring | Stage::Waiting => true,
-            Stage::Ready | Stage::Held | Stage::Over | Stage::Retired => false,
+            Stage::Acquiring | Stage::BetweenAttempts => true,
+            Stage::Ready | Stage::Held | Stage::CleaningUp | Stage::Retired => false,
         }
     }
 
@@ -279,7 +283,7 @@ impl<M: ModelClient> ClientState<M> {
 
         for (node, CoreRequest { id, op, .. }) in out.requests {
             match op {
-                Op::Acquire { .. } if self.app.stage == Stage::Waiting => {
+                Op::Acquire { .. } if self.app.stage == Stage::BetweenAttempts => {
                     self.app.stage = Stage::Acquiring;
                 }
                 Op::Seal { .. } => effects.coverage.insert(Situation::Sealed),
@@ -291,7 +295,7 @@ impl<M: ModelClient> ClientState<M> {
         for event in &out.events {
             self.handle_event(event, &mut effects);
         }
-        if self.app.stage == Stage::Over && self.lock.is_idle() {
+        if self.app.stage == Stage::CleaningUp && self.lock.is_idle() {
             self.app.stage = Stage::Ready;
         }
         effects
@@ -305,30 +309,33 @@ impl<M: ModelClient> ClientState<M> {
             effects.coverage.insert(Situation::Contended);
         }
 
-        let (stage, situation) = match event {
-            Event::Granted(lease) => {
-                effects.granted = Some(*lease);
-                (Stage::Held, Situation::Granted)
-            }
-            Event::Retrying { .. } => (Stage::Waiting, Situation::Retried),
-            Event::Failed { .. } => (Stage::Over, Situation::Failed),
-            Event::Lost { .. } => (Stage::Over, Situation::Expired),
-            Event::Released(_) => {
-                self.app.stage = Stage::Over;
-                return;
-            }
-            Event::Extended(_) => (self.app.stage, Situation::Extended),
-            Event::AtRisk { .. } => (self.app.stage, Situation::AtRisk),
+        self.app.stage = match event {
+            Event::Granted(_) => Stage::Held,
+            Event::Retrying { .. } => Stage::BetweenAttempts,
+            Event::Failed { .. } | Event::Lost { .. } | Event::Released(_) => Stage::CleaningUp,
+            Event::Extended(_) | Event::AtRisk { .. } => self.app.stage,
         };
 
-        self.app.stage = stage;
+        if let Event::Granted(lease) = event {
+            effects.granted = Some(*lease);
+        }
+
+        let situation = match event {
+            Event::Granted(_) => Situation::Granted,
+            Event::Retrying { .. } => Situation::Retried,
+            Event::Failed { .. } => Situation::Failed,
+            Event::Lost { .. } => Situation::Expired,
+            Event::Extended(_) => Situation::Extended,
+            Event::AtRisk { .. } => Situation::AtRisk,
+            Event::Released(_) => return,
+        };
         effects.coverage.insert(situation);
     }
 
     /// Returns the client with `reply` on its way, in answer to the request at `index`.
     pub(crate) fn with_reply(
         &self,
-        setup: &Setup<M>,
+        setup: &Setup<Client>,
         index: usize,
         reply: Reply,
         delivery: Delivery,
@@ -341,7 +348,8 @@ impl<M: ModelClient> ClientState<M> {
             next.messages.remove(index);
         }
 
-        if message.id.is_some() {
+        let expects_reply = message.id.is_some();
+        if expects_reply {
             let answer = Message { reply: Some(reply), ..message };
             next.messages.push(answer);
             if delivery == Delivery::ReplyTwice {

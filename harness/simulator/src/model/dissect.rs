@@ -49,7 +49,8 @@ impl TimeFrame {
             return number;
         }
 
-        // Now maps to `epoch`, so that a relative instant never equals a counter.
+        // Now maps to `epoch`, so that a relative instant never equals a counter. An instant 3
+        // ahead becomes `epoch + 3`, and one 3 ago `epoch - 3`.
         let age = self.now.saturating_sub(number).min(self.max_age);
         let time_ahead = number.saturating_sub(self.now);
         self.epoch + time_ahead - age
@@ -120,6 +121,8 @@ impl Dissector {
     }
 }
 
+// An array of 16 arrives as `write_usize(16)`, followed by its entries: in one `write` if they are
+// plain integers, and else one by one. `table_entries_left` carries that context between the calls.
 impl Hasher for Dissector {
     fn finish(&self) -> u64 {
         digest(&self.scalars)

@@ -30,7 +30,8 @@ pub struct Budget {
 }
 
 impl Default for Budget {
-    /// Uses all cores, and as many states as fit into about 4 GB.
+    /// Uses all cores, and stops after 100 million states. The table of that many states alone
+    /// peaks at 5 to 10 GiB of memory.
     fn default() -> Self {
         Self { threads: None, max_states: 100_000_000 }
     }
@@ -44,7 +45,7 @@ pub struct Outcome {
     pub name: String,
     /// The number of states, not counting those that differ only by names.
     pub states: usize,
-    /// The number of transitions that were explored.
+    /// The number of steps that were tried, including those that led to a known state.
     pub transitions: u64,
     /// The number of steps from the initial state to the farthest one.
     pub depth: usize,
@@ -191,8 +192,8 @@ pub fn explore<S: System<Client: ModelClient, Node: ModelNode>>(
 
 /// Lets the workers find the successors of all states of `level`. They stop whenever `visited` has
 /// to grow.
-fn expand_level<M: ModelClient, C: ModelNode>(
-    space: &Space<M, C>,
+fn expand_level<Client: ModelClient, Node: ModelNode>(
+    space: &Space<Client, Node>,
     visited: &mut Visited,
     level: &[HashedState],
     workers: &mut [Worker],
@@ -223,12 +224,12 @@ struct HashedState {
     state: State,
 }
 
-/// The result of one move.
+/// The result of one step.
 #[derive(Debug)]
 struct Successor {
     fingerprint: u64,
     state: State,
-    /// The invariant that the move itself violates, if any.
+    /// The invariant that the step itself violates, if any.
     violated: Option<Invariant>,
 }
 
@@ -240,15 +241,16 @@ struct Worker {
     successors: Vec<Successor>,
     /// The new states for the next level.
     next_level: Vec<HashedState>,
+    /// The number of steps that this worker has tried.
     transitions: u64,
     violating_step: Option<ViolatingStep>,
 }
 
 impl Worker {
     /// Takes states until none is left, or `visited` has to grow.
-    fn run<M: ModelClient, C: ModelNode>(
+    fn run<Client: ModelClient, Node: ModelNode>(
         &mut self,
-        space: &Space<M, C>,
+        space: &Space<Client, Node>,
         visited: &Visited,
         level: &[HashedState],
         next_index: &AtomicUsize,
@@ -266,9 +268,9 @@ impl Worker {
     }
 
     /// Checks the successors of `state`, whose fingerprint is `from`, and keeps the new ones.
-    fn expand_state<M: ModelClient, C: ModelNode>(
+    fn expand_state<Client: ModelClient, Node: ModelNode>(
         &mut self,
-        space: &Space<M, C>,
+        space: &Space<Client, Node>,
         visited: &Visited,
         from: u64,
         state: &State,

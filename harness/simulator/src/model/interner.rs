@@ -64,7 +64,8 @@ impl<K: Hash + Eq, V> Interner<K, V> {
 
     /// Returns the slot for this id, and allocates its segment of the arena if necessary.
     fn slot(&self, id: u32) -> &OnceLock<V> {
-        // With this offset, the first index of each segment equals its length.
+        // With this offset, the first index of each segment equals its length: segment 0 has the
+        // indices 1024..2048, segment 1 has 2048..4096, and so on.
         let index = id as usize + FIRST_SEGMENT_LEN;
         let segment = (index / FIRST_SEGMENT_LEN).ilog2() as usize;
         let len = FIRST_SEGMENT_LEN << segment;

@@ -7,14 +7,18 @@
 //! is checked after each step. The search is breadth first, so the story of a violation is as short
 //! as possible.
 //!
+//! The modules build on each other: `client` and `node` define what one process does, `space`
+//! combines them into states and steps, `explore` searches those, and `story` explains a violation.
+//!
 //! # Time without clocks
 //!
 //! Clocks matter to the protocol through two numbers only: how long a key is kept at least, and how
-//! long a client relies on it at most. The lock works in nanoseconds as usual; a tick of the model
-//! is a millisecond, and the ttl is chosen so that its validity, after the margin for drift, is a
-//! few ticks exactly. The model takes the whole margin away: a key may expire as soon as those
-//! ticks have passed since the node ran the request, or later, or never. So a green run stands for
-//! all clocks within their bounds, and a belief that lasts one tick too long is found, as is a
+//! long a client relies on it at most. Time passes in *ticks* of one millisecond.
+//!
+//! For example, with a ttl of 4 ms and a margin for drift of 2 ms, a lease is valid for 2 ticks.
+//! The model assumes that drift may use up the whole margin: the key may expire 2 ticks after the
+//! node ran the request, or later, or never. So a run without a violation covers all clocks within
+//! their bounds. The search finds a client that relies on its lease one tick too long, and a
 //! quarantine that ends one tick too early.
 //!
 //! The untimed model has no bounds: keys expire at any moment, and timers fire at any moment. Only

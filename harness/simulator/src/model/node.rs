@@ -19,28 +19,43 @@ pub(crate) const LISTENER_POSITION: QueuePosition = QueuePosition::since_millis(
 /// command.
 pub(crate) const POLLER_POSITION: QueuePosition = LISTENER_POSITION.of(Waiting::Polls(0));
 
-/// Tells [`NodeState::apply`] that none of the notified waiters is subscribed.
-pub(crate) const NO_WAITER: u8 = 0;
-
 /// A maximum age that no instant reaches, so that a node's instants are never merged.
 const UNLIMITED_AGE: u64 = u64::MAX / 2;
 /// A client outside the model, which held the lock before the search begins.
 pub(crate) const FOREIGN_CLIENT: u8 = u8::MAX;
 const FOREIGN_NONCE: Nonce = [FOREIGN_CLIENT; 16];
 
+/// The waiter that receives a node's notification.
+///
+/// A release notifies the queued waiters in turn until one is subscribed, and reserves the key for
+/// that one. The model does not track subscriptions, so the search tries each possibility.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Subscriber {
+    /// No waiter is subscribed, or the request notifies none.
+    Absent,
+    /// The waiter that the node tries at this turn, counted from 1.
+    AtTurn(u8),
+}
+
+impl Subscriber {
+    /// All possibilities, by the number of waiters that they need. Each client queues at most once.
+    pub(crate) const ALL: [Self; MAX_CLIENTS + 1] =
+        [Self::Absent, Self::AtTurn(1), Self::AtTurn(2), Self::AtTurn(3)];
+}
+
 /// The state of a node. Its wall clock advances until the key may expire, and then stops. The key
 /// stays until a step of the model removes it, which covers arbitrarily slow clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct NodeState<C> {
-    cell: C,
+pub(crate) struct NodeState<Node> {
+    cell: Node,
     clock: WallMillis,
     /// The ticks until the node votes again; 0 if it is not in quarantine.
     quarantine: u8,
 }
 
-impl<C: ModelNode> NodeState<C> {
+impl<Node: ModelNode> NodeState<Node> {
     /// Creates a node without a key, whose fence number is `fence` and whose queue holds `waiters`.
-    pub(crate) fn new(cell: C, fence: u64, waiters: &[Nonce]) -> Self {
+    pub(crate) fn new(cell: Node, fence: u64, waiters: &[Nonce]) -> Self {
         let mut node = Self { cell, clock: NODE_EPOCH, quarantine: 0 };
 
         // An earlier holder leaves the fence number behind.
@@ -84,20 +99,19 @@ impl<C: ModelNode> NodeState<C> {
 
     /// Returns the node after `op`, and its reply.
     ///
-    /// A node notifies its waiters in turn until it finds one that is subscribed. `waiter` says
-    /// which one that is, counting from 1, or is [`NO_WAITER`]. Returns `None` if that choice is
-    /// impossible, because `op` notifies fewer waiters.
-    pub(crate) fn apply(&self, op: &Op, waiter: u8) -> Option<(Self, Reply)> {
+    /// Returns `None` if `op` notifies too few waiters to reach `subscriber`.
+    pub(crate) fn apply(&self, op: &Op, subscriber: Subscriber) -> Option<(Self, Reply)> {
         let mut next = *self;
         if self.is_quarantined() && matches!(op, Op::Acquire { .. }) {
             let reply = Reply::Quarantined { remaining: Duration::from_millis(TICK_MS) };
-            return if waiter == NO_WAITER { Some((next, reply)) } else { None };
+            return if subscriber == Subscriber::Absent { Some((next, reply)) } else { None };
         }
 
-        let mut notified = 0;
+        let mut turns_taken = 0;
         let mut notify = |_: &Nonce| {
-            notified += 1;
-            if notified == waiter { Notified::Delivered } else { Notified::Skipped }
+            turns_taken += 1;
+            let is_subscribed = subscriber == Subscriber::AtTurn(turns_taken);
+            if is_subscribed { Notified::Delivered } else { Notified::Skipped }
         };
         let reply = match next.cell.apply(self.clock, &request(op), &mut notify) {
             // The key's remaining ttl does not matter, because the model retries at any time.
@@ -105,7 +119,10 @@ impl<C: ModelNode> NodeState<C> {
             reply @ (Reply::Accepted { .. } | Reply::Unknown | Reply::Quarantined { .. }) => reply,
         };
 
-        if waiter <= notified { Some((next, reply)) } else { None }
+        match subscriber {
+            Subscriber::AtTurn(turn) if turn > turns_taken => None,
+            Subscriber::AtTurn(_) | Subscriber::Absent => Some((next, reply)),
+        }
     }
 
     /// Whether the key may expire now. A reservation may expire at any time.
@@ -120,7 +137,8 @@ impl<C: ModelNode> NodeState<C> {
     /// Returns the node one tick later.
     pub(crate) fn tick(&self) -> Self {
         let mut next = *self;
-        if self.quarantine != FOR_GOOD {
+        let is_quarantined_forever = self.quarantine == FOR_GOOD;
+        if !is_quarantined_forever {
             next.quarantine = self.quarantine.saturating_sub(1);
         }
         if self.owner().is_some() && !self.may_expire() {

@@ -1,10 +1,13 @@
-//! The state space that the model checker searches: its states, and the moves between them.
+//! The state space that the model checker searches: its states, and the steps between them.
 //!
 //! Millions of states are made of far fewer client states and node states. So these are *interned*:
 //! each is stored once, as an *entry* that caches its properties and successors, and a [`State`]
 //! only holds the ids of its entries.
 //!
-//! `successors` enumerates the moves from a state, `invariants` checks them, and `fingerprint`
+//! A [`Step`] leads from one state to the next. One kind of step is an [`Action`], which a client
+//! takes by itself.
+//!
+//! `successors` enumerates the steps from a state, `invariants` checks them, and `fingerprint`
 //! decides which states count as equal.
 
 mod fingerprint;
@@ -21,25 +24,30 @@ use super::bounds::{Bounds, BoundsError, MAX_CLIENTS, MAX_GRANTS, MAX_NODES, Tim
 use super::client::{Action, ClientState, Delivery, Effects, Setup, nonce};
 use super::dissect::{Dissector, digest};
 use super::interner::Interner;
-use super::node::NodeState;
+use super::node::{NodeState, Subscriber};
 use crate::system::{ModelClient, ModelNode, System};
 
-/// The state space of one model.
+/// The id of a [`ClientEntry`].
+type ClientStateId = u32;
+/// The id of a [`NodeEntry`].
+type NodeStateId = u32;
+
+/// The state space of one model. `Client` and `Node` are the implementations under test.
 #[derive(Debug)]
-pub(crate) struct Space<M, C> {
+pub(crate) struct Space<Client, Node> {
     pub(crate) bounds: Bounds,
-    setup: Setup<M>,
+    setup: Setup<Client>,
     /// A node that no client has used.
-    empty_cell: C,
+    empty_cell: Node,
     is_timed: bool,
     is_reader: [bool; MAX_CLIENTS],
-    /// Whether all nodes accept each reader that is granted the lock. Readers that overlap then
-    /// have the same fence (R19).
-    shares_fences: bool,
+    /// Whether readers that overlap must have the same fence (R19 in `docs/protocol.md`). That
+    /// holds if all nodes accept each reader: without writers, crashes and errors.
+    readers_share_fence: bool,
     /// The permutations of clients under which states count as equal.
     permutations: Vec<Permutation>,
-    clients: Interner<Box<[u64]>, ClientEntry<M>>,
-    nodes: Interner<Box<[u64]>, NodeEntry<C>>,
+    clients: Interner<Box<[u64]>, ClientEntry<Client>>,
+    nodes: Interner<Box<[u64]>, NodeEntry<Node>>,
     ops: Interner<Op, Op>,
     replies: Interner<Reply, Reply>,
 }
@@ -47,8 +55,8 @@ pub(crate) struct Space<M, C> {
 /// A state of the model. Nodes and clients are stored as the ids of their entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct State {
-    pub(crate) nodes: [u32; MAX_NODES],
-    pub(crate) clients: [u32; MAX_CLIENTS],
+    pub(crate) nodes: [NodeStateId; MAX_NODES],
+    pub(crate) clients: [ClientStateId; MAX_CLIENTS],
     /// For each client, the number that its fence must exceed, given the grants before its
     /// `acquire`.
     fence_floors: [u32; MAX_CLIENTS],
@@ -56,8 +64,12 @@ pub(crate) struct State {
     writer_fences: [u32; MAX_GRANTS],
     /// The latest fence granted to each reader, or 0.
     reader_fences: [u32; MAX_CLIENTS],
+    faults_left: FaultsLeft,
+}
 
-    // How many faults of each kind may still happen.
+/// How many faults of each kind may still happen. [`Bounds`] describes the kinds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct FaultsLeft {
     crashes: u8,
     requests_twice: u8,
     replies_twice: u8,
@@ -76,29 +88,31 @@ impl State {
 
 /// A client state, with cached properties and successors.
 #[derive(Debug)]
-pub(crate) struct ClientEntry<M> {
-    pub(crate) state: ClientState<M>,
-    /// The digest of the fields that belong to no node.
+pub(crate) struct ClientEntry<Client> {
+    pub(crate) state: ClientState<Client>,
+    /// The hash of the client's fields that concern no particular node.
     scalar_digest: u64,
-    /// The digest of the fields that belong to each node.
+    /// For each node, the hash of the client's fields and messages that concern it.
     node_digests: [u64; MAX_NODES],
     pub(crate) belief: Option<Belief>,
     is_stuck: bool,
     is_quiescent: bool,
-    /// The result of [`ClientState::prunable_nodes`], or no nodes if that reduction is off.
+    /// The nodes to which the client has requests that may be useless, such as a release for a key
+    /// that is gone. Empty if the reduction that drops (*prunes*) such requests is off.
     prunable_nodes: NodeSet,
     requests: Box<[Request]>,
 
     // Successors, each computed on first use.
-    steps: OnceLock<Box<[Step]>>,
-    after_tick: OnceLock<(u32, Effects)>,
-    after_pruning: [OnceLock<u32>; MAX_NODES],
+    actions: OnceLock<Box<[InternedAction]>>,
+    after_tick: OnceLock<(ClientStateId, Effects)>,
+    after_pruning: [OnceLock<ClientStateId>; MAX_NODES],
 }
 
 /// A lease that a client believes it holds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Belief {
     pub(crate) token: Token,
+    /// 0 if the lease has no fence.
     pub(crate) fence: u32,
 }
 
@@ -111,38 +125,36 @@ struct Request {
     op_id: u32,
 }
 
-/// A step of a client.
+/// An action of a client with its result, whose next state is interned.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Step {
+pub(crate) struct InternedAction {
     pub(crate) action: Action,
-    /// The id of the client's next state.
-    pub(crate) next: u32,
+    pub(crate) next: ClientStateId,
     pub(crate) effects: Effects,
 }
 
 /// A node state, with cached properties and successors.
 #[derive(Debug)]
-pub(crate) struct NodeEntry<C> {
-    pub(crate) state: NodeState<C>,
+pub(crate) struct NodeEntry<Node> {
+    pub(crate) state: NodeState<Node>,
     /// The digest of the node under each permutation of the clients.
     digests: [u64; MAX_PERMUTATIONS],
     pub(crate) owner: Option<Token>,
 
     // The ids of successors, each computed on first use.
-    after_tick: OnceLock<u32>,
+    after_tick: OnceLock<NodeStateId>,
     /// `None` if there is no key that may expire now.
-    after_expiry: OnceLock<Option<u32>>,
-    after_crash: OnceLock<u32>,
+    after_expiry: OnceLock<Option<NodeStateId>>,
+    after_crash: OnceLock<NodeStateId>,
 }
 
 /// One step of the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Move {
-    /// A client takes the step with this number.
-    Client { client: u8, step: u16 },
-    /// A node executes the request at `index` in a client's messages. [`NodeState::apply`] explains
-    /// `waiter`.
-    Execute { client: u8, index: u8, delivery: Delivery, waiter: u8 },
+pub(crate) enum Step {
+    /// A client takes the action at `index` in its [`Space::actions`].
+    Action { client: u8, index: u16 },
+    /// A node executes the request at `index` in a client's messages.
+    Execute { client: u8, index: u8, delivery: Delivery, subscriber: Subscriber },
     /// A node's key expires.
     Expire { node: u8 },
     /// A node crashes and restarts.
@@ -151,11 +163,11 @@ pub(crate) enum Move {
     Tick,
 }
 
-impl<M: ModelClient, C: ModelNode> Space<M, C> {
+impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     /// # Errors
     /// [`BoundsError`] if the bounds are invalid.
     pub(crate) fn new(
-        system: &impl System<Client = M, Node = C>,
+        system: &impl System<Client = Client, Node = Node>,
         bounds: &Bounds,
     ) -> Result<Self, BoundsError> {
         let setup = Setup::new(system, bounds)?;
@@ -171,7 +183,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         Ok(Self {
             setup,
             is_reader,
-            shares_fences: !has_writer && are_nodes_reliable,
+            readers_share_fence: !has_writer && are_nodes_reliable,
             empty_cell: system.node(),
             is_timed: bounds.time != Time::Untimed,
             bounds: bounds.clone(),
@@ -186,14 +198,15 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
     /// Returns the state in which the search begins.
     pub(crate) fn initial(&self) -> State {
         let bounds = &self.bounds;
-        let mut state = State {
+        let faults_left = FaultsLeft {
             crashes: bounds.crashes,
             requests_twice: bounds.requests_twice,
             replies_twice: bounds.replies_twice,
             unknowns: bounds.unknowns,
-            ..State::default()
         };
+        let mut state = State { faults_left, ..State::default() };
 
+        // Every client starts in every queue, under the nonce of its first acquire.
         let waiters: Vec<_> = match bounds.queues {
             true => (0..bounds.clients).map(|client| nonce(client as u8, 1)).collect(),
             false => Vec::new(),
@@ -210,11 +223,11 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         state
     }
 
-    pub(crate) fn client(&self, id: u32) -> &ClientEntry<M> {
+    pub(crate) fn client(&self, id: ClientStateId) -> &ClientEntry<Client> {
         self.clients.get(id)
     }
 
-    pub(crate) fn node(&self, id: u32) -> &NodeEntry<C> {
+    pub(crate) fn node(&self, id: NodeStateId) -> &NodeEntry<Node> {
         self.nodes.get(id)
     }
 
@@ -224,7 +237,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
     }
 
     /// Returns the id of a client state. States with the same canonical form share an id.
-    fn intern_client(&self, client_state: ClientState<M>) -> u32 {
+    fn intern_client(&self, client_state: ClientState<Client>) -> ClientStateId {
         let canonical = client_state.canonical_form(&self.setup);
         let nodes = &canonical.nodes[..self.bounds.nodes];
 
@@ -238,7 +251,11 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
     }
 
     /// Computes the properties of a new client state.
-    fn client_entry(&self, client_state: ClientState<M>, canonical: &Dissector) -> ClientEntry<M> {
+    fn client_entry(
+        &self,
+        client_state: ClientState<Client>,
+        canonical: &Dissector,
+    ) -> ClientEntry<Client> {
         let requests = client_state.requests().map(|(index, message)| Request {
             index: index as u8,
             node: message.node,
@@ -260,7 +277,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
             is_quiescent: client_state.is_quiescent(),
             prunable_nodes,
             requests: requests.collect(),
-            steps: OnceLock::new(),
+            actions: OnceLock::new(),
             after_tick: OnceLock::new(),
             after_pruning: Default::default(),
             state: client_state,
@@ -268,7 +285,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
     }
 
     /// Returns the id of a node state. States with the same canonical form share an id.
-    fn intern_node(&self, node: NodeState<C>) -> u32 {
+    fn intern_node(&self, node: NodeState<Node>) -> NodeStateId {
         let key = node.canonical_form(IDENTITY);
         self.nodes.intern(key.into(), || NodeEntry {
             digests: self.node_digests(&node),

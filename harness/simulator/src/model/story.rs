@@ -1,7 +1,7 @@
 //! Turns a violation that the model checker has found into a counterexample for people: a *story*.
 //!
 //! The search yields only the fingerprints (hashes) of the states on the way. This module replays
-//! the moves between them, and the `narrator` describes each as a sentence and as events for a
+//! the steps between them, and the `narrator` describes each as a sentence and as events for a
 //! timeline.
 
 mod narrator;
@@ -11,7 +11,7 @@ use std::fmt;
 use redlatch_core::Token;
 
 use self::narrator::Narrator;
-use super::space::{Cache, Move, Space, State};
+use super::space::{Cache, Space, State, Step};
 use crate::check::Invariant;
 use crate::clock::TrueTime;
 use crate::history::{History, Process, What};
@@ -60,8 +60,8 @@ struct Grant {
 }
 
 /// Builds the story that follows `path` and ends with `violating_step`.
-pub(crate) fn build<M: ModelClient, C: ModelNode>(
-    space: &Space<M, C>,
+pub(crate) fn build<Client: ModelClient, Node: ModelNode>(
+    space: &Space<Client, Node>,
     path: &[u64],
     violating_step: &ViolatingStep,
 ) -> Story {
@@ -72,14 +72,15 @@ pub(crate) fn build<M: ModelClient, C: ModelNode>(
 
     // The search keeps only fingerprints, so the steps between them have to be found again.
     for &to in path.iter().skip(1) {
-        let taken = find_step(space, &state, &mut cache, |next, violated| {
+        let found = find_step(space, &state, &mut cache, |next, violated| {
             violated.is_none() && space.fingerprint(next) == to
         });
-        let Some((step, next)) = taken else { break };
+        let Some((step, next)) = found else { break };
         narrator.describe_step(&state, &next, step);
         state = next;
     }
 
+    // The path ends before the violation. Either the last step or its result breaks the invariant.
     let last = find_step(space, &state, &mut cache, |next, violated| {
         let violated = violated.or_else(|| space.check_state(next));
         violated == Some(invariant) && space.fingerprint(next) == violating_step.to
@@ -98,12 +99,12 @@ pub(crate) fn build<M: ModelClient, C: ModelNode>(
 }
 
 /// Returns the first step from `state` whose result satisfies `is_wanted`.
-fn find_step<M: ModelClient, C: ModelNode>(
-    space: &Space<M, C>,
+fn find_step<Client: ModelClient, Node: ModelNode>(
+    space: &Space<Client, Node>,
     state: &State,
     cache: &mut Cache,
     is_wanted: impl Fn(&State, Option<Invariant>) -> bool,
-) -> Option<(Move, State)> {
+) -> Option<(Step, State)> {
     let mut found = None;
     space.successors(state, cache, |step, next, violated| {
         if found.is_none() && is_wanted(&next, violated) {
@@ -114,21 +115,21 @@ fn find_step<M: ModelClient, C: ModelNode>(
 }
 
 /// Returns the lease that `step` grants, if any.
-fn granted_by<M: ModelClient, C: ModelNode>(
-    space: &Space<M, C>,
+fn granted_by<Client: ModelClient, Node: ModelNode>(
+    space: &Space<Client, Node>,
     state: &State,
-    step: Move,
+    step: Step,
 ) -> Option<Grant> {
-    let Move::Client { client, step } = step else { return None };
+    let Step::Action { client, index } = step else { return None };
     let entry = space.client(state.clients[usize::from(client)]);
-    let lease = space.steps(entry).get(usize::from(step))?.effects.granted?;
+    let lease = space.actions(entry).get(usize::from(index))?.effects.granted?;
     let fence = lease.fence.map_or(0, |fence| fence.get());
     Some(Grant { client, token: lease.token, fence })
 }
 
 /// Describes the violation in a sentence.
-fn describe_violation<M: ModelClient, C: ModelNode>(
-    space: &Space<M, C>,
+fn describe_violation<Client: ModelClient, Node: ModelNode>(
+    space: &Space<Client, Node>,
     state: &State,
     violated: Invariant,
     granted: Option<Grant>,
@@ -172,7 +173,10 @@ fn describe_violation<M: ModelClient, C: ModelNode>(
 }
 
 /// Returns the leases that clients believe they hold.
-fn holders<M: ModelClient, C: ModelNode>(space: &Space<M, C>, state: &State) -> Vec<Grant> {
+fn holders<Client: ModelClient, Node: ModelNode>(
+    space: &Space<Client, Node>,
+    state: &State,
+) -> Vec<Grant> {
     let mut holders = Vec::new();
     for (client, &id) in (0..).zip(&state.clients[..space.bounds.clients]) {
         if let Some(belief) = space.client(id).belief {
@@ -183,8 +187,8 @@ fn holders<M: ModelClient, C: ModelNode>(space: &Space<M, C>, state: &State) -> 
 }
 
 /// Describes a lease that too few nodes back. Returns `None` if a majority does.
-fn describe_if_unbacked<M: ModelClient, C: ModelNode>(
-    space: &Space<M, C>,
+fn describe_if_unbacked<Client: ModelClient, Node: ModelNode>(
+    space: &Space<Client, Node>,
     state: &State,
     grant: Grant,
 ) -> Option<String> {

@@ -91,7 +91,7 @@ pub struct Shape {
     pub resources: usize,
     /// How many nodes are a majority.
     pub majority: usize,
-    /// Whether nodes that may have forgotten something are kept from voting (R16).
+    /// Whether nodes that may have forgotten something are kept from voting (the restart guard).
     pub guarded: bool,
     /// The faults, in the order in which `FaultBegan` counts them.
     pub faults: Vec<Fault>,

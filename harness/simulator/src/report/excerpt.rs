@@ -121,6 +121,9 @@ impl Offsets {
     }
 
     /// Returns a window of `bytes` that lies mostly before the event at `index`.
+    ///
+    /// For example, a window of 400 bytes around offset 1000 covers about 700..1100. If the history
+    /// ends at 1020, it covers about 620..1020.
     fn window_around(&self, index: usize, bytes: usize) -> Range<usize> {
         let lead_up_bytes = bytes / 4 * LEAD_UP_QUARTERS;
         let first = self.ends.partition_point(|end| end + lead_up_bytes < self.bytes_before(index));

@@ -16,9 +16,9 @@ use crate::system::{Input, ModelClient, Outbox};
 /// Renames every client to 0, so that a client's form does not depend on its number.
 const ANONYMOUS: [u8; MAX_CLIENTS] = [0; MAX_CLIENTS];
 
-impl<M: ModelClient> ClientState<M> {
+impl<Client: ModelClient> ClientState<Client> {
     /// Returns the client without its one-way requests to `node`.
-    pub(crate) fn without_one_way_requests(&self, setup: &Setup<M>, node: usize) -> Self {
+    pub(crate) fn without_one_way_requests(&self, setup: &Setup<Client>, node: usize) -> Self {
         let mut next = self.clone();
         next.messages.retain(|message| usize::from(message.node) != node || !message.is_one_way());
         next.normalize(setup);
@@ -44,10 +44,11 @@ impl<M: ModelClient> ClientState<M> {
     }
 
     /// Discards state that can no longer affect the search, and sorts the messages.
-    pub(super) fn normalize(&mut self, setup: &Setup<M>) {
-        let has_finished = matches!(self.app.stage, Stage::Over | Stage::Ready | Stage::Retired)
-            && self.app.acquires_left == 0
-            && self.lock.lease().is_none();
+    pub(super) fn normalize(&mut self, setup: &Setup<Client>) {
+        let has_finished =
+            matches!(self.app.stage, Stage::CleaningUp | Stage::Ready | Stage::Retired)
+                && self.app.acquires_left == 0
+                && self.lock.lease().is_none();
         if setup.reductions.retire && has_finished {
             self.retire(setup);
         } else if setup.reductions.dead {
@@ -62,10 +63,11 @@ impl<M: ModelClient> ClientState<M> {
     }
 
     /// Resets the client. Only its pending requests remain, because they can still change nodes.
-    fn retire(&mut self, setup: &Setup<M>) {
+    fn retire(&mut self, setup: &Setup<Client>) {
         self.now = CLIENT_EPOCH;
         self.lock = setup.locks[usize::from(self.client)].clone();
-        self.app = App { acquires_left: 0, acquires: 0, extensions_left: 0, stage: Stage::Retired };
+        self.app =
+            App { acquires_left: 0, acquires_begun: 0, extensions_left: 0, stage: Stage::Retired };
 
         self.messages.retain(|message| message.reply.is_none());
         for message in &mut self.messages {
@@ -92,6 +94,7 @@ impl<M: ModelClient> ClientState<M> {
     /// acceptance stays, because the lock may still have to undo it.
     fn drop_ignored_replies(&mut self) {
         let now = Instant::from_nanos(self.now);
+        // A timer that is due would fire in the trials below, and could hide a reply's effect.
         if self.lock.wake_at().is_some_and(|at| at <= now) {
             return;
         }
@@ -116,17 +119,18 @@ impl<M: ModelClient> ClientState<M> {
         });
     }
 
-    const fn frame(&self, setup: &Setup<M>) -> TimeFrame {
+    const fn frame(&self, setup: &Setup<Client>) -> TimeFrame {
         TimeFrame { epoch: CLIENT_EPOCH, now: self.now, max_age: setup.max_age }
     }
 
     /// Returns a canonical form of the state, which omits the client's number.
-    pub(crate) fn canonical_form(&self, setup: &Setup<M>) -> Dissector {
+    pub(crate) fn canonical_form(&self, setup: &Setup<Client>) -> Dissector {
         let frame = self.frame(setup);
         let mut canonical = Dissector::new(frame, ANONYMOUS);
 
         self.app.hash(&mut canonical);
         self.lock.hash(&mut canonical);
+        // Clients with different proposals are not interchangeable until they have retired.
         if let Some(proposals) = setup.proposals
             && self.app.stage != Stage::Retired
         {

@@ -5,7 +5,7 @@
 //! Clients also appear inside the nodes, in tokens and queues, so the state is hashed under each
 //! permutation of the clients, and the least hash counts.
 
-use super::{Space, State};
+use super::{FaultsLeft, Space, State};
 use crate::model::bounds::{Bounds, MAX_CLIENTS};
 use crate::model::dissect::{digest, mix};
 use crate::model::node::NodeState;
@@ -19,13 +19,13 @@ pub(super) const IDENTITY: Permutation = [0, 1, 2];
 /// The number of permutations of three clients.
 pub(super) const MAX_PERMUTATIONS: usize = 6;
 
-impl<M: ModelClient, C: ModelNode> Space<M, C> {
+impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     /// Hashes a state. States that differ only by the names of interchangeable nodes and clients
     /// get the same hash.
     pub(crate) fn fingerprint(&self, state: &State) -> u64 {
-        let faults_left =
-            [state.crashes, state.requests_twice, state.replies_twice, state.unknowns];
-        let mut hash = mix(self.symmetric_hash(state), u32::from_le_bytes(faults_left).into());
+        let FaultsLeft { crashes, requests_twice, replies_twice, unknowns } = state.faults_left;
+        let faults_left = u32::from_le_bytes([crashes, requests_twice, replies_twice, unknowns]);
+        let mut hash = mix(self.symmetric_hash(state), faults_left.into());
 
         for &fence in state.writer_fences.iter().take_while(|fence| **fence > 0) {
             hash = mix(hash, fence.into());
@@ -34,6 +34,9 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
     }
 
     /// Hashes the clients and nodes under each permutation, and returns the least hash.
+    ///
+    /// Each hash covers first the clients with their fences, in the order of the permutation, and
+    /// then the nodes. The *digests* in the entries are precomputed hashes of their parts.
     fn symmetric_hash(&self, state: &State) -> u64 {
         // This runs for every transition, so each entry is looked up only once.
         let mut clients = [None; MAX_CLIENTS];
@@ -77,7 +80,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
     }
 
     /// Hashes a node under each permutation of the clients.
-    pub(super) fn node_digests(&self, node: &NodeState<C>) -> [u64; MAX_PERMUTATIONS] {
+    pub(super) fn node_digests(&self, node: &NodeState<Node>) -> [u64; MAX_PERMUTATIONS] {
         let mut digests = [0; MAX_PERMUTATIONS];
         for (index, permutation) in self.permutations.iter().enumerate() {
             let mut new_names = [0; MAX_CLIENTS];

@@ -12,7 +12,7 @@ use crate::model::bounds::MAX_GRANTS;
 use crate::model::client::{Effects, client_of};
 use crate::system::{ModelClient, ModelNode};
 
-impl<M: ModelClient, C: ModelNode> Space<M, C> {
+impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     fn checks(&self, invariant: Invariant) -> bool {
         self.bounds.invariants.contains(&invariant)
     }
@@ -29,7 +29,8 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
             return largest;
         }
 
-        // A reader may repeat the fence of another reader, but not that of a writer.
+        // A reader may repeat the fence of another reader, but not that of a writer. If the largest
+        // fence is 7, the floor is 6 if only readers got it, and 7 if a writer did.
         largest.saturating_sub(1).max(state.largest_writer_fence())
     }
 
@@ -151,7 +152,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         let is_writer = !belief.token.is_shared();
         if is_writer {
             belief.fence < state.largest_fence()
-        } else if self.shares_fences {
+        } else if self.readers_share_fence {
             self.beliefs(state).any(|other| other.fence > belief.fence)
         } else {
             belief.fence <= state.largest_writer_fence()
@@ -170,7 +171,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         false
     }
 
-    fn client_entries(&self, state: &State) -> impl Iterator<Item = &ClientEntry<M>> {
+    fn client_entries(&self, state: &State) -> impl Iterator<Item = &ClientEntry<Client>> {
         state.clients[..self.bounds.clients].iter().map(|&id| self.client(id))
     }
 

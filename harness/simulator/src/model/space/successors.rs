@@ -1,68 +1,65 @@
-//! Enumerates the moves that are possible in a state of the model, and the states that they reach.
+//! Enumerates the steps that are possible in a state of the model, and the states that they reach.
 //!
-//! `client` and `node` define what a single process does. This module combines those steps, and
+//! `client` and `node` define what a single process does. This module combines the two, and
 //! adds the faults that the bounds still allow. Clients, nodes, operations and replies are
-//! interned, so they appear as ids here, and each thread computes a transition at most once.
+//! interned, so they appear as ids here, and each thread caches the results of requests.
 
 use redlatch_core::Reply;
 use rustc_hash::FxHashMap;
 
-use super::{ClientEntry, Move, NodeEntry, Request, Space, State, Step};
+use super::{
+    ClientEntry, ClientStateId, InternedAction, NodeEntry, NodeStateId, Request, Space, State, Step,
+};
 use crate::check::{Coverage, Invariant, Situation};
-use crate::model::bounds::MAX_CLIENTS;
-use crate::model::client::{Action, Delivery, Transition, client_of};
-use crate::model::node::NO_WAITER;
+use crate::model::client::{Action, ActionResult, Delivery, client_of};
+use crate::model::node::Subscriber;
 use crate::system::{ModelClient, ModelNode};
-
-/// The maximum length of a queue: one nonce for each client.
-const MAX_WAITERS: u8 = MAX_CLIENTS as u8;
 
 const DELIVERIES: [Delivery; 4] =
     [Delivery::Once, Delivery::RequestTwice, Delivery::ReplyTwice, Delivery::ErrorWhilePending];
 
-/// One thread's cache of transitions, and the situations that the thread has reached.
+/// One thread's cache of the results of requests, and the situations that the thread has reached.
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
     executions: FxHashMap<ExecutionKey, Option<Execution>>,
     /// The id of the client's next state.
-    answers: FxHashMap<AnswerKey, u32>,
+    answers: FxHashMap<AnswerKey, ClientStateId>,
     pub(crate) coverage: Coverage,
 }
 
 /// Everything on which the execution of a request depends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct ExecutionKey {
-    node_id: u32,
+    node_state: NodeStateId,
     op_id: u32,
-    waiter: u8,
+    subscriber: Subscriber,
 }
 
 /// The result of a request on its node.
 #[derive(Clone, Copy, Debug)]
 struct Execution {
-    /// Which of the notified waiters is subscribed, counted from 1, or [`NO_WAITER`].
-    waiter: u8,
-    next_node_id: u32,
+    subscriber: Subscriber,
+    next_node_state: NodeStateId,
     reply_id: u32,
 }
 
 /// Everything on which a client's state depends once its request is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct AnswerKey {
-    client_id: u32,
+    client_state: ClientStateId,
     message_index: u8,
     reply_id: u32,
     delivery: Delivery,
 }
 
-impl<M: ModelClient, C: ModelNode> Space<M, C> {
+impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     /// Calls `visit` with each possible step, the next state, and the invariant that the step
     /// itself violates, if any.
     pub(crate) fn successors(
         &self,
         state: &State,
         cache: &mut Cache,
-        mut visit: impl FnMut(Move, State, Option<Invariant>),
+        mut visit: impl FnMut(Step, State, Option<Invariant>),
     ) {
         for client in 0..self.bounds.clients {
             self.visit_client(state, client, cache, &mut visit);
@@ -74,30 +71,31 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
 
         if self.is_timed {
             let (next, violated) = self.after_tick(state, cache);
-            visit(Move::Tick, self.prune(next), violated);
+            visit(Step::Tick, self.drop_useless_requests(next), violated);
         }
     }
 
-    /// Visits the client's own steps, and those in which a node carries out one of its requests.
+    /// Visits the client's actions, and the steps in which a node carries out one of its requests.
     fn visit_client(
         &self,
         state: &State,
         client: usize,
         cache: &mut Cache,
-        visit: &mut impl FnMut(Move, State, Option<Invariant>),
+        visit: &mut impl FnMut(Step, State, Option<Invariant>),
     ) {
         let entry = self.client(state.clients[client]);
 
-        for (index, step) in self.steps(entry).iter().enumerate() {
+        for (index, taken) in self.actions(entry).iter().enumerate() {
             let mut next = *state;
-            next.clients[client] = step.next;
-            if step.action == Action::Acquire && self.checks_fences(Invariant::FenceOrder) {
+            next.clients[client] = taken.next;
+            // Note now which grants precede the acquire, to check its fence when it is granted.
+            if taken.action == Action::Acquire && self.checks_fences(Invariant::FenceOrder) {
                 next.fence_floors[client] = self.fence_floor(state, client);
             }
 
-            let violated = self.check_effects(&mut next, client, &step.effects, cache);
-            let step = Move::Client { client: client as u8, step: index as u16 };
-            visit(step, self.prune(next), violated);
+            let violated = self.check_effects(&mut next, client, &taken.effects, cache);
+            let step = Step::Action { client: client as u8, index: index as u16 };
+            visit(step, self.drop_useless_requests(next), violated);
         }
 
         for request in &entry.requests {
@@ -111,7 +109,7 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         state: &State,
         node: usize,
         cache: &mut Cache,
-        visit: &mut impl FnMut(Move, State, Option<Invariant>),
+        visit: &mut impl FnMut(Step, State, Option<Invariant>),
     ) {
         let entry = self.node(state.nodes[node]);
 
@@ -119,38 +117,38 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         if let Some(expired) = *entry.after_expiry.get_or_init(expire) {
             let mut next = *state;
             next.nodes[node] = expired;
-            visit(Move::Expire { node: node as u8 }, self.prune(next), None);
+            visit(Step::Expire { node: node as u8 }, self.drop_useless_requests(next), None);
         }
 
-        if state.crashes > 0 {
+        if state.faults_left.crashes > 0 {
             let keep = self.bounds.keep;
             // An untimed model has no ticks, so a quarantine would never end.
             let quarantine_ticks = if self.is_timed { self.bounds.quarantine_ticks } else { 0 };
             let crash = || self.intern_node(entry.state.crashed(keep, quarantine_ticks));
 
             let mut next = *state;
-            next.crashes -= 1;
+            next.faults_left.crashes -= 1;
             next.nodes[node] = *entry.after_crash.get_or_init(crash);
             cache.coverage.insert(Situation::NodeCrashed);
-            visit(Move::Crash { node: node as u8 }, self.prune(next), None);
+            visit(Step::Crash { node: node as u8 }, self.drop_useless_requests(next), None);
         }
     }
 
-    /// Returns the distinct steps that a client can take by itself.
-    pub(crate) fn steps<'a>(&'a self, entry: &'a ClientEntry<M>) -> &'a [Step] {
-        entry.steps.get_or_init(|| {
-            let mut steps: Vec<Step> = Vec::new();
-            for Transition { action, next, effects } in entry.state.steps(&self.setup) {
-                let step = Step { action, next: self.intern_client(next), effects };
+    /// Returns the actions that a client can take, one for each distinct result.
+    pub(crate) fn actions<'a>(&'a self, entry: &'a ClientEntry<Client>) -> &'a [InternedAction] {
+        entry.actions.get_or_init(|| {
+            let mut actions: Vec<InternedAction> = Vec::new();
+            for ActionResult { action, next, effects } in entry.state.actions(&self.setup) {
+                let next = self.intern_client(next);
 
                 // Different orders of replies often have the same result.
-                let is_same =
-                    |known: &Step| known.next == step.next && known.effects == step.effects;
-                if !steps.iter().any(is_same) {
-                    steps.push(step);
+                let is_known =
+                    actions.iter().any(|known| known.next == next && known.effects == effects);
+                if !is_known {
+                    actions.push(InternedAction { action, next, effects });
                 }
             }
-            steps.into()
+            actions.into()
         })
     }
 
@@ -161,18 +159,18 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         client: usize,
         request: &Request,
         cache: &mut Cache,
-        visit: &mut impl FnMut(Move, State, Option<Invariant>),
+        visit: &mut impl FnMut(Step, State, Option<Invariant>),
     ) {
-        let node_id = state.nodes[usize::from(request.node)];
-        let last_waiter = if self.bounds.queues { MAX_WAITERS } else { NO_WAITER };
+        let node_state = state.nodes[usize::from(request.node)];
+        let subscribers: &[Subscriber] =
+            if self.bounds.queues { &Subscriber::ALL } else { &[Subscriber::Absent] };
 
-        // A release notifies queued clients until one is subscribed, and reserves the key for it.
-        // The model does not track subscriptions, so it tries each of them, and none.
-        for waiter in NO_WAITER..=last_waiter {
-            let key = ExecutionKey { node_id, op_id: request.op_id, waiter };
+        for &subscriber in subscribers {
+            let key = ExecutionKey { node_state, op_id: request.op_id, subscriber };
+            // If the node does not get to this waiter, it gets to no later one either.
             let Some(execution) = self.execute(key, cache) else { break };
 
-            if waiter != NO_WAITER {
+            if subscriber != Subscriber::Absent {
                 cache.coverage.insert(Situation::Reserved);
             }
             self.visit_deliveries(state, client, request, execution, cache, visit);
@@ -187,9 +185,9 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
         request: &Request,
         execution: Execution,
         cache: &mut Cache,
-        visit: &mut impl FnMut(Move, State, Option<Invariant>),
+        visit: &mut impl FnMut(Step, State, Option<Invariant>),
     ) {
-        let client_id = state.clients[client];
+        let client_state = state.clients[client];
         let error_id = self.replies.intern(Reply::Unknown, || Reply::Unknown);
 
         for delivery in DELIVERIES {
@@ -200,41 +198,41 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
 
             let has_reached_node = delivery != Delivery::ErrorWhilePending;
             if has_reached_node {
-                next.nodes[usize::from(request.node)] = execution.next_node_id;
+                next.nodes[usize::from(request.node)] = execution.next_node_state;
             }
 
             let reply_id = if has_reached_node { execution.reply_id } else { error_id };
-            let key = AnswerKey { client_id, message_index: request.index, reply_id, delivery };
+            let key = AnswerKey { client_state, message_index: request.index, reply_id, delivery };
             next.clients[client] = self.answer(key, cache);
 
-            let step = Move::Execute {
+            let step = Step::Execute {
                 client: client as u8,
                 index: request.index,
                 delivery,
-                waiter: execution.waiter,
+                subscriber: execution.subscriber,
             };
-            visit(step, self.prune(next), None);
+            visit(step, self.drop_useless_requests(next), None);
         }
     }
 
-    /// Executes a request. Returns `None` if it notifies fewer than `key.waiter` waiters.
+    /// Executes a request. Returns `None` if it notifies too few waiters for `key.subscriber`.
     fn execute(&self, key: ExecutionKey, cache: &mut Cache) -> Option<Execution> {
         *cache.executions.entry(key).or_insert_with(|| {
-            let node = &self.node(key.node_id).state;
-            let (next, reply) = node.apply(self.ops.get(key.op_id), key.waiter)?;
+            let node = &self.node(key.node_state).state;
+            let (next, reply) = node.apply(self.ops.get(key.op_id), key.subscriber)?;
             Some(Execution {
-                waiter: key.waiter,
-                next_node_id: self.intern_node(next),
+                subscriber: key.subscriber,
+                next_node_state: self.intern_node(next),
                 reply_id: self.replies.intern(reply, || reply),
             })
         })
     }
 
     /// Puts a reply on its way to a client, and returns the id of the client's next state.
-    fn answer(&self, key: AnswerKey, cache: &mut Cache) -> u32 {
+    fn answer(&self, key: AnswerKey, cache: &mut Cache) -> ClientStateId {
         *cache.answers.entry(key).or_insert_with(|| {
             let reply = *self.replies.get(key.reply_id);
-            let client = &self.client(key.client_id).state;
+            let client = &self.client(key.client_state).state;
             let next =
                 client.with_reply(&self.setup, key.message_index.into(), reply, key.delivery);
             self.intern_client(next)
@@ -265,7 +263,9 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
     }
 
     /// Drops requests that can no longer have an effect, so that they do not multiply the states.
-    fn prune(&self, mut state: State) -> State {
+    ///
+    /// An example is a release whose reply the client does not need, to a node without its key.
+    fn drop_useless_requests(&self, mut state: State) -> State {
         for client in 0..self.bounds.clients {
             for node in self.client(state.clients[client]).prunable_nodes {
                 let node = node.index();
@@ -286,18 +286,18 @@ impl<M: ModelClient, C: ModelNode> Space<M, C> {
 /// Counts the fault of `delivery` against those that `state` has left. Returns `None` if none is
 /// left.
 fn spend_fault(mut state: State, delivery: Delivery) -> Option<State> {
-    let faults_left = match delivery {
+    let count = match delivery {
         Delivery::Once => return Some(state),
-        Delivery::RequestTwice => &mut state.requests_twice,
-        Delivery::ReplyTwice => &mut state.replies_twice,
-        Delivery::ErrorWhilePending => &mut state.unknowns,
+        Delivery::RequestTwice => &mut state.faults_left.requests_twice,
+        Delivery::ReplyTwice => &mut state.faults_left.replies_twice,
+        Delivery::ErrorWhilePending => &mut state.faults_left.unknowns,
     };
-    *faults_left = faults_left.checked_sub(1)?;
+    *count = count.checked_sub(1)?;
     Some(state)
 }
 
 /// Whether a request of `client` other than an acquire may change the node.
-fn may_change_node<C: ModelNode>(client: usize, node: &NodeEntry<C>) -> bool {
+fn may_change_node<Node: ModelNode>(client: usize, node: &NodeEntry<Node>) -> bool {
     let may_have_key = node
         .owner
         .is_some_and(|owner| owner.is_shared() || usize::from(client_of(&owner)) == client);

@@ -1,4 +1,4 @@
-//! Enumerates what one client of the model can do next, without a step of any node.
+//! Enumerates what one client of the model can do next, by itself: its *actions*.
 //!
 //! The application may call the lock, a timer may fire, or a notification or replies may arrive.
 //! Each possibility is tried on a copy of the client.
@@ -12,56 +12,56 @@ use crate::system::{Input, ModelClient};
 
 /// An action of a client, with its result.
 #[derive(Debug)]
-pub(crate) struct Transition<M> {
+pub(crate) struct ActionResult<Client> {
     pub(crate) action: Action,
-    pub(crate) next: ClientState<M>,
+    pub(crate) next: ClientState<Client>,
     pub(crate) effects: Effects,
 }
 
-impl<M: ModelClient> ClientState<M> {
+impl<Client: ModelClient> ClientState<Client> {
     /// Returns each local action that the client can take next, with its result.
-    pub(crate) fn steps(&self, setup: &Setup<M>) -> Vec<Transition<M>> {
-        let mut steps = Vec::new();
+    pub(crate) fn actions(&self, setup: &Setup<Client>) -> Vec<ActionResult<Client>> {
+        let mut results = Vec::new();
         if self.app.stage == Stage::Retired {
-            return steps;
+            return results;
         }
 
-        self.add_acquires(setup, &mut steps);
+        self.add_acquires(setup, &mut results);
 
         if self.app.stage == Stage::Held && self.app.extensions_left > 0 {
             let mut next = self.clone();
             next.app.extensions_left -= 1;
             let effects = next.handle_input(Input::Extend);
-            steps.push(Transition { action: Action::Extend, next, effects });
+            results.push(ActionResult { action: Action::Extend, next, effects });
         }
 
         if self.may_release(setup) {
             let mut next = self.clone();
-            next.app.stage = Stage::Over;
+            next.app.stage = Stage::CleaningUp;
             let effects = next.handle_input(Input::Release);
             // The operation is over, whatever stage the lock's events have led to.
-            next.app.stage = Stage::Over;
-            steps.push(Transition { action: Action::Release, next, effects });
+            next.app.stage = Stage::CleaningUp;
+            results.push(ActionResult { action: Action::Release, next, effects });
         }
 
         if let Some(deadline) = self.ready_timer(setup) {
             let mut next = self.clone();
             next.now = next.now.max(deadline);
             let effects = next.handle_input(Input::Timeout);
-            steps.push(Transition { action: Action::Timer, next, effects });
+            results.push(ActionResult { action: Action::Timer, next, effects });
         }
 
-        self.add_notifications(setup, &mut steps);
-        self.add_replies(setup, &mut steps);
+        self.add_notifications(setup, &mut results);
+        self.add_replies(setup, &mut results);
 
-        for step in &mut steps {
-            step.next.normalize(setup);
+        for result in &mut results {
+            result.next.normalize(setup);
         }
-        steps
+        results
     }
 
-    /// Adds a step for each way in which the client can begin an acquire.
-    fn add_acquires(&self, setup: &Setup<M>, steps: &mut Vec<Transition<M>>) {
+    /// Adds an action for each way in which the client can begin an acquire.
+    fn add_acquires(&self, setup: &Setup<Client>, results: &mut Vec<ActionResult<Client>>) {
         let may_acquire =
             self.app.stage == Stage::Ready && self.app.acquires_left > 0 && self.lock.is_idle();
         if !may_acquire {
@@ -70,9 +70,9 @@ impl<M: ModelClient> ClientState<M> {
 
         let mut next = self.clone();
         next.app.acquires_left -= 1;
-        next.app.acquires += 1;
+        next.app.acquires_begun += 1;
         next.app.stage = Stage::Acquiring;
-        let nonce = nonce(self.client, next.app.acquires);
+        let nonce = nonce(self.client, next.app.acquires_begun);
         let proposal = setup.proposals.map(|proposals| proposals[usize::from(self.client)]);
 
         // A waiter either polls or listens for notifications. Both are explored.
@@ -83,26 +83,26 @@ impl<M: ModelClient> ClientState<M> {
                 proposal,
                 position: Some(POLLER_POSITION),
             });
-            steps.push(Transition { action: Action::Acquire, next: poller, effects });
+            results.push(ActionResult { action: Action::Acquire, next: poller, effects });
         }
 
         let position = if setup.queues { Some(LISTENER_POSITION) } else { None };
         let effects = next.handle_input(Input::Acquire { nonce, proposal, position });
-        steps.push(Transition { action: Action::Acquire, next, effects });
+        results.push(ActionResult { action: Action::Acquire, next, effects });
     }
 
-    /// Adds a step for each node whose notification would change the lock.
-    fn add_notifications(&self, setup: &Setup<M>, steps: &mut Vec<Transition<M>>) {
+    /// Adds an action for each node whose notification would change the lock.
+    fn add_notifications(&self, setup: &Setup<Client>, results: &mut Vec<ActionResult<Client>>) {
         if !setup.queues || !self.is_acquiring() {
             return;
         }
 
-        let nonce = nonce(self.client, self.app.acquires);
+        let nonce = nonce(self.client, self.app.acquires_begun);
         for node in setup.nodes {
             let mut next = self.clone();
             let effects = next.handle_input(Input::Notification { node: node.index(), nonce });
             if next.lock != self.lock {
-                steps.push(Transition {
+                results.push(ActionResult {
                     action: Action::Notified { node: node.index() as u8 },
                     next,
                     effects,
@@ -111,16 +111,16 @@ impl<M: ModelClient> ClientState<M> {
         }
     }
 
-    fn may_release(&self, setup: &Setup<M>) -> bool {
+    fn may_release(&self, setup: &Setup<Client>) -> bool {
         match self.app.stage {
             Stage::Held => true,
-            Stage::Acquiring | Stage::Waiting => setup.cancels,
-            Stage::Ready | Stage::Over | Stage::Retired => false,
+            Stage::Acquiring | Stage::BetweenAttempts => setup.cancels,
+            Stage::Ready | Stage::CleaningUp | Stage::Retired => false,
         }
     }
 
     /// Returns the deadline of the lock's timer, if that timer may fire now.
-    fn ready_timer(&self, setup: &Setup<M>) -> Option<u64> {
+    fn ready_timer(&self, setup: &Setup<Client>) -> Option<u64> {
         let deadline = self.lock.wake_at()?.as_nanos();
         match setup.time {
             Time::Timed | Time::TimedLate if deadline > self.now => None,
@@ -129,7 +129,7 @@ impl<M: ModelClient> ClientState<M> {
     }
 
     /// Returns the client one tick later. Timers that are due fire, unless they may be late.
-    pub(crate) fn tick(&self, setup: &Setup<M>) -> (Self, Effects) {
+    pub(crate) fn tick(&self, setup: &Setup<Client>) -> (Self, Effects) {
         let mut next = self.clone();
         if self.app.stage == Stage::Retired {
             return (next, Effects::default());
@@ -140,7 +140,7 @@ impl<M: ModelClient> ClientState<M> {
 
         // A timer that may be late stays due. Otherwise the lock gets a timeout even if none is
         // due, as its contract allows, so that states do not differ by the time of the last input.
-        let may_be_late = setup.time == Time::TimedLate || self.app.stage == Stage::Waiting;
+        let may_be_late = setup.time == Time::TimedLate || self.app.stage == Stage::BetweenAttempts;
         let effects = if is_due && may_be_late {
             Effects::default()
         } else {
@@ -151,26 +151,30 @@ impl<M: ModelClient> ClientState<M> {
         (next, effects)
     }
 
-    /// Adds a step for each way in which the client can receive pending replies.
-    fn add_replies(&self, setup: &Setup<M>, steps: &mut Vec<Transition<M>>) {
+    /// Adds an action for each way in which the client can receive pending replies.
+    fn add_replies(&self, setup: &Setup<Client>, results: &mut Vec<ActionResult<Client>>) {
         let pending: Vec<usize> = (0..self.messages.len())
             .filter(|&index| self.messages[index].reply.is_some())
             .collect();
 
         if setup.reductions.lazy {
-            self.add_reply_batches(&pending, steps);
+            self.add_reply_batches(&pending, results);
             return;
         }
 
         for index in pending {
-            steps.push(self.receive_reply(index, MessageSet::EMPTY));
+            results.push(self.receive_reply(index, MessageSet::EMPTY));
         }
     }
 
-    /// Adds a step for each batch of `pending` replies in which only the last has a visible effect.
+    /// Adds an action for each batch of `pending` replies in which only the last has a visible
+    /// effect.
     ///
-    /// No other process can observe the earlier, *silent* replies, so they need no steps.
-    fn add_reply_batches(&self, pending: &[usize], steps: &mut Vec<Transition<M>>) {
+    /// No other process can observe the earlier, *silent* replies, so they need no steps. For
+    /// example, if a grant needs two of the acceptances A, B and C, then A alone is silent, and the
+    /// batches that begin with it are "A, B" and "A, C".
+    fn add_reply_batches(&self, pending: &[usize], results: &mut Vec<ActionResult<Client>>) {
+        // Each entry has the silent replies so far, and the client after it has received them.
         let mut open_batches = VecDeque::from([(MessageSet::EMPTY, self.clone())]);
 
         while let Some((silent, client)) = open_batches.pop_front() {
@@ -179,19 +183,19 @@ impl<M: ModelClient> ClientState<M> {
                     continue;
                 }
 
-                let step = client.receive_reply(index, silent);
-                if step.effects.is_visible || !client.has_same_status(&step.next) {
-                    steps.push(step);
+                let result = client.receive_reply(index, silent);
+                if result.effects.is_visible || !client.has_same_status(&result.next) {
+                    results.push(result);
                 } else if silent.are_all_below(index) {
                     // Silent replies commute, so only the ascending order is explored.
-                    open_batches.push_back((silent.with(index), step.next));
+                    open_batches.push_back((silent.with(index), result.next));
                 }
             }
         }
     }
 
     /// Receives the reply that was at `index` before the `silent` replies were removed.
-    fn receive_reply(&self, index: usize, silent: MessageSet) -> Transition<M> {
+    fn receive_reply(&self, index: usize, silent: MessageSet) -> ActionResult<Client> {
         let mut next = self.clone();
         let message = next.messages.remove(index - silent.count_below(index));
 
@@ -199,7 +203,7 @@ impl<M: ModelClient> ClientState<M> {
             (Some(_), Some(reply)) => next.handle_input(message.reply_input(reply)),
             (None, _) | (_, None) => Effects::default(),
         };
-        Transition { action: Action::ReceiveReplies { silent, last: index as u8 }, next, effects }
+        ActionResult { action: Action::ReceiveReplies { silent, last: index as u8 }, next, effects }
     }
 
     /// Whether the application sees no difference between the two locks.

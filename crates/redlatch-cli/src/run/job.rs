@@ -1,0 +1,109 @@
+//! `redlatch run --once`, which runs a command as a *job*: many hosts start it, and one runs it.
+//!
+//! The hosts compete for the job's lock. If the winner's command succeeds, the lock stays behind as
+//! a mark that the job is *done*. Otherwise it is released, so that another host can try.
+
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
+use redlatch::{Guard, Outcome, Resources};
+use tokio::time::Instant;
+
+use super::Runner;
+use crate::acquire;
+use crate::exit::{Exit, Failure};
+use crate::signals;
+use crate::supervisor::CommandResult;
+
+/// The flags of a job.
+pub(super) struct Job {
+    /// How long other hosts skip the job after it has succeeded.
+    pub(super) done_for: Duration,
+    /// The exit code if another host has finished the job. The default is 0.
+    pub(super) exit_if_done: Option<u8>,
+    /// The exit code if another host is running the job. The default is 0.
+    pub(super) exit_if_running: Option<u8>,
+}
+
+impl Runner {
+    /// Runs the job, unless another host is running it or has finished it.
+    pub(super) async fn run_or_skip_job(&mut self, job: Job) -> Result<Exit, Failure> {
+        let Job { done_for, exit_if_done, exit_if_running } = job;
+
+        let waiting_since = Instant::now();
+        let options = self.options.clone().ttl(done_for);
+        let compete = acquire::compete(&self.redlatch, &self.resources, options, self.log);
+        let outcome = match self.supervisor.unless_stopped(compete).await {
+            Ok(outcome) => outcome?,
+            Err(signal) => return Ok(self.cancel_acquire(signal).await),
+        };
+
+        match outcome {
+            // Here `Ran` only means that this host has won the lock.
+            Outcome::Ran(guard) => self.run_won_job(guard, done_for, waiting_since).await,
+            Outcome::DoneElsewhere => Ok(self.skip_job("another client has run it", exit_if_done)),
+            Outcome::RunningElsewhere => {
+                Ok(self.skip_job("another client is running it", exit_if_running))
+            }
+        }
+    }
+
+    /// Runs a job that this host has won. Marks it as done, or releases it for another host to try.
+    async fn run_won_job(
+        &mut self,
+        guard: Guard,
+        done_for: Duration,
+        waiting_since: Instant,
+    ) -> Result<Exit, Failure> {
+        let ended = self.run_command(&guard, waiting_since).await;
+        if let Ok(CommandResult { exit: Exit::Command(0), stopped_by: None }) = ended {
+            if let Some(diagnostic) = self.redlatch.mark_done(guard, done_for).await? {
+                self.log.warn(diagnostic);
+            }
+            return Ok(Exit::Command(0));
+        }
+
+        let result = ended.and_then(|ended| self.report_unfinished_job(&ended));
+        let released = self.release(guard).await;
+
+        let exit = result?;
+        released?;
+        Ok(exit)
+    }
+
+    fn skip_job(&self, why: &str, code: Option<u8>) -> Exit {
+        let job: Resources = self.resources.iter().collect();
+        let message = format!("job {job} was skipped: {why}");
+
+        // Cron would send a mail from each host that skips the job.
+        if io::stderr().is_terminal() {
+            self.log.warn(message);
+        } else {
+            self.log.info(message);
+        }
+
+        code.map_or(Exit::Done, Exit::Command)
+    }
+
+    /// Says that the job has failed or was stopped, and chooses an exit code other than 0.
+    fn report_unfinished_job(&self, ended: &CommandResult) -> Result<Exit, Failure> {
+        let job: Resources = self.resources.iter().collect();
+
+        // Many programs exit with 0 when a signal interrupts their work.
+        if let CommandResult { exit: Exit::Command(0), stopped_by: Some(signal) } = *ended {
+            let message = format!("job {job} was stopped, so it is not done");
+            return Err(Failure::new(signals::exit(signal), message));
+        }
+
+        let code = ended.exit.code();
+        let message = format!("job {job} has failed with exit code {code}, so it is not done");
+
+        // A reserved exit code plus a `redlatch:` message would look like redlatch's own failure.
+        if ended.exit.is_reserved_command_code() {
+            self.log.info(message);
+        } else {
+            self.log.warn(message);
+        }
+        Ok(ended.exit)
+    }
+}

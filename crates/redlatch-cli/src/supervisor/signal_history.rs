@@ -1,0 +1,72 @@
+//! Remembers the signals that redlatch receives during one run of the command.
+//!
+//! The supervisor has three questions about them, and the answers depend on the signal:
+//!
+//! | signal | Has it ended the command? | Is the work interrupted? | Does redlatch shut down? |
+//! | --- | --- | --- | --- |
+//! | INT, QUIT, TERM | yes, with any exit status | yes | yes |
+//! | HUP, ALRM and the like | if the command died of it | yes | no |
+//! | USR1, USR2 | if the command died of it | if the command died of it | no |
+//! | CONT, WINCH, URG | no | no | no |
+
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+
+use rustix::process::Signal;
+
+use crate::signals::{Received, terminating_signals};
+
+/// The signals that always mean "stop". Not HUP, on which many programs reload their configuration.
+const SHUTDOWN_SIGNALS: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::TERM];
+/// Signals that end no process. They often follow one that does: `timeout` and systemd send CONT
+/// after it, and a window may be resized while the command finishes.
+const HARMLESS_SIGNALS: [Signal; 3] = [Signal::CONT, Signal::WINCH, Signal::URG];
+
+#[derive(Default)]
+pub(super) struct SignalHistory {
+    /// The best explanation if the command exits now: the latest shutdown signal, or else the
+    /// latest signal that is not harmless.
+    likely_exit_cause: Option<Received>,
+    /// The signal that has interrupted the work, which may then be unfinished despite exit code 0.
+    interrupted_by: Option<Signal>,
+}
+
+impl SignalHistory {
+    pub(super) fn record(&mut self, received: Received) {
+        let signal = received.signal;
+        if HARMLESS_SIGNALS.contains(&signal) {
+            return;
+        }
+
+        if terminating_signals().any(|other| other == signal) {
+            self.interrupted_by = Some(signal);
+        }
+
+        // Only a shutdown signal replaces another.
+        if SHUTDOWN_SIGNALS.contains(&signal) || self.shutdown_signal().is_none() {
+            self.likely_exit_cause = Some(received);
+        }
+    }
+
+    /// Records the command's exit. Returns the signal that has caused it, if redlatch received one.
+    pub(super) fn record_exit(&mut self, status: ExitStatus) -> Option<Received> {
+        let cause = self.likely_exit_cause?;
+        let has_died_of_it = status.signal() == Some(cause.signal.as_raw());
+        if !has_died_of_it && !SHUTDOWN_SIGNALS.contains(&cause.signal) {
+            return None;
+        }
+
+        self.interrupted_by = Some(cause.signal);
+        Some(cause)
+    }
+
+    pub(super) fn interrupted_by(&self) -> Option<Signal> {
+        self.interrupted_by
+    }
+
+    /// Returns the latest signal that has asked redlatch itself to shut down.
+    pub(super) fn shutdown_signal(&self) -> Option<Signal> {
+        let signal = self.likely_exit_cause?.signal;
+        if SHUTDOWN_SIGNALS.contains(&signal) { Some(signal) } else { None }
+    }
+}
