@@ -46,8 +46,7 @@ macro_rules! invariants {
                 }
             }
 
-            /// Its assumptions, beside unique tokens, atomic nodes and one list of nodes (A1 to
-            /// A3).
+            /// Its assumptions, beside unique tokens, atomic nodes and one list of nodes.
             #[must_use]
             pub const fn needs(self) -> &'static [Assumption] {
                 match self {
@@ -139,9 +138,9 @@ invariants! {
 #[repr(u8)]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub enum Assumption {
-    /// A4, A4': a node keeps the keys that it acknowledged, or does not vote until they expire.
+    /// A node keeps the keys that it acknowledged, or does not vote until they expire.
     Retain,
-    /// A5: clocks run at rates within the lock's allowance and do not jump to its disadvantage.
+    /// Clocks run at rates within the lock's allowance and do not jump to its disadvantage.
     Rate,
     /// Nodes keep fence numbers until their clocks have passed them, or do not vote until the
     /// clocks of all nodes have.

@@ -256,7 +256,8 @@ pub trait Node: Copy + Debug + PartialEq {
     /// Runs one request atomically, at `now` on the node's wall clock. A node with a queue notifies
     /// the waiter for which it reserves the key.
     fn apply(&mut self, now: WallMillis, request: &Self::Request, notify: Notify<'_>) -> Reply;
-    /// Adds hints to a request that has just run. The client gets the request back with the reply.
+    /// Adds the node's clock and the client's place in the queue to a request that has just run.
+    /// The client gets the request back with the reply.
     #[doc(hidden)]
     fn add_hints(&self, _now: WallMillis, _request: &mut Self::Request) {}
     /// Forgets the fence number if it has expired.
@@ -287,9 +288,9 @@ pub trait Node: Copy + Debug + PartialEq {
 /// A `Client` that the model checker can store and compare.
 pub trait ModelClient: Client<Request = CoreRequest> + Clone + Eq + Hash + Send + Sync {}
 
-impl<M: Client<Request = CoreRequest> + Clone + Eq + Hash + Send + Sync> ModelClient for M {}
+impl<C: Client<Request = CoreRequest> + Clone + Eq + Hash + Send + Sync> ModelClient for C {}
 
 /// A `Node` that the model checker can store and compare.
 pub trait ModelNode: Node<Request = CoreRequest> + Eq + Hash + Send + Sync {}
 
-impl<C: Node<Request = CoreRequest> + Eq + Hash + Send + Sync> ModelNode for C {}
+impl<N: Node<Request = CoreRequest> + Eq + Hash + Send + Sync> ModelNode for N {}

@@ -2,12 +2,16 @@
 //!
 //! `planted_lock` implements them. A *seal* is the second round of an acquire, which raises the
 //! nodes to one fence if they answered with different ones.
+//!
+//! Most of these bugs break the invariant `Witness`: a majority of nodes must keep a holder's key.
+//! `models` describes the small worlds in which the model checker looks for them.
 
-use super::registry::{
-    ALL_REDUCTIONS, KEEP_ALL_REQUESTS, NO_NODE_SYMMETRY, Place, PlantedBug, SYNCHRONOUS, bug,
-    crashing, distinct_nodes, extending, fencing, one_client, retrying, reviving, two_clients,
-    unique,
+use super::models::{
+    ALL_REDUCTIONS, FENCES_AT_ONE, FENCES_AT_ZERO, KEEP_ALL_REQUESTS, NO_NODE_SYMMETRY,
+    ONE_NODE_AHEAD, ONE_NODE_FAR_AHEAD, crashing, distinct_nodes, extending, fencing, one_client,
+    one_client_acquiring_twice, retrying, reviving, two_clients,
 };
+use super::registry::{Entry, FaultySystem, Place, SYNCHRONOUS, bug, unique};
 use super::{NodeBug, Planted};
 use crate::check::Invariant;
 use crate::model::{Bounds, FOR_GOOD};
@@ -90,7 +94,7 @@ pub enum LockBug {
 /// Each row has an id, a description, the faulty system, the invariant that must find the bug, and
 /// where to look: in a small model, or in the simulator. No other invariant finds a `unique` bug.
 #[rustfmt::skip]
-pub(super) const BUGS: &[PlantedBug] = {
+pub(super) const BUGS: &[Entry] = {
     use Invariant::*;
     use LockBug as L;
     use Place::*;
@@ -116,25 +120,27 @@ pub(super) const BUGS: &[PlantedBug] = {
         bug("M14", "one node's extension counts for all",
             lock(L::OneExtendsAll), Witness, Model(|| extending(1))),
         bug("M16", "a shorter extension shortens the key",
-            both(L::ShortFirstExtension, NodeBug::ExtendShortens), Witness, Model(|| extending(1))),
+            lock_and_node(L::ShortFirstExtension, NodeBug::ExtendShortens), Witness,
+            Model(|| extending(1))),
         bug("M17", "the reply to one extension counts for the next",
             lock(L::AnyExtension), Witness, Model(|| extending(2))),
         bug("M18", "the largest number is the fence, unsealed",
             lock(L::LargestFence), FenceOrder,
-            Model(|| fencing(NO_NODE_SYMMETRY, [5, 1, 1, 0, 0]))),
+            Model(|| fencing(NO_NODE_SYMMETRY, ONE_NODE_FAR_AHEAD))),
         bug("M19", "the smallest number is the fence",
             lock(L::SmallestFence), FenceUnique,
-            Model(|| fencing(NO_NODE_SYMMETRY, [1, 0, 0, 0, 0]))),
+            Model(|| fencing(NO_NODE_SYMMETRY, ONE_NODE_AHEAD))),
         bug("M21", "a seal counts whatever number is answered",
             lock(L::AnySeal), FenceUnique,
-            Model(|| Bounds { requests_twice: 1, ..fencing(NO_NODE_SYMMETRY, [0; 5]) })),
+            Model(|| Bounds { requests_twice: 1, ..fencing(NO_NODE_SYMMETRY, FENCES_AT_ZERO) })),
         bug("M21b", "the same, and latecomers are sealed too",
-            lock(L::AnySealOfLatecomers), FenceUnique, Model(|| fencing(NO_NODE_SYMMETRY, [0; 5]))),
+            lock(L::AnySealOfLatecomers), FenceUnique,
+            Model(|| fencing(NO_NODE_SYMMETRY, FENCES_AT_ZERO))),
         bug("M24", "every call has the same token",
             lock(L::SameToken), FenceUnique,
             Model(one_client_acquiring_twice)),
         unique("M25", "extend re-creates keys and revives",
-            both(L::Revived, NodeBug::ExtendCreates), HoldOrder,
+            lock_and_node(L::Revived, NodeBug::ExtendCreates), HoldOrder,
             Model(|| Bounds {
                 nodes: 2, validity_ticks: 1, reductions: KEEP_ALL_REQUESTS, ..reviving()
             })),
@@ -165,18 +171,15 @@ pub(super) const BUGS: &[PlantedBug] = {
         bug("X12", "a lock that its nodes reject still counts as held",
             lock(L::RejectionIsSilence), Api, SYNCHRONOUS),
         unique("X10", "neighbouring fences are swapped",
-            lock(L::SwappedFences), FenceOrder, Model(|| fencing(ALL_REDUCTIONS, [1; 5]))),
+            lock(L::SwappedFences), FenceOrder, Model(|| fencing(ALL_REDUCTIONS, FENCES_AT_ONE))),
     ]
 };
 
-fn one_client_acquiring_twice() -> Bounds {
-    Bounds { clients: 1, acquires: [2, 1, 1], ..fencing(ALL_REDUCTIONS, [0; 5]) }
+const fn lock(bug: LockBug) -> FaultySystem {
+    FaultySystem::Exclusive(Planted::lock(bug))
 }
 
-const fn lock(bug: LockBug) -> Planted {
-    Planted::lock(bug)
-}
-
-const fn both(lock: LockBug, node: NodeBug) -> Planted {
-    Planted { node, ..Planted::lock(lock) }
+/// Plants a bug in the lock together with one in the nodes.
+const fn lock_and_node(lock: LockBug, node: NodeBug) -> FaultySystem {
+    FaultySystem::Exclusive(Planted { node, ..Planted::lock(lock) })
 }

@@ -5,17 +5,20 @@
 //! invariant finds each of them, and at which [`Place`]; [`run_one`] shows it.
 //!
 //! The letter of an id names the area: M for the protocol, L for liveness, Q for queues, S for
-//! sessions, and W for readers and writers. [`run_one`] plants S and W bugs by their id. The X bugs
-//! give every invariant a bug that no other invariant of its tier finds ([`Seen::Once`]), so that
-//! no check can be removed unnoticed.
+//! sessions, and W for readers and writers. The X bugs give every invariant a bug that no other
+//! invariant finds in the same place ([`Seen::Once`]), so that no check can be removed unnoticed.
 //!
 //! There is no bug for an acquire that takes a key which is reserved for another client. It breaks
 //! no promise, because a reservation is no lock; it only makes waiting unfair.
 
+mod environment;
 mod lock;
+mod models;
 mod node;
 mod planted_lock;
+mod planted_node;
 mod registry;
+mod results;
 mod runner;
 mod session;
 mod shared;
@@ -25,11 +28,14 @@ use std::sync::LazyLock;
 use redlatch_core::Config;
 
 pub use lock::LockBug;
-pub use node::{NodeBug, PlantedNode};
+pub use node::NodeBug;
 pub use planted_lock::PlantedLock;
+pub use planted_node::PlantedNode;
 pub use registry::{Place, PlantedBug, Seen};
-pub use runner::{Evidence, Finding, Report, Row, Verdict, run_one};
+pub use results::{Evidence, Finding, Report, Row, Verdict};
+pub use runner::run_one;
 
+use self::registry::Entry;
 use crate::system::{CoreRequest, Environment, System};
 
 /// The first letters of ids, in the order of [`BUGS`].
@@ -37,9 +43,7 @@ const AREAS: &str = "MLQSWX";
 
 /// All planted bugs: M01, M02 and so on, then L, Q, S, W and X.
 pub static BUGS: LazyLock<Vec<PlantedBug>> = LazyLock::new(|| {
-    let mut bugs =
-        [lock::BUGS, node::BUGS, &session::bugs(), &shared::bugs(), registry::ENVIRONMENT_BUGS]
-            .concat();
+    let mut bugs: Vec<_> = entries().map(Entry::to_public).collect();
 
     // An id such as `M21b` sorts by its area, and then by its number without the suffix.
     bugs.sort_by_key(|bug| {
@@ -49,6 +53,12 @@ pub static BUGS: LazyLock<Vec<PlantedBug>> = LazyLock::new(|| {
     });
     bugs
 });
+
+/// Returns the rows of all tables of bugs.
+fn entries() -> impl Iterator<Item = Entry> {
+    let tables = [lock::BUGS, node::BUGS, session::BUGS, shared::BUGS, environment::BUGS];
+    tables.into_iter().flatten().copied()
+}
 
 /// The shipped lock and nodes with a bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

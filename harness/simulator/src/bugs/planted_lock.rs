@@ -13,6 +13,8 @@ mod replies;
 mod round;
 mod time;
 
+use std::hash::{Hash, Hasher};
+
 use redlatch_core::{Config, Instant, Lease, Token};
 
 use self::config::distort_config;
@@ -23,22 +25,30 @@ use crate::system::{Client, CoreClient, CoreRequest, Input, Outbox, Request};
 
 /// The shipped lock, with a bug that alters its inputs or outputs.
 // A bug sets only the fields that it needs, because each value adds states to the model checker.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlantedLock {
     bug: LockBug,
     /// The correct lock.
     client: CoreClient,
-    /// The latest round of acquires or extensions.
+    /// The latest commands that went to all nodes at once, for bugs that forge replies to them.
     round: Round,
     /// The kind of the latest command; `None` if the lock has sent none since its latest event.
     latest_command: Option<Asked>,
-    /// The token that `SameToken` reuses, or the granted one, which `NoUndo` still releases.
-    saved_token: Option<Token>,
-    /// The lease that `HeldInRelease` keeps reporting.
-    saved_lease: Option<Lease>,
-    /// The time at which `LateMajority` has stopped the clock, or until which `LongerLease`
-    /// overstates the lease.
-    saved_time: Option<Instant>,
+
+    /// `OneByOne`: the acquires without an answer. Only the first of them has been sent.
+    acquire_queue: Round,
+    /// `ShortFirstExtension`: the commands whose ttl it has halved.
+    first_extension: Round,
+    /// `SameToken`: the token of the first attempt, which replaces all later ones.
+    first_token: Option<Token>,
+    /// `NoUndo` and `NoUndoAtOneNode`: the token of the latest grant, which they do release.
+    granted_token: Option<Token>,
+    /// `HeldInRelease`: the lease that it keeps reporting during a release.
+    lingering_lease: Option<Lease>,
+    /// `LateMajority`: the time that the lock sees until its attempt ends.
+    clock_stopped_at: Option<Instant>,
+    /// `LongerLease`: the time from which it reports the true lease again.
+    overstates_until: Option<Instant>,
 }
 
 impl PlantedLock {
@@ -48,9 +58,13 @@ impl PlantedLock {
             client: CoreClient::new(distort_config(bug, *config)),
             round: Round::EMPTY,
             latest_command: None,
-            saved_token: None,
-            saved_lease: None,
-            saved_time: None,
+            acquire_queue: Round::EMPTY,
+            first_extension: Round::EMPTY,
+            first_token: None,
+            granted_token: None,
+            lingering_lease: None,
+            clock_stopped_at: None,
+            overstates_until: None,
         }
     }
 
@@ -64,6 +78,7 @@ impl PlantedLock {
     }
 
     fn handle_input(&mut self, now: Instant, input: Input<CoreRequest>) {
+        self.end_overstatement_if_due(now);
         let lock_time = self.distort_clock(now);
 
         match input {
@@ -84,7 +99,7 @@ impl PlantedLock {
 
     fn send_commands(&mut self, now: Instant, out: &mut Outbox<CoreRequest>) {
         while let Some(command) = self.client.lock.poll_command() {
-            let request = CoreRequest::new(None, command.op);
+            let request = CoreRequest::new(Some(command.id), command.op);
             self.latest_command = Some(request.asked());
 
             if let Some(command) = self.distort_command(now, command) {
@@ -106,13 +121,12 @@ impl Client for PlantedLock {
     type Request = CoreRequest;
 
     fn input(&mut self, now: Instant, input: Input<CoreRequest>, out: &mut Outbox<CoreRequest>) {
-        let previous_head = self.round.commands.first().copied();
+        let previous_head = self.acquire_queue.commands.first().copied();
         self.handle_input(now, input);
         self.send_commands(now, out);
 
-        // `OneByOne` uses the round as a queue, and sends a command when it reaches the head.
-        if self.bug == LockBug::OneByOne
-            && let Some(head) = self.round.commands.first()
+        // A queued acquire is sent when it reaches the head of the queue.
+        if let Some(head) = self.acquire_queue.commands.first()
             && previous_head != Some(*head)
         {
             out.command(head);
@@ -126,11 +140,46 @@ impl Client for PlantedLock {
     }
 
     fn lease(&self) -> Option<Lease> {
-        let lease = self.client.lease().or(self.saved_lease)?;
+        let lease = self.client.lease().or(self.lingering_lease)?;
         Some(self.distort_lease(lease))
     }
 
     fn is_idle(&self) -> bool {
         self.client.is_idle()
+    }
+}
+
+// The model checker compares locks by their hashed fields. A lock has only one bug, so fields of
+// one type that belong to different bugs are hashed as one.
+impl Hash for PlantedLock {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        // Without `..`, a new field cannot be forgotten here.
+        let Self {
+            bug,
+            client,
+            round,
+            latest_command,
+            acquire_queue,
+            first_extension,
+            first_token,
+            granted_token,
+            lingering_lease,
+            clock_stopped_at,
+            overstates_until,
+        } = self;
+
+        bug.hash(state);
+        client.hash(state);
+        if *bug == LockBug::OneByOne {
+            acquire_queue.hash(state);
+        } else if *bug == LockBug::ShortFirstExtension {
+            first_extension.hash(state);
+        } else {
+            round.hash(state);
+        }
+        latest_command.hash(state);
+        first_token.or(*granted_token).hash(state);
+        lingering_lease.hash(state);
+        clock_stopped_at.or(*overstates_until).hash(state);
     }
 }

@@ -3,81 +3,32 @@
 //! A session is the layer around the lock that cleans up after an acquire, and explains its errors.
 //! `system::session` implements the bugs. Exactly one invariant finds each of them.
 
-use super::Planted;
-use super::registry::{PlantedBug, SYNCHRONOUS, unique};
+use super::registry::{Entry, FaultySystem, SYNCHRONOUS, unique};
 use crate::check::Invariant;
 use crate::system::session::SessionBug;
 
-/// A bug, and how the harness finds it.
-struct Entry {
-    id: &'static str,
-    description: &'static str,
-    bug: SessionBug,
-    found_by: Invariant,
-}
-
-const BUGS: &[Entry] = &[
-    Entry {
-        id: "S1",
-        description: "a session does not wait for late replies",
-        bug: SessionBug::EndsWhenIdle,
-        found_by: Invariant::NoGhost,
-    },
-    Entry {
-        id: "S2",
-        description: "answers to an earlier question explain an event",
-        bug: SessionBug::EarlierAnswers,
-        found_by: Invariant::Api,
-    },
-    Entry {
-        id: "S3",
-        description: "an extension revives a lease whose end was seen",
-        bug: SessionBug::Revived,
-        found_by: Invariant::Api,
-    },
-    Entry {
-        id: "S4",
-        description: "a plurality says who holds a lock",
-        bug: SessionBug::Plurality,
-        found_by: Invariant::Api,
-    },
-    Entry {
-        id: "S5",
-        description: "an acquire is given up when one node denies access",
-        bug: SessionBug::OneDenial,
-        found_by: Invariant::Api,
-    },
-    Entry {
-        id: "S6",
-        description: "an acquire goes on when most nodes deny access",
-        bug: SessionBug::NoDenial,
-        found_by: Invariant::Termination,
-    },
-    Entry {
-        id: "S7",
-        description: "releases are repeated whatever they cost",
-        bug: SessionBug::CostlyReleases,
-        found_by: Invariant::Termination,
-    },
-    Entry {
-        id: "S8",
-        description: "a release that fails is not repeated",
-        bug: SessionBug::OneRelease,
-        found_by: Invariant::NoGhost,
-    },
-];
-
-/// Describes these bugs. A `Planted` system cannot contain them, so the runner uses `find`.
-pub(super) fn bugs() -> Vec<PlantedBug> {
-    let mut bugs = Vec::new();
-    for entry in BUGS {
-        bugs.push(unique(entry.id, entry.description, Planted::NONE, entry.found_by, SYNCHRONOUS));
-    }
-    bugs
-}
-
-/// Returns the bug that has this id.
-pub(super) fn find(id: &str) -> Option<SessionBug> {
-    let entry = BUGS.iter().find(|entry| entry.id == id)?;
-    Some(entry.bug)
-}
+/// Each row has an id, a description, the faulty system, the invariant that must find the bug, and
+/// where to look. `SYNCHRONOUS` is the simulator, with faults that the lock must tolerate.
+#[rustfmt::skip]
+pub(super) const BUGS: &[Entry] = {
+    use FaultySystem::Session;
+    use Invariant::*;
+    &[
+        unique("S1", "a session does not wait for late replies",
+            Session(SessionBug::EndsWhenIdle), NoGhost, SYNCHRONOUS),
+        unique("S2", "answers to an earlier question explain an event",
+            Session(SessionBug::EarlierAnswers), Api, SYNCHRONOUS),
+        unique("S3", "an extension revives a lease whose end was seen",
+            Session(SessionBug::Revived), Api, SYNCHRONOUS),
+        unique("S4", "a plurality says who holds a lock",
+            Session(SessionBug::Plurality), Api, SYNCHRONOUS),
+        unique("S5", "an acquire is given up when one node denies access",
+            Session(SessionBug::OneDenial), Api, SYNCHRONOUS),
+        unique("S6", "an acquire goes on when most nodes deny access",
+            Session(SessionBug::NoDenial), Termination, SYNCHRONOUS),
+        unique("S7", "releases are repeated whatever they cost",
+            Session(SessionBug::CostlyReleases), Termination, SYNCHRONOUS),
+        unique("S8", "a release that fails is not repeated",
+            Session(SessionBug::OneRelease), NoGhost, SYNCHRONOUS),
+    ]
+};

@@ -4,6 +4,13 @@
 //! attempt begins with the first request for its token. Between two attempts the client backs off,
 //! unless a node *notifies* it that the lock is free.
 //!
+//! ```text
+//! began                                                  began + wait
+//! |- attempt 1 -|- backoff -|- attempt 2 -|- backoff -|- attempt 3 -|
+//! ```
+//!
+//! An attempt takes at most a ttl. Only the first may outlast the application's `wait`.
+//!
 //! Times other than `now` are nanoseconds on the client's clock.
 
 use redlatch_core::{Cause, Token};
@@ -11,18 +18,16 @@ use redlatch_core::{Cause, Token};
 use crate::check::limits::{Limits, ROUNDING_SLACK};
 use crate::check::operation::Operation;
 use crate::check::promises::Promises;
-use crate::check::{Answer, Checker, ClientView, Invariant, Situation, format_ms};
+use crate::check::{Checker, ClientView, Invariant, Situation, format_ms};
 use crate::clock::TrueTime;
-use crate::history::{Answered, Asked, TokenName};
-
-/// A reader waits for all nodes during the first half of its attempt's time (R19).
-const ALL_NODES_WAIT_DIVISOR: u64 = 2;
+use crate::history::TokenName;
 
 /// The checker's view of one attempt, and of the lease that it may lead to.
 #[derive(Debug, Default)]
 pub(super) struct Attempt {
     /// `None` until the process has made an attempt.
     pub(super) token: Option<Token>,
+    /// Until when each node has promised to keep the attempt's key.
     pub(super) promises: Promises,
     /// Until when a reader waits for all nodes to accept. From then on, a majority is enough.
     pub(super) awaits_all_nodes_until: u64,
@@ -37,8 +42,8 @@ pub(super) struct Attempt {
 pub(super) struct Backoff {
     /// Whether an attempt has failed, and the next one has not begun.
     pub(super) is_waiting: bool,
-    /// The earliest time of the next attempt without a notification; 0 for any time.
-    earliest_end: u64,
+    /// The earliest time of the next attempt without a notification; `None` for any time.
+    earliest_end: Option<u64>,
     /// Whether a notification ended the previous pause early.
     was_cut_short: bool,
 }
@@ -58,13 +63,7 @@ impl Checker {
         }
         view.begin_attempt(client_time, token);
 
-        // Notifications must not cut two pauses in a row short, or waiters could spin. Other inputs
-        // may: an attempt also begins when the client has subscribed to a majority of the nodes.
-        let is_early = client_time + ROUNDING_SLACK < view.backoff.earliest_end;
-        let is_cut_short = is_early && view.is_handling_notification;
-        let is_spinning = is_cut_short && view.backoff.was_cut_short;
-        view.backoff = Backoff { is_waiting: false, earliest_end: 0, was_cut_short: is_cut_short };
-
+        let is_spinning = view.end_backoff(client_time);
         if is_spinning {
             self.violate(Invariant::Api, now, Some(client), || {
                 format!("c{client} begins one attempt after the other, at every notification")
@@ -104,12 +103,15 @@ impl Checker {
 
         let view = &mut self.clients[client];
         view.backoff.is_waiting = true;
-        view.backoff.earliest_end = 0;
+        view.backoff.earliest_end = None;
 
         // Only contention requires a pause. It may end when the holder's keys expire.
         if let Cause::Contended { retry_after } = cause {
-            let until_free = retry_after.map_or(u64::MAX, |delay| delay.as_nanos() as u64);
-            view.backoff.earliest_end = client_time + until_free.min(view.limits.min_delay);
+            let mut min_pause = view.limits.min_delay;
+            if let Some(until_keys_expire) = retry_after {
+                min_pause = min_pause.min(until_keys_expire.as_nanos() as u64);
+            }
+            view.backoff.earliest_end = Some(client_time + min_pause);
             self.cover(Situation::Contended);
         }
     }
@@ -123,13 +125,10 @@ impl Checker {
     }
 }
 
-impl Attempt {
-    /// Ends the wait for all nodes if `answer` shows that one of them has not accepted the attempt.
-    pub(super) fn note_answer(&mut self, client_time: u64, answer: &Answer) {
-        let is_of_attempt = answer.asked == Asked::Acquire && self.token == Some(answer.token);
-        if is_of_attempt && answer.answered != Answered::Accepted {
-            self.awaits_all_nodes_until = client_time;
-        }
+impl Backoff {
+    /// Whether an attempt at `client_time` comes before the pause is over.
+    fn is_too_short(&self, client_time: u64) -> bool {
+        self.earliest_end.is_some_and(|end| client_time + ROUNDING_SLACK < end)
     }
 }
 
@@ -137,20 +136,27 @@ impl ClientView {
     /// Whether `token` is newer than all before it. On a new connection, the commands of earlier
     /// attempts may be sent late.
     fn is_new_attempt(&self, token: &Token) -> bool {
+        // The names of tokens sort by their acquire, and then by their attempt.
         let attempt = TokenName::of(token);
         let latest = self.attempt.token.as_ref().map(TokenName::of);
-        attempt.acquire >= self.acquire && latest.is_none_or(|latest| latest < attempt)
+        attempt.acquire >= self.latest_acquire && latest.is_none_or(|latest| latest < attempt)
+    }
+
+    /// Ends the pause before an attempt. Returns whether the client *spins*: notifications have cut
+    /// two pauses in a row short, so waiters could keep waking each other.
+    fn end_backoff(&mut self, client_time: u64) -> bool {
+        // Other inputs may end any pause: a client also retries once it has subscribed.
+        let is_cut_short = self.is_handling_notification && self.backoff.is_too_short(client_time);
+        let is_spinning = is_cut_short && self.backoff.was_cut_short;
+
+        self.backoff = Backoff { was_cut_short: is_cut_short, ..Backoff::default() };
+        is_spinning
     }
 
     fn begin_attempt(&mut self, client_time: u64, token: &Token) {
-        let Limits { node_timeout, validity, wait, .. } = self.limits;
-        let began = if let Operation::Acquiring { began, .. } = self.operation { began } else { 0 };
-        let wait_left = began.saturating_add(wait).saturating_sub(client_time);
-        let time_for_attempt = node_timeout.min(validity).min(wait_left);
-
         self.attempt = Attempt {
             token: Some(*token),
-            awaits_all_nodes_until: client_time + time_for_attempt / ALL_NODES_WAIT_DIVISOR,
+            awaits_all_nodes_until: self.end_of_wait_for_all_nodes(client_time),
             ..Attempt::default()
         };
     }
@@ -163,7 +169,7 @@ fn is_attempt_allowed(limits: &Limits, attempt: u32, waited: u64) -> bool {
     }
 
     // The first attempt is made however short the wait is. If it is the only one, and times out
-    // while the client connects, it may be repeated once (R21).
+    // while the client connects, it may be repeated once.
     let guaranteed_attempts = if limits.must_connect && limits.tries_once { 2 } else { 1 };
     attempt <= guaranteed_attempts || waited <= limits.wait.saturating_add(ROUNDING_SLACK)
 }

@@ -2,7 +2,14 @@
 //!
 //! A *belief* is a lease that a client thinks it holds. A node *backs* it if no rival can get that
 //! node's vote: the node has the client's key, or may not vote. A majority has to back each belief
-//! until it ends. Keys expire at known times, so the checker can look ahead to that end.
+//! until it ends. Keys expire at known times, so the checker can look ahead to that end:
+//!
+//! ```text
+//! now                   too few keys are left                the lease ends
+//! |------- backed -------|------- a rival could get the lock -------|
+//! ```
+//!
+//! The end of a lease is `valid_until` on the client's clock, and `ends` on the simulator's.
 
 use std::time::Duration;
 
@@ -174,6 +181,7 @@ struct LeaseKeys<'a, N> {
 
 impl<N: Nodes> LeaseKeys<'_, N> {
     fn is_backed_by(&self, node: usize, at: TrueTime) -> bool {
+        // A withheld node may not vote, as after a restart.
         self.nodes.has(node, self.resource, at, &self.token) || self.nodes.is_withheld(node, at)
     }
 

@@ -1,19 +1,25 @@
 //! Checks that each operation of a simulated client ends by its deadline (invariant I11).
 //!
 //! The checker does not wait for a client to hang. After each input, it computes when the client
-//! has to act next, and requires a timer no later than that.
+//! has to act next, and requires a timer no later than that:
+//!
+//! | the client is | it has to act by the end of |
+//! | --- | --- |
+//! | acquiring | its attempt, or its pause before the next one |
+//! | holding | its lease |
+//! | releasing | the time that a release may take |
 //!
 //! A *poller* is a waiter that gets no notifications, and so asks the nodes whether it is its turn.
 //! Times other than `now` are nanoseconds on the client's clock.
 
 use redlatch_core::Lease;
 
-use crate::check::limits::{OVERTIME, ROUNDING_SLACK};
+use crate::check::limits::{CONNECT_ALLOWANCE, ROUNDING_SLACK};
 use crate::check::operation::Operation;
 use crate::check::{Checker, ClientView, Invariant, format_ms};
 use crate::clock::{SECOND, TrueTime};
 
-/// How long a node keeps a poller's queue position after its last poll (R18).
+/// How long a node keeps a poller's queue position after its last poll.
 const POSITION_LIFETIME: u64 = 6 * SECOND;
 
 impl Checker {
@@ -46,6 +52,8 @@ impl ClientView {
     /// Returns by when the client has to act; `None` if it waits for nothing.
     fn deadline(&self, client_time: u64, lease: Option<&Lease>) -> Option<u64> {
         let deadline = match self.operation {
+            // A lease that was seen to expire and a cancelled acquire have to end at once, without
+            // a timer. `operation` checks that.
             Operation::None | Operation::SeenOver | Operation::Cancelled => return None,
             Operation::Acquiring { began, due, .. } => {
                 let end_of_wait = began.saturating_add(self.limits.wait);
@@ -55,6 +63,7 @@ impl ClientView {
                     self.acquire_deadline(due, end_of_wait) + ROUNDING_SLACK
                 }
             }
+            // A holder that reports no lease is overdue already.
             Operation::Held { .. } => lease.map_or(0, |lease| lease.valid_until.as_nanos()),
             Operation::Releasing { due, .. } => due + ROUNDING_SLACK,
         };
@@ -62,27 +71,44 @@ impl ClientView {
     }
 
     /// Returns the deadline of an acquire whose current attempt or pause ends at `due`.
+    ///
+    /// A poller makes no attempt until its turn, so it may sleep beyond `due`. But it has to wake
+    /// before its position expires, and when the application stops waiting:
+    ///
+    /// ```text
+    /// polled_at      due               deadline         end_of_wait
+    /// |--------------|-----------------|----------------|
+    /// |<----- POSITION_LIFETIME ------>|
+    /// ```
     fn acquire_deadline(&self, due: u64, end_of_wait: u64) -> u64 {
         let Some(polled_at) = self.attempt.polled_at else { return due };
 
-        // A poller makes no attempt until its turn, but must poll before its position expires.
         let next_poll = end_of_wait.min(polled_at + POSITION_LIFETIME);
         due.max(next_poll)
     }
 
-    /// Returns the deadline of an acquire that may have to connect. An attempt without a connection
-    /// sends nothing, so the checker has to assume that one begins right now.
+    /// Returns the deadline of an acquire that may have to connect.
+    ///
+    /// An attempt without a connection sends nothing, so the checker has to assume that one begins
+    /// right now. The earlier of two limits applies:
+    ///
+    /// ```text
+    /// client_time |-- attempt and pause (max_delay) --| next_attempt
+    /// end_of_wait |-- one last attempt (ttl) --| end_of_last_attempt
+    /// ```
     fn connecting_acquire_deadline(&self, client_time: u64, end_of_wait: u64) -> u64 {
         let end_of_last_attempt = end_of_wait.saturating_add(self.limits.ttl + ROUNDING_SLACK);
 
         let mut max_delay = self.limits.max_delay;
-        if self.attempt.polled_at.is_some() {
+        let is_poller = self.attempt.polled_at.is_some();
+        if is_poller {
             max_delay = max_delay.max(POSITION_LIFETIME);
         }
         let next_attempt = client_time + max_delay;
 
-        let overtime = if self.limits.tries_once { OVERTIME } else { 0 };
-        end_of_last_attempt.min(next_attempt) + overtime
+        // A client that may not retry gets extra time, so that a slow connect does not fail it.
+        let connect_allowance = if self.limits.tries_once { CONNECT_ALLOWANCE } else { 0 };
+        end_of_last_attempt.min(next_attempt) + connect_allowance
     }
 }
 

@@ -8,8 +8,8 @@ use redlatch_core::Retry;
 use crate::plan::Shape;
 
 /// The extra nanoseconds that a release, or an acquire with a single attempt, may wait for a new
-/// connection (R21).
-pub(super) const OVERTIME: u64 = 1_500_000_000;
+/// connection.
+pub(super) const CONNECT_ALLOWANCE: u64 = 1_500_000_000;
 
 /// The tolerance for times that the lock has rounded to milliseconds.
 pub(super) const ROUNDING_SLACK: u64 = NANOS_PER_MILLI;
@@ -32,9 +32,11 @@ pub(super) struct Limits {
     pub(super) ttl: u64,
     /// Whether requests may have to wait for a connection.
     pub(super) must_connect: bool,
+    /// The shortest wait after an attempt that found the lock taken.
     pub(super) min_delay: u64,
     /// The longest wait between two attempts.
     pub(super) max_delay: u64,
+    /// The application's limit, plus the attempts that the lock does not count towards it.
     pub(super) max_attempts: u32,
     /// How long an acquire may retry; `u64::MAX` for no limit.
     pub(super) wait: u64,
@@ -65,7 +67,7 @@ impl Limits {
         }
 
         let node_timeout = nanos(shape.node_timeout_ms);
-        let overtime = if must_connect { OVERTIME } else { 0 };
+        let connect_allowance = if must_connect { CONNECT_ALLOWANCE } else { 0 };
 
         Self {
             validity: ttl.saturating_sub(drift as u64 + FIXED_MARGIN),
@@ -77,7 +79,7 @@ impl Limits {
             wait: shape.retries.wait_ms.map_or(u64::MAX, nanos),
             tries_once: shape.retries.max_attempts == 1 || shape.retries.wait_ms == Some(0),
             node_timeout,
-            max_release_time: node_timeout * RELEASE_TIMEOUTS + overtime,
+            max_release_time: node_timeout * RELEASE_TIMEOUTS + connect_allowance,
             max_hold: shape.renewal_ms.map_or(u64::MAX, nanos),
             nodes: shape.nodes.into(),
             majority: shape.majority(),

@@ -22,7 +22,10 @@ mod limits;
 mod observe;
 mod operation;
 mod promises;
+mod readers;
+mod resource;
 mod session;
+mod stored_fences;
 
 use std::fmt;
 
@@ -38,11 +41,11 @@ use attempt::{Attempt, Backoff};
 pub(crate) use belief::first_time;
 use cleanup::Cleanup;
 pub(crate) use explanation::Sighting;
-use fences::AcceptedFence;
-pub(crate) use fences::Accessed;
 use limits::Limits;
 pub(crate) use observe::{Answer, Handled};
 use operation::Operation;
+use resource::AcceptedFence;
+pub(crate) use resource::Accessed;
 use session::SessionView;
 
 /// The checker's view of the nodes.
@@ -105,7 +108,7 @@ struct ClientView {
     /// The grant with the largest fence when the acquire began; `None` if no grant constrains it.
     floor: Option<Grant>,
     /// The number of the latest acquire.
-    acquire: u32,
+    latest_acquire: u32,
     /// The latest attempt.
     attempt: Attempt,
     backoff: Backoff,
@@ -129,21 +132,22 @@ impl ClientView {
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct Checker {
     checked: Invariants,
-    mode: ResourceMode,
+    /// The accesses on which resources check fences.
+    resource_mode: ResourceMode,
     clients: Vec<ClientView>,
-    /// The granted fences of each resource, with `latest_wall` as the time of each grant.
+    /// The granted fences of each resource, dated by `latest_node_clock_ms`.
     fences: Vec<Fences>,
     /// For each resource, the largest fence that it has accepted from a writer.
-    accepted: Vec<Option<AcceptedFence>>,
+    highest_accepted: Vec<Option<AcceptedFence>>,
     /// Whether nodes keep fence numbers for as long as they have to.
-    keeps_fences: bool,
+    nodes_keep_fences: bool,
     /// When a node may first restart with older data, and vote too soon for the fences of readers
     /// to stay in order; `None` if that cannot happen.
-    rollback: Option<TrueTime>,
+    stale_votes_from: Option<TrueTime>,
     /// For each resource, whether readers that overlap must have the same fence.
-    shares_fences: Vec<bool>,
+    expects_equal_reader_fences: Vec<bool>,
     /// The latest time that any node's clock has shown, in Unix milliseconds.
-    latest_wall: u64,
+    latest_node_clock_ms: u64,
     coverage: Coverage,
     violation: Option<Violation>,
 }
@@ -159,16 +163,21 @@ impl Checker {
             ..ClientView::default()
         };
 
+        // Readers learn their common fence from the nodes, so all must ask the same ones.
+        let can_readers_agree = plan.has_one_node_list() && !plan.forgets_fences();
+
         Self {
             checked: invariants.under(plan),
-            mode: plan.shape.resource,
+            resource_mode: plan.shape.resource,
             clients: (0..plan.shape.clients.into()).map(new_view).collect(),
             fences: (0..resources).map(Fences::new).collect(),
-            accepted: vec![None; resources],
-            keeps_fences: plan.keeps_fences(),
-            rollback: plan.first_unguarded_rollback_us().map(|us| us.saturating_mul(MICROSECOND)),
-            shares_fences: vec![plan.has_one_node_list() && !plan.forgets_fences(); resources],
-            latest_wall: 0,
+            highest_accepted: vec![None; resources],
+            nodes_keep_fences: plan.keeps_fences(),
+            stale_votes_from: plan
+                .first_unguarded_rollback_us()
+                .map(|us| us.saturating_mul(MICROSECOND)),
+            expects_equal_reader_fences: vec![can_readers_agree; resources],
+            latest_node_clock_ms: 0,
             coverage: Coverage::default(),
             violation: None,
         }

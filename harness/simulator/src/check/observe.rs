@@ -1,9 +1,16 @@
 //! The calls with which the simulator shows the checker what a client does.
 //!
-//! For each input to a client's lock, the checker sees the input, then the requests and events that
-//! follow from it, and last the lock's new state. These methods pass that on to the rules in the
-//! neighbouring files. `now` is the simulator's true time, and `client_time` is what the client's
-//! own clock shows then. Both are in nanoseconds.
+//! These methods update the checker's view of the client, and call the rules in the neighbouring
+//! files. For each input to a client's lock, the simulator calls, in this order:
+//!
+//! 1. `observe_input`, with the input;
+//! 2. `observe_request`, for each request that the lock sends to a node;
+//! 3. `observe_event` (in `operation`), for each event that it reports to the application;
+//! 4. `observe_state`, with the lease and the timer that it is left with.
+//!
+//! A *belief* is a lease that the client thinks it holds. A *late acceptance* is a node's yes to an
+//! attempt that the client has given up. `now` is the simulator's true time, and `client_time` is
+//! what the client's own clock shows then. Both are in nanoseconds.
 
 use redlatch_core::{Lease, NodeId, NodeSet, Token};
 
@@ -33,7 +40,9 @@ pub(crate) struct Answer {
 /// An input to a client's lock, as far as it matters to the checker.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Handled {
+    /// A node has told a waiter that it is its turn.
     Notification,
+    /// A node has answered a request.
     Answer {
         answer: Answer,
         /// Whether the answer reached the lock. It does not if its connection or session has ended.
@@ -46,30 +55,33 @@ pub(crate) enum Handled {
 }
 
 impl Checker {
-    /// Records the start of the client's acquire number `acquire`.
+    /// Records the start of the client's next acquire.
     pub(crate) fn acquire(
         &mut self,
         nodes: &impl Nodes,
         client: usize,
-        acquire: u32,
+        acquire_number: u32,
         now: TrueTime,
         client_time: u64,
     ) {
+        // The fence of this acquire will have to exceed those that were granted before it.
         self.note_floor(nodes, client, now);
 
         let view = &mut self.clients[client];
+        // The first attempt has to end within a ttl.
         let due = client_time + view.limits.ttl;
         view.operation = Operation::Acquiring { began: client_time, attempts: 0, due };
-        view.acquire = acquire;
+        view.latest_acquire = acquire_number;
         view.backoff = Backoff::default();
         view.attempt.polled_at = None;
         view.session.begin_acquire();
     }
 
-    /// Records a release. From now on, the client must not rely on its lease (R12).
+    /// Records a release. From now on, the client must not rely on its lease.
     pub(crate) fn release(&mut self, client: usize, client_time: u64) {
         let view = &mut self.clients[client];
         view.operation = match (view.operation, view.belief) {
+            // A release before the grant cancels the acquire.
             (Operation::Acquiring { .. }, _) => Operation::Cancelled,
             (Operation::Held { .. }, Some(belief)) => {
                 let due = client_time + view.limits.max_release_time;
@@ -102,7 +114,8 @@ impl Checker {
                 view.belief = None;
             }
             Handled::Answer { answer, is_taken: has_reached_lock } => {
-                view.attempt.note_answer(client_time, answer);
+                // These two concern what the node has done, whether or not the lock learns of it.
+                view.note_missing_acceptance(client_time, answer);
                 view.cleanup.note_late_acceptance(client_time, answer, &view.limits);
                 if *has_reached_lock {
                     self.note_delivered_answer(client, answer);
@@ -112,11 +125,12 @@ impl Checker {
         }
     }
 
+    /// Records what the lock learns from an answer: that a key is gone, or that access is denied.
     fn note_delivered_answer(&mut self, client: usize, answer: &Answer) {
         let view = &mut self.clients[client];
         view.cleanup.note_confirmed_release(answer);
 
-        let is_of_latest_acquire = TokenName::of(&answer.token).acquire == view.acquire;
+        let is_of_latest_acquire = TokenName::of(&answer.token).acquire == view.latest_acquire;
         if is_of_latest_acquire && let Some(node) = NodeId::new(answer.node) {
             view.answering_node.insert(node);
             view.session.note_access(node, answer);
@@ -133,25 +147,32 @@ impl Checker {
         token: &Token,
         lease: Option<&Lease>,
     ) {
-        // Seals and extensions do not count towards the client's budget of commands, because it
-        // cannot predict their number.
+        // A client may have a budget of commands for each acquire. Seals (the second round of an
+        // attempt) and extensions are free, because the client cannot predict their number.
         match kind {
             Asked::Acquire => {
                 self.clients[client].cleanup.note_acquire(node, token, client_time);
-                self.count_command(client, now, token);
+                self.charge_to_budget(client, now, token);
                 self.observe_attempt(client, now, client_time, token);
             }
             Asked::Release => {
-                self.observe_release(client, now, node, token);
+                self.observe_release_request(client, now, node, token);
                 self.check_released_is_not_held(client, now, token, lease);
             }
-            Asked::Connect => self.count_command(client, now, token),
+            Asked::Connect => self.charge_to_budget(client, now, token),
             Asked::Seal => self.observe_seal(client, client_time, token),
             Asked::Extend => {}
         }
     }
 
-    fn observe_release(&mut self, client: usize, now: TrueTime, node: usize, token: &Token) {
+    /// Records that the lock sends a release to `node`.
+    fn observe_release_request(
+        &mut self,
+        client: usize,
+        now: TrueTime,
+        node: usize,
+        token: &Token,
+    ) {
         let cleanup = &mut self.clients[client].cleanup;
         cleanup.note_release(token);
 
@@ -159,7 +180,7 @@ impl Checker {
         if cleanup.resolve_late_acceptance(node, token) {
             self.cover(Situation::LateAcceptance);
         } else {
-            self.count_command(client, now, token);
+            self.charge_to_budget(client, now, token);
         }
     }
 

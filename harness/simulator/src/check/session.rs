@@ -31,10 +31,10 @@ impl Checker {
     }
 
     /// Counts a command with `token`, and checks that the budget allows it.
-    pub(super) fn count_command(&mut self, client: usize, now: TrueTime, token: &Token) {
+    pub(super) fn charge_to_budget(&mut self, client: usize, now: TrueTime, token: &Token) {
         let view = &mut self.clients[client];
         // An earlier acquire may still be cleaning up, which does not count for this one.
-        if TokenName::of(token).acquire != view.acquire {
+        if TokenName::of(token).acquire != view.latest_acquire {
             return;
         }
 

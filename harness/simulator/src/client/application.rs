@@ -7,37 +7,19 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use redlatch::{Error, Guard, LeaseParts, Options, Redlatch};
+use redlatch::{Error, Guard, Options, Redlatch};
 use redlatch_core::{Cause, Event, Fence, Instant, Lease, Loss, NodeSet, Released, Tally, Token};
 
-use super::connection::{BYSTANDER, Connections};
 use super::machine::Machine;
+use super::servers::Servers;
 use super::variation::ReleaseStyle;
 use super::{Bug, Command};
 use crate::system::Outbox;
 
 /// The name that every client locks. The simulator maps it to the client's resource.
 const RESOURCE: &str = "resource";
-
-/// The number of unrelated releases that force a batch. The client sends the first three at once,
-/// and the others with its next command.
-const BYSTANDERS: u32 = 7;
-
-/// Releases other locks, so that the client's next command travels in a batch.
-pub(super) fn release_bystanders(redlatch: &Redlatch, wall: Duration, options: &Options) {
-    for attempt in 1..=BYSTANDERS {
-        let parts = LeaseParts {
-            resources: BYSTANDER.into(),
-            token: Token::new([0; 16], attempt),
-            fence: None,
-            ttl: options.ttl,
-            valid_until: SystemTime::UNIX_EPOCH + wall + options.ttl,
-        };
-        drop(redlatch.adopt(&parts, options));
-    }
-}
 
 /// A pending call of one of the client's async methods.
 type Call<T> = Pin<Box<dyn Future<Output = T>>>;
@@ -48,6 +30,7 @@ pub(super) struct Application {
     /// The token of the latest grant.
     token: Option<Token>,
     bug: Option<Bug>,
+    /// How long a lease lasts: the ttl, less the margin for clock drift.
     validity: Duration,
     /// With [`Bug::ForgottenRelease`], the calls that should have been dropped.
     forgotten: Vec<Call<Result<Guard, Error>>>,
@@ -119,6 +102,7 @@ impl Application {
                     (ReleaseStyle::Explicit, Some(guard), Some(lease)) => {
                         self.state = State::Releasing { call: Box::pin(guard.release()), lease };
                     }
+                    // The client releases in the background, so the application is done at once.
                     (_, guard, _) => {
                         drop(guard);
                         out.tell(Event::Released(Released::Confirmed));
@@ -135,11 +119,11 @@ impl Application {
         cx: &mut Context<'_>,
         now: Instant,
         machine: &Machine,
-        connections: &Connections,
+        servers: &Servers,
         out: &mut Outbox<Command>,
     ) -> bool {
         for event in machine.take_events() {
-            self.observe(event, now, connections, out);
+            self.observe(event, now, servers, out);
         }
 
         let lease = self.lease(now);
@@ -230,12 +214,12 @@ impl Application {
         &mut self,
         event: Event,
         now: Instant,
-        connections: &Connections,
+        servers: &Servers,
         out: &mut Outbox<Command>,
     ) {
         match (event, &mut self.state) {
             (Event::Granted(lease), _) => {
-                self.token = connections.tokens.translate(&lease.token);
+                self.token = servers.tokens.translate(&lease.token);
                 self.renewed_until = None;
             }
             (Event::Extended(_), _) if self.bug == Some(Bug::LateRenewal) => {
@@ -244,7 +228,7 @@ impl Application {
             // Completing the subscription can start the next attempt early. Report a cause after
             // which the checker allows that.
             (Event::Retrying { at, tally, .. }, State::Acquiring { .. })
-                if !connections.is_subscribed() =>
+                if !servers.is_subscribed() =>
             {
                 out.tell(Event::Retrying { at, cause: Cause::NoQuorum, tally });
             }

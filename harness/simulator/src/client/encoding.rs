@@ -8,7 +8,7 @@ use redlatch_core::wire::batch;
 use redlatch_core::{Op, Reply, Standing};
 use redlatch_node::{Value, encode};
 
-use super::{Command, Kind};
+use super::command::{Command, Kind};
 
 /// The status codes of the scripts.
 pub(super) const ACCEPTED: i64 = 1;
@@ -62,6 +62,7 @@ fn encode_standing(standing: Standing) -> Value {
     } else if standing == Standing::Turn {
         [ACCEPTED, TURN, NO_TTL]
     } else {
+        // The waiter is not in the queue, and has to join it.
         [ACCEPTED, JOIN, NO_TTL]
     };
     Value::ints(fields)

@@ -57,6 +57,7 @@ impl Machine {
         state.reads = 0;
         state.wall = wall;
 
+        // The largest serial sorts after all timers that end exactly now.
         let later = state.timers.split_off(&TimerId { deadline: now, serial: u64::MAX });
         let due = std::mem::replace(&mut state.timers, later);
         drop(state);

@@ -13,8 +13,8 @@ use redlatch_core::{Config, Instant};
 use tokio::runtime::Runtime;
 
 use super::application::Application;
-use super::connection::Connections;
 use super::machine::Machine;
+use super::servers::Servers;
 use super::{Bug, Command};
 use crate::system::Outbox;
 
@@ -60,13 +60,13 @@ impl Process {
         &mut self,
         now: Instant,
         machine: &Machine,
-        connections: &Connections,
+        servers: &Servers,
         out: &mut Outbox<Command>,
     ) {
         let Self { application, runtime, idle_detector, .. } = self;
         runtime.block_on(poll_fn(|cx| {
             let mut has_finished_call = false;
-            while application.poll(cx, now, machine, connections, out) {
+            while application.poll(cx, now, machine, servers, out) {
                 has_finished_call = true;
             }
 

@@ -3,7 +3,12 @@
 //! A token consists of a *nonce*, which is unique to an acquire, and the number of an attempt. The
 //! checker needs the simulator's nonces, but the real client makes its own from a random number.
 //! So the harness hides the index of the acquire in that number, and finds it again in each token
-//! that the client sends.
+//! that the client sends:
+//!
+//! ```text
+//! the random number of acquire 3:      00 00 00 00 03 xx xx xx
+//! the client's nonce:              ... 00 00 00 00 03
+//! ```
 
 use redlatch_core::{Op, Token};
 use redlatch_node::Nonce;

@@ -27,10 +27,15 @@ pub fn judge_backers(resource: usize, client: usize, nodes: &[Backing]) -> Optio
     Some(Broken { invariant, story: format!("{story}: {}", describe_backers(nodes)) })
 }
 
-/// Judges the backing from counts alone: `bare` of the `nodes` nodes do not back `client`.
+/// Judges the backing from counts alone: `not_backing` of the `nodes` do not back `client`.
 #[must_use]
-pub fn judge_backing(resource: usize, client: usize, bare: usize, nodes: usize) -> Option<Broken> {
-    let backers = nodes.saturating_sub(bare);
+pub fn judge_backing(
+    resource: usize,
+    client: usize,
+    not_backing: usize,
+    nodes: usize,
+) -> Option<Broken> {
+    let backers = nodes.saturating_sub(not_backing);
     if is_backed(backers, nodes) {
         return None;
     }

@@ -15,7 +15,7 @@ pub(crate) struct Grant {
     pub(crate) at: Duration,
     pub(crate) client: usize,
     pub(crate) fence: u64,
-    /// Whether the client is a reader. Readers may share a fence, but never with a writer (R19).
+    /// Whether the client is a reader. Readers may share a fence, but never with a writer.
     pub(crate) is_shared: bool,
 }
 
@@ -27,7 +27,8 @@ pub(crate) struct Fences {
     writers: Vec<Grant>,
     /// The first reader of each fence, sorted by fence.
     readers: Vec<Grant>,
-    /// The grants whose fence was larger than all before it, in order of time.
+    /// The grants whose fence was larger than all before it, in order of time. Of the fences
+    /// 3, 5, 4 and 7, these are 3, 5 and 7.
     peaks: Vec<Grant>,
 }
 

@@ -3,16 +3,19 @@
 //! A [`Session`] is the state machine of one acquire, from its first attempt until its last key is
 //! released. A *driver* does the I/O for it, and [`SessionClient`] plays that part here. A session
 //! may still be cleaning up when the next one starts, so the driver routes each input to the right
-//! one. A `SessionBug` can be planted in the driver, to test that the harness finds it.
+//! one. Each session is wrapped in a `PlantedSession`, which can add a bug for the harness to find.
+
+mod planted;
 
 use redlatch_core::wire::KeyState;
 use redlatch_core::{
-    Agreement, Cause, CommandId, Config, Event, Instant, Lease, Loss, NodeId, NodeList, NodeSet,
-    Quorum, Reply, Response, Session, Tally,
+    Agreement, CommandId, Config, Event, Instant, Lease, NodeId, NodeList, Quorum, Reply, Session,
+    Tally,
 };
 use redlatch_node::{Cell, Nonce};
 
-use crate::history::Asked;
+use self::planted::PlantedSession;
+pub(crate) use self::planted::SessionBug;
 use crate::system::{Client, CoreRequest, Input, Outbox, Request, System};
 
 /// Redlatch's lock as drivers run it, in a [`Session`], and the model of its nodes.
@@ -36,44 +39,8 @@ impl System for Sessions {
     }
 
     fn agreement(&self, quorum: Quorum, answers: &[Option<KeyState>]) -> Agreement {
-        if self.bug != SessionBug::Plurality {
-            return Agreement::of(quorum, answers);
-        }
-
-        // The planted bug: shrink the quorum until some answer wins, even without a majority.
-        for nodes in (1..=answers.len()).rev() {
-            let Ok(smaller_quorum) = Quorum::of(nodes) else { continue };
-            let verdict = Agreement::of(smaller_quorum, answers);
-            if verdict != Agreement::Undecided {
-                return verdict;
-            }
-        }
-        Agreement::Undecided
+        self.bug.agreement(quorum, answers)
     }
-}
-
-/// A bug in a driver, or in the sessions that it drives.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum SessionBug {
-    /// No bug in this layer.
-    #[default]
-    None,
-    /// A session is over as soon as its lock is idle.
-    EndsWhenIdle,
-    /// A node's acceptance in one round also counts in the next, until the node answers again.
-    EarlierAnswers,
-    /// An extension revives a lease after the application has seen its end.
-    Revived,
-    /// The most frequent answer says who holds a lock, with or without a majority.
-    Plurality,
-    /// An acquire is given up when one node denies access.
-    OneDenial,
-    /// An acquire goes on when most nodes deny access.
-    NoDenial,
-    /// Releases are repeated even beyond the budget of commands.
-    CostlyReleases,
-    /// A release is not repeated when a node answers it with an error.
-    OneRelease,
 }
 
 /// One client's side of a lock: a driver, and the [`Session`]s of its acquires.
@@ -82,7 +49,9 @@ pub(crate) enum SessionBug {
 pub struct SessionClient {
     config: Config,
     bug: SessionBug,
+    /// The budget of commands for each acquire; `u32::MAX` for no limit.
     max_commands: u32,
+    /// The state that the client's sessions share about their nodes.
     node_list: NodeList,
     wait_mode: WaitMode,
     /// The latest time that the clock has shown. Drivers read a clock that never goes back.
@@ -122,12 +91,10 @@ enum Call {
 #[derive(Debug)]
 struct ActiveSession {
     nonce: Nonce,
-    session: Session,
+    session: PlantedSession,
     /// Commands without an answer. A proxy may repeat a command, but its client gets one answer.
     pending: Vec<CommandId>,
     wake_at: Option<Instant>,
-    /// Whether the bug `OneDenial` has cancelled the acquire, and will report it as `NoQuorum`.
-    is_given_up: bool,
 }
 
 impl SessionClient {
@@ -136,7 +103,8 @@ impl SessionClient {
             config: *config,
             bug,
             max_commands: u32::MAX,
-            // A checked list would overwrite the part of a nonce that names its client.
+            // A checked list writes its own mark into each nonce. That would overwrite the bytes by
+            // which the simulator recognizes the client.
             node_list: NodeList::unchecked(config.quorum()),
             wait_mode: WaitMode::AssignedPosition,
             now: Instant::ZERO,
@@ -164,11 +132,11 @@ impl SessionClient {
             }
 
             self.drain_outputs(index, out);
-            is_any_over |= self.sessions[index].is_over(self.bug);
+            is_any_over |= self.sessions[index].session.has_finished();
         }
 
         if is_any_over {
-            self.sessions.retain(|active| !active.is_over(self.bug));
+            self.sessions.retain(|active| !active.session.has_finished());
         }
     }
 
@@ -176,7 +144,7 @@ impl SessionClient {
     fn route(&mut self, call: Call) -> Option<usize> {
         match call {
             Call::Input(Input::Acquire { nonce, .. }) => {
-                let mut session = Session::new(self.config);
+                let mut session = PlantedSession::new(Session::new(self.config), self.bug);
                 session.set_max_commands(self.max_commands);
                 self.sessions.push(ActiveSession::new(nonce, session));
                 self.is_busy = true;
@@ -209,13 +177,12 @@ impl SessionClient {
         let active = &mut self.sessions[index];
         match call {
             Call::Input(input) => self.handle_input(index, input),
-            Call::Denial(request) => active.handle_denial(self.now, &request, self.bug),
-            Call::LeaseEnded if self.bug == SessionBug::Revived => {
-                active.session.handle_timeout(self.now);
+            Call::Denial(request) => {
+                if let Some(id) = request.id {
+                    active.session.handle_denial(self.now, id);
+                }
             }
-            Call::LeaseEnded => {
-                active.session.lose(self.now, Loss::Expired);
-            }
+            Call::LeaseEnded => active.session.handle_end_of_lease(self.now),
         }
     }
 
@@ -246,6 +213,7 @@ impl SessionClient {
                     session.handle_notification(now, node);
                 }
             }
+            // `drive` handles the timers of all sessions.
             Input::Timeout => {}
         }
     }
@@ -254,17 +222,14 @@ impl SessionClient {
         let Some(id) = request.id else { return };
         let session = &mut self.sessions[index].session;
 
+        // Hints are what a node adds to its reply: its clock, and the client's place in the queue.
         let uses_hints = self.wait_mode != WaitMode::AssignedPosition;
         if uses_hints && let Some(hints) = request.hints {
             session.handle_answer(self.now, &mut self.node_list, id, reply, hints);
-        } else if reply != Reply::Unknown {
-            session.handle_reply(self.now, id, reply);
-        } else if self.bug == SessionBug::OneRelease && request.asked() == Asked::Release {
-            // The bug hides the error, so the session sees no reason to repeat the release.
-            session.handle_reply(self.now, id, Reply::Accepted { fence: None });
+        } else if reply == Reply::Unknown {
+            session.handle_error(self.now, id, request.asked());
         } else {
-            let is_denied = false;
-            session.handle_failure(self.now, id, (), is_denied);
+            session.handle_reply(self.now, id, reply);
         }
     }
 
@@ -276,16 +241,12 @@ impl SessionClient {
         }
 
         while let Some(event) = active.session.poll_event() {
-            let mut stale_acceptances = NodeSet::EMPTY;
-            if self.bug == SessionBug::EarlierAnswers {
-                stale_acceptances = self.votes.accepted;
-            }
-            self.votes = count_votes(&active.session, stale_acceptances);
+            self.votes = active.session.votes_after(&self.votes);
 
             let is_final =
                 matches!(event, Event::Failed { .. } | Event::Lost { .. } | Event::Released(_));
             self.is_busy = !is_final;
-            out.tell(active.apply_bug(self.bug, event));
+            out.tell(active.session.prepare_event(event));
         }
 
         active.send_commands(out);
@@ -294,8 +255,8 @@ impl SessionClient {
 }
 
 impl ActiveSession {
-    const fn new(nonce: Nonce, session: Session) -> Self {
-        Self { nonce, session, pending: Vec::new(), wake_at: None, is_given_up: false }
+    const fn new(nonce: Nonce, session: PlantedSession) -> Self {
+        Self { nonce, session, pending: Vec::new(), wake_at: None }
     }
 
     /// Whether the driver sends commands before it reports events. Real drivers differ in this, so
@@ -320,38 +281,9 @@ impl ActiveSession {
             out.command(&command);
         }
     }
-
-    fn is_over(&self, bug: SessionBug) -> bool {
-        let ends_early = bug == SessionBug::EndsWhenIdle && self.session.is_idle();
-        self.session.is_over() || ends_early
-    }
-
-    fn handle_denial(&mut self, now: Instant, request: &CoreRequest, bug: SessionBug) {
-        let Some(id) = request.id else { return };
-
-        // With `NoDenial`, the session takes it for an ordinary error.
-        let is_denied = bug != SessionBug::NoDenial;
-        self.session.handle_failure(now, id, (), is_denied);
-
-        if bug == SessionBug::OneDenial && self.session.lease().is_none() {
-            self.is_given_up = self.session.release(now).is_ok();
-        }
-    }
-
-    /// Applies the planted bug, and returns the event that the application gets.
-    fn apply_bug(&mut self, bug: SessionBug, mut event: Event) -> Event {
-        if let Event::Failed { cause, .. } = &mut event {
-            if self.is_given_up {
-                *cause = Cause::NoQuorum;
-            }
-            if bug == SessionBug::CostlyReleases {
-                self.session.set_max_commands(u32::MAX);
-            }
-        }
-        event
-    }
 }
 
+// A method that returns `true` tells the checker that this client has the optional feature.
 impl Client for SessionClient {
     type Request = CoreRequest;
 
@@ -407,26 +339,4 @@ impl Client for SessionClient {
     fn got_reply(&self) -> bool {
         self.got_reply
     }
-}
-
-/// Counts the responses to a session's latest round. Nodes in `stale_acceptances` that have not
-/// responded count as accepted.
-fn count_votes(session: &Session, stale_acceptances: NodeSet) -> Tally {
-    let all_nodes = (0..).map_while(NodeId::new);
-
-    let mut votes = Tally::default();
-    for (node, response) in all_nodes.zip(session.responses()) {
-        match response {
-            Response::Accepted => votes.accepted.insert(node),
-            Response::Rejected { .. } => votes.rejected.insert(node),
-            Response::Quarantined { .. } => {
-                votes.unknown.insert(node);
-                votes.quarantined.insert(node);
-            }
-            Response::Failed(()) | Response::Overdue => votes.unknown.insert(node),
-            Response::Pending if stale_acceptances.contains(node) => votes.accepted.insert(node),
-            Response::Pending => {}
-        }
-    }
-    votes
 }

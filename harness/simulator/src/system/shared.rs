@@ -1,4 +1,4 @@
-//! Reader-writer locks as a system that the simulator and the model checker can test (R19).
+//! Reader-writer locks as a system that the simulator and the model checker can test.
 //!
 //! A writer puts its token into the lock's key. Readers share the lock: the key then contains the
 //! marker `Token::READERS`, and the node keeps their tokens in a list beside it. A `SharedBug`

@@ -48,11 +48,11 @@ impl CoreRequest {
     }
 
     /// Attaches what a real node adds to its reply: its clock, and the client's place in the queue.
-    pub(crate) fn add_hints<const R: usize, const W: usize>(
+    pub(crate) fn add_hints<const READERS: usize, const WAITERS: usize>(
         &mut self,
         now: WallMillis,
-        cell: &Cell<W>,
-        readers: &Readers<R>,
+        cell: &Cell<WAITERS>,
+        readers: &Readers<READERS>,
     ) {
         let mut hints = Hints::default();
         if matches!(self.op, Op::Acquire { .. }) {
@@ -178,7 +178,7 @@ impl Outbox<CoreRequest> {
 }
 
 // Where a method seems to call itself, it calls the inherent method of `Cell` with that name.
-impl<const W: usize> Node for Cell<W> {
+impl<const WAITERS: usize> Node for Cell<WAITERS> {
     type Request = CoreRequest;
 
     fn apply(&mut self, now: WallMillis, request: &CoreRequest, notify: Notify<'_>) -> Reply {
@@ -186,7 +186,8 @@ impl<const W: usize> Node for Cell<W> {
     }
 
     fn add_hints(&self, now: WallMillis, request: &mut CoreRequest) {
-        request.add_hints(now, self, &Readers::<0>::default());
+        let no_readers = Readers::<0>::default();
+        request.add_hints(now, self, &no_readers);
     }
 
     fn expire_fence(&mut self, now: WallMillis) {

@@ -1,6 +1,7 @@
 //! Plants bugs in a correct lock by changing or withholding the commands that it sends to nodes.
 //!
-//! [`LockBug`] describes each bug. Those that distort replies or time take their notes here.
+//! [`LockBug`] describes each bug. A *round* is the commands that go to all nodes at once. A bug
+//! that later forges replies records the round here, because it needs the ids of its commands.
 
 use redlatch_core::{Command, Instant, NodeId, Op, Token, Ttl};
 
@@ -22,20 +23,23 @@ impl PlantedLock {
 
         match (self.bug, &mut command.op) {
             (LockBug::NeverReleases, Op::Release { .. }) => return None,
-            // The command waits in `self.round` until the node before it has answered.
-            (LockBug::OneByOne, Op::Acquire { .. }) => return None,
+            // The command waits until the node before it has answered.
+            (LockBug::OneByOne, Op::Acquire { .. }) => {
+                self.acquire_queue.record(command);
+                return None;
+            }
 
             // The keys expire exactly when the client stops relying on them.
             (LockBug::NoDriftMargin, Op::Acquire { ttl, .. } | Op::Extend { ttl, .. }) => {
                 *ttl = Ttl::new(self.config().validity()).unwrap_or(*ttl);
             }
-            // This bug records only the first extension, so any later one is another round.
+            // Later extensions are other rounds, and keep their ttl.
             (LockBug::ShortFirstExtension, Op::Extend { ttl, .. })
-                if !self.round.is_other_round(id) =>
+                if !self.first_extension.is_other_round(id) =>
             {
                 let half_ttl_ms = u64::from(ttl.as_millis() / 2);
                 *ttl = Ttl::from_millis(half_ttl_ms).unwrap_or(*ttl);
-                self.round.record(command);
+                self.first_extension.record(command);
             }
 
             (
@@ -45,7 +49,7 @@ impl PlantedLock {
                 | Op::Extend { token, .. }
                 | Op::Release { token, .. },
             ) => {
-                let first_token = *self.saved_token.get_or_insert(*token);
+                let first_token = *self.first_token.get_or_insert(*token);
                 *token = first_token;
             }
             // The node rejects the release of an unknown token, so the key stays, although the lock
@@ -72,8 +76,7 @@ impl PlantedLock {
                 | LockBug::LargestFence
                 | LockBug::SmallestFence
                 | LockBug::AnySealOfLatecomers
-                | LockBug::NotifiedIsYes
-                | LockBug::OneByOne,
+                | LockBug::NotifiedIsYes,
                 Op::Acquire { .. },
             ) => self.round.record(command),
             (
@@ -85,7 +88,7 @@ impl PlantedLock {
             }
             // Stop the lock's clock, so that no reply seems late.
             (LockBug::LateMajority, Op::Acquire { .. }) => {
-                self.saved_time.get_or_insert(now);
+                self.clock_stopped_at.get_or_insert(now);
             }
             _ => {}
         }
@@ -93,7 +96,7 @@ impl PlantedLock {
 
     /// Whether `NoUndo` or `NoUndoAtOneNode` fails to release `token` on `node`.
     fn leaves_key_behind(&self, node: NodeId, token: Token) -> bool {
-        let was_granted = self.saved_token == Some(token);
+        let was_granted = self.granted_token == Some(token);
         if was_granted {
             return false;
         }

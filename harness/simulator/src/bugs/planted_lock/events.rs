@@ -1,6 +1,7 @@
 //! Plants bugs in a correct lock by changing the events and leases that its application sees.
 //!
-//! [`LockBug`] describes each bug.
+//! [`LockBug`] describes each bug. A *lease* is the token and the fence of a grant, and the time
+//! until which the application may rely on the lock.
 
 use std::time::Duration;
 
@@ -44,21 +45,21 @@ impl PlantedLock {
     fn note_event(&mut self, now: Instant, event: Event) {
         match (self.bug, event) {
             // The attempt has ended, so the lock's clock runs again.
-            (LockBug::LateMajority, _) => self.saved_time = None,
+            (LockBug::LateMajority, _) => self.clock_stopped_at = None,
             (LockBug::LongerLease, Event::Granted(_)) => {
-                self.saved_time = Some(now.saturating_add(OVERSTATED_FOR));
+                self.overstates_until = Some(now.saturating_add(OVERSTATED_FOR));
             }
             (LockBug::NoUndo | LockBug::NoUndoAtOneNode, Event::Granted(lease)) => {
-                self.saved_token = Some(lease.token);
+                self.granted_token = Some(lease.token);
             }
             (
                 LockBug::HeldInRelease,
                 Event::Granted(lease) | Event::Extended(lease) | Event::AtRisk { lease, .. },
-            ) => self.saved_lease = Some(lease),
+            ) => self.lingering_lease = Some(lease),
             (
                 LockBug::HeldInRelease,
                 Event::Released(_) | Event::Lost { .. } | Event::Failed { .. },
-            ) => self.saved_lease = None,
+            ) => self.lingering_lease = None,
             _ => {}
         }
     }
@@ -74,12 +75,19 @@ impl PlantedLock {
         None
     }
 
+    /// Lets `LongerLease` report the true lease again, once `OVERSTATED_FOR` has passed.
+    pub(super) fn end_overstatement_if_due(&mut self, now: Instant) {
+        if self.overstates_until.is_some_and(|until| now >= until) {
+            self.overstates_until = None;
+        }
+    }
+
     /// Returns the lease that the application sees instead of `lease`.
     pub(super) fn distort_lease(&self, mut lease: Lease) -> Lease {
         if self.bug == LockBug::SameToken {
-            lease.token = self.saved_token.unwrap_or(lease.token);
+            lease.token = self.first_token.unwrap_or(lease.token);
         }
-        if self.bug == LockBug::LongerLease && self.saved_time.is_some() {
+        if self.bug == LockBug::LongerLease && self.overstates_until.is_some() {
             let overstatement = self.config().ttl().as_duration() / OVERSTATEMENT_TTL_DIVISOR;
             lease.valid_until = lease.valid_until.saturating_add(overstatement);
         }

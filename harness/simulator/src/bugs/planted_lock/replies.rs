@@ -14,7 +14,7 @@ impl PlantedLock {
     /// commands.
     pub(super) fn handle_reply(&mut self, now: Instant, id: CommandId, op: &Op, reply: Reply) {
         let reply = self.distort_reply(id, op, reply);
-        let is_in_round = self.round.contains(id);
+        let is_of_latest_round = self.round.contains(id);
         let is_extension = matches!(op, Op::Extend { .. });
 
         match (self.bug, reply) {
@@ -22,30 +22,32 @@ impl PlantedLock {
             (LockBug::AnyExtension, _) if is_extension => {
                 self.count_for_latest_round(now, id, reply);
             }
-            (LockBug::HalfIsEnough, Reply::Accepted { .. }) if is_in_round => {
+            (LockBug::HalfIsEnough, Reply::Accepted { .. }) if is_of_latest_round => {
                 self.count_first_acceptance_twice(now, id, reply);
             }
-            (LockBug::DuplicateYes, Reply::Accepted { .. }) if is_in_round => {
+            (LockBug::DuplicateYes, Reply::Accepted { .. }) if is_of_latest_round => {
                 self.count_duplicate_for_other_node(now, id, reply);
             }
             (LockBug::ExtendedFromReply, Reply::Accepted { .. }) if is_extension => {
                 self.count_for_extension_sent_now(now, id.node(), reply);
                 self.deliver(now, id, reply);
             }
-            (LockBug::OneExtendsAll, Reply::Accepted { .. }) if is_extension && is_in_round => {
+            (LockBug::OneExtendsAll, Reply::Accepted { .. })
+                if is_extension && is_of_latest_round =>
+            {
                 self.count_for_all_nodes(now, reply);
                 self.deliver(now, id, reply);
             }
             (
                 LockBug::LargestFence | LockBug::SmallestFence,
                 Reply::Accepted { fence: Some(fence) },
-            ) if is_in_round => self.grant_without_seal(now, id.node(), fence),
+            ) if is_of_latest_round => self.grant_without_seal(now, id.node(), fence),
             (LockBug::NoRefusals, Reply::Rejected { .. }) if self.is_acquiring() => {
                 // The lock never learns of the rejection.
             }
             (LockBug::OneByOne, _) => {
                 // Make way for the command to the next node.
-                self.round.commands.retain(|command| command.id != id);
+                self.acquire_queue.commands.retain(|command| command.id != id);
                 self.deliver(now, id, reply);
             }
             _ => self.deliver(now, id, reply),
@@ -62,7 +64,7 @@ impl PlantedLock {
                 Reply::Unknown
             }
             // The lock must not rely on an extension whose ttl the bug has halved.
-            (LockBug::ShortFirstExtension, ..) if self.round.contains(id) => {
+            (LockBug::ShortFirstExtension, ..) if self.first_extension.contains(id) => {
                 Reply::Rejected { remaining: None, fence: None }
             }
             (
@@ -80,7 +82,7 @@ impl PlantedLock {
     }
 
     /// Caps the fence of a node that answers after the seal was sent, so that the lock seals this
-    /// node too, instead of choosing a larger fence.
+    /// node too, instead of choosing a larger fence. During a seal of 7, an answer of 9 becomes 6.
     fn cap_below_seal(&self, fence: Fence) -> Fence {
         let Some(sealed) = self.round.fence else { return fence };
         let Some(cap) = Fence::new(sealed.get() - 1) else { return fence };

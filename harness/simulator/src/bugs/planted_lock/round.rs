@@ -10,7 +10,7 @@ pub(super) struct Round {
     pub(super) commands: Vec<Command>,
     /// The nodes that have accepted their command.
     pub(super) accepted: NodeSet,
-    /// The fence that the bug has chosen or sealed; `None` until there is one.
+    /// The fence that the bug will make the lock grant; `None` until there is one.
     pub(super) fence: Option<Fence>,
 }
 

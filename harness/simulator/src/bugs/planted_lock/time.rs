@@ -1,6 +1,7 @@
 //! Plants bugs in a correct lock by changing the time that it sees, and the timers that it sets.
 //!
-//! [`LockBug`] describes each bug.
+//! The lock reads no clock: it gets the time with each input, and says when to wake it. So it
+//! misses a deadline if it gets an earlier time and is not woken. [`LockBug`] describes each bug.
 
 use std::time::Duration;
 
@@ -12,21 +13,14 @@ use crate::history::Asked;
 
 impl PlantedLock {
     /// Returns the time that the lock sees instead of `now`.
-    pub(super) fn distort_clock(&mut self, now: Instant) -> Instant {
+    pub(super) fn distort_clock(&self, now: Instant) -> Instant {
         match (self.bug, self.client.lock.lease()) {
             // The clock stands still during an attempt, so that no reply seems late.
-            (LockBug::LateMajority, _) => self.saved_time.unwrap_or(now),
+            (LockBug::LateMajority, _) => self.clock_stopped_at.unwrap_or(now),
             // The clock never reaches the end of the lease, so that the lock can still extend it.
             (LockBug::Revived, Some(lease)) => {
                 let last_valid = lease.valid_until.saturating_sub(Duration::from_nanos(1));
                 now.min(last_valid)
-            }
-            // The clock is correct, but it may be time to stop overstating the lease.
-            (LockBug::LongerLease, _) => {
-                if self.saved_time.is_some_and(|until| now >= until) {
-                    self.saved_time = None;
-                }
-                now
             }
             _ => now,
         }
@@ -40,14 +34,14 @@ impl PlantedLock {
             (LockBug::NeverWakes, _) => None,
 
             // An attempt never times out.
-            (LockBug::LateMajority, _) if self.saved_time.is_some() => None,
+            (LockBug::LateMajority, _) if self.clock_stopped_at.is_some() => None,
             (LockBug::NoRefusals, _) if self.is_acquiring() => None,
-            (LockBug::OneByOne, _) if !self.round.commands.is_empty() => None,
+            (LockBug::OneByOne, _) if !self.acquire_queue.commands.is_empty() => None,
 
             // The lock sleeps through the end of its lease.
             (LockBug::Revived, Some(lease)) if timer == Some(lease.valid_until) => None,
             // Also wake up to stop overstating the lease.
-            (LockBug::LongerLease, _) => [timer, self.saved_time].into_iter().flatten().min(),
+            (LockBug::LongerLease, _) => [timer, self.overstates_until].into_iter().flatten().min(),
             (LockBug::LateRelease, _) if is_releasing => {
                 let ttl = self.config().ttl().as_duration();
                 timer.map(|at| at.saturating_add(ttl))

@@ -1,0 +1,92 @@
+//! The small worlds in which the model checker looks for planted bugs.
+//!
+//! The checker tries every interleaving within some [`Bounds`], so each model allows only what its
+//! bugs need. *Reductions* let it skip equivalent states. They assume a correct lock and correct
+//! nodes, so a model turns off those that its bugs make unsound.
+
+use crate::check::Invariant;
+use crate::model::{Bounds, Fences, Reductions};
+
+const NODES: usize = 3;
+const CLIENTS: usize = 2;
+
+/// Reductions for a bug that leaves all of them sound.
+pub(super) const ALL_REDUCTIONS: Reductions = Reductions::ALL;
+/// Reductions for a faulty node, on which a request without an effect now may have one later.
+pub(super) const KEEP_ALL_REQUESTS: Reductions = Reductions { dead: false, ..Reductions::ALL };
+/// Reductions for a faulty lock that does not treat nodes as interchangeable.
+pub(super) const NO_NODE_SYMMETRY: Reductions = Reductions { nodes: false, ..Reductions::ALL };
+
+/// The fence number with which each node starts. A model of three nodes reads the first three.
+type InitialFences = [u64; 5];
+
+/// The lock has never been granted.
+pub(super) const FENCES_AT_ZERO: InitialFences = [0; 5];
+/// The first grants get the fences 2 and 3.
+pub(super) const FENCES_AT_ONE: InitialFences = [1; 5];
+/// A failed attempt has raised the number of the first node only.
+pub(super) const ONE_NODE_AHEAD: InitialFences = [1, 0, 0, 0, 0];
+/// The first node is so far ahead that the others cannot catch up by counting grants. They have to
+/// learn its number from a client, and keep it.
+pub(super) const ONE_NODE_FAR_AHEAD: InitialFences = [5, 1, 1, 0, 0];
+
+/// Returns a model of two clients on three nodes, which the models below vary.
+pub(super) fn two_clients() -> Bounds {
+    Bounds::exclusion(NODES, CLIENTS)
+}
+
+/// The order of the nodes matters to the lock.
+pub(super) fn distinct_nodes() -> Bounds {
+    Bounds { reductions: NO_NODE_SYMMETRY, ..two_clients() }
+}
+
+/// Any request may change a node, even one that a correct node would reject.
+pub(super) fn faulty_nodes() -> Bounds {
+    Bounds { reductions: KEEP_ALL_REQUESTS, ..two_clients() }
+}
+
+/// The first client may make a second attempt.
+pub(super) fn retrying() -> Bounds {
+    Bounds { tries: [2, 1, 1], ..two_clients() }
+}
+
+/// A holder may extend its lease this many times.
+pub(super) fn extending(extensions: u8) -> Bounds {
+    Bounds { extensions, ..distinct_nodes() }
+}
+
+/// One node may crash, and lose its key.
+pub(super) fn crashing() -> Bounds {
+    Bounds { crashes: 1, ..two_clients() }
+}
+
+/// Clients wait in the queues of faulty nodes.
+pub(super) fn queueing() -> Bounds {
+    Bounds { queues: true, ..faulty_nodes() }
+}
+
+/// Clients ask for fences.
+pub(super) fn fencing(reductions: Reductions, initial: InitialFences) -> Bounds {
+    let fences = Fences { initial, ..Fences::COUNTED };
+    Bounds { fences: Some(fences), reductions, ..Bounds::fencing(NODES, CLIENTS) }
+}
+
+/// A client may extend its lease after its rival was granted a larger fence.
+pub(super) fn reviving() -> Bounds {
+    Bounds { fences: Some(Fences::COUNTED), extensions: 1, ..two_clients() }
+}
+
+/// Returns a model of one client on two nodes, in which only `invariant` is checked.
+pub(super) fn one_client(invariant: Invariant) -> Bounds {
+    Bounds {
+        invariants: vec![invariant],
+        fences: None,
+        reductions: Reductions::NONE,
+        ..Bounds::fencing(2, 1)
+    }
+}
+
+/// A single client takes the lock twice, and gets a fence each time.
+pub(super) fn one_client_acquiring_twice() -> Bounds {
+    Bounds { clients: 1, acquires: [2, 1, 1], ..fencing(ALL_REDUCTIONS, FENCES_AT_ZERO) }
+}

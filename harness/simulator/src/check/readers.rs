@@ -1,0 +1,107 @@
+//! Checks that simulated readers that overlap have the same fence (part of invariant I5).
+//!
+//! *Readers* hold a lock together; their tokens are *shared*. A *fence* is a number that grows with
+//! each grant, and a resource rejects all but the largest. So a reader that joined with a larger
+//! fence would lock the other readers out.
+//!
+//! If the nodes answer a reader with different fences, it *seals* one: it raises the nodes to that
+//! fence in a second round. To find the fence of the other readers, it first waits for all nodes:
+//!
+//! ```text
+//! attempt begins              half of its time               attempt ends
+//! |----- waits for all nodes -----|----- a majority is enough -----|
+//! ```
+//!
+//! A reader that seals without some node may miss that fence, so this check then ends for its
+//! resource. `client_time` is in nanoseconds on the client's clock.
+
+use redlatch_core::Token;
+
+use crate::check::limits::Limits;
+use crate::check::operation::Operation;
+use crate::check::{Answer, Checker, ClientView, Invariant, Nodes};
+use crate::clock::TrueTime;
+use crate::history::{Answered, Asked};
+
+/// A reader waits for all nodes during the first half of its attempt's time.
+const ALL_NODES_WAIT_DIVISOR: u64 = 2;
+
+impl Checker {
+    /// Records that the client sends a seal.
+    pub(super) fn observe_seal(&mut self, client: usize, client_time: u64, token: &Token) {
+        let view = &mut self.clients[client];
+        view.attempt.has_sealed = true;
+
+        let may_miss_a_node = client_time >= view.attempt.awaits_all_nodes_until;
+        if token.is_shared() && may_miss_a_node {
+            self.expects_equal_reader_fences[view.resource] = false;
+        }
+    }
+
+    /// Checks that the `fence` of a new reader is that of all current readers.
+    pub(super) fn check_readers(
+        &mut self,
+        nodes: &impl Nodes,
+        client: usize,
+        now: TrueTime,
+        fence: u64,
+    ) {
+        let resource = self.clients[client].resource;
+        if !self.expects_equal_reader_fences[resource] {
+            return;
+        }
+
+        for (other, view) in self.clients.iter().enumerate() {
+            let Some(belief) = view.valid_belief(resource, now) else { continue };
+            if !belief.token.is_shared() || belief.fence == fence {
+                continue;
+            }
+
+            // On a node where the other reader's key has expired, a writer's failed attempt can
+            // raise the fence number. That reader's fence may then be left on a minority, from
+            // which no later reader can learn it.
+            if fence > belief.fence && has_lost_a_key(view, &belief.token, nodes, now) {
+                continue;
+            }
+
+            self.violate(Invariant::HoldOrder, now, Some(client), || {
+                let theirs = belief.fence;
+                format!("c{client} reads with fence {fence} while c{other} reads with {theirs}")
+            });
+            return;
+        }
+    }
+}
+
+impl ClientView {
+    /// Returns until when an attempt that begins at `client_time` waits for all nodes.
+    pub(super) fn end_of_wait_for_all_nodes(&self, client_time: u64) -> u64 {
+        let Limits { node_timeout, validity, wait, .. } = self.limits;
+
+        // A request can leave after its acquire has ended. No grant follows, so any start will do.
+        let began = if let Operation::Acquiring { began, .. } = self.operation { began } else { 0 };
+        let until_acquire_ends = began.saturating_add(wait).saturating_sub(client_time);
+
+        let time_for_attempt = node_timeout.min(validity).min(until_acquire_ends);
+        client_time + time_for_attempt / ALL_NODES_WAIT_DIVISOR
+    }
+
+    /// Ends the wait for all nodes if `answer` shows that one of them has not accepted the attempt.
+    pub(super) fn note_missing_acceptance(&mut self, client_time: u64, answer: &Answer) {
+        let attempt = &mut self.attempt;
+        let is_of_attempt = answer.asked == Asked::Acquire && attempt.token == Some(answer.token);
+        if is_of_attempt && answer.answered != Answered::Accepted {
+            attempt.awaits_all_nodes_until = client_time;
+        }
+    }
+}
+
+/// Whether a node that has accepted `token` does not have it any more.
+fn has_lost_a_key(view: &ClientView, token: &Token, nodes: &impl Nodes, now: TrueTime) -> bool {
+    let promises = &view.attempt.promises;
+    (0..nodes.count()).any(|node| {
+        let is_lost_unnoticed =
+            promises.has_promised(node) && !nodes.has(node, view.resource, now, token);
+        promises.has_withdrawn(node) || is_lost_unnoticed
+    })
+}

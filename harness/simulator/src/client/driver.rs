@@ -1,0 +1,199 @@
+//! Makes the real Rust client, which is async, look like a state machine to the simulator.
+//!
+//! For each input, [`NativeClient`] sets the clocks of the simulated machine, and turns the input
+//! into a call of the application or into bytes on a socket. Then it runs the client's tasks until
+//! they all wait, and passes the commands that they have written to the simulator.
+
+use std::fmt;
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use redlatch::Options;
+use redlatch::environment::Environment as _;
+use redlatch_core::{Config, Instant, Lease};
+
+use super::batching::force_batch;
+use super::machine::Machine;
+use super::process::Process;
+use super::servers::Servers;
+use super::{Bug, Command, variation};
+use crate::clock::MICROSECOND;
+use crate::system::{Client, Input, Outbox};
+
+/// A process with a client and an application that uses it.
+#[cfg_attr(not(all_promised), doc(hidden))]
+pub struct NativeClient {
+    machine: Machine,
+    /// The latest time that its clock has shown. The client reads a clock that never goes back.
+    now: Instant,
+    /// How far the wall clock is ahead of the monotonic clock, in microseconds.
+    wall_ahead_us: u64,
+    /// `None` only while `input` or `drop` has taken the process out, to use it on the machine.
+    process: Option<Process>,
+    pub(super) servers: Servers,
+    /// The application's lease after the latest input.
+    lease: Option<Lease>,
+    options: Options,
+}
+
+impl NativeClient {
+    pub(super) fn new(config: &Config, bug: Option<Bug>) -> Self {
+        let machine = Machine::default();
+        let process = machine.enter(|| Process::start(config, bug));
+
+        Self {
+            machine,
+            now: Instant::ZERO,
+            wall_ahead_us: 0,
+            process: Some(process),
+            servers: Servers::new(config.quorum().majority(), bug),
+            lease: None,
+            options: options_of(config),
+        }
+    }
+
+    /// Sets the wall clock from an acquire. The simulator does not pass that clock itself, but the
+    /// proposed fence and the queue position are both timestamps of it.
+    fn adjust_wall_clock(&mut self, input: &Input<Command>) {
+        let Input::Acquire { proposal, position, .. } = input else { return };
+        let wall_us = match (proposal, position) {
+            (Some(proposal), _) => proposal.fence().get(),
+            (None, Some(position)) => position.as_millis() * 1_000,
+            (None, None) => return,
+        };
+        self.wall_ahead_us = wall_us.saturating_sub(self.now.as_nanos() / MICROSECOND);
+    }
+
+    /// Whether the commands for `input` should be sent in a batch with other commands.
+    fn is_batched(&self, input: &Input<Command>) -> bool {
+        match input {
+            Input::Acquire { nonce, .. } => variation::batches_acquire(nonce),
+            Input::Extend | Input::Release => {
+                let latest = self.servers.tokens.latest();
+                latest.is_some_and(|nonce| variation::batches_extend_and_release(&nonce))
+            }
+            Input::Reply { .. } | Input::Notification { .. } | Input::Timeout => false,
+        }
+    }
+
+    /// Runs the process and forwards its commands, until no full socket holds it up.
+    fn run_until_idle(&mut self, now: Instant, process: &mut Process, out: &mut Outbox<Command>) {
+        loop {
+            process.run(now, &self.machine, &self.servers, out);
+            let can_send_more = self.servers.receive(now, &self.machine, out);
+            if !can_send_more {
+                return;
+            }
+        }
+    }
+
+    /// Turns `input` into a call of the application, or into bytes on a connection.
+    fn deliver_input(
+        &mut self,
+        now: Instant,
+        input: Input<Command>,
+        process: &mut Process,
+        out: &mut Outbox<Command>,
+    ) {
+        if self.is_batched(&input) {
+            force_batch(&process.redlatch, self.machine.wall(), &self.options);
+        }
+
+        match input {
+            Input::Acquire { nonce, proposal, .. } => {
+                // The client makes its token from this number, which leads back to `nonce`.
+                let random = self.servers.tokens.add(nonce);
+                self.machine.set_random(random);
+
+                let options = match proposal {
+                    Some(_) => self.options.clone(),
+                    None => self.options.clone().without_fence(),
+                };
+                process.application.acquire(process.redlatch.clone(), options);
+            }
+            Input::Extend => process.application.extend(),
+            Input::Release => {
+                let nonce = self.servers.tokens.latest().unwrap_or_default();
+                process.application.release(now, variation::release_style(&nonce), out);
+            }
+            Input::Reply { request, reply, .. } => self.servers.answer(&request, &reply),
+            Input::Notification { node, nonce } => self.servers.notify(node, &nonce),
+            Input::Timeout => {}
+        }
+    }
+}
+
+/// Returns the client's options that correspond to `config`.
+fn options_of(config: &Config) -> Options {
+    let retry = config.retry();
+    let (min_delay, max_delay) = retry.delays();
+    let options = Options::new(config.ttl().as_duration())
+        .drift(config.drift())
+        .node_timeout(config.node_timeout())
+        .min_validity(config.min_validity())
+        .wait(retry.wait())
+        .max_attempts(NonZeroU32::new(retry.max_attempts()).unwrap_or(NonZeroU32::MIN))
+        .retry_delay(min_delay, max_delay);
+
+    match config.renewal() {
+        Some(renewal) => options.renew_up_to(renewal.max_hold()),
+        None => options,
+    }
+}
+
+impl Client for NativeClient {
+    type Request = Command;
+
+    fn input(&mut self, now: Instant, input: Input<Command>, out: &mut Outbox<Command>) {
+        self.now = self.now.max(now);
+        let now = self.now;
+        self.adjust_wall_clock(&input);
+
+        let Some(mut process) = self.process.take() else { return };
+        let machine = self.machine.clone();
+        machine.enter(|| {
+            let since_origin = now.saturating_duration_since(Instant::ZERO);
+            machine.set_time(now, since_origin + Duration::from_micros(self.wall_ahead_us));
+            self.servers.close_idle(now);
+
+            self.deliver_input(now, input, &mut process, out);
+            self.run_until_idle(now, &mut process, out);
+            self.lease = process.application.lease(now);
+        });
+        self.process = Some(process);
+    }
+
+    fn wake_at(&self) -> Option<Instant> {
+        self.machine.next_timer()
+    }
+
+    fn lease(&self) -> Option<Lease> {
+        self.lease
+    }
+
+    fn is_idle(&self) -> bool {
+        self.process.as_ref().is_none_or(|process| process.application.is_idle())
+    }
+
+    fn got_reply(&self) -> bool {
+        self.servers.was_reply_delivered
+    }
+
+    fn is_quiet(&self) -> bool {
+        let Some(process) = &self.process else { return true };
+        process.application.is_idle() && process.redlatch.is_idle()
+    }
+}
+
+impl Drop for NativeClient {
+    fn drop(&mut self) {
+        // Anything that the client still sends is discarded.
+        self.machine.enter(|| drop(self.process.take()));
+    }
+}
+
+impl fmt::Debug for NativeClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NativeClient").field("lease", &self.lease).finish_non_exhaustive()
+    }
+}
