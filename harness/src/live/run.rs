@@ -9,6 +9,9 @@
 //! A *scenario* names a fault, and draws a *plan* with exact times from a seed. The *record* holds
 //! what clients and nodes did under that plan. The client under test is a child process, called an
 //! *adapter*.
+//!
+//! In a *stall*, the machine is too busy to run the harness, which can make a correct client look
+//! late. Callers then repeat the run with a `Scale`, which stretches all times of the plan.
 
 mod context;
 pub(super) mod nodes;
@@ -198,7 +201,9 @@ pub fn run_at(setup: &Setup, plan: &Plan, scale: Scale) -> Result<(Run, Duration
     Ok((run, stall))
 }
 
-/// Returns the longest stall, or zero if it was short and each violation has lasted for seconds.
+/// Returns the longest stall that may explain the run's result, or zero if none can.
+///
+/// A short stall cannot explain a *lasting* bug, such as a loss that is not reported for seconds.
 fn relevant_stall(run: &Run, context: &Context) -> Duration {
     let stall = context.longest_stall();
     let lasting_bugs = context.adapter_bugs.lasting;

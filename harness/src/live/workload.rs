@@ -4,23 +4,30 @@
 //! it, and records each call for the judge. Faults pause or kill the client through an `Order`.
 //!
 //! Some faults have to hit a client at a certain step, for example just after a grant. They target
-//! client 0, which then locks only the first resource, and signals its steps through `Cues`.
+//! client 0, which then locks only the first resource, and signals its steps through `Cues`. Other
+//! clients that lock this resource are its *rivals*.
 
 mod calls;
+mod control;
+mod final_checks;
 mod hold;
+mod hold_plan;
 mod orders;
+mod output;
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::sleep;
 
-use super::adapter::{Adapter, Failure, Handle};
+use self::control::{Lifecycle, LongHolds, OutageStart};
+use self::output::FailedCall;
+pub(super) use self::output::{Operation, Output};
+use super::adapter::{Ability, Adapter, Handle, Hello};
 use super::cues::Cues;
 use super::plan::{First, Plan};
-use super::record::{Demand, Recorder, client_of};
+use super::record::{Recorder, client_of};
 use super::scale::Scale;
 use crate::history::What;
 use crate::judge::Resource;
@@ -29,8 +36,6 @@ use crate::judge::Resource;
 const FIRST_RESOURCE: usize = 0;
 /// Spreads the seeds of plans apart, so that the workers of neighbouring seeds differ.
 const SEED_STRIDE: u64 = 31;
-/// The pause between two acquires of a lock that has to be granted.
-const DEMAND_PAUSE: Duration = Duration::from_millis(10);
 
 /// The effect of a fault on a client.
 #[derive(Debug)]
@@ -46,25 +51,50 @@ pub(super) enum Order {
 /// State that all clients of a run share.
 #[derive(Debug)]
 pub(super) struct Shared {
-    pub(super) plan: Arc<Plan>,
-    pub(super) scale: Scale,
-    pub(super) cues: Arc<Cues>,
-    pub(super) recorder: Arc<Recorder>,
+    plan: Arc<Plan>,
+    /// The factor by which timeouts are stretched on a slow machine.
+    scale: Scale,
+    recorder: Arc<Recorder>,
+    resources: Vec<NamedResource>,
+    /// Whether the client under test can extend a lock.
     pub(super) can_extend: bool,
-    pub(super) resources: Vec<NamedResource>,
+
+    // The signals by which the run and its faults steer the workers.
+    pub(super) cues: Arc<Cues>,
+    pub(super) lifecycle: Lifecycle,
+    pub(super) long_holds: LongHolds,
+    pub(super) outage_start: OutageStart,
+}
+
+impl Shared {
+    pub(super) fn new(
+        plan: &Arc<Plan>,
+        scale: Scale,
+        recorder: &Arc<Recorder>,
+        hello: &Hello,
+        resource_names: impl Iterator<Item = String>,
+    ) -> Self {
+        let resources = resource_names.map(|name| NamedResource { name, state: Mutex::default() });
+
+        Self {
+            plan: Arc::clone(plan),
+            scale,
+            recorder: Arc::clone(recorder),
+            resources: resources.collect(),
+            can_extend: hello.can(Ability::Extend),
+            cues: Arc::new(Cues::new(plan, scale)),
+            lifecycle: Lifecycle::default(),
+            long_holds: LongHolds::default(),
+            outage_start: OutageStart::default(),
+        }
+    }
 }
 
 /// A resource that a lock protects, with the name of that lock.
 #[derive(Debug)]
-pub(super) struct NamedResource {
+struct NamedResource {
     name: String,
     state: Mutex<Resource>,
-}
-
-impl NamedResource {
-    pub(super) fn new(name: String) -> Self {
-        Self { name, state: Mutex::default() }
-    }
 }
 
 /// Drives one client through the workload.
@@ -78,48 +108,9 @@ pub(super) struct Worker {
     acquire_count: u32,
     is_killed: bool,
     has_had_lock: bool,
-    /// Whether an outage is waiting for this worker to get its next lock.
+    /// Whether an outage of the nodes is to begin as soon as the current acquire is granted.
     is_awaited_by_outage: bool,
     output: Output,
-}
-
-/// A client's messages, which explain a failure.
-#[derive(Debug, Default)]
-pub(super) struct Output {
-    pub(super) failed_calls: Vec<FailedCall>,
-    /// The last lines of its standard error.
-    pub(super) stderr: Vec<(Duration, String)>,
-    /// The error after which the worker gave up on the client. `None` while the client works.
-    pub(super) fatal_error: Option<String>,
-    /// When the client crashed, if it did. A kill by the harness does not count.
-    pub(super) crashed_at: Option<Duration>,
-    /// Whether the client has held a lock until it expired.
-    pub(super) has_held_until_expiry: bool,
-}
-
-/// A call that the client answered with an error.
-#[derive(Debug)]
-pub(super) struct FailedCall {
-    pub(super) at: Duration,
-    pub(super) operation: Operation,
-    pub(super) failure: Failure,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Operation {
-    Acquire,
-    Extension,
-    Release,
-}
-
-impl Operation {
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Acquire => "acquire",
-            Self::Extension => "extension",
-            Self::Release => "release",
-        }
-    }
 }
 
 /// The lock under which a client works.
@@ -159,12 +150,11 @@ impl Worker {
 
     /// Runs the workload until the run stops, or the client dies or hangs.
     pub(super) async fn run(mut self) -> Self {
-        while !self.shared.cues.is_stopped() {
+        while !self.shared.lifecycle.is_stopped() {
             if self.run_iteration().await.is_err() {
                 break;
             }
-            let rest = self.random_duration(self.shared.plan.work.rest_ms);
-            if self.idle_until(Instant::now() + rest, None).await.is_err() {
+            if self.rest().await.is_err() {
                 break;
             }
         }
@@ -200,7 +190,8 @@ impl Worker {
 
     /// Whether the plan gives client 0 a special behavior, so that faults can target its steps.
     fn has_targeted_client(&self) -> bool {
-        self.shared.plan.work.first != First::Alike
+        let role_of_client_0 = self.shared.plan.work.first;
+        role_of_client_0 != First::Alike
     }
 
     fn is_targeted_client(&self) -> bool {
@@ -232,11 +223,11 @@ impl Worker {
     /// Chooses a resource, and locks it once.
     async fn run_iteration(&mut self) -> Result<(), Stopped> {
         let cues = Arc::clone(&self.shared.cues);
-        self.is_awaited_by_outage = self.client == 0 && cues.is_holder_awaited();
+        self.is_awaited_by_outage = self.client == 0 && self.shared.outage_start.is_waiting();
         if self.is_awaited_by_outage {
             // A rival could take some nodes, and then even a faulty extension would fail. On a
             // slow machine, its retries would also hide from the observer when the keys are gone.
-            return cues.without_rivals(self.work_on(FIRST_RESOURCE)).await;
+            return cues.rivals.exclude_during(self.work_on(FIRST_RESOURCE)).await;
         }
 
         let resource = self.choose_resource(&cues);
@@ -245,9 +236,18 @@ impl Worker {
         }
 
         // Register as a rival for client 0's resource, so that it can wait until that is free.
-        cues.as_rival(self.work_on(resource)).await
+        cues.rivals.join_during(self.work_on(resource)).await
     }
 
+    /// Waits for a random time between two locks.
+    async fn rest(&mut self) -> Result<(), Stopped> {
+        let length = self.random_duration(self.shared.plan.work.rest_ms);
+        let no_lease = None;
+        self.idle_until(Instant::now() + length, no_lease).await?;
+        Ok(())
+    }
+
+    /// Chooses at random, but leaves the first resource to client 0 while a fault needs that.
     fn choose_resource(&mut self, cues: &Cues) -> usize {
         if self.is_targeted_client() {
             return FIRST_RESOURCE;
@@ -255,7 +255,7 @@ impl Worker {
 
         let count = self.shared.resources.len();
         let is_reserved = self.has_targeted_client() && cues.is_reserved();
-        let must_avoid_first = is_reserved || cues.are_rivals_excluded();
+        let must_avoid_first = is_reserved || cues.rivals.are_excluded();
         if must_avoid_first && count > 1 {
             // Choose among the other resources.
             return 1 + self.rng.usize(..count - 1);
@@ -265,74 +265,26 @@ impl Worker {
 
     /// Acquires the lock of a resource, works under it, and releases it.
     async fn work_on(&mut self, resource: usize) -> Result<(), Stopped> {
-        let cues = Arc::clone(&self.shared.cues);
+        // An acquire is *cued* if faults wait for its start and its result.
+        let is_cued = self.is_targeted_client() && self.shared.cues.is_reserved();
+        if is_cued {
+            self.shared.cues.announce_acquire().await;
+        }
 
-        // An acquire is cued if faults have waited for it. They also need to learn its result.
-        let is_cued = self.is_targeted_client() && cues.announce_acquire().await;
         let wait = Duration::from_millis(self.shared.plan.shape.wait_ms.into());
         let granted = self.acquire(resource, wait).await;
         if is_cued {
-            cues.finish_cued_acquire(matches!(granted, Ok(Some(_))));
+            match granted {
+                Ok(Some(_)) => self.shared.cues.announce_grant(),
+                Ok(None) | Err(Stopped) => self.shared.cues.announce_failure(),
+            }
         }
 
         let Some(lease) = granted? else { return Ok(()) };
         if !self.has_had_lock {
             self.has_had_lock = true;
-            cues.count_first_grant();
+            self.shared.lifecycle.count_first_grant();
         }
         self.hold(resource, lease, is_cued).await
-    }
-
-    /// Lets a lock expire, and releases it while the `next` worker holds it. A client that does not
-    /// compare tokens then deletes the keys of `next`, which the judge will find.
-    pub(super) async fn release_late(&mut self, next: &mut Self) {
-        let ttl = self.ttl();
-        // Separates the steps clearly, even on a busy machine.
-        let margin = ttl / 10;
-        // Long enough to see missing keys, but well within the lease of `next`.
-        let observation_time = ttl / 2;
-
-        let Ok(Some(expired_lease)) = self.acquire(FIRST_RESOURCE, ttl).await else { return };
-        sleep(ttl + margin).await;
-
-        let next_grant = next.acquire(FIRST_RESOURCE, ttl).await;
-        sleep(margin).await;
-        drop(self.release(expired_lease).await);
-
-        sleep(observation_time).await;
-        if let Ok(Some(lease)) = next_grant {
-            drop(next.release(lease).await);
-        }
-    }
-
-    /// Tries to acquire a free lock until it is granted or `due` has passed.
-    pub(super) async fn demand(&mut self, resource: usize, due: Duration) -> Demand {
-        let mut demand = Demand {
-            client: self.client,
-            resource,
-            asked: self.now(),
-            due,
-            granted: None,
-            last: String::new(),
-        };
-
-        while self.is_usable() && self.now() < due {
-            let left = due.saturating_sub(self.now());
-            match self.acquire(resource, left.min(self.ttl())).await {
-                Ok(Some(lease)) => {
-                    demand.granted = Some(lease.granted_at);
-                    drop(self.release(lease).await);
-                    break;
-                }
-                Ok(None) => {
-                    if let Some(call) = self.output.failed_calls.last() {
-                        demand.last.clone_from(&call.failure.text);
-                    }
-                    sleep(DEMAND_PAUSE).await;
-                }
-                Err(Stopped) => demand.last = "it has crashed, or hangs".to_owned(),
-            }
-        }
-        demand
     }
 }

@@ -39,6 +39,7 @@ pub(super) struct Context {
 }
 
 impl Context {
+    /// Only real clients have an output.
     pub(super) const fn is_simulated(&self) -> bool {
         self.outputs.is_empty()
     }

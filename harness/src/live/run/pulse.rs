@@ -21,8 +21,15 @@ pub(super) struct Pulse {
 }
 
 impl Pulse {
-    /// Starts the thread. It calls `probe` on each wakeup, and a slow probe counts as a stall too.
-    pub(super) fn start(recorder: Arc<Recorder>, probe: impl Fn() + Send + 'static) -> Self {
+    pub(super) fn start(recorder: Arc<Recorder>) -> Self {
+        Self::start_with_probe(recorder, || {})
+    }
+
+    /// Like `start`, but calls `probe` on each wakeup. A slow probe counts as a stall too.
+    pub(super) fn start_with_probe(
+        recorder: Arc<Recorder>,
+        probe: impl Fn() + Send + 'static,
+    ) -> Self {
         let (alive, dropped) = mpsc::channel();
         let thread = thread::spawn(move || {
             let mut stalls = Vec::new();

@@ -33,6 +33,8 @@ pub(super) fn play(
 ) -> Result<Record, PlanError> {
     let simulated = plan.simulated(system, abilities)?;
     let resources = usize::from(simulated.shape.resources);
+
+    // All faults end at the simulator's *horizon*. The clients then get some time to recover.
     let healed = Duration::from_millis(simulated.shape.horizon_ms.into());
     let ended = healed + scale.max_progress(plan);
 
@@ -48,6 +50,7 @@ pub(super) fn play(
             }
         }
     }
+
     if world.now() < nanos(healed) {
         return Err(PlanError::new("the run has too many events"));
     }
@@ -58,22 +61,26 @@ pub(super) fn play(
         Record::read(scenario, plan, abilities, events, faults, Duration::ZERO..healed);
     add_evidence(&mut record, plan);
 
-    // After the faults, each surviving client has to get its lock again.
+    let demands = recovery_demands(&record, resources, healed..ended);
+    let key_states = key_logs.into_iter().flat_map(|log| log.states).collect();
+    // Simulated clients have no error messages to judge, so leave out the outage.
+    Ok(Record { kept: key_states, demands, ended, outage: None, ..record })
+}
+
+/// Requires each surviving client to get its lock again during `recovery`, after the faults.
+fn recovery_demands(record: &Record, resources: usize, recovery: Range<Duration>) -> Vec<Demand> {
     let mut demands = Vec::new();
     for client in (0..record.clients).filter(|client| record.killed(*client).is_none()) {
         demands.push(Demand {
             client,
             resource: client % resources,
-            asked: healed,
-            due: ended,
-            granted: first_grant(&record, client, healed),
+            asked: recovery.start,
+            due: recovery.end,
+            granted: first_grant(record, client, recovery.start),
             last: "no acquire succeeded".to_owned(),
         });
     }
-
-    let key_states = key_logs.into_iter().flat_map(|log| log.states).collect();
-    // Simulated clients have no error messages to judge, so leave out the outage.
-    Ok(Record { kept: key_states, demands, ended, outage: None, ..record })
+    demands
 }
 
 /// A simulated fault happens exactly as planned, but ends at `healed` at the latest.
@@ -88,7 +95,7 @@ fn fault_record(fault: &crate::plan::Fault, healed: Duration) -> FaultRecord {
 /// Adds what the proxies would have shown.
 fn add_evidence(record: &mut Record, plan: &Plan) {
     for acquire in &mut record.acquires {
-        // A simulated client reports a result at the moment when it knows it.
+        // `knew` is when a majority had answered. A simulated client reports that without delay.
         if let End::Granted(hold) = &mut acquire.end {
             hold.knew = Some(hold.at);
             hold.extensions.iter_mut().for_each(|extension| extension.knew = Some(extension.at));
@@ -134,6 +141,7 @@ impl KeyLog {
     }
 
     fn read(&self, nodes: &impl Nodes, at_ns: u64) -> Content {
+        // A *withheld* node grants no lock, regardless of its keys.
         if nodes.is_withheld(self.node, at_ns) {
             return Content::Withheld;
         }
@@ -153,9 +161,10 @@ impl KeyLog {
 /// Compares two readings of a key, ignoring their times.
 fn is_unchanged(previous: Content, current: Content) -> bool {
     match (previous, current) {
-        (Content::Key { last, .. }, Content::Key { client, acquire, .. }) => {
-            previous == Content::Key { client, acquire, last }
-        }
+        (
+            Content::Key { client: old_client, acquire: old_acquire, .. },
+            Content::Key { client, acquire, .. },
+        ) => client == old_client && acquire == old_acquire,
         _ => previous == current,
     }
 }

@@ -136,7 +136,9 @@ impl FinishedRun<'_> {
             if self.scenario.is_broken_promise(finding, abilities) {
                 reported.violations.push(explained);
             } else {
-                explained.story += remedy(self.scenario, finding);
+                if let Some(advice) = remedy(self.scenario, finding) {
+                    explained.story = format!("{}. {advice}", explained.story);
+                }
                 reported.warnings.push(explained);
             }
         }

@@ -13,7 +13,7 @@ use crate::live::judge::HANG_TOLERANCE;
 use crate::live::plan::{MIN_RATE_PPM, TRUE_SPEED_PPM};
 use crate::live::record::{history_index, nanos};
 
-/// The factor on `HANG_TOLERANCE` for the first acquire, during which a library may have to connect.
+/// The factor on `HANG_TOLERANCE` for the first acquire, in which a library may have to connect.
 const FIRST_CALL_FACTOR: u32 = 4;
 
 impl Worker {
@@ -32,8 +32,8 @@ impl Worker {
         let name = &self.shared.resources[resource].name;
         let ttl = self.ttl();
         let factor = if self.acquire_count == 1 { FIRST_CALL_FACTOR } else { 1 };
-        let patience = self.patience() * factor;
-        let timeout = wait + ttl + patience;
+        let tolerance = self.hang_tolerance() * factor;
+        let timeout = wait + ttl + tolerance;
         let answer = self.adapter.acquire(name, ttl, wait, timeout).await;
 
         let (at, grant) = self.finish_call(Operation::Acquire, answer)?;
@@ -51,8 +51,10 @@ impl Worker {
     /// Returns whether the extension has succeeded.
     pub(super) async fn extend(&mut self, lease: &mut Lease) -> Result<bool, Stopped> {
         self.note(self.now(), What::Extend);
-        let answer =
-            self.adapter.extend(&lease.handle, self.ttl(), self.ttl() + self.patience()).await;
+        let answer = self
+            .adapter
+            .extend(&lease.handle, self.ttl(), self.ttl() + self.hang_tolerance())
+            .await;
         self.note_losses(lease);
 
         let (at, validity) = self.finish_call(Operation::Extension, answer)?;
@@ -69,7 +71,7 @@ impl Worker {
 
     pub(super) async fn release(&mut self, mut lease: Lease) -> Result<(), Stopped> {
         self.note(self.now(), What::Release);
-        let answer = self.adapter.release(&lease.handle, self.ttl() + self.patience()).await;
+        let answer = self.adapter.release(&lease.handle, self.ttl() + self.hang_tolerance()).await;
         self.note_losses(&mut lease);
 
         let (at, released) = self.finish_call(Operation::Release, answer)?;
@@ -100,8 +102,9 @@ impl Worker {
         operation: Operation,
         answer: Result<Answer<T>, AdapterError>,
     ) -> Result<(Duration, Option<T>), Stopped> {
-        let Answer { read, outcome, .. } = answer.map_err(|error| self.abandon(&error))?;
-        let at = self.to_run_time(read);
+        let Answer { read: received_at, outcome, .. } =
+            answer.map_err(|error| self.abandon(&error))?;
+        let at = self.to_run_time(received_at);
 
         match outcome {
             Ok(value) => Ok((at, Some(value))),
@@ -128,11 +131,12 @@ impl Worker {
     }
 
     /// Returns the extra time that a call gets before it counts as hung.
-    fn patience(&self) -> Duration {
+    fn hang_tolerance(&self) -> Duration {
         self.shared.scale.of(HANG_TOLERANCE)
     }
 
-    /// Converts a duration on the client's drifting clock to real time.
+    /// Converts a duration on the client's drifting clock to real time. At a drift of
+    /// -10,000 ppm the clock runs 1 % slow, so its 990 ms last 1,000 ms.
     fn to_real_time(&self, time: Duration) -> Duration {
         match self.shared.plan.client_rate(self.client) {
             0 => time,
@@ -143,7 +147,8 @@ impl Worker {
         }
     }
 
-    /// The token of the last acquire, as histories name it.
+    /// The token of the last acquire, as histories name it. The worker cannot see the retries
+    /// inside a client, so each acquire counts as one attempt.
     fn token(&self) -> TokenName {
         TokenName { client: history_index(self.client), acquire: self.acquire_count, attempt: 1 }
     }

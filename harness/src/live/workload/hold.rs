@@ -2,42 +2,16 @@
 //!
 //! The worker imitates an application that updates a resource under the lock: it reads a value,
 //! waits, and writes. If another client has written in between, the resource detects a lost update.
-//! Holds differ in their length, and in whether they extend the lock, to exercise the whole client.
+//! A `HoldPlan` says how long the worker waits, and whether it extends the lock meanwhile.
 
-use std::sync::{Arc, PoisonError};
-use std::time::Duration;
+use std::sync::PoisonError;
 
+use super::hold_plan::{HoldKind, HoldPlan};
 use super::orders::Wakeup;
 use super::{Lease, Stopped, Worker};
 use crate::history::{Process, What};
 use crate::judge::Access;
-use crate::live::judge::LOSS_LATE;
-use crate::live::plan::First;
 use crate::live::record::history_index;
-
-/// How long a client keeps an expired lock after the deadline for reporting its loss.
-const LOSS_REPORT_MARGIN: Duration = Duration::from_millis(60);
-/// The length of a `HoldKind::MostOfLease`, as a percentage of the lease.
-const MOST_OF_LEASE_PERCENT: u32 = 85;
-
-/// How a lock is held. The times count from its grant.
-struct HoldPlan {
-    kind: HoldKind,
-    length: Duration,
-    extend_after: Option<Duration>,
-}
-
-#[derive(Clone, Copy)]
-enum HoldKind {
-    /// The usual hold, for a small part of the lease.
-    Short,
-    /// Long enough for a fault to hit the holder, but released in time.
-    MostOfLease,
-    /// Held until the lock has expired, or an extension has failed.
-    UntilExpiry,
-    /// Held until the lock has expired, even if an extension fails.
-    Careless,
-}
 
 impl Worker {
     /// Works under the lock: reads the resource, waits, writes it, and releases the lock.
@@ -81,81 +55,16 @@ impl Worker {
 
         let is_extended = self.extend(lease).await?;
         let length = match plan.kind {
+            // The expiry has moved, and the hold has to outlast it.
             HoldKind::UntilExpiry | HoldKind::Careless if is_extended => {
                 plan.length.max(self.length_past_expiry(lease))
             }
-            // The client may go on trying, so the end of its lease is unknown. Release at once.
+            // The extension has failed. The client may go on trying, so the end of its lease is
+            // unknown. `extend_after` has passed, so this releases the lock at once.
             HoldKind::UntilExpiry => extend_after,
             HoldKind::Short | HoldKind::MostOfLease | HoldKind::Careless => plan.length,
         };
         self.idle_until(start + length, Some(lease)).await
-    }
-
-    /// Decides how to hold a lock: at random, unless the scenario needs a certain kind of hold.
-    fn plan_hold(&mut self, lease: &Lease, is_cued: bool) -> HoldPlan {
-        let work = self.shared.plan.work;
-        let cues = Arc::clone(&self.shared.cues);
-        let validity = self.validity(lease);
-
-        // Always draw all three, so that timing does not change the sequence of random numbers.
-        let short_length = self.random_duration(work.hold_ms);
-        let extends_by_chance = self.chance(work.extend_permille);
-        let expires_by_chance = self.chance(work.lapse_permille);
-
-        // A scenario that measures validity needs locks that expire during its faults.
-        let min_length = cues.min_long_hold(lease.granted_at);
-        let measures_validity = min_length.is_some();
-        let lets_lock_expire = expires_by_chance || measures_validity;
-        self.output.has_held_until_expiry |= lets_lock_expire;
-
-        // A scenario that cuts a holder off from the nodes needs it to attempt an extension.
-        let role = if self.is_targeted_client() && is_cued { work.first } else { First::Alike };
-        let will_be_cut_off =
-            role == First::Careless || (self.is_awaited_by_outage && cues.announce_holder());
-
-        let kind = match role {
-            First::Slow => HoldKind::MostOfLease,
-            First::Careless => HoldKind::Careless,
-            First::Alike if will_be_cut_off || lets_lock_expire => HoldKind::UntilExpiry,
-            First::Alike => HoldKind::Short,
-        };
-        let length = match kind {
-            HoldKind::Short => short_length,
-            HoldKind::MostOfLease => validity * MOST_OF_LEASE_PERCENT / 100,
-            HoldKind::UntilExpiry | HoldKind::Careless => {
-                self.length_past_expiry(lease).max(min_length.unwrap_or_default())
-            }
-        };
-
-        let wants_extension = if measures_validity {
-            cues.extends_long_hold()
-        } else {
-            will_be_cut_off || (extends_by_chance && !lets_lock_expire)
-        };
-        if !wants_extension || !self.shared.can_extend {
-            return HoldPlan { kind, length, extend_after: None };
-        }
-
-        // To measure an extended lease, extend so early that the faults cover all of it.
-        let early = validity / 20;
-        let halfway = length.min(validity) / 2;
-        let extend_after = if measures_validity { early } else { halfway };
-        HoldPlan { kind, length, extend_after: Some(extend_after) }
-    }
-
-    /// Returns `true` in `permille` of 1,000 calls.
-    fn chance(&mut self, permille: u16) -> bool {
-        self.rng.u16(..1_000) < permille
-    }
-
-    /// Returns the length of a lease, capped at two ttls because some libraries report years.
-    fn validity(&self, lease: &Lease) -> Duration {
-        (lease.valid_until - lease.granted_at).min(self.ttl() * 2)
-    }
-
-    /// Returns how long to hold a lock, so that its end and the report of its loss are seen.
-    fn length_past_expiry(&self, lease: &Lease) -> Duration {
-        self.validity(lease) + self.shared.scale.of(LOSS_LATE + LOSS_REPORT_MARGIN)
     }
 
     /// Reads the resource. Returns `None` if it rejects the fence.

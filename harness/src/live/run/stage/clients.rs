@@ -9,16 +9,25 @@ use super::Stage;
 use crate::live::adapter::{Adapter, CLIENT_RATE, Hello, Init, Options};
 use crate::live::proxy::Connections;
 use crate::live::run::RunError;
+use crate::live::scenario::Focus;
 
-/// How long `start_clients_partitioned` waits for the clients before it heals the partition.
+/// How long `spawn_clients_partitioned` waits for the clients before it heals the partition.
 const MAX_PARTITION: Duration = Duration::from_secs(3);
 
 impl Stage<'_> {
+    /// Starts the clients as the scenario requires. Also returns their description of themselves.
+    pub(super) async fn start_clients(&self) -> Result<(Vec<Adapter>, Hello), RunError> {
+        let clients = usize::from(self.plan.shape.clients);
+        match self.scenario.focus {
+            Focus::Start => self.spawn_clients_partitioned(clients).await,
+            Focus::Faults | Focus::Commands | Focus::Validity | Focus::Mixture => {
+                self.spawn_clients(clients).await
+            }
+        }
+    }
+
     /// Starts all clients at the same time.
-    pub(super) async fn start_clients(
-        &self,
-        clients: usize,
-    ) -> Result<(Vec<Adapter>, Hello), RunError> {
+    async fn spawn_clients(&self, clients: usize) -> Result<(Vec<Adapter>, Hello), RunError> {
         let options = Options {
             max_ttl: self.plan.ttl(),
             restart_guard: true,
@@ -29,12 +38,12 @@ impl Stage<'_> {
         let mut starting = Vec::new();
         for client in 0..clients {
             let mut command = self.setup.adapter.clone();
-            let rate = self.plan.client_rate(client);
-            if rate != 0 {
+            let drift_ppm = self.plan.client_rate(client);
+            if drift_ppm != 0 {
                 // Ask the client to let its clock drift. If it ignores this variable, the worker
                 // stretches its leases. libfaketime is no alternative: under it, timed futex waits,
                 // such as those of Rust's `std`, never end.
-                command.environment.insert(CLIENT_RATE.to_owned(), rate.to_string());
+                command.environment.insert(CLIENT_RATE.to_owned(), drift_ppm.to_string());
             }
 
             let init =
@@ -59,7 +68,7 @@ impl Stage<'_> {
 
     /// Starts the clients while each can reach only a different minority of the nodes. A client is
     /// allowed to wait for the other nodes, or to refuse to start without them.
-    pub(super) async fn start_clients_partitioned(
+    async fn spawn_clients_partitioned(
         &self,
         clients: usize,
     ) -> Result<(Vec<Adapter>, Hello), RunError> {
@@ -74,21 +83,21 @@ impl Stage<'_> {
             }
         }
 
-        let mut starting = pin!(self.start_clients(clients));
-        let started = timeout(MAX_PARTITION, &mut starting).await;
+        let mut starting = pin!(self.spawn_clients(clients));
+        let during_partition = timeout(MAX_PARTITION, &mut starting).await;
         // Some clients connect only after they have replied to `init`.
         sleep(self.plan.ttl()).await;
         self.network.heal()?;
 
-        let started = match started {
-            Ok(started) => started,
+        let first_attempt = match during_partition {
+            Ok(result) => result,
             // A client is waiting for the other nodes.
             Err(_) => starting.await,
         };
-        match started {
+        match first_attempt {
             Ok(started) => Ok(started),
             // A client has refused to start without them.
-            Err(_) => self.start_clients(clients).await,
+            Err(_) => self.spawn_clients(clients).await,
         }
     }
 }

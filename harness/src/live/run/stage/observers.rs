@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 
-use super::{FaultPhase, FinishedWorkload, Stage};
+use super::Stage;
+use super::phases::{FaultPhase, FinishedWorkload};
 use crate::live::adapter::check::Bugs;
 use crate::live::adapter::{Ability, Hello};
 use crate::live::observe::{Guard, Watch};
@@ -17,7 +18,6 @@ use crate::live::record::{End, Record};
 use crate::live::run::RunError;
 use crate::live::run::context::Context;
 use crate::live::run::pulse::Pulse;
-use crate::live::scenario::Focus;
 use crate::live::traffic::Traffic;
 use crate::live::workload::{Output, Worker};
 use crate::plan::FaultKind;
@@ -38,13 +38,13 @@ impl Stage<'_> {
         let guard = if hello.can(Ability::Guard) { Guard::On } else { Guard::Off };
         let origin = self.recorder.instant(Duration::ZERO);
         let watch = Watch::start(&self.nodes, keys.to_vec(), origin, guard)?;
-        let pulse = Pulse::start(Arc::clone(&self.recorder), || {});
+        let pulse = Pulse::start(Arc::clone(&self.recorder));
 
         // The scheduler favors a mostly idle thread, so `pulse` can miss stalls of the busy proxy
         // thread. Ping that thread twice, since a command needs it for both request and reply.
         let proxies = Arc::clone(&self.network);
         let round_trip = move || proxies.links().take(2).for_each(|link| drop(link.ping()));
-        let proxy_pulse = Pulse::start(Arc::clone(&self.recorder), round_trip);
+        let proxy_pulse = Pulse::start_with_probe(Arc::clone(&self.recorder), round_trip);
 
         Ok(Observers { watch, pulse, proxy_pulse })
     }
@@ -63,32 +63,32 @@ impl Stage<'_> {
         let FaultPhase { faults, during } = fault_phase;
 
         let events = recorder.events();
+        // The judge excuses only stalls of the harness. The context gets those of the proxies too.
         let stalls = pulse.stop();
-        let looks = watch.looks();
+        let poll_times = watch.looks();
         let all_stalls = [proxy_pulse.stop(), stalls.clone()].concat();
 
         let record = Record::read(scenario, plan, &hello.abilities, events, faults, during);
         let mut record = Record { stalls, demands, ended: recorder.now(), ..record };
 
-        // Without a first lock, the harness cannot tell a wrong client from a busy machine.
-        // And a delay that was stretched may exceed the fixed timeout of a correct client.
+        // Require no grants during the faults if a correct client may have had none: a failed
+        // warm-up may be due to a busy machine, and a stretched delay may exceed a fixed timeout.
         if warm_up_error.is_some() || self.has_stretched_delay() {
             record.waive_progress();
         }
 
-        let sightings = spawn_blocking(move || watch.stop()).await.unwrap_or_default();
-        let seen = (&sightings[..], &looks[..]);
+        let key_changes = spawn_blocking(move || watch.stop()).await.unwrap_or_default();
+        let seen = (&key_changes[..], &poll_times[..]);
         let log = self.network.log().without_batches();
         let traffic =
             Traffic::new(plan, keys, seen, &log.commands, &record.acquires, &record.faults);
         self.add_evidence(&mut record, &traffic);
 
-        let judges_commands = scenario.focus == Focus::Commands;
         let context = Context {
             traffic_events: traffic.events(&record.acquires, record.ended),
             foreign_writes: traffic.foreign_writes(&record),
             outputs: workers.into_iter().map(Worker::into_output).collect(),
-            unsafe_commands: if judges_commands { traffic.mistakes() } else { Vec::new() },
+            unsafe_commands: if self.is_calm() { traffic.mistakes() } else { Vec::new() },
             keys: traffic.key_kind,
             is_log_truncated: log.missed > 0,
             adapter_bugs: Bugs::default(),
@@ -99,14 +99,15 @@ impl Stage<'_> {
         (record, context)
     }
 
-    /// Whether a link is slower than the plan's scenario intended, because of the run's scale.
+    /// Whether a link is slower than planned, because all times were stretched for a slow machine.
     fn has_stretched_delay(&self) -> bool {
         let is_stretched = self.scale.ttl().is_some();
         let mut faults = self.plan.faults.iter();
         is_stretched && faults.any(|fault| matches!(fault.kind, FaultKind::Slow { .. }))
     }
 
-    /// Adds what was seen on the nodes and in the proxies.
+    /// Adds what was seen on the nodes and in the proxies: the states of the keys, more exact times
+    /// for each acquire, and the evidence that each fault has affected a client.
     fn add_evidence(&self, record: &mut Record, traffic: &Traffic<'_>) {
         record.nodes = traffic.used_nodes();
         record.kept = traffic.certain_intervals();
@@ -117,8 +118,8 @@ impl Stage<'_> {
         }
 
         for (fault, injected) in self.plan.faults.iter().zip(&mut record.faults) {
-            let has_failed = injected.trouble.is_some();
-            if injected.evidence.is_none() && !has_failed {
+            let has_injection_failed = injected.trouble.is_some();
+            if injected.evidence.is_none() && !has_injection_failed {
                 injected.evidence = traffic.evidence(fault, injected);
             }
         }

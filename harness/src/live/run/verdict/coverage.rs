@@ -63,6 +63,7 @@ fn ineffective_fault(run: &FinishedRun<'_>) -> Option<String> {
             return Some(explain_missed_fault(run, fault, injected));
         }
 
+        // A pause tests nothing if no other client could take the lock meanwhile.
         if must_outlast_lock(run, fault)
             && let Some(resumed_at) = injected.ended
             && has_lock_survived_pause(run.record, resumed_at)
@@ -127,11 +128,11 @@ fn has_lock_survived_pause(record: &Record, resumed_at: Duration) -> bool {
     // After the keys expire, another client needs some time to take the lock.
     let takeover_time = record.ttl / 8;
 
-    let nodes_with_key = record.count_nodes_with(|key| {
-        let is_of_paused_client = matches!(key.content, Content::Key { client: 0, .. });
-        let was_set_before = key.during.start + REPORT_DELAY < resumed_at;
-        let prevented_takeover = key.during.end + takeover_time > resumed_at;
-        is_of_paused_client && was_set_before && prevented_takeover
+    let nodes_with_key = record.count_nodes_with(|state| {
+        let is_of_paused_client = matches!(state.content, Content::Key { client: 0, .. });
+        let was_set_before_resume = state.during.start + REPORT_DELAY < resumed_at;
+        let prevented_takeover = state.during.end + takeover_time > resumed_at;
+        is_of_paused_client && was_set_before_resume && prevented_takeover
     });
     nodes_with_key >= record.majority()
 }

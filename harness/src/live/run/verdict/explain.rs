@@ -15,7 +15,7 @@ use crate::live::workload::Output;
 use crate::plan::Target;
 
 /// How many faults a finding names.
-const MAX_NAMED: usize = 3;
+const MAX_NAMED_FAULTS: usize = 3;
 /// How many characters of stderr a finding quotes.
 const MAX_QUOTED: usize = 300;
 
@@ -32,6 +32,7 @@ pub(super) fn with_circumstances(finding: &Finding, run: &FinishedRun<'_>) -> Fi
     let FinishedRun { plan, record, context, .. } = run;
     let mut sentences = vec![finding.story.clone()];
 
+    // A recent change to another client's key is the likeliest cause.
     let mut foreign_writes = context.foreign_writes.iter();
     if let Some((_, write)) = foreign_writes.rfind(|(at, _)| is_recent(*at, finding, record)) {
         sentences.push(write.clone());
@@ -55,6 +56,7 @@ pub(super) fn with_circumstances(finding: &Finding, run: &FinishedRun<'_>) -> Fi
 }
 
 /// Whether something that the harness noted at this time may have happened before a finding.
+/// A client's message takes up to `REPORT_DELAY` to reach the harness.
 fn precedes(at: Duration, finding: &Finding) -> bool {
     at <= finding.at + REPORT_DELAY
 }
@@ -124,32 +126,35 @@ fn name_faults(finding: &Finding, plan: &Plan, record: &Record) -> Vec<String> {
     faults.retain(|(_, injected)| injected.began.is_some_and(|began| began <= finding.at));
 
     // Faults on the links of other clients matter least, so they come last.
-    faults.sort_by_key(|(fault, _)| {
-        let Target::Link(client, _) = fault.target else { return false };
-        !concerns(finding, client.into())
-    });
+    faults.sort_by_key(|(fault, _)| is_link_of_other_client(fault.target, finding));
 
     let mut names = Vec::new();
-    for (fault, injected) in faults.iter().take(MAX_NAMED) {
+    for (fault, injected) in faults.iter().take(MAX_NAMED_FAULTS) {
         names.push(match injected.ended.filter(|ended| *ended < finding.at) {
             Some(ended) => format!("{fault} (until {} ms)", ended.as_millis()),
             None => fault.to_string(),
         });
     }
-    if faults.len() > MAX_NAMED {
-        names.push(format!("and {} more", faults.len() - MAX_NAMED));
+    if faults.len() > MAX_NAMED_FAULTS {
+        names.push(format!("and {} more", faults.len() - MAX_NAMED_FAULTS));
     }
     names
 }
 
-/// Returns advice for a finding that no plain Redlock client can avoid, or else an empty string.
-pub(super) const fn remedy(scenario: &Scenario, finding: &Finding) -> &'static str {
+fn is_link_of_other_client(target: Target, finding: &Finding) -> bool {
+    let Target::Link(client, _) = target else { return false };
+    !concerns(finding, client.into())
+}
+
+/// Returns advice for a finding that no plain Redlock client can avoid, because the scenario makes
+/// nodes lose their data or keys, or because the holder wrote too late.
+pub(super) const fn remedy(scenario: &Scenario, finding: &Finding) -> Option<&'static str> {
     match (finding.problem, scenario.breaks) {
-        (Problem::Violated, Breaks::Memory) => ". Only a restart guard prevents this",
+        (Problem::Violated, Breaks::Memory) => Some("Only a restart guard prevents this"),
         (Problem::Violated, Breaks::Keys) | (Problem::LateWrite, _) => {
-            ". Only fencing tokens protect a resource from this"
+            Some("Only fencing tokens protect a resource from this")
         }
-        _ => "",
+        _ => None,
     }
 }
 

@@ -1,0 +1,70 @@
+//! The extra checks of the scenario `calm`, which run after its workload.
+//!
+//! That scenario has no faults. It looks for bugs that a fixed sequence of calls reveals, such as a
+//! release that deletes the keys of another client. In other scenarios, these checks do nothing.
+
+use std::sync::Arc;
+
+use super::Stage;
+use crate::live::adapter::check::{Bugs, find_bugs};
+use crate::live::record::Record;
+use crate::live::run::context::Context;
+use crate::live::run::pulse::Pulse;
+use crate::live::run::{RunError, renewal};
+use crate::live::scenario::Focus;
+use crate::live::workload::Worker;
+
+impl Stage<'_> {
+    /// Whether the scenario is `calm`, the only one that examines a client's single commands.
+    pub(super) fn is_calm(&self) -> bool {
+        self.scenario.focus == Focus::Commands
+    }
+
+    /// Lets one client release an expired lock that the next one holds.
+    pub(super) async fn release_late_if_calm(&self, workers: &mut [Worker]) {
+        let [late, next, ..] = workers else { return };
+        if self.is_calm() && late.is_usable() && next.is_usable() {
+            late.release_late(next).await;
+        }
+    }
+
+    /// Tests fresh clients on the run's nodes, and adds their bugs to `context`.
+    pub(super) async fn add_calm_checks(
+        &self,
+        record: &Record,
+        context: &mut Context,
+    ) -> Result<(), RunError> {
+        // A plan file can add faults to any scenario.
+        let is_setup_healthy = self.plan.faults.is_empty() && context.warm_up_error.is_none();
+        if !self.is_calm() || !is_setup_healthy {
+            return Ok(());
+        }
+
+        let stall_detector = Pulse::start(Arc::clone(&self.recorder));
+        context.adapter_bugs = self.find_adapter_bugs(record).await?;
+        let stalls = stall_detector.stop();
+
+        // A stall of the machine during these checks matters only if it may explain a failure.
+        if !context.adapter_bugs.certain.is_empty() {
+            context.stalls.extend(stalls);
+        }
+        Ok(())
+    }
+
+    /// Runs the rules of the command `adapter check`, and the trials of background renewal.
+    async fn find_adapter_bugs(&self, record: &Record) -> Result<Bugs, RunError> {
+        // The workload has ended, so the proxies of client 0 are free.
+        let urls = self.network.urls(0);
+        let times = (record.ttl, self.max_start());
+        let bugs = find_bugs(&self.setup.adapter, (&urls, record.nodes), times);
+        let renewals = renewal::series::find_bugs(self.setup, &self.nodes, record.ttl);
+        let (bugs, renewals) = tokio::join!(bugs, renewals);
+
+        let mut bugs = bugs.map_err(|error| RunError::Plan(error.to_string()))?;
+        bugs.certain.extend(renewals.certain);
+        bugs.lasting += renewals.lasting;
+        bugs.doubtful.extend(renewals.doubtful);
+        bugs.skipped.extend(renewals.skipped);
+        Ok(bugs)
+    }
+}

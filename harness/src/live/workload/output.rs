@@ -1,0 +1,46 @@
+//! The errors and messages of one client under test, which its worker collects during a run.
+//!
+//! The verdict quotes them to explain a finding, or to say why the run was inconclusive.
+
+use std::time::Duration;
+
+use crate::live::adapter::Failure;
+
+/// The output of one client. Times count from the start of the run.
+#[derive(Debug, Default)]
+pub(in crate::live) struct Output {
+    pub(in crate::live) failed_calls: Vec<FailedCall>,
+    /// The last lines of its standard error, each with its time.
+    pub(in crate::live) stderr: Vec<(Duration, String)>,
+    /// The error after which the worker gave up on the client. `None` while the client works.
+    pub(in crate::live) fatal_error: Option<String>,
+    /// When the client crashed, if it did. A kill by the harness does not count.
+    pub(in crate::live) crashed_at: Option<Duration>,
+    /// Whether the client has held a lock until it expired.
+    pub(in crate::live) has_held_until_expiry: bool,
+}
+
+/// A call that the client answered with an error.
+#[derive(Debug)]
+pub(in crate::live) struct FailedCall {
+    pub(in crate::live) at: Duration,
+    pub(in crate::live) operation: Operation,
+    pub(in crate::live) failure: Failure,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::live) enum Operation {
+    Acquire,
+    Extension,
+    Release,
+}
+
+impl Operation {
+    pub(in crate::live) const fn name(self) -> &'static str {
+        match self {
+            Self::Acquire => "acquire",
+            Self::Extension => "extension",
+            Self::Release => "release",
+        }
+    }
+}
