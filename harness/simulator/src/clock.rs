@@ -6,6 +6,9 @@
 /// True time, in nanoseconds since the run began. No client and no node can read it.
 pub type TrueTime = u64;
 
+/// A time or a reading that is never reached. It compares as later than all others.
+pub(crate) const NEVER: u64 = u64::MAX;
+
 // Durations in nanoseconds.
 pub(crate) const MICROSECOND: u64 = 1_000;
 pub(crate) const MILLISECOND: u64 = 1_000_000;
@@ -13,7 +16,7 @@ pub(crate) const SECOND: u64 = 1_000_000_000;
 
 /// The number of fractional bits in a rate, which is a fixed-point number.
 const FRACTION_BITS: u32 = 32;
-const ONE: u64 = 1 << FRACTION_BITS;
+const FIXED_POINT_ONE: u64 = 1 << FRACTION_BITS;
 /// The speed of a correct clock, in parts per million.
 const TRUE_SPEED: i64 = 1_000_000;
 const MAX_SPEED: i64 = 100 * TRUE_SPEED;
@@ -24,8 +27,9 @@ const MAX_REACHABLE_READING: u64 = u64::MAX / 4;
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct Clock {
+    /// The time of the last jump or change of rate.
     since: TrueTime,
-    /// The clock's reading at `since`, the time of its last change, in nanoseconds.
+    /// The clock's reading at `since`, in nanoseconds.
     reading: u64,
     /// Nanoseconds of reading per nanosecond of true time, 32 bits after the point.
     rate: u64,
@@ -37,7 +41,7 @@ impl Clock {
     /// A clock that reads `reading` at the beginning and is off by `ppm` of true time.
     #[must_use]
     pub fn new(reading: u64, ppm: i64) -> Self {
-        let mut clock = Self { since: 0, reading, rate: ONE, inverse: ONE };
+        let mut clock = Self { since: 0, reading, rate: FIXED_POINT_ONE, inverse: FIXED_POINT_ONE };
         clock.set_rate(0, ppm);
         clock
     }
@@ -58,16 +62,16 @@ impl Clock {
         }
         let is_stopped = self.inverse == 0;
         if is_stopped || reading > MAX_REACHABLE_READING {
-            return TrueTime::MAX;
+            return NEVER;
         }
 
         let mut at = self.since.saturating_add(self.true_duration(reading - self.reading));
         // `inverse` is rounded, so correct the guess once. It is then within 1 or 2 ns.
-        let read = self.read(at);
-        if read < reading {
-            at += self.true_duration(reading - read);
+        let reading_at_guess = self.read(at);
+        if reading_at_guess < reading {
+            at += self.true_duration(reading - reading_at_guess);
         } else {
-            at = at.saturating_sub(self.true_duration(read - reading));
+            at = at.saturating_sub(self.true_duration(reading_at_guess - reading));
         }
 
         // Step to the exact nanosecond.
@@ -91,7 +95,7 @@ impl Clock {
         self.since = now;
 
         let speed = (TRUE_SPEED + ppm).clamp(0, MAX_SPEED).unsigned_abs();
-        let one = u128::from(ONE);
+        let one = u128::from(FIXED_POINT_ONE);
         self.rate = (one * u128::from(speed) / TRUE_SPEED as u128) as u64;
         self.inverse = (one * one).checked_div(self.rate.into()).unwrap_or(0) as u64;
     }
@@ -101,6 +105,10 @@ impl Clock {
         self.reading = self.read(now).saturating_add_signed(nanos);
         self.since = now;
     }
+}
+
+pub(crate) fn ms_to_nanos(millis: u32) -> u64 {
+    u64::from(millis) * MILLISECOND
 }
 
 #[cfg(test)]

@@ -48,9 +48,20 @@ impl RandomBits {
         Self(fate(seed, stream, index))
     }
 
-    /// Returns part 0, 1, 2 or 3. Choices that use different parts are independent.
-    pub(crate) const fn part(self, index: u32) -> RandomPart {
-        RandomPart { bits: self.0, index }
+    /// Returns the four parts. Choices that use different parts are independent.
+    pub(crate) const fn split(self) -> [RandomPart; 4] {
+        let bits = self.0;
+        [
+            RandomPart { bits, index: 0 },
+            RandomPart { bits, index: 1 },
+            RandomPart { bits, index: 2 },
+            RandomPart { bits, index: 3 },
+        ]
+    }
+
+    /// Returns a number in `0..limit`, for an event with only one choice. It uses the first part.
+    pub(crate) const fn below(self, limit: u64) -> u64 {
+        part(self.0, 0, limit)
     }
 
     /// Derives fresh bits, for an event that needs more than four choices.

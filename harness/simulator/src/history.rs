@@ -51,10 +51,11 @@ impl TokenName {
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub const fn nonce(seed: u64, client: u8, acquire: u32) -> [u8; 16] {
         let random = fate(seed, NONCE_STREAM, pack(client as u64, acquire as u64)).to_be_bytes();
-        let more = mix(u64::from_be_bytes(random)).to_be_bytes();
+        let more_random = mix(u64::from_be_bytes(random)).to_be_bytes();
         let number = acquire.to_be_bytes();
 
-        // One byte for the client, four for the acquire, and eleven random ones.
+        // One byte for the client, four for the acquire, and eleven random ones. A `const fn` can
+        // neither index by a range nor use `for`.
         let mut nonce = [0; 16];
         nonce[0] = client;
         let mut at = 1;
@@ -62,7 +63,7 @@ impl TokenName {
             nonce[at] = match at {
                 1..=4 => number[at - 1],
                 5..=12 => random[at - 5],
-                _ => more[at - 13],
+                _ => more_random[at - 13],
             };
             at += 1;
         }

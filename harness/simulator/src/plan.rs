@@ -194,10 +194,11 @@ impl Plan {
         assume::forgets_fences(self)
     }
 
-    /// Returns the first time at which a node may go back to older data (rather than lose all
-    /// data), and vote again before clocks alone order a reader's fence; `None` if no node can.
+    /// Returns the time of the first *rollback*, a fault that takes a node back to older data. From
+    /// then on, readers' fences may be out of order. Returns `None` if there is no rollback, or if
+    /// the restart guard is long enough to make it harmless.
     pub(crate) fn first_unguarded_rollback_us(&self) -> Option<u64> {
-        if assume::is_guard_long_enough(self, assume::READER_APART_MS) {
+        if assume::is_guard_long_enough(self, assume::READER_CLOCK_ORDER_GAP_MS) {
             return None;
         }
 

@@ -17,7 +17,7 @@ const ROUNDING_MS: u64 = 1;
 pub(crate) const CLOCK_ORDER_GAP_MS: u64 = 2 * (TOLERATED_CLOCK_ERROR_MS + ROUNDING_MS);
 /// Like `CLOCK_ORDER_GAP_MS`, for a reader after a node has gone back to older data. It is a second
 /// longer, because a reader's fence uses the time in whole seconds.
-pub(super) const READER_APART_MS: u64 = CLOCK_ORDER_GAP_MS + 1_000;
+pub(super) const READER_CLOCK_ORDER_GAP_MS: u64 = CLOCK_ORDER_GAP_MS + 1_000;
 
 /// How long nodes keep fence numbers, in milliseconds.
 pub(crate) const FENCE_RETENTION_MS: u64 = Dialect::FENCE_RETENTION.as_secs() * 1_000;
@@ -143,7 +143,10 @@ pub(super) fn forgets_fences(plan: &Plan) -> bool {
 
 /// Whether fences stay in order even if nodes lose data: the restart guard must keep such a node
 /// from voting until the clocks of all nodes have passed the lost fence numbers.
-pub(super) fn is_guard_long_enough(plan: &Plan, apart_ms: u64) -> bool {
+///
+/// `order_gap_ms` is the time that this takes if all nodes' clocks agree. With a gap of 502 ms, a
+/// skew of ±30 ms, and 1% of drift over 2 s of faults, the guard must exceed 502 + 60 + 20 ms.
+pub(super) fn is_guard_long_enough(plan: &Plan, order_gap_ms: u64) -> bool {
     let Plan { profile, shape, .. } = plan;
     let Some(guard_ms) = shape.restart_guard_ms else { return false };
     if *profile != Profile::Synchronous {
@@ -155,7 +158,7 @@ pub(super) fn is_guard_long_enough(plan: &Plan, apart_ms: u64) -> bool {
     let drifted_us = u64::from(shape.horizon_ms) * u64::from(shape.drift_ppm) / 1_000;
     let jumped_us = jumps.back_us + jumps.ahead_us;
     let skew_us = 2 * u64::from(shape.clocks.wall_skew_ms) * 1_000;
-    let needed_us = apart_ms * 1_000 + skew_us + drifted_us + jumped_us;
+    let needed_us = order_gap_ms * 1_000 + skew_us + drifted_us + jumped_us;
 
     u64::from(guard_ms) * 1_000 > needed_us
 }

@@ -1,8 +1,8 @@
 //! A holder's use of the resource, the register that the lock protects.
 //!
-//! A holder reads the value and then writes, so two holders at once can lose an update. The read
-//! and the write are each one `Access`, which travels to the resource and back. The resource may
-//! reject an access whose fence (fencing token) is older than one that it has seen.
+//! A holder reads the value and then writes, so two holders at once can lose an update. One such
+//! `Access` takes up to four trips, each a `Step`. The resource may reject a read or a write whose
+//! fence (fencing token) is older than one that it has seen.
 
 use redlatch_core::Token;
 
@@ -20,29 +20,26 @@ const MAX_STALL_TTLS: u64 = 2;
 /// One in this many writes is sent without checking the lock again, as some applications do.
 const UNCHECKED_WRITE_ONE_IN: u64 = 8;
 
-/// A read or a write on its way to the resource, or back.
+/// A read of the resource, and the write that follows it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Access {
     client: u8,
-    /// The sender's incarnation, so that a restarted client does not get the answer.
+    /// The client's number of crashes so far, so that a restarted client does not get the answer.
     incarnation: u16,
     token: Token,
     fence: u64,
-    is_write: bool,
-    /// Whether the access is on its way back.
-    is_answer: bool,
-    /// In an answer, whether the resource accepted the access.
-    accepted: bool,
-    /// The value that was read.
-    value: u64,
+    step: Step,
     /// The random bits for this trip.
     random: RandomBits,
 }
 
-struct AccessResult {
-    accepted: bool,
-    /// Whether a write overwrote a value that its client had not read.
-    lost_update: bool,
+/// The message of an access that is in transit.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Read,
+    ReadAnswer { accepted: bool, value: u64 },
+    Write { value_read: u64 },
+    WriteAnswer,
 }
 
 impl<S: System> World<'_, S> {
@@ -66,28 +63,27 @@ impl<S: System> World<'_, S> {
             incarnation,
             token,
             fence,
-            is_write: false,
-            is_answer: false,
-            accepted: false,
-            value: 0,
+            step: Step::Read,
             random,
         });
     }
 
-    /// Schedules the arrival of an access or its answer. Neither is ever lost.
+    /// Schedules the arrival of the current step, which is never lost.
     fn send_access(&mut self, access: Access) {
         let random = access.random.remix();
-        let mut delay = random.part(0).around(self.settings.latency);
+        let [for_latency, for_stall_time, _, for_mishap] = random.split();
+        let mut delay = for_latency.around(self.settings.latency);
 
         if self.settings.work.careless {
-            // A careless worker pauses for half a step between its read and its write.
+            // A careless worker pauses between its read and its write.
             let process = &self.clients[usize::from(access.client)];
-            let answers_read = access.is_answer && !access.is_write;
-            if answers_read && let Some(pause) = process.worker.step_interval() {
-                delay += pause / 2;
+            let answers_read = matches!(access.step, Step::ReadAnswer { .. });
+            if answers_read && let Some(interval) = process.worker.step_interval() {
+                // Half of the interval, so that the pause ends before the worker acts again.
+                delay += interval / 2;
             }
-        } else if random.part(3).one_in(STALL_ONE_IN) {
-            delay += random.part(1).below(MAX_STALL_TTLS * self.settings.ttl);
+        } else if for_mishap.one_in(STALL_ONE_IN) {
+            delay += for_stall_time.below(MAX_STALL_TTLS * self.settings.ttl);
         }
 
         self.schedule.add(self.now() + delay, Due::Access(Access { random, ..access }));
@@ -96,81 +92,110 @@ impl<S: System> World<'_, S> {
     pub(super) fn access_arrives(&mut self, access: Access) {
         let client = usize::from(access.client);
         let paused_until = self.clients[client].paused_until;
-        if access.is_answer && paused_until > self.now() {
+        let is_answer = matches!(access.step, Step::ReadAnswer { .. } | Step::WriteAnswer);
+        if is_answer && paused_until > self.now() {
             self.schedule.add(paused_until, Due::Access(access));
             return;
         }
 
         self.events += 1;
-        if access.is_answer {
-            self.access_answered(client, access);
-        } else {
-            self.serve_access(client, access);
-        }
-    }
-
-    /// Lets the resource accept or reject an access, and sends its answer.
-    fn serve_access(&mut self, client: usize, access: Access) {
-        let Access { client: number, fence, token, is_write, .. } = access;
-        let resource = self.checker.resource_of(client);
-        let AccessResult { accepted, lost_update } = self.apply_access(resource, &access);
-        let value = self.registers[resource].value();
-
-        let what = if is_write {
-            What::Written { client: number, fence, accepted, value, lost_update }
-        } else {
-            What::Read { client: number, fence, accepted, value }
-        };
-        self.note(Process::Resource(resource as u8), what);
-        let accessed = Accessed { client, resource, token, fence, accepted, is_write, lost_update };
-        self.checker.check_access(self.now(), &accessed);
-
-        self.send_access(Access { is_answer: true, accepted, value, ..access });
-    }
-
-    fn apply_access(&mut self, resource: usize, access: &Access) -> AccessResult {
-        let checks_fence = self.settings.resource_mode.checks_fence(access.is_write)
-            && self.settings.environment.rejects_old_fences;
-        let fence = if checks_fence { Some(access.fence) } else { None };
-        let register = &mut self.registers[resource];
-
-        if access.is_write {
-            let result = register.write(fence, access.value);
-            return AccessResult {
-                accepted: result != judge::Access::Rejected,
-                lost_update: result == judge::Access::LostUpdate,
-            };
-        }
-
-        // A shared holder must not raise the resource's fence, which would lock other readers out.
-        let accepted = if access.token.is_shared() {
-            register.is_current(fence)
-        } else {
-            register.read(fence).is_some()
-        };
-        AccessResult { accepted, lost_update: false }
-    }
-
-    /// Follows an exclusive holder's accepted read with a write. Any other answer ends the access.
-    fn access_answered(&mut self, client: usize, access: Access) {
-        let process = &mut self.clients[client];
-        if !process.is_alive(access.incarnation) {
+        if is_answer && !self.clients[client].is_alive(access.incarnation) {
             return;
         }
 
-        let reading = process.clock.read(self.schedule.now());
+        match access.step {
+            Step::Read => self.serve_read(access),
+            Step::ReadAnswer { accepted: true, value } if self.decides_to_write(&access) => {
+                self.send_access(Access { step: Step::Write { value_read: value }, ..access });
+            }
+            Step::Write { value_read } => self.serve_write(access, value_read),
+            Step::ReadAnswer { .. } | Step::WriteAnswer => {
+                self.clients[client].worker.is_accessing = false;
+            }
+        }
+    }
+
+    /// Lets the resource accept or reject a read, and sends its answer.
+    fn serve_read(&mut self, access: Access) {
+        let Access { client, token, fence, .. } = access;
+        let resource = self.checker.resource_of(client.into());
+        let checked_fence = self.fence_to_check(&access);
+        let register = &mut self.registers[resource];
+
+        // A shared holder must not raise the resource's fence, which would lock other readers out.
+        let accepted = if token.is_shared() {
+            register.is_current(checked_fence)
+        } else {
+            register.read(checked_fence).is_some()
+        };
+        let value = register.value();
+
+        self.note(Process::Resource(resource as u8), What::Read { client, fence, accepted, value });
+        let accessed = Accessed {
+            client: client.into(),
+            resource,
+            token,
+            fence,
+            accepted,
+            is_write: false,
+            lost_update: false,
+        };
+        self.checker.check_access(self.now(), &accessed);
+
+        self.send_access(Access { step: Step::ReadAnswer { accepted, value }, ..access });
+    }
+
+    /// Whether the client follows its accepted read with a write. A shared holder only reads.
+    fn decides_to_write(&self, access: &Access) -> bool {
+        if access.token.is_shared() {
+            return false;
+        }
+
+        // The same bits decided whether the answer stalled, so a stall always skips the check.
+        let [.., for_mishap] = access.random.split();
+        let skips_check = self.settings.work.careless || for_mishap.one_in(UNCHECKED_WRITE_ONE_IN);
+
+        let process = &self.clients[usize::from(access.client)];
+        let reading = process.clock.read(self.now());
         let is_held = process.lock.lease().is_some_and(|lease| {
             lease.token == access.token && reading < lease.valid_until.as_nanos()
         });
-        let skips_check =
-            self.settings.work.careless || access.random.part(3).one_in(UNCHECKED_WRITE_ONE_IN);
-        let is_done = access.is_write || access.token.is_shared();
-        let wants_to_write = access.accepted && !is_done;
+        is_held || skips_check
+    }
 
-        if wants_to_write && (is_held || skips_check) {
-            self.send_access(Access { is_write: true, is_answer: false, ..access });
-        } else {
-            process.worker.is_accessing = false;
-        }
+    /// Lets the resource accept or reject a write, and sends its answer.
+    fn serve_write(&mut self, access: Access, value_read: u64) {
+        let Access { client, token, fence, .. } = access;
+        let resource = self.checker.resource_of(client.into());
+        let checked_fence = self.fence_to_check(&access);
+        let register = &mut self.registers[resource];
+
+        let result = register.write(checked_fence, value_read);
+        let accepted = result != judge::Access::Rejected;
+        let lost_update = result == judge::Access::LostUpdate;
+        let value = register.value();
+
+        let written = What::Written { client, fence, accepted, value, lost_update };
+        self.note(Process::Resource(resource as u8), written);
+        let accessed = Accessed {
+            client: client.into(),
+            resource,
+            token,
+            fence,
+            accepted,
+            is_write: true,
+            lost_update,
+        };
+        self.checker.check_access(self.now(), &accessed);
+
+        self.send_access(Access { step: Step::WriteAnswer, ..access });
+    }
+
+    /// Returns the fence of a read or a write; `None` if the resource does not look at it.
+    fn fence_to_check(&self, access: &Access) -> Option<u64> {
+        let is_write = matches!(access.step, Step::Write { .. });
+        let checks_fence = self.settings.resource_mode.checks_fence(is_write)
+            && self.settings.environment.rejects_old_fences;
+        if checks_fence { Some(access.fence) } else { None }
     }
 }

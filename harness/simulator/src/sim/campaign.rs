@@ -201,6 +201,7 @@ impl Campaign {
 
     /// One thread: takes chunks of seeds in order, until there are none or a lower seed has failed.
     fn run_thread<S: System>(&self, system: &S, shared: &Shared, progress: &(impl Fn(u64) + Sync)) {
+        // Each seed overwrites this plan, to reuse its allocation.
         let mut plan = Plan::draw_sized(self.first, self.profile, self.sizes);
         let mut report = Report::empty(self.profile);
 
@@ -213,9 +214,9 @@ impl Campaign {
             let end = (start + CHUNK).min(self.seeds);
             for offset in start..end {
                 let seed = self.first.wrapping_add(offset);
-                if offset > shared.lowest_failure.load(Ordering::Relaxed)
-                    || self.is_out_of_time(shared)
-                {
+                // Seeds below a failure still run, so that the lowest failing seed is always found.
+                let is_past_failure = offset > shared.lowest_failure.load(Ordering::Relaxed);
+                if is_past_failure || self.is_out_of_time(shared) {
                     break;
                 }
 

@@ -7,34 +7,19 @@
 //! This is a small simulation in virtual time, separate from `World`. A *section* is one critical
 //! section, and a worker's *turns* are the sections that it has completed.
 
-use redlatch_core::{
-    Command, CommandId, Config, ConfigError, Event, Instant, Lock, NodeClock, NodeId, Op,
-    QueuePosition, Quorum, Reply, Retry, Ttl,
-};
+mod simulation;
 
-use crate::clock::{MICROSECOND, MILLISECOND, SECOND};
-use crate::dice::RandomBits;
-use crate::sim::Schedule;
-use redlatch_node::{Cell, Nonce, Notified, correct_proposal};
+use redlatch_core::{Config, ConfigError, Quorum, Retry, Ttl};
 
-/// The capacity of a node's queue: two entries for each worker.
-const QUEUE_CAPACITY: usize = 2 * MAX_WORKERS;
+use self::simulation::Simulation;
+use crate::clock::{MICROSECOND, MILLISECOND};
+
 /// The maximum number of workers.
 pub const MAX_WORKERS: usize = 64;
 const NODES: usize = 5;
-const HOSTS: usize = 2;
 const TTL_MS: u64 = 10_000;
 /// How long an acquire may wait, which is so long that none fails.
 const MAX_WAIT: std::time::Duration = std::time::Duration::from_secs(60);
-/// The time at the start that is not measured, because the queue is still forming.
-const WARM_UP: u64 = SECOND;
-/// Unix time at the beginning, in milliseconds.
-const EPOCH_MS: u64 = 1_790_000_000_000;
-
-// Salts for the seed, which keep random draws for different purposes independent.
-const START_SALT: u64 = 1;
-const LATENCY_SALT: u64 = 2;
-const NONCE_SALT: u64 = 3;
 
 /// The parameters of a measurement.
 #[derive(Clone, Copy, Debug)]
@@ -93,6 +78,7 @@ impl Workers {
     /// Runs the measurement with other delays and tokens, for this crate's tests.
     #[doc(hidden)]
     pub fn run_with_seed(&self, seed: u64) -> Result<Measured, ConfigError> {
+        // Both constants are valid, so neither call fails.
         let Ok(quorum) = Quorum::of(NODES) else { return Ok(Measured::default()) };
         let Ok(ttl) = Ttl::from_millis(TTL_MS) else { return Ok(Measured::default()) };
         let config = Config::new(quorum, ttl)?.with_retry(Retry::within(MAX_WAIT));
@@ -113,278 +99,4 @@ pub struct Measured {
     pub evenness: f64,
     /// Commands sent for each section, by all workers.
     pub commands: f64,
-}
-
-/// A scheduled event. Each `lock` is an index in `Simulation::locks`.
-#[derive(Debug)]
-enum Due {
-    /// A worker acquires for the first time.
-    Begin { worker: usize },
-    /// A command arrives at its node.
-    Command { lock: usize, command: Command },
-    /// A node's reply arrives, with the node's time if the reply includes it.
-    Reply { lock: usize, id: CommandId, reply: Reply, node_time: Option<u64> },
-    /// A node's notification arrives at a waiter.
-    Notification { lock: usize, node: NodeId },
-    /// A lock's timer fires.
-    Timer { lock: usize },
-    /// The holder has done its work.
-    Done { lock: usize },
-}
-
-#[derive(Clone, Debug, Default)]
-struct Worker {
-    /// The index of the worker's latest lock in `Simulation::locks`.
-    lock: usize,
-    /// When the worker began its latest acquire, in nanoseconds.
-    waiting_since: u64,
-    turns: u64,
-    longest_wait: u64,
-    acquires: u64,
-}
-
-/// The lock of one acquire. After its release, it runs until its cleanup is done.
-#[derive(Debug)]
-struct Acquisition {
-    worker: usize,
-    nonce: Nonce,
-    lock: Lock,
-    /// When the lock's earliest timer fires, in nanoseconds; `u64::MAX` if none is set.
-    timer: u64,
-}
-
-#[derive(Debug)]
-struct Simulation {
-    options: Workers,
-    config: Config,
-    seed: u64,
-    nodes: [Cell<QUEUE_CAPACITY>; NODES],
-    /// Each host's estimate of the nodes' clocks.
-    clocks: [NodeClock; HOSTS],
-    locks: Vec<Acquisition>,
-    workers: Vec<Worker>,
-    schedule: Schedule<Due>,
-    messages: u64,
-    commands: u64,
-    sections: u64,
-}
-
-impl Simulation {
-    fn new(options: Workers, config: Config, seed: u64) -> Self {
-        Self {
-            options,
-            config,
-            seed,
-            nodes: [Cell::default(); NODES],
-            clocks: [NodeClock::new(config.quorum()); HOSTS],
-            locks: Vec::new(),
-            workers: vec![Worker::default(); options.workers.clamp(1, MAX_WORKERS)],
-            schedule: Schedule::default(),
-            messages: 0,
-            commands: 0,
-            sections: 0,
-        }
-    }
-
-    fn run(mut self) -> Measured {
-        for worker in 0..self.workers.len() {
-            let random = RandomBits::new(self.seed ^ START_SALT, worker as u64, 0);
-            self.schedule.add(random.part(0).below(MILLISECOND), Due::Begin { worker });
-        }
-
-        self.run_until(WARM_UP);
-        self.commands = 0;
-        self.sections = 0;
-        for worker in &mut self.workers {
-            worker.turns = 0;
-            worker.longest_wait = 0;
-        }
-
-        self.run_until(WARM_UP + self.options.seconds * SECOND);
-        self.measured()
-    }
-
-    fn run_until(&mut self, end: u64) {
-        while self.schedule.next_at().is_some_and(|at| at < end)
-            && let Some(due) = self.schedule.advance()
-        {
-            self.handle(due);
-        }
-    }
-
-    fn measured(&self) -> Measured {
-        let section_time = self.options.section() as f64;
-        let turns = || self.workers.iter().map(|worker| worker.turns);
-        let fewest_turns = turns().min().unwrap_or(0);
-        let most_turns = turns().max().unwrap_or(1).max(1);
-
-        let waits = self.workers.iter().map(|worker| self.longest_wait(worker));
-        let longest_wait = waits.max().unwrap_or(0);
-        let one_turn_each = section_time * self.workers.len() as f64;
-
-        let sections = self.sections as f64 / self.options.seconds as f64;
-        Measured {
-            sections,
-            share: sections * section_time / SECOND as f64,
-            longest_wait: longest_wait as f64 / one_turn_each,
-            evenness: fewest_turns as f64 / most_turns as f64,
-            commands: self.commands as f64 / self.sections.max(1) as f64,
-        }
-    }
-
-    /// Returns the worker's longest wait for the lock, including one that has not ended yet.
-    fn longest_wait(&self, worker: &Worker) -> u64 {
-        let is_waiting = self.locks[worker.lock].lock.lease().is_none();
-        let current_wait = if is_waiting { self.schedule.now() - worker.waiting_since } else { 0 };
-        worker.longest_wait.max(current_wait)
-    }
-
-    /// Sends a message with a random latency.
-    fn send(&mut self, arrival: Due) {
-        self.messages += 1;
-        let random = RandomBits::new(self.seed ^ LATENCY_SALT, self.messages, 0);
-
-        // From 90% to 110% of `one_way`, plus the extra delay.
-        let Workers { one_way, delay, .. } = self.options;
-        let min_latency = one_way * 9 / 10;
-        let max_jitter = one_way / 5 + delay;
-        let latency = min_latency + random.part(0).below(max_jitter);
-        self.schedule.add(self.schedule.now() + latency, arrival);
-    }
-
-    /// Reads the clock of a worker's host at `now`, in microseconds.
-    fn host_clock(&self, worker: usize, now: u64) -> u64 {
-        let behind = if worker.is_multiple_of(HOSTS) { 0 } else { self.options.behind };
-        (EPOCH_MS - behind) * 1_000 + now / 1_000
-    }
-
-    /// Begins the worker's next acquire, with a new lock.
-    fn acquire(&mut self, worker: usize) {
-        let now = self.schedule.now();
-        let mut lock = Lock::new(self.config);
-        let clock = self.host_clock(worker, now);
-        let waiting_since = self.clocks[worker % HOSTS].correct(clock) / 1_000;
-        lock.set_queue_position(
-            self.options.queues.then(|| QueuePosition::since_millis(waiting_since)),
-        );
-
-        let entry = &mut self.workers[worker];
-        entry.acquires += 1;
-        entry.waiting_since = now;
-        entry.lock = self.locks.len();
-
-        let random = RandomBits::new(self.seed ^ NONCE_SALT, worker as u64, entry.acquires);
-        let mut nonce = Nonce::default();
-        nonce[..8].copy_from_slice(&(worker as u64).to_be_bytes());
-        nonce[8..].copy_from_slice(&random.as_u64().to_be_bytes());
-
-        self.locks.push(Acquisition { worker, nonce, lock, timer: u64::MAX });
-        // `acquire` cannot fail, because a new lock is idle.
-        self.drive_lock(self.locks.len() - 1, |lock, now| {
-            lock.acquire(now, nonce, None).unwrap_or(())
-        });
-    }
-
-    fn handle(&mut self, due: Due) {
-        match due {
-            Due::Begin { worker } => self.acquire(worker),
-            Due::Command { lock, command } => self.command_arrives(lock, &command),
-            Due::Reply { lock, id, reply, node_time } => {
-                if self.options.corrects_clocks
-                    && let Some(node_time) = node_time
-                {
-                    self.observe_node_time(self.locks[lock].worker, id, node_time);
-                }
-                self.drive_lock(lock, |lock, now| lock.handle_reply(now, id, reply));
-            }
-            Due::Notification { lock, node } => {
-                self.drive_lock(lock, |lock, now| lock.handle_notification(now, node));
-            }
-            Due::Timer { lock } => {
-                self.locks[lock].timer = u64::MAX;
-                self.drive_lock(lock, Lock::handle_timeout);
-            }
-            Due::Done { lock } => {
-                self.drive_lock(lock, |lock, now| lock.release(now).unwrap_or(()))
-            }
-        }
-    }
-
-    /// Updates a host's estimate of a node's clock, which was read half-way through the round trip.
-    fn observe_node_time(&mut self, worker: usize, command: CommandId, node_time: u64) {
-        let half_way = self.schedule.now().midpoint(command.sent().as_nanos());
-        let host_time = self.host_clock(worker, half_way);
-        self.clocks[worker % HOSTS].observe(command.node(), host_time, node_time);
-    }
-
-    /// Runs a command unless its node hangs, and sends the reply and any notification.
-    fn command_arrives(&mut self, lock_index: usize, command: &Command) {
-        let node = command.id.node();
-        if node.index() < self.options.hung {
-            return;
-        }
-
-        let wall = EPOCH_MS + self.schedule.now() / MILLISECOND;
-        let locks = &self.locks;
-        let mut notified = None;
-        // All hosts are subscribed, and drop notifications for locks that are gone.
-        let op = correct_proposal(wall, command.op);
-        let reply = self.nodes[node.index()].apply(wall, &op, &mut |nonce| {
-            notified = locks.iter().rposition(|lock| lock.nonce == *nonce);
-            Notified::Delivered
-        });
-
-        if let Some(waiter) = notified {
-            self.send(Due::Notification { lock: waiter, node });
-        }
-
-        let reports_time = matches!((op, reply), (Op::Acquire { .. }, Reply::Rejected { .. }));
-        let node_time = if reports_time { Some(wall) } else { None };
-        self.send(Due::Reply { lock: lock_index, id: command.id, reply, node_time });
-    }
-
-    /// Calls `action` on a lock. Then sends its commands, sets its timer, and handles its event.
-    fn drive_lock(&mut self, lock_index: usize, action: impl FnOnce(&mut Lock, Instant)) {
-        let now = self.schedule.now();
-        action(&mut self.locks[lock_index].lock, Instant::from_nanos(now));
-        while let Some(command) = self.locks[lock_index].lock.poll_command() {
-            self.commands += 1;
-            self.send(Due::Command { lock: lock_index, command });
-        }
-
-        let Acquisition { lock, timer, .. } = &mut self.locks[lock_index];
-        let event = lock.poll_event();
-        if let Some(at) = lock.poll_timeout().map(Instant::as_nanos)
-            && at < *timer
-        {
-            *timer = at;
-            self.schedule.add(at, Due::Timer { lock: lock_index });
-        }
-
-        if let Some(event) = event {
-            self.handle_event(lock_index, &event);
-        }
-    }
-
-    /// Lets a worker react to its lock: it works after a grant, and acquires again after a release.
-    fn handle_event(&mut self, lock_index: usize, event: &Event) {
-        let now = self.schedule.now();
-        let worker = self.locks[lock_index].worker;
-
-        match event {
-            Event::Granted(_) => {
-                let entry = &mut self.workers[worker];
-                entry.longest_wait = entry.longest_wait.max(now - entry.waiting_since);
-                self.schedule.add(now + self.options.hold, Due::Done { lock: lock_index });
-            }
-            Event::Released(_) => {
-                self.sections += 1;
-                self.workers[worker].turns += 1;
-                self.acquire(worker);
-            }
-            // Not expected, because workers wait for up to a minute.
-            Event::Failed { .. } | Event::Lost { .. } => self.acquire(worker),
-            Event::Retrying { .. } | Event::Extended(_) | Event::AtRisk { .. } => {}
-        }
-    }
 }

@@ -1,4 +1,4 @@
-//! A client's process, and the driver that connects its lock to the simulated world.
+//! The driver, which connects a client's lock to the simulated world.
 //!
 //! The lock under test is a state machine without I/O. `drive` gives it one input, sends the
 //! requests that it produces, and passes its events to the simulated application in `worker`.
@@ -6,191 +6,14 @@
 //!
 //! A *reading* is a time on the client's own clock, which may drift from true time.
 
-use redlatch_core::{Event, Instant, Lease, Token};
+use redlatch_core::{Event, Instant, Lease};
 
 use crate::check::{Handled, Situation};
-use crate::clock::{Clock, TrueTime};
 use crate::history::{Asked, Process, TokenName, What};
-use crate::plan::MAX_NODES;
-use crate::sim::settings::WaitMode;
-use crate::sim::worker::Worker;
-use crate::sim::world::{Due, World};
+use crate::sim::world::World;
 use crate::system::{Client, Input, Outbox, Request, System};
 
-/// The number of variants of [`Asked`].
-const REQUEST_KINDS: usize = 5;
-
-/// A client's process.
-#[derive(Debug)]
-pub(super) struct SimClient<L> {
-    pub(super) lock: L,
-    /// The monotonic clock, by which the lock measures leases and timeouts.
-    pub(super) clock: Clock,
-    /// The clock's drift without a fault, in parts per million.
-    pub(super) ppm: i64,
-    /// The latest clock reading that the lock has seen, in nanoseconds.
-    pub(super) latest_reading: u64,
-    /// How far its wall clock is off, in microseconds.
-    pub(super) wall_skew_us: i64,
-    /// The number of crashes so far, which identifies messages for an earlier process.
-    pub(super) incarnation: u16,
-    /// How many faults keep the process down.
-    pub(super) active_crashes: u8,
-    pub(super) paused_until: TrueTime,
-    /// When the client's earliest scheduled timer fires; `TrueTime::MAX` if there is none.
-    timer_at: TrueTime,
-    pub(super) worker: Worker,
-    /// The lock's next timeout, in nanoseconds on the client's clock; `u64::MAX` for none.
-    wake_at: u64,
-    /// `wake_at` in true time, unless a fault changes the clock.
-    wake_at_true_time: TrueTime,
-    /// The number of acquires so far, across restarts.
-    pub(super) acquires: u32,
-    /// The number of acquires that began before the faults ended.
-    pub(super) acquires_before_recovery: u32,
-    /// The number of acquires before the last restart. Their notifications are lost.
-    pub(super) acquires_before_restart: u32,
-    /// The token of the latest attempt, if a notification triggered it.
-    pub(super) notified_attempt: Option<Token>,
-    /// How many requests of each kind went to each node in this acquire.
-    pub(super) request_counts: [[u16; REQUEST_KINDS]; MAX_NODES],
-    /// How many notifications each node has sent to the client.
-    pub(super) notifications: [u32; MAX_NODES],
-}
-
-impl<L> SimClient<L> {
-    pub(super) fn new(lock: L, clock: Clock, ppm: i64, wall_skew_us: i64) -> Self {
-        Self {
-            lock,
-            clock,
-            ppm,
-            latest_reading: 0,
-            wall_skew_us,
-            incarnation: 0,
-            active_crashes: 0,
-            paused_until: 0,
-            timer_at: TrueTime::MAX,
-            worker: Worker::default(),
-            wake_at: u64::MAX,
-            wake_at_true_time: TrueTime::MAX,
-            acquires: 0,
-            acquires_before_recovery: 0,
-            acquires_before_restart: 0,
-            notified_attempt: None,
-            request_counts: [[0; REQUEST_KINDS]; MAX_NODES],
-            notifications: [0; MAX_NODES],
-        }
-    }
-
-    pub(super) const fn is_down(&self) -> bool {
-        self.active_crashes > 0
-    }
-
-    /// Whether the process with this incarnation is still running.
-    pub(super) const fn is_alive(&self, incarnation: u16) -> bool {
-        !self.is_down() && self.incarnation == incarnation
-    }
-
-    /// Returns the latest time that the clock has shown, even if it was set back since.
-    pub(super) fn read_clock(&mut self, now: TrueTime) -> u64 {
-        self.latest_reading = self.latest_reading.max(self.clock.read(now));
-        self.latest_reading
-    }
-
-    fn set_wake_at(&mut self, wake_at: Option<u64>) {
-        let wake_at = wake_at.unwrap_or(u64::MAX);
-        if wake_at != self.wake_at {
-            self.wake_at = wake_at;
-            self.wake_at_true_time = self.clock.when(wake_at);
-        }
-    }
-
-    pub(super) fn clock_changed(&mut self) {
-        self.wake_at_true_time = self.clock.when(self.wake_at);
-    }
-}
-
 impl<S: System> World<'_, S> {
-    /// Creates the lock of a client whose process has just started.
-    pub(super) fn start_lock(&mut self, client: usize) -> S::Client {
-        let config = self.system.configure(client, *self.settings.config(client));
-        let mut lock = self.system.client(&config);
-
-        if let Some(wait_mode) = self.settings.wait_mode(client) {
-            let listens = wait_mode == WaitMode::Listen;
-            lock.set_waiting(listens);
-        }
-        if let Some(max_commands) = self.settings.max_commands(client)
-            && lock.set_max_commands(max_commands)
-        {
-            self.checker.set_max_commands(client, max_commands);
-        }
-        lock
-    }
-
-    /// Restarts a client's process with a new lock.
-    pub(super) fn restart_client(&mut self, client: usize) {
-        let lock = self.start_lock(client);
-        let restarted = &mut self.clients[client];
-        restarted.lock = lock;
-        restarted.latest_reading = 0;
-        restarted.acquires_before_restart = restarted.acquires;
-        restarted.notified_attempt = None;
-        restarted.set_wake_at(None);
-        restarted.timer_at = TrueTime::MAX;
-        restarted.worker.is_accessing = false;
-
-        self.note_client(client, What::Restarted);
-        self.begin_rest(client);
-        self.set_timer(client);
-    }
-
-    /// Handles the lock's timeout and the worker's next step, if they are due.
-    pub(super) fn timer_fires(&mut self, client: usize) {
-        let now = self.now();
-        let process = &mut self.clients[client];
-        // Another timer has replaced this one.
-        if process.timer_at != now {
-            return;
-        }
-        process.timer_at = TrueTime::MAX;
-
-        if process.is_down() {
-            return;
-        }
-        if process.paused_until > now {
-            process.timer_at = process.paused_until;
-            self.schedule.add(process.paused_until, Due::Timer(client));
-            return;
-        }
-        self.events += 1;
-
-        // A process that wakes up late may do its own work before it looks at the timers of its
-        // lock. Alternate between the two orders.
-        let works_first = process.acquires.is_multiple_of(2);
-        if works_first && process.worker.next_step_at <= now {
-            self.step_worker(client);
-        }
-        if self.clients[client].wake_at_true_time <= now {
-            self.pass_to_lock(client, Input::Timeout);
-        }
-        if self.clients[client].worker.next_step_at <= now {
-            self.step_worker(client);
-        }
-        self.set_timer(client);
-    }
-
-    /// Puts the client's next timer into the schedule, unless an earlier one is there.
-    pub(super) fn set_timer(&mut self, client: usize) {
-        let now = self.now();
-        let process = &mut self.clients[client];
-        let next = process.wake_at_true_time.min(process.worker.next_step_at).max(now);
-        if !process.is_down() && next < process.timer_at {
-            process.timer_at = next;
-            self.schedule.add(next, Due::Timer(client));
-        }
-    }
-
     /// Passes one input to the client's lock, and handles the resulting requests and events.
     pub(super) fn pass_to_lock(&mut self, client: usize, input: Input<S::Request>) {
         let is_notification = matches!(input, Input::Notification { .. });
@@ -201,7 +24,7 @@ impl<S: System> World<'_, S> {
     }
 
     /// Calls `handle` on the client's lock, sends the resulting requests, handles the events, and
-    /// reports all of it to the checker.
+    /// reports all of it to the checker. `handle` returns which kind of input it has passed.
     pub(super) fn drive(
         &mut self,
         client: usize,
@@ -213,6 +36,7 @@ impl<S: System> World<'_, S> {
         out.clear();
 
         let process = &mut self.clients[client];
+        // If the clock was set back, the lock sees that. The checker gets the highest reading.
         let reading = process.clock.read(now);
         process.latest_reading = process.latest_reading.max(reading);
         let latest_reading = process.latest_reading;
@@ -238,7 +62,7 @@ impl<S: System> World<'_, S> {
         let latest_reading = process.latest_reading;
 
         let wake_at = process.lock.wake_at().map(Instant::as_nanos);
-        process.set_wake_at(wake_at);
+        process.timer.set_lock_timeout(wake_at, &process.clock);
         if process.lock.is_quiet() {
             self.checker.check_no_keys_left(client, now, latest_reading);
         }
@@ -311,6 +135,7 @@ impl<S: System> World<'_, S> {
         let is_granted = events.iter().any(|event| matches!(event, Event::Granted(_)));
         let clock = &self.clients[client].clock;
 
+        // The checker returns when the keys behind the lease expire, and must look again then.
         let backing_ends = match self.checker.belief(client) {
             None if is_granted => self.checker.observe_grant(
                 &self.cluster,

@@ -8,10 +8,10 @@ use redlatch_core::{Reply, Token};
 use redlatch_node::{Nonce, Notified, is_reservation, reservation};
 
 use crate::check::Situation;
-use crate::dice::RandomBits;
+use crate::dice::{RandomBits, RandomPart};
 use crate::history::{Asked, TokenName, What};
-use crate::sim::driver::SimClient;
-use crate::sim::node::Script;
+use crate::sim::node::ScriptRun;
+use crate::sim::process::SimClient;
 use crate::sim::world::World;
 use crate::system::{Node, Request, System};
 
@@ -99,7 +99,7 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Runs the script, which may stop half-way, and sends the notification that it publishes.
+    /// Runs the script, which may abort half-way, and sends the notification that it publishes.
     fn run_script(
         &mut self,
         node: usize,
@@ -107,8 +107,11 @@ impl<S: System> World<'_, S> {
         request: &mut S::Request,
         random: RandomBits,
     ) -> Reply {
+        let [_, for_abort, for_abort_point, for_subscription] = random.split();
         let is_subscription_lost = self.settings.network.loss_permille > 0
-            && random.part(3).one_in(LOST_SUBSCRIPTION_ONE_IN);
+            && for_subscription.one_in(LOST_SUBSCRIPTION_ONE_IN);
+
+        // The script calls `notify` to publish, and learns whether the waiter still listens.
         let clients = &self.clients;
         let mut notified = None;
         let mut notify = |nonce: &Nonce| match find_waiter(clients, nonce) {
@@ -122,11 +125,12 @@ impl<S: System> World<'_, S> {
         let now = self.now();
         let target = &mut self.cluster.nodes[node];
         let wall = target.wall(now);
+        // Like the real script, the node replaces a timestamp that is far from its own time.
         if self.settings.environment.corrects_times {
             *request = request.with_correct_proposal(wall);
         }
 
-        let script = draw_script(random, target.script_abort_permille);
+        let script = draw_script(for_abort, for_abort_point, target.script_abort_permille);
         let quarantine = self.settings.quarantine_ms;
         let reply = target.execute(now, resource, request, quarantine, script, &mut notify);
         if reply != Reply::Unknown {
@@ -138,7 +142,13 @@ impl<S: System> World<'_, S> {
             self.notify(node, waiter, nonce);
         }
 
-        if script != Script::Runs {
+        self.record_script_outcome(node, script, &reply);
+        reply
+    }
+
+    /// Records a script that has aborted, or has found its node in quarantine after a restart.
+    fn record_script_outcome(&mut self, node: usize, script: ScriptRun, reply: &Reply) {
+        if script != ScriptRun::Completes {
             self.checker.cover(Situation::HalfScript);
         }
         if matches!(reply, Reply::Quarantined { .. }) {
@@ -146,7 +156,6 @@ impl<S: System> World<'_, S> {
             let until = self.cluster.nodes[node].quarantined_until();
             self.note_node(node, What::Quarantined { until });
         }
-        reply
     }
 
     /// Notes the key and the fence number that a node has now.
@@ -191,13 +200,17 @@ fn find_waiter<L>(clients: &[SimClient<L>], nonce: &Nonce) -> Option<usize> {
     if has_crashed { None } else { Some(waiter) }
 }
 
-/// Draws how far a script runs. Half of those that stop have written something.
-const fn draw_script(random: RandomBits, stop_permille: u16) -> Script {
-    if !random.part(1).chance(stop_permille) {
-        Script::Runs
-    } else if random.part(2).one_in(2) {
-        Script::StopsBefore
+/// Draws how far a script runs. Half of those that abort have written something.
+const fn draw_script(
+    for_abort: RandomPart,
+    for_abort_point: RandomPart,
+    abort_permille: u16,
+) -> ScriptRun {
+    if !for_abort.chance(abort_permille) {
+        ScriptRun::Completes
+    } else if for_abort_point.one_in(2) {
+        ScriptRun::AbortsAtStart
     } else {
-        Script::StopsWithin
+        ScriptRun::AbortsHalfWay
     }
 }

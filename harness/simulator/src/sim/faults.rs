@@ -5,23 +5,22 @@
 //! as a flush, only begins. `checker.cover` only records that the run has reached a situation.
 
 use crate::check::Situation;
-use crate::clock::{MICROSECOND, TrueTime};
+use crate::clock::{MICROSECOND, NEVER, TrueTime};
 use crate::history::{Asked, Process, What};
-use crate::plan::{Direction, Fault, FaultKind, MAX_RESOURCES, Target};
-use crate::sim::network::Impairment;
+use crate::plan::{Fault, FaultKind, MAX_RESOURCES, Target};
 use crate::sim::world::{Due, World, clock_reading};
 use crate::system::{Client, Node, System};
 
 /// The drift of a stopped clock, in parts per million.
 const STOPPED_CLOCK_PPM: i64 = -1_000_000;
 
-/// When `fault` ends, in nanoseconds.
+/// Returns when `fault` ends. That is at the latest at `horizon`, the end of all faults.
 pub(super) fn end_of(fault: &Fault, horizon: TrueTime) -> TrueTime {
     fault.at_us.saturating_add(fault.for_us).saturating_mul(MICROSECOND).min(horizon)
 }
 
 /// Returns the drift in ppm that this fault gives a clock; `None` if it does not affect the rate.
-fn rate(kind: &FaultKind) -> Option<i64> {
+fn drift_ppm_of(kind: &FaultKind) -> Option<i64> {
     if let FaultKind::Rate { ppm } = *kind {
         Some(ppm.into())
     } else if matches!(kind, FaultKind::Freeze | FaultKind::Suspend) {
@@ -96,60 +95,60 @@ impl<S: System> World<'_, S> {
     fn begin_node_fault(&mut self, node: usize, fault: &Fault) {
         let now = self.now();
         let ends = end_of(fault, self.settings.horizon);
-        let target = &mut self.cluster.nodes[node];
-        let before = target.data.cells;
+        let process = &mut self.cluster.nodes[node];
+        let before = process.data.cells;
 
         match fault.kind {
             FaultKind::Crash { keep } => {
-                target.crash(now, keep);
+                process.crash(now, keep);
                 self.checker.cover(Situation::NodeCrashed);
                 self.note_node(node, What::Crashed);
-                self.data_changed(node, before);
+                self.check_data_change(node, before);
             }
-            FaultKind::Pause => target.paused_until = target.paused_until.max(ends),
+            FaultKind::Pause => process.paused_until = process.paused_until.max(ends),
             FaultKind::Suspend => {
-                target.paused_until = target.paused_until.max(ends);
-                self.node_clock_changed(node);
+                process.paused_until = process.paused_until.max(ends);
+                self.update_node_clock(node);
             }
-            FaultKind::Rate { .. } | FaultKind::Freeze => self.node_clock_changed(node),
+            FaultKind::Rate { .. } | FaultKind::Freeze => self.update_node_clock(node),
             FaultKind::Jump { by_us } => {
                 self.jump_node_clock(node, by_us);
-                self.data_changed(node, before);
+                self.check_data_change(node, before);
             }
             FaultKind::Evict => {
-                target.evict();
-                self.data_changed(node, before);
+                process.evict();
+                self.check_data_change(node, before);
             }
             FaultKind::Flush => {
-                target.flush();
-                self.data_changed(node, before);
+                process.flush();
+                self.check_data_change(node, before);
             }
-            FaultKind::Failover => target.stop_replication(),
-            FaultKind::HalfScripts { permille } => target.script_abort_permille = permille,
-            FaultKind::Refuse => target.active_denials += 1,
+            FaultKind::Failover => process.stop_replication(),
+            FaultKind::HalfScripts { permille } => process.script_abort_permille = permille,
+            FaultKind::Refuse => process.active_denials += 1,
             _ => {}
         }
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults leave nothing to undo")]
     fn end_node_fault(&mut self, node: usize, kind: FaultKind) {
-        let target = &mut self.cluster.nodes[node];
+        let process = &mut self.cluster.nodes[node];
         match kind {
             FaultKind::Crash { .. } => {
-                target.active_crashes = target.active_crashes.saturating_sub(1);
+                process.active_crashes = process.active_crashes.saturating_sub(1);
                 self.note_node(node, What::Restarted);
             }
             FaultKind::Suspend | FaultKind::Rate { .. } | FaultKind::Freeze => {
-                self.node_clock_changed(node);
+                self.update_node_clock(node);
             }
             FaultKind::Failover => {
-                let before = target.data.cells;
-                target.promote_replica();
+                let before = process.data.cells;
+                process.promote_replica();
                 self.note_node(node, What::Restarted);
-                self.data_changed(node, before);
+                self.check_data_change(node, before);
             }
-            FaultKind::HalfScripts { .. } => target.script_abort_permille = 0,
-            FaultKind::Refuse => target.active_denials = target.active_denials.saturating_sub(1),
+            FaultKind::HalfScripts { .. } => process.script_abort_permille = 0,
+            FaultKind::Refuse => process.active_denials = process.active_denials.saturating_sub(1),
             _ => {}
         }
     }
@@ -163,7 +162,7 @@ impl<S: System> World<'_, S> {
         }
 
         self.cluster.nodes[node].clock.jump(now, by_us.saturating_mul(1_000));
-        self.node_clock_changed(node);
+        self.update_node_clock(node);
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults do not act on clients")]
@@ -176,9 +175,9 @@ impl<S: System> World<'_, S> {
             }
             FaultKind::Jump { by_us } => {
                 self.clients[client].clock.jump(now, by_us.saturating_mul(1_000));
-                self.client_clock_changed(client);
+                self.update_client_clock(client);
             }
-            FaultKind::Rate { .. } | FaultKind::Freeze => self.client_clock_changed(client),
+            FaultKind::Rate { .. } | FaultKind::Freeze => self.update_client_clock(client),
             FaultKind::WallSkew { by_us } => self.clients[client].wall_skew_us += by_us,
             _ => {}
         }
@@ -186,18 +185,18 @@ impl<S: System> World<'_, S> {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults leave nothing to undo")]
     fn end_client_fault(&mut self, client: usize, kind: FaultKind) {
-        let target = &mut self.clients[client];
+        let process = &mut self.clients[client];
         match kind {
             FaultKind::Crash { .. } => {
-                target.active_crashes = target.active_crashes.saturating_sub(1);
-                if !target.is_down() {
+                process.active_crashes = process.active_crashes.saturating_sub(1);
+                if !process.is_down() {
                     self.restart_client(client);
                 }
             }
             FaultKind::Suspend | FaultKind::Rate { .. } | FaultKind::Freeze => {
-                self.client_clock_changed(client);
+                self.update_client_clock(client);
             }
-            FaultKind::WallSkew { by_us } => target.wall_skew_us -= by_us,
+            FaultKind::WallSkew { by_us } => process.wall_skew_us -= by_us,
             _ => {}
         }
     }
@@ -207,24 +206,26 @@ impl<S: System> World<'_, S> {
             self.checker.cover(Situation::HolderCrashed);
         }
 
-        let target = &mut self.clients[client];
-        target.active_crashes += 1;
-        target.incarnation = target.incarnation.wrapping_add(1);
-        target.worker.next_step_at = TrueTime::MAX;
+        let process = &mut self.clients[client];
+        process.active_crashes += 1;
+        process.incarnation = process.incarnation.wrapping_add(1);
+        process.worker.next_step_at = NEVER;
 
         self.checker.crash(client);
         self.note_client(client, What::Crashed);
     }
 
     fn pause_client(&mut self, client: usize, until: TrueTime) {
-        let target = &mut self.clients[client];
-        target.paused_until = target.paused_until.max(until);
+        let process = &mut self.clients[client];
+        process.paused_until = process.paused_until.max(until);
 
         let outlasts_lease = self.lease_end(client).is_some_and(|end| end < until);
         if outlasts_lease {
             self.checker.cover(Situation::HolderPaused);
         }
-        self.client_clock_changed(client);
+
+        // A suspension also stops the clock.
+        self.update_client_clock(client);
     }
 
     /// Returns when the client's lease ends; `None` if it does not hold the lock now.
@@ -234,7 +235,7 @@ impl<S: System> World<'_, S> {
     }
 
     /// Records that a fault may have changed a node's data from `before`, and rechecks all holders.
-    fn data_changed(&mut self, node: usize, before: [S::Node; MAX_RESOURCES]) {
+    fn check_data_change(&mut self, node: usize, before: [S::Node; MAX_RESOURCES]) {
         for (resource, before) in before.iter().enumerate().take(self.settings.resources) {
             let now = self.now();
             let wall = self.cluster.nodes[node].wall(now);
@@ -254,40 +255,40 @@ impl<S: System> World<'_, S> {
     }
 
     /// Returns the faults that have begun and not ended, in the order of the plan.
-    fn active_faults(&self) -> impl Iterator<Item = &Fault> {
+    pub(super) fn active_faults(&self) -> impl Iterator<Item = &Fault> {
         let numbers = (0..self.faults.len()).filter(|&number| self.is_fault_active[number]);
         numbers.map(|number| &self.faults[number])
     }
 
     /// Returns the drift in ppm that active faults give a clock. The last one in the plan counts.
-    fn active_rate(&self, includes_clock: impl Fn(Target) -> bool) -> Option<i64> {
+    fn active_drift_ppm(&self, includes_clock: impl Fn(Target) -> bool) -> Option<i64> {
         let faults = self.active_faults().filter(|fault| includes_clock(fault.target));
-        faults.filter_map(|fault| rate(&fault.kind)).last()
+        faults.filter_map(|fault| drift_ppm_of(&fault.kind)).last()
     }
 
     /// Updates a node's clock rate. Its keys then expire at other times, which affects holders.
-    fn node_clock_changed(&mut self, node: usize) {
+    fn update_node_clock(&mut self, node: usize) {
         let now = self.now();
-        let rate = self.active_rate(|target| target.is_node(node));
-        let target = &mut self.cluster.nodes[node];
-        let ppm = rate.unwrap_or(target.ppm);
-        target.clock.set_rate(now, ppm);
+        let faulty_ppm = self.active_drift_ppm(|target| target.is_node(node));
+        let process = &mut self.cluster.nodes[node];
+        let ppm = faulty_ppm.unwrap_or(process.ppm);
+        process.clock.set_rate(now, ppm);
 
-        let reading = clock_reading(&target.clock, now, ppm);
+        let reading = clock_reading(&process.clock, now, ppm);
         self.note_node(node, reading);
         self.recheck_all_holders();
     }
 
     /// Updates a client's clock rate, and with it the true times of its timer and its lease's end.
-    fn client_clock_changed(&mut self, client: usize) {
+    fn update_client_clock(&mut self, client: usize) {
         let now = self.now();
-        let rate = self.active_rate(|target| target.is_client(client));
-        let target = &mut self.clients[client];
-        let ppm = rate.unwrap_or(target.ppm);
-        target.clock.set_rate(now, ppm);
-        target.clock_changed();
+        let faulty_ppm = self.active_drift_ppm(|target| target.is_client(client));
+        let process = &mut self.clients[client];
+        let ppm = faulty_ppm.unwrap_or(process.ppm);
+        process.clock.set_rate(now, ppm);
+        process.timer.adjust_to(&process.clock);
 
-        let clock = target.clock;
+        let clock = process.clock;
         self.note_client(client, clock_reading(&clock, now, ppm));
 
         if let Some(belief) = self.checker.belief(client) {
@@ -296,75 +297,5 @@ impl<S: System> World<'_, S> {
             self.recheck_lease(client);
         }
         self.set_timer(client);
-    }
-
-    /// Works out what the active faults do to each link.
-    fn impair_links(&mut self) {
-        for client in 0..self.clients.len() {
-            for node in 0..self.cluster.nodes.len() {
-                self.links[client][node].impairment = self.link_impairment(client, node);
-            }
-        }
-    }
-
-    fn link_impairment(&self, client: usize, node: usize) -> Impairment {
-        let mut impairment = Impairment::default();
-        for fault in self.active_faults() {
-            let ends = end_of(fault, self.settings.horizon);
-            if is_partitioned(fault.kind, client, node, self.cluster.nodes.len()) {
-                impairment.cut(Direction::Both, ends);
-            } else if fault.target.is_link(client, node) {
-                impairment.add(fault.kind, ends);
-            }
-        }
-        impairment
-    }
-}
-
-/// Whether `kind` is a partition of the whole network that separates this client from this node.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are not partitions")]
-fn is_partitioned(kind: FaultKind, client: usize, node: usize, node_count: usize) -> bool {
-    let side = |mask: u8, index: usize| (mask >> index) & 1;
-    match kind {
-        FaultKind::Split { nodes, clients } => side(nodes, node) != side(clients, client),
-        FaultKind::Bridge { nodes, clients, node: bridge } => {
-            usize::from(bridge) != node && side(nodes, node) != side(clients, client)
-        }
-        FaultKind::MajoritiesRing { first } => {
-            // With five nodes and `first` = 0, client 3 reaches nodes 3, 4 and 0.
-            let first_reached = (client + usize::from(first)) % node_count;
-            let distance = (node + node_count - first_reached) % node_count;
-            let majority = node_count / 2 + 1;
-            distance >= majority
-        }
-        _ => false,
-    }
-}
-
-impl Impairment {
-    /// Adds the effect of a fault that targets this link and lasts until `ends`.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults do not target links")]
-    fn add(&mut self, kind: FaultKind, ends: TrueTime) {
-        match kind {
-            FaultKind::Cut { direction } => self.cut(direction, ends),
-            FaultKind::Slow { by_us } => self.extra_delay += u64::from(by_us) * MICROSECOND,
-            FaultKind::Reorder { by_us } => {
-                self.max_jitter = self.max_jitter.max(u64::from(by_us) * MICROSECOND);
-            }
-            FaultKind::Loss { permille } => self.loss_permille = self.loss_permille.max(permille),
-            FaultKind::Duplicate { permille } => {
-                self.duplicate_permille = self.duplicate_permille.max(permille);
-            }
-            _ => {}
-        }
-    }
-
-    fn cut(&mut self, direction: Direction, until: TrueTime) {
-        if direction != Direction::Replies {
-            self.requests_cut_until = self.requests_cut_until.max(until);
-        }
-        if direction != Direction::Requests {
-            self.replies_cut_until = self.replies_cut_until.max(until);
-        }
     }
 }

@@ -10,8 +10,8 @@ use crate::check::Sighting;
 use crate::clock::TrueTime;
 use crate::dice::RandomBits;
 use crate::plan::MAX_NODES;
-use crate::sim::network::Trip;
-use crate::sim::recovery::Stage;
+use crate::sim::identity::Trip;
+use crate::sim::stage::Stage;
 use crate::sim::world::{Due, World, topic};
 use crate::system::{Node, System};
 
@@ -106,7 +106,7 @@ impl<S: System> World<'_, S> {
         self.checker.check_inspection(client, self.schedule.now(), verdict, &sightings);
 
         let random = RandomBits::new(self.settings.seed, topic::INSPECTION, number);
-        let next = self.now() + random.part(0).below(MAX_PAUSE_TTLS * self.settings.ttl);
+        let next = self.now() + random.below(MAX_PAUSE_TTLS * self.settings.ttl);
         self.schedule.add(next, Due::Inspection(InspectionStep::Begins));
     }
 }

@@ -18,20 +18,31 @@
 
 mod access;
 mod campaign;
+mod cleanup;
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub mod contention;
 mod driver;
 mod execution;
 mod failure;
 mod faults;
+mod identity;
 mod inspection;
+mod limits;
+mod link;
+mod link_faults;
+mod lockstep;
 mod network;
 mod node;
+mod notification;
 pub mod plain;
+mod process;
 mod recovery;
 mod schedule;
 mod settings;
 mod shrink;
+mod stage;
+mod timer;
+mod waiting;
 mod worker;
 mod world;
 

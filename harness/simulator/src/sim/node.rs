@@ -42,7 +42,7 @@ pub(crate) struct SimNode<N> {
     /// The data as of the last write to disk.
     synced: Data<N>,
     /// The interval between writes to disk, in nanoseconds.
-    sync_every: u64,
+    sync_interval: u64,
     next_sync: TrueTime,
     /// The data as of the moment when replication stopped.
     replica: Data<N>,
@@ -63,7 +63,7 @@ pub(crate) struct SimNode<N> {
 
 impl<N: Node> SimNode<N> {
     /// Creates a node that is declared fresh, so that its restart guard lets it vote at once.
-    pub(crate) fn new(cell: N, clock: Clock, ppm: i64, sync_every: u64) -> Self {
+    pub(crate) fn new(cell: N, clock: Clock, ppm: i64, sync_interval: u64) -> Self {
         let mut data = Data { cells: [cell; MAX_RESOURCES], guard: Guard::default() };
         data.guard.declare_fresh(FIRST_RUN_ID);
 
@@ -72,8 +72,8 @@ impl<N: Node> SimNode<N> {
             ppm,
             data,
             synced: data,
-            sync_every,
-            next_sync: sync_every,
+            sync_interval,
+            next_sync: sync_interval,
             replica: data,
             run_id: FIRST_RUN_ID,
             active_crashes: 0,
@@ -102,7 +102,7 @@ impl<N: Node> SimNode<N> {
     pub(crate) fn sync(&mut self, now: TrueTime) {
         if now >= self.next_sync {
             self.synced = self.data;
-            self.next_sync = (now / self.sync_every + 1) * self.sync_every;
+            self.next_sync = (now / self.sync_interval + 1) * self.sync_interval;
         }
     }
 
@@ -113,16 +113,16 @@ impl<N: Node> SimNode<N> {
         resource: usize,
         request: &R,
         quarantine_ms: Option<u64>,
-        script: Script,
+        script: ScriptRun,
         notify: Notify<'_>,
     ) -> Reply
     where
         N: Node<Request = R>,
     {
         let wall = self.wall(now);
-        if let Some(max_ttl) = quarantine_ms
+        if let Some(quarantine_ms) = quarantine_ms
             && request.asked() == Asked::Acquire
-            && let Err(reply) = self.data.guard.check(wall, self.run_id, max_ttl)
+            && let Err(reply) = self.data.guard.check(wall, self.run_id, quarantine_ms)
         {
             return reply;
         }
@@ -130,9 +130,9 @@ impl<N: Node> SimNode<N> {
         let cell = &mut self.data.cells[resource];
         cell.expire_fence(wall);
         match script {
-            Script::Runs => cell.apply(wall, request, notify),
-            Script::StopsBefore => Reply::Unknown,
-            Script::StopsWithin => {
+            ScriptRun::Completes => cell.apply(wall, request, notify),
+            ScriptRun::AbortsAtStart => Reply::Unknown,
+            ScriptRun::AbortsHalfWay => {
                 let had_owner = cell.owner(wall).is_some();
                 let _ = cell.apply(wall, request, notify);
                 // The script stops after writing the fence number, and before writing the key.
@@ -196,8 +196,8 @@ impl<N: Node> SimNode<N> {
     }
 
     /// Starts the quarantine if the node needs one, as the first acquire after a restart does.
-    pub(crate) fn begin_quarantine(&mut self, now: TrueTime, max_ttl: u64) {
-        let _ = self.data.guard.check(self.wall(now), self.run_id, max_ttl);
+    pub(crate) fn begin_quarantine(&mut self, now: TrueTime, quarantine_ms: u64) {
+        let _ = self.data.guard.check(self.wall(now), self.run_id, quarantine_ms);
     }
 
     /// The true time at which the quarantine ends.
@@ -208,12 +208,12 @@ impl<N: Node> SimNode<N> {
 
 /// How far a script runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Script {
-    Runs,
+pub(crate) enum ScriptRun {
+    Completes,
     /// The script fails before it changes anything.
-    StopsBefore,
+    AbortsAtStart,
     /// The script fails after some of its writes.
-    StopsWithin,
+    AbortsHalfWay,
 }
 
 /// All nodes of a world, as the checker sees them.
@@ -233,6 +233,7 @@ impl<N> Cluster<N> {
 impl<N: Node> Cluster<N> {
     /// Returns the median of the nodes' clocks.
     pub(super) fn median_wall(&self, now: TrueTime) -> WallMillis {
+        // The unused entries sort last.
         let mut walls = [WallMillis::MAX; MAX_NODES];
         for (wall, node) in walls.iter_mut().zip(&self.nodes) {
             *wall = node.wall(now);
@@ -258,6 +259,7 @@ impl<N: Node> Nodes for Cluster<N> {
         node.data.cells[resource].has(node.wall(at), token)
     }
 
+    /// Whether the restart guard keeps the node from voting, now or when it is up again.
     fn is_withheld(&self, node: usize, at: TrueTime) -> bool {
         self.is_guarded && self.nodes[node].is_down_or_quarantined(at)
     }

@@ -8,10 +8,10 @@
 use redlatch_core::{Event, Fence, Lease, Proposal, QueuePosition, Released, Token};
 
 use crate::check::{Handled, Situation};
-use crate::clock::{MICROSECOND, TrueTime};
+use crate::clock::{MICROSECOND, NEVER, TrueTime};
 use crate::dice::RandomBits;
 use crate::history::{TokenName, What};
-use crate::sim::recovery::Stage;
+use crate::sim::stage::Stage;
 use crate::sim::world::{EPOCH, World, topic};
 use crate::system::{Client, Input, System};
 
@@ -30,7 +30,7 @@ const BRIEF_HOLDS_PER_TTL: u64 = 20;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Worker {
     activity: Activity,
-    /// When the worker takes its next step; `TrueTime::MAX` if no step is scheduled.
+    /// When the worker takes its next step; `NEVER` if no step is scheduled.
     pub(super) next_step_at: TrueTime,
     /// Whether an access of the resource is under way.
     pub(super) is_accessing: bool,
@@ -77,11 +77,11 @@ impl<S: System> World<'_, S> {
     pub(super) fn begin_rest(&mut self, client: usize) {
         let next = match self.stage.max_pause(&self.settings) {
             Some(max_pause) => {
-                let random = self.acquire_random_bits(client);
-                let pause = random.part(0).below(max_pause) + random.part(1).below(MICROSECOND);
+                let [for_pause, for_jitter, ..] = self.acquire_random_bits(client).split();
+                let pause = for_pause.below(max_pause) + for_jitter.below(MICROSECOND);
                 self.stage.align(self.now() + pause, &self.settings)
             }
-            None => TrueTime::MAX,
+            None => NEVER,
         };
 
         let worker = &mut self.clients[client].worker;
@@ -129,7 +129,7 @@ impl<S: System> World<'_, S> {
     /// Does the worker's next step.
     pub(super) fn step_worker(&mut self, client: usize) {
         let worker = &mut self.clients[client].worker;
-        worker.next_step_at = TrueTime::MAX;
+        worker.next_step_at = NEVER;
 
         match worker.activity {
             Activity::Resting | Activity::AwaitingIdleLock => self.acquire(client),
@@ -146,26 +146,27 @@ impl<S: System> World<'_, S> {
     fn use_lock(&mut self, client: usize, hold: Hold) {
         let now = self.now();
         let process = &mut self.clients[client];
-        let step = u64::from(process.acquires) << 8 | u64::from(hold.steps_done);
-        let random = RandomBits::new(self.settings.seed, topic::ACCESS | client as u64, step);
+        let step_id = u64::from(process.acquires) << 8 | u64::from(hold.steps_done);
+        let random = RandomBits::new(self.settings.seed, topic::ACCESS | client as u64, step_id);
+        let [for_extend, for_access, for_stale_deadline, _] = random.split();
 
-        let until = process.lock.lease().map_or(u64::MAX, |lease| lease.valid_until.as_nanos());
+        let until = process.lock.lease().map_or(NEVER, |lease| lease.valid_until.as_nanos());
         let steps_done = hold.steps_done + 1;
         process.worker.activity =
             Activity::Holding(Hold { steps_done, known_until: until, ..hold });
         process.worker.next_step_at = now + hold.step_interval;
 
-        let uses_stale_deadline = random.part(2).one_in(STALE_DEADLINE_ONE_IN);
+        let uses_stale_deadline = for_stale_deadline.one_in(STALE_DEADLINE_ONE_IN);
         let deadline = if uses_stale_deadline { hold.known_until } else { until };
         if process.clock.read(now) >= deadline {
             self.report_lease_end(client);
             return;
         }
 
-        if random.part(0).chance(self.settings.work.extend_permille) {
+        if for_extend.chance(self.settings.work.extend_permille) {
             self.note_client(client, What::Extend);
             self.pass_to_lock(client, Input::Extend);
-        } else if random.part(1).chance(self.settings.work.access_permille) {
+        } else if for_access.chance(self.settings.work.access_permille) {
             self.begin_access(client, hold.token, hold.fence, random);
         }
     }
@@ -203,14 +204,14 @@ impl<S: System> World<'_, S> {
     /// For some acquires, schedules a step that cancels them unless they have ended by then.
     fn maybe_schedule_cancellation(&mut self, client: usize) {
         let settings = &self.settings;
-        let random = self.acquire_random_bits(client);
-        if self.stage != Stage::Chaos || !random.part(2).chance(settings.work.cancel_permille) {
+        let [.., for_cancel, for_delay] = self.acquire_random_bits(client).split();
+        if self.stage != Stage::Chaos || !for_cancel.chance(settings.work.cancel_permille) {
             return;
         }
 
         let max_delay =
             CANCEL_ROUND_TRIPS * settings.round_trip() + settings.ttl / CANCEL_TTL_DIVISOR;
-        self.clients[client].worker.next_step_at = self.now() + random.part(3).below(max_delay);
+        self.clients[client].worker.next_step_at = self.now() + for_delay.below(max_delay);
     }
 
     /// Returns the fence that the client proposes, which is the time on its wall clock.
@@ -308,15 +309,17 @@ impl<S: System> World<'_, S> {
             steps_done: 0,
             step_interval,
             lets_lock_expire: false,
-            known_until: u64::MAX,
+            known_until: NEVER,
         };
 
         if self.stage == Stage::Chaos {
             let random = self.acquire_random_bits(client).remix();
-            let steps = random.part(0).below(MAX_STEPS);
+            let [for_steps, for_hold_time, for_expiry, _] = random.split();
+            let steps = for_steps.below(MAX_STEPS);
             hold.steps = steps as u8;
-            hold.step_interval = random.part(1).below(settings.max_hold_time) / (steps + 1);
-            hold.lets_lock_expire = random.part(2).chance(settings.work.lapse_permille);
+            // One more interval passes between the last step and the release.
+            hold.step_interval = for_hold_time.below(settings.max_hold_time) / (steps + 1);
+            hold.lets_lock_expire = for_expiry.chance(settings.work.lapse_permille);
         }
 
         let process = &mut self.clients[client];

@@ -12,14 +12,17 @@ use crate::history::{History, Process, What};
 use crate::judge::Resource;
 use crate::plan::{Fault, MAX_CLIENTS, MAX_NODES, Plan, PlanError, Shape};
 use crate::sim::access::Access;
-use crate::sim::driver::SimClient;
 use crate::sim::faults::end_of;
 use crate::sim::inspection::{Inspection, InspectionStep};
-use crate::sim::network::{Link, Message, Notification};
+use crate::sim::link::Link;
+use crate::sim::network::Message;
 use crate::sim::node::{Cluster, SimNode};
-use crate::sim::recovery::Stage;
+use crate::sim::notification::Notification;
+use crate::sim::process::SimClient;
+use crate::sim::recovery::Progress;
 use crate::sim::schedule::Schedule;
 use crate::sim::settings::Settings;
+use crate::sim::stage::Stage;
 use crate::system::{Outbox, System};
 
 /// More events than this in one run are a livelock: of the lock under test, or of the harness.
@@ -126,16 +129,12 @@ pub struct World<'a, S: System> {
     pub(super) outbox: Outbox<S::Request>,
     /// The number that the next request gets in the history.
     pub(super) next_message: u32,
+    /// The count for `Outcome::events`.
     pub(super) events: u64,
     pub(super) grants: u64,
     /// The names of the faults that began while a lock was held or a message was in transit.
     pub(super) disruptive_faults: Vec<&'static str>,
-    /// Clients that were granted the lock in the present stage, as a mask.
-    pub(super) granted_clients: u8,
-    /// Attempts that failed in the present stage.
-    pub(super) failed_attempts: u32,
-    /// Whether the deadline of the current stage has been extended.
-    pub(super) is_stage_extended: bool,
+    pub(super) progress: Progress,
 }
 
 impl<'a, S: System> World<'a, S> {
@@ -188,9 +187,7 @@ impl<'a, S: System> World<'a, S> {
             events: 0,
             grants: 0,
             disruptive_faults: Vec::new(),
-            granted_clients: 0,
-            failed_attempts: 0,
-            is_stage_extended: false,
+            progress: Progress::default(),
             settings,
         };
 
@@ -343,8 +340,8 @@ impl<'a, S: System> World<'a, S> {
         self.note(Process::Node(node as u8), what);
     }
 
-    /// Checks that enough nodes back a client's lease, and schedules another check for the time
-    /// when that backing is expected to end.
+    /// Checks that enough nodes *back* a client's lease, so that no other client can get the lock.
+    /// Schedules another check for the time when that backing is expected to end.
     pub(super) fn recheck_lease(&mut self, client: usize) {
         let backing_ends = self.checker.recheck_backing(&self.cluster, client, self.now());
         self.schedule_recheck(client, backing_ends);
@@ -383,7 +380,8 @@ pub(super) const fn clock_reading(clock: &Clock, now: TrueTime, ppm: i64) -> Wha
 /// Draws a clock's error, between −`max` and `max`. Bugs show at the extremes, so each of these has
 /// a probability of 5 in 16.
 fn draw_clock_error(random: RandomBits, max: i64) -> i64 {
-    match random.part(3).below(16) {
+    let [.., for_extreme] = random.split();
+    match for_extreme.below(16) {
         0..=4 => max,
         5..=9 => -max,
         _ => {

@@ -48,6 +48,7 @@ pub(super) enum Kind {
     Refuse,
 }
 
+/// The kinds to pick from. Crashes, pauses and cuts are repeated to make them more frequent.
 pub(super) const KINDS: &[Kind] = &[
     Kind::Crash,
     Kind::Crash,

@@ -1,0 +1,184 @@
+//! Decides how long a simulated message travels, and whether it is lost or duplicated.
+//!
+//! Each client has one `Link` to each node. Links are unreliable during `Stage::Chaos`, the first
+//! stage of a run, and reliable afterwards. Two things disturb them: the plan's network
+//! settings apply to all links, and an `Impairment` is what the active faults do to one link.
+
+use redlatch_core::Token;
+
+use crate::clock::TrueTime;
+use crate::dice::{RandomBits, RandomPart};
+use crate::sim::identity::{Identity, Trip};
+use crate::sim::stage::Stage;
+use crate::sim::world::World;
+use crate::system::System;
+
+/// Without faults, a node timeout lasts at least this many one-way latencies.
+const CALM_TRIPS_PER_TIMEOUT: u64 = 32;
+/// The number of connections on one link that are ordered independently of each other.
+const CONNECTIONS_PER_LINK: usize = 4;
+
+/// The faults and the progress of messages between one client and one node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Link {
+    pub(super) impairment: Impairment,
+    /// The arrival time of the latest message, for each connection and each `Trip`.
+    last_arrivals: [[TrueTime; 2]; CONNECTIONS_PER_LINK],
+    /// The last token whose release the node carried out.
+    pub(super) released: Option<Token>,
+    /// The token of the last acquire that the node may have accepted after the client stopped
+    /// waiting for the answer.
+    pub(super) unanswered: Option<Token>,
+}
+
+impl Link {
+    /// Records and returns a message's arrival: at `earliest`, or else just after the previous
+    /// message on its connection and in its direction.
+    pub(super) fn arrive_in_order(
+        &mut self,
+        connection: u32,
+        trip: Trip,
+        earliest: TrueTime,
+    ) -> TrueTime {
+        let connection = connection as usize % CONNECTIONS_PER_LINK;
+        let last_arrival = &mut self.last_arrivals[connection][trip as usize];
+        *last_arrival = earliest.max(*last_arrival + 1);
+        *last_arrival
+    }
+}
+
+/// The effect of faults on the messages of a link.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Impairment {
+    /// The time until which requests are blocked.
+    pub(super) requests_cut_until: TrueTime,
+    /// The time until which replies are blocked.
+    pub(super) replies_cut_until: TrueTime,
+    /// The delay that is added to each message, in nanoseconds.
+    pub(super) extra_delay: u64,
+    /// The limit of a further, random delay, by which messages overtake each other.
+    pub(super) max_jitter: u64,
+    pub(super) loss_permille: u16,
+    pub(super) duplicate_permille: u16,
+}
+
+/// The independent random choices for one trip of a message.
+struct TripChoices {
+    latency: RandomPart,
+    is_straggler: RandomPart,
+    straggler_delay: RandomPart,
+    is_lost: RandomPart,
+    retransmit_delay: RandomPart,
+    is_lost_in_cut: RandomPart,
+    jitter: RandomPart,
+}
+
+impl TripChoices {
+    const fn new(random: RandomBits) -> Self {
+        // The unused part belongs to `is_duplicated`.
+        let [latency, is_straggler, is_lost, _] = random.split();
+        let [straggler_delay, jitter, retransmit_delay, is_lost_in_cut] = random.remix().split();
+        Self {
+            latency,
+            is_straggler,
+            straggler_delay,
+            is_lost,
+            retransmit_delay,
+            is_lost_in_cut,
+            jitter,
+        }
+    }
+}
+
+impl<S: System> World<'_, S> {
+    /// Returns how long a trip takes in the current stage, without regard to other messages, or
+    /// `None` if the message is lost.
+    pub(super) fn travel_time(
+        &self,
+        client: usize,
+        node: usize,
+        trip: Trip,
+        random: RandomBits,
+    ) -> Option<u64> {
+        if self.stage == Stage::Chaos {
+            let latency = self.chaos_latency(client, node, trip, random)?;
+            let max_jitter = self.links[client][node].impairment.max_jitter;
+            Some(latency + TripChoices::new(random).jitter.below(max_jitter))
+        } else if self.stage == Stage::Lockstep {
+            Some(self.lockstep_latency(client, node))
+        } else {
+            Some(self.calm_latency(random))
+        }
+    }
+
+    /// Returns a one-way latency during `Stage::Chaos`, or `None` if the message is lost.
+    pub(super) fn chaos_latency(
+        &self,
+        client: usize,
+        node: usize,
+        trip: Trip,
+        random: RandomBits,
+    ) -> Option<u64> {
+        let settings = &self.settings;
+        let impairment = &self.links[client][node].impairment;
+        let choices = TripChoices::new(random);
+        let mut delay = choices.latency.around(settings.latency) + impairment.extra_delay;
+
+        // As with TCP, a connection turns a loss into a delay.
+        let retransmits = settings.environment.has_connections;
+        let loss_permille = settings.network.loss_permille.max(impairment.loss_permille);
+        if choices.is_lost.chance(loss_permille) {
+            if !retransmits {
+                return None;
+            }
+            delay += settings.round_trip() + choices.retransmit_delay.below(settings.ttl);
+        }
+
+        if choices.is_straggler.chance(settings.network.tail_permille) {
+            delay += choices.straggler_delay.below(settings.max_tail_delay);
+        }
+
+        // A cut loses half of the messages, and holds the others back until it ends.
+        let cut_until = match trip {
+            Trip::ToNode => impairment.requests_cut_until,
+            Trip::ToClient => impairment.replies_cut_until,
+        };
+        if cut_until > self.now() {
+            if choices.is_lost_in_cut.one_in(2) && !retransmits {
+                return None;
+            }
+            delay += cut_until - self.now();
+        }
+        Some(delay)
+    }
+
+    /// Returns a one-way latency without faults. It is short enough for a client to connect and get
+    /// an answer within its node timeout.
+    fn calm_latency(&self, random: RandomBits) -> u64 {
+        let max_average = self.settings.node_timeout / CALM_TRIPS_PER_TIMEOUT;
+        TripChoices::new(random).latency.around(self.settings.latency.min(max_average))
+    }
+
+    /// Whether the message with this identity arrives twice.
+    pub(super) fn is_duplicated(&self, client: usize, node: usize, identity: Identity) -> bool {
+        let permille = self.links[client][node].impairment.duplicate_permille;
+        let permille = permille.max(self.settings.network.duplicate_permille);
+        if self.stage != Stage::Chaos || permille == 0 {
+            return false;
+        }
+
+        // The first trip of the original decides.
+        let original = 0;
+        let [.., for_duplicate] =
+            identity.trip_bits(self.settings.seed, original, Trip::ToNode).split();
+        for_duplicate.chance(permille)
+    }
+
+    /// Whether messages can overtake each other on this link. Within a connection they never do.
+    pub(super) fn may_reorder(&self, client: usize, node: usize) -> bool {
+        if self.stage != Stage::Chaos || self.settings.environment.has_connections {
+            return false;
+        }
+        !self.settings.network.ordered || self.links[client][node].impairment.max_jitter > 0
+    }
+}
