@@ -30,10 +30,10 @@ use crate::plan::{FaultKind, Target};
 pub(super) const FOREIGN_VALUE: &str = "the-key-of-another-program";
 
 /// The commands that count as lock commands if the lock keys are unknown.
-const LOCKING: [&str; 3] = ["SET", "EVAL", "EVALSHA"];
+const LOCK_COMMANDS: [&str; 3] = ["SET", "EVAL", "EVALSHA"];
 /// Commands by which some clients check a key before they lock it. A fault must not be used up on
 /// them.
-const READING: [&str; 7] = ["GET", "EXISTS", "TTL", "PTTL", "WATCH", "HGET", "HEXISTS"];
+const READ_COMMANDS: [&str; 7] = ["GET", "EXISTS", "TTL", "PTTL", "WATCH", "HGET", "HEXISTS"];
 
 const MILLION: i128 = 1_000_000;
 const NANOS_PER_MICRO: i128 = 1_000;
@@ -55,24 +55,29 @@ pub(super) struct FaultContext {
     pub(super) filter: Option<Filter>,
     /// The database of the keys.
     pub(super) database: u32,
+    /// The signals by which the faults and client 0 wait for each other.
     pub(super) cues: Arc<Cues>,
     /// The number of clients in the network, each with one link to every node.
     pub(super) clients: usize,
     /// A channel to pause or kill each client. Empty if faults cannot control the clients.
     pub(super) orders: Vec<mpsc::Sender<Order>>,
+    /// The run's history, which gets the start and the end of each fault.
     pub(super) recorder: Arc<Recorder>,
-    /// Receives the index of each fault when it takes effect or ends, possibly more than once.
+    /// Each fault sends its index here when it takes effect or ends, possibly more than once.
+    /// `None` if the caller does not wait for that.
     pub(super) in_effect: Option<std::sync::mpsc::Sender<u16>>,
 }
 
 impl FaultContext {
     /// Prepares faults that never wait for a client, pause it or kill it.
+    ///
+    /// `clients` is the number of clients for which `network` has links.
     pub(super) fn without_clients(
         faults: Vec<Fault>,
         nodes: &[Arc<dyn Node>],
         network: &Arc<Network>,
         keys: &[String],
-        links_per_node: usize,
+        clients: usize,
     ) -> Self {
         Self {
             faults,
@@ -83,7 +88,7 @@ impl FaultContext {
             filter: None,
             database: 0,
             cues: Arc::new(Cues::already_signalled()),
-            clients: links_per_node,
+            clients,
             orders: Vec::new(),
             recorder: Arc::new(Recorder::new(Instant::now())),
             in_effect: None,
@@ -114,7 +119,7 @@ impl FaultContext {
 /// Whether `command` may write one of `keys`. If the keys are unknown, its name decides.
 fn may_write_lock_key(command: &Command, keys: &[Vec<u8>]) -> bool {
     if keys.is_empty() {
-        return LOCKING.iter().any(|name| command.is(name));
+        return LOCK_COMMANDS.iter().any(|name| command.is(name));
     }
 
     let names_key = command.args().iter().skip(1).any(|argument| keys.contains(argument));
@@ -123,10 +128,12 @@ fn may_write_lock_key(command: &Command, keys: &[Vec<u8>]) -> bool {
 
 /// Whether `command` only reads a key.
 pub(super) fn is_reading(command: &Command) -> bool {
-    READING.iter().any(|name| command.is(name))
+    READ_COMMANDS.iter().any(|name| command.is(name))
 }
 
-/// Whether any of these faults took effect, assuming that commands were sent to its target.
+/// Whether any of these faults took effect.
+///
+/// Pauses, cuts and delays always count. The caller must check that commands went to their targets.
 pub(super) fn has_fired(faults: &[Fault], records: &[FaultRecord]) -> bool {
     let has_evidence = records.iter().any(|record| record.evidence.is_some());
     has_evidence || faults.iter().any(never_records_evidence)
@@ -166,14 +173,15 @@ async fn inject_when_due(context: Arc<FaultContext>, index: u16, fault: Fault) -
     let began = context.recorder.now();
     let injection = Injection::new(&context, index, fault);
     let result = injection.run().await;
-    // A fault that is instant, or has failed, has not announced itself yet.
-    injection.announce();
+    // A fault that is instant, or has failed, has not notified the caller yet.
+    injection.notify_caller();
     let ended = context.recorder.now();
     record_events(&context.recorder, index, &fault, began, ended);
 
     let mut record =
         FaultRecord { began: Some(began), ended: Some(ended), ..FaultRecord::default() };
     match result {
+        // The fault was injected, but had no visible effect.
         Ok(evidence) if evidence.is_empty() => {}
         Ok(evidence) => record.evidence = Some(evidence.join(", ")),
         Err(error) => record.trouble = Some(error.to_string()),
@@ -196,12 +204,12 @@ fn record_events(recorder: &Recorder, index: u16, fault: &Fault, began: Duration
         recorder.note(ended, process, What::Restarted);
     } else if let FaultKind::Rate { ppm } = fault.kind {
         let gained_nanos = (ended - began).as_nanos() as i128 * i128::from(ppm) / MILLION;
-        let ahead = i64::try_from(gained_nanos).unwrap_or(0);
+        let ahead_nanos = i64::try_from(gained_nanos).unwrap_or(0);
         recorder.note(began, process, What::Clock { ahead: 0, ppm });
-        recorder.note(ended, process, What::Clock { ahead, ppm: 0 });
+        recorder.note(ended, process, What::Clock { ahead: ahead_nanos, ppm: 0 });
     } else if let FaultKind::Jump { by_us } = fault.kind {
-        let ahead = i64::try_from(i128::from(by_us) * NANOS_PER_MICRO).unwrap_or(0);
+        let ahead_nanos = i64::try_from(i128::from(by_us) * NANOS_PER_MICRO).unwrap_or(0);
         recorder.note(began, process, What::Clock { ahead: 0, ppm: 0 });
-        recorder.note(ended, process, What::Clock { ahead, ppm: 0 });
+        recorder.note(ended, process, What::Clock { ahead: ahead_nanos, ppm: 0 });
     }
 }

@@ -52,7 +52,7 @@ pub mod workspace;
 use std::io::Write;
 use std::time::Duration;
 
-/// The timeout for any wait for a server or a thread.
+/// The timeout for a wait for a server or a thread. Requests to Docker have longer ones.
 ///
 /// A server starts in about 20 ms and a container in 400 ms, and both answer within 1 ms. The rest
 /// is a margin for busy machines.

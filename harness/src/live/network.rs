@@ -28,7 +28,7 @@ impl Network {
     ///
     /// If there are not enough ports, or the thread cannot be started.
     pub fn start(nodes: &[Arc<dyn Node>], clients: usize, origin: Instant) -> io::Result<Self> {
-        let host = Host::start("network")?;
+        let thread = Host::start("network")?;
         let recorder = Recorder::new(origin);
 
         let mut links = Vec::new();
@@ -36,8 +36,8 @@ impl Network {
             let mut client_links = Vec::new();
             for (index, node) in nodes.iter().enumerate() {
                 let id = LinkId { client, node: index };
-                let host = Arc::clone(&host);
-                let link = Link::start(host, id, &node.url(), node.addr(), recorder.clone())?;
+                let thread = Arc::clone(&thread);
+                let link = Link::start(thread, id, &node.url(), node.addr(), recorder.clone())?;
                 client_links.push(link);
             }
             links.push(client_links);
@@ -77,7 +77,12 @@ impl Network {
     /// If a link cannot listen, or the network's thread does not answer. The other links are still
     /// healed.
     pub fn heal(&self) -> io::Result<()> {
-        self.links().map(Link::heal).fold(Ok(()), Result::and)
+        let mut result = Ok(());
+        for link in self.links() {
+            let healed = link.heal();
+            result = result.and(healed);
+        }
+        result
     }
 
     /// Returns the commands that each node has received, with their senders.

@@ -17,6 +17,7 @@
 //! }
 //! ```
 
+mod candidates;
 mod plans;
 mod subject;
 

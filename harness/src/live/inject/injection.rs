@@ -69,7 +69,10 @@ impl<'a> Injection<'a> {
     }
 
     /// Injects the fault, and returns when it has ended.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are not of this tier")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other faults exist only in simulations"
+    )]
     pub(super) async fn run(&self) -> Result<Evidence, NodeError> {
         let targets_clients = !self.clients.is_empty();
 
@@ -93,24 +96,25 @@ impl<'a> Injection<'a> {
             FaultKind::DropReply => self.drop_reply(Then::Hang).await,
             FaultKind::ResetReply => self.drop_reply(Then::Reset).await,
             FaultKind::OccupyKey => self.occupy_key().await,
+            // `check` explains why real servers cannot have such a fault.
             other => match other.check(Tier::Live) {
-                Ok(()) => Err(failed("the plan", &"nothing injects this fault")),
-                Err(error) => Err(failed("the plan", &error)),
+                Ok(()) => Err(injection_error("the plan", &"nothing injects this fault")),
+                Err(error) => Err(injection_error("the plan", &error)),
             },
         }
     }
 
     /// Notifies a caller that waits for the fault to take effect.
-    pub(super) fn announce(&self) {
-        if let Some(in_effect) = &self.context.in_effect {
-            // The receiver is dropped once the initial faults have been announced.
-            let _ = in_effect.send(self.index);
+    pub(super) fn notify_caller(&self) {
+        if let Some(sender) = &self.context.in_effect {
+            // The receiver is dropped once the initial faults are in effect.
+            let _ = sender.send(self.index);
         }
     }
 
-    /// Announces the fault, and waits for its planned duration.
+    /// Reports that the fault is in effect, and waits for its planned duration.
     async fn sustain(&self) {
-        self.announce();
+        self.notify_caller();
         sleep(self.duration).await;
     }
 
@@ -123,10 +127,10 @@ impl<'a> Injection<'a> {
         let node = Arc::clone(&self.context.nodes[node]);
         let name = node.name().to_owned();
         let joined = spawn_blocking(move || operation(&*node)).await;
-        joined.unwrap_or_else(|error| Err(failed(&name, &error)))
+        joined.unwrap_or_else(|error| Err(injection_error(&name, &error)))
     }
 }
 
-fn failed(node: &str, error: &impl ToString) -> NodeError {
+fn injection_error(node: &str, error: &impl ToString) -> NodeError {
     NodeError::Failed { node: node.to_owned(), what: "a fault".to_owned(), why: error.to_string() }
 }

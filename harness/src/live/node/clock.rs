@@ -48,6 +48,7 @@ impl WallClock {
     pub(super) fn write(&self, folder: &Path, start: SystemTime) -> io::Result<()> {
         let now = SystemTime::now();
         // libfaketime applies the rate from `start` on, so the offset has to cancel that drift.
+        // To double the speed of an accurate clock 10 s after `start`, for example, it is -10 s.
         let offset_us = self.ahead_us_at(now).saturating_sub(drift_us(start, now, self.rate_ppm));
 
         let sign = if offset_us < 0 { '-' } else { '+' };

@@ -18,7 +18,10 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often [`evict`](trait.Node.html#method.evict) may lower the limit. It takes a few steps to
 /// evict one key, and a node has few keys.
-const MAX_EVICTIONS: usize = 200;
+const MAX_EVICTION_STEPS: usize = 200;
+
+/// The database number that stands for the database in the node's URL.
+const URL_DATABASE: u32 = 0;
 
 /// Shifts the remaining ttl of every key atomically, as a jump of the wall clock does.
 const SHIFT_EXPIRIES: &str = "
@@ -92,7 +95,7 @@ impl dyn Node + '_ {
         database: u32,
         args: &[&str],
     ) -> Result<T, NodeError> {
-        if database == 0 {
+        if database == URL_DATABASE {
             return self.query(args);
         }
 
@@ -142,7 +145,7 @@ impl dyn Node + '_ {
     ///
     /// Returns the total number of evicted keys, which can include others that expire soon.
     pub fn evict(&self, keys: &[&str]) -> Result<u64, NodeError> {
-        self.evict_by(Eviction::SoonestExpiry.policy(), 0, keys)
+        self.evict_by(Eviction::SoonestExpiry.policy(), URL_DATABASE, keys)
     }
 
     /// Like `evict`, but with any `maxmemory-policy` and in any database.
@@ -212,7 +215,7 @@ impl dyn Node + '_ {
 
         let mut evicted_before = self.eviction_count()?;
         let mut step_bytes = 1;
-        for _ in 0..MAX_EVICTIONS {
+        for _ in 0..MAX_EVICTION_STEPS {
             if self.query_in::<u64>(database, &exists)? == 0 {
                 return Ok(());
             }
@@ -223,13 +226,14 @@ impl dyn Node + '_ {
             self.set_config("maxmemory", &limit.to_string())?;
 
             // The memory use of connections varies, so a limit just below the last reading may be
-            // met without an eviction.
+            // met without an eviction. Double the step until a key is evicted.
             let evicted = self.eviction_count()?;
             step_bytes = if evicted == evicted_before { step_bytes.saturating_mul(2) } else { 1 };
             evicted_before = evicted;
         }
 
-        let why = format!("{MAX_EVICTIONS} evictions did not meet them; do they expire at all?");
+        let why =
+            format!("{MAX_EVICTION_STEPS} evictions did not meet them; do they expire at all?");
         Err(NodeError::failed(self.name(), "evict keys", why))
     }
 

@@ -1,4 +1,6 @@
-//! Nodes that run outside the harness.
+//! The backend for a user's own Redis servers, which the harness knows only by their URLs.
+//!
+//! The harness does not own their processes, so it cannot kill or pause them, or set their clocks.
 
 use std::fmt;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -83,23 +85,23 @@ impl fmt::Debug for ExternalNode {
 impl ExternalNode {
     fn new(index: usize, url: &str, is_disposable: bool) -> Result<Self, NodeError> {
         let name = format!("n{index}");
-        let refuse = |why: &str| NodeError::failed(&name, "read its URL", why);
+        let url_error = |why: &str| NodeError::failed(&name, "read its URL", why);
 
         // Discard the error of redis-rs, which may quote the URL with its password.
-        let info = url.into_connection_info().map_err(|_| refuse("it is no redis:// URL"))?;
+        let info = url.into_connection_info().map_err(|_| url_error("it is no redis:// URL"))?;
         let addr = match info.addr() {
             ConnectionAddr::Tcp(host, port) => (host.as_str(), *port).to_socket_addrs(),
             ConnectionAddr::TcpTls { .. } => {
                 let why = "TLS hides the commands from the network's faults; give a plain port";
-                return Err(refuse(why));
+                return Err(url_error(why));
             }
             ConnectionAddr::Unix(_) | _ => {
-                return Err(refuse("only TCP can be disturbed; give host and port"));
+                return Err(url_error("only TCP can be disturbed; give host and port"));
             }
         };
 
         let addr = addr.ok().and_then(|mut found| found.next());
-        let addr = addr.ok_or_else(|| refuse("its host is not known"))?;
+        let addr = addr.ok_or_else(|| url_error("its host is not known"))?;
         Ok(Self { name, url: url.to_owned(), addr, is_disposable })
     }
 

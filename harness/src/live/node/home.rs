@@ -38,9 +38,9 @@ pub(super) struct Home {
     /// The length of the append-only file at the last start or change of the fsync policy.
     ///
     /// With `appendfsync no`, only this much survives a simulated power loss.
-    bytes_at_start: u64,
+    baseline_bytes: u64,
     /// When the server last stopped, by its own clock. `None` while it runs.
-    ended: Option<SystemTime>,
+    stopped_at: Option<SystemTime>,
 }
 
 impl Home {
@@ -54,8 +54,8 @@ impl Home {
             clock: WallClock::accurate(),
             started: SystemTime::now(),
             generation: 0,
-            bytes_at_start: 0,
-            ended: None,
+            baseline_bytes: 0,
+            stopped_at: None,
         }
     }
 
@@ -67,13 +67,13 @@ impl Home {
     pub(super) fn remember(&mut self, name: &str, value: &str) {
         self.settings.insert(name.to_owned(), value.to_owned());
         if name == "appendfsync" || name == "appendonly" {
-            self.bytes_at_start = self.append_only_bytes();
+            self.baseline_bytes = self.append_only_bytes();
         }
     }
 
     /// Records when the server stopped, which decides the writes that a power loss drops.
     pub(super) fn record_stop(&mut self) {
-        self.ended = Some(self.clock.time_at(SystemTime::now()));
+        self.stopped_at = Some(self.clock.time_at(SystemTime::now()));
     }
 
     /// Prepares the files for a server that starts now.
@@ -83,8 +83,8 @@ impl Home {
             Keep::Synced => self.lose_power()?,
             Keep::Nothing => self.generation += 1,
         }
-        self.bytes_at_start = self.append_only_bytes();
-        self.ended = None;
+        self.baseline_bytes = self.append_only_bytes();
+        self.stopped_at = None;
 
         fs::write(self.folder.join(CONFIGURATION), self.configuration())?;
         self.started = SystemTime::now();
@@ -104,7 +104,7 @@ impl Home {
             "protected-mode no".to_owned(),
             format!("dir \"{}\"", self.server_path.display()),
             format!("appenddirname aof-{}", self.generation),
-            // The timestamps show when each command was written.
+            // `lose_power` needs to know when each command was written, and a file that only grows.
             "aof-timestamp-enabled yes".to_owned(),
             "auto-aof-rewrite-percentage 0".to_owned(),
             "save \"\"".to_owned(),
@@ -143,16 +143,20 @@ impl Home {
                 let second = self.first_unsynced_second();
                 synced_bytes(&fs::read(&file)?, second)
             }
-            _ => self.bytes_at_start,
+            // With `no`, assume the worst: the kernel has not flushed any newer write.
+            _ => self.baseline_bytes,
         };
 
         File::options().write(true).open(file)?.set_len(kept)
     }
 
     /// Returns the Unix time from which `everysec` may not have synced the server's writes.
+    ///
+    /// The AOF's timestamps are whole seconds. A server that stopped at 102.4 s had synced at
+    /// 101.4 s or later, so it loses the writes from second 101 on.
     fn first_unsynced_second(&self) -> u64 {
-        let ended = self.ended.unwrap_or_else(|| self.clock.time_at(SystemTime::now()));
-        let last_sync = ended.checked_sub(SYNC_INTERVAL).unwrap_or(UNIX_EPOCH);
+        let stopped_at = self.stopped_at.unwrap_or_else(|| self.clock.time_at(SystemTime::now()));
+        let last_sync = stopped_at.checked_sub(SYNC_INTERVAL).unwrap_or(UNIX_EPOCH);
         last_sync.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
     }
 }

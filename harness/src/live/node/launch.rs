@@ -13,7 +13,7 @@ use crate::live::process::Process;
 use crate::live::{PATIENCE, POLL_INTERVAL, workspace};
 
 /// How many lines of a server's output an error quotes.
-const MAX_QUOTED: usize = 15;
+const MAX_QUOTED_LINES: usize = 15;
 
 /// Starts a server that writes its output to `folder`, and returns when `probe` succeeds.
 ///
@@ -26,8 +26,8 @@ pub fn launch<T, E: Display>(
     probe: impl FnMut() -> Result<T, E>,
 ) -> io::Result<Process> {
     let program = command.get_program().display().to_string();
-    let path = folder.join("output");
-    let output = File::options().create(true).append(true).open(&path)?;
+    let output_path = folder.join("output");
+    let output = File::options().create(true).append(true).open(&output_path)?;
     command.stdin(Stdio::null()).stderr(output.try_clone()?).stdout(output);
 
     let mut process = Process::start(command).map_err(|error| cannot_run(&program, &error))?;
@@ -35,10 +35,11 @@ pub fn launch<T, E: Display>(
     fs::write(folder.join(workspace::PROCESS), format!("{}\n", process.id()))?;
 
     let answered = wait_for(probe, || process.is_running());
+    // Unlink libfaketime's files now, so that they cannot leak if the server is killed.
     clock::forget_shared_memory(process.id());
     let Err(error) = answered else { return Ok(process) };
 
-    let quoted = last_lines(&fs::read(path)?);
+    let quoted = last_lines(&fs::read(output_path)?);
     Err(io::Error::other(format!("{program} did not start: {error}; its output:\n{quoted}")))
 }
 
@@ -55,22 +56,22 @@ fn cannot_run(program: &str, error: &io::Error) -> io::Error {
 pub(super) fn last_lines(output: &[u8]) -> String {
     let output = String::from_utf8_lossy(output);
     let lines: Vec<_> = output.lines().collect();
-    lines[lines.len().saturating_sub(MAX_QUOTED)..].join("\n")
+    lines[lines.len().saturating_sub(MAX_QUOTED_LINES)..].join("\n")
 }
 
 pub(super) fn ping(url: &str) -> Result<String, String> {
     ask(url, &["PING"], PATIENCE).map_err(|error| format!("it does not answer PING: {error}"))
 }
 
-/// Repeats `probe` until it succeeds, the server has ended, or [`PATIENCE`] is over.
+/// Repeats `probe` until it succeeds, `should_retry` returns `false`, or [`PATIENCE`] is over.
 pub(super) fn wait_for<T, E>(
     mut probe: impl FnMut() -> Result<T, E>,
-    mut is_running: impl FnMut() -> bool,
+    mut should_retry: impl FnMut() -> bool,
 ) -> Result<(), E> {
     let deadline = Instant::now() + PATIENCE;
     loop {
         match probe() {
-            Err(_) if is_running() && Instant::now() < deadline => thread::sleep(POLL_INTERVAL),
+            Err(_) if should_retry() && Instant::now() < deadline => thread::sleep(POLL_INTERVAL),
             result => return result.map(drop),
         }
     }

@@ -5,9 +5,12 @@
 //! `dyn Node`: [`flush`](trait.Node.html#method.flush), memory limits, and shifting all expiries.
 //! [`Node::can`] reports which faults a node supports; the others fail with a reason.
 //!
-//! Calls block, normally for milliseconds and never for longer than [`PATIENCE`](super::PATIENCE);
-//! from async code, use a blocking thread. Dropping a node stops and removes what the harness
-//! started for it. See `workspace` for the cleanup after the harness is killed.
+//! Calls block, normally for milliseconds; from async code, use a blocking thread. Each wait for a
+//! server times out after [`PATIENCE`](super::PATIENCE), but one call may wait several times. A
+//! request to Docker may take a minute, and pulling an image five minutes.
+//!
+//! Dropping a node stops and removes what the harness started for it. See `workspace` for the
+//! cleanup after the harness is killed.
 
 mod ask;
 pub(super) mod clock;
@@ -118,7 +121,7 @@ pub trait Node: Send + Sync + fmt::Debug {
     /// # Errors
     ///
     /// If it has no [`Ability::ClockShift`], or no [`Ability::ClockRate`] where the rate is not 0,
-    /// or does not take it.
+    /// or its clock file cannot be written.
     fn set_clock(&self, ahead_ms: i64, rate_ppm: i32) -> Result<(), NodeError>;
 
     /// Saves a setting that was changed with `CONFIG SET`, so that it survives a restart.

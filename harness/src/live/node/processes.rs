@@ -109,6 +109,7 @@ struct ProcessNode {
 
 #[derive(Debug)]
 struct State {
+    /// `None` while the node is down.
     process: Option<Process>,
     home: Home,
 }
@@ -122,13 +123,14 @@ impl fmt::Debug for ProcessNode {
 impl ProcessNode {
     fn new(index: usize, config: &Processes) -> Result<Self, NodeError> {
         let name = format!("n{index}");
-        let failed = |error| NodeError::failed(&name, "make a folder and a port", error);
+        let setup_error = |error| NodeError::failed(&name, "make a folder and a port", error);
 
-        let workspace = Workspace::open().map_err(failed)?;
-        let folder = workspace.part(&name).map_err(failed)?;
-        let port = Port::reserve().map_err(failed)?;
+        let workspace = Workspace::open().map_err(setup_error)?;
+        let folder = workspace.part(&name).map_err(setup_error)?;
+        let port = Port::reserve().map_err(setup_error)?;
 
         let listen = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port.number());
+        // Unlike a container, a process sees its folder at the same path as the harness.
         let home = Home::new(folder.path(), folder.path(), listen, config.fsync);
         let state = Mutex::new(State { process: None, home });
         let config = config.clone();
@@ -149,8 +151,9 @@ impl ProcessNode {
         command
     }
 
-    fn failed(&self, what: &str, why: impl fmt::Display) -> NodeError {
-        NodeError::failed(&self.name, what, why)
+    /// Creates the error for an action that has failed on this node.
+    fn error(&self, action: &str, why: impl fmt::Display) -> NodeError {
+        NodeError::failed(&self.name, action, why)
     }
 }
 
@@ -191,7 +194,7 @@ impl Node for ProcessNode {
     fn stop(&self) -> Result<(), NodeError> {
         let mut state = self.state();
         if let Some(process) = &mut state.process {
-            process.terminate().map_err(|error| self.failed("stop", error))?;
+            process.terminate().map_err(|error| self.error("stop", error))?;
             state.process = None;
             state.home.record_stop();
         }
@@ -201,24 +204,24 @@ impl Node for ProcessNode {
     fn start(&self, keep: Keep) -> Result<(), NodeError> {
         self.kill()?;
         let mut state = self.state();
-        state.home.prepare(keep).map_err(|error| self.failed("write its files", error))?;
+        state.home.prepare(keep).map_err(|error| self.error("write its files", error))?;
 
         let command = self.command_line(&state.home);
         let process = launch(command, state.home.folder(), || ping(&self.url()));
-        state.process = Some(process.map_err(|error| self.failed("start", error))?);
+        state.process = Some(process.map_err(|error| self.error("start", error))?);
         Ok(())
     }
 
     fn pause(&self) -> Result<(), NodeError> {
         let mut state = self.state();
-        let process = state.process.as_mut().ok_or_else(|| self.failed("pause", "it is down"))?;
-        process.pause().map_err(|error| self.failed("pause", error))
+        let process = state.process.as_mut().ok_or_else(|| self.error("pause", "it is down"))?;
+        process.pause().map_err(|error| self.error("pause", error))
     }
 
     fn resume(&self) -> Result<(), NodeError> {
         let mut state = self.state();
-        let process = state.process.as_mut().ok_or_else(|| self.failed("resume", "it is down"))?;
-        process.resume().map_err(|error| self.failed("resume", error))
+        let process = state.process.as_mut().ok_or_else(|| self.error("resume", "it is down"))?;
+        process.resume().map_err(|error| self.error("resume", error))
     }
 
     fn set_clock(&self, ahead_ms: i64, rate_ppm: i32) -> Result<(), NodeError> {
@@ -226,7 +229,7 @@ impl Node for ProcessNode {
             return Err(NodeError::unable(&self.name, Ability::ClockShift, NO_FAKETIME));
         }
         let written = self.state().home.set_clock(ahead_ms, rate_ppm);
-        written.map_err(|error| self.failed("set its clock", error))
+        written.map_err(|error| self.error("set its clock", error))
     }
 
     fn remember(&self, name: &str, value: &str) {

@@ -60,6 +60,7 @@ impl fmt::Debug for Link {
     }
 }
 
+/// A message from a `Link` to its `Acceptor`, which sends the result to `done`.
 struct ControlRequest {
     control: Control,
     done: std::sync::mpsc::SyncSender<io::Result<()>>,
@@ -67,8 +68,10 @@ struct ControlRequest {
 
 #[derive(Clone, Copy)]
 enum Control {
-    Connections(Connections),
+    /// Sets how new connections are treated.
+    SetMode(Connections),
     ResetAll,
+    /// Does nothing. The answer shows that the network's thread is running.
     Ping,
 }
 
@@ -83,7 +86,7 @@ impl Link {
         Self::start(Host::start("link")?, LinkId::default(), url, upstream, recorder)
     }
 
-    /// Starts a link on `host`. Its URL is the node's `url` with the address of the proxy.
+    /// Starts a link on the thread `host`. Its URL is the node's `url` with the proxy's address.
     pub(crate) fn start(
         host: Arc<Host>,
         id: LinkId,
@@ -98,7 +101,7 @@ impl Link {
 
         let (controls, requests) = mpsc::unbounded_channel();
         let acceptor = Acceptor {
-            connections: JoinSet::new(),
+            connection_tasks: JoinSet::new(),
             listener: None,
             accepted: 0,
             addr: port.addr(),
@@ -110,6 +113,7 @@ impl Link {
         host.spawn(acceptor.run(requests));
 
         let link = Self { port, url, shared, controls, _host: host };
+        // The acceptor starts without a listener. This opens one, and reports if that fails.
         link.connections(Connections::Pass)?;
         Ok(link)
     }
@@ -152,7 +156,7 @@ impl Link {
 
     /// Routes new connections to another server, as after a failover. Existing ones are unaffected.
     pub fn lead_to(&self, upstream: SocketAddr) {
-        self.shared.state().upstream = Some(upstream);
+        self.shared.state().failover_upstream = Some(upstream);
     }
 
     /// Sets how new connections are treated, with immediate effect. Existing ones are unaffected.
@@ -161,7 +165,7 @@ impl Link {
     ///
     /// If the port cannot be listened on, or the network's thread does not answer.
     pub fn connections(&self, mode: Connections) -> io::Result<()> {
-        self.send_control(Control::Connections(mode))
+        self.send_control(Control::SetMode(mode))
     }
 
     /// Resets (RST) all connections of the client, including hung ones, and waits until they close.
@@ -245,7 +249,7 @@ pub(crate) fn with_address(url: &str, addr: SocketAddr) -> String {
 
 /// The task of a link on the network's thread. It accepts connections and handles `Control`s.
 struct Acceptor {
-    connections: JoinSet<()>,
+    connection_tasks: JoinSet<()>,
     /// `None` while connections are refused.
     listener: Option<Listener>,
     /// How many connections have been accepted, which is also the number of the newest.
@@ -273,7 +277,7 @@ impl Acceptor {
                     let _ = done.send(result);
                 }
                 // Free the tasks of closed connections.
-                Some(_) = self.connections.join_next() => {}
+                Some(_) = self.connection_tasks.join_next() => {}
                 client = accept(self.listener.as_ref()) => self.spawn_connection(client),
             }
         }
@@ -281,10 +285,10 @@ impl Acceptor {
 
     fn spawn_connection(&mut self, client: TcpStream) {
         self.accepted += 1;
-        self.connections.spawn(connection::serve(
+        self.connection_tasks.spawn(connection::serve(
             client,
             self.accepted,
-            self.shared.upstream().unwrap_or(self.upstream),
+            self.shared.failover_upstream().unwrap_or(self.upstream),
             Arc::clone(&self.shared),
             self.modes.subscribe(),
             self.resets.subscribe(),
@@ -293,14 +297,14 @@ impl Acceptor {
 
     async fn handle(&mut self, control: Control) -> io::Result<()> {
         match control {
-            Control::Connections(mode) => {
+            Control::SetMode(mode) => {
                 let result = self.update_listener(mode);
                 self.modes.send_replace(mode);
                 result
             }
             Control::ResetAll => {
                 self.resets.send_replace(());
-                while self.connections.join_next().await.is_some() {}
+                while self.connection_tasks.join_next().await.is_some() {}
                 Ok(())
             }
             Control::Ping => Ok(()),

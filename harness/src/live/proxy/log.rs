@@ -28,8 +28,9 @@ pub struct Log {
 }
 
 impl Log {
-    /// Replaces each batch of Redlatch by its commands, so that a command is about one lock. Those
-    /// that the node has not run are left out: the client sends them again.
+    /// Splits Redlatch's batches, which carry several locks, into one command for each lock.
+    ///
+    /// Omits the commands that the node has skipped, because the client sends those again.
     pub(in crate::live) fn without_batches(self) -> Self {
         let mut commands = Vec::new();
         for logged in self.commands {
@@ -55,6 +56,7 @@ impl LoggedCommand {
             let command = Command::new(self.connection, member.alone().map(Vec::from).collect());
             let answer = match &self.answer {
                 Some(Answer::Array(answers)) => answers.get(index).cloned(),
+                // An error, or the lack of a reply, applies to all commands of the batch.
                 other => other.clone(),
             };
 
@@ -69,7 +71,7 @@ impl LoggedCommand {
 
 /// A command that a client sent to a node, and what became of it.
 ///
-/// Times are counted from the origin of the network.
+/// Times are counted from the start of the run, or of a standalone link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoggedCommand {
     /// The index of the node.
@@ -142,9 +144,10 @@ impl fmt::Debug for Answer {
     }
 }
 
-/// The log of one network, or of one link that stands alone.
+/// A shared handle through which the proxies of one network write their log.
 #[derive(Clone, Debug)]
 pub(crate) struct Recorder {
+    /// The moment from which all times in the log are counted.
     origin: Instant,
     record: Arc<Mutex<Record>>,
 }

@@ -46,10 +46,11 @@ pub(super) struct Shared {
 pub(super) struct State {
     pub(super) rules: Rules,
     /// The server for new connections, set by `lead_to`. `None` means the original server.
-    pub(super) upstream: Option<SocketAddr>,
+    pub(super) failover_upstream: Option<SocketAddr>,
     pub(super) request_delay: Duration,
     pub(super) reply_delay: Duration,
-    /// The number of connections plus the number of commands so far.
+    /// The number of connections plus the number of commands so far. If it grows during a fault,
+    /// the client has tried to reach the node.
     pub(super) uses: u64,
 }
 
@@ -77,8 +78,8 @@ impl Shared {
         (entry, rule)
     }
 
-    pub(super) fn upstream(&self) -> Option<SocketAddr> {
-        self.state().upstream
+    pub(super) fn failover_upstream(&self) -> Option<SocketAddr> {
+        self.state().failover_upstream
     }
 
     pub(super) fn request_delay(&self) -> Duration {

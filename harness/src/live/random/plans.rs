@@ -4,8 +4,8 @@
 //! the workload, and the faults. To draw one, the strategy lists candidate faults, shuffles them,
 //! and takes the first few that have different targets.
 //!
-//! A client's *claims* are the features that it says it has, such as fencing tokens. They decide
-//! which faults it has to survive.
+//! Half of the plans are built around a hung node, and test that the client still gets locks. The
+//! others combine faults freely, even if no majority is left.
 
 use std::ops::RangeInclusive;
 
@@ -14,24 +14,15 @@ use proptest::prelude::Rng as _;
 use proptest::strategy::{NewTree, Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
-use crate::live::adapter::Ability;
-use crate::live::node::Ability as NodeAbility;
-use crate::live::plan::{Cue, Fault, Plan, Shape, Work};
-use crate::live::scenario::{
-    DOUBLE_SPEED_PPM, DRIFT_PPM, HALF_SPEED_PPM, MIN_HOLD_MS, RANDOM, Scenario, Sizes,
-};
-use crate::plan::{Direction, FaultKind, Keep, Shrinker, Target};
+use super::candidates::{FaultPool, Scope};
+use crate::live::plan::{Fault, Plan, Work};
+use crate::live::scenario::{MIN_HOLD_MS, RANDOM, Scenario, Sizes};
+use crate::live::{adapter, node};
+use crate::plan::{Direction, FaultKind, Shrinker, Target};
 
 const FAULTS_PER_PLAN: RangeInclusive<usize> = 2..=4;
 /// It takes two clients to have two holders.
 const MIN_CLIENTS: u8 = 2;
-/// The delay of a slow node, in thousandths of the node timeout.
-const DELAY_PERMILLE: RangeInclusive<u32> = 100..=1_000;
-/// The jump of a clock, in thousandths of the ttl.
-const JUMP_PERMILLE: RangeInclusive<i64> = 500..=4_000;
-/// The share of lock commands that a duplicating network delivers twice.
-const DUPLICATE_PERMILLE: u16 = 500;
-const DIRECTIONS: [Direction; 3] = [Direction::Both, Direction::Requests, Direction::Replies];
 
 /// Returns plans of two to four faults that overlap, which every Redlock client should survive.
 /// In half of them, a node hangs for longer than a call may take, and locks must still be granted.
@@ -41,37 +32,39 @@ const DIRECTIONS: [Direction; 3] = [Direction::Both, Direction::Requests, Direct
 #[must_use]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn plans(sizes: Sizes) -> Plans {
-    Plans { sizes, claims: Some(Vec::new()), nodes: NodeAbility::ALL.into() }
+    let scope = Scope::Claimed(Vec::new());
+    Plans { sizes, pool: FaultPool { scope, node_abilities: node::Ability::ALL.into() } }
 }
 
 /// A proptest strategy that generates plans. See [`plans()`].
 #[derive(Clone, Debug)]
 pub struct Plans {
     sizes: Sizes,
-    /// The abilities that the client claims, which limit the faults. `None` lifts that limit.
-    claims: Option<Vec<Ability>>,
-    /// The faults that the nodes support.
-    nodes: Vec<NodeAbility>,
+    /// The faults to choose from.
+    pool: FaultPool,
 }
 
 impl Plans {
     /// Adds the faults that a client with these abilities claims to survive: loss of data with a
     /// restart guard; paused clients, evictions and wrong clocks with fences.
     #[must_use]
-    pub fn within(self, claims: &[Ability]) -> Self {
-        Self { claims: Some(claims.into()), ..self }
+    pub fn within(mut self, claims: &[adapter::Ability]) -> Self {
+        self.pool.scope = Scope::Claimed(claims.into());
+        self
     }
 
     /// Adds all faults, also mixtures that no client survives.
     #[must_use]
-    pub fn strict(self) -> Self {
-        Self { claims: None, ..self }
+    pub fn strict(mut self) -> Self {
+        self.pool.scope = Scope::Strict;
+        self
     }
 
     /// Leaves out the faults that nodes with these abilities cannot have.
     #[must_use]
-    pub fn on(self, nodes: &[NodeAbility]) -> Self {
-        Self { nodes: nodes.into(), ..self }
+    pub fn on(mut self, node_abilities: &[node::Ability]) -> Self {
+        self.pool.node_abilities = node_abilities.into();
+        self
     }
 
     fn draw(&self, seed: u64) -> Plan {
@@ -80,38 +73,36 @@ impl Plans {
             && let Some(scenario) = Scenario::named("node-hung")
             && scenario.fits(self.sizes.nodes)
         {
-            return self.add_to_hang(scenario.plan(seed, self.sizes));
+            return self.draw_around_hang(scenario.plan(seed, self.sizes));
         }
         self.draw_freely(seed)
     }
 
-    /// Adds faults that last as long as the hang, and leave the clients a majority.
-    fn add_to_hang(&self, plan: Plan) -> Plan {
-        let mut rng = Rng::with_seed(plan.seed);
+    /// Draws a hung node, and more faults that end with the hang and leave the clients a majority.
+    ///
+    /// `template` is a plan of the scenario `node-hung`. It provides the shape and the workload.
+    fn draw_around_hang(&self, template: Plan) -> Plan {
+        let mut rng = Rng::with_seed(template.seed);
+        let hang = self.draw_hang(&template, &mut rng);
+        let mut plan = Plan { scenario: RANDOM.name.to_owned(), faults: vec![hang], ..template };
 
-        let target = Target::Node(rng.u8(..plan.shape.nodes));
-        let mut hang = Fault { at_ms: 0, target, ..plan.faults[0] };
-        if !self.nodes.contains(&NodeAbility::Pause) {
-            hang.kind = FaultKind::Cut { direction: Direction::Both };
-        }
-        let mut plan = Plan { scenario: RANDOM.name.to_owned(), faults: vec![hang], ..plan };
-        let hang_requires_grants = requires_grants(&plan);
-
-        let mut candidates = self.candidates(plan.shape, &mut rng);
-        candidates.retain(|fault| {
-            let is_lasting = fault.for_ms > plan.shape.ttl_ms;
-            is_lasting && !matches!(fault.target, Target::Client(_))
-        });
+        let mut candidates = self.pool.draw_candidates(plan.shape, &mut rng);
+        candidates.retain(|fault| can_accompany_hang(fault, plan.shape.ttl_ms));
         rng.shuffle(&mut candidates);
         let count = rng.usize(FAULTS_PER_PLAN);
 
-        for fault in candidates {
-            if plan.faults.len() < count && has_free_target(&fault, &plan) {
-                plan.faults.push(Fault { for_ms: hang.for_ms - fault.at_ms, ..fault });
-                // Take back a fault that would excuse the client from getting locks.
-                if requires_grants(&plan) != hang_requires_grants {
-                    plan.faults.pop();
-                }
+        for candidate in candidates {
+            if plan.faults.len() >= count {
+                break;
+            }
+            if !has_free_target(&candidate, &plan) {
+                continue;
+            }
+
+            let until_hang_ends_ms = hang.for_ms - candidate.at_ms;
+            let fault = Fault { for_ms: until_hang_ends_ms, ..candidate };
+            if keeps_grant_requirement(fault, &plan) {
+                plan.faults.push(fault);
             }
         }
 
@@ -119,15 +110,31 @@ impl Plans {
         plan
     }
 
+    /// Makes a random node hang from the start, for as long as the one in `template`.
+    fn draw_hang(&self, template: &Plan, rng: &mut Rng) -> Fault {
+        // The scenario's only fault pauses a node.
+        let pause = template.faults[0];
+        let target = Target::Node(rng.u8(..template.shape.nodes));
+
+        let kind = if self.pool.nodes_can(node::Ability::Pause) {
+            pause.kind
+        } else {
+            // To the clients, a node whose traffic is held back looks like a paused one.
+            FaultKind::Cut { direction: Direction::Both }
+        };
+        Fault { at_ms: 0, target, kind, ..pause }
+    }
+
     /// Draws faults without regard to whether they leave the clients a majority.
     fn draw_freely(&self, seed: u64) -> Plan {
+        // The scenario `RANDOM` provides the shape and the workload.
         let mut plan = RANDOM.plan(seed, self.sizes);
         // Long enough for a fault at a random time to meet a holder.
         let max_hold_ms = plan.shape.ttl_ms / 4;
         plan.work = Work { hold_ms: (MIN_HOLD_MS, max_hold_ms), ..plan.work };
 
         let mut rng = Rng::with_seed(seed);
-        let mut candidates = self.candidates(plan.shape, &mut rng);
+        let mut candidates = self.pool.draw_candidates(plan.shape, &mut rng);
         let count = rng.usize(FAULTS_PER_PLAN);
         rng.shuffle(&mut candidates);
 
@@ -140,170 +147,18 @@ impl Plans {
         plan.faults.sort_by_key(|fault| fault.at_ms);
         plan
     }
-
-    /// Returns the candidate faults for a plan. Common kinds appear twice, to be chosen more often.
-    fn candidates(&self, shape: Shape, rng: &mut Rng) -> Vec<Fault> {
-        let tolerated = self.draw_tolerated(rng);
-
-        let cut = FaultKind::Cut { direction: DIRECTIONS[rng.usize(..DIRECTIONS.len())] };
-        // Milliseconds times thousandths are microseconds.
-        let slow = FaultKind::Slow { by_us: shape.node_timeout_ms * rng.u32(DELAY_PERMILLE) };
-        let jump = FaultKind::Jump { by_us: i64::from(shape.ttl_ms) * rng.i64(JUMP_PERMILLE) };
-        let late_request = FaultKind::HoldRequest { reset: rng.bool() };
-        let lost_reply = if rng.bool() { FaultKind::DropReply } else { FaultKind::ResetReply };
-
-        let mut node_faults = self.server_outages();
-        node_faults.extend([cut, FaultKind::Refuse, slow]);
-        node_faults.extend(self.clock_and_data_faults(tolerated, jump));
-
-        let mut client_faults = vec![cut, FaultKind::Crash { keep: Keep::Nothing }];
-        if tolerated.client_pauses {
-            client_faults.push(FaultKind::Pause);
-        }
-
-        let mut faults = Vec::new();
-        for (target_kind, kinds) in [
-            (TargetKind::Node, node_faults),
-            (TargetKind::Link, vec![cut, late_request, lost_reply]),
-            (TargetKind::Client, client_faults),
-            (TargetKind::All, vec![FaultKind::Duplicate { permille: DUPLICATE_PERMILLE }]),
-        ] {
-            for kind in kinds {
-                faults.push(draw_fault(shape, target_kind, kind, rng));
-            }
-        }
-        faults
-    }
-
-    /// Decides from the client's claims which of the harsher faults one plan may have.
-    fn draw_tolerated(&self, rng: &mut Rng) -> Tolerated {
-        // Fencing cannot survive data loss combined with wrong clocks, so pick one of the two.
-        let prefers_data_loss = rng.bool();
-        let Some(claims) = &self.claims else { return Tolerated::ALL };
-
-        let has_fencing = claims.contains(&Ability::Fence);
-        let has_restart_guard = claims.contains(&Ability::Guard);
-        let data_loss = has_restart_guard && prefers_data_loss;
-        Tolerated {
-            data_loss,
-            early_expiry: has_fencing && !prefers_data_loss,
-            slow_clocks: !data_loss,
-            client_pauses: has_fencing,
-        }
-    }
-
-    /// Returns the supported faults that make commands fail, but leave a server's keys intact.
-    fn server_outages(&self) -> Vec<FaultKind> {
-        let can_restart = self.nodes.contains(&NodeAbility::Process);
-        let can_configure = self.nodes.contains(&NodeAbility::Command);
-
-        let mut kinds = Vec::new();
-        if can_restart {
-            kinds.extend([FaultKind::Crash { keep: Keep::All }; 2]);
-        }
-        if self.nodes.contains(&NodeAbility::Pause) {
-            kinds.push(FaultKind::Pause);
-        }
-        if can_restart && can_configure {
-            kinds.extend([FaultKind::ReadOnly; 2]);
-        }
-        if can_configure {
-            kinds.push(FaultKind::ForgetScripts);
-        }
-        kinds
-    }
-
-    /// Returns the supported and tolerated faults that change how long a server keeps its keys.
-    fn clock_and_data_faults(&self, tolerated: Tolerated, jump: FaultKind) -> Vec<FaultKind> {
-        let can_drift = self.nodes.contains(&NodeAbility::ClockRate);
-        let can_configure = self.nodes.contains(&NodeAbility::Command);
-        let can_wipe =
-            self.nodes.contains(&NodeAbility::Process) && self.nodes.contains(&NodeAbility::Wipe);
-
-        let mut kinds = Vec::new();
-        if can_drift {
-            kinds.push(FaultKind::Rate { ppm: DRIFT_PPM });
-        }
-        if tolerated.slow_clocks && can_drift {
-            kinds.push(FaultKind::Rate { ppm: HALF_SPEED_PPM });
-        }
-
-        if tolerated.data_loss && can_wipe {
-            kinds.push(FaultKind::Crash { keep: Keep::Nothing });
-        }
-        if tolerated.data_loss && can_configure {
-            kinds.push(FaultKind::Flush);
-        }
-
-        if tolerated.early_expiry && can_drift {
-            kinds.push(FaultKind::Rate { ppm: DOUBLE_SPEED_PPM });
-        }
-        if tolerated.early_expiry && can_configure {
-            kinds.extend([jump, FaultKind::Evict]);
-        }
-        kinds
-    }
 }
 
-/// The harsher classes of faults that the client has to survive in one plan.
-#[derive(Clone, Copy)]
-struct Tolerated {
-    data_loss: bool,
-    early_expiry: bool,
-    slow_clocks: bool,
-    client_pauses: bool,
+/// Whether a fault outlasts a lock, and affects the nodes or the network rather than a client.
+fn can_accompany_hang(fault: &Fault, ttl_ms: u32) -> bool {
+    fault.for_ms > ttl_ms && !matches!(fault.target, Target::Client(_))
 }
 
-impl Tolerated {
-    const ALL: Self =
-        Self { data_loss: true, early_expiry: true, slow_clocks: true, client_pauses: true };
-}
-
-/// The kind of a fault's target.
-#[derive(Clone, Copy)]
-enum TargetKind {
-    Node,
-    Link,
-    Client,
-    All,
-}
-
-/// Draws the target, the start and the duration for a fault of this kind.
-fn draw_fault(shape: Shape, target_kind: TargetKind, kind: FaultKind, rng: &mut Rng) -> Fault {
-    let node = rng.u8(..shape.nodes);
-    let client = rng.u8(..shape.clients);
-    let target = match target_kind {
-        TargetKind::Node => Target::Node(node),
-        TargetKind::Link => Target::Link(client, node),
-        TargetKind::Client => Target::Client(client),
-        TargetKind::All => Target::All,
-    };
-
-    // Long faults overlap for two ttls, and the short ones fall into that time.
-    let ttl_ms = shape.ttl_ms;
-    let overlap_start_ms = ttl_ms / 3;
-    let short_start_ms = overlap_start_ms..=ttl_ms * 2;
-    let long_duration_ms = ttl_ms * 5 / 2..=ttl_ms * 3;
-
-    let at_ms = rng.u32(short_start_ms);
-    let mut fault = Fault { when: Cue::Start, at_ms, for_ms: 0, target, kind };
-    let kills_client = matches!((kind, target), (FaultKind::Crash { .. }, Target::Client(_)));
-    if kind.is_instant() || kills_client {
-        return fault;
-    }
-
-    if affects_one_command(kind) {
-        // Long enough for the client to give up on the command.
-        fault.for_ms = shape.node_timeout_ms * 2;
-    } else {
-        fault.at_ms = rng.u32(0..=overlap_start_ms);
-        fault.for_ms = rng.u32(long_duration_ms);
-    }
-    fault
-}
-
-fn affects_one_command(kind: FaultKind) -> bool {
-    matches!(kind, FaultKind::HoldRequest { .. } | FaultKind::DropReply | FaultKind::ResetReply)
+/// Whether `fault` can be added to `plan` without excusing the clients from getting locks.
+fn keeps_grant_requirement(fault: Fault, plan: &Plan) -> bool {
+    let mut with_fault = plan.clone();
+    with_fault.faults.push(fault);
+    requires_grants(&with_fault) == requires_grants(plan)
 }
 
 /// Whether clients must still get locks during the faults of `plan`, because a majority is healthy.
@@ -344,12 +199,12 @@ impl Strategy for Plans {
 
     fn new_tree(&self, runner: &mut TestRunner) -> NewTree<Self> {
         let seed = runner.rng().next_u32().into();
-        Ok(Box::new(Shrinker::new(self.draw(seed), simpler)))
+        Ok(Box::new(Shrinker::new(self.draw(seed), simpler_plans)))
     }
 }
 
 /// Returns the plans that are simpler by one step: without one fault, or without the last client.
-fn simpler(plan: &Plan) -> Vec<Plan> {
+fn simpler_plans(plan: &Plan) -> Vec<Plan> {
     let mut plans = Vec::new();
     for index in 0..plan.faults.len() {
         let mut without_fault = plan.clone();
@@ -371,6 +226,7 @@ fn simpler(plan: &Plan) -> Vec<Plan> {
 mod tests {
     use super::*;
     use crate::check::{Invariant, Invariants};
+    use crate::live::adapter::Ability;
     use crate::live::scenario::{Breaks, Pace};
 
     const SIZES: Sizes = Sizes { nodes: 5, clients: 3, pace: Pace::Quick };

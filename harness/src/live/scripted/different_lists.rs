@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::{NO_WAIT, NODES, generous_node_timeout};
+use super::{NO_WAIT, NODES, RESOURCE, generous_node_timeout};
 use crate::live::PATIENCE;
 use crate::live::adapter::{Adapter, AdapterCommand, Init, Options};
 use crate::live::node::{Backend, Processes};
@@ -28,12 +28,12 @@ pub async fn different_lists(adapter: &AdapterCommand) -> Result<Option<String>,
     let second_init = Init { nodes: urls[shared_server..].to_vec(), client: "c1".into(), options };
 
     let (mut first, _) = Adapter::start(adapter, &first_init, MAX_START).await?;
-    if let Err(failure) = first.acquire("report", TTL, NO_WAIT, PATIENCE).await?.outcome {
+    if let Err(failure) = first.acquire(RESOURCE, TTL, NO_WAIT, PATIENCE).await?.outcome {
         return Err(RunError::Plan(format!("c0 got no lock on healthy nodes: {failure}")));
     }
 
     let (mut second, _) = Adapter::start(adapter, &second_init, MAX_START).await?;
-    let outcome = second.acquire("report", TTL, NO_WAIT, PATIENCE).await?.outcome;
+    let outcome = second.acquire(RESOURCE, TTL, NO_WAIT, PATIENCE).await?.outcome;
     if outcome.is_err() {
         return Ok(None);
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{NO_WAIT, NODES};
+use super::{NO_WAIT, NODES, RESOURCE};
 use crate::live::PATIENCE;
 use crate::live::adapter::{Ability, Adapter, AdapterCommand, Init, Options};
 use crate::live::node::{Backend, Processes};
@@ -33,12 +33,14 @@ pub async fn idle_connection_dropped(adapter: &AdapterCommand) -> Result<Option<
     let options = Options { node_timeout: Some(NODE_TIMEOUT), ..Options::default() };
     let init = Init { nodes: links.iter().map(Link::url).collect(), client: "c0".into(), options };
     let (mut client, hello) = Adapter::start(adapter, &init, MAX_START).await?;
+
+    // A lock on another resource makes the client open its connections.
     if let Err(failure) = client.acquire("first", TTL, NO_WAIT, PATIENCE).await?.outcome {
         return Err(RunError::Plan(format!("c0 got no lock on healthy nodes: {failure}")));
     }
 
     forget_connections(&links).await;
-    let grant = match client.acquire("report", TTL, NO_WAIT, PATIENCE).await?.outcome {
+    let grant = match client.acquire(RESOURCE, TTL, NO_WAIT, PATIENCE).await?.outcome {
         Ok(grant) => grant,
         Err(failure) => return Ok(Some(describe_violation("an acquire", failure))),
     };
@@ -69,8 +71,10 @@ async fn forget_connections(links: &[Link]) {
     sleep(IDLE).await;
     for link in links {
         // A link numbers its connections in order, so later ones do not match.
-        let last = link.log().commands.iter().map(|command| command.connection).max().unwrap_or(0);
-        let old = Match::any().when(move |command| command.connection() <= last);
-        link.inject(old, Fault::DropRequest(Then::Hang));
+        let commands = link.log().commands;
+        let newest = commands.iter().map(|command| command.connection).max().unwrap_or(0);
+        let on_existing_connections =
+            Match::any().when(move |command| command.connection() <= newest);
+        link.inject(on_existing_connections, Fault::DropRequest(Then::Hang));
     }
 }

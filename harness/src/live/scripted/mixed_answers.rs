@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
-use super::{NO_WAIT, NODES, generous_node_timeout};
+use super::{NO_WAIT, NODES, RESOURCE, generous_node_timeout};
 use crate::live::PATIENCE;
 use crate::live::adapter::{Adapter, AdapterCommand, Init, Options};
 use crate::live::node::{Backend, Node, Processes};
@@ -26,7 +26,7 @@ use crate::live::run::{MAX_START, RunError};
 
 const TTL: Duration = Duration::from_secs(30);
 /// The longest request: scripts have a few kilobytes.
-const MAX_REQUEST: u64 = 1 << 20;
+const MAX_REQUEST_BYTES: u64 = 1 << 20;
 
 /// Lets one client take a lock through Webdis-style proxies, which then replay their answers to a
 /// second client. Returns the violation, if there is one.
@@ -35,26 +35,27 @@ const MAX_REQUEST: u64 = 1 << 20;
 /// [`RunError`] if the first client gets no lock, for example because it cannot use `http://`
 /// nodes.
 pub async fn mixed_answers(adapter: &AdapterCommand) -> Result<Option<String>, RunError> {
-    let is_mixing = Arc::new(AtomicBool::new(false));
+    let is_replaying = Arc::new(AtomicBool::new(false));
     let mut proxies = JoinSet::new();
-    let mut nodes = Vec::new();
+    let mut proxy_urls = Vec::new();
     for node in Processes::new().without_clocks().start(NODES)? {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        nodes.push(format!("http://{}", listener.local_addr()?));
-        let proxy = Proxy { node, is_mixing: is_mixing.clone(), recorded: Mutex::default() };
+        proxy_urls.push(format!("http://{}", listener.local_addr()?));
+        let proxy = Proxy { node, is_replaying: is_replaying.clone(), recorded: Mutex::default() };
         proxies.spawn(Arc::new(proxy).serve(listener));
     }
 
     let options = Options { node_timeout: Some(generous_node_timeout()), ..Options::default() };
-    let init = |client: &str| Init { nodes: nodes.clone(), client: client.to_owned(), options };
+    let init =
+        |client: &str| Init { nodes: proxy_urls.clone(), client: client.to_owned(), options };
     let (mut first, _) = Adapter::start(adapter, &init("c0"), MAX_START).await?;
-    if let Err(failure) = first.acquire("report", TTL, NO_WAIT, PATIENCE).await?.outcome {
+    if let Err(failure) = first.acquire(RESOURCE, TTL, NO_WAIT, PATIENCE).await?.outcome {
         return Err(RunError::Plan(format!("c0 got no lock through healthy proxies: {failure}")));
     }
 
     let (mut second, _) = Adapter::start(adapter, &init("c1"), MAX_START).await?;
-    is_mixing.store(true, Ordering::Relaxed);
-    let outcome = second.acquire("report", TTL, NO_WAIT, PATIENCE).await?.outcome;
+    is_replaying.store(true, Ordering::Relaxed);
+    let outcome = second.acquire(RESOURCE, TTL, NO_WAIT, PATIENCE).await?.outcome;
     if outcome.is_err() {
         return Ok(None);
     }
@@ -67,8 +68,8 @@ pub async fn mixed_answers(adapter: &AdapterCommand) -> Result<Option<String>, R
 /// An imitation of Webdis for one node.
 struct Proxy {
     node: Arc<dyn Node>,
-    is_mixing: Arc<AtomicBool>,
-    /// The recorded answers, which the proxy replays once `is_mixing` is set.
+    is_replaying: Arc<AtomicBool>,
+    /// The recorded answers, which the proxy replays once `is_replaying` is set.
     recorded: Mutex<VecDeque<String>>,
 }
 
@@ -76,24 +77,25 @@ impl Proxy {
     async fn serve(self: Arc<Self>, listener: TcpListener) {
         let mut connections = JoinSet::new();
         while let Ok((stream, _)) = listener.accept().await {
-            connections.spawn(self.clone().answer(stream));
+            connections.spawn(self.clone().handle_request(stream));
         }
     }
 
     /// Handles one request. The node always runs the command, even if the answer is replaced.
-    async fn answer(self: Arc<Self>, mut stream: TcpStream) -> io::Result<()> {
+    async fn handle_request(self: Arc<Self>, mut stream: TcpStream) -> io::Result<()> {
         let request = read_request(&mut stream).await?;
         let mut answer = self.execute(&request);
 
         let mut recorded = self.recorded.lock().await;
-        if self.is_mixing.load(Ordering::Relaxed) {
+        if self.is_replaying.load(Ordering::Relaxed) {
             answer = recorded.pop_front().unwrap_or(answer);
         } else {
             recorded.push_back(answer.clone());
         }
 
-        let head = "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length";
-        stream.write_all(format!("{head}: {}\r\n\r\n{answer}", answer.len()).as_bytes()).await
+        let length = answer.len();
+        let head = format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {length}");
+        stream.write_all(format!("{head}\r\n\r\n{answer}").as_bytes()).await
     }
 
     /// Runs the command in the body of a request, or in its path.
@@ -125,7 +127,7 @@ struct Request {
 }
 
 async fn read_request(stream: &mut TcpStream) -> io::Result<Request> {
-    let mut reader = BufReader::new(stream.take(MAX_REQUEST));
+    let mut reader = BufReader::new(stream.take(MAX_REQUEST_BYTES));
     let mut head = String::new();
     // An empty line ends the head.
     while reader.read_line(&mut head).await? > "\r\n".len() {}

@@ -23,6 +23,9 @@ pub use renewal::{renewal_gone, renewal_silent, renewal_taken};
 /// How many servers these scenarios start.
 const NODES: usize = 3;
 
+/// The resource that the clients lock.
+const RESOURCE: &str = "report";
+
 /// The wait of an acquire that fails at once if another client has the lock.
 const NO_WAIT: Duration = Duration::ZERO;
 

@@ -14,10 +14,12 @@ use crate::live::run::RunError;
 /// A script whose child ignores SIGTERM, and touches the file `beat` in a loop.
 ///
 /// The child exits when the file `stop` appears or the folder is removed.
-const PARENT: &str = r#"(trap '' TERM
+const SPAWN_CHILD: &str = r#"(trap '' TERM
     while [ ! -e "$0/stop" ] && touch "$0/beat"; do sleep 0.02; done) &"#;
-/// A script that creates the file `overlap` if the child of `PARENT` is still running.
-const SECOND: &str = r#"rm "$0/beat"; sleep 0.3; [ ! -e "$0/beat" ] || touch "$0/overlap"
+/// A script that creates the file `overlap` if the child of `SPAWN_CHILD` is still running.
+///
+/// It removes `beat`, and looks whether the file comes back. At its end, it creates `done`.
+const DETECT_CHILD: &str = r#"rm "$0/beat"; sleep 0.3; [ ! -e "$0/beat" ] || touch "$0/overlap"
     touch "$0/done""#;
 /// How long the child works on after its parent has ended.
 const ORPHAN_LIFETIME: Duration = Duration::from_secs(2);
@@ -60,10 +62,11 @@ fn orphan_overlaps_next_holder(
     let scripts = Scripts::new()?;
     let last_step = match parent_end {
         ParentEnd::Exit => "",
+        // Keep the shell alive until the signal arrives.
         ParentEnd::Sigterm => "wait",
     };
 
-    let mut first = scripts.start(wrapper, &format!("{PARENT} {last_step}"))?;
+    let mut first = scripts.start(wrapper, &format!("{SPAWN_CHILD} {last_step}"))?;
     scripts.wait_for("beat", "first command")?;
     if parent_end == ParentEnd::Sigterm {
         let pid = Pid::from_child(first.child());
@@ -71,10 +74,10 @@ fn orphan_overlaps_next_holder(
     }
 
     // Give a faulty wrapper time to run the second command. A correct one waits for the child.
-    let _second = scripts.start(wrapper, SECOND)?;
+    let _second = scripts.start(wrapper, DETECT_CHILD)?;
     scripts.appears_within("done", ORPHAN_LIFETIME);
 
     scripts.touch("stop")?;
     scripts.wait_for("done", "second command")?;
-    Ok(scripts.appears_within("overlap", Duration::ZERO))
+    Ok(scripts.exists("overlap"))
 }

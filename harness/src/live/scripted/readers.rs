@@ -34,12 +34,14 @@ pub fn readers(reader: &[String]) -> Result<Option<String>, RunError> {
         scripts.start(wrapper, &format!("while {is_at_work}; do sleep 0.02; done"))
     };
 
+    // Two readers share the lock, although a node dies between their acquires.
     let _first = start(reader, "first")?;
     scripts.wait_for("first", "first reader")?;
     scripts.nodes[0].kill()?;
     let _second = start(reader, "second")?;
     scripts.wait_for("second", "second reader beside the first")?;
 
+    // The writer must wait until both have ended.
     let _writer = start(&writer, "writer")?;
     for name in ["first", "second"] {
         if scripts.appears_within("writer", WATCH_TIME) {
@@ -49,6 +51,7 @@ pub fn readers(reader: &[String]) -> Result<Option<String>, RunError> {
     }
     scripts.wait_for("writer", "writer")?;
 
+    // A new reader must wait for the writer.
     let _third = start(reader, "third")?;
     if scripts.appears_within("third", WATCH_TIME) {
         return Ok(Some("a reader ran beside the writer".to_owned()));

@@ -3,7 +3,7 @@
 //! The three scenarios differ in how the lock is lost. `run::renewal::Trial` has their steps; this
 //! module starts the servers, and translates the outcome for `redlatch-harness scripted`.
 
-use super::NODES;
+use super::{NODES, RESOURCE};
 use crate::live::adapter::AdapterCommand;
 use crate::live::node::{Backend, Processes};
 use crate::live::run::RunError;
@@ -14,7 +14,7 @@ use crate::live::run::renewal::{LOST_EARLY, Loss, Outcome, TTL, Trial};
 /// # Errors
 /// [`RunError`] if the client cannot renew, or loses its lock on healthy nodes.
 pub async fn renewal_silent(adapter: &AdapterCommand) -> Result<Option<String>, RunError> {
-    play(adapter, Loss::Silent).await
+    run_trial(adapter, Loss::Silent).await
 }
 
 /// Gives the keys of a renewing holder to another one. Returns the violation, if there is one.
@@ -22,7 +22,7 @@ pub async fn renewal_silent(adapter: &AdapterCommand) -> Result<Option<String>, 
 /// # Errors
 /// As [`renewal_silent`].
 pub async fn renewal_taken(adapter: &AdapterCommand) -> Result<Option<String>, RunError> {
-    play(adapter, Loss::Taken).await
+    run_trial(adapter, Loss::Taken).await
 }
 
 /// Deletes the keys of a renewing holder. Returns the violation, if there is one.
@@ -30,15 +30,15 @@ pub async fn renewal_taken(adapter: &AdapterCommand) -> Result<Option<String>, R
 /// # Errors
 /// As [`renewal_silent`].
 pub async fn renewal_gone(adapter: &AdapterCommand) -> Result<Option<String>, RunError> {
-    play(adapter, Loss::Gone).await
+    run_trial(adapter, Loss::Gone).await
 }
 
-async fn play(adapter: &AdapterCommand, loss: Loss) -> Result<Option<String>, RunError> {
+async fn run_trial(adapter: &AdapterCommand, loss: Loss) -> Result<Option<String>, RunError> {
     let nodes = Processes::new().without_clocks().start(NODES)?;
-    let trial = Trial { adapter, nodes: &nodes, resource: "report".to_owned(), ttl: TTL };
+    let trial = Trial { adapter, nodes: &nodes, resource: RESOURCE.to_owned(), ttl: TTL };
     match trial.inject_loss(loss).await? {
         Outcome::Correct => Ok(None),
-        Outcome::Missed(story) | Outcome::Violated(story) => Ok(Some(story)),
+        Outcome::Missed(violation) | Outcome::Violated(violation) => Ok(Some(violation)),
         Outcome::LostEarly => Err(RunError::Plan(LOST_EARLY.to_owned())),
         Outcome::Unsupported(why) | Outcome::NotAcquired(why) => Err(RunError::Plan(format!(
             "c0 got no lock by the op `acquire_renewed`, on healthy nodes: {why}"

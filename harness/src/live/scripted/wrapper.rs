@@ -45,14 +45,17 @@ impl Scripts {
         Ok(fs::write(self.folder.path().join(file), "")?)
     }
 
+    pub(super) fn exists(&self, file: &str) -> bool {
+        self.folder.path().join(file).exists()
+    }
+
     /// Waits for a file, and returns whether it exists.
     pub(super) fn appears_within(&self, file: &str, within: Duration) -> bool {
-        let file = self.folder.path().join(file);
         let deadline = Instant::now() + within;
-        while !file.exists() && Instant::now() < deadline {
+        while !self.exists(file) && Instant::now() < deadline {
             std::thread::sleep(POLL_INTERVAL);
         }
-        file.exists()
+        self.exists(file)
     }
 
     /// Waits for a command to create `file`. On a timeout, the error refers to it as `name`.

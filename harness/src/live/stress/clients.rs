@@ -1,12 +1,8 @@
 //! Runs all clients in one child process, where leaks can be measured and locks checked at once.
 //!
 //! This is the child's side of the stress test. The parent injects the faults, and controls the
-//! child with lines on standard input. The child answers with JSON lines on standard output:
-//!
-//! 1. The parent sends `Init`, and the child answers `Ready`.
-//! 2. On `go`, the child starts a worker for each client, and reports `Counts` periodically.
-//! 3. On `stop`, it ends the workers, and sends its `Report`.
-//! 4. It exits when standard input is closed.
+//! child through standard input, as `protocol` describes. Each client is driven by a *worker* task,
+//! which reports its steps to the *judge*. The judge records each violation as a *finding*.
 
 mod worker;
 
@@ -15,14 +11,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use redlatch::{Options, Redlatch};
-use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::worker::Worker;
 use super::judge::{Findings, Judge};
-use super::{Counts, Finding, StressBug, heap, witness};
+use super::protocol::{GO, Init, Line, Report, STOP};
+use super::{Counts, StressBug, heap, witness};
 
 /// How long an operation may take, beyond the ttl, before it counts as hung.
 ///
@@ -37,47 +33,8 @@ const COUNT_TASKS_EVERY: Duration = Duration::from_millis(5);
 
 /// How many ttls the final acquires wait, so that old keys and restart guards can expire.
 const FINAL_WAIT_TTLS: u32 = 3;
-/// The client that makes the final acquires. It is odd, so it never gets a planted key prefix.
+/// The client that makes the final acquires. `StressBug::Exclusion` affects only even numbers.
 const FINAL_CLIENT: usize = 1;
-
-/// The configuration that the parent sends as the first line of input.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Init {
-    /// The proxy URLs, indexed by route and then by node. Each client uses one route.
-    pub(super) ways: Vec<Vec<String>>,
-    /// The direct URL of each node, which bypasses the proxies.
-    pub(super) nodes: Vec<String>,
-    pub(super) clients: u16,
-    pub(super) resources: Vec<String>,
-    pub(super) ttl_ms: u64,
-    pub(super) seed: u64,
-    /// A deliberate bug, which shows that the test can fail.
-    pub(super) plant: Option<StressBug>,
-}
-
-/// The final report of the clients' process.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Report {
-    pub(super) counts: Counts,
-    /// The first findings. `found` counts all of them.
-    pub(super) findings: Vec<Finding>,
-    pub(super) found: u64,
-    /// The number of Tokio tasks that are still alive after all clients have shut down.
-    pub(super) tasks: usize,
-}
-
-/// A line of output from the clients' process.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Line {
-    Ready,
-    Counts(Counts),
-    Report(Report),
-}
-
-/// The instructions that start and stop the clients. They follow the `Init` line.
-pub(super) const GO: &str = "go";
-pub(super) const STOP: &str = "stop";
 
 /// Runs the clients as instructed on standard input, until that is closed.
 ///
@@ -117,13 +74,34 @@ async fn run_clients(init: Init) -> io::Result<()> {
     expect_instruction(instructions.recv().await, GO)?;
 
     let shared = Arc::new(Shared::new(init));
+    work_until_stopped(&shared, &mut instructions).await?;
+
+    shared.check_locks_are_free().await;
+    if shared.is_planted(StressBug::Key) {
+        shared.plant_leaked_key().await;
+    }
+
+    let Findings { kept: findings, total: found } = shared.judge.findings();
+    let tasks = count_leaked_tasks().await;
+    send(&Line::Report(Report { counts: shared.snapshot(), findings, found, tasks }))?;
+
+    // Stay alive while the parent checks for leaks. It closes stdin when it is done.
+    while instructions.recv().await.is_some() {}
+    Ok(())
+}
+
+/// Runs the workers and reports their progress. On `STOP`, waits until they have ended.
+async fn work_until_stopped(
+    shared: &Arc<Shared>,
+    instructions: &mut mpsc::UnboundedReceiver<String>,
+) -> io::Result<()> {
     let (stop, is_stopped) = watch::channel(false);
     let mut workers = JoinSet::new();
     for client in 0..usize::from(shared.init.clients) {
-        workers.spawn(Worker::new(client, &shared, &is_stopped).run());
+        workers.spawn(Worker::new(client, shared, &is_stopped).run());
     }
 
-    let witness = tokio::spawn(watch_nodes(Arc::clone(&shared)));
+    let node_watcher = tokio::spawn(watch_nodes(Arc::clone(shared)));
 
     loop {
         tokio::select! {
@@ -138,20 +116,8 @@ async fn run_clients(init: Init) -> io::Result<()> {
             shared.judge.add_finding("panic", error.to_string());
         }
     }
-    witness.abort();
-    drop(witness.await);
-
-    shared.check_progress().await;
-    if shared.is_planted(StressBug::Key) {
-        shared.leave_a_key().await;
-    }
-
-    let Findings { kept: findings, total: found } = shared.judge.findings();
-    let tasks = count_leaked_tasks().await;
-    send(&Line::Report(Report { counts: shared.snapshot(), findings, found, tasks }))?;
-
-    // Stay alive while the parent checks for leaks. It closes stdin when it is done.
-    while instructions.recv().await.is_some() {}
+    node_watcher.abort();
+    drop(node_watcher.await);
     Ok(())
 }
 
@@ -210,7 +176,7 @@ impl Shared {
 
     /// Creates a client. Its number selects the proxies through which it reaches the nodes.
     fn connect(&self, client: usize) -> Option<Redlatch> {
-        let urls = &self.init.ways[client % self.init.ways.len()];
+        let urls = &self.init.proxy_sets[client % self.init.proxy_sets.len()];
         let mut builder = urls.iter().fold(Redlatch::builder(), |builder, url| builder.node(url));
         if self.is_planted(StressBug::Exclusion) && client.is_multiple_of(2) {
             builder = builder.key_prefix("apart:");
@@ -226,7 +192,7 @@ impl Shared {
     }
 
     /// Plants `StressBug::Key`: sets a lock key that never expires.
-    async fn leave_a_key(&self) {
+    async fn plant_leaked_key(&self) {
         let Some(url) = self.init.nodes.first() else { return };
         let Some(name) = self.init.resources.first() else { return };
 
@@ -238,7 +204,7 @@ impl Shared {
     }
 
     /// Checks that each lock can be acquired, after all faults and workers have ended.
-    async fn check_progress(&self) {
+    async fn check_locks_are_free(&self) {
         let Some(redlatch) = self.connect(FINAL_CLIENT) else { return };
         for (index, resource) in self.init.resources.iter().enumerate() {
             let options = Options::new(self.ttl()).wait(self.ttl() * FINAL_WAIT_TTLS);

@@ -12,7 +12,7 @@ use fastrand::Rng;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::{LINKS_PER_NODE, TTL};
+use super::{PROXY_SETS, TTL};
 use crate::live::inject::{self, FaultContext};
 use crate::live::network::Network;
 use crate::live::node::Node;
@@ -51,11 +51,11 @@ impl<'a> Faults<'a> {
     }
 
     /// Injects faults until `end`, and returns how many of each kind there were. To pause the
-    /// clients, it sends the duration to `pause`.
+    /// clients, it sends the duration to `pause_sender`.
     pub(super) async fn inject_until(
         mut self,
         end: Instant,
-        pause: mpsc::UnboundedSender<Duration>,
+        pause_sender: mpsc::UnboundedSender<Duration>,
     ) -> Result<BTreeMap<&'static str, u64>, RunError> {
         let mut injected = BTreeMap::new();
         loop {
@@ -70,7 +70,7 @@ impl<'a> Faults<'a> {
             if self.rng.u8(..100) < PAUSE_PERCENT {
                 *injected.entry("clients paused").or_default() += 1;
                 // Sending cannot fail, because the receiver outlives this future.
-                let _ = pause.send(TTL.mul_f64(self.rng.f64() * MAX_PAUSE_TTLS));
+                let _ = pause_sender.send(TTL.mul_f64(self.rng.f64() * MAX_PAUSE_TTLS));
             }
 
             self.inject_set(&faults).await?;
@@ -83,14 +83,14 @@ impl<'a> Faults<'a> {
 
     /// Injects these faults together, and waits until all have ended.
     async fn inject_set(&self, faults: &[Fault]) -> Result<(), RunError> {
-        let targets = FaultContext::without_clients(
+        let context = FaultContext::without_clients(
             faults.to_vec(),
             self.nodes,
             &self.network,
             self.keys,
-            LINKS_PER_NODE,
+            PROXY_SETS,
         );
-        let records = inject::inject_all(&Arc::new(targets)).await;
+        let records = inject::inject_all(&Arc::new(context)).await;
 
         for (fault, record) in faults.iter().zip(records) {
             if let Some(error) = record.trouble {
@@ -111,7 +111,7 @@ impl<'a> Faults<'a> {
 
 /// Draws a fault for one node, or for one of its proxies.
 fn draw_fault(rng: &mut Rng, node: u8, remaining_ms: u32) -> Fault {
-    let link = Target::Link(rng.u8(..LINKS_PER_NODE as u8), node);
+    let link = Target::Link(rng.u8(..PROXY_SETS as u8), node);
     let node = Target::Node(node);
     let directions = [Direction::Both, Direction::Requests, Direction::Replies];
     let direction = rng.choice(directions).unwrap_or(Direction::Both);

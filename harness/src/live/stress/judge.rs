@@ -75,9 +75,11 @@ impl Judge {
     ///
     /// The client counts as a holder until its lease ends or [`give_up`](Self::give_up) is called.
     pub(super) fn grant(&self, resource: usize, client: usize, guard: &Guard) {
+        // A view follows the guard, so the judge sees later extensions and losses.
         let view = guard.view();
-        let lease = Box::new(move |_| view.remaining());
-        let broken = self.entry(resource).lock.grant(self.now(), client, guard.fence(), lease);
+        let remaining_validity = Box::new(move |_| view.remaining());
+        let broken =
+            self.entry(resource).lock.grant(self.now(), client, guard.fence(), remaining_validity);
         self.report(broken);
     }
 
@@ -89,23 +91,23 @@ impl Judge {
     /// Reads the resource. Returns `None` if it rejects the fencing token.
     pub(super) fn read(&self, resource: usize, client: usize, fence: Option<u64>) -> Option<u64> {
         let Entry { lock, protected } = &mut *self.entry(resource);
-        let read = protected.read(fence);
-        if read.is_none() {
+        let value = protected.read(fence);
+        if value.is_none() {
             self.report(lock.judge_access(self.now(), client, fence, Access::Rejected));
         }
-        read
+        value
     }
 
-    /// Updates the resource based on the value `read`. Returns whether the write was accepted.
+    /// Updates the resource based on an earlier read. Returns whether the write was accepted.
     pub(super) fn write(
         &self,
         resource: usize,
         client: usize,
         fence: Option<u64>,
-        read: u64,
+        value_read: u64,
     ) -> bool {
         let Entry { lock, protected } = &mut *self.entry(resource);
-        let access = protected.write(fence, read);
+        let access = protected.write(fence, value_read);
         self.report(lock.judge_access(self.now(), client, fence, access));
         access != Access::Rejected
     }

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::Finding;
-use super::process::Clients;
+use super::process::ClientProcess;
 use crate::live::node::Node;
 use crate::live::run::RunError;
 use crate::live::{POLL_INTERVAL, count};
@@ -24,23 +24,26 @@ pub(super) struct Baseline {
 }
 
 impl Baseline {
-    pub(super) fn measure(clients: &Clients) -> Result<Self, RunError> {
+    pub(super) fn measure(clients: &ClientProcess) -> Result<Self, RunError> {
         Ok(Self { descriptors: clients.descriptors()?, threads: clients.threads()? })
     }
 
     /// Returns the leaks, after the clients have had time to end.
     pub(super) fn find_leaks(
         &self,
-        clients: &Clients,
-        tasks: usize,
+        clients: &ClientProcess,
+        leaked_tasks: usize,
         nodes: &[Arc<dyn Node>],
         resources: &[String],
         ttl: Duration,
     ) -> Result<Vec<Finding>, RunError> {
         let deadline = Instant::now() + CLEANUP_TIMEOUT;
         let mut findings = Vec::new();
-        if tasks > 0 {
-            findings.push(Finding::new("task", &format!("{} did not end", count(tasks, "task"))));
+        if leaked_tasks > 0 {
+            findings.push(Finding::new(
+                "task",
+                &format!("{} did not end", count(leaked_tasks, "task")),
+            ));
         }
         findings.extend(self.find_process_leaks(clients, deadline)?);
 
@@ -55,7 +58,7 @@ impl Baseline {
     /// Reports threads and file descriptors beyond the baseline.
     fn find_process_leaks(
         &self,
-        clients: &Clients,
+        clients: &ClientProcess,
         deadline: Instant,
     ) -> Result<Vec<Finding>, RunError> {
         let mut findings = Vec::new();
@@ -101,16 +104,16 @@ fn find_node_leaks(
     Ok(findings)
 }
 
-/// Polls `count` until it is at most `target` or the deadline passes. Returns its last value.
+/// Polls `measure` until it is at most `target` or the deadline passes. Returns its last value.
 fn wait_for_decline(
     deadline: Instant,
     target: usize,
-    count: impl Fn() -> Result<usize, RunError>,
+    measure: impl Fn() -> Result<usize, RunError>,
 ) -> Result<usize, RunError> {
     loop {
-        let now = count()?;
-        if now <= target || Instant::now() > deadline {
-            return Ok(now);
+        let value = measure()?;
+        if value <= target || Instant::now() > deadline {
+            return Ok(value);
         }
         thread::sleep(POLL_INTERVAL);
     }

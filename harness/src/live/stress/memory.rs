@@ -2,6 +2,10 @@
 //!
 //! The stress test samples the memory of its clients' process several times a second. This module
 //! reduces those samples to a rate of growth, and compares that with a tolerance.
+//!
+//! A run of 5 minutes has a warm-up of 2 minutes, and then six *stretches* of 30 s. If their lowest
+//! heap sizes are 50, 50, 50, 60, 60 and 60 MB, the median growth is 0: a buffer has grown once.
+//! With 50, 52, 54, 56, 58 and 60 MB, it is 2 MB per stretch, which suggests a leak.
 
 use std::fmt;
 use std::time::Duration;

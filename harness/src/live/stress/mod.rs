@@ -14,6 +14,7 @@ mod judge;
 mod leftovers;
 mod memory;
 mod process;
+mod protocol;
 mod witness;
 
 use std::collections::BTreeMap;
@@ -30,10 +31,11 @@ use faults::Faults;
 use leftovers::Baseline;
 pub use memory::Memory;
 use memory::Sample;
-use process::Clients;
+use process::ClientProcess;
 
-/// How many proxies lead to each node. A fault of one affects only its clients.
-const LINKS_PER_NODE: usize = 4;
+/// How many sets of proxies the clients are divided among. A set has one proxy for each node, so a
+/// fault of a proxy affects only some clients.
+const PROXY_SETS: usize = 4;
 /// The ttl of locks. A node that may have lost its keys does not vote for as long.
 const TTL: Duration = Duration::from_secs(2);
 /// The interval between memory samples of the clients' process.
@@ -142,7 +144,7 @@ pub struct Counts {
 pub struct Outcome {
     /// Counters of the clients' operations.
     pub counts: Counts,
-    /// How many faults of each kind struck.
+    /// How many faults of each kind were injected.
     pub struck: BTreeMap<&'static str, u64>,
     /// The memory use of the clients' process.
     pub memory: Memory,
@@ -188,15 +190,15 @@ pub fn stress_on(
         return Err(RunError::Plan("stress kills servers: use processes or containers".to_owned()));
     }
     nodes.iter().try_for_each(|node| node.set_fsync(Fsync::EverySecond))?;
-    let network = Arc::new(Network::start(&nodes, LINKS_PER_NODE, origin)?);
+    let network = Arc::new(Network::start(&nodes, PROXY_SETS, origin)?);
 
     let resources: Vec<String> =
         (0..stress.resources).map(|index| format!("stress-{:x}-{index}", stress.seed)).collect();
-    let mut clients = Clients::start(stress, &nodes, &network, &resources)?;
+    let mut clients = ClientProcess::start(stress, &nodes, &network, &resources)?;
     let baseline = Baseline::measure(&clients)?;
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut run = Run {
+    let mut phase = FaultPhase {
         stress,
         nodes: &nodes,
         network,
@@ -204,10 +206,10 @@ pub fn stress_on(
         on_progress,
         samples: Vec::new(),
     };
-    let injected = runtime.block_on(run.inject_and_sample(&mut clients))?;
+    let injected = runtime.block_on(phase.inject_and_sample(&mut clients))?;
     let report = clients.stop()?;
 
-    let memory = Memory::from_samples(&run.samples, stress.lasts, stress.clients);
+    let memory = Memory::from_samples(&phase.samples, stress.lasts, stress.clients);
     let mut leaks = baseline.find_leaks(&clients, report.tasks, &nodes, &resources, TTL)?;
     if !memory.is_flat() {
         leaks.push(Finding::new("memory", &memory.to_string()));
@@ -221,31 +223,32 @@ pub fn stress_on(
 }
 
 /// The main phase of a stress test, in which the clients work under faults.
-struct Run<'a, T> {
+struct FaultPhase<'a, F> {
     stress: &'a Stress,
     nodes: &'a [Arc<dyn Node>],
     network: Arc<Network>,
     resources: &'a [String],
-    on_progress: T,
+    on_progress: F,
     samples: Vec<Sample>,
 }
 
-impl<T: FnMut(&Counts)> Run<'_, T> {
+impl<F: FnMut(&Counts)> FaultPhase<'_, F> {
     /// Injects faults until the time is over, and returns how many of each kind there were.
     async fn inject_and_sample(
         &mut self,
-        clients: &mut Clients,
+        clients: &mut ClientProcess,
     ) -> Result<BTreeMap<&'static str, u64>, RunError> {
         let began = Instant::now();
         let end = began + self.stress.lasts;
-        clients.go()?;
+        clients.start_workers()?;
 
         let faults = Faults::new(self.stress.seed, self.nodes, &self.network, self.resources);
-        let (pause, mut pauses) = mpsc::unbounded_channel();
-        let mut faults = std::pin::pin!(faults.inject_until(end, pause));
+        // Sampling needs the clients' process too, so the faults ask this loop to pause it.
+        let (pause_sender, mut pauses) = mpsc::unbounded_channel();
+        let mut injecting = std::pin::pin!(faults.inject_until(end, pause_sender));
         let injected = loop {
             tokio::select! {
-                injected = &mut faults => break injected?,
+                injected = &mut injecting => break injected?,
                 Some(lasts) = pauses.recv() => clients.pause_for(lasts).await?,
                 () = tokio::time::sleep(SAMPLE_EVERY) => self.sample(clients, began)?,
             }
@@ -257,7 +260,7 @@ impl<T: FnMut(&Counts)> Run<'_, T> {
     }
 
     /// Reports the progress of the clients, and records their memory.
-    fn sample(&mut self, clients: &Clients, began: Instant) -> Result<(), RunError> {
+    fn sample(&mut self, clients: &ClientProcess, began: Instant) -> Result<(), RunError> {
         let counts = clients.counts();
         (self.on_progress)(&counts);
 

@@ -1,7 +1,7 @@
 //! Starts, controls and measures the child process that runs the clients.
 //!
 //! This is the parent's side of the stress test. The module `clients` has the child's side, and
-//! describes the lines that they exchange. Measurements come from `/proc`, so they need Linux.
+//! `protocol` has their messages. Measurements come from `/proc`, so they need Linux.
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use super::clients::{GO, Init, Line, Report, STOP};
-use super::{Counts, Stress, TTL};
+use super::protocol::{GO, Init, Line, Report, STOP};
+use super::{Counts, PROXY_SETS, Stress, TTL};
 use crate::live::network::Network;
 use crate::live::node::Node;
 use crate::live::process::Process;
@@ -22,7 +22,7 @@ use crate::live::run::RunError;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A handle to the clients' process. Dropping it ends the process.
-pub(super) struct Clients {
+pub(super) struct ClientProcess {
     process: Process,
     stdin: Option<ChildStdin>,
     /// The latest counters that the process has reported.
@@ -31,8 +31,8 @@ pub(super) struct Clients {
     lines: Receiver<Line>,
 }
 
-impl Clients {
-    /// Starts the process, and waits until it is ready. The clients start only on `go`.
+impl ClientProcess {
+    /// Starts the process, and waits until it is ready. It then idles until `start_workers`.
     pub(super) fn start(
         stress: &Stress,
         nodes: &[Arc<dyn Node>],
@@ -40,7 +40,7 @@ impl Clients {
         resources: &[String],
     ) -> Result<Self, RunError> {
         let init = Init {
-            ways: (0..super::LINKS_PER_NODE).map(|route| network.urls(route)).collect(),
+            proxy_sets: (0..PROXY_SETS).map(|set| network.urls(set)).collect(),
             nodes: nodes.iter().map(|node| node.url()).collect(),
             clients: stress.clients,
             resources: resources.to_vec(),
@@ -83,7 +83,7 @@ impl Clients {
     }
 
     /// Starts the clients.
-    pub(super) fn go(&mut self) -> Result<(), RunError> {
+    pub(super) fn start_workers(&mut self) -> Result<(), RunError> {
         self.send(GO)
     }
 

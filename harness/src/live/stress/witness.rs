@@ -28,8 +28,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A script that returns the lock's token, its fence, and whether the node withholds all locks.
 ///
-/// A node withholds locks while it may have lost data: if its quarantine key exists, or its marker
-/// key does not match the `run_id` of the current server process.
+/// The keys are the lock key, the fence key, the marker and the quarantine key. The last two belong
+/// to the restart guard, which makes a node withhold locks while it may have lost data: if the
+/// marker lacks the `run_id` of the current server process, or the quarantine key exists.
 const READ_STATE: &str = "
     local marker = redis.call('GET', KEYS[3])
     local is_known = marker and string.find(redis.call('INFO', 'server'), 'run_id:' .. marker, 1, true)
@@ -40,8 +41,8 @@ const READ_STATE: &str = "
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum NodeState {
     /// The node is silent, or grants no locks.
-    Withheld,
-    /// There is no key.
+    Unavailable,
+    /// There is no lock key, so the node would grant the lock to any client.
     Free,
     /// The token in the lock key, and the fence that the node stores.
     Locked { token: String, fence: u64 },
@@ -51,7 +52,7 @@ impl NodeState {
     /// Whether it is certain that this node does not protect the holder from other clients.
     fn is_unprotected(&self, holder_token: Option<&str>) -> bool {
         match self {
-            Self::Withheld => false,
+            Self::Unavailable => false,
             Self::Free => true,
             // If the holder's token is unknown, this one may be it.
             Self::Locked { token, .. } => holder_token.is_some_and(|expected| token != expected),
@@ -127,7 +128,7 @@ impl Observer {
             Ok(Ok(state)) => state,
             Ok(Err(_)) | Err(_) => {
                 self.connection = None;
-                NodeState::Withheld
+                NodeState::Unavailable
             }
         }
     }
@@ -143,14 +144,16 @@ impl Observer {
         };
 
         let fence_key = format!("redlatch:fence:{{{key}}}");
+        let keys = [key.as_bytes(), fence_key.as_bytes(), MARKER, QUARANTINE];
         let mut command = redis::cmd("EVAL");
-        command.arg(READ_STATE).arg(4).arg(key).arg(fence_key).arg(MARKER).arg(QUARANTINE);
+        command.arg(READ_STATE).arg(keys.len()).arg(&keys[..]);
+
         let (token, fence, is_withheld): (String, u64, bool) =
             command.query_async(&mut connection).await?;
         self.connection = Some(connection);
 
         if is_withheld {
-            Ok(NodeState::Withheld)
+            Ok(NodeState::Unavailable)
         } else if token.is_empty() {
             Ok(NodeState::Free)
         } else {
@@ -172,7 +175,7 @@ mod tests {
         let twice = |seen: &[NodeState]| count_unprotected(7, seen, seen);
         let nothing = || NodeState::Free;
         assert_eq!(
-            twice(&[token("a", 7), token("a", 7), nothing(), nothing(), NodeState::Withheld]),
+            twice(&[token("a", 7), token("a", 7), nothing(), nothing(), NodeState::Unavailable]),
             2
         );
         // A node with the token counts, regardless of its fence.

@@ -46,11 +46,14 @@ impl Injection<'_> {
     /// Lowers the nodes' memory limits until they evict the first key.
     pub(super) async fn evict(&self) -> Result<Evidence, NodeError> {
         let database = self.context.database;
-        // A single server is often a cache too, which evicts any key. But if the client is a user's
-        // application, spare its other keys.
-        let is_cache = self.context.nodes_in_use == 1 && self.context.controls_clients();
+        // A single server is often a cache too, whose policy evicts any key. Do not imitate that
+        // under a user's application, which may have other keys there.
+        let is_single_server = self.context.nodes_in_use == 1;
+        let is_user_application = !self.context.controls_clients();
+        let is_cache = is_single_server && !is_user_application;
 
         self.remove_keys("evicted keys", move |node, key| {
+            // `volatile-ttl` never evicts a key without an expiry.
             let expires = node.query_in::<i64>(database, &["PTTL", key])? != NO_EXPIRY;
             let policy = if expires && !is_cache { "volatile-ttl" } else { "allkeys-lru" };
             node.evict_by(policy, database, &[key])
@@ -58,8 +61,8 @@ impl Injection<'_> {
         .await
     }
 
-    /// Calls `remove` with each node and the first key. It returns how many keys it has affected,
-    /// and `effect` is reported for the node unless that is 0.
+    /// Calls `remove` with each node and the first key. `remove` returns how many keys it has
+    /// affected. Unless that is 0, the evidence gets a phrase such as "n1 `effect`".
     async fn remove_keys<F>(&self, effect: &str, remove: F) -> Result<Evidence, NodeError>
     where
         F: Fn(&dyn Node, &str) -> Result<u64, NodeError> + Copy + Send + 'static,
@@ -78,6 +81,7 @@ impl Injection<'_> {
     /// Sets the lock's key as another program would, and deletes it once client 0 has the lock.
     pub(super) async fn occupy_key(&self) -> Result<Evidence, NodeError> {
         let cues = &self.context.cues;
+        // On a slow machine, the run stretches all its times by this scale.
         let ttl = cues.scale.of(FOREIGN_KEY_TTL);
         let deadline = Instant::now() + cues.scale.of(TARGET_TIMEOUT);
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::{Evidence, Injection, RETRY_PAUSE, TARGET_TIMEOUT, failed};
+use super::{Evidence, Injection, RETRY_PAUSE, TARGET_TIMEOUT, injection_error};
 use crate::live::count;
 use crate::live::node::NodeError;
 use crate::live::proxy::{Connections, Fault, Link, LinkId, Match, Rule, Then};
@@ -112,7 +112,7 @@ impl Injection<'_> {
             rules.push(link.inject(next_lock_command, fault));
         }
 
-        self.announce();
+        self.notify_caller();
         // Client 0 may have put off its acquire until the rules are in place.
         self.context.cues.announce_fault_begun();
         rules
@@ -121,6 +121,7 @@ impl Injection<'_> {
     /// Waits until the rule fires. Returns whether it did in time.
     async fn wait_until_fired(&self, rule: &Rule) -> bool {
         let has_fired = || rule.struck() > 0;
+        // On a slow machine, the run stretches all its times by this scale.
         let deadline = Instant::now() + self.context.cues.scale.of(TARGET_TIMEOUT);
         while !has_fired() && Instant::now() < deadline {
             sleep(RETRY_PAUSE).await;
@@ -142,8 +143,8 @@ impl Injection<'_> {
         let name = self.context.nodes[id.node].name();
 
         let joined = spawn_blocking(move || operation(network.link(id.client, id.node))).await;
-        let result = joined.map_err(|error| failed(name, &error))?;
-        result.map_err(|error| failed(name, &error))
+        let result = joined.map_err(|error| injection_error(name, &error))?;
+        result.map_err(|error| injection_error(name, &error))
     }
 }
 

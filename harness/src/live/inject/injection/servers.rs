@@ -19,32 +19,37 @@ impl Injection<'_> {
     pub(super) async fn crash_nodes(&self, keep: Keep) -> Result<Evidence, NodeError> {
         let mut evidence = Evidence::new();
         for &node in &self.nodes {
-            let value_before = match keep {
-                // Another fault may have stopped the node already.
-                Keep::Synced => self.dump_first_key(node).await.unwrap_or_default(),
-                Keep::All | Keep::Nothing => None,
-            };
-
-            let began = Instant::now();
-            self.on_node(node, |node| node.kill()).await?;
-            self.sustain().await;
-            self.on_node(node, move |node| node.start(keep)).await?;
-
-            // Compare the values, because the next client may have set its own key by now.
-            let value_after = self.dump_first_key(node).await?;
-            let key_survived = value_after.is_some() && value_after == value_before;
-
-            let downtime = format!("n{node} was down for {} ms", began.elapsed().as_millis());
-            match keep {
-                Keep::All => evidence.push(downtime),
-                // The key was on disk already, so the power loss has missed it.
-                Keep::Synced if key_survived => {}
-                Keep::Synced | Keep::Nothing => {
-                    evidence.push(format!("{downtime} and came back without the key"));
-                }
-            }
+            evidence.extend(self.crash_node(node, keep).await?);
         }
         Ok(evidence)
+    }
+
+    /// Kills and restarts one node. Returns no evidence if a power loss has spared the first key.
+    async fn crash_node(&self, node: usize, keep: Keep) -> Result<Option<String>, NodeError> {
+        // Only a power loss (`Keep::Synced`) leaves it open whether the key survives.
+        let value_before = match keep {
+            // Ignore errors, because another fault may have stopped the node already.
+            Keep::Synced => self.dump_first_key(node).await.unwrap_or_default(),
+            Keep::All | Keep::Nothing => None,
+        };
+
+        let began = Instant::now();
+        self.on_node(node, |node| node.kill()).await?;
+        self.sustain().await;
+        self.on_node(node, move |node| node.start(keep)).await?;
+
+        // Compare the values, because the next client may have set its own key by now.
+        let value_after = self.dump_first_key(node).await?;
+        let key_survived = value_after.is_some() && value_after == value_before;
+
+        let downtime = format!("n{node} was down for {} ms", began.elapsed().as_millis());
+        Ok(match keep {
+            Keep::All => Some(downtime),
+            Keep::Synced if key_survived => None,
+            Keep::Synced | Keep::Nothing => {
+                Some(format!("{downtime} and came back without the key"))
+            }
+        })
     }
 
     /// Pauses the nodes. Only the command log shows whether that has delayed a command.
@@ -61,13 +66,17 @@ impl Injection<'_> {
         Ok(Evidence::new())
     }
 
-    /// Fails over to the last node, which replicates the first from the start. Replication stops
-    /// when client 0 is about to acquire, and the replica takes over the address after the grant.
+    /// Fails over to a replica that has missed a lock. The replica is an extra node, the last one.
+    ///
+    /// 1. Replication stops, while client 0 waits to acquire.
+    /// 2. Client 0 gets the lock, so its key is on the primary but not on the replica.
+    /// 3. The primary is killed, and the proxies route new connections to the replica.
     pub(super) async fn fail_over(&self) -> Result<Evidence, NodeError> {
         let replica = self.context.nodes.len() - 1;
         self.stop_replication(replica).await?;
         if self.context.controls_clients() {
-            // A replica that has missed the last release, too, would keep other clients out.
+            // The replica may still have the previous holder's key. That would keep a second
+            // client out, and so hide the lost lock.
             let key = self.context.first_key();
             self.on_node(replica, move |replica| replica.command(&["DEL", &key])).await?;
         }
@@ -102,7 +111,7 @@ impl Injection<'_> {
                 self.on_node(node, |node| node.flush_scripts()).await?;
                 flushes += 1;
             }
-            self.announce();
+            self.notify_caller();
             sleep(SCRIPT_FLUSH_INTERVAL).await;
         }
 

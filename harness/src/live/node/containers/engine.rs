@@ -95,6 +95,7 @@ impl Engine {
     }
 
     fn remove(&self, id: String) -> Result<(), String> {
+        // `v` also removes the container's anonymous volumes.
         let options = RemoveContainerOptionsBuilder::new().force(true).v(true).build();
         self.call(|docker| async move { docker.remove_container(&id, Some(options)).await })
     }
@@ -133,7 +134,7 @@ impl Engine {
         let filters = [("reference", vec![format!("{short}:{tag}")])].into();
         let options = ListImagesOptionsBuilder::new().filters(&filters).build();
 
-        // `inspect_image` takes other arguments in testcontainers 0.29 than in 0.28.
+        // Avoid `inspect_image`, whose arguments differ between testcontainers 0.28 and 0.29.
         let found = self.call(|docker| async move { docker.list_images(Some(options)).await })?;
         let Some(summary) = found.first() else { return Ok(None) };
         Ok(Some(Image { name, tag, preload: summary.labels.get(PRELOAD_LABEL).cloned() }))

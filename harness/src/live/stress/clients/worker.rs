@@ -115,9 +115,9 @@ impl Worker {
         shared.judge.grant(resource, self.client, &guard);
 
         let value_read = shared.judge.read(resource, self.client, fence);
-        let held = self.hold(redlatch, guard, resource, &options, is_renewed).await;
+        let after_hold = self.hold(redlatch, guard, resource, &options, is_renewed).await;
         if let Some(value_read) = value_read
-            && held.should_write
+            && after_hold.should_write
         {
             let is_accepted = shared.judge.write(resource, self.client, fence, value_read);
             if is_accepted {
@@ -128,7 +128,7 @@ impl Worker {
         }
 
         shared.judge.give_up(resource, self.client);
-        if let Some(guard) = held.guard
+        if let Some(guard) = after_hold.guard
             && !self.chance(DROP_PERCENT)
         {
             self.detect_hang("release", resource, guard.release()).await;
@@ -150,16 +150,7 @@ impl Worker {
 
         shared.judge.begin_acquire(resource, self.client);
         let acquire = redlatch.acquire(&*shared.init.resources[resource], options.clone());
-        let result = if self.chance(CANCEL_PERCENT) {
-            let cancel_after = Duration::from_millis(self.rng.u64(CANCEL_AFTER_MS));
-            let result = timeout(cancel_after, acquire).await.ok();
-            if result.is_none() {
-                shared.counts().dropped += 1;
-            }
-            result
-        } else {
-            self.detect_hang("acquire", resource, acquire).await
-        };
+        let result = self.finish_or_cancel(resource, acquire).await;
         if let Some(Ok(guard)) = result {
             return Some(guard);
         }
@@ -168,10 +159,28 @@ impl Worker {
         match result {
             Some(Err(Error::Contended { .. })) => shared.counts().contended += 1,
             Some(_) => shared.counts().unavailable += 1,
-            // The acquire was cancelled or has hung, which is recorded above.
+            // `finish_or_cancel` has recorded the reason.
             None => {}
         }
         None
+    }
+
+    /// Waits for an acquire, but cancels a few. Returns `None` if it was cancelled or has hung.
+    async fn finish_or_cancel<T>(
+        &mut self,
+        resource: usize,
+        acquire: impl IntoFuture<Output = T>,
+    ) -> Option<T> {
+        if !self.chance(CANCEL_PERCENT) {
+            return self.detect_hang("acquire", resource, acquire).await;
+        }
+
+        let cancel_after = Duration::from_millis(self.rng.u64(CANCEL_AFTER_MS));
+        let result = timeout(cancel_after, acquire).await.ok();
+        if result.is_none() {
+            self.shared.counts().dropped += 1;
+        }
+        result
     }
 
     /// Holds the lock for a while, or until it is lost.
@@ -182,14 +191,13 @@ impl Worker {
         resource: usize,
         options: &Options,
         is_renewed: bool,
-    ) -> Held {
+    ) -> AfterHold {
         let shared = Arc::clone(&self.shared);
         let ttl = shared.ttl();
         let work = Duration::from_millis(self.rng.u64(WORK_MS));
 
-        let is_lost = match Usage::draw(&mut self.rng) {
-            // Work beyond the ttl, so that the lock depends on its renewal.
-            _ if is_renewed => is_lost_within(&guard, ttl + work).await,
+        let is_lost = match Usage::draw(&mut self.rng, is_renewed) {
+            Usage::Renewed => is_lost_within(&guard, ttl + work).await,
             Usage::Plain => is_lost_within(&guard, work).await,
             Usage::Extend => {
                 let is_lost = is_lost_within(&guard, work).await;
@@ -202,7 +210,7 @@ impl Worker {
             Usage::Overrun => {
                 let loss = self.detect_hang("wait for the loss", resource, guard.lost()).await;
                 if loss.is_none() {
-                    return Held::NOTHING;
+                    return AfterHold::ABANDONED;
                 }
                 true
             }
@@ -212,7 +220,7 @@ impl Worker {
         if is_lost {
             return self.prepare_late_write(guard).await;
         }
-        Held { should_write: guard.is_valid(), guard: Some(guard) }
+        AfterHold { should_write: guard.is_valid(), guard: Some(guard) }
     }
 
     /// Exports the lock and adopts it again, as if it moved to another process.
@@ -222,18 +230,18 @@ impl Worker {
         guard: Guard,
         resource: usize,
         options: &Options,
-    ) -> Held {
+    ) -> AfterHold {
         // No client relies on the lock during the handover.
         self.shared.judge.give_up(resource, self.client);
-        let Ok(parts) = guard.into_parts() else { return Held::NOTHING };
-        let Ok(guard) = redlatch.adopt(&parts, options) else { return Held::NOTHING };
+        let Ok(parts) = guard.into_parts() else { return AfterHold::ABANDONED };
+        let Ok(guard) = redlatch.adopt(&parts, options) else { return AfterHold::ABANDONED };
 
         self.shared.counts().handovers += 1;
-        Held { should_write: guard.is_valid(), guard: Some(guard) }
+        AfterHold { should_write: guard.is_valid(), guard: Some(guard) }
     }
 
     /// Records a lost lock. The worker then writes anyway, to test fencing.
-    async fn prepare_late_write(&mut self, guard: Guard) -> Held {
+    async fn prepare_late_write(&mut self, guard: Guard) -> AfterHold {
         self.shared.counts().losses += 1;
         if guard.is_valid() {
             let story =
@@ -242,7 +250,7 @@ impl Worker {
         }
 
         sleep(Duration::from_millis(self.rng.u64(LATE_WRITE_DELAY_MS))).await;
-        Held { guard: Some(guard), should_write: true }
+        AfterHold { guard: Some(guard), should_write: true }
     }
 
     fn chance(&mut self, percent: u8) -> bool {
@@ -270,9 +278,11 @@ async fn is_lost_within(guard: &Guard, duration: Duration) -> bool {
     timeout(duration, guard.lost()).await.is_ok()
 }
 
-/// A way to use a lock that is not renewed.
+/// A way to use a lock.
 enum Usage {
-    /// Works for longer than the lease.
+    /// Works beyond the ttl, so that the lock depends on its background renewal.
+    Renewed,
+    /// Works until the lock has expired.
     Overrun,
     Extend,
     HandOver,
@@ -280,9 +290,14 @@ enum Usage {
 }
 
 impl Usage {
-    fn draw(rng: &mut Rng) -> Self {
+    fn draw(rng: &mut Rng, is_renewed: bool) -> Self {
+        let percentile = rng.u8(..100);
+        if is_renewed {
+            return Self::Renewed;
+        }
+
         // The width of a range is its share in percent. Overruns are rare, as each takes a ttl.
-        match rng.u8(..100) {
+        match percentile {
             ..=2 => Self::Overrun,
             3..=17 => Self::Extend,
             18..=19 => Self::HandOver,
@@ -292,12 +307,14 @@ impl Usage {
 }
 
 /// The result of a hold.
-struct Held {
+struct AfterHold {
+    /// The guard to release, if the worker still has one.
     guard: Option<Guard>,
     /// Whether the worker goes on to write to the resource.
     should_write: bool,
 }
 
-impl Held {
-    const NOTHING: Self = Self { guard: None, should_write: false };
+impl AfterHold {
+    /// After a hang or a failed handover, there is nothing to write or release.
+    const ABANDONED: Self = Self { guard: None, should_write: false };
 }
