@@ -8,16 +8,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
-use redlatch_harness::live::adapter::check::{self, Mark, Point};
-use redlatch_harness::live::adapter::{AdapterCommand, adapters, folder, native};
+use redlatch_harness::live::adapter::check::{self, Mark, Point as RuleResult};
+use redlatch_harness::live::adapter::{AdapterCommand, adapters, folder as default_folder, native};
 use redlatch_harness::live::node::{Backend, Processes};
 
+use super::command_line::CommandLine;
 use super::{Error, Verdict, quote};
 
 /// How many servers `adapter check` starts without `--servers`.
 const DEFAULT_SERVERS: usize = 5;
 
-// ANSI codes for the styles of marks.
+// ANSI codes for the labels that `adapter check` prints.
 const DIM: &str = "2";
 const RED: &str = "31";
 const GREEN: &str = "32";
@@ -55,11 +56,10 @@ pub(crate) struct AdapterFolder {
 }
 
 impl AdapterFolder {
-    /// Formats these flags as command-line arguments.
-    pub(crate) fn to_flags(&self) -> String {
-        match &self.adapters {
-            Some(folder) => format!(" --adapters {}", quote(folder)),
-            None => String::new(),
+    /// Adds this flag to a command line, if it was given.
+    pub(crate) fn add_to(&self, command: &mut CommandLine) {
+        if let Some(folder) = &self.adapters {
+            command.option("--adapters", quote(folder));
         }
     }
 }
@@ -103,7 +103,7 @@ pub(crate) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
 
 /// Returns all adapters that come with the harness.
 pub(crate) fn bundled(adapter_folder: &AdapterFolder) -> Result<Vec<AdapterCommand>, Error> {
-    let folder = adapter_folder.adapters.clone().or_else(folder);
+    let folder = adapter_folder.adapters.clone().or_else(default_folder);
     let folder = folder.ok_or("cannot find harness/adapters; set the folder with --adapters")?;
     Ok(adapters(&folder)?)
 }
@@ -161,21 +161,22 @@ fn check_adapter(args: &Check) -> Result<Verdict, Error> {
     if matches!(args.servers.len(), 1 | 2) {
         return Err("at least three servers are needed".into());
     }
-    // These servers run until they are dropped.
-    let started = match args.servers.as_slice() {
-        [] => Processes::new().without_clocks().start(DEFAULT_SERVERS)?,
-        _ => Vec::new(),
-    };
-    let servers: Vec<String> =
-        started.iter().map(|node| node.url()).chain(args.servers.iter().cloned()).collect();
+
+    let mut servers = args.servers.clone();
+    // Declared out here, because these servers stop when they are dropped.
+    let started_servers;
+    if servers.is_empty() {
+        started_servers = Processes::new().without_clocks().start(DEFAULT_SERVERS)?;
+        servers = started_servers.iter().map(|node| node.url()).collect();
+    }
     say!("adapter check  {}  on {} servers", command.name, servers.len());
 
-    let patience = Duration::from_secs(args.patience);
-    let colour = std::io::stdout().is_terminal();
+    let reply_timeout = Duration::from_secs(args.patience);
+    let use_colour = std::io::stdout().is_terminal();
     let mut worst = Verdict::Valid;
-    let mut on_rule_checked = |point: &Point| {
-        say!("{}", format_rule_result(point, colour));
-        worst = worst.max(match point.mark {
+    let mut on_rule_checked = |result: &RuleResult| {
+        say!("{}", format_rule_result(result, use_colour));
+        worst = worst.max(match result.mark {
             Mark::Ok | Mark::Note | Mark::Skipped => Verdict::Valid,
             Mark::Wrong => Verdict::Violation,
         });
@@ -183,7 +184,7 @@ fn check_adapter(args: &Check) -> Result<Verdict, Error> {
     runtime()?.block_on(check::check(
         &command,
         &servers,
-        patience,
+        reply_timeout,
         &args.rules,
         &mut on_rule_checked,
     ))?;
@@ -197,18 +198,18 @@ fn check_adapter(args: &Check) -> Result<Verdict, Error> {
 }
 
 /// Formats the result of checking one rule of the protocol.
-fn format_rule_result(point: &Point, colour: bool) -> String {
-    let (label, code) = match point.mark {
+fn format_rule_result(result: &RuleResult, use_colour: bool) -> String {
+    let (label, code) = match result.mark {
         Mark::Ok => ("ok", GREEN),
         Mark::Note => ("note", YELLOW),
         Mark::Skipped => ("-", DIM),
         Mark::Wrong => ("FAILED", RED),
     };
     let label = format!("{label:<6}");
-    let label = if colour { format!("\u{1b}[{code}m{label}\u{1b}[0m") } else { label };
+    let label = if use_colour { format!("\u{1b}[{code}m{label}\u{1b}[0m") } else { label };
 
-    let headline = format!("{label} {:<10} {}", point.name, point.rule);
-    match point.details.as_str() {
+    let headline = format!("{label} {:<10} {}", result.name, result.rule);
+    match result.details.as_str() {
         "" => headline,
         details => format!("{headline}\n       {}", details.replace('\n', "\n       ")),
     }

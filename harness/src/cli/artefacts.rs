@@ -32,8 +32,9 @@ impl OutputPaths {
     /// Checks that artefacts can be written, so that a bad path fails before the runs start.
     pub(crate) fn check(&self) -> Result<(), Error> {
         // Tries the nearest folder that exists, because a run that passes must leave no new one.
-        let is_folder = |path: &&Path| path.as_os_str().is_empty() || path.exists();
-        let existing = self.out.ancestors().find(is_folder).unwrap_or(&self.out);
+        // The last ancestor of a relative path is empty, and means the current folder.
+        let exists = |path: &&Path| path.as_os_str().is_empty() || path.exists();
+        let existing = self.out.ancestors().find(exists).unwrap_or(&self.out);
 
         tempfile::tempfile_in(Path::new(".").join(existing)).map_err(|error| {
             format!("cannot write {}: {error}; name another folder with --out", self.out.display())
@@ -64,26 +65,24 @@ impl OutputPaths {
     }
 
     /// Ends a command: writes its report if one is asked for, and prints the command that repeats
-    /// its first failure, or else `replay`.
-    pub(crate) fn conclude(
-        &self,
-        name: &str,
-        outcomes: Vec<Outcome>,
-        replay: Option<String>,
-    ) -> Result<Verdict, Error> {
+    /// its first failure.
+    pub(crate) fn conclude(&self, name: &str, outcomes: Vec<Outcome>) -> Result<Verdict, Error> {
         self.write_junit(name, outcomes.clone())?;
-        Ok(conclusion(&outcomes, replay))
+        let fallback_command = None;
+        Ok(conclusion(&outcomes, fallback_command))
     }
 }
 
-/// Prints the command that repeats the first failure, or else `replay`, and returns the verdict.
-pub(crate) fn conclusion(outcomes: &[Outcome], replay: Option<String>) -> Verdict {
+/// Prints the command that repeats the first failure, and returns the verdict.
+///
+/// If nothing failed, it prints `fallback_command`, such as the one of an inconclusive run.
+pub(crate) fn conclusion(outcomes: &[Outcome], fallback_command: Option<String>) -> Verdict {
     let results: Vec<&CaseResult> = outcomes.iter().map(|outcome| &outcome.told).collect();
 
     let first_failure = results.iter().find(|result| Verdict::of(result) == Verdict::Violation);
     if let Some(CaseResult::Violated { replay: command, .. }) = first_failure {
         say!("{command}");
-    } else if let Some(command) = replay {
+    } else if let Some(command) = fallback_command {
         say!("{command}");
     }
 
@@ -92,9 +91,14 @@ pub(crate) fn conclusion(outcomes: &[Outcome], replay: Option<String>) -> Verdic
 }
 
 /// Creates a JUnit test case without attachments.
-pub(crate) fn outcome(tier: &str, name: &str, elapsed: Duration, result: CaseResult) -> Outcome {
+pub(crate) fn outcome(
+    subcommand: &str,
+    name: &str,
+    elapsed: Duration,
+    result: CaseResult,
+) -> Outcome {
     Outcome {
-        tier: tier.to_owned(),
+        tier: subcommand.to_owned(),
         name: name.to_owned(),
         elapsed,
         told: result,
@@ -113,8 +117,9 @@ pub(crate) fn slug(name: &str) -> String {
     words.collect::<Vec<_>>().join("-")
 }
 
-/// Builds a report case from a trace of the model.
+/// Builds a report case from the steps by which the model checker reached a violation.
 pub(crate) fn case_from_trace(story: &Story, nodes: usize, clients: usize, replay: &str) -> Case {
+    // A trace counts steps instead of time. The violation comes at its end.
     let time = story.steps.len() as u64 * STEP;
     let violation =
         Violation { invariant: story.invariant, time, client: None, story: story.end.clone() };

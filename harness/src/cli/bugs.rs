@@ -53,7 +53,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     }
 
     say!("{report}");
-    args.output.conclude("bugs", outcomes, None)
+    args.output.conclude("bugs", outcomes)
 }
 
 /// Returns the bugs with these ids, or all bugs if there is no id.

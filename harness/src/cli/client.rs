@@ -5,8 +5,9 @@
 
 use redlatch_harness::live::adapter::AdapterCommand;
 
+use super::Error;
 use super::adapter::{self, AdapterFolder};
-use super::{Error, quote};
+use super::command_line::CommandLine;
 
 /// Which client is put to the test.
 #[derive(Clone, Debug, clap::Args)]
@@ -22,29 +23,27 @@ pub(crate) struct Client {
 }
 
 impl Client {
+    /// Returns the command that starts the adapter. Installs a bundled adapter if necessary.
     pub(crate) fn command(&self) -> Result<AdapterCommand, Error> {
-        match (&self.adapter, self.command.as_slice()) {
-            (None, []) => native(),
-            // The native adapter needs no folder of adapters.
-            (Some(name), _) if name == "native" => native(),
-            (Some(name), _) => {
+        match self.adapter.as_deref() {
+            None if !self.command.is_empty() => Ok(AdapterCommand::new(self.command.clone())),
+            // The native adapter is part of this program, so it needs no folder of adapters.
+            None | Some("native") => native(),
+            Some(name) => {
                 let adapter = adapter::find_bundled(name, &self.adapter_folder)?;
                 adapter::install_if_missing(&adapter)?;
                 Ok(adapter)
             }
-            (None, words) => Ok(AdapterCommand::new(words.to_vec())),
         }
     }
 
-    /// Formats these flags as the last arguments of a command line.
-    pub(crate) fn to_flags(&self) -> String {
-        match (&self.adapter, self.command.as_slice()) {
-            (Some(name), _) => format!("{} --adapter {name}", self.adapter_folder.to_flags()),
-            (None, []) => String::new(),
-            (None, words) => {
-                let words: Vec<String> = words.iter().map(quote).collect();
-                format!(" -- {}", words.join(" "))
-            }
+    /// Adds these flags to a command line, as its last arguments.
+    pub(crate) fn add_to(&self, line: &mut CommandLine) {
+        if let Some(name) = &self.adapter {
+            self.adapter_folder.add_to(line);
+            line.option("--adapter", name);
+        } else if !self.command.is_empty() {
+            line.user_command(&self.command);
         }
     }
 }

@@ -9,13 +9,16 @@
 //!           c0 hung
 //! ```
 
+pub(crate) mod text;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use redlatch_harness::check::Invariant;
 use redlatch_harness::live::adapter::Ability;
 use redlatch_harness::live::judge::{Finding, Problem};
 use redlatch_harness::live::run::Run;
 use redlatch_harness::live::scenario::{Breaks, Scenario};
+
+use self::text::SkippedCheck;
 
 const KEY_LEFT_ADVICE: &str = "Such a key blocks others until it expires. To fail on this, claim \
                         `cleanup` in the adapter, or use --strict";
@@ -84,6 +87,7 @@ impl Findings {
 impl Entry {
     pub(crate) fn new(severity: Severity, title: &str) -> Self {
         let rank = Finding::headlines().iter().position(|(headline, _)| *headline == title);
+        // Other titles, such as those of skipped checks, sort last.
         let rank = rank.unwrap_or(usize::MAX);
         Self { kind: Kind { severity, rank, title: title.to_owned(), cause: None }, story: None }
     }
@@ -106,29 +110,25 @@ impl Entry {
             entries.push(entry);
         }
 
-        entries.extend(skipped_checks(run).map(Self::untested));
+        entries.extend(text::skipped_checks(run).map(Self::from_skipped_check));
         entries
     }
 
     fn from_finding(severity: Severity, finding: &Finding) -> Self {
-        let mut story = without_run_details(&finding.story).to_owned();
+        let mut story = text::without_run_details(&finding.story).to_owned();
         if severity == Severity::Warning && finding.problem == Problem::KeyLeft {
             story = format!("{story}. {KEY_LEFT_ADVICE}");
         }
 
         let mut entry = Self::new(severity, finding.headline());
-        entry.kind.cause = cause(finding);
+        entry.kind.cause = text::cause(finding);
         entry.story = Some(story);
         entry
     }
 
-    /// Parses a note about a skipped check, of the form `TITLE: REASON` or `TITLE.`.
-    fn untested(note: &str) -> Self {
-        let (title, story) = match note.split_once(": ") {
-            Some((title, reason)) => (title, Some(reason.to_owned())),
-            None => (note, None),
-        };
-        Self { story, ..Self::new(Severity::Untested, title.trim_end_matches('.')) }
+    fn from_skipped_check(check: SkippedCheck<'_>) -> Self {
+        let story = check.reason.map(str::to_owned);
+        Self { story, ..Self::new(Severity::Untested, check.title) }
     }
 }
 
@@ -147,58 +147,18 @@ impl Severity {
     }
 }
 
-/// Returns the broken rule or the mistake in a command, worded the same in every run.
-///
-/// This keeps different bugs with the same headline apart. `None` if the finding names no cause.
-pub(crate) fn cause(finding: &Finding) -> Option<String> {
-    // A crashing client fails every rule, so the rule does not identify the bug.
-    if finding.problem == Problem::Stuck && finding.invariant == Invariant::Termination {
-        return None;
-    }
-
-    if let Some(command) = quoted_check_command(&finding.story) {
-        return Some(command.to_owned());
-    }
-
-    // For an unsafe command or a failed renewal, the first sentence describes the bug itself.
-    let sentence = finding.story.split(". ").next()?;
-    let is_unsafe_command = finding.invariant == Invariant::LeaseSound;
-    let is_failed_renewal = sentence.starts_with("with renewal");
-    if !is_unsafe_command && !is_failed_renewal {
-        return None;
-    }
-
-    // Times and the numbers of clients differ between runs.
-    Some(sentence.replace(char::is_numeric, ""))
-}
-
-/// Finds the subcommand that repeats a failed check, which a story quotes in backticks.
-fn quoted_check_command(story: &str) -> Option<&str> {
-    story
-        .split('`')
-        .find(|part| part.starts_with("adapter check ") || part.starts_with("scripted "))
-}
-
-/// Cuts off the list of faults and the client's output, which are specific to one run.
-fn without_run_details(story: &str) -> &str {
-    let first_line = story.lines().next().unwrap_or_default();
-    first_line.split_once(". Faults: ").map_or(first_line, |(description, _faults)| description)
-}
-
-/// Returns the run's notes about checks that it could not make.
-fn skipped_checks(run: &Run) -> impl Iterator<Item = &str> {
-    let notes = run.case.proven.as_deref().unwrap_or_default();
-    // The note that the whole run was inconclusive is reported separately.
-    notes.lines().filter(|note| !note.starts_with("Unknown: "))
-}
-
 /// Returns a title for a warning that any client without fencing or a restart guard would get.
+///
+/// Fencing tokens stop the late write of a former holder. A restart guard keeps a node that has
+/// lost its keys from voting.
 ///
 /// Returns `None` if the client's missing abilities do not explain the warning.
 fn known_limitation(run: &Run, finding: &Finding) -> Option<&'static str> {
-    let loses_keys = Scenario::named(&run.plan.scenario)?.breaks != Breaks::Nothing;
-    let follows_loss = loses_keys && finding.problem == Problem::Violated;
-    if !follows_loss && finding.problem != Problem::LateWrite {
+    let scenario = Scenario::named(&run.plan.scenario)?;
+    let nodes_lose_keys = scenario.breaks != Breaks::Nothing;
+    let is_due_to_lost_keys = nodes_lose_keys && finding.problem == Problem::Violated;
+    let is_late_write = finding.problem == Problem::LateWrite;
+    if !is_due_to_lost_keys && !is_late_write {
         return None;
     }
 
@@ -217,6 +177,8 @@ fn known_limitation(run: &Run, finding: &Finding) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
+
+    use redlatch_harness::check::Invariant;
 
     use super::*;
 

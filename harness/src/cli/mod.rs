@@ -23,6 +23,7 @@ mod artefacts;
 mod baseline;
 mod bugs;
 mod client;
+mod command_line;
 mod findings;
 mod live;
 mod model;

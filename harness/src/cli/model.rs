@@ -53,7 +53,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     }
 
     print_header();
-    let mut outcomes = Vec::new();
+    let mut junit_cases = Vec::new();
     let mut transitions = 0;
     let mut core_seconds = 0.0;
     for bounds in models {
@@ -62,12 +62,12 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         core_seconds += outcome.elapsed.as_secs_f64() * outcome.threads as f64;
 
         let result = report(args, bounds, &outcome)?;
-        outcomes.push(artefacts::outcome("model", &outcome.name, outcome.elapsed, result));
+        junit_cases.push(artefacts::outcome("model", &outcome.name, outcome.elapsed, result));
     }
 
     let rate = transitions as f64 / core_seconds.max(MIN_SECONDS) / MILLION;
     say!("{transitions} transitions, {rate:.2} M a second and core");
-    args.output.conclude("model", outcomes, None)
+    args.output.conclude("model", junit_cases)
 }
 
 /// Returns the model named `only`, or else those whose name contains it.

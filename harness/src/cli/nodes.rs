@@ -13,14 +13,15 @@ use redlatch_harness::live::node::{self, Ability, Backend, External, Processes};
 use redlatch_harness::live::run::{self, RunError};
 use redlatch_harness::live::scenario::Pace;
 
+use super::command_line::CommandLine;
 use super::{Error, quote};
 
 /// Where nodes come from.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Nodes {
     /// How to start nodes
-    #[arg(long, value_enum, default_value_t = Source::Processes)]
-    backend: Source,
+    #[arg(long, value_enum, default_value_t = BackendKind::Processes)]
+    backend: BackendKind,
     /// URL of one of your own servers, for `--backend external`; one per node
     #[arg(long = "node", value_name = "URL", num_args = 1.., required_if_eq("backend", "external"))]
     urls: Vec<String>,
@@ -35,12 +36,12 @@ pub(crate) struct Nodes {
     server: Option<String>,
     /// Disables libfaketime, with which servers that bundle their own C library do not start.
     #[arg(skip)]
-    has_true_clocks: bool,
+    is_faketime_disabled: bool,
 }
 
 /// Where nodes come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Source {
+enum BackendKind {
     /// redis-server processes on this machine
     Processes,
     /// Containers; needs the feature `containers`
@@ -52,18 +53,18 @@ enum Source {
 impl Nodes {
     pub(crate) fn backend(&self) -> Result<Arc<dyn Backend + Send + Sync>, Error> {
         Ok(match self.backend {
-            Source::Processes => {
+            BackendKind::Processes => {
                 let mut processes = Processes::new();
                 if let Some(program) = &self.server {
                     processes = processes.program(program);
                 }
-                if self.has_true_clocks {
+                if self.is_faketime_disabled {
                     processes = processes.without_clocks();
                 }
                 Arc::new(processes)
             }
-            Source::Containers => self.containers()?,
-            Source::External => {
+            BackendKind::Containers => self.containers()?,
+            BackendKind::External => {
                 let external = External::new(self.urls.clone());
                 Arc::new(if self.disposable { external.disposable() } else { external })
             }
@@ -88,10 +89,10 @@ impl Nodes {
     /// Says why these nodes lack an ability.
     pub(crate) fn explain_missing(&self, ability: Ability) -> String {
         let advice = match (ability, self.backend) {
-            (Ability::ClockRate, Source::Processes) => {
+            (Ability::ClockRate, BackendKind::Processes) => {
                 "; install libfaketime (Debian: sudo apt-get install libfaketime)"
             }
-            (Ability::ClockRate, Source::Containers) => "; the image needs libfaketime",
+            (Ability::ClockRate, BackendKind::Containers) => "; the image needs libfaketime",
             _ => "",
         };
         format!("these nodes cannot {ability}{advice}")
@@ -99,6 +100,7 @@ impl Nodes {
 
     /// Starts a client to ask for its limits, such as support for only one server.
     pub(crate) fn limits_of(&self, adapter: &AdapterCommand) -> Result<Limits, Error> {
+        // Our own client is known to have no limits.
         if adapter.name == "native" {
             return Ok(Limits::default());
         }
@@ -118,19 +120,19 @@ impl Nodes {
     }
 
     /// Disables faults of the nodes' clocks.
-    pub(crate) fn without_clocks(self) -> Self {
-        Self { has_true_clocks: true, ..self }
+    pub(crate) fn without_clock_faults(self) -> Self {
+        Self { is_faketime_disabled: true, ..self }
     }
 
     /// Selects another server program or image, without faults of its clock.
     pub(crate) fn with_server(self, server: &str) -> Self {
-        Self { server: Some(server.to_owned()), has_true_clocks: true, ..self }
+        Self { server: Some(server.to_owned()), is_faketime_disabled: true, ..self }
     }
 
     pub(crate) fn count(&self) -> u8 {
         match self.backend {
-            Source::Processes | Source::Containers => self.count,
-            Source::External => u8::try_from(self.urls.len()).unwrap_or(u8::MAX),
+            BackendKind::Processes | BackendKind::Containers => self.count,
+            BackendKind::External => u8::try_from(self.urls.len()).unwrap_or(u8::MAX),
         }
     }
 
@@ -138,32 +140,38 @@ impl Nodes {
     ///
     /// External servers allow only one, because runs would share their keys and faults.
     pub(crate) fn jobs(&self, jobs: u8) -> usize {
-        if self.backend == Source::External { 1 } else { jobs.into() }
+        if self.backend == BackendKind::External { 1 } else { jobs.into() }
     }
 
     /// Returns the timing for scenarios. Containers react slowly, so they need longer times.
     pub(crate) const fn pace(&self) -> Pace {
         match self.backend {
-            Source::Processes | Source::External => Pace::Quick,
-            Source::Containers => Pace::Containers,
+            BackendKind::Processes | BackendKind::External => Pace::Quick,
+            BackendKind::Containers => Pace::Containers,
         }
     }
 
-    /// Formats these flags as command-line arguments, except those that may contain a password.
-    pub(crate) fn to_flags(&self) -> String {
-        let server = self.server.as_ref().map(|server| format!(" --server {}", quote(server)));
-        let server = server.unwrap_or_default();
-        match self.backend {
-            Source::Processes => format!(" --nodes {}{server}", self.count),
-            Source::Containers => format!(" --backend containers --nodes {}{server}", self.count),
-            Source::External => {
-                let disposable = if self.disposable { " --disposable" } else { "" };
-                format!(" --backend external --node URL…{disposable}")
+    /// Adds these flags to a command line. URLs get a placeholder, as they may contain a password.
+    pub(crate) fn add_to(&self, command: &mut CommandLine) {
+        if self.backend == BackendKind::External {
+            command.option("--backend", "external");
+            command.option("--node", "URL…");
+            if self.disposable {
+                command.arg("--disposable");
             }
+            return;
+        }
+
+        if self.backend == BackendKind::Containers {
+            command.option("--backend", "containers");
+        }
+        command.option("--nodes", self.count);
+        if let Some(server) = &self.server {
+            command.option("--server", quote(server));
         }
     }
 
-    /// The product and version of the nodes.
+    /// Starts a node to ask for its product and version, such as "Valkey 8.0.1".
     pub(crate) fn version(&self) -> Result<String, Error> {
         let backend = self.backend()?;
         let nodes = backend.start(1)?;
@@ -173,6 +181,8 @@ impl Nodes {
         let field = |name: &str| {
             info.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()))
         };
+
+        // Valkey also reports a `redis_version`, for compatibility.
         Ok(match (field("valkey_version:"), field("redis_version:")) {
             (Some(version), _) => format!("Valkey {version}"),
             (None, Some(version)) => format!("Redis {version}"),

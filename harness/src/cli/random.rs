@@ -23,7 +23,7 @@ const RUNS_PER_CANDIDATE: usize = 2;
 pub(crate) struct Search {
     pub(crate) generator: Plans,
     pub(crate) seed: u64,
-    pub(crate) count: usize,
+    pub(crate) plan_count: usize,
     /// How many plans run at the same time.
     pub(crate) parallelism: usize,
     /// When `--budget` runs out. `None` means no time limit.
@@ -39,14 +39,16 @@ impl Search {
         let config = Config { rng_seed: RngSeed::Fixed(self.seed), ..Config::default() };
         let mut proptest = TestRunner::new(config);
         let mut trees = Vec::new();
-        for _ in 0..self.count {
+        for _ in 0..self.plan_count {
             trees.push(self.generator.new_tree(&mut proptest).map_err(|why| why.to_string())?);
         }
 
-        reporter
-            .register(trees.iter().map(|tree| tree.current().scenario).collect(), Vec::new())?;
+        let all_plans: Vec<Plan> = trees.iter().map(ValueTree::current).collect();
+        let left_out = Vec::new();
+        reporter.register(&all_plans, left_out)?;
         reporter.show_progress()?;
 
+        // Small batches let the search stop soon after a failure.
         for batch in trees.chunks_mut(self.parallelism) {
             let plans = batch.iter().map(ValueTree::current).collect();
             let Some(mut failed) = first_failure(runner, &mut reporter, plans)? else { continue };
@@ -54,10 +56,10 @@ impl Search {
             if let Some(tree) = batch.iter_mut().find(|tree| tree.current() == failed.plan) {
                 failed = self.shrink(runner, &reporter, tree, failed)?;
             }
-            reporter.add(with_fault_lines(failed));
-            return reporter.finish("a plan has failed");
+            reporter.report(&with_fault_lines(failed));
+            return reporter.finish_after_failure();
         }
-        reporter.finish("the time was over")
+        reporter.finish()
     }
 
     /// Returns the run of the simplest plan that has one of the same failures.
@@ -127,10 +129,11 @@ fn first_failure(
     let mut failed = None;
     reporter.run_plans(runner, plans, &mut |reporter, run| {
         let is_first_failure = failed.is_none() && !run.failures.is_empty();
+        // A baseline needs the failures of all plans, so that search never stops to shrink.
         if is_first_failure && !reporter.is_writing_baseline() {
             failed = Some(run);
         } else {
-            reporter.add(with_fault_lines(run));
+            reporter.report(&with_fault_lines(run));
         }
     })?;
     Ok(failed)

@@ -3,42 +3,32 @@
 //! The command runs once for each *scenario*, a kind of fault such as a hung node. A *plan* says
 //! when that fault begins and ends. An *outage* is a fault during which no lock can be acquired.
 //!
-//! This file chooses the plans and runs them. `verdict` judges each run, and `caveats` says what a
-//! run that passed has not tested.
+//! `schedule` chooses the plans, and `runner` runs them. `verdict` judges each run, and `caveats`
+//! says what a run that passed has not tested.
 
 mod caveats;
+mod runner;
+mod schedule;
 mod verdict;
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use redlatch_harness::live::count;
-use redlatch_harness::live::plan::Plan;
-use redlatch_harness::live::rehearsal::command::{self, Rehearsed, Task};
-use redlatch_harness::live::scenario::Scenario;
+use redlatch_harness::live::rehearsal::command;
 use redlatch_harness::plan::parse_seed;
-use redlatch_harness::report::{Case, CaseResult};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use self::caveats::PassedRun;
+use self::runner::CommandRunner;
 use super::nodes::Nodes;
-use super::runs::{Artefacts, FinishedRun, LeftOut, Reporter, Reports, Runner};
-use super::scenarios::{Scenarios, Times, ttl_flag, why_unsupported};
-use super::{Error, Verdict, heading, quote, random_seed};
+use super::runs::{Reporter, Reports, Schedule};
+use super::scenarios::{Scenarios, Times};
+use super::{Error, Verdict, heading, random_seed};
 
 /// How many keys the list of locks names.
 const MAX_LISTED_KEYS: usize = 20;
 
-/// The scenarios of `--smoke`: no fault, a lock that vanishes, and an outage.
-const SMOKE_SCENARIOS: [&str; 3] = ["calm", "clock-jump", "partition-majority"];
 /// The outage length for `--smoke`. It outlasts a client's default wait, even on a busy machine.
 const SMOKE_OUTAGE: Duration = Duration::from_secs(15);
-
-const DATA_LOSS_WARNING: &str =
-    "this also deletes all other keys of the first server, such as a queue";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -79,10 +69,11 @@ impl Args {
     /// Returns whether no flag selects scenarios. Then only those run in which a correct
     /// application keeps getting its locks.
     const fn is_default_set(&self) -> bool {
-        !self.smoke && self.scenarios.scenario.is_empty() && self.scenarios.faults.is_empty()
+        !self.smoke && !self.scenarios.has_names() && self.scenarios.faults.is_empty()
     }
 
-    fn outage(&self) -> Option<Duration> {
+    /// Returns the length of outages, or `None` to keep the one that each scenario has.
+    fn outage_length(&self) -> Option<Duration> {
         let default = if self.smoke { Some(SMOKE_OUTAGE) } else { None };
         self.outage.or(default)
     }
@@ -91,29 +82,24 @@ impl Args {
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let mut reporter = Reporter::new("rehearse", &args.reports)?;
     let seed = args.seed.unwrap_or_else(random_seed);
-    let (plans, left_out) = schedule(args, seed)?;
+    let Schedule { plans, left_out } = schedule::from_scenarios(args, seed)?;
     if args.outage.is_some() && plans.iter().all(|plan| command::outage(plan).is_none()) {
         return Err("--outage needs a scenario with an outage: use --smoke".into());
     }
 
-    // The command and its children have to end before the harness does.
-    let is_cancelled = Arc::default();
-    for signal in [SIGINT, SIGTERM, SIGHUP] {
-        signal_hook::flag::register(signal, Arc::clone(&is_cancelled))?;
-    }
+    let runner = CommandRunner::new(args)?;
 
     let title = heading(&format!("seed {seed:#x}"));
     let nodes = args.nodes.count().into();
     say!("{title}  {} on {}", count(plans.len(), "run"), count(nodes, "node"));
     if args.is_default_set() {
-        reporter.note(describe_untried_scenarios(args, &plans));
+        reporter.note(schedule::describe_untried_scenarios(args, &plans));
     }
-    reporter.register(plans.iter().map(|plan| plan.scenario.clone()).collect(), left_out)?;
+    reporter.register(&plans, left_out)?;
 
-    let runner = CommandRunner { args, is_cancelled, locks: RefCell::default() };
-    reporter.run_plans(&runner, plans, &mut Reporter::add)?;
-    reporter.note(describe_locks(&runner.locks.take()));
-    reporter.finish("the harness was stopped")
+    reporter.run_and_report(&runner, plans)?;
+    reporter.note(describe_locks(&runner.into_lock_keys()));
+    reporter.finish()
 }
 
 fn parse_outage(text: &str) -> Result<Duration, String> {
@@ -125,47 +111,7 @@ fn parse_outage(text: &str) -> Result<Duration, String> {
     Ok(length)
 }
 
-/// Returns the plans to run, and the scenarios that are not possible here.
-fn schedule(args: &Args, seed: u64) -> Result<(Vec<Plan>, Vec<LeftOut>), Error> {
-    let is_explicit_choice = !args.scenarios.scenario.is_empty();
-    let abilities = args.nodes.abilities()?;
-
-    let mut possible = Vec::new();
-    let mut left_out = Vec::new();
-    for scenario in args.scenarios.chosen() {
-        if args.smoke && !SMOKE_SCENARIOS.contains(&scenario.name) {
-            continue;
-        }
-
-        let plan = draw_plan(args, scenario, seed);
-        let is_harmless = plan.as_ref().is_ok_and(|plan| command::is_harmless(scenario, plan));
-        if args.is_default_set() && !is_harmless {
-            continue;
-        }
-
-        // Both the nodes and `rehearse` itself have to support the fault.
-        let Some(reason) = why_unsupported(scenario, &args.nodes, &abilities).or(plan.err()) else {
-            possible.push(scenario);
-            continue;
-        };
-        if is_explicit_choice {
-            return Err(format!("{}: {reason}", scenario.name).into());
-        }
-        left_out.push(LeftOut { scenario: scenario.name, reason });
-    }
-
-    let mut plans = Vec::new();
-    for round in 0..args.reports.rounds(1) {
-        for scenario in &possible {
-            if let Ok(plan) = draw_plan(args, scenario, seed.wrapping_add(round)) {
-                plans.push(plan);
-            }
-        }
-    }
-    Ok((plans, left_out))
-}
-
-/// Names the keys that the harness took for locks.
+/// Lists the keys that the harness identified as locks, so that the user can check its guess.
 fn describe_locks(locks: &BTreeSet<String>) -> String {
     let name = |key: &String| format!(" `{}`", key.replace('`', "'").escape_debug());
     let names: String = locks.iter().take(MAX_LISTED_KEYS).map(name).collect();
@@ -173,178 +119,13 @@ fn describe_locks(locks: &BTreeSet<String>) -> String {
     format!("Taken for locks: {}{names}{more}. `--lock` selects others.", count(locks.len(), "key"))
 }
 
-/// Names the scenarios that run only on request.
-fn describe_untried_scenarios(args: &Args, plans: &[Plan]) -> String {
-    let any_seed = 0;
-    let mut others = Vec::new();
-    for scenario in args.scenarios.chosen() {
-        let is_possible = draw_plan(args, scenario, any_seed).is_ok();
-        let is_planned = plans.iter().any(|plan| plan.scenario == scenario.name);
-        if is_possible && !is_planned {
-            others.push(scenario.name);
-        }
-    }
-
-    format!(
-        "Not tried: an outage and the loss of a lock, so your code for them may be untested. \
-         `--smoke` tries both. Left out: {}. Of these, `flush`, \
-         `restart-without-data` and `restart-everysec` also delete your other keys, such as a queue.",
-        others.join(", ")
-    )
-}
-
-/// Draws a plan, and applies `--ttl` and `--outage`. Fails if a rehearsal cannot cause the fault.
-fn draw_plan(args: &Args, scenario: &Scenario, seed: u64) -> Result<Plan, String> {
-    let drawn = command::plan(scenario, seed, args.nodes.count(), args.nodes.pace())
-        .map_err(|error| error.to_string())?;
-    let mut plan = args.times.scale(&args.nodes).plan(&drawn);
-
-    if let Some(length) = args.outage() {
-        command::set_outage(&mut plan, length);
-    }
-    Ok(plan)
-}
-
-/// Runs the user's command under each plan.
-struct CommandRunner<'a> {
-    args: &'a Args,
-    is_cancelled: Arc<AtomicBool>,
-    /// The keys that were identified as locks, across all runs.
-    locks: RefCell<BTreeSet<String>>,
-}
-
-impl Runner for CommandRunner<'_> {
-    /// Runs the plans sequentially, because the command may use fixed ports and files.
-    fn run_plans(
-        &self,
-        plans: Vec<Plan>,
-        on_finish: &mut dyn FnMut(FinishedRun),
-    ) -> Result<(), Error> {
-        let Args { command: argv, locks, timeout, nodes, .. } = self.args;
-        let task = Task {
-            argv,
-            locks,
-            timeout: *timeout,
-            outage_waits_for_lock: self.args.outage().is_some(),
-            is_cancelled: &self.is_cancelled,
-        };
-
-        for plan in plans {
-            let fault = Scenario::named(&plan.scenario).map_or("", |scenario| scenario.fault);
-            say!("{:<8}{:<21} {fault}", "running", plan.scenario);
-            if command::wipes_data(&plan) {
-                say!("{:<8}{DATA_LOSS_WARNING}", "warning");
-            }
-
-            let rehearsed = command::rehearse(&*nodes.backend()?, &plan, &task);
-            if self.is_cancelled.load(Ordering::Relaxed) {
-                return Err("stopped by a signal".into());
-            }
-
-            on_finish(match rehearsed {
-                Ok(rehearsed) => self.finish_run(plan, rehearsed),
-                Err(error) => {
-                    FinishedRun::setup_failed(&plan, error.to_string(), self.replay_command(&plan))
-                }
-            });
-        }
-        Ok(())
-    }
-
-    fn with_seed(&self, old: &Plan, seed: u64) -> Plan {
-        let Some(scenario) = Scenario::named(&old.scenario) else { return old.clone() };
-        draw_plan(self.args, scenario, seed).unwrap_or_else(|_| old.clone())
-    }
-}
-
-impl CommandRunner<'_> {
-    /// Judges a run, and converts it into the form that the reporter needs.
-    fn finish_run(&self, plan: Plan, rehearsed: Rehearsed) -> FinishedRun {
-        self.locks.borrow_mut().extend(rehearsed.locks.iter().cloned());
-
-        let exit = self.describe_exit(&rehearsed);
-        let replay = self.replay_command(&plan);
-        let failures = verdict::failures(&rehearsed);
-        let result = verdict::judge(&plan, &rehearsed, &exit, &replay);
-        let story = verdict::describe(&plan, &rehearsed, &result, &exit);
-        let has_passed = result == CaseResult::Valid;
-        let had_two_holders = rehearsed.overlap.is_some();
-
-        let mut caveats = None;
-        let mut findings = Vec::new();
-        if has_passed {
-            let passed = PassedRun {
-                plan: &plan,
-                had_two_holders,
-                time_since_fault: rehearsed.time_since_first_fault,
-            };
-            caveats = passed.explanation();
-            findings = passed.untested();
-        }
-
-        // The timeline always has the story. The terminal has it only if something was wrong.
-        let headline =
-            format!("In {}, {story} {}", plan.scenario, caveats.as_deref().unwrap_or(""));
-        let caption = format!("{}\n\n{}", headline.trim_end(), rehearsed.output);
-        let mut lines = Vec::new();
-        if !has_passed || had_two_holders {
-            lines.push(story);
-        }
-        lines.extend(caveats.clone());
-
-        let case = Case { replay: replay.clone(), proven: Some(caption), ..rehearsed.case };
-        let folder = format!("rehearse-{}-{:#x}", plan.scenario, plan.seed);
-        FinishedRun {
-            failures,
-            overlap: rehearsed.overlap,
-            caveats,
-            counts: format!("the fault struck {}", count(rehearsed.rounds, "time")),
-            lines,
-            artefacts: Some(Artefacts { folder, case }),
-            plan,
-            result,
-            replay,
-            findings,
-            has_broken_setup: !rehearsed.has_used_nodes,
-        }
-    }
-
-    fn describe_exit(&self, rehearsed: &Rehearsed) -> String {
-        if let Some(status) = rehearsed.status {
-            return format!("the command ended with {status}");
-        }
-
-        let timeout = humantime::format_duration(self.args.timeout);
-        format!("the command was stopped after {timeout} (--timeout). {}", rehearsed.servers)
-    }
-
-    /// Returns the command that repeats one run.
-    fn replay_command(&self, plan: &Plan) -> String {
-        let Plan { scenario, seed, .. } = plan;
-        let Args { command, nodes, times, timeout, locks, .. } = self.args;
-        let locks: String = locks.iter().map(|key| format!(" --lock {}", quote(key))).collect();
-        let ttl = ttl_flag(times.scale(nodes));
-        let outage = match command::outage(plan) {
-            Some(length) if self.args.outage().is_some() => {
-                format!(" --outage {}ms", length.as_millis())
-            }
-            _ => String::new(),
-        };
-        let command: Vec<String> = command.iter().map(quote).collect();
-
-        format!(
-            "redlatch-harness rehearse --scenario {scenario} --seed {seed:#x}{ttl}{outage}{} --timeout {} -- {}",
-            nodes.to_flags() + &locks,
-            quote(humantime::format_duration(*timeout).to_string()),
-            command.join(" ")
-        )
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use redlatch_harness::live::scenario::Scenario;
 
+    use super::caveats::PassedRun;
+    use super::schedule::draw_plan;
     use super::*;
 
     #[derive(Parser)]

@@ -16,7 +16,10 @@ use redlatch_harness::system::Shared;
 
 use super::artefacts::OutputPaths;
 use super::sim::{SizesArg, Subject, SystemKind};
-use super::{Cli, Command, Error, Verdict, execute, heading, live, quote, read};
+use super::{Cli, Command, Error, Verdict, execute, heading, live, read};
+
+const PLAN_FILE: &str = "plan.json";
+const COMMAND_FILE: &str = "replay.txt";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -42,12 +45,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         (Some(folder), _) => run_folder(args, folder),
         (None, Some(seed)) => {
             let plan = Plan::draw_sized(seed, args.profile, args.sizes.sizes()?);
-            let sizes = args.sizes.to_flags();
-            let flag = args.subject.flag();
-            let command = format!(
-                "redlatch-harness replay --seed {seed:#x} --profile {}{sizes}{flag}",
-                args.profile
-            );
+            let command = args.subject.seed_replay_command(seed, args.profile, args.sizes);
             run_plan(args, args.subject, &plan, &command)
         }
         (None, None) => Err("name a folder, or a seed".into()),
@@ -56,30 +54,41 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
 
 /// Replays the folder's `plan.json`, which may have been edited, with the flags in `replay.txt`.
 fn run_folder(args: &Args, folder: &Path) -> Result<Verdict, Error> {
-    let plan = folder.join("plan.json");
-    let replay = folder.join("replay.txt");
-    let command = fs::read_to_string(&replay).unwrap_or_default();
+    let plan_file = folder.join(PLAN_FILE);
+    let command_file = folder.join(COMMAND_FILE);
+    let saved_command = fs::read_to_string(&command_file).unwrap_or_default();
 
-    // Plans from `live` and `bugs` need their own subcommand. A planted bug's plan, for example,
-    // would pass with the shipped lock.
-    let subcommand = command.split_whitespace().nth(1);
-    let needs_own_command = matches!(subcommand, Some("live" | "bugs"));
-    if plan.exists() && !needs_own_command {
+    if plan_file.exists() && !needs_original_subcommand(&saved_command) {
         // A flag counts whether it was saved with the run, or is given now.
         let subject = Subject {
-            native: args.subject.native || command.contains(" --native"),
-            shared: args.subject.shared || command.contains(" --shared"),
+            native: args.subject.native || saved_command.contains(" --native"),
+            shared: args.subject.shared || saved_command.contains(" --shared"),
         };
-        let command = format!("redlatch-harness replay{} {}", subject.flag(), quote(folder));
-        return run_plan(args, subject, &read(&plan, Plan::from_json)?, &command);
+        let plan = read(&plan_file, Plan::from_json)?;
+        return run_plan(args, subject, &plan, &subject.folder_replay_command(folder));
     }
 
-    if !replay.exists() {
+    if !command_file.exists() {
         return Err(format!("{} has neither plan.json nor replay.txt", folder.display()).into());
     }
-    say!("{}", command.trim());
-    match read(&replay, parse)? {
-        Cli { command: Command::Live(live) } => live::run(&live.with_plan_file(&plan)),
+    say!("{}", saved_command.trim());
+    run_saved_command(read(&command_file, parse)?, folder)
+}
+
+/// Returns whether only the subcommand that saved a plan can run it.
+///
+/// `live` has another kind of plan. One from `bugs` fails only with its deliberately broken lock.
+fn needs_original_subcommand(saved_command: &str) -> bool {
+    let subcommand = saved_command.split_whitespace().nth(1);
+    matches!(subcommand, Some("live" | "bugs"))
+}
+
+/// Executes the command line that was saved in `folder`.
+fn run_saved_command(saved: Cli, folder: &Path) -> Result<Verdict, Error> {
+    match saved {
+        Cli { command: Command::Live(args) } => {
+            live::run(&args.with_plan_file(&folder.join(PLAN_FILE)))
+        }
         // Do not follow a reference to another folder, which could form a cycle.
         Cli { command: Command::Replay(Args { folder: Some(other), .. }) } => {
             let folder = folder.display();

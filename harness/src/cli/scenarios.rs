@@ -14,13 +14,19 @@ use super::nodes::Nodes;
 pub(crate) struct Scenarios {
     /// Runs only these scenarios; `live --list` shows them
     #[arg(long, value_name = "NAME", num_args = 1.., value_delimiter = ',', value_parser = parse_scenario)]
-    pub(crate) scenario: Vec<&'static Scenario>,
+    scenario: Vec<&'static Scenario>,
     /// Runs only scenarios with these kinds of fault: none, node, network, data, clock, client
     #[arg(long, value_name = "KIND", num_args = 1.., value_delimiter = ',', value_parser = parse_group)]
     pub(crate) faults: Vec<Group>,
 }
 
 impl Scenarios {
+    /// Returns whether the user has asked for scenarios by name.
+    pub(crate) const fn has_names(&self) -> bool {
+        !self.scenario.is_empty()
+    }
+
+    /// Returns the scenarios that match both flags. Without flags, that is all of them.
     pub(crate) fn chosen(&self) -> impl Iterator<Item = &'static Scenario> {
         SCENARIOS.iter().filter(|scenario| {
             let is_named = self.scenario.iter().any(|wanted| wanted.name == scenario.name);
@@ -72,11 +78,6 @@ impl Times {
     pub(crate) fn scale(self, nodes: &Nodes) -> Scale {
         Scale::new(nodes.pace(), self.ttl)
     }
-}
-
-/// Returns the `--ttl` argument that selects this scale, or an empty string for the default.
-pub(crate) fn ttl_flag(scale: Scale) -> String {
-    scale.ttl().map(|ttl| format!(" --ttl {}ms", ttl.as_millis())).unwrap_or_default()
 }
 
 fn parse_ttl(text: &str) -> Result<Duration, String> {

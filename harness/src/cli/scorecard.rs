@@ -21,6 +21,7 @@ use redlatch_harness::plan::parse_seed;
 use self::schedule::Schedule;
 use self::table::Table;
 use super::adapter::{self, AdapterFolder};
+use super::command_line::CommandLine;
 use super::nodes::Nodes;
 use super::{Error, Verdict, commit, heading, read};
 
@@ -166,12 +167,13 @@ fn column_order(adapter: &AdapterCommand) -> u8 {
 
 /// Returns the command that repeats one run.
 fn replay_command(args: &Args, nodes: &Nodes, scenario: &str, seed: u64, adapter: &str) -> String {
-    let nodes = nodes.to_flags();
-    let clients = args.clients;
-    format!(
-        "redlatch-harness live --scenario {scenario} --seed {seed:#x}{nodes} --clients {clients} \
-         --adapter {adapter}"
-    )
+    let mut command = CommandLine::new("live");
+    command.option("--scenario", scenario);
+    command.seed(seed);
+    nodes.add_to(&mut command);
+    command.option("--clients", args.clients);
+    command.option("--adapter", adapter);
+    command.build()
 }
 
 fn empty_card(args: &Args, clients: &[Client]) -> Result<Scorecard, Error> {

@@ -39,31 +39,40 @@ pub(crate) enum Scenario {
     },
 }
 
+impl Scenario {
+    const fn name(&self) -> &'static str {
+        match self {
+            Self::MixedAnswers(_) => "mixed-answers",
+            Self::DifferentLists(_) => "different-lists",
+            Self::IdleConnectionDropped(_) => "idle-connection-dropped",
+            Self::RenewalSilent(_) => "renewal-silent",
+            Self::RenewalTaken(_) => "renewal-taken",
+            Self::RenewalGone(_) => "renewal-gone",
+            Self::Readers { .. } => "readers",
+            Self::Orphans { .. } => "orphans",
+        }
+    }
+}
+
 pub(crate) fn run(scenario: &Scenario) -> Result<Verdict, Error> {
-    let (name, violation) = match scenario {
-        Scenario::MixedAnswers(client) => {
-            ("mixed-answers", runtime()?.block_on(mixed_answers(&client.command()?))?)
-        }
+    let violation = match scenario {
+        Scenario::MixedAnswers(client) => runtime()?.block_on(mixed_answers(&client.command()?))?,
         Scenario::DifferentLists(client) => {
-            ("different-lists", runtime()?.block_on(different_lists(&client.command()?))?)
+            runtime()?.block_on(different_lists(&client.command()?))?
         }
-        Scenario::IdleConnectionDropped(client) => (
-            "idle-connection-dropped",
-            runtime()?.block_on(idle_connection_dropped(&client.command()?))?,
-        ),
+        Scenario::IdleConnectionDropped(client) => {
+            runtime()?.block_on(idle_connection_dropped(&client.command()?))?
+        }
         Scenario::RenewalSilent(client) => {
-            ("renewal-silent", runtime()?.block_on(renewal_silent(&client.command()?))?)
+            runtime()?.block_on(renewal_silent(&client.command()?))?
         }
-        Scenario::RenewalTaken(client) => {
-            ("renewal-taken", runtime()?.block_on(renewal_taken(&client.command()?))?)
-        }
-        Scenario::RenewalGone(client) => {
-            ("renewal-gone", runtime()?.block_on(renewal_gone(&client.command()?))?)
-        }
-        Scenario::Readers { wrapper } => ("readers", readers(wrapper)?),
-        Scenario::Orphans { wrapper } => ("orphans", orphans(wrapper)?),
+        Scenario::RenewalTaken(client) => runtime()?.block_on(renewal_taken(&client.command()?))?,
+        Scenario::RenewalGone(client) => runtime()?.block_on(renewal_gone(&client.command()?))?,
+        Scenario::Readers { wrapper } => readers(wrapper)?,
+        Scenario::Orphans { wrapper } => orphans(wrapper)?,
     };
 
+    let name = scenario.name();
     let Some(violation) = violation else {
         say!("passed  {name}");
         return Ok(Verdict::Valid);

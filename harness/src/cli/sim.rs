@@ -4,11 +4,13 @@
 //! A campaign is inconclusive if some situation that it should cover never occurred. If a seed
 //! fails, its plan is shrunk to the simplest one that still fails.
 
+mod flags;
+
 use std::time::Duration;
 
 use redlatch_harness::check::Invariants;
 use redlatch_harness::client::Native;
-use redlatch_harness::plan::{Plan, Profile, Sizes, parse_seed};
+use redlatch_harness::plan::{Plan, Profile, parse_seed};
 use redlatch_harness::report::{Case, CaseResult};
 use redlatch_harness::sim::{
     Campaign, Failure, Report, Sessions, System, Verdict as CampaignVerdict, check,
@@ -16,8 +18,9 @@ use redlatch_harness::sim::{
 use redlatch_harness::system::Shared;
 use rustix::time::{ClockId, clock_gettime};
 
+pub(crate) use self::flags::{SizesArg, Subject, SystemKind};
 use super::artefacts::{self, OutputPaths};
-use super::{Error, Verdict, heading, progress, quote};
+use super::{Error, Verdict, heading, progress};
 
 const MILLION: f64 = 1e6;
 const NANOS_PER_SECOND: f64 = 1e9;
@@ -51,95 +54,12 @@ pub(crate) struct Args {
     output: OutputPaths,
 }
 
-/// The system under test, if it is not the state machine with exclusive locks.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct Subject {
-    /// Runs the client for Rust with its tasks and connections, instead of the state machine alone
-    #[arg(long)]
-    pub(crate) native: bool,
-    /// Lets two of three clients take shared locks
-    #[arg(long, conflicts_with = "native")]
-    pub(crate) shared: bool,
-}
-
-/// The code that runs in the simulator.
-#[derive(Clone, Copy)]
-pub(crate) enum SystemKind {
-    /// The state machine alone, with exclusive locks.
-    Exclusive,
-    /// The state machine alone, with readers and writers.
-    Shared,
-    /// The whole client for Rust.
-    Native,
-}
-
-impl Subject {
-    pub(crate) const fn kind(self) -> SystemKind {
-        if self.native {
-            SystemKind::Native
-        } else if self.shared {
-            SystemKind::Shared
-        } else {
-            SystemKind::Exclusive
-        }
-    }
-
-    /// Returns the command-line flag that selects this subject, with a leading space.
-    pub(crate) const fn flag(self) -> &'static str {
-        match self.kind() {
-            SystemKind::Exclusive => "",
-            SystemKind::Shared => " --shared",
-            SystemKind::Native => " --native",
-        }
-    }
-}
-
-/// How many of everything, where it is not drawn.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct SizesArg {
-    /// How many nodes, 1 to 7 [default: drawn]
-    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=7))]
-    nodes: Option<u8>,
-    /// How many clients, 1 to 5 [default: drawn]
-    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=5))]
-    clients: Option<u8>,
-}
-
-impl SizesArg {
-    pub(crate) fn sizes(self) -> Result<Sizes, Error> {
-        Ok(Sizes::new(self.nodes, self.clients)?)
-    }
-
-    /// Formats these sizes as command-line arguments.
-    pub(crate) fn to_flags(self) -> String {
-        let flag = |name: &str, number: Option<u8>| match number {
-            Some(number) => format!(" --{name} {number}"),
-            None => String::new(),
-        };
-        flag("nodes", self.nodes) + &flag("clients", self.clients)
-    }
-
-    fn describe(self) -> String {
-        let nodes = self.nodes.map_or("1 to 7".to_owned(), |count| count.to_string());
-        let clients = self.clients.map_or("1 to 5".to_owned(), |count| count.to_string());
-        format!("{nodes} nodes, {clients} clients")
-    }
-}
-
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let profiles = if args.profile.is_empty() { &Profile::ALL[..] } else { &args.profile[..] };
     let last = args.first.saturating_add(args.seeds.saturating_sub(1));
     let what = format!("seeds {:#x} to {last:#x}, {}", args.first, args.sizes.describe());
     say!("{}", heading(&what));
-    say!(
-        "{:13}{:>9}{:>13}{:>14}{:>11}{:>12}  hash",
-        "profile",
-        "seeds",
-        "events",
-        "M events/s",
-        "grants",
-        "x real time"
-    );
+    print_header();
 
     let mut outcomes = Vec::new();
     for &profile in profiles {
@@ -153,7 +73,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         outcomes.push(artefacts::outcome("sim", profile.name(), report.elapsed, result));
     }
 
-    args.output.conclude("sim", outcomes, None)
+    args.output.conclude("sim", outcomes)
 }
 
 /// Returns the result of a campaign, and prints the reason unless it has passed.
@@ -212,6 +132,18 @@ fn run_campaign(args: &Args, profile: Profile, seeds: u64) -> Result<Report, Err
     Ok(report)
 }
 
+fn print_header() {
+    say!(
+        "{:13}{:>9}{:>13}{:>14}{:>11}{:>12}  hash",
+        "profile",
+        "seeds",
+        "events",
+        "M events/s",
+        "grants",
+        "x real time"
+    );
+}
+
 fn format_row(report: &Report) -> String {
     let seconds = report.elapsed.as_secs_f64();
     format!(
@@ -226,7 +158,9 @@ fn format_row(report: &Report) -> String {
     )
 }
 
-/// Describes the work per second of CPU: idle time costs nothing and proves nothing.
+/// Describes the grants and faults per second of CPU time.
+///
+/// These say more than the speed relative to real time, which idle clients would inflate.
 fn format_rates(report: &Report, cpu: Duration) -> String {
     let faults = report.struck.values().sum();
     let per_second = |count: u64| count as f64 / cpu.as_secs_f64();
@@ -252,11 +186,7 @@ fn report_failure<S: System>(
     let profile = report.profile;
     let (seed, violation) = report.failures.first().ok_or("no seed failed")?;
     let plan = Plan::draw_sized(*seed, profile, args.sizes.sizes()?);
-    let flag = args.subject.flag();
-    let replay = format!(
-        "redlatch-harness replay --seed {seed:#x} --profile {profile}{}{flag}",
-        args.sizes.to_flags()
-    );
+    let replay = args.subject.seed_replay_command(*seed, profile, args.sizes);
 
     // Run the seed again to get a counterexample, which the campaign does not keep.
     let Err(Failure::Violated(counterexample)) = check(&plan, system) else {
@@ -268,10 +198,10 @@ fn report_failure<S: System>(
     say!("  as simple as possible: {}", shrunk.violation);
     say_text!("{}", artefacts::indented(&shrunk.plan.to_string()));
 
-    let tier = if args.subject.native { "client" } else { "sim" };
-    let name = format!("{tier}-{profile}-{seed:#x}");
+    let prefix = if args.subject.native { "client" } else { "sim" };
+    let name = format!("{prefix}-{profile}-{seed:#x}");
     let folder = args.output.folder(&name);
-    let shrunk_replay = format!("redlatch-harness replay{flag} {}", quote(folder));
+    let shrunk_replay = args.subject.folder_replay_command(&folder);
     args.output.write(&name, &Case::of(&shrunk, "sim", &shrunk_replay))?;
 
     Ok(CaseResult::Violated {

@@ -30,8 +30,13 @@ const ROUND: Duration = Duration::from_secs(900);
 const SIZES: Sizes = Sizes { nodes: 5, clients: 3, pace: Pace::Quick };
 /// How many scenarios run at the same time.
 const JOBS: usize = 2;
-/// The time of a round is divided into slots. The simulator gets one for each of its two systems in
-/// each of its three fault profiles.
+/// The time of a round is divided into equal slots:
+///
+/// ```text
+/// | simulator: 6 | scenarios: 9 | stress test: 9 |
+/// ```
+///
+/// The simulator gets one for each `Subject` in each of its three profiles of faults.
 const SIMULATOR_SLOTS: u32 = 6;
 /// The scenarios and the stress test each get this many slots, because real servers are slow.
 const LIVE_SLOTS: u32 = 9;
@@ -45,6 +50,24 @@ const NANOS_PER_SECOND: f64 = 1e9;
 enum Subject {
     Protocol,
     NativeClient,
+}
+
+impl Subject {
+    const fn check_name(self) -> &'static str {
+        match self {
+            Self::Protocol => "Protocol, simulated",
+            Self::NativeClient => "Client for Rust, simulated",
+        }
+    }
+
+    /// Returns the arguments with which the harness repeats one simulated run.
+    fn replay_arguments(self, seed: u64, profile: Profile) -> String {
+        let arguments = format!("replay --seed {seed:#x} --profile {profile}");
+        match self {
+            Self::Protocol => arguments,
+            Self::NativeClient => format!("{arguments} --native"),
+        }
+    }
 }
 
 #[derive(Debug, clap::Args)]
@@ -108,9 +131,9 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     say!("{}", heading(&format!("{} of all checks", humantime::format_duration(args.lasts))));
 
     let rounds = u32::try_from(args.lasts.as_secs() / ROUND.as_secs())?.max(1);
-    let round = args.lasts / rounds;
-    let simulation_time = round / SLOTS_PER_ROUND;
-    let live_time = round * LIVE_SLOTS / SLOTS_PER_ROUND;
+    let round_time = args.lasts / rounds;
+    let simulation_time = round_time / SLOTS_PER_ROUND;
+    let live_time = round_time * LIVE_SLOTS / SLOTS_PER_ROUND;
 
     let start = Instant::now();
     // Read the commit first: writing the page makes the tree dirty.
@@ -138,6 +161,7 @@ fn check_name(adapter: &str) -> String {
     format!("Scenarios on real servers, {adapter}")
 }
 
+/// Installs each client of `--adapter`, and pairs it with local Redis processes.
 fn setups(args: &Args) -> Result<Vec<Arc<Setup>>, Error> {
     let mut setups = Vec::new();
     for name in &args.adapter {
@@ -167,17 +191,19 @@ fn shuffled_jobs(setups: &[Arc<Setup>]) -> Vec<Job> {
 
 impl Totals {
     fn simulate(&mut self, profile: Profile, lasts: Duration, subject: Subject) {
-        let first = fastrand::u64(..);
-        let campaign =
-            Campaign { first, max_time: Some(lasts), ..Campaign::new(profile, UNLIMITED_SEEDS) };
-        let (name, flag, report) = match subject {
-            Subject::Protocol => ("Protocol, simulated", "", campaign.run_shipped(&|_| {})),
-            Subject::NativeClient => {
-                ("Client for Rust, simulated", " --native", campaign.run_native(&|_| {}))
-            }
+        let first_seed = fastrand::u64(..);
+        let campaign = Campaign {
+            first: first_seed,
+            max_time: Some(lasts),
+            ..Campaign::new(profile, UNLIMITED_SEEDS)
+        };
+        let ignore_progress = |_| {};
+        let report = match subject {
+            Subject::Protocol => campaign.run_shipped(&ignore_progress),
+            Subject::NativeClient => campaign.run_native(&ignore_progress),
         };
 
-        let check = self.totals_of(name);
+        let check = self.totals_of(subject.check_name());
         check.runs += report.runs;
         check.wall_time += report.elapsed;
         check.tested_seconds += report.simulated as f64 / NANOS_PER_SECOND;
@@ -190,7 +216,7 @@ impl Totals {
         }
 
         for (seed, violation) in report.failures {
-            let replay = format!("replay --seed {seed:#x} --profile {profile}{flag}");
+            let replay = subject.replay_arguments(seed, profile);
             self.record_failure(violation.to_string(), &replay);
         }
     }
@@ -236,6 +262,7 @@ impl Totals {
 
         let folder = PathBuf::from("target/redlatch-harness").join(live::folder_name(run));
         let case = Case { replay: format!("redlatch-harness {replay}"), ..run.case.clone() };
+        // A timeline that cannot be written must not end hours of testing.
         drop(report::write(&folder, &case));
         self.record_failure(format!("{}: {}", finding.headline(), finding.story), &replay);
     }
@@ -247,9 +274,8 @@ impl Totals {
             Stress { clients: 40, resources: 10, nodes: 5, lasts, seed, command, plant: None };
 
         let outcome = stress(&test, |_| {})?;
-        if outcome.found == 0
-            && let Some(why) = outcome.unknown()
-        {
+        let has_failed = outcome.found > 0;
+        if !has_failed && let Some(why) = outcome.unknown() {
             say!("stress: {why}");
             return Ok(());
         }

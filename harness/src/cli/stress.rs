@@ -53,7 +53,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let seed = args.seed.unwrap_or_else(random_seed);
     let Args { lasts, clients, resources, plant, .. } = *args;
     let nodes = args.nodes.count();
-    let backend = args.nodes.clone().without_clocks().backend()?;
+    let backend = args.nodes.clone().without_clock_faults().backend()?;
     let time = humantime::format_duration(lasts);
     say!(
         "{}  {clients} clients, {resources} resources, {nodes} nodes, {time} of faults",

@@ -32,7 +32,7 @@ const NODE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Takes the lock again and again, until the time is over or the lock has two holders.
 pub(crate) async fn compete(
-    number: u8,
+    client: u8,
     redlatch: Redlatch,
     recorder: Arc<Recorder>,
     mut rng: Rng,
@@ -41,36 +41,36 @@ pub(crate) async fn compete(
     let options = Options::new(TTL).wait(MAX_WAIT).node_timeout(NODE_TIMEOUT);
     let mut grants = 0;
 
-    for acquire in 1.. {
+    for acquire_number in 1.. {
         if Instant::now() > stop_at || recorder.has_two_holders() {
             return;
         }
 
-        recorder.record_acquire(number, acquire);
+        recorder.record_acquire(client, acquire_number);
         let Ok(guard) = redlatch.acquire(LOCK, options.clone()).await else {
-            recorder.record_rejection(number);
+            recorder.record_rejection(client);
             continue;
         };
         let lease = guard.view();
-        let token = recorder.record_grant(number, acquire, &lease);
+        let token = recorder.record_grant(client, acquire_number, &lease);
         grants += 1;
 
-        let value = recorder.read(number, &lease);
-        if is_pause_due(number, grants) {
+        let value = recorder.read(client, &lease);
+        if is_pause_due(client, grants) {
             // The process stands still, as in a long garbage collection, and does not notice that
             // its lock expires.
-            let pause = recorder.begin_fault(Target::Client(number), FaultKind::Pause);
+            let pause = recorder.begin_fault(Target::Client(client), FaultKind::Pause);
             sleep(TTL + Duration::from_millis(rng.u64(OVERRUN_MS))).await;
             recorder.end_fault(pause);
         } else {
             sleep(Duration::from_millis(rng.u64(WORK_MS))).await;
         }
         if let Some(value) = value {
-            recorder.write(number, &lease, value);
+            recorder.write(client, &lease, value);
         }
 
         let end = if guard.is_valid() { What::Release } else { What::Lost { token } };
-        recorder.record_end_of_hold(number, end);
+        recorder.record_end_of_hold(client, end);
         // If the release fails, the lock expires.
         drop(guard.release().await);
         sleep(Duration::from_millis(rng.u64(REST_MS))).await;

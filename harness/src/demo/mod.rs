@@ -138,21 +138,18 @@ fn write_files(case: &Case) -> Result<(), Error> {
 
 /// Prints the verdict, and returns its exit code.
 fn conclude(case: &Case, recorder: &Recorder) -> ExitCode {
-    match (&case.violation, &case.proven) {
-        (Some(violation), _) => {
-            say!("\nVIOLATED  {violation}");
-            ExitCode::FAILURE
-        }
-        (None, Some(proven)) => {
-            say!("\n{proven}");
-            say!("{} late writes were rejected by their fencing tokens.", recorder.late_writes());
-            ExitCode::SUCCESS
-        }
-        (None, None) => {
-            say!("\nToo little happened to prove anything. Is this machine busy?");
-            ExitCode::from(EXIT_UNKNOWN)
-        }
+    if let Some(violation) = &case.violation {
+        say!("\nVIOLATED  {violation}");
+        return ExitCode::FAILURE;
     }
+    let Some(summary) = &case.proven else {
+        say!("\nToo little happened to prove anything. Is this machine busy?");
+        return ExitCode::from(EXIT_UNKNOWN);
+    };
+
+    say!("\n{summary}");
+    say!("{} late writes were rejected by their fencing tokens.", recorder.late_writes());
+    ExitCode::SUCCESS
 }
 
 /// Lets clients compete while nodes fail, until the time is over or the lock has two holders.
@@ -162,6 +159,7 @@ async fn run_workload(
     recorder: &Arc<Recorder>,
 ) -> Result<(), Error> {
     let clients = (0..CLIENTS).map(|_| build_client(cluster)).collect::<Result<Vec<_>, _>>()?;
+    // New nodes look as if they had lost their data, and would not vote at first.
     clients[0].declare_fresh().await;
 
     let stop_at = Instant::now() + RUN_DURATION;

@@ -4,6 +4,10 @@
 //! grants, reads and writes to the judge, which returns each invariant that they break as a
 //! `Broken`. At the end, the record becomes a `Case`, from which the timeline is drawn.
 //!
+//! A *token* is the value that one attempt to acquire stores in the lock's key. A *fence* is the
+//! number that grows with each grant, by which the protected resource rejects a former holder. A
+//! node is *quarantined*, and may not vote, for a while after a restart.
+//!
 //! Times of type `u64` are nanoseconds since the run began.
 
 use std::collections::HashMap;
@@ -24,6 +28,8 @@ use super::{Args, CLIENTS, COMMAND, LOCK, MIN_GRANTS, NODES, TTL};
 const NANOS_PER_MILLI: u64 = 1_000_000;
 /// The index of the demo's only resource.
 const RESOURCE: u8 = 0;
+/// Stands in the history for a lease without a fence.
+const NO_FENCE: u64 = 0;
 /// An estimate of how long a restarted node may not vote. The real end is recorded when it comes.
 const ESTIMATED_QUARANTINE_NANOS: u64 = 2 * TTL.as_nanos() as u64;
 
@@ -62,8 +68,9 @@ struct Event {
 struct KeyChange {
     time: u64,
     node: u8,
+    /// The new value, or `None` if the key is gone.
     token: Option<Token>,
-    until: u64,
+    expires_at: u64,
 }
 
 /// The lock's key on a node, and whether the node may vote.
@@ -81,7 +88,7 @@ impl Recorder {
             key_changes: Vec::new(),
             granted_tokens: HashMap::new(),
             last_observations: Default::default(),
-            lock: Lock::new(0, Tolerance::default()),
+            lock: Lock::new(RESOURCE.into(), Tolerance::default()),
             resource: Resource::default(),
             faults: Vec::new(),
             grants: 0,
@@ -112,7 +119,8 @@ impl Recorder {
     }
 
     pub(crate) fn record_violation(&self, broken: Broken) {
-        self.keep_violation(&mut self.state(), None, [broken]);
+        let client = None;
+        self.keep_violation(&mut self.state(), client, [broken]);
     }
 
     /// Keeps the first violation with two holders, or else the first one. Broken nodes often hand
@@ -160,7 +168,7 @@ impl Recorder {
         self.record(&mut state, Process::Harness, What::FaultEnded { fault });
     }
 
-    /// Records that a client is about to request the lock.
+    /// Records that a client is about to request the lock. `acquire` numbers its requests.
     pub(crate) fn record_acquire(&self, client: u8, acquire: u32) {
         let mut state = self.state();
         state.lock.ask(self.started.elapsed(), client.into());
@@ -180,6 +188,7 @@ impl Recorder {
 
     /// Records and checks a grant. Returns the name of its token in the history.
     pub(crate) fn record_grant(&self, client: u8, acquire: u32, lease: &LeaseView) -> TokenName {
+        // A `LeaseView` does not reveal its token, so we read that from the nodes.
         let token = self.most_common_token();
         let name = TokenName { client, acquire, attempt: token.as_ref().map_or(1, Token::attempt) };
 
@@ -190,13 +199,14 @@ impl Recorder {
         state.grants += 1;
 
         let until = self.now() + lease.remaining().as_nanos() as u64;
-        let fence = lease.fence().unwrap_or(0);
+        let fence = lease.fence().unwrap_or(NO_FENCE);
         self.record(
             &mut state,
             Process::Client(client),
             What::Granted { token: name, fence, until },
         );
 
+        // The judge keeps a callback, to ask later whether this client still relies on its lease.
         let now = self.started.elapsed();
         let view = lease.clone();
         let remaining = Box::new(move |_| view.remaining());
@@ -226,7 +236,7 @@ impl Recorder {
 
         let accepted = read.is_some();
         let value = read.unwrap_or(0);
-        let what = What::Read { client, fence: lease.fence().unwrap_or(0), accepted, value };
+        let what = What::Read { client, fence: lease.fence().unwrap_or(NO_FENCE), accepted, value };
         self.record(&mut state, Process::Resource(RESOURCE), what);
 
         let access = if accepted { Access::Accepted } else { Access::Rejected };
@@ -234,14 +244,14 @@ impl Recorder {
         read
     }
 
-    /// Updates the protected resource, based on the value that the client `read` earlier.
-    pub(crate) fn write(&self, client: u8, lease: &LeaseView, read: u64) {
+    /// Updates the protected resource, based on the value that the client read earlier.
+    pub(crate) fn write(&self, client: u8, lease: &LeaseView, value_read: u64) {
         let mut state = self.state();
-        let access = state.resource.write(lease.fence(), read);
+        let access = state.resource.write(lease.fence(), value_read);
 
         let accepted = access != Access::Rejected;
         let lost_update = access == Access::LostUpdate;
-        let fence = lease.fence().unwrap_or(0);
+        let fence = lease.fence().unwrap_or(NO_FENCE);
         let value = state.resource.value();
         let what = What::Written { client, fence, accepted, value, lost_update };
         self.record(&mut state, Process::Resource(RESOURCE), what);
@@ -273,7 +283,7 @@ impl Recorder {
                     time: now,
                     node,
                     token,
-                    until: now + ttl_nanos,
+                    expires_at: now + ttl_nanos,
                 });
             }
             if is_quarantined != before.is_quarantined {
@@ -328,9 +338,9 @@ impl State {
     /// Merges the events and the changes of keys, in the order of time.
     fn history(&self) -> History {
         let mut events = self.events.clone();
-        for &KeyChange { time, node, token, until } in &self.key_changes {
+        for &KeyChange { time, node, token, expires_at } in &self.key_changes {
             let owner = token.and_then(|token| self.name_of(&token));
-            let what = What::Key { resource: RESOURCE, owner, until };
+            let what = What::Key { resource: RESOURCE, owner, until: expires_at };
             events.push(Event { time, process: Process::Node(node), what });
         }
         events.sort_by_key(|event| event.time);

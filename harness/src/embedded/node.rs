@@ -107,14 +107,14 @@ impl Node {
     /// on.
     pub fn drift(&self, rate_ppm: i32) {
         let mut machine = self.machine();
-        let elapsed = machine.elapsed();
+        let elapsed = machine.elapsed_nanos();
         machine.clock.set_rate(elapsed, rate_ppm.into());
     }
 
     /// Steps the node's wall clock by `millis`, forward or back.
     pub fn jump(&self, millis: i64) {
         let mut machine = self.machine();
-        let elapsed = machine.elapsed();
+        let elapsed = machine.elapsed_nanos();
         machine.clock.jump(elapsed, millis.saturating_mul(NANOS_PER_MILLI as i64));
     }
 
@@ -122,7 +122,7 @@ impl Node {
     #[must_use]
     pub fn clock_offset_ms(&self) -> i64 {
         let machine = self.machine();
-        let elapsed = machine.elapsed();
+        let elapsed = machine.elapsed_nanos();
         let node_time = i128::from(machine.clock.read(elapsed));
         let true_time = i128::from(machine.start_unix_nanos + elapsed);
 

@@ -21,7 +21,7 @@ use crate::frames::Frames;
 use crate::port::listen;
 
 /// The delay before a failed `accept` or `listen` is retried.
-const ACCEPT_RETRY: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// How many times to retry listening on a port that is in use.
 const LISTEN_RETRIES: u32 = 300;
@@ -81,7 +81,7 @@ impl Drop for Server {
 fn listen_when_free(address: SocketAddr) -> io::Result<TcpListener> {
     for _ in 0..LISTEN_RETRIES {
         match listen(address) {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => thread::sleep(ACCEPT_RETRY),
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => thread::sleep(RETRY_DELAY),
             result => return result,
         }
     }
@@ -93,13 +93,14 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
         match listener.accept().await {
             Ok((stream, _)) => drop(tokio::spawn(serve(stream, shared.clone()))),
             // The client has gone, or there are no sockets left: neither stops a server.
-            Err(_) => sleep(ACCEPT_RETRY).await,
+            Err(_) => sleep(RETRY_DELAY).await,
         }
     }
 }
 
-/// Serves one connection. Commands are read at once, also while the node hangs, so that each runs
-/// when it is due.
+/// Serves one connection.
+///
+/// Reading never waits for execution, so a slow node's delay counts from each command's arrival.
 async fn serve(stream: TcpStream, shared: Arc<Shared>) {
     // `TCP_NODELAY` only reduces latency, so ignore a failure.
     drop(stream.set_nodelay(true));

@@ -17,8 +17,9 @@ pub(super) const NANOS_PER_MILLI: u64 = 1_000_000;
 const NANOS_PER_MICRO: u64 = 1_000;
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
-/// How many hex digits of a waiter's token name its channel, and how many are its nonce.
+/// How many leading hex digits of a waiter's token name the channel on which its client listens.
 const CHANNEL_DIGITS: usize = 16;
+/// How many leading hex digits of a token are its nonce, which identifies one call of `acquire`.
 const NONCE_DIGITS: usize = 32;
 
 /// A node's way of treating commands.
@@ -64,11 +65,12 @@ pub(super) struct Machine {
     pub(super) data: redlatch_node::Node,
     behaviour: Behaviour,
     pub(super) state: State,
+    /// How long each command waits before it runs.
     pub(super) delay: Duration,
     /// How many commands the node has run.
     pub(super) commands: u64,
     started: Instant,
-    /// This machine's wall clock at `started`, in nanoseconds.
+    /// The true Unix time at `started`, in nanoseconds.
     pub(super) start_unix_nanos: u64,
     /// The node's clock, as a function of the time since `started`.
     pub(super) clock: Clock,
@@ -109,7 +111,9 @@ impl Machine {
     pub(super) fn new(behaviour: Behaviour) -> Self {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let start_unix_nanos = nanos(since_epoch);
-        let data = redlatch_node::Node::new(run_id());
+        let data = redlatch_node::Node::new(random_run_id());
+        let drift_ppm = 0;
+
         Self {
             disk: data.clone(),
             data,
@@ -119,19 +123,19 @@ impl Machine {
             commands: 0,
             started: Instant::now(),
             start_unix_nanos,
-            clock: Clock::new(start_unix_nanos, 0),
+            clock: Clock::new(start_unix_nanos, drift_ppm),
             last_sync_second: 0,
             subscriptions: Vec::new(),
         }
     }
 
     /// Returns the true time since `started`, in nanoseconds.
-    pub(super) fn elapsed(&self) -> u64 {
+    pub(super) fn elapsed_nanos(&self) -> u64 {
         nanos(self.started.elapsed())
     }
 
     pub(super) fn now(&self) -> WallMillis {
-        self.clock.read(self.elapsed()) / NANOS_PER_MILLI
+        self.clock.read(self.elapsed_nanos()) / NANOS_PER_MILLI
     }
 
     pub(super) fn snapshot(&self) -> Snapshot<'_> {
@@ -156,7 +160,7 @@ impl Machine {
             Keep::Nothing => self.data.flush(),
         }
 
-        self.data.restart(run_id());
+        self.data.restart(random_run_id());
         self.subscriptions.clear();
         self.state = State::Serving;
     }
@@ -171,7 +175,8 @@ impl Machine {
         {
             self.subscriptions
                 .push(Subscription { channel: channel.to_vec(), outbox: outbox.clone() });
-            return Some(Value::encode_push("subscribe", channel, &Value::Int(1)));
+            let channel_count = Value::Int(1);
+            return Some(Value::encode_push("subscribe", channel, &channel_count));
         }
 
         let doctor_reply = self.answer_doctor(args);
@@ -192,7 +197,7 @@ impl Machine {
     fn answer_doctor(&self, args: &[&[u8]]) -> Option<Value> {
         match args {
             [command] if command.eq_ignore_ascii_case(b"TIME") => {
-                let micros = self.clock.read(self.elapsed()) / NANOS_PER_MICRO;
+                let micros = self.clock.read(self.elapsed_nanos()) / NANOS_PER_MICRO;
                 let parts = [micros / MICROS_PER_SECOND, micros % MICROS_PER_SECOND];
                 Some(Value::Array(parts.map(|part| Value::Bytes(part.to_string().into())).into()))
             }
@@ -230,7 +235,9 @@ impl Shared {
     }
 }
 
-/// Publishes a notification for the waiter with this nonce. A mute node loses it on the way.
+/// Notifies a waiter, which is a client in the queue for a lock, that it should try again.
+///
+/// A mute node sends nothing, but still reports a delivery, as if the network lost the message.
 fn notify_waiter(
     subscriptions: &mut Vec<Subscription>,
     nonce: &[u8; 16],
@@ -255,8 +262,8 @@ fn notify_waiter(
     notified
 }
 
-/// The id of a new process.
-fn run_id() -> u64 {
+/// Draws the id of a new server process. As with Redis, a changed id reveals a restart.
+fn random_run_id() -> u64 {
     fastrand::u64(1..)
 }
 

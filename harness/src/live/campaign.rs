@@ -3,6 +3,13 @@
 //! A busy machine can *stall*: it does not schedule our threads for a while, and a correct client
 //! then seems slow. So each run measures its longest stall. If that can explain the result, the run
 //! is repeated at twice the *scale*, which is the factor on the ttl and all other times of a plan.
+//!
+//! | result of an attempt | next attempt |
+//! | --- | --- |
+//! | passed, or has a violation that no stall explains | none |
+//! | inconclusive, and the machine stalled | at twice the scale, up to 16 times the first |
+//! | a timeout in the harness or a client's start | at twice the scale, up to 4 times the first |
+//! | otherwise inconclusive, but clients got locks | once more at the same scale |
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -23,11 +30,12 @@ use crate::check::Invariant;
 /// How often the times of a run are doubled for a slow machine.
 const MAX_DOUBLINGS: u32 = 4;
 /// The maximum number of doublings after a timeout. It is small, because such runs take long.
-const MAX_TIMEOUTS: u32 = 2;
-/// A longer stall can explain a late event: the judge allows this much for a client's messages.
+const MAX_DOUBLINGS_FOR_TIMEOUT: u32 = 2;
+/// A stall above this limit can make an event seem late. The limit is the delay that the judge
+/// allows for the pipe between a client and the harness.
 const SHORT_STALL: Duration = PIPE;
-/// A longer stall can explain several seconds without progress. Stalls add up, and only the longest
-/// is known, so a tenth of the time that the judge allows a slow call is enough.
+/// A stall above this limit can make a client seem hung. Stalls add up, and we know only the
+/// longest, so the limit is a tenth of the extra time that the judge allows a slow call.
 const LONG_STALL: Duration = HANG_TOLERANCE.checked_div(10).expect("not zero");
 
 /// A run to be made.
@@ -72,8 +80,8 @@ pub fn campaign_at(
             scope.spawn(move || {
                 while until.is_none_or(|until| Instant::now() < until) {
                     let Some(job) = next_job() else { return };
-                    let (scale, outcome) = run_until_conclusive(&job, scale);
-                    if sender.send((job, scale, outcome)).is_err() {
+                    let (final_scale, outcome) = run_until_conclusive(&job, scale);
+                    if sender.send((job, final_scale, outcome)).is_err() {
                         return;
                     }
                 }
@@ -82,8 +90,8 @@ pub fn campaign_at(
 
         // The loop below ends when all senders are gone, so only the workers may keep one.
         drop(sender);
-        for (job, scale, outcome) in receiver {
-            report(&job, scale, outcome);
+        for (job, final_scale, outcome) in receiver {
+            report(&job, final_scale, outcome);
         }
     });
 
@@ -105,7 +113,7 @@ pub(super) fn run_until_conclusive(job: &Job, scale: Scale) -> (Scale, Result<Ru
                     return (retries.scale, Ok(run));
                 }
             }
-            Err(error) if is_timeout(&error) && retries.doublings < MAX_TIMEOUTS => {
+            Err(error) if is_timeout(&error) && retries.doublings < MAX_DOUBLINGS_FOR_TIMEOUT => {
                 retries.double_scale(&error.to_string());
             }
             Err(error) => return (retries.scale, Err(error)),
@@ -165,6 +173,7 @@ enum Cause {
     /// The fault targets a key that this client does not have. No retry can change that.
     KeyMissing,
     NoLockDuringFault,
+    /// The judge or `excuse_violations` has already blamed a stall.
     MachineTooBusy,
     Other,
 }
@@ -187,14 +196,17 @@ impl Cause {
 /// Makes a failed run inconclusive if the stall can explain all of its violations.
 fn excuse_violations(run: &mut Run, stall: Duration, scale: Scale) {
     let Some(first_violation) = run.violations.first() else { return };
-    if !run.violations.iter().all(|violation| may_explain(stall, scale, violation)) {
+    if !run.violations.iter().all(|violation| stall_may_explain(stall, scale, violation)) {
         return;
     }
 
     let headline = first_violation.headline();
     let why = format!("{TOO_BUSY} to blame the client for `{headline}`");
+
+    // The report has its own copy of the verdict. Without a violation, it shows `proven`.
     run.case.violation = None;
     run.case.proven = Some(format!("Unknown: {why}."));
+
     run.violations = Vec::new();
     run.unknown = Some(why);
 }
@@ -207,8 +219,9 @@ fn is_timeout(error: &RunError) -> bool {
 
 /// Returns whether a stall of this length can explain `finding`. It can explain things that happen
 /// too late, but never two holders or a crash.
-fn may_explain(stall: Duration, scale: Scale, finding: &Finding) -> bool {
+fn stall_may_explain(stall: Duration, scale: Scale, finding: &Finding) -> bool {
     match (finding.problem, finding.invariant) {
+        // The second pattern is how the judge reports a crash.
         (Problem::Violated, _) | (Problem::Stuck, Invariant::Termination) => false,
         (Problem::Hung, _) => stall > scale.of(LONG_STALL),
         _ => stall > scale.of(SHORT_STALL),
@@ -229,7 +242,7 @@ mod tests {
                 client: None,
                 story: String::new(),
             };
-            may_explain(Duration::from_secs(60), Scale::ONE, &finding)
+            stall_may_explain(Duration::from_secs(60), Scale::ONE, &finding)
         };
 
         assert!(is_excused(Problem::Hung, Invariant::Termination));

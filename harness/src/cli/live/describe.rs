@@ -6,9 +6,10 @@
 use redlatch_harness::live::count;
 use redlatch_harness::live::judge::{Counts, Finding};
 use redlatch_harness::live::run::Run;
+use redlatch_harness::live::scale::Scale;
 use redlatch_harness::report::{Case, CaseResult, Outcome};
 
-use crate::cli::findings::cause;
+use crate::cli::findings::text::cause;
 
 /// Returns the names of the findings that fail a run, such as "two holders", each once.
 pub(super) fn failure_names(run: &Run, is_strict: bool) -> Vec<&'static str> {
@@ -26,7 +27,8 @@ pub(super) fn failure_names(run: &Run, is_strict: bool) -> Vec<&'static str> {
 /// Returns the verdict on a run. One that has only warnings counts as skipped.
 pub(super) fn verdict(run: &Run, case: &Case, failures: &[&str]) -> CaseResult {
     if !failures.is_empty() {
-        let Outcome { told: failure, .. } = Outcome::of(case, None);
+        let attachments = None;
+        let Outcome { told: failure, .. } = Outcome::of(case, attachments);
         failure
     } else if let Some(why) = &run.unknown {
         CaseResult::Unknown { why: why.clone() }
@@ -62,6 +64,15 @@ pub(super) fn violations(run: &Run) -> Vec<String> {
 pub(super) fn warnings(run: &Run) -> Vec<String> {
     let qualifier = ", which this client does not claim to prevent";
     group_by_kind(&run.warnings).iter().map(|group| group.to_line(qualifier)).collect()
+}
+
+/// Explains that a run was repeated with the longer times of `scale`, because the machine stalled.
+pub(super) fn slower_repetition(scale: Scale) -> String {
+    let explanation = "the machine stood still too long, so this ran again with";
+    match scale.ttl() {
+        Some(ttl) => format!("{explanation} --ttl {}ms", ttl.as_millis()),
+        None => explanation.to_owned(),
+    }
 }
 
 /// Findings of one kind. They share a line, because a broken lock repeats its mistake many times.

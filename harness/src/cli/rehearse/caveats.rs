@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use redlatch_core::settings::WAIT;
+use redlatch_core::settings::WAIT as DEFAULT_WAIT;
 use redlatch_harness::live::plan::Plan;
 use redlatch_harness::live::rehearsal::command;
 use redlatch_harness::live::scenario::Scenario;
@@ -59,7 +59,7 @@ impl PassedRun<'_> {
         if let Some(length) = command::outage(self.plan) {
             if self.time_since_fault < length {
                 gaps.push("The command ended during the outage");
-            } else if length <= WAIT {
+            } else if length <= DEFAULT_WAIT {
                 gaps.push("The outage ended before a default wait does");
             }
         }
@@ -81,11 +81,11 @@ fn explain_outage(length: Duration, elapsed: Duration) -> String {
         );
     }
 
-    if length <= WAIT {
+    if length <= DEFAULT_WAIT {
         return format!(
             "{lasted} Calls that wait longer saw no error, and Redlatch waits {} s by default. \
              For those, this run has not tested your code for errors: use --outage {}s.",
-            WAIT.as_secs(),
+            DEFAULT_WAIT.as_secs(),
             SMOKE_OUTAGE.as_secs()
         );
     }

@@ -37,7 +37,7 @@ pub(super) fn needs_confirmation(baseline: &Baseline, run: &FinishedRun) -> bool
     has_new_failure && !has_critical_failure(baseline, run)
 }
 
-/// Repeats a run with other seeds, and returns the one run to report.
+/// Repeats a run with two other seeds, and returns the one of the three runs to report.
 pub(super) fn confirm(
     baseline: &Baseline,
     runner: &dyn Runner,
@@ -47,7 +47,9 @@ pub(super) fn confirm(
     let reruns =
         RERUN_SEED_OFFSETS.map(|offset| runner.with_seed(plan, plan.seed.wrapping_add(offset)));
     let mut runs = vec![original];
-    runner.rerun(reruns.into(), &mut |run| runs.push(remove_accepted_failures(baseline, run)))?;
+    runner.run_ignoring_budget(reruns.into(), &mut |run| {
+        runs.push(remove_accepted_failures(baseline, run))
+    })?;
 
     // The problem is confirmed if no run passed. A real failure says more than an inconclusive run.
     let is_confirmed = runs.iter().all(|run| Verdict::of(&run.result) != Verdict::Valid);

@@ -8,24 +8,26 @@ use redlatch_harness::report::{Case, CaseResult};
 
 use crate::cli::Verdict;
 use crate::cli::baseline::UNKNOWN;
-use crate::cli::findings::{Entry, Severity};
+use crate::cli::findings::{Entry, Severity, text};
 
 /// A run that has ended.
 #[derive(Clone, Debug)]
 pub(crate) struct FinishedRun {
     pub(crate) plan: Plan,
     pub(crate) result: CaseResult,
-    /// The names of the run's failures, as written in a baseline.
+    /// The names of the failures that count. A failure is removed from here when it is excused.
     pub(crate) failures: Vec<&'static str>,
-    /// The findings to list at the end of the report.
+    /// The failures, warnings and skipped checks to list at the end of the report.
     pub(crate) findings: Vec<Entry>,
     /// Activity counts for the run's first line of output, such as "12 grants, 3 extensions".
     pub(crate) counts: String,
     /// The details to print below that line.
     pub(crate) lines: Vec<String>,
-    /// A sentence about two holders, which all reports show whatever the verdict is.
+    /// A sentence about two workers that held a lock at once. Only `rehearse` sets it.
+    ///
+    /// Such a run can pass, because some faults defeat any lock. All reports still mention it.
     pub(crate) overlap: Option<String>,
-    /// An explanation of what a passing run proves, for the summary.
+    /// An explanation of what a passing run proves, for the summary. Only `rehearse` sets it.
     pub(crate) caveats: Option<String>,
     /// `None` if the run could not be carried out.
     pub(crate) artefacts: Option<Artefacts>,
@@ -68,7 +70,7 @@ impl FinishedRun {
     }
 
     /// Returns the run's findings, with accepted or unconfirmed failures marked as excused.
-    pub(super) fn entries(&self) -> Vec<Entry> {
+    pub(super) fn findings_to_report(&self) -> Vec<Entry> {
         let mut entries = self.findings.clone();
         for Entry { kind, .. } in &mut entries {
             let still_counts = self.failures.contains(&kind.title.as_str());
@@ -89,6 +91,7 @@ impl FinishedRun {
 
     /// Whether the run has only findings that any client with the same abilities would have.
     pub(super) fn has_only_expected_findings(&self) -> bool {
+        // `Severity` sorts the worst first.
         let worst = self.findings.iter().map(|entry| entry.kind.severity).min();
         self.lines.is_empty() && worst == Some(Severity::Expected)
     }
@@ -100,26 +103,16 @@ impl FinishedRun {
             CaseResult::Skipped { why } | CaseResult::Unknown { why } => why.clone(),
             CaseResult::Violated { story, .. } => {
                 // `story` may be about an excused failure, so prefer one that still counts.
-                let story = self.first_failure_story().unwrap_or(story);
+                let story = text::first_story(&self.lines, &self.failures).unwrap_or(story);
                 format!("{}: {story}", self.failures.join(", "))
             }
         }
     }
 
-    /// Returns the sentence about two holders, unless the reason for the verdict includes it.
+    /// Returns `overlap` unless the run failed, in which case `reason` already includes it.
     pub(super) fn unmentioned_overlap(&self) -> Option<&str> {
-        let overlap = self.overlap.as_deref()?;
-        if self.reason().contains(overlap) { None } else { Some(overlap) }
-    }
-
-    /// Returns the description of the first failure that is not excused, as it was printed.
-    fn first_failure_story(&self) -> Option<&str> {
-        let is_failure = |line: &&String| self.failures.iter().any(|name| line.starts_with(name));
-        let line = self.lines.iter().find(is_failure)?;
-
-        // The line has the form `FAILURE (INVARIANT): STORY`.
-        let (_, story) = line.split_once("): ")?;
-        Some(story)
+        let has_failed = Verdict::of(&self.result) == Verdict::Violation;
+        if has_failed { None } else { self.overlap.as_deref() }
     }
 
     /// Returns the run as skipped, without its failures.
