@@ -11,17 +11,20 @@
 //! the machine did not run the harness.
 
 mod claims;
+mod errors;
+mod grant;
 mod keys;
 mod liveness;
 mod losses;
 mod outage;
 mod progress;
 mod safety;
+mod scaled_record;
 
-use std::ops::{Deref, Range};
 use std::time::Duration;
 
 use self::losses::LossReport;
+use self::scaled_record::ScaledRecord;
 pub use super::problem::Problem;
 use super::record::{End, Record};
 use super::scale::Scale;
@@ -172,7 +175,7 @@ pub fn judge(record: &Record) -> Judgement {
 
 /// Like `judge`, for a run whose times were stretched by `scale`.
 pub(super) fn judge_at(record: &Record, scale: Scale) -> Judgement {
-    let record = &Scaled::new(record, scale);
+    let record = &ScaledRecord::new(record, scale);
     let mut findings = safety::judge(record);
     keys::judge(record, &mut findings);
     liveness::judge(record, &mut findings);
@@ -189,7 +192,8 @@ pub(super) fn excused_by_stalls(record: &Record, scale: Scale, found: &[Finding]
     let without_stalls = Record { stalls: Vec::new(), ..record.clone() };
     let mut suspected = judge_at(&without_stalls, scale).findings;
 
-    let record = &Scaled::new(record, scale);
+    // A stall can also shorten or delay a fault, which ignoring the stall does not undo.
+    let record = &ScaledRecord::new(record, scale);
     suspected.extend(outage::suspect_blocked_call(record));
     suspected.extend(progress::suspect_failing_extensions(record));
 
@@ -197,58 +201,7 @@ pub(super) fn excused_by_stalls(record: &Record, scale: Scale, found: &[Finding]
     suspected
 }
 
-/// A record, and the scale of the tolerances that apply to it.
-struct Scaled<'a> {
-    record: &'a Record,
-    scale: Scale,
-    /// When each client was killed, if it was. Cached, because `Record::killed` scans all events.
-    kills: Vec<Option<Duration>>,
-}
-
-impl<'a> Scaled<'a> {
-    fn new(record: &'a Record, scale: Scale) -> Self {
-        let clients = record.acquires.iter().map(|acquire| acquire.client + 1).max().unwrap_or(0);
-        let kills = (0..clients).map(|client| record.killed(client)).collect();
-        Self { record, scale, kills }
-    }
-
-    /// As [`Record::killed`], for a client that has an acquire.
-    fn killed(&self, client: usize) -> Option<Duration> {
-        self.kills[client]
-    }
-
-    /// Returns how long a client's report may take to reach the harness.
-    fn report_delay(&self) -> Duration {
-        self.scale.of(PIPE)
-    }
-
-    /// Sums the stalls within `span`.
-    fn stall_time(&self, span: Range<Duration>) -> Duration {
-        total_overlap(self.stalls.iter(), &span)
-    }
-
-    /// Sums the stalls within `span`, except those that are short beside this run's timeouts.
-    fn long_stall_time(&self, span: Range<Duration>) -> Duration {
-        let min_length = self.scale.of(MIN_STALL);
-        let long_stalls = self.stalls.iter().filter(|stall| stall.end - stall.start > min_length);
-        total_overlap(long_stalls, &span)
-    }
-
-    /// Sums the time within `span` in which `client` was paused or the machine stalled.
-    fn suspended_time(&self, client: usize, span: Range<Duration>) -> Duration {
-        total_overlap(self.pauses_of(client), &span) + self.stall_time(span)
-    }
-}
-
-impl Deref for Scaled<'_> {
-    type Target = Record;
-
-    fn deref(&self) -> &Record {
-        self.record
-    }
-}
-
-fn counts(record: &Scaled<'_>) -> Counts {
+fn counts(record: &ScaledRecord<'_>) -> Counts {
     let mut counts = Counts::default();
     for acquire in &record.acquires {
         match &acquire.end {
@@ -273,14 +226,6 @@ fn counts(record: &Scaled<'_>) -> Counts {
         }
     }
     counts
-}
-
-/// Sums the parts of `spans` that lie in `window`.
-fn total_overlap<'a>(
-    spans: impl Iterator<Item = &'a Range<Duration>>,
-    window: &Range<Duration>,
-) -> Duration {
-    spans.map(|span| span.end.min(window.end).saturating_sub(span.start.max(window.start))).sum()
 }
 
 /// Formats a time, such as `412.3 ms`.

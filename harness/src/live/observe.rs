@@ -2,6 +2,17 @@
 //!
 //! A client may believe that it holds a lock whose keys are gone. To find that out, a [`Watch`]
 //! polls the nodes directly during a run, and records each change of a key as a [`Sighting`].
+//!
+//! A sighting has three times, since polling cannot tell exactly when the key changed:
+//!
+//! ```text
+//!               previous poll sent    this poll sent    its reply arrives
+//!               `since`               `at`              `until`
+//! == old state =|---------------------|-----------------|= new state ==>
+//! ```
+
+mod commands;
+mod poller;
 
 use std::fmt;
 use std::io;
@@ -9,48 +20,13 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use redis::IntoConnectionInfo;
-use redlatch_core::wire::{MARKER, QUARANTINE};
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::time;
-
-use super::PATIENCE;
+use self::commands::{auth_command, poll_command};
+use self::poller::{Poller, WatchedKey};
 use super::host::Host;
 use super::node::Node;
-use super::proxy::{Answer, reply};
-use crate::frames::Frames;
-
-/// The pause between two polls of a node. Polling this often takes a few percent of its time.
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
-
-/// A node that is silent for this long counts as unreachable. The poll still waits for its reply.
-const MAX_SILENCE: Duration = Duration::from_millis(20);
 
 /// How much two readings of the same expiry may differ, since Redis counts whole milliseconds.
 const ROUNDING: Duration = Duration::from_millis(2);
-
-/// The read-only script for one poll. Returns the value and `PTTL` of each key, whether the restart
-/// guard's marker matches the server's `run_id`, and whether the node is in quarantine.
-///
-/// `KEYS` has the marker, the quarantine key, and then the watched keys. `ARGV` may have a database
-/// for each watched key. A hash or a set is returned as its joined elements.
-const POLL_SCRIPT: &str = "
-    local seen = {}
-    for i = 3, #KEYS do
-        if ARGV[i - 2] then redis.call('SELECT', ARGV[i - 2]) end
-        local value = redis.pcall('GET', KEYS[i])
-        if type(value) == 'table' then
-            local kind = redis.call('TYPE', KEYS[i]).ok
-            local read = ({hash = 'HGETALL', set = 'SMEMBERS'})[kind]
-            value = read and table.concat(redis.call(read, KEYS[i]), ' ') or kind
-        end
-        seen[#seen + 1] = {value, redis.call('PTTL', KEYS[i])}
-    end
-    local marker = redis.call('GET', KEYS[1])
-    local is_known = marker and string.find(redis.call('INFO', 'server'), 'run_id:' .. marker, 1, true)
-    return {seen, is_known and 1 or 0, redis.call('EXISTS', KEYS[2])}";
 
 /// Whether the clients use Redlatch's restart guard, which can stop a reachable node from voting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +65,8 @@ impl Watch {
         Self::start_in(nodes, &[], &keys, origin, guard)
     }
 
-    /// Like `start`, but reads each key from the database with the same index in `databases`.
+    /// Like `start`, but reads each key from the database with the same index in `databases`. If
+    /// that is empty, all keys are in the default database.
     pub(super) fn start_in(
         nodes: &[Arc<dyn Node>],
         databases: &[u32],
@@ -99,10 +76,10 @@ impl Watch {
     ) -> io::Result<Self> {
         let host = Host::start("watch")?;
         let sightings = Arc::default();
-        let looks = Arc::new(Mutex::new(vec![Vec::new(); nodes.len()]));
+        let poll_times = Arc::new(Mutex::new(vec![Vec::new(); nodes.len()]));
 
         for (index, node) in nodes.iter().enumerate() {
-            let observer = NodeObserver {
+            let poller = Poller {
                 node: index,
                 addr: node.addr(),
                 auth_command: auth_command(&node.url()),
@@ -111,11 +88,11 @@ impl Watch {
                 origin,
                 keys: vec![WatchedKey::default(); keys.len()],
                 sightings: Arc::clone(&sightings),
-                looks: Arc::clone(&looks),
+                poll_times: Arc::clone(&poll_times),
             };
-            host.spawn(observer.run());
+            host.spawn(poller.run());
         }
-        Ok(Self { sightings, looks, host })
+        Ok(Self { sightings, looks: poll_times, host })
     }
 
     /// Returns the changes so far, in the order in which they were seen.
@@ -204,9 +181,10 @@ impl fmt::Debug for Seen {
 }
 
 impl Sighting {
-    /// Returns whether `later` shows the same state with the same expiry.
+    /// Returns whether `later` shows the same state with the same expiry. A remaining ttl that just
+    /// counts down is not a change, but an extension is.
     fn is_same_as(&self, later: &Self) -> bool {
-        let Some((expiry, later_expiry)) = self.expiry().zip(later.expiry()) else {
+        let (Some(expiry), Some(later_expiry)) = (self.expiry(), later.expiry()) else {
             return self.seen == later.seen;
         };
 
@@ -222,168 +200,12 @@ impl Sighting {
     }
 }
 
-/// Watches the keys of one node.
-struct NodeObserver {
-    node: usize,
-    addr: std::net::SocketAddr,
-    auth_command: Option<Vec<u8>>,
-    poll_command: Vec<u8>,
-    guard: Guard,
-    origin: Instant,
-    keys: Vec<WatchedKey>,
-    sightings: Arc<Mutex<Vec<Sighting>>>,
-    looks: Arc<Mutex<Vec<Vec<Duration>>>>,
-}
-
-#[derive(Clone, Default)]
-struct WatchedKey {
-    last_change: Option<Sighting>,
-    last_polled_at: Duration,
-}
-
-impl NodeObserver {
-    /// Polls the node until the task is dropped, and reconnects after each error.
-    async fn run(mut self) {
-        loop {
-            let at = self.origin.elapsed();
-            // However the connection ends, the node then counts as unreachable.
-            let _ = self.poll_while_connected().await;
-            self.note_unreachable(at);
-            time::sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    async fn poll_while_connected(&mut self) -> io::Result<()> {
-        let connecting = time::timeout(PATIENCE, TcpStream::connect(self.addr));
-        let stream = connecting.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-        stream.set_nodelay(true)?;
-        let (reader, mut writer) = stream.into_split();
-        let mut frames = Frames::new(reader);
-
-        if let Some(auth_command) = self.auth_command.clone() {
-            self.request(&mut frames, &mut writer, &auth_command).await?;
-        }
-
-        let poll_command = self.poll_command.clone();
-        loop {
-            let (at, answer) = self.request(&mut frames, &mut writer, &poll_command).await?;
-            self.note_answer(at, answer)?;
-            time::sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Sends a command, and returns its send time and reply. A silent node counts as unreachable.
-    async fn request(
-        &mut self,
-        frames: &mut Frames<OwnedReadHalf>,
-        writer: &mut OwnedWriteHalf,
-        command: &[u8],
-    ) -> io::Result<(Duration, Answer)> {
-        let at = self.origin.elapsed();
-        writer.write_all(command).await?;
-
-        let frame = match time::timeout(MAX_SILENCE, frames.next()).await {
-            Ok(frame) => frame?,
-            Err(_) => {
-                self.note_unreachable(at);
-                frames.next().await?
-            }
-        };
-
-        let frame = frame.ok_or(io::ErrorKind::UnexpectedEof)?;
-        Ok((at, reply::answer(&frame)))
-    }
-
-    /// Records the reply to the poll that was sent at `at`.
-    fn note_answer(&mut self, at: Duration, answer: Answer) -> io::Result<()> {
-        let [Answer::Array(keys), Answer::Integer(has_marker), Answer::Integer(is_quarantined)] =
-            into_array(answer)?
-        else {
-            return Err(unexpected_reply());
-        };
-        self.note_poll(at);
-
-        let may_vote = self.guard == Guard::Off || (has_marker == 1 && is_quarantined == 0);
-        for (key, state) in keys.into_iter().enumerate() {
-            let seen = match into_array(state)? {
-                // The node grants no lock, regardless of its keys. A replica may still have the key
-                // of an earlier owner.
-                [_, Answer::Integer(_)] if !may_vote => Seen::Withheld,
-                [Answer::Text(value), Answer::Integer(pttl)] => {
-                    // `PTTL` is negative for a key that never expires.
-                    let remaining = u64::try_from(pttl).ok().map(Duration::from_millis);
-                    Seen::Value { value, remaining }
-                }
-                [Answer::Nil, Answer::Integer(_)] => Seen::Nobody,
-                _ => return Err(unexpected_reply()),
-            };
-            self.note_key(key, at, seen);
-        }
-        Ok(())
-    }
-
-    fn note_poll(&self, at: Duration) {
-        let mut times_by_node = self.looks.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(times) = times_by_node.get_mut(self.node) {
-            times.push(at);
-        }
-    }
-
-    fn note_unreachable(&mut self, at: Duration) {
-        for key in 0..self.keys.len() {
-            self.note_key(key, at, Seen::Unreachable);
-        }
-    }
-
-    /// Records a sighting, if the key has changed.
-    fn note_key(&mut self, key: usize, at: Duration, seen: Seen) {
-        let Some(watched) = self.keys.get_mut(key) else { return };
-
-        let since = std::mem::replace(&mut watched.last_polled_at, at);
-        let until = self.origin.elapsed();
-        let sighting = Sighting { node: self.node, key, at, until, since, seen };
-        if watched.last_change.as_ref().is_some_and(|last| last.is_same_as(&sighting)) {
-            return;
-        }
-
-        watched.last_change = Some(sighting.clone());
-        self.sightings.lock().unwrap_or_else(PoisonError::into_inner).push(sighting);
-    }
-}
-
-/// Unpacks a reply that has to be an array of `N` elements.
-fn into_array<const N: usize>(answer: Answer) -> io::Result<[Answer; N]> {
-    let Answer::Array(elements) = answer else { return Err(unexpected_reply()) };
-    elements.try_into().map_err(|_| unexpected_reply())
-}
-
-fn unexpected_reply() -> io::Error {
-    io::ErrorKind::InvalidData.into()
-}
-
-/// Returns the command that authenticates with this node, if its URL has credentials.
-fn auth_command(url: &str) -> Option<Vec<u8>> {
-    let info = url.into_connection_info().ok()?;
-    let settings = info.redis_settings();
-    let password = settings.password()?;
-    Some(redis::cmd("AUTH").arg(settings.username()).arg(password).get_packed_command())
-}
-
-fn poll_command(databases: &[u32], keys: &[String]) -> Vec<u8> {
-    let guard_keys = [MARKER, QUARANTINE];
-    let key_count = guard_keys.len() + keys.len();
-
-    let mut command = redis::cmd("EVAL");
-    command.arg(POLL_SCRIPT).arg(key_count).arg(guard_keys.as_slice()).arg(keys).arg(databases);
-    command.get_packed_command()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn an_expiry_that_comes_nearer_is_no_news_and_an_extension_is() {
+    fn an_extension_is_a_change_but_a_ttl_that_counts_down_is_not() {
         let ms = Duration::from_millis;
         let seen = |at: u64, left: u64, token: &str| Sighting {
             node: 0,
@@ -394,7 +216,7 @@ mod tests {
             seen: Seen::Value { value: token.into(), remaining: Some(ms(left)) },
         };
         let first = seen(100, 1_000, "a");
-        for (later, is_news) in [
+        for (later, is_change) in [
             (seen(200, 900, "a"), false),
             (seen(200, 897, "a"), false),
             (seen(200, 903, "a"), false),
@@ -405,7 +227,7 @@ mod tests {
             (seen(200, 900, "b"), true),
             (Sighting { seen: Seen::Nobody, ..seen(200, 0, "") }, true),
         ] {
-            assert_eq!(!first.is_same_as(&later), is_news, "{later:?}");
+            assert_eq!(!first.is_same_as(&later), is_change, "{later:?}");
         }
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! A [`Plan`] has a scenario, a seed, the numbers of nodes, clients and resources, a workload, and
 //! faults. It is stored as versioned JSON.
+//!
+//! A run has three phases: before, during and after the faults. In each, the clients acquire, hold
+//! and release locks. Faults that have to hit a certain step of a client always target client 0.
 
 mod simulated;
 

@@ -76,6 +76,7 @@ impl Problem {
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.words().0)
+        let (name, _meaning) = self.words();
+        f.write_str(name)
     }
 }

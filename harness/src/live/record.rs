@@ -4,7 +4,17 @@
 //! stored meanwhile (`Kept`), and when the faults were active (`FaultRecord`). Runs on real servers
 //! and in the simulator produce the same kind of record, so one judge serves both.
 //!
-//! All times are since the run's origin, on one clock.
+//! All times are measured on one clock, from the start of the run, which is called its *origin*.
+//! The times of one lock usually come in this order:
+//!
+//! | field | event |
+//! | --- | --- |
+//! | `Acquire::asked` | the client starts to acquire the lock |
+//! | `Hold::knew` | a majority of nodes has answered |
+//! | `Hold::at` | the harness reads the client's report of the grant |
+//! | `Hold::given_up` | the client starts to release the lock |
+//! | `Hold::released` | the release has returned |
+//! | `Hold::until` | the lock would have expired |
 
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
@@ -80,6 +90,11 @@ impl Record {
     /// Drops the requirement that locks are granted during the faults.
     pub(super) const fn waive_progress(&mut self) {
         self.goes_on = None;
+    }
+
+    /// Returns when the last fault ended, or zero if there was none.
+    pub(super) fn faults_ended_at(&self) -> Duration {
+        self.faults.iter().filter_map(|fault| fault.ended).max().unwrap_or_default()
     }
 
     /// Returns the acquires that were granted, each with its hold.
@@ -239,7 +254,7 @@ impl Kept {
 pub enum Content {
     /// No key: the next client can lock it.
     Free,
-    /// The node grants no lock, regardless of its keys.
+    /// The restart guard keeps the node from granting any lock, regardless of its keys.
     Withheld,
     /// The key of an acquire.
     Key {
@@ -250,7 +265,7 @@ pub enum Content {
         /// When the node had run the last command with this key's token.
         last: Duration,
     },
-    /// A key that is reserved for a waiter (R18).
+    /// A key that keeps a released lock for the next waiter (rule R18 of the protocol).
     Reserved {
         /// The client.
         client: usize,
@@ -340,6 +355,7 @@ pub(super) fn history_index(index: usize) -> u8 {
     u8::try_from(index).unwrap_or(u8::MAX)
 }
 
+/// Returns the process by which events refer to this client.
 pub(super) fn client_of(index: usize) -> Process {
     Process::Client(history_index(index))
 }

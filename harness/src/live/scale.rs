@@ -88,7 +88,8 @@ impl Scale {
         time.saturating_mul(self.ttl_ms) / self.usual_ms
     }
 
-    /// Returns how long a client may take to get a free lock, allowing for its retry delays.
+    /// Returns how long a client may take to get a free lock after the faults have ended. `plan`
+    /// has to be stretched already.
     pub(super) fn max_progress(self, plan: &Plan) -> Duration {
         // Keys from the fault phase may have to expire first, and a restart guard waits for a ttl.
         let blocked_time = plan.ttl() * 2;
@@ -108,8 +109,10 @@ impl Scale {
     /// Stretches the delay of a link.
     ///
     /// Many clients have a fixed timeout. So a delay that they must tolerate grows by at most 2 %
-    /// of the increase in the ttl, which is twice the margin for drift.
+    /// of the increase in the ttl, which is twice the margin for drift. For example, if the ttl
+    /// goes from 500 ms to 2 s, a delay of 40 ms becomes 70 ms instead of 160 ms.
     fn stretch_delay(self, by_us: u32, shape: Shape) -> u32 {
+        // A delay that is meant to cause timeouts has to grow as much as the timeout does.
         if !shape.allows_delay(by_us) {
             return self.stretch(by_us);
         }

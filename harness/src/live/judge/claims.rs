@@ -2,13 +2,24 @@
 //!
 //! The harness sees a client only through its reports, and reads those with a delay. Taken at face
 //! value, the leases of two correct clients could seem to overlap. So each lease is cut down to the
-//! part that no delay can explain, and `safety` judges only that part.
+//! part that no delay can explain (see `grant`), and `safety` judges only that part.
+//!
+//! An extension usually continues a claim. After a gap, it begins a new one:
+//!
+//! ```text
+//! lease of the acquire     |--------|
+//! lease of extension 1          |--------|
+//! lease of extension 2                         |--------|
+//! release, loss or kill                             x
+//! claims                   |=============|     |====|
+//! ```
 
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{SHORTEST, Scaled};
-use crate::live::record::{Acquire, Extension, Hold, Kept};
+use super::grant::Grant;
+use super::{SHORTEST as TIME_RESOLUTION, ScaledRecord};
+use crate::live::record::{Acquire, Hold, Kept as KeyState};
 
 /// An interval in which a client certainly relied on a lock.
 #[derive(Clone, Debug)]
@@ -28,82 +39,15 @@ pub(super) enum Origin {
     LateExtension,
 }
 
-/// A successful acquire or extension.
-#[derive(Clone, Copy)]
-pub(super) struct Grant {
-    pub(super) requested_at: Duration,
-    /// When a majority of nodes had answered, if the proxies saw that.
-    pub(super) majority_at: Option<Duration>,
-    /// When the harness read the client's report.
-    pub(super) reported_at: Duration,
-    /// The end of the reported validity, counted from `reported_at`.
-    pub(super) valid_until: Duration,
-}
-
-impl Grant {
-    pub(super) const fn of_acquire(acquire: &Acquire, hold: &Hold) -> Self {
-        Self {
-            requested_at: acquire.asked,
-            majority_at: hold.knew,
-            reported_at: hold.at,
-            valid_until: hold.until,
-        }
-    }
-
-    /// Returns `None` if the extension failed.
-    pub(super) fn of_extension(extension: &Extension) -> Option<Self> {
-        Some(Self {
-            requested_at: extension.asked,
-            majority_at: extension.knew,
-            reported_at: extension.at,
-            valid_until: extension.until?,
-        })
-    }
-
-    /// Returns the end of the lease, with its validity counted from the majority's answer if that
-    /// is known. The client cannot have measured the validity any sooner.
-    pub(super) fn earliest_end(self) -> Duration {
-        let Some(majority_at) = self.majority_at else { return self.valid_until };
-        let validity = self.valid_until.saturating_sub(self.reported_at);
-        self.valid_until.min(majority_at + validity)
-    }
-
-    /// Returns the part of the lease that remains, however late the harness read the report.
-    fn certain_lease(self, record: &Scaled<'_>, client: usize) -> Range<Duration> {
-        if self.majority_at.is_some() {
-            return self.reported_at..self.earliest_end();
-        }
-
-        let max_delay = record.report_delay() + self.suspended_time(record, client);
-        self.reported_at..self.valid_until.saturating_sub(max_delay)
-    }
-
-    /// Returns the earliest time at which the client may have decided that the call succeeded.
-    fn earliest_decision(self, record: &Scaled<'_>, client: usize) -> Duration {
-        match self.majority_at {
-            Some(majority_at) => majority_at,
-            None => self.reported_at.saturating_sub(self.suspended_time(record, client)),
-        }
-    }
-
-    /// Returns for how long the client or the harness could not run during the call.
-    fn suspended_time(self, record: &Scaled<'_>, client: usize) -> Duration {
-        record.suspended_time(client, self.requested_at..self.reported_at)
-    }
-}
-
 /// Returns the claims of all clients.
-pub(super) fn all_claims<'a>(record: &'a Scaled<'_>) -> Vec<Claim<'a>> {
+pub(super) fn all_claims<'a>(record: &'a ScaledRecord<'_>) -> Vec<Claim<'a>> {
     let mut claims = Vec::new();
     for (acquire, hold) in record.holds() {
-        let leases = claims_until_expiry(record, acquire, hold);
+        let lock = HeldLock { record, acquire, hold };
+        let full_claims = lock.claims_until_expiry();
+        let relied_until = lock.early_end(&full_claims).unwrap_or(Duration::MAX);
 
-        // A client stops relying on a lock when it releases it, notices its loss, or dies.
-        let lost_at = loss_noticed_at(record, acquire.client, hold, &leases);
-        let early_ends = [hold.given_up, lost_at, record.killed(acquire.client)];
-        let relied_until = early_ends.into_iter().flatten().min().unwrap_or(Duration::MAX);
-
-        for mut claim in leases {
+        for mut claim in full_claims {
             claim.during.end = claim.during.end.min(relied_until);
             if !claim.during.is_empty() {
                 claims.push(claim);
@@ -113,77 +57,111 @@ pub(super) fn all_claims<'a>(record: &'a Scaled<'_>) -> Vec<Claim<'a>> {
     claims
 }
 
-/// Returns the claims of one hold, as if the client had kept the lock until it expired.
-fn claims_until_expiry<'a>(
-    record: &Scaled<'_>,
+/// An acquire that was granted, and what its client then did with the lock.
+struct HeldLock<'a> {
+    record: &'a ScaledRecord<'a>,
     acquire: &'a Acquire,
-    hold: &Hold,
-) -> Vec<Claim<'a>> {
-    let client = acquire.client;
-    let fence = hold.fence;
-    let during = Grant::of_acquire(acquire, hold).certain_lease(record, client);
-    let mut claims = vec![Claim { acquire, fence, during, origin: Origin::Acquire }];
-    let mut expiry = hold.until;
-
-    for extension in hold.extensions.iter().filter_map(Grant::of_extension) {
-        let during = extension.certain_lease(record, client);
-
-        if let Some(previous) = claims.last_mut()
-            && during.start <= previous.during.end + record.report_delay()
-        {
-            // There is no gap, so the previous claim continues.
-            previous.during.end = previous.during.end.max(during.end);
-        } else {
-            // Despite the gap, the lease may still have been valid, or its keys have outlasted it.
-            let decided_at = extension.earliest_decision(record, client);
-            let is_legitimate = decided_at <= expiry + record.report_delay()
-                || has_majority_kept_key(record, acquire, hold.at..extension.reported_at);
-            let origin = if is_legitimate { Origin::Extension } else { Origin::LateExtension };
-            claims.push(Claim { acquire, fence, during, origin });
-        }
-
-        expiry = expiry.max(extension.valid_until);
-    }
-    claims
+    hold: &'a Hold,
 }
 
-/// Returns the earliest time at which the client may have noticed the loss that it reported.
-fn loss_noticed_at(
-    record: &Scaled<'_>,
-    client: usize,
-    hold: &Hold,
-    leases: &[Claim<'_>],
-) -> Option<Duration> {
-    let read_at = hold.lost?;
-    let written_at = read_at.saturating_sub(record.report_delay());
+impl<'a> HeldLock<'a> {
+    /// Returns the claims as if the client had kept the lock until it expired.
+    fn claims_until_expiry(&self) -> Vec<Claim<'a>> {
+        let Self { record, acquire, hold } = *self;
+        let grant = Grant::of_acquire(acquire, hold);
 
-    // The prompt report of a normal expiry does not shorten the claim.
-    let has_expired = leases.iter().all(|lease| lease.during.end <= read_at + SHORTEST);
-    let is_prompt = record.suspended_time(client, written_at..read_at).is_zero();
-    let noticed_at = if has_expired && is_prompt { read_at } else { written_at };
+        let mut claims = Vec::new();
+        let mut current = self.claim(grant.certain_lease(record, acquire.client), Origin::Acquire);
+        let mut expiry = grant.valid_until;
 
-    // The client may have noticed the loss at any point of an extension that failed.
-    for extension in &hold.extensions {
-        let call = extension.asked..=extension.at + record.report_delay();
-        if !extension.has_succeeded() && call.contains(&read_at) {
-            return Some(noticed_at.min(extension.asked));
+        for extension in hold.extensions.iter().filter_map(Grant::of_extension) {
+            let lease = extension.certain_lease(record, acquire.client);
+            // A shorter gap may be nothing but the delay of the extension's report.
+            let has_gap = lease.start > current.during.end + record.report_delay();
+            if has_gap {
+                claims.push(current);
+                current = self.claim(lease, self.classify_extension(extension, expiry));
+            } else {
+                current.during.end = current.during.end.max(lease.end);
+            }
+
+            expiry = expiry.max(extension.valid_until);
         }
+
+        claims.push(current);
+        claims
     }
-    Some(noticed_at)
-}
 
-/// Whether a majority was seen with the key of `acquire`, and with nothing else during `span`.
-fn has_majority_kept_key(record: &Scaled<'_>, acquire: &Acquire, span: Range<Duration>) -> bool {
-    let is_in_span = |key: &&Kept| span.start < key.during.end && key.during.start < span.end;
+    const fn claim(&self, during: Range<Duration>, origin: Origin) -> Claim<'a> {
+        Claim { acquire: self.acquire, fence: self.hold.fence, during, origin }
+    }
 
-    let mut nodes_with_key = 0;
-    for node in 0..record.nodes {
-        let states = record.key_states(node).filter(|key| key.resource == acquire.resource);
-        let had_key = states.clone().any(|key| key.is_key_of(acquire));
-        let had_nothing_else = states.filter(is_in_span).all(|key| key.is_key_of(acquire));
-        if had_key && had_nothing_else {
-            nodes_with_key += 1;
+    /// Decides whether an extension came too late for a lease that ended at `expiry` at the latest.
+    fn classify_extension(&self, extension: Grant, expiry: Duration) -> Origin {
+        let decided_at = extension.earliest_decision(self.record, self.acquire.client);
+        if decided_at <= expiry + self.record.report_delay() {
+            return Origin::Extension;
         }
+
+        // If the keys outlasted the lease, no other client can have had the lock in between.
+        let granted_at = self.hold.at;
+        if self.has_majority_kept_key(granted_at..extension.reported_at) {
+            return Origin::Extension;
+        }
+        Origin::LateExtension
     }
-    nodes_with_key >= record.majority()
+
+    /// Whether a majority was seen with this lock's key, and with nothing else during `span`.
+    fn has_majority_kept_key(&self, span: Range<Duration>) -> bool {
+        let Self { record, acquire, .. } = *self;
+        let is_in_span =
+            |state: &&KeyState| span.start < state.during.end && state.during.start < span.end;
+
+        let mut nodes_with_key = 0;
+        for node in 0..record.nodes {
+            let states = record.key_states(node).filter(|state| state.resource == acquire.resource);
+            let had_key = states.clone().any(|state| state.is_key_of(acquire));
+            let had_nothing_else = states.filter(is_in_span).all(|state| state.is_key_of(acquire));
+            if had_key && had_nothing_else {
+                nodes_with_key += 1;
+            }
+        }
+        nodes_with_key >= record.majority()
+    }
+
+    /// Returns when the client stopped relying on the lock, if it released it, lost it or died.
+    fn early_end(&self, claims: &[Claim<'_>]) -> Option<Duration> {
+        let release_started_at = self.hold.given_up;
+        let lost_at = self.loss_noticed_at(claims);
+        let killed_at = self.record.killed(self.acquire.client);
+
+        [release_started_at, lost_at, killed_at].into_iter().flatten().min()
+    }
+
+    /// Returns the earliest time at which the client may have noticed the loss that it reported.
+    fn loss_noticed_at(&self, claims: &[Claim<'_>]) -> Option<Duration> {
+        let reported_at = self.hold.lost?;
+        let noticed_at = self.backdate_loss_report(reported_at, claims);
+
+        // The client may have noticed the loss at any point of an extension that failed.
+        for extension in &self.hold.extensions {
+            let call = extension.asked..=extension.at + self.record.report_delay();
+            if !extension.has_succeeded() && call.contains(&reported_at) {
+                return Some(noticed_at.min(extension.asked));
+            }
+        }
+        Some(noticed_at)
+    }
+
+    /// Returns when the client may have sent the report that the harness read at `reported_at`.
+    fn backdate_loss_report(&self, reported_at: Duration, claims: &[Claim<'_>]) -> Duration {
+        let sent_at = reported_at.saturating_sub(self.record.report_delay());
+
+        // The prompt report of a normal expiry is not backdated. That would cut off the last
+        // milliseconds of the claim, in which a validity that is too long shows.
+        let has_expired =
+            claims.iter().all(|claim| claim.during.end <= reported_at + TIME_RESOLUTION);
+        let suspension = self.record.suspended_time(self.acquire.client, sent_at..reported_at);
+        if has_expired && suspension.is_zero() { reported_at } else { sent_at }
+    }
 }

@@ -1,21 +1,21 @@
 //! The judge's liveness rules: calls end, locks are granted, and losses and outages are reported.
 //!
-//! This module applies all of them to the record of a run. Most are defined in `losses`, `progress`
-//! and `outage`.
+//! This module applies all of them to the record of a run. Most are defined in `losses`,
+//! `progress`, `errors` and `outage`.
 
-use super::{Finding, Problem, Scaled, losses, ms, outage, progress};
+use super::{Finding, Problem, ScaledRecord, errors, losses, ms, outage, progress};
 use crate::check::Invariant;
 use crate::live::record::{Acquire, End};
 
 /// Adds the violations of all liveness rules to `findings`.
-pub(super) fn judge(record: &Scaled<'_>, findings: &mut Vec<Finding>) {
+pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
     for acquire in &record.acquires {
         findings.extend(find_hung_call(acquire));
         findings.extend(losses::find_wrong_report(record, acquire));
     }
 
     progress::judge(record, findings);
-    findings.extend(outage::find_unclear_error(record));
+    findings.extend(errors::find_unclear_error(record));
     findings.extend(outage::find_blocked_call(record));
 }
 
@@ -95,8 +95,9 @@ mod tests {
             acquires: vec![Acquire { client: 0, number: 1, resource: 0, asked: ms(110), end }],
             ..Record::default()
         };
-        let at = |it| verdict(&record, it);
-        assert_eq!([Scale::ONE, Scale::ONE.doubled()].map(at), [(true, 0), (false, 1)]);
+        assert_eq!(verdict(&record, Scale::ONE), (true, 0));
+        assert_eq!(verdict(&record, Scale::ONE.doubled()), (false, 1));
+
         record.acquires[0].end = End::Granted(Hold { at: ms(400), ..Hold::default() });
         assert!(!verdict(&record, Scale::ONE).0);
     }

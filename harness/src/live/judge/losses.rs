@@ -3,11 +3,16 @@
 //! Some clients notify the application when it loses a lock. That report has to come soon after the
 //! lease ends, and must not come while the lock is still safely held. The deadlines allow for
 //! *stalls*, in which the machine was too busy to run the harness.
+//!
+//! ```text
+//! grant                           expiry        expiry + grace period
+//! |-- false, if the keys exist ---|-- in time --|-- late -->
+//! ```
 
 use std::time::Duration;
 
-use super::claims::Grant;
-use super::{Finding, LOSS_LATE, Problem, Scaled, ms};
+use super::grant::Grant;
+use super::{Finding, LOSS_LATE as GRACE_PERIOD, Problem, ScaledRecord, ms};
 use crate::check::Invariant;
 use crate::live::adapter::Ability;
 use crate::live::record::{Acquire, End, Hold};
@@ -22,7 +27,7 @@ pub(super) enum LossReport {
 }
 
 /// Finds a report for this acquire's lock that was late, missing or false.
-pub(super) fn find_wrong_report(record: &Scaled<'_>, acquire: &Acquire) -> Option<Finding> {
+pub(super) fn find_wrong_report(record: &ScaledRecord<'_>, acquire: &Acquire) -> Option<Finding> {
     let End::Granted(hold) = &acquire.end else { return None };
 
     match classify_report(record, acquire.client, hold) {
@@ -32,7 +37,7 @@ pub(super) fn find_wrong_report(record: &Scaled<'_>, acquire: &Acquire) -> Optio
 }
 
 /// Decides whether `client` had to report the loss of this lock, and whether it did so in time.
-pub(super) fn classify_report(record: &Scaled<'_>, client: usize, hold: &Hold) -> LossReport {
+pub(super) fn classify_report(record: &ScaledRecord<'_>, client: usize, hold: &Hold) -> LossReport {
     if !record.can(Ability::LostEvent) {
         return LossReport::NotRequired;
     }
@@ -54,8 +59,8 @@ pub(super) fn classify_report(record: &Scaled<'_>, client: usize, hold: &Hold) -
 }
 
 /// Returns by when `client` has to report the loss of a lease that ends at `expiry`.
-fn report_deadline(record: &Scaled<'_>, client: usize, expiry: Duration) -> Duration {
-    let grace_period = record.scale.of(LOSS_LATE);
+fn report_deadline(record: &ScaledRecord<'_>, client: usize, expiry: Duration) -> Duration {
+    let grace_period = record.scale.of(GRACE_PERIOD);
     // The harness learned of the lease with a delay, so it may end sooner for the client.
     let earliest_expiry = expiry.saturating_sub(record.report_delay());
 
@@ -72,15 +77,21 @@ fn report_deadline(record: &Scaled<'_>, client: usize, expiry: Duration) -> Dura
 }
 
 /// Whether the hold ended before `deadline`: by a release, a hang, a kill, or the end of the run.
-fn has_ended_before(record: &Scaled<'_>, client: usize, hold: &Hold, deadline: Duration) -> bool {
+fn has_ended_before(
+    record: &ScaledRecord<'_>,
+    client: usize,
+    hold: &Hold,
+    deadline: Duration,
+) -> bool {
     let hung_at = hold.hung.map(|(_operation, at)| at);
-    let was_given_up = hold.given_up.or(hung_at).is_some_and(|at| at < deadline);
+    let release_started_at = hold.given_up;
+    let was_given_up = release_started_at.or(hung_at).is_some_and(|at| at < deadline);
     let was_killed = record.killed(client).is_some_and(|at| at <= deadline);
 
     was_given_up || was_killed || record.ended < deadline
 }
 
-fn late_report(record: &Scaled<'_>, acquire: &Acquire, hold: &Hold) -> Finding {
+fn late_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) -> Finding {
     let Acquire { client, resource, .. } = *acquire;
     let expiry = hold.max_until();
     let report = match hold.lost {
@@ -91,14 +102,14 @@ fn late_report(record: &Scaled<'_>, acquire: &Acquire, hold: &Hold) -> Finding {
     Finding {
         invariant: Invariant::Termination,
         problem: Problem::LossLate,
-        at: hold.lost.unwrap_or(expiry + record.scale.of(LOSS_LATE)),
+        at: hold.lost.unwrap_or(expiry + record.scale.of(GRACE_PERIOD)),
         client: Some(client),
         story: format!("c{client} lost r{resource} at {}, and {report}", ms(expiry)),
     }
 }
 
 /// Checks that no loss was reported while the lease was valid and a majority stored its key.
-fn find_false_report(record: &Scaled<'_>, acquire: &Acquire, hold: &Hold) -> Option<Finding> {
+fn find_false_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) -> Option<Finding> {
     let reported_at = hold.lost?;
 
     let grant = latest_grant(acquire, hold, reported_at);

@@ -10,7 +10,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Finding, Problem, Scaled, ms};
+use super::{Finding, Problem, ScaledRecord, ms};
 use crate::check::Invariant;
 use crate::live::record::{Acquire, Demand, End};
 
@@ -20,7 +20,7 @@ const MAX_STALL_DIVISOR: u32 = 20;
 const MIN_FAILED_EXTENSIONS: usize = 3;
 
 /// Adds the violations of the rules for progress to `findings`.
-pub(super) fn judge(record: &Scaled<'_>, findings: &mut Vec<Finding>) {
+pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
     findings.extend(record.demands.iter().filter_map(find_failed_recovery));
 
     let Some(window) = record.progress_window() else { return };
@@ -34,8 +34,9 @@ pub(super) fn judge(record: &Scaled<'_>, findings: &mut Vec<Finding>) {
 }
 
 /// Finds what `find_failing_extensions` may miss after a stall, which can leave too few extensions
-/// or let some succeed before the fault began.
-pub(super) fn suspect_failing_extensions(record: &Scaled<'_>) -> Option<Finding> {
+/// or let some succeed before the fault began. Its finding does not count against the client: it
+/// shows that the run may have missed a problem.
+pub(super) fn suspect_failing_extensions(record: &ScaledRecord<'_>) -> Option<Finding> {
     let window = record.progress_window()?;
 
     // The fault is injected shortly before the window, and a stall may have delayed it.
@@ -72,15 +73,15 @@ fn find_failed_recovery(demand: &Demand) -> Option<Finding> {
 }
 
 /// Checks that some lock was granted in the window, if any acquire had the chance.
-fn find_no_grant(record: &Scaled<'_>, window: &Range<Duration>) -> Option<Finding> {
+fn find_no_grant(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<Finding> {
     let mut was_grant_possible = false;
-    let mut last_error = String::new();
+    let mut last_error = None;
 
     for acquire in record.acquires.iter().filter(|acquire| acquire.asked < window.end) {
         if window.contains(&acquire.ended_at()) {
             match &acquire.end {
                 End::Granted(_) => return None,
-                End::Rejected { text, .. } => last_error = format!(": {text}"),
+                End::Rejected { text, .. } => last_error = Some(text),
                 End::Hung(_) | End::Killed(_) => {}
             }
         }
@@ -90,13 +91,15 @@ fn find_no_grant(record: &Scaled<'_>, window: &Range<Duration>) -> Option<Findin
     if !was_grant_possible {
         return None;
     }
+
+    let error_suffix = last_error.map(|error| format!(": {error}")).unwrap_or_default();
     Some(Finding {
         invariant: Invariant::Progress,
         problem: Problem::Stuck,
         at: window.end,
         client: None,
         story: format!(
-            "a majority of nodes worked, but no lock was granted between {} and {}{last_error}",
+            "a majority of nodes worked, but no lock was granted between {} and {}{error_suffix}",
             ms(window.start),
             ms(window.end)
         ),
@@ -106,7 +109,12 @@ fn find_no_grant(record: &Scaled<'_>, window: &Range<Duration>) -> Option<Findin
 /// Whether `acquire` ran while its lock was free, with at least a ttl of the window left.
 ///
 /// Waiting for a holder is not a failure, and neither is a slow acquire that began late.
-fn could_have_succeeded(record: &Scaled<'_>, acquire: &Acquire, window: &Range<Duration>) -> bool {
+fn could_have_succeeded(
+    record: &ScaledRecord<'_>,
+    acquire: &Acquire,
+    window: &Range<Duration>,
+) -> bool {
+    // The lock is free once the last of its holders has released it, or has let it expire.
     let mut free_since = window.start;
     for (holder, hold) in record.holds() {
         if holder.resource == acquire.resource && hold.at < window.end {
@@ -120,7 +128,7 @@ fn could_have_succeeded(record: &Scaled<'_>, acquire: &Acquire, window: &Range<D
 }
 
 /// Checks that some extension succeeded in the window, if enough were tried.
-fn find_failing_extensions(record: &Scaled<'_>, window: &Range<Duration>) -> Option<Finding> {
+fn find_failing_extensions(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<Finding> {
     let ExtensionCounts { succeeded, failed } = count_extensions(record, window);
     if succeeded == 0 && failed >= MIN_FAILED_EXTENSIONS {
         return Some(failing_extensions(window, failed));
@@ -135,7 +143,7 @@ struct ExtensionCounts {
 }
 
 /// Counts the extensions in `window`, leaving out those that had a good reason to fail.
-fn count_extensions(record: &Scaled<'_>, window: &Range<Duration>) -> ExtensionCounts {
+fn count_extensions(record: &ScaledRecord<'_>, window: &Range<Duration>) -> ExtensionCounts {
     // A client that waits for hung nodes may run out of validity, and then rightly fails.
     let min_validity_left = record.ttl / 4;
 

@@ -3,6 +3,9 @@
 //! A custom or random plan names a scenario, but may have any faults. If those cut off most nodes,
 //! no client can get a lock; if they erase keys, no client can prevent two holders. So the scenario
 //! is weakened to fit the plan, and a correct client never fails.
+//!
+//! Locks rely on two assumptions, and `Breaks` names the one that a fault breaks: a key lasts for
+//! its whole ttl (`Keys`), and a node keeps its data (`Memory`).
 
 use super::{Breaks, HUNG_TTL_MS, Scenario};
 use crate::live::plan::{Fault, Plan};
@@ -15,11 +18,11 @@ impl Scenario {
     /// This scenario, without the demands that the faults of `plan` make impossible.
     pub(in crate::live) fn adjusted_to(&self, plan: &Plan) -> Self {
         let clients = usize::from(plan.shape.clients);
-        let is_reachable = (0..clients).any(|client| reaches_majority(client, plan));
-        let must_grant_locks = self.goes_on && is_reachable && !may_block_progress(plan);
+        let is_majority_reachable = (0..clients).any(|client| reaches_majority(client, plan));
+        let must_grant_locks = self.goes_on && is_majority_reachable && !may_block_progress(plan);
 
-        let may_expire_early = self.is_broken(Breaks::Keys, plan);
-        let may_lose_data = self.is_broken(Breaks::Memory, plan);
+        let may_expire_early = self.breaks_assumption(Breaks::Keys, plan);
+        let may_lose_data = self.breaks_assumption(Breaks::Memory, plan);
         let has_wrong_clock = plan.faults.iter().any(is_wrong_clock);
 
         let breaks = if may_expire_early {
@@ -33,14 +36,14 @@ impl Scenario {
         Self {
             goes_on: must_grant_locks,
             breaks_fences: may_lose_data && (may_expire_early || has_wrong_clock),
-            is_outage: self.is_outage && !is_reachable,
+            is_outage: self.is_outage && !is_majority_reachable,
             breaks,
             ..*self
         }
     }
 
     /// Whether this scenario or a fault of `plan` breaks an assumption that locks rely on.
-    fn is_broken(&self, assumption: Breaks, plan: &Plan) -> bool {
+    fn breaks_assumption(&self, assumption: Breaks, plan: &Plan) -> bool {
         self.breaks == assumption
             || plan.faults.iter().any(|fault| broken_assumption(fault) == assumption)
     }
@@ -97,6 +100,7 @@ const fn broken_assumption(fault: &Fault) -> Breaks {
     match (fault.kind, fault.target) {
         // A slow clock on a client has the same effect as a fast clock on a node.
         (FaultKind::Rate { ppm }, Target::Client(_)) if ppm < -MAX_DRIFT_PPM => Breaks::Keys,
+        // No other fault of a client affects the keys, not even a crash.
         (_, Target::Client(_)) => Breaks::Nothing,
         (FaultKind::Rate { ppm }, _) if ppm > MAX_DRIFT_PPM => Breaks::Keys,
         (FaultKind::Jump { by_us: 1.. } | FaultKind::Evict, _) => Breaks::Keys,

@@ -73,7 +73,8 @@ pub(super) fn partition_majority(builder: &FaultBuilder, rng: &mut Rng) -> Vec<F
 }
 
 pub(super) fn slow_link(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
-    // The round trip stays below the node timeout, but exceeds the judge's tolerance.
+    // Each way takes 23 to 28 % of the node timeout. So the round trip stays below that timeout,
+    // but exceeds the judge's tolerance.
     let delay_us_per_timeout_ms = rng.u32(230..=280);
     let delay = FaultKind::Slow { by_us: builder.shape.node_timeout_ms * delay_us_per_timeout_ms };
 

@@ -63,7 +63,8 @@ pub struct Scenario {
     /// Whether no lock can be granted while it lasts, because no client reaches a majority of
     /// nodes.
     pub is_outage: bool,
-    /// Whether nodes lose data while their clocks disagree. Then not even fences hold.
+    /// Whether nodes lose data, and also have wrong clocks or evict keys. Then not even fences
+    /// hold. Only `adjusted_to` sets this, for a plan that combines such faults.
     breaks_fences: bool,
     pub(super) focus: Focus,
     timing: Timing,
@@ -246,6 +247,7 @@ impl Scenario {
             Breaks::Nothing => Invariants::ALL,
             Breaks::Memory if abilities.contains(&ClientAbility::Guard) => Invariants::ALL,
             // A fencing token that the node has lost may be issued again.
+            // `NoGhost` still applies: no key may be left behind.
             Breaks::Memory => liveness.with(Invariant::NoGhost),
             Breaks::Keys => fences,
         }

@@ -88,12 +88,14 @@ impl Scenario {
 
         // Each phase has room for a few holds. A fault that waits for client 0 prolongs its phase.
         let before_ms = ttl_ms / 4;
+        // Scenarios whose faults have to hit client 0 make it a slow or a careless holder.
         let during_ms = match self.targeted_client {
             First::Alike => fault_duration_ms,
             First::Slow | First::Careless => ttl_ms / 2,
         };
         let after_ms = ttl_ms / 2;
 
+        // These two timings belong to the scenarios in which a node is down, read-only or hung.
         let fails_node = matches!(self.timing, Timing::ShortHolds | Timing::HungNodes);
         let lets_locks_expire = matches!(self.timing, Timing::Usual | Timing::ShortWait);
         Work {

@@ -1,0 +1,145 @@
+//! Checks mutual exclusion and fencing, by replaying the history of one lock in order of time.
+//!
+//! The rules are those of `LockChecker`, which the simulator uses too. This module feeds it with
+//! the record of a run. As a client's lease, it passes only the *claim*: the interval in which the
+//! client certainly relied on the lock, however late the harness read its reports.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::{LEASE_ENDED, violation};
+use crate::check::Invariant;
+use crate::history::{Event, Process, What};
+use crate::judge::{Access, Broken, Lease, Lock as LockChecker, Tolerance};
+use crate::live::judge::claims::{Claim, Origin};
+use crate::live::judge::{Finding, Problem, SHORTEST as MIN_OVERLAP, ScaledRecord, ms};
+use crate::live::record::{Acquire, Hold, history_index};
+
+/// An event in the history of one lock.
+enum Step<'a> {
+    Requested(&'a Acquire),
+    Granted(&'a Acquire, &'a Hold),
+    /// An extension began a new claim, after a gap.
+    Extended(&'a Claim<'a>),
+    /// A client read or wrote the resource that the lock protects.
+    Accessed(&'a Event),
+}
+
+/// Replays the history of one lock. Finds overlapping holders, wrong fencing tokens, lost updates
+/// and late extensions.
+pub(super) fn replay_lock(
+    record: &ScaledRecord<'_>,
+    resource: usize,
+    claims: &[Claim<'_>],
+) -> Vec<Finding> {
+    let tolerance = Tolerance { delay: record.report_delay(), overlap: MIN_OVERLAP };
+    let mut checker = LockChecker::new(resource, tolerance);
+    let mut findings = Vec::new();
+
+    for (at, step) in lock_history(record, resource, claims) {
+        match step {
+            Step::Requested(acquire) => {
+                // A client has one lock at a time, so its previous hold is over.
+                checker.give_up(acquire.client);
+                checker.ask(at, acquire.client);
+            }
+            Step::Granted(acquire, hold) => {
+                let lease = to_lease(initial_claim(claims, acquire));
+                for broken in checker.grant(at, acquire.client, hold.fence, lease) {
+                    findings.push(violation(at, acquire.client, broken));
+                }
+            }
+            Step::Extended(claim) => {
+                if claim.origin == Origin::LateExtension {
+                    findings.push(late_extension(claim.acquire, at));
+                }
+
+                let client = claim.acquire.client;
+                let lease = to_lease(claim.during.clone());
+                if let Some(broken) = checker.hold(at, client, claim.fence, lease) {
+                    findings.push(violation(at, client, broken));
+                }
+            }
+            Step::Accessed(event) => findings.extend(judge_access(&checker, at, event)),
+        }
+    }
+    findings
+}
+
+/// Returns the steps of one lock with their times, in order of time.
+fn lock_history<'a>(
+    record: &'a ScaledRecord<'_>,
+    resource: usize,
+    claims: &'a [Claim<'a>],
+) -> Vec<(Duration, Step<'a>)> {
+    let mut steps = Vec::new();
+    for (acquire, hold) in record.holds() {
+        if acquire.resource == resource {
+            steps.push((acquire.asked, Step::Requested(acquire)));
+            steps.push((hold.at, Step::Granted(acquire, hold)));
+        }
+    }
+
+    for claim in claims {
+        if claim.acquire.resource == resource && claim.origin != Origin::Acquire {
+            steps.push((claim.during.start, Step::Extended(claim)));
+        }
+    }
+
+    for event in &record.events {
+        if event.process == Process::Resource(history_index(resource)) {
+            steps.push((Duration::from_nanos(event.time), Step::Accessed(event)));
+        }
+    }
+
+    // The sort is stable, so simultaneous steps keep their order.
+    steps.sort_by_key(|(at, _)| *at);
+    steps
+}
+
+/// Returns the claim that began with the grant of `acquire`. It is empty if no part was certain.
+fn initial_claim(claims: &[Claim<'_>], acquire: &Acquire) -> Range<Duration> {
+    for claim in claims {
+        if claim.origin == Origin::Acquire && std::ptr::eq(claim.acquire, acquire) {
+            return claim.during.clone();
+        }
+    }
+    Range::default()
+}
+
+/// Converts a claim for the checker: a function that returns the validity left.
+fn to_lease(claim: Range<Duration>) -> Lease {
+    Box::new(move |now| if claim.contains(&now) { claim.end - now } else { Duration::ZERO })
+}
+
+/// Judges an access that the resource rejected, or that overwrote newer data.
+#[expect(clippy::wildcard_enum_match_arm, reason = "all other events are harmless")]
+fn judge_access(checker: &LockChecker, at: Duration, event: &Event) -> Option<Finding> {
+    let (client, fence, access) = match event.what {
+        What::Read { client, fence, accepted: false, .. }
+        | What::Written { client, fence, accepted: false, .. } => (client, fence, Access::Rejected),
+        What::Written { client, fence, lost_update: true, .. } => {
+            (client, fence, Access::LostUpdate)
+        }
+        _ => return None,
+    };
+
+    let client = usize::from(client);
+    // Events use 0 for a missing fencing token.
+    let fence = if fence == 0 { None } else { Some(fence) };
+    let broken = checker.judge_access(at, client, fence, access)?;
+
+    // No lock can prevent a late write without a fencing token, so that is a lesser problem.
+    let mut finding = violation(at, client, broken);
+    if access == Access::LostUpdate && fence.is_none() {
+        finding.problem = Problem::LateWrite;
+    }
+    Some(finding)
+}
+
+fn late_extension(acquire: &Acquire, at: Duration) -> Finding {
+    let Acquire { client, resource, .. } = *acquire;
+    let story =
+        format!("c{client} had an extension of r{resource} granted at {}, {LEASE_ENDED}", ms(at));
+    violation(at, client, Broken { invariant: Invariant::Api, story })
+}

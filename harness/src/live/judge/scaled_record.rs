@@ -1,0 +1,71 @@
+//! The record of a run as the judge's rules see it, with the delays that they have to allow for.
+//!
+//! Three things make a correct client look slow. Its reports take time to reach the harness. A
+//! fault may *pause* its process. And a busy machine may *stall*, so that the harness does not run.
+
+use std::ops::{Deref, Range};
+use std::time::Duration;
+
+use super::{MIN_STALL, PIPE as REPORT_DELAY};
+use crate::live::record::Record;
+use crate::live::scale::Scale;
+
+/// A record, and the scale of the tolerances that apply to it.
+pub(super) struct ScaledRecord<'a> {
+    record: &'a Record,
+    /// The factor by which the run stretched its times, for example on a slow machine.
+    pub(super) scale: Scale,
+    /// When each client was killed, if it was. Cached, because `Record::killed` scans all events.
+    kills: Vec<Option<Duration>>,
+}
+
+impl<'a> ScaledRecord<'a> {
+    pub(super) fn new(record: &'a Record, scale: Scale) -> Self {
+        let clients = record.acquires.iter().map(|acquire| acquire.client + 1).max().unwrap_or(0);
+        let kills = (0..clients).map(|client| record.killed(client)).collect();
+        Self { record, scale, kills }
+    }
+
+    /// As [`Record::killed`], for a client that has an acquire.
+    pub(super) fn killed(&self, client: usize) -> Option<Duration> {
+        self.kills[client]
+    }
+
+    /// Returns how long a client's report may take to reach the harness.
+    pub(super) fn report_delay(&self) -> Duration {
+        self.scale.of(REPORT_DELAY)
+    }
+
+    /// Sums the stalls within `span`.
+    pub(super) fn stall_time(&self, span: Range<Duration>) -> Duration {
+        total_overlap(self.stalls.iter(), &span)
+    }
+
+    /// Sums the stalls within `span`, except those that are short beside this run's timeouts.
+    pub(super) fn long_stall_time(&self, span: Range<Duration>) -> Duration {
+        let min_length = self.scale.of(MIN_STALL);
+        let long_stalls = self.stalls.iter().filter(|stall| stall.end - stall.start > min_length);
+        total_overlap(long_stalls, &span)
+    }
+
+    /// Sums the time within `span` in which `client` was paused or the machine stalled.
+    pub(super) fn suspended_time(&self, client: usize, span: Range<Duration>) -> Duration {
+        total_overlap(self.pauses_of(client), &span) + self.stall_time(span)
+    }
+}
+
+impl Deref for ScaledRecord<'_> {
+    type Target = Record;
+
+    fn deref(&self) -> &Record {
+        self.record
+    }
+}
+
+/// Sums the parts of `spans` that lie in `window`.
+fn total_overlap<'a>(
+    spans: impl Iterator<Item = &'a Range<Duration>>,
+    window: &Range<Duration>,
+) -> Duration {
+    spans.map(|span| span.end.min(window.end).saturating_sub(span.start.max(window.start))).sum()
+}
