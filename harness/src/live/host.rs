@@ -28,15 +28,16 @@ impl Host {
     pub(crate) fn start(name: &str) -> io::Result<Arc<Self>> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
-        let (stop, is_stopped) = oneshot::channel::<()>();
-        let (end, ended) = mpsc::channel::<()>();
+
+        // Neither channel carries a message. The signal is that its sender is dropped.
+        let (stop, stop_receiver) = oneshot::channel::<()>();
+        let (ended_sender, ended) = mpsc::channel::<()>();
 
         thread::Builder::new().name(name.to_owned()).spawn(move || {
-            // Dropping the sender is the stop signal, so an error is expected.
-            let _ = runtime.block_on(is_stopped);
+            let _ = runtime.block_on(stop_receiver);
             // Drops all tasks, which closes their sockets.
             drop(runtime);
-            drop(end);
+            drop(ended_sender);
         })?;
 
         Ok(Arc::new(Self { handle, stop: Some(stop), ended: ended.into() }))
@@ -51,7 +52,7 @@ impl Host {
     #[cfg(feature = "containers")]
     pub(crate) fn run<T: Send + 'static>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         job: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
         let (done, result) = mpsc::sync_channel(1);
@@ -59,9 +60,9 @@ impl Host {
             let _ = done.send(job.await);
         });
 
-        result.recv_timeout(patience).map_err(|_| {
+        result.recv_timeout(timeout).map_err(|_| {
             task.abort();
-            io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {patience:?}"))
+            io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {timeout:?}"))
         })
     }
 }

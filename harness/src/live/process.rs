@@ -45,11 +45,12 @@ pub fn spawn(mut command: Command) -> io::Result<Child> {
     die_with_parent(&mut command);
 
     let (answer, result) = mpsc::sync_channel(1);
-    let ended = |_| io::Error::other("the thread that starts processes ended");
-    spawner()?.send(Job { command, answer }).map_err(ended)?;
-    result.recv().map_err(|_| io::Error::other("the thread that starts processes ended"))?
+    let thread_ended = || io::Error::other("the thread that starts processes ended");
+    spawner()?.send(Job { command, answer }).map_err(|_| thread_ended())?;
+    result.recv().map_err(|_| thread_ended())?
 }
 
+/// Returns the channel to the forking thread, which the first call starts.
 fn spawner() -> io::Result<Sender<Job>> {
     let mut spawner = SPAWNER.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(sender) = &*spawner {
@@ -164,7 +165,7 @@ impl Process {
         if self.status.is_none() {
             self.status = self.child.try_wait().ok().flatten();
             if self.status.is_some() {
-                // Any remaining descendants keep the group's id from being reused.
+                // Kill its descendants too. While there are any, the group's id is not reused.
                 let _ = kill_process_group(self.pid, Signal::KILL);
             }
         }

@@ -20,12 +20,15 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+mod activity;
 #[doc(hidden)]
 pub mod command;
+mod exposure;
+mod guess;
 mod holders;
-mod locks;
 mod output;
 mod roles;
+mod timeline;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, mpsc};
@@ -34,12 +37,11 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::POLL_INTERVAL;
 use super::inject::{self, FaultContext};
 use super::network::Network;
 use super::node::{Backend, Node, Processes};
 use super::plan::{Fault, Plan};
-use super::proxy::{Command, Link, Log};
+use super::proxy::{Link, Log};
 use super::record::FaultRecord;
 use super::run::{self, RunError, nodes::keep_on_disk};
 use super::scenario::{Focus, Pace, Scenario, Sizes};
@@ -49,28 +51,17 @@ use crate::plan::{FaultKind, Keep, Target};
 const CLIENTS: usize = 1;
 /// The index of that client.
 const ONLY_CLIENT: usize = 0;
-/// How many times the remaining ttl of a lock is added to a clock jump. Once would not be enough
-/// if the lock is being renewed right now.
-const JUMP_TTLS: i64 = 2;
 /// How long the first faults may take to come into effect. Stopping containers can be slow.
 const ONSET_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a node may take to get a lock that a majority has granted.
-const SLOW_NODE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Commands that clients send without taking a lock.
-const KEYLESS_COMMANDS: [&str; 7] = ["AUTH", "CLIENT", "HELLO", "INFO", "PING", "SCRIPT", "SELECT"];
-
-const NO_LOCK_HELD: &str = "there is no lock to destroy. Call `during` while you hold one, and \
-    name its key with `with_keys`";
-const NO_LOCK_REQUESTED: &str = "the run proved nothing, because the work asked for no lock in \
-    time. It has to take its servers from `urls()`, and lock within a second";
-const NO_COMMAND_HIT: &str = "the run proved nothing, because the fault met no command of a lock";
 
 /// Real servers, each behind a proxy that can inject faults. Dropping it stops them.
 #[derive(Debug)]
 pub struct Rehearsal {
     nodes: Vec<Arc<dyn Node>>,
     network: Arc<Network>,
+    /// The keys of the user's locks, from `with_keys`.
     keys: Vec<String>,
+    /// How quickly these servers stop and start, which determines the times in a plan.
     pace: Pace,
     /// Times are counted from here.
     origin: Instant,
@@ -148,82 +139,8 @@ impl Rehearsal {
         seed: u64,
         work: impl Future<Output = T>,
     ) -> Result<T, RunError> {
-        let inconclusive = |why| RunError::Unknown(format!("{scenario}, seed {seed:#x}: {why}"));
-        let mut plan = self.plan(scenario, seed)?;
-        let grants_locks = run::scenario(scenario)?.adjusted_to(&plan).goes_on;
-        let destroys_lock = plan.faults.iter().any(destroys_locks_at_once);
-        if destroys_lock && !self.aim_at_held_lock(&mut plan)? {
-            return Err(inconclusive(NO_LOCK_HELD));
-        }
-
-        // `OccupyKey` works only if the client delays its acquire until the key is occupied.
-        plan.faults.retain(|fault| fault.kind != FaultKind::OccupyKey);
-        let faults = plan.faults.clone();
-        let running_faults = self.carry_out(plan)?;
-
-        // Each scenario affects the first node.
-        let uses_before = self.link(0).uses();
-        let began = self.origin.elapsed();
-        let output = work.await;
-        let ended = running_faults.end().await?;
-
-        let has_used_node = faults.is_empty() || ended.uses > uses_before;
-        // In an outage, a correct client may not get beyond its handshake.
-        let has_locked = !grants_locks || self.has_lock_command_since(began);
-        let was_work_exposed = destroys_lock || (has_used_node && has_locked);
-        if !was_work_exposed {
-            return Err(inconclusive(NO_LOCK_REQUESTED));
-        }
-        if !faults.is_empty() && !inject::has_fired(&faults, &ended.records) {
-            return Err(inconclusive(NO_COMMAND_HIT));
-        }
-        Ok(output)
-    }
-
-    /// Makes sure that the faults take the held lock away. Returns `false` if there is none.
-    fn aim_at_held_lock(&self, plan: &mut Plan) -> Result<bool, RunError> {
-        if plan.has(FaultKind::Crash { keep: Keep::Synced }) {
-            let why =
-                "this fault has to begin before the lock is taken: use `restart-without-data`";
-            return Err(RunError::Plan(why.to_owned()));
-        }
-
-        let Some(key) = self.keys.first() else { return Ok(false) };
-        if !self.wait_for_key_on_first_node(key)? {
-            return Ok(false);
-        }
-
-        let left_ms: i64 = self.nodes[0].query(&["PTTL", key])?;
-        for fault in &mut plan.faults {
-            if let FaultKind::Jump { by_us } = &mut fault.kind {
-                let left_us = left_ms.max(0) * 1_000;
-                *by_us += JUMP_TTLS * left_us;
-            } else if let (FaultKind::OccupyKey, Target::Node(spare)) = (fault.kind, fault.target) {
-                // Delete the spare vote, so that the holder's majority depends on the first node.
-                self.nodes[usize::from(spare)].command(&["DEL", key])?;
-            }
-        }
-        Ok(true)
-    }
-
-    /// Returns whether the first node has `key`. A grant needs only a majority, so this node may
-    /// get the key a little later.
-    fn wait_for_key_on_first_node(&self, key: &str) -> Result<bool, RunError> {
-        let deadline = Instant::now() + SLOW_NODE_TIMEOUT;
-        while !self.nodes[0].query::<bool>(&["EXISTS", key])? {
-            if Instant::now() >= deadline {
-                return Ok(false);
-            }
-            thread::sleep(POLL_INTERVAL);
-        }
-        Ok(true)
-    }
-
-    /// Whether the client may have used a lock since then. An incomplete log cannot rule that out.
-    fn has_lock_command_since(&self, since: Duration) -> bool {
-        let log = self.log();
-        let mut recent = log.commands.iter().filter(|logged| logged.seen >= since);
-        log.missed > 0 || recent.any(|logged| !is_keyless(&logged.command))
+        // Without the box, each nested call would reserve room for `work`, which may be large.
+        self.expose_to_faults(scenario, seed, Box::pin(work)).await
     }
 
     /// Begins the faults of a scenario, and blocks until they are in effect. They continue in the
@@ -247,23 +164,15 @@ impl Rehearsal {
     /// # Errors
     /// If the faults cannot be set up on these servers, or the thread cannot be started.
     pub fn carry_out(&self, plan: Plan) -> Result<Faults, RunError> {
-        reject_client_stops(&plan)?;
-        if plan.has(FaultKind::Failover) {
-            let why = "a failover takes a server that follows another: `redlatch-harness live` and `rehearse` have one";
-            return Err(RunError::Plan(why.to_owned()));
-        }
-        if self.keys.is_empty() && plan.has(FaultKind::Evict) {
-            let why = "an eviction needs the keys of your locks: call `with_keys`";
-            return Err(RunError::Plan(why.to_owned()));
-        }
-
+        self.reject_unsupported_faults(&plan)?;
         keep_on_disk(&self.nodes, &plan)?;
 
+        // The injecting thread sends the number of each fault when it has come into effect.
         let mut pending = immediate_faults(&plan.faults);
         let deadline = Instant::now() + ONSET_TIMEOUT;
-        let (announce, in_effect) = mpsc::channel();
+        let (onset_sender, onsets) = mpsc::channel();
         let faults = Faults::start(FaultContext {
-            in_effect: Some(announce),
+            in_effect: Some(onset_sender),
             ..FaultContext::without_clients(
                 plan.faults,
                 &self.nodes,
@@ -275,7 +184,7 @@ impl Rehearsal {
 
         while !pending.is_empty() {
             let left = deadline.saturating_duration_since(Instant::now());
-            let Ok(number) = in_effect.recv_timeout(left) else {
+            let Ok(number) = onsets.recv_timeout(left) else {
                 return Err(RunError::Plan(format!(
                     "a fault did not begin within {ONSET_TIMEOUT:?}"
                 )));
@@ -284,10 +193,19 @@ impl Rehearsal {
         }
         Ok(faults)
     }
-}
 
-fn is_keyless(command: &Command) -> bool {
-    KEYLESS_COMMANDS.iter().any(|name| command.is(name))
+    fn reject_unsupported_faults(&self, plan: &Plan) -> Result<(), RunError> {
+        reject_client_stops(plan)?;
+        if plan.has(FaultKind::Failover) {
+            let why = "a failover takes a server that follows another: `redlatch-harness live` and `rehearse` have one";
+            return Err(RunError::Plan(why.to_owned()));
+        }
+        if self.keys.is_empty() && plan.has(FaultKind::Evict) {
+            let why = "an eviction needs the keys of your locks: call `with_keys`";
+            return Err(RunError::Plan(why.to_owned()));
+        }
+        Ok(())
+    }
 }
 
 /// Whether this fault removes a node's locks at the moment when it is injected.
@@ -300,7 +218,7 @@ const fn destroys_locks_at_once(fault: &Fault) -> bool {
 fn immediate_faults(faults: &[Fault]) -> BTreeSet<u16> {
     let mut numbers = BTreeSet::new();
     for (number, fault) in (0..).zip(faults) {
-        // `OccupyKey` may have to wait for a key that the caller holds.
+        // `OccupyKey` sets a lock's key, so it may have to wait until the caller releases it.
         if fault.at_ms == 0 && fault.kind != FaultKind::OccupyKey {
             numbers.insert(number);
         }
@@ -325,7 +243,7 @@ fn draw_plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Pl
     Ok(plan)
 }
 
-/// Refuses faults that a rehearsal cannot cause.
+/// Refuses faults that pause or kill the client, whose process the harness does not control.
 fn reject_client_stops(plan: &Plan) -> Result<(), RunError> {
     let stops_client = |fault: &Fault| {
         matches!(
@@ -343,15 +261,15 @@ fn reject_client_stops(plan: &Plan) -> Result<(), RunError> {
 /// A handle to faults that run in the background.
 #[derive(Debug)]
 pub struct Faults {
-    ended: oneshot::Receiver<Ended>,
+    ended: oneshot::Receiver<InjectionResult>,
 }
 
 /// The result of the thread that injects the faults.
 #[derive(Debug, Default)]
-struct Ended {
+struct InjectionResult {
     records: Vec<FaultRecord>,
     /// The number of connections and commands on the first link when the faults ended.
-    uses: u64,
+    first_link_uses: u64,
 }
 
 impl Faults {
@@ -360,7 +278,7 @@ impl Faults {
     /// # Errors
     /// If a fault could not be injected.
     pub async fn over(self) -> Result<Vec<FaultRecord>, RunError> {
-        Ok(self.end().await?.records)
+        Ok(self.join().await?.records)
     }
 
     fn start(context: FaultContext) -> Result<Self, RunError> {
@@ -370,16 +288,17 @@ impl Faults {
         thread::Builder::new().name("faults".into()).spawn(move || {
             let context = Arc::new(context);
             let records = runtime.block_on(inject::inject_all(&context));
-            let uses = context.network.links().next().map_or(0, Link::uses);
+            let first_link_uses = context.network.links().next().map_or(0, Link::uses);
             // Drop the nodes first. If this thread had the last reference, the test could exit
             // before they have stopped.
             drop(context);
-            drop(done.send(Ended { records, uses }));
+            drop(done.send(InjectionResult { records, first_link_uses }));
         })?;
         Ok(Self { ended })
     }
 
-    async fn end(self) -> Result<Ended, RunError> {
+    /// Waits for the injecting thread, and fails with the first error that it has recorded.
+    async fn join(self) -> Result<InjectionResult, RunError> {
         let ended = self.ended.await.unwrap_or_default();
         match ended.records.iter().find_map(|record| record.trouble.clone()) {
             Some(problem) => Err(RunError::Plan(problem)),

@@ -11,24 +11,29 @@
 //! `Traffic` holds both records, and each submodule answers one question about them.
 
 mod claims;
-mod explain;
+mod command_events;
+mod evidence;
 mod foreign;
 mod intervals;
+mod key_events;
+mod meaning;
 mod mistakes;
 mod owners;
+mod slow_clock;
+mod token_uses;
 mod tokens;
 
 use std::collections::{HashMap, HashSet};
-use std::ops::Range;
 use std::time::Duration;
 
 pub(super) use self::owners::Keys;
-use self::tokens::TokenUse;
+use self::token_uses::TokenUse;
 use super::observe::Sighting;
-use super::plan::{Cue, Fault, Plan};
+use super::plan::Plan;
 use super::proxy::{Command, LoggedCommand};
 use super::record::{Acquire, FaultRecord};
-use crate::plan::{FaultKind, Target};
+use crate::history::Event;
+use crate::plan::FaultKind;
 
 /// The observed keys and the logged commands of a run.
 #[derive(Debug)]
@@ -51,6 +56,8 @@ pub(super) struct Traffic<'a> {
 }
 
 impl<'a> Traffic<'a> {
+    /// Links the two records. `acquires` are the harness's requests for locks, and `faults` has a
+    /// record for each fault of the plan.
     pub(super) fn new(
         plan: &'a Plan,
         keys: &'a [String],
@@ -59,8 +66,6 @@ impl<'a> Traffic<'a> {
         acquires: &[Acquire],
         faults: &[FaultRecord],
     ) -> Self {
-        let mut pairs = plan.faults.iter().zip(faults);
-        let failover = pairs.find(|(fault, _)| fault.kind == FaultKind::Failover);
         let values = sightings.iter().filter_map(|sighting| sighting.seen.value());
 
         let mut traffic = Self {
@@ -69,12 +74,13 @@ impl<'a> Traffic<'a> {
             sightings,
             poll_times,
             log,
-            failover_at: failover.and_then(|(_, record)| record.ended),
+            failover_at: failover_time(plan, faults),
             stored_values: values.collect(),
             token_uses: HashMap::new(),
-            key_kind: Keys::Owned,
+            key_kind: Keys::default(),
         };
 
+        // The last two fields are derived from those before them.
         traffic.index_tokens(acquires);
         traffic.key_kind = traffic.classify_keys();
         traffic
@@ -101,34 +107,18 @@ impl<'a> Traffic<'a> {
         }
     }
 
-    /// Returns evidence that a fault took effect, for faults that only the commands can show.
-    pub(super) fn evidence(&self, fault: &Fault, record: &FaultRecord) -> Option<String> {
-        let during: Range<Duration> = record.began?..record.ended?;
-        // The effect of a fault on a client is already known when it is injected.
-        if matches!(fault.target, Target::Client(_)) {
-            return None;
-        }
-
-        let delays_commands =
-            matches!(fault.kind, FaultKind::Pause | FaultKind::Cut { .. } | FaultKind::Slow { .. });
-        if !delays_commands {
-            return None;
-        }
-
-        // Such a fault has waited for a grant to the first client.
-        if fault.when == Cue::Granted {
-            return Some("c0 held a lock".to_owned());
-        }
-
-        let is_affected = |logged: &&LoggedCommand| {
-            fault.target.is_link(logged.client, logged.node) && during.contains(&logged.seen)
-        };
-        let count = self.log.iter().filter(is_affected).count();
-        if count == 0 {
-            return None;
-        }
-        Some(format!("it struck {}", super::count(count, "command")))
+    /// Returns the report's events for all keys and commands of a run that lasted until `run_end`.
+    pub(super) fn events(&self, acquires: &[Acquire], run_end: Duration) -> Vec<Event> {
+        let mut events = self.key_events(run_end);
+        events.extend(self.command_events(acquires));
+        events
     }
+}
+
+/// Returns when the plan's failover was complete, if it has one.
+fn failover_time(plan: &Plan, records: &[FaultRecord]) -> Option<Duration> {
+    let index = plan.faults.iter().position(|fault| fault.kind == FaultKind::Failover)?;
+    records.get(index)?.ended
 }
 
 #[cfg(test)]

@@ -21,13 +21,13 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tempfile::TempDir;
 
 /// The prefix of the folder names.
-const PREFIX: &str = "redlatch-live-";
+const FOLDER_PREFIX: &str = "redlatch-live-";
 
 /// The file that the owner keeps locked.
-const OWNER: &str = "owner";
+const OWNER_FILE: &str = "owner";
 
 /// A marker file that tells the cleaner to look for containers.
-const CONTAINERS: &str = "containers";
+const CONTAINERS_MARKER: &str = "containers";
 
 /// The file in the folder of a node that has the id of its process, for the cleaner.
 pub(super) const PROCESS: &str = "process";
@@ -37,13 +37,16 @@ pub const LABEL: &str = "redlatch.workspace";
 
 /// The cleaner's script. `$1` is the workspace's folder, and `$2` the label of its containers.
 ///
-/// It lists the containers several times, because one that is still being created appears late.
-const CLEAN_UP: &str = r#"
+/// 1. `cat` blocks until the pipe from this process closes.
+/// 2. It kills each server, and removes the shared memory that libfaketime has left for it.
+/// 3. It removes the containers, in several passes: one that is still being created appears late.
+/// 4. It removes the folder.
+const CLEANER_SCRIPT: &str = r#"
     trap '' INT TERM HUP QUIT
     cat >/dev/null
     for file in "$1"/*/process; do
         if read -r pid 2>/dev/null <"$file"; then
-            # Linux has ended it.
+            # On Linux, the server has died with its parent, and its id may have been reused.
             [ "$(uname)" = Linux ] || kill -9 "$pid"
             rm -f "/dev/shm/faketime_shm_$pid" "/dev/shm/sem.faketime_sem_$pid"
         fi
@@ -61,7 +64,7 @@ const CLEAN_UP: &str = r#"
 #[derive(Debug)]
 pub struct Workspace {
     folder: PathBuf,
-    /// The locked `OWNER` file. Dropping it releases the lock.
+    /// The locked `OWNER_FILE`. Dropping it releases the lock.
     _owner: File,
     cleaner: Child,
 }
@@ -92,17 +95,17 @@ impl Workspace {
     }
 
     fn create() -> io::Result<Self> {
-        let folder = TempDir::with_prefix(PREFIX)?;
+        let folder = TempDir::with_prefix(FOLDER_PREFIX)?;
 
-        // Lock the file before renaming it, since an unlocked `OWNER` means an abandoned workspace.
+        // Lock the file before renaming it, or the workspace would look abandoned for a moment.
         let unlocked = folder.path().join("unlocked");
         let owner = File::create(&unlocked)?;
         owner.try_lock()?;
-        fs::rename(unlocked, folder.path().join(OWNER))?;
+        fs::rename(unlocked, folder.path().join(OWNER_FILE))?;
 
         let mut cleaner = Command::new("/bin/sh");
         cleaner
-            .args(["-c", CLEAN_UP, "redlatch-cleaner"])
+            .args(["-c", CLEANER_SCRIPT, "redlatch-cleaner"])
             .arg(folder.path())
             .arg(label(folder.path()));
         cleaner.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
@@ -133,7 +136,7 @@ impl Workspace {
     ///
     /// If the marker file for the cleaner cannot be created.
     pub fn label_for_containers(&self) -> io::Result<String> {
-        File::create(self.folder.join(CONTAINERS))?;
+        File::create(self.folder.join(CONTAINERS_MARKER))?;
         Ok(workspace_name(&self.folder))
     }
 }
@@ -169,13 +172,13 @@ fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// Returns the workspace folders in `place` whose owner has exited.
-fn abandoned_folders(place: &Path) -> Vec<PathBuf> {
-    let Ok(entries) = fs::read_dir(place) else { return Vec::new() };
+/// Returns the workspace folders in `parent` whose owner has exited.
+fn abandoned_folders(parent: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(parent) else { return Vec::new() };
 
     let mut folders = Vec::new();
     for entry in entries.flatten() {
-        let is_workspace = entry.file_name().to_string_lossy().starts_with(PREFIX);
+        let is_workspace = entry.file_name().to_string_lossy().starts_with(FOLDER_PREFIX);
         if is_workspace && is_unlocked(&entry.path()) {
             folders.push(entry.path());
         }
@@ -183,9 +186,9 @@ fn abandoned_folders(place: &Path) -> Vec<PathBuf> {
     folders
 }
 
-/// Whether the folder's `OWNER` file exists and no process has locked it.
+/// Whether the folder's `OWNER_FILE` exists and no process has locked it.
 fn is_unlocked(folder: &Path) -> bool {
-    let path = folder.join(OWNER);
+    let path = folder.join(OWNER_FILE);
     // Without the file, the workspace is being created or removed. Accept only a regular file,
     // because opening a FIFO that another user left there would block forever.
     if !fs::symlink_metadata(&path).is_ok_and(|file| file.is_file()) {
@@ -205,23 +208,23 @@ mod tests {
 
     #[test]
     fn a_folder_is_abandoned_when_nobody_holds_its_lock() {
-        let place = tempfile::tempdir().expect("a folder");
+        let parent = tempfile::tempdir().expect("a folder");
         let folder = |name: &str| {
-            let folder = place.path().join(format!("{PREFIX}{name}"));
+            let folder = parent.path().join(format!("{FOLDER_PREFIX}{name}"));
             fs::create_dir(&folder).expect("a folder");
             folder
         };
         let held = folder("held");
-        let owner = File::create(held.join(OWNER)).expect("a file");
+        let owner = File::create(held.join(OWNER_FILE)).expect("a file");
         owner.lock().expect("a lock");
         folder("just-being-made");
         let left = folder("left");
-        File::create(left.join(OWNER)).expect("a file");
-        fs::create_dir(place.path().join("somebody-elses")).expect("a folder");
+        File::create(left.join(OWNER_FILE)).expect("a file");
+        fs::create_dir(parent.path().join("somebody-elses")).expect("a folder");
 
-        assert_eq!(abandoned_folders(place.path()), std::slice::from_ref(&left));
+        assert_eq!(abandoned_folders(parent.path()), std::slice::from_ref(&left));
         assert!(is_abandoned(&workspace_name(&left)) && !is_abandoned(&workspace_name(&held)));
-        assert!(is_abandoned(&workspace_name(&place.path().join("gone"))));
+        assert!(is_abandoned(&workspace_name(&parent.path().join("gone"))));
         assert!(!is_abandoned(&format!("another-{}", workspace_name(&left))));
         drop(owner);
         // A child that another test is starting shares the file lock between its fork and exec.

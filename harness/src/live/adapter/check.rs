@@ -6,15 +6,17 @@
 //!
 //! The module `library` runs some of the same tests for `redlatch-harness live`.
 
+mod bugs;
 mod library;
 mod nodes;
 mod rules;
 
 use std::time::Duration;
 
-pub(in crate::live) use self::library::{Bugs, find_bugs};
+pub(in crate::live) use self::bugs::Bugs;
+pub(in crate::live) use self::library::find_bugs;
 use self::nodes::Nodes;
-use self::rules::{Checker, Outcome, RuleError, RuleResult, START_RULE};
+use self::rules::{Checker, Outcome, RuleError, RuleResult, SHORT_TTL_MS, START_RULE};
 use super::{AdapterCommand, AdapterError};
 
 /// The outcome of one rule.
@@ -89,7 +91,7 @@ pub async fn check(
         max_leftover_keys: 0,
         nodes: Nodes::connect(servers)?,
         hello: None,
-        short_ttl: Duration::ZERO,
+        short_ttl: Duration::from_millis(SHORT_TTL_MS.into()),
     };
 
     let mut client_starts = true;

@@ -3,38 +3,23 @@
 //!
 //! Each request takes a timeout, called `patience`. An `AdapterError` means that the process gave
 //! no usable reply. A lock that is not granted is a normal reply, with a `Failure` as its outcome.
-//!
-//! Three threads serve its pipes, so that each line is timestamped on arrival and a paused process
-//! never blocks the harness.
 
-use std::collections::VecDeque;
-use std::io::{self, BufRead, BufReader, Read, Write};
+mod pipes;
+mod stderr;
+
+use std::io;
 use std::process::{ExitStatus, Stdio};
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
+use std::sync::mpsc::TrySendError;
 use std::time::{Duration, Instant};
 
-use tokio::sync::mpsc;
-
+use self::pipes::{InvalidLine, Pipes, Reply};
 use super::manifest::AdapterCommand;
 use super::protocol::{
-    Body, Failure, Fields, Flaw, Grant, Handle, Hello, Init, Limits, Line, Op, Request, VERSION,
-    to_ms,
+    Body, Failure, Fields, Flaw, Grant, Handle, Hello, Init, Limits, Op, Request, VERSION, to_ms,
 };
 use super::redact::redact;
 use crate::live::process::Process;
 
-/// The maximum length of a line, in bytes. A longer line violates the protocol.
-const MAX_LINE: u64 = 64 * 1024;
-/// The maximum number of characters that an error quotes from an invalid line.
-const MAX_QUOTE: usize = 200;
-/// The maximum number of unread lines. Beyond it, the process has to wait.
-const MAX_QUEUED_LINES: usize = 64;
-/// The maximum number of unread `lost` events. A client holds only a few locks at a time.
-const MAX_LOSSES: usize = 1024;
-/// How many bytes of stderr are kept. Only the end is kept, since it usually explains a failure.
-const MAX_STDERR_BYTES: usize = 16 * 1024;
 /// The interval at which to check whether the process has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long to wait for a process to exit after its stdout has closed.
@@ -48,15 +33,9 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct Adapter {
     process: Process,
-    /// The lines for the process's stdin. `None` once that is closed.
-    requests: Option<SyncSender<String>>,
-    /// The replies from its stdout.
-    arrived: mpsc::Receiver<Arrived>,
-    losses: mpsc::Receiver<Loss>,
-    /// The last bytes of stderr, each with its arrival time.
-    errors: Arc<Mutex<VecDeque<(Instant, u8)>>>,
+    pipes: Pipes,
     /// The number of requests so far, which is also the id of the latest.
-    asked: u64,
+    request_count: u64,
     outstanding: Option<Outstanding>,
     /// The limits that the client declared in its reply to `init`.
     pub(in crate::live) limits: Limits,
@@ -66,15 +45,9 @@ pub struct Adapter {
 #[derive(Clone, Copy, Debug)]
 struct Outstanding {
     id: u64,
+    /// The name of the request in errors, such as "acquire".
     what: &'static str,
     sent: Instant,
-}
-
-/// A reply or an invalid line from the process's stdout.
-#[derive(Debug)]
-enum Arrived {
-    Reply { id: u64, body: Body, read: Instant },
-    Nonsense { line: String, flaw: Flaw },
 }
 
 /// An answer, and the time in which the operation took place.
@@ -179,44 +152,12 @@ impl Adapter {
             advice: command.advice(),
         };
 
-        let mut to_start = command.to_command().map_err(not_started)?;
-        to_start.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut process = Process::start(to_start).map_err(not_started)?;
+        let mut child_command = command.to_command().map_err(not_started)?;
+        child_command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut process = Process::start(child_command).map_err(not_started)?;
 
-        let stdin = process.child().stdin.take();
-        let stdout = process.child().stdout.take();
-        let stderr = process.child().stderr.take();
-        let (Some(stdin), Some(stdout), Some(stderr)) = (stdin, stdout, stderr) else {
-            return Err(not_started(io::ErrorKind::BrokenPipe.into()));
-        };
-
-        let (requests, queued) = sync_channel::<String>(MAX_QUEUED_LINES);
-        let (reply_sender, arrived) = mpsc::channel(MAX_QUEUED_LINES);
-        let (loss_sender, losses) = mpsc::channel(MAX_LOSSES);
-        let errors = Arc::new(Mutex::new(VecDeque::new()));
-        let stderr_tail = Arc::clone(&errors);
-
-        let named_thread = |name: &str| thread::Builder::new().name(format!("adapter {name}"));
-        let write_requests =
-            move || queued.into_iter().try_for_each(|line| write_line(&stdin, &line));
-        named_thread("stdin").spawn(write_requests).map_err(not_started)?;
-        named_thread("stdout")
-            .spawn(move || read_stdout(stdout, &reply_sender, &loss_sender))
-            .map_err(not_started)?;
-        named_thread("stderr")
-            .spawn(move || keep_tail(stderr, &stderr_tail))
-            .map_err(not_started)?;
-
-        Ok(Self {
-            process,
-            requests: Some(requests),
-            arrived,
-            losses,
-            errors,
-            asked: 0,
-            outstanding: None,
-            limits: Limits::default(),
-        })
+        let pipes = Pipes::serve(process.child()).map_err(not_started)?;
+        Ok(Self { process, pipes, request_count: 0, outstanding: None, limits: Limits::default() })
     }
 
     pub(in crate::live) fn is_running(&mut self) -> bool {
@@ -318,7 +259,7 @@ impl Adapter {
         mut self,
         patience: Duration,
     ) -> Result<ExitStatus, AdapterError> {
-        self.requests = None;
+        self.pipes.requests = None;
         let hung = AdapterError::Hung { what: "the end of its stdin", after: patience };
         self.wait_for_exit(patience).await.ok_or(hung)
     }
@@ -330,12 +271,12 @@ impl Adapter {
 
     /// Takes the `lost` events that have arrived so far, without waiting.
     pub fn losses(&mut self) -> Vec<Loss> {
-        std::iter::from_fn(|| self.losses.try_recv().ok()).collect()
+        std::iter::from_fn(|| self.pipes.losses.try_recv().ok()).collect()
     }
 
     /// Waits for the next lost event, or returns `None` if the output has ended. Cancel safe.
     pub async fn lost(&mut self) -> Option<Loss> {
-        self.losses.recv().await
+        self.pipes.losses.recv().await
     }
 
     /// Pauses the process and its children (SIGSTOP), and waits until the process has stopped.
@@ -360,14 +301,7 @@ impl Adapter {
 
     /// Returns the last lines of stderr without secrets, each with its arrival time.
     pub(in crate::live) fn stderr_lines(&self) -> Vec<(Instant, String)> {
-        let mut stderr_tail = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut lines = Vec::new();
-        for line in stderr_tail.make_contiguous().split_inclusive(|(_, byte)| *byte == b'\n') {
-            let (arrived_at, _) = line[0];
-            let bytes: Vec<u8> = line.iter().map(|(_, byte)| *byte).collect();
-            lines.push((arrived_at, redact(&String::from_utf8_lossy(&bytes))));
-        }
-        lines
+        self.pipes.stderr.lines()
     }
 
     /// Sends a request and waits for its reply. `what` names the request in errors.
@@ -382,14 +316,15 @@ impl Adapter {
             return Err(AdapterError::Busy);
         }
 
-        self.asked += 1;
-        let id = self.asked;
+        self.request_count += 1;
+        let id = self.request_count;
         let mut line = serde_json::to_string(&Request { id, op })
             .map_err(|error| protocol_error(String::new(), error.to_string()))?;
         line.push('\n');
 
         self.outstanding = Some(Outstanding { id, what, sent: Instant::now() });
-        if let Some(requests) = &self.requests
+        // The queue fills up only if the process has stopped reading.
+        if let Some(requests) = &self.pipes.requests
             && let Err(TrySendError::Full(_)) = requests.try_send(line)
         {
             return Err(AdapterError::Hung { what, after: Duration::ZERO });
@@ -409,29 +344,25 @@ impl Adapter {
             return Err(AdapterError::Busy);
         };
 
-        let arrived = match tokio::time::timeout(patience, self.arrived.recv()).await {
+        let received = match tokio::time::timeout(patience, self.pipes.replies.recv()).await {
             Err(_) => return Err(AdapterError::Hung { what, after: patience }),
             Ok(None) => return Err(self.exit_error().await),
-            Ok(Some(arrived)) => arrived,
+            Ok(Some(received)) => received,
         };
         self.outstanding = None;
 
-        let (answered, body, read) = match arrived {
-            Arrived::Reply { id, body, read } => (id, body, read),
-            Arrived::Nonsense { line, flaw } => return Err(protocol_error(line, flaw)),
-        };
-        let quote = || redact(&format!("{body:?}"));
-        if answered != id {
+        let reply = received.map_err(|InvalidLine { line, flaw }| protocol_error(line, flaw))?;
+        if reply.id != id {
             let flaw =
-                format!("a reply with id {answered}, where the request {id} was outstanding");
-            return Err(protocol_error(quote(), flaw));
+                format!("a reply with id {}, where the request {id} was outstanding", reply.id);
+            return Err(invalid_reply(&reply, flaw));
         }
 
-        let outcome = match body.clone() {
+        let outcome = match reply.body.clone() {
             Body::Failed(failure) => Err(failure),
-            Body::Done(fields) => Ok(parse(fields).map_err(|flaw| protocol_error(quote(), flaw))?),
+            Body::Done(fields) => Ok(parse(fields).map_err(|flaw| invalid_reply(&reply, flaw))?),
         };
-        Ok(Answer { sent, read, outcome })
+        Ok(Answer { sent, read: reply.read_at, outcome })
     }
 
     async fn exit_error(&mut self) -> AdapterError {
@@ -457,97 +388,7 @@ fn protocol_error(line: String, flaw: Flaw) -> AdapterError {
     AdapterError::Nonsense { line, flaw }
 }
 
-fn write_line(mut stdin: impl Write, line: &str) -> io::Result<()> {
-    stdin.write_all(line.as_bytes())?;
-    stdin.flush()
-}
-
-/// Sorts the lines of stdout into replies and losses, until it ends or the `Adapter` is dropped.
-fn read_stdout(stdout: impl Read, replies: &mpsc::Sender<Arrived>, losses: &mpsc::Sender<Loss>) {
-    let mut stdout = BufReader::new(stdout);
-    let mut bytes = Vec::new();
-    loop {
-        bytes.clear();
-        let Ok(length) = stdout.by_ref().take(MAX_LINE).read_until(b'\n', &mut bytes) else {
-            return;
-        };
-        let read = Instant::now();
-        if length == 0 {
-            return;
-        }
-
-        let line = match parse_line(&bytes) {
-            Ok(Line::Reply { id, body }) => Ok(Arrived::Reply { id, body, read }),
-            Ok(Line::Lost { handle }) => match losses.try_send(Loss { handle, read }) {
-                Ok(()) => continue,
-                Err(_) => Err(format!("more than {MAX_LOSSES} lost events that nobody waits for")),
-            },
-            Err(flaw) => Err(flaw),
-        };
-        let arrived = line.unwrap_or_else(|flaw| {
-            let line = quote(&String::from_utf8_lossy(&bytes));
-            Arrived::Nonsense { line, flaw }
-        });
-
-        if replies.blocking_send(arrived).is_err() {
-            return;
-        }
-    }
-}
-
-fn parse_line(bytes: &[u8]) -> Result<Line, Flaw> {
-    let Some(line) = bytes.strip_suffix(b"\n") else {
-        return Err(match u64::try_from(bytes.len()) {
-            Ok(MAX_LINE) => format!("a line of more than {MAX_LINE} bytes"),
-            _ => "stdout ended within a line".into(),
-        });
-    };
-    let line = std::str::from_utf8(line).map_err(|_| "a line that is not UTF-8")?;
-    Line::parse(line)
-}
-
-/// Prepares an invalid line for an error message: shortened, and without secrets.
-fn quote(line: &str) -> String {
-    let line = redact(line.trim_end());
-    match line.char_indices().nth(MAX_QUOTE) {
-        Some((end, _)) => format!("{}…", &line[..end]),
-        None => line,
-    }
-}
-
-/// Reads stderr until it ends, and keeps its last bytes.
-fn keep_tail(mut stderr: impl Read, stderr_tail: &Mutex<VecDeque<(Instant, u8)>>) {
-    let mut bytes = [0; 4096];
-    while let Ok(length @ 1..) = stderr.read(&mut bytes) {
-        let mut stderr_tail = stderr_tail.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = Instant::now();
-        stderr_tail.extend(bytes[..length].iter().map(|byte| (now, *byte)));
-
-        // Drop whole words, because `redact` would not recognize the rest of a URL or a token.
-        while stderr_tail.len() > MAX_STDERR_BYTES {
-            match stderr_tail.iter().position(|(_, byte)| byte.is_ascii_whitespace()) {
-                Some(end_of_word) => drop(stderr_tail.drain(..=end_of_word)),
-                // Of one huge word, keep the beginning.
-                None => stderr_tail.truncate(MAX_STDERR_BYTES),
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_tail_of_stderr_does_not_begin_inside_an_address() {
-        let line = "redis://me:secret@host\n";
-        for padding in 0..line.len() {
-            let stderr = line.repeat(1_000) + &".".repeat(padding);
-            let tail = Mutex::default();
-            keep_tail(stderr.as_bytes(), &tail);
-
-            let tail: Vec<u8> = tail.into_inner().unwrap().iter().map(|(_, byte)| *byte).collect();
-            assert!(tail.starts_with(line.as_bytes()) && tail.len() <= MAX_STDERR_BYTES);
-        }
-    }
+/// Creates the error for a well-formed reply that does not fit its request.
+fn invalid_reply(reply: &Reply, flaw: Flaw) -> AdapterError {
+    protocol_error(redact(&format!("{:?}", reply.body)), flaw)
 }

@@ -194,90 +194,96 @@ enum Op {
 /// Answers requests until the harness sends `quit`. Exits the process if stdin ends.
 pub async fn serve<C: Client>() {
     let mut lines = read_stdin();
-    let mut locks = HeldLocks::<C> { by_handle: HashMap::new(), acquires: 0 };
-    let mut client: Option<C> = None;
+    let mut session = Session::<C> { client: None, locks: HashMap::new(), acquires: 0 };
 
     while let Some(line) = lines.recv().await {
-        let request = parse_or_exit(&line);
-        let wants_renewal = matches!(request.op, Op::AcquireRenewed { .. });
+        let Request { id, op } = parse_or_exit(&line);
+        let is_last = matches!(op, Op::Quit);
 
-        let outcome = match (request.op, &mut client) {
-            (Op::Init { nodes, options }, _) => C::start(nodes, &options).map(|started| {
-                client = Some(started);
-                hello::<C>()
-            }),
-            (Op::Quit, _) => {
-                if let Some(client) = client.take() {
-                    client.quit().await;
-                }
-                write_line(&json!({ "id": request.id, "ok": true }));
-                return;
-            }
-
-            (Op::Unknown, _) => Err(Failure::unknown_op()),
-            (Op::AcquireRenewed { .. }, _) if !C::can_renew() => Err(Failure::unknown_op()),
-            (_, None) => Err(Failure::new("other", "init comes first")),
-
-            (
-                Op::Acquire { resource, ttl_ms, wait_ms }
-                | Op::AcquireRenewed { resource, ttl_ms, wait_ms },
-                Some(client),
-            ) => locks.acquire(client, &resource, ms(ttl_ms), ms(wait_ms), wants_renewal).await,
-            (Op::Extend { handle, ttl_ms }, Some(client)) => {
-                locks.extend(client, &handle, ms(ttl_ms)).await
-            }
-            (Op::Check { handle }, Some(client)) => locks.check(client, &handle).await,
-            (Op::Release { handle }, Some(client)) => locks.release(client, &handle).await,
-        };
-
-        write_reply(request.id, outcome);
+        write_reply(id, session.run(op).await);
+        if is_last {
+            return;
+        }
     }
 }
 
-/// The locks that the client holds. Each method runs one operation, and returns its reply.
-struct HeldLocks<C: Client> {
-    /// A handle is the name by which the harness refers to a lock: `h1`, `h2` and so on.
-    by_handle: HashMap<String, C::Lock>,
+/// The client and its locks. Each method runs one operation, and returns its reply.
+struct Session<C: Client> {
+    /// `None` until `init` has succeeded.
+    client: Option<C>,
+    /// The held locks by their handle, the name that the harness uses: `h1`, `h2` and so on.
+    locks: HashMap<String, C::Lock>,
     acquires: u64,
 }
 
-impl<C: Client> HeldLocks<C> {
+impl<C: Client> Session<C> {
+    async fn run(&mut self, op: Op) -> Result<Value, Failure> {
+        let wants_renewal = matches!(op, Op::AcquireRenewed { .. });
+        if wants_renewal && !C::can_renew() {
+            return Err(Failure::unknown_op());
+        }
+
+        match op {
+            Op::Init { nodes, options } => self.init(nodes, &options),
+            Op::Acquire { resource, ttl_ms, wait_ms }
+            | Op::AcquireRenewed { resource, ttl_ms, wait_ms } => {
+                self.acquire(&resource, ms(ttl_ms), ms(wait_ms), wants_renewal).await
+            }
+            Op::Extend { handle, ttl_ms } => self.extend(&handle, ms(ttl_ms)).await,
+            Op::Check { handle } => self.check(&handle).await,
+            Op::Release { handle } => self.release(&handle).await,
+            Op::Quit => Ok(self.quit().await),
+            Op::Unknown => Err(Failure::unknown_op()),
+        }
+    }
+
+    fn init(&mut self, nodes: Vec<String>, options: &Options) -> Result<Value, Failure> {
+        self.client = Some(C::start(nodes, options)?);
+        Ok(hello::<C>())
+    }
+
     async fn acquire(
         &mut self,
-        client: &mut C,
         resource: &str,
         ttl: Duration,
         wait: Duration,
         wants_renewal: bool,
     ) -> Result<Value, Failure> {
+        let client = self.client.as_mut().ok_or_else(not_initialized)?;
+
         self.acquires += 1;
         let handle = format!("h{}", self.acquires);
         let events = Events { handle: handle.clone(), wants_renewal };
 
         let granted = client.acquire(resource, ttl, wait, events).await?;
-        self.by_handle.insert(handle.clone(), granted.lock);
+        self.locks.insert(handle.clone(), granted.lock);
         Ok(grant_reply(&handle, granted.valid, granted.fence))
     }
 
-    async fn extend(
-        &mut self,
-        client: &mut C,
-        handle: &str,
-        ttl: Duration,
-    ) -> Result<Value, Failure> {
-        let lock = self.by_handle.get_mut(handle).ok_or_else(unknown_handle)?;
+    async fn extend(&mut self, handle: &str, ttl: Duration) -> Result<Value, Failure> {
+        let client = self.client.as_mut().ok_or_else(not_initialized)?;
+        let lock = self.locks.get_mut(handle).ok_or_else(unknown_handle)?;
         client.extend(lock, ttl).await.map(validity_reply)
     }
 
-    async fn check(&mut self, client: &mut C, handle: &str) -> Result<Value, Failure> {
-        let lock = self.by_handle.get_mut(handle).ok_or_else(unknown_handle)?;
+    async fn check(&mut self, handle: &str) -> Result<Value, Failure> {
+        let client = self.client.as_mut().ok_or_else(not_initialized)?;
+        let lock = self.locks.get_mut(handle).ok_or_else(unknown_handle)?;
         client.check(lock).await.map(validity_reply)
     }
 
-    async fn release(&mut self, client: &mut C, handle: &str) -> Result<Value, Failure> {
-        let lock = self.by_handle.remove(handle).ok_or_else(unknown_handle)?;
+    async fn release(&mut self, handle: &str) -> Result<Value, Failure> {
+        let client = self.client.as_mut().ok_or_else(not_initialized)?;
+        let lock = self.locks.remove(handle).ok_or_else(unknown_handle)?;
         client.release(lock).await?;
         Ok(json!({}))
+    }
+
+    async fn quit(&mut self) -> Value {
+        if let Some(client) = self.client.take() {
+            client.quit().await;
+        }
+        json!({})
     }
 }
 
@@ -314,6 +320,10 @@ fn hello<C: Client>() -> Value {
         hello["ttl_step_ms"] = json!(C::ttl_step_ms());
     }
     hello
+}
+
+fn not_initialized() -> Failure {
+    Failure::new("other", "init comes first")
 }
 
 fn unknown_handle() -> Failure {

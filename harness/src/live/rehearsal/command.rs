@@ -1,14 +1,17 @@
 //! Implements `redlatch-harness rehearse`, which runs a user's program against failing Redis nodes.
 //!
 //! The program, often a test suite, reaches the nodes through proxies and reports nothing to the
-//! harness. So the harness infers its locks and their holders from the traffic and the keys.
+//! harness. So the harness infers its locks and their holders from its commands and the keys.
 //!
 //! A *plan* lists the faults to inject. A *round* injects them once, and rounds repeat until the
 //! program exits. A *worker* is a part of the program that takes locks, such as a thread.
 
 mod plans;
 mod program;
+mod round_log;
 mod rounds;
+mod trigger;
+mod victim;
 
 use std::process::ExitStatus;
 use std::sync::Arc;
@@ -18,12 +21,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 pub use self::plans::{destroys_locks, is_harmless, outage, plan, set_outage, wipes_data};
-use self::rounds::{Rounds, Trigger};
+use self::rounds::Rounds;
+use self::trigger::Trigger;
 use super::Rehearsal;
+use super::activity::Activity;
 use super::holders::Holders;
-use super::locks::{KeyObserver, Traffic};
 use super::output::Output;
 use super::roles::Roles;
+use super::timeline::KeyObserver;
 use crate::live::node::Backend;
 use crate::live::plan::{Fault, Plan};
 use crate::live::record::Recorder;
@@ -34,7 +39,7 @@ use crate::report::{Case, Shape};
 #[derive(Debug)]
 pub struct Task<'a> {
     pub argv: &'a [String],
-    /// Patterns for the keys of locks. Without any, locks are detected from the traffic.
+    /// Patterns for the keys of locks. Without any, locks are detected from the commands.
     pub locks: &'a [String],
     pub timeout: Duration,
     /// Whether an outage begins with the first command of a lock. Otherwise it begins with the
@@ -96,17 +101,17 @@ pub fn rehearse(
     let nodes = servers[..plan.shape.nodes.into()].to_vec();
     let cluster = Rehearsal::with_proxies(nodes, backend.pace())?;
     let recorder = Arc::new(Recorder::new(cluster.origin));
-    let traffic = Traffic::tap(&cluster, task.locks);
+    let activity = Activity::follow(&cluster, task.locks);
 
     let trigger = if task.outage_waits_for_lock && outage(plan).is_some() {
         Trigger::LockCommand
     } else {
         Trigger::AnyCommand
     };
-    let mut rounds = Rounds::new(&cluster, &servers, plan, &recorder, traffic.clone(), trigger);
+    let mut rounds = Rounds::new(&cluster, &servers, plan, &recorder, activity.clone(), trigger);
     rounds.intercept_first_commands();
 
-    let mut observer = KeyObserver::new(&servers, cluster.origin, &traffic);
+    let mut observer = KeyObserver::new(&servers, cluster.origin, &activity);
     let output = Output::default();
     let has_exited = watch::Sender::new(false);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -124,13 +129,13 @@ pub fn rehearse(
     let inject_faults = rounds.repeat(has_exited.subscribe());
     let (exit, ()) = runtime.block_on(async { tokio::try_join!(run_program, inject_faults) })?;
 
-    let traffic = traffic.borrow().clone();
+    let activity = activity.borrow().clone();
     let run = FinishedRun {
         plan,
         cluster: &cluster,
         recorder: &recorder,
         rounds: &rounds,
-        traffic,
+        activity,
         exit,
     };
     Ok(run.evaluate(observer, output))
@@ -142,34 +147,35 @@ struct FinishedRun<'a> {
     cluster: &'a Rehearsal,
     recorder: &'a Recorder,
     rounds: &'a Rounds<'a>,
-    traffic: Traffic,
+    activity: Activity,
     exit: Exit,
 }
 
 impl FinishedRun<'_> {
     /// Works out who held which lock, and what the faults have hit.
     fn evaluate(&self, observer: KeyObserver<'_>, output: Output) -> Rehearsed {
-        let roles = std::mem::take(&mut *self.traffic.roles());
+        let roles = std::mem::take(&mut *self.activity.roles());
+        // A sighting is a poll that found a key changed.
         let (keys, mut sightings) = observer.stop(&roles);
-        self.rounds.merge_replica_sightings(&mut sightings);
+        self.rounds.log.merge_replica_sightings(&mut sightings, self.cluster.nodes.len());
 
         let log = self.cluster.log().without_batches();
-        let majority = self.traffic.majority();
+        let majority = self.activity.majority();
         let holders =
             Holders::infer(&keys, &sightings, &log.commands, majority, self.recorder.now());
 
         // An incomplete log may lack the command that deleted a lock, so it excuses any overlap.
         let excused_since =
-            if log.missed > 0 { Some(Duration::ZERO) } else { self.rounds.destructive_since };
+            if log.missed > 0 { Some(Duration::ZERO) } else { self.rounds.log.destructive_since };
         let overlap = holders.find_overlap(&keys, &log.commands, excused_since);
 
         let case = self.report_case(holders, keys.len());
-        let first_hit = self.rounds.hit_keys.first();
+        let first_hit = self.rounds.log.hit_keys.first();
         Rehearsed {
             status: self.exit.status,
-            has_used_nodes: self.traffic.has_any_command(),
+            has_used_nodes: self.activity.has_any_command(),
             rounds: self.effective_rounds(),
-            servers: self.rounds.describe(self.exit.at),
+            servers: self.rounds.log.describe(&self.rounds.faults, self.exit.at),
             time_since_first_fault: self.time_since_first_round(),
             keys,
             has_missed_likeliest_locks: self.has_missed_likeliest_locks(&roles),
@@ -186,12 +192,12 @@ impl FinishedRun<'_> {
     /// Counts the rounds that took effect. Faults on nodes that the program never used have none.
     fn effective_rounds(&self) -> usize {
         let has_used_faulty_node =
-            self.rounds.faults.iter().any(|fault| self.traffic.has_used(fault.target));
-        if has_used_faulty_node { self.rounds.fired } else { 0 }
+            self.rounds.faults.iter().any(|fault| self.activity.has_used(fault.target));
+        if has_used_faulty_node { self.rounds.log.effective_rounds } else { 0 }
     }
 
     fn time_since_first_round(&self) -> Duration {
-        match self.rounds.spans.first() {
+        match self.rounds.log.spans.first() {
             Some(first_round) => self.exit.at.saturating_sub(first_round.start),
             None => Duration::ZERO,
         }
@@ -199,7 +205,7 @@ impl FinishedRun<'_> {
 
     /// Whether some key is more likely to be a lock than all the keys that the faults have hit.
     fn has_missed_likeliest_locks(&self, roles: &Roles) -> bool {
-        let hit_keys = &self.rounds.hit_keys;
+        let hit_keys = &self.rounds.log.hit_keys;
         let strongest_hit = hit_keys.iter().filter_map(|key| roles.evidence.get(key)).max();
         let strongest_overall = roles.evidence.values().max();
         !hit_keys.is_empty() && strongest_hit < strongest_overall

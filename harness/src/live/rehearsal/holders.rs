@@ -8,7 +8,9 @@
 //! ends. The results are the events for the report, and any two workers that held a lock at once.
 //! In the events, names replace the tokens, which are secret.
 
+mod revocation;
 mod tokens;
+mod values;
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -22,6 +24,10 @@ use crate::live::record::{client_of, history_index, nanos};
 
 /// With more workers than this, new ones take the names of those that hold no lock.
 const MAX_WORKERS: usize = 12;
+/// In an event, the expiry of a key that is missing or has no ttl.
+const NO_EXPIRY: u64 = 0;
+/// In an event, the fence of a grant whose fencing token is unknown.
+const NO_FENCE: u64 = 0;
 
 /// The workers of a run, and the locks that they held.
 #[derive(Default)]
@@ -67,7 +73,7 @@ impl<'a> Holders<'a> {
         let mut holders = Self::default();
         let mut names = HashMap::new();
         for token in tokens::collect(keys, sightings, log) {
-            let resource_and_value = (token.resource, token.value);
+            let resource_and_value = (token.stored.resource, token.stored.value);
             let name = holders.assign_to_worker(token, majority, run_end);
             names.insert(resource_and_value, name);
         }
@@ -95,7 +101,7 @@ impl<'a> Holders<'a> {
             let Some(earlier) = self.holds.iter().find(|hold| hold.conflicts_with(later)) else {
                 continue;
             };
-            let key = &keys[later.token.resource];
+            let key = &keys[later.token.stored.resource];
             let at = later.time.start;
             let facts = format!(
                 "Two holders: c{} got {key:?} at {} ms, before c{} had released it.",
@@ -126,15 +132,17 @@ impl<'a> Holders<'a> {
         names: &HashMap<(usize, &[u8]), TokenName>,
     ) {
         for sighting in sightings {
+            // A change counts from when the reply to the poll arrived.
             let at = sighting.until;
             let resource = history_index(sighting.key);
             let what = match &sighting.seen {
                 Seen::Value { value, remaining } => What::Key {
                     resource,
                     owner: names.get(&(sighting.key, value.as_slice())).copied(),
-                    until: remaining.map_or(0, |remaining| nanos(at + remaining)),
+                    until: remaining.map_or(NO_EXPIRY, |remaining| nanos(at + remaining)),
                 },
-                Seen::Nobody => What::Key { resource, owner: None, until: 0 },
+                Seen::Nobody => What::Key { resource, owner: None, until: NO_EXPIRY },
+                // The poll did not reveal the content.
                 Seen::Withheld | Seen::Unreachable => continue,
             };
             self.add_event(at, Process::Node(history_index(sighting.node)), what);
@@ -159,9 +167,9 @@ impl<'a> Holders<'a> {
         let Some(time) = token.hold_time(majority, expiry) else { return name };
 
         let client = client_of(worker);
-        let resource = history_index(token.resource);
+        let resource = history_index(token.stored.resource);
         self.add_event(requested_at, client, What::Acquire { resource, acquire });
-        let granted = What::Granted { token: name, fence: 0, until: nanos(expiry) };
+        let granted = What::Granted { token: name, fence: NO_FENCE, until: nanos(expiry) };
         self.add_event(time.start, client, granted);
         if time.end < expiry {
             self.add_event(time.end, client, What::Release);
@@ -201,7 +209,7 @@ impl<'a> Holders<'a> {
 impl Hold<'_> {
     /// Whether `later` began during this hold, although the two exclude each other.
     fn conflicts_with(&self, later: &Self) -> bool {
-        self.token.resource == later.token.resource
+        self.token.stored.resource == later.token.stored.resource
             && self.time.contains(&later.time.start)
             && !later.token.includes(&self.token)
     }
@@ -212,7 +220,7 @@ mod tests {
     use super::*;
 
     /// Judges commands that are 10 ms apart. The text after `>` is the key's new value.
-    fn is_lock_bug(history: &str, harmed: Option<Duration>) -> Option<bool> {
+    fn is_lock_bug(history: &str, excused_since: Option<Duration>) -> Option<bool> {
         let ms = Duration::from_millis;
         let keys = ["k".to_owned()];
         let mut log = Vec::new();
@@ -228,7 +236,7 @@ mod tests {
             }
         }
         let holders = Holders::infer(&keys, &sightings, &log, 1, ms(99));
-        holders.find_overlap(&keys, &log, harmed).map(|overlap| overlap.is_lock_bug)
+        holders.find_overlap(&keys, &log, excused_since).map(|overlap| overlap.is_lock_bug)
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use crate::live::POLL_INTERVAL;
 use crate::live::adapter::redact;
 
-const MAX_BYTES: usize = 16 << 10;
+const MAX_TAIL_BYTES: usize = 16 << 10;
 const READ_BYTES: usize = 4096;
 /// How long to wait for the pipes to close. A detached process may keep them open forever.
 const MAX_DRAIN: Duration = Duration::from_secs(2);
@@ -37,17 +37,28 @@ impl Output {
     /// Waits for the pipes to end, and returns the text without passwords.
     pub(super) fn finish(self) -> String {
         let deadline = Instant::now() + MAX_DRAIN;
-        while Arc::strong_count(&self.tail) > 1 && Instant::now() < deadline {
+        while self.is_copying() && Instant::now() < deadline {
             thread::sleep(POLL_INTERVAL);
         }
 
         let mut tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
-        // A line that was cut may begin in the middle of a password.
-        let cut_lines = usize::from(tail.len() == MAX_BYTES);
+        let is_truncated = tail.len() == MAX_TAIL_BYTES;
         let text = String::from_utf8_lossy(tail.make_contiguous());
-        text.lines().skip(cut_lines).map(|line| redact(line) + "\n").collect()
+
+        let mut lines = text.lines();
+        if is_truncated {
+            // The first line may begin in the middle of a password.
+            lines.next();
+        }
+        lines.map(|line| redact(line) + "\n").collect()
     }
 
+    /// Whether a thread still has its reference. Joining the threads would have no timeout.
+    fn is_copying(&self) -> bool {
+        Arc::strong_count(&self.tail) > 1
+    }
+
+    /// Starts a thread that copies a pipe until it ends.
     fn copy(
         &self,
         mut from: impl Read + Send + 'static,
@@ -63,7 +74,7 @@ impl Output {
 
                 let mut tail = tail.lock().unwrap_or_else(PoisonError::into_inner);
                 tail.extend(&buffer[..length]);
-                let surplus = tail.len().saturating_sub(MAX_BYTES);
+                let surplus = tail.len().saturating_sub(MAX_TAIL_BYTES);
                 tail.drain(..surplus);
             }
         };

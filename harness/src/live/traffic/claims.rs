@@ -1,16 +1,21 @@
-//! Refines the times that clients have reported in a `live` run, with the help of their commands.
+//! Finds the earliest time at which a client of a `live` run can have known that it had a lock.
 //!
-//! With each grant and extension, a client *claims* that its lock is valid until some time. The
-//! run's record has only when the harness asked and when it read the reply. The log of Redis
-//! commands shows what the client knew and did in between, and afterwards.
+//! With each grant and extension, a client *claims* that its lock is valid for some time. The
+//! harness sees only when its call started and ended. The log of Redis commands narrows that down:
+//!
+//! ```text
+//! call started      commands sent      a majority has answered      call ended
+//!      |-----------------|----------------------|=======================|
+//!                                                 the claim is made here
+//! ```
+//!
+//! This lets the checks detect a client that grants a lock whose keys have already expired.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use super::Traffic;
-use crate::live::judge::PIPE as MAX_PIPE_DELAY;
-use crate::live::plan::{MIN_RATE_PPM, TRUE_SPEED_PPM};
-use crate::live::record::{Acquire, End, Hold};
+use crate::live::record::{Acquire, End};
 
 /// One request of the harness to acquire or extend a lock.
 struct Call {
@@ -32,8 +37,7 @@ struct Attempt<'a> {
 }
 
 impl<'a> Traffic<'a> {
-    /// Records in the fields `knew` when a majority had answered the grant and each extension. That
-    /// is the earliest time at which the client can have made its claim.
+    /// Records when a majority had answered the grant and each extension, in their field `knew`.
     pub(in crate::live) fn record_majority_times(&self, acquire: &mut Acquire) {
         let End::Granted(hold) = &mut acquire.end else { return };
         let majority = self.used_nodes() / 2 + 1;
@@ -86,7 +90,7 @@ impl<'a> Traffic<'a> {
 
         let mut attempts: Vec<Attempt<'a>> = Vec::new();
         for logged in commands {
-            let Some(token) = self.token_of(&logged.command) else { continue };
+            let Some(token) = self.token_in_command(&logged.command) else { continue };
             let known = attempts.iter().position(|attempt| attempt.token == token);
             let index = known.unwrap_or_else(|| {
                 attempts.push(Attempt { token, sent: logged.seen, answers: HashMap::new() });
@@ -101,53 +105,4 @@ impl<'a> Traffic<'a> {
         }
         attempts.pop()
     }
-
-    /// Undoes the stretching of a lock's validity if the client ended the lock by a timer.
-    ///
-    /// The harness cannot slow the clock of most clients. To imitate a slow clock, it *stretches*
-    /// the validity that they claim. But their timers still run at normal speed, so a client may
-    /// rightly give up its lock before the stretched end.
-    pub(in crate::live) fn unstretch_if_ended_by_timer(&self, acquire: &mut Acquire) {
-        let Acquire { client, resource, .. } = *acquire;
-        let End::Granted(hold) = &mut acquire.end else { return };
-        let drift_ppm = self.plan.client_rate(client);
-        if drift_ppm >= 0 {
-            return;
-        }
-
-        let speed = 1.0 + f64::from(drift_ppm.max(MIN_RATE_PPM)) / TRUE_SPEED_PPM;
-        // The claims reach the harness through a pipe, which blurs both ends.
-        let earliest = unstretched_end(hold, speed).saturating_sub(MAX_PIPE_DELAY);
-        let around_end = earliest..hold.max_until() + MAX_PIPE_DELAY;
-
-        let has_reported_loss = hold.lost.is_some_and(|at| around_end.contains(&at));
-        let has_sent_command = self.log.iter().any(|logged| {
-            logged.client == client
-                && around_end.contains(&logged.seen)
-                && self.is_for_resource(logged, resource)
-        });
-        if !has_reported_loss && !has_sent_command {
-            return;
-        }
-
-        hold.until = unstretch(hold.at, hold.until, speed);
-        for extension in &mut hold.extensions {
-            extension.until = extension.until.map(|until| unstretch(extension.at, until, speed));
-        }
-    }
-}
-
-/// Returns the latest end of validity that the client really claimed for a lock.
-fn unstretched_end(hold: &Hold, speed: f64) -> Duration {
-    let mut end = unstretch(hold.at, hold.until, speed);
-    for extension in &hold.extensions {
-        if let Some(until) = extension.until {
-            end = end.max(unstretch(extension.at, until, speed));
-        }
-    }
-    end
-}
-
-fn unstretch(claimed_at: Duration, stretched_end: Duration, speed: f64) -> Duration {
-    claimed_at + stretched_end.saturating_sub(claimed_at).mul_f64(speed)
 }

@@ -3,6 +3,12 @@
 //! A *sighting* is a poll that found a key changed, and its state lasts until the next one. But a
 //! key can change and change back between two polls. So each command for the key opens a *gap*, in
 //! which its content is uncertain. The checks of a run rely only on the time outside the gaps.
+//!
+//! ```text
+//! polls       A     A     A     A     A     B     B
+//! commands             x
+//! certain     |--------|  |-----------|     |-----|
+//! ```
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -63,6 +69,7 @@ impl<'a> Traffic<'a> {
             // From the reply of this poll to the last poll before the next change.
             let mut during = sighting.until..next.map_or(Duration::MAX, |next| next.since);
 
+            // To the clients, node 0 is the primary until a failover, and the replica afterwards.
             let mut node = sighting.node;
             if let Some(failover_at) = self.failover_at {
                 if node == 0 {

@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use super::Traffic;
-use super::explain::tokenless_operation;
+use super::meaning::tokenless_operation;
 use super::tokens::MIN_TOKEN_BYTES;
 use crate::check::Invariant;
 use crate::history::Asked;
@@ -68,25 +68,12 @@ impl Traffic<'_> {
     /// Finds commands that change a key without comparing its token. The network may delay them
     /// until the key belongs to the next holder.
     fn commands_without_token(&self) -> Vec<Finding> {
-        let mut in_transaction = HashSet::new();
         let mut reported_operations = Vec::new();
         let mut findings = Vec::new();
 
-        for logged in self.log {
-            let LoggedCommand { client, node, connection, command, .. } = logged;
-            let name = command.name();
-            let connection_id = (client, node, connection);
-            if name == "MULTI" {
-                in_transaction.insert(connection_id);
-            } else if name == "EXEC" || name == "DISCARD" {
-                in_transaction.remove(&connection_id);
-            }
-
-            // Before a transaction, the client may have compared the token under `WATCH`.
-            if in_transaction.contains(&connection_id) {
-                continue;
-            }
-
+        // Before a transaction, the client may have compared the token under `WATCH`.
+        for logged in outside_transactions(self.log) {
+            let LoggedCommand { client, command, .. } = logged;
             let Some(operation) = tokenless_operation(command) else { continue };
             let Some(resource) = self.resource_of(command) else { continue };
             if reported_operations.contains(&operation) {
@@ -100,6 +87,7 @@ impl Traffic<'_> {
                 "If it is late, it changes the key of the next holder; if it is lost after SETNX, the \
                  key stays for ever. Use SET with NX and PX, and compare and extend in one script"
             };
+            let name = command.name();
             let story =
                 format!("c{client} sent {name} for r{resource}, which compares no token. {harm}");
             findings.push(safety_violation(logged, story));
@@ -112,7 +100,7 @@ impl Traffic<'_> {
         let mut first_senders = HashMap::new();
         for logged in self.log {
             let Some(resource) = self.resource_of(&logged.command) else { continue };
-            let Some(token) = self.token_of(&logged.command) else { continue };
+            let Some(token) = self.token_in_command(&logged.command) else { continue };
             if !self.stored_values.contains(token) {
                 continue;
             }
@@ -138,6 +126,51 @@ impl Traffic<'_> {
         }
         None
     }
+
+    /// Whether a key had this value, lost it, and had it again, which a growing counter never does.
+    fn has_reappeared(&self, value: &[u8], resource: usize) -> bool {
+        let nodes = usize::from(self.plan.shape.nodes);
+        (0..nodes).any(|node| self.count_appearances(value, node, resource) > 1)
+    }
+
+    /// Counts how often the key on one node changed to this value.
+    fn count_appearances(&self, value: &[u8], node: usize, resource: usize) -> usize {
+        let mut appearances = 0;
+        let mut had_value = false;
+        for sighting in self.sightings {
+            let is_same_key = sighting.node == node && sighting.key == resource;
+            if !is_same_key || sighting.seen == Seen::Unreachable {
+                continue;
+            }
+
+            let has_value = sighting.seen.value() == Some(value);
+            if has_value && !had_value {
+                appearances += 1;
+            }
+            had_value = has_value;
+        }
+        appearances
+    }
+}
+
+/// Returns the commands that are not between a `MULTI` and its `EXEC` or `DISCARD`.
+fn outside_transactions(log: &[LoggedCommand]) -> Vec<&LoggedCommand> {
+    let mut in_transaction = HashSet::new();
+    let mut outside = Vec::new();
+    for logged in log {
+        let name = logged.command.name();
+        let connection_id = (logged.client, logged.node, logged.connection);
+        if name == "MULTI" {
+            in_transaction.insert(connection_id);
+        } else if name == "EXEC" || name == "DISCARD" {
+            in_transaction.remove(&connection_id);
+        }
+
+        if !in_transaction.contains(&connection_id) {
+            outside.push(logged);
+        }
+    }
+    outside
 }
 
 fn safety_violation(logged: &LoggedCommand, story: String) -> Finding {

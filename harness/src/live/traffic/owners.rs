@@ -5,7 +5,8 @@
 //! harness detects that, and then skips the checks that need to know the owner.
 
 use super::Traffic;
-use super::tokens::{MIN_TOKEN_BYTES, TokenUse};
+use super::token_uses::TokenUse;
+use super::tokens::MIN_TOKEN_BYTES;
 use crate::live::inject::FOREIGN_VALUE;
 use crate::live::observe::{Seen, Sighting};
 use crate::live::record::Content;
@@ -49,12 +50,15 @@ impl Traffic<'_> {
         let mut owned = 0;
         let mut anonymous = 0;
         for sighting in self.sightings {
-            if sighting.seen.value().is_none_or(is_set_by_harness) {
+            let Some(value) = sighting.seen.value() else { continue };
+            if is_set_by_harness(value) {
                 continue;
             }
-            match self.content(sighting) {
-                Some(_) => owned += 1,
-                None => anonymous += 1,
+
+            if self.waiter_of(value).is_some() || self.owner_of(sighting).is_some() {
+                owned += 1;
+            } else {
+                anonymous += 1;
             }
         }
 
@@ -77,11 +81,13 @@ impl Traffic<'_> {
     pub(super) fn content(&self, sighting: &Sighting) -> Option<Content> {
         let value = match &sighting.seen {
             Seen::Nobody => return Some(Content::Free),
+            // After a restart, Redlatch may keep a node from voting, whatever its keys hold.
             Seen::Withheld => return Some(Content::Withheld),
             Seen::Unreachable => return None,
             Seen::Value { value, .. } => value.as_slice(),
         };
 
+        // Redlatch reserves a released key for the next waiter.
         if let Some(waiter) = self.waiter_of(value) {
             return Some(Content::Reserved { client: waiter.client });
         }
@@ -100,7 +106,7 @@ impl Traffic<'_> {
 
     /// Returns the acquire that set this key, or `None` if its value does not identify one.
     fn owner_of(&self, sighting: &Sighting) -> Option<TokenUse> {
-        let token = self.token_in(sighting.seen.value()?)?;
+        let token = self.token_in_value(sighting.seen.value()?)?;
         let owner = self.token_use_at(token, sighting.key, sighting.until)?;
 
         // A small number in a command may as well be a ttl or a flag.
@@ -110,31 +116,6 @@ impl Traffic<'_> {
             uses.any(|other| other.resource == owner.resource && other.client != owner.client);
 
         if is_number || is_shared { None } else { Some(owner) }
-    }
-
-    /// Whether a key had this value, lost it, and had it again, which a growing counter never does.
-    pub(super) fn has_reappeared(&self, value: &[u8], resource: usize) -> bool {
-        let nodes = usize::from(self.plan.shape.nodes);
-        (0..nodes).any(|node| self.count_appearances(value, node, resource) > 1)
-    }
-
-    /// Counts how often the key on one node changed to this value.
-    fn count_appearances(&self, value: &[u8], node: usize, resource: usize) -> usize {
-        let mut appearances = 0;
-        let mut had_value = false;
-        for sighting in self.sightings {
-            let is_same_key = sighting.node == node && sighting.key == resource;
-            if !is_same_key || sighting.seen == Seen::Unreachable {
-                continue;
-            }
-
-            let has_value = sighting.seen.value() == Some(value);
-            if has_value && !had_value {
-                appearances += 1;
-            }
-            had_value = has_value;
-        }
-        appearances
     }
 }
 

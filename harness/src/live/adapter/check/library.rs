@@ -12,19 +12,14 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 
 use super::CheckError;
+use super::bugs::Bugs;
 use super::nodes::Nodes;
-use super::rules::{Checker, Harm, Outcome, RULES, RuleError, RuleResult, START_RULE};
+use super::rules::{
+    Checker, LONG_WAIT_RULE, NO_NODES_RULE, Outcome, RENEWAL_RULE, RULES, RuleError, RuleResult,
+    START_RULE, WAKE_RULE,
+};
 use crate::live::adapter::AdapterCommand;
 use crate::live::problem::Problem;
-
-/// A lock that is granted after a long wait is valid.
-const LONG_WAIT_RULE: &str = "long-wait";
-/// A waiter gets a lock that expires. The test gives it several seconds for that.
-const WAKE_RULE: &str = "wake";
-/// A background renewal does not restore a deleted key.
-const RENEWAL_RULE: &str = "renewal";
-/// No lock is granted while all nodes are unreachable.
-const NO_NODES_RULE: &str = "nobody";
 
 /// The rules that a library can break without failing in the workload of `live`.
 const LIBRARY_RULES: [&str; 15] = [
@@ -55,20 +50,9 @@ const REPLY_TTLS: u32 = 2;
 /// Additional time for a reply, in case the machine is busy.
 const REPLY_MARGIN: Duration = Duration::from_secs(3);
 
-/// The bugs that were found in a library, each with its description.
-#[derive(Default)]
-pub(in crate::live) struct Bugs {
-    /// The bugs that fail the client.
-    pub(in crate::live) certain: Vec<(Harm, String)>,
-    /// How many certain bugs have lasted for seconds, which no short stall explains.
-    pub(in crate::live) lasting: usize,
-    /// The findings that are only warnings, because a correct library can look the same.
-    pub(in crate::live) doubtful: Vec<(Harm, String)>,
-    /// A sentence about each rule that could not be tested.
-    pub(in crate::live) skipped: Vec<String>,
-}
-
 /// Tests the library behind an adapter. Its clients lock on the first `used_nodes` servers.
+///
+/// `ttl` is that of the run's locks, and `start_timeout` is how long a client may take to start.
 pub(in crate::live) async fn find_bugs(
     command: &AdapterCommand,
     (servers, used_nodes): (&[String], usize),
@@ -88,10 +72,17 @@ pub(in crate::live) async fn find_bugs(
         short_ttl,
     };
 
-    let mut first_results = test_concurrently(&mut checker).await;
+    let first_results = test_concurrently(&mut checker).await;
+    confirm_results(&mut checker, first_results).await
+}
 
+/// Repeats tests alone where necessary, and collects the bugs in the order of the rules.
+async fn confirm_results(
+    checker: &mut Checker<'_>,
+    mut first_results: HashMap<&str, RuleResult>,
+) -> Result<Bugs, CheckError> {
     let mut bugs = Bugs::default();
-    for &(name, rule) in RULES {
+    for &(name, requirement) in RULES {
         let Some(mut result) = first_results.remove(name) else { continue };
         if needs_second_attempt(name, &result) {
             result = checker.test_rule(name).await;
@@ -101,7 +92,7 @@ pub(in crate::live) async fn find_bugs(
         }
 
         let has_hung = problem_of(&result) == Some(Problem::Hung);
-        bugs.record(name, rule, result)?;
+        bugs.record(name, requirement, result)?;
 
         // The second attempt at each further rule would hang for just as long.
         if has_hung {
@@ -112,38 +103,10 @@ pub(in crate::live) async fn find_bugs(
     Ok(bugs)
 }
 
-impl Bugs {
-    /// Adds the result of a test to the list in which it belongs. `rule` is the rule's text.
-    fn record(&mut self, name: &str, rule: &str, result: RuleResult) -> Result<(), CheckError> {
-        if name == WAKE_RULE && matches!(result, Ok(Outcome::LibraryBug(..))) {
-            self.lasting += 1;
-        }
-
-        match result {
-            Ok(Outcome::Passed | Outcome::Note(_)) | Err(RuleError::Unsupported(_)) => {}
-            Ok(Outcome::LibraryBug(harm, seen))
-            | Err(RuleError::Broken { harm: Some(harm), seen, .. }) => {
-                self.certain.push((harm, describe_bug(name, rule, &seen)));
-            }
-            Ok(Outcome::SuspectedBug(harm, seen)) => {
-                self.doubtful.push((harm, describe_bug(name, rule, &seen)));
-            }
-            Err(RuleError::Skipped(why)) if name == RENEWAL_RULE => {
-                self.skipped.push(format!("Renewal in the background was skipped: {why}."));
-            }
-            // A mistake of the adapter alone says nothing about the library.
-            Err(RuleError::Skipped(why) | RuleError::Broken { harm: None, seen: why, .. }) => {
-                self.skipped.push(format!("The rule `{name}` was skipped: {why}."));
-            }
-            Err(RuleError::Fatal(error)) => return Err(error),
-        }
-        Ok(())
-    }
-}
-
 /// Tests `start`, and then all of `LIBRARY_RULES`. Returns the results by the name of the rule.
 async fn test_concurrently(checker: &mut Checker<'_>) -> HashMap<&'static str, RuleResult> {
-    // This test records the client's abilities, which the other tests need.
+    // This test records the client's abilities, which the other tests need. So it gets its second
+    // attempt at once.
     let mut start_result = checker.test_rule(START_RULE).await;
     if start_result.is_err() {
         start_result = checker.test_rule(START_RULE).await;
@@ -166,6 +129,7 @@ fn needs_second_attempt(name: &str, result: &RuleResult) -> bool {
     let measures_time = matches!(name, LONG_WAIT_RULE | WAKE_RULE);
     match result {
         Ok(Outcome::Passed) => false,
+        // Any request may have timed out.
         Err(RuleError::Broken { .. }) => true,
         Ok(_) | Err(_) => measures_time,
     }
@@ -185,9 +149,4 @@ fn problem_of(result: &RuleResult) -> Option<Problem> {
         Ok(_) | Err(_) => return None,
     };
     Some(*problem)
-}
-
-fn describe_bug(name: &str, rule: &str, seen: &str) -> String {
-    let how_to_repeat = format!("`adapter check --rule {name}` tries the library again");
-    format!("the rule is that {rule} ({how_to_repeat}). Seen: {seen}")
 }

@@ -4,12 +4,13 @@
 //! the harness drives a lock library. Each rule has one test, a method of `Checker` in a submodule.
 //! A test starts adapter processes, sends them requests, and reads the keys on the Redis nodes.
 
-mod aftermath;
 mod client;
 mod expiry;
 mod lifecycle;
 mod locking;
+mod lost_keys;
 mod outcome;
+mod waiting;
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -23,8 +24,8 @@ use crate::live::adapter::{Ability, Adapter, AdapterCommand, AdapterError, Hello
 const LONG_TTL: Duration = Duration::from_secs(120);
 /// A ttl that also outlasts a test, but whose keys are easily told from those with `LONG_TTL`.
 const MEDIUM_TTL: Duration = Duration::from_secs(30);
-/// The ttl of locks that a rule lets expire.
-const SHORT_TTL_MS: u32 = 500;
+/// The minimum ttl of locks that a test lets expire.
+pub(super) const SHORT_TTL_MS: u32 = 500;
 /// Enough time for a command to reach all nodes, or for a waiting client to retry.
 const SHORT_WAIT: Duration = Duration::from_millis(300);
 /// The polling interval. Each poll blocks the rules that run concurrently with this one.
@@ -32,6 +33,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The rule whose test has to run first, because it records the client's abilities and limits.
 pub(super) const START_RULE: &str = "start";
+
+// The rules that `live` treats specially.
+/// A lock that is granted after a long wait is valid.
+pub(super) const LONG_WAIT_RULE: &str = "long-wait";
+/// A waiter gets a lock that expires. The test gives it several seconds for that.
+pub(super) const WAKE_RULE: &str = "wake";
+/// A background renewal does not restore a deleted key.
+pub(super) const RENEWAL_RULE: &str = "renewal";
+/// No lock is granted while all nodes are unreachable.
+pub(super) const NO_NODES_RULE: &str = "nobody";
 
 /// The name and the text of every rule, in the order in which they are tried.
 #[rustfmt::skip]
@@ -150,7 +161,9 @@ impl Checker<'_> {
             tokio::time::sleep(self.short_ttl + SHORT_WAIT).await;
         }
 
-        if let Some(left) = self.wait_until_gone(key, 0).await? {
+        let max_left = 0;
+        let left = self.wait_for_removal(key, max_left).await?;
+        if left > max_left {
             return Err(client_bug(
                 KEY_OUTLIVES_TTL,
                 format!(
@@ -163,17 +176,22 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// Waits until at most `max` nodes have the key. On a timeout, returns how many still have it.
-    async fn wait_until_gone(&mut self, key: &str, max: usize) -> Result<Option<usize>, RuleError> {
-        let until = Instant::now() + self.reply_timeout;
+    fn is_on_majority(&self, key: &str) -> Result<bool, RuleError> {
+        self.lasts_on_majority(key, Duration::ZERO)
+    }
+
+    fn lasts_on_majority(&self, key: &str, min_ttl: Duration) -> Result<bool, RuleError> {
+        Ok(count_lasting(&self.nodes.read(key)?, min_ttl) >= self.nodes.majority())
+    }
+
+    /// Waits until at most `max_left` nodes have the key, or until `reply_timeout` has passed.
+    /// Returns how many still have it.
+    async fn wait_for_removal(&self, key: &str, max_left: usize) -> Result<usize, RuleError> {
+        let deadline = Instant::now() + self.reply_timeout;
         loop {
-            let seen = self.nodes.read(key)?;
-            let left = count_present(&seen);
-            if left <= max {
-                return Ok(None);
-            }
-            if Instant::now() >= until {
-                return Ok(Some(left));
+            let left = count_present(&self.nodes.read(key)?);
+            if left <= max_left || Instant::now() >= deadline {
+                return Ok(left);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -185,8 +203,11 @@ fn check_validity(valid: Duration) -> Result<(), RuleError> {
     if valid <= LONG_TTL && !valid.is_zero() {
         return Ok(());
     }
+
+    // A lock without validity is useless, and one that outlasts its keys is unsafe.
+    let harm = if valid.is_zero() { NO_PROGRESS } else { NOT_ON_MAJORITY };
     Err(client_bug(
-        if valid.is_zero() { NO_PROGRESS } else { NOT_ON_MAJORITY },
+        harm,
         format!("valid_ms {} for ttl_ms {}", ms(valid), LONG_TTL.as_millis()),
         "return for how many milliseconds the lock is valid from now; the ttl less what has \
          passed, if the library does not tell",
@@ -218,6 +239,16 @@ fn has_key(keys: &[KeyState]) -> bool {
 /// Counts the nodes that have the key.
 fn count_present(keys: &[KeyState]) -> usize {
     keys.iter().filter(|key| **key != KeyState::Absent).count()
+}
+
+/// Counts the keys that last for at least this time.
+fn count_lasting(keys: &[KeyState], time: Duration) -> usize {
+    let lasts = |key: &&KeyState| match key {
+        KeyState::Absent => false,
+        KeyState::NoExpiry => true,
+        KeyState::ExpiresIn(left) => *left >= time,
+    };
+    keys.iter().filter(lasts).count()
 }
 
 /// Returns a resource name that has not been used before.

@@ -13,14 +13,14 @@ use tokio::time::sleep;
 use super::Task;
 use crate::live::process::{Process, kill_all_with};
 use crate::live::rehearsal::Rehearsal;
-use crate::live::rehearsal::locks::KeyObserver;
 use crate::live::rehearsal::output::Output;
+use crate::live::rehearsal::timeline::KeyObserver;
 use crate::live::run::RunError;
 
 /// How often to check whether the program has exited or has used a new key.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Runs the program, and has `observer` watch the keys that it uses.
+/// Runs the program, and has `observer` poll the keys that it uses.
 ///
 /// Returns `None` if the program was killed, because it timed out or was cancelled.
 pub(super) async fn run(
@@ -50,11 +50,11 @@ pub(super) async fn run(
         if started.elapsed() >= task.timeout || task.is_cancelled.load(Ordering::Relaxed) {
             break;
         }
-        observer.watch_new_keys()?;
+        observer.poll_new_keys()?;
         sleep(POLL_INTERVAL).await;
     }
 
-    observer.watch_new_keys()?;
+    observer.poll_new_keys()?;
     Ok(process.exited())
 }
 

@@ -4,10 +4,7 @@
 //! takes its locks, so a fixed schedule could miss them all. Instead, the first round waits for the
 //! program's first Redis command, and faults that have to hit a holder wait until a lock is held.
 //! Between the rounds, the program gets time to recover.
-//!
-//! A *link* is the proxy in front of one node, and a *rule* makes it hold back or drop commands.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,23 +12,20 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::{is_harmless, program};
-use crate::live::count;
+use super::round_log::RoundLog;
+use super::trigger::{Interception, Trigger};
+use super::victim::{HeldLock, VictimSearch};
+use super::{plans, program};
 use crate::live::inject::{self, FaultContext};
 use crate::live::node::Node;
-use crate::live::observe::Sighting;
 use crate::live::plan::{Cue, Fault, Plan};
-use crate::live::proxy::{self, Match, Rule, Then};
 use crate::live::record::Recorder;
-use crate::live::rehearsal::locks::{self, HeldLock, Key, Traffic};
-use crate::live::rehearsal::{CLIENTS, ONLY_CLIENT, Rehearsal, destroys_locks_at_once};
+use crate::live::rehearsal::activity::{Activity, Key};
+use crate::live::rehearsal::{CLIENTS, Rehearsal, destroys_locks_at_once};
 use crate::live::run::RunError;
 use crate::live::scenario::Scenario;
 use crate::plan::FaultKind;
 
-/// How long the first command is held back, so that the faults affect even a program that takes a
-/// single lock. It is far below the timeouts of clients.
-const HEAD_START: Duration = Duration::from_millis(10);
 /// The minimum pause between two rounds of faults.
 const MIN_PAUSE: Duration = Duration::from_millis(500);
 /// How many times longer a pause is than the round and the pause before it.
@@ -44,42 +38,20 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(1);
 const JUMP_MARGIN_SECS: i64 = 2;
 const MICROS_PER_SEC: i64 = 1_000_000;
 
-/// The Redis command of the program that starts the first round.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Trigger {
-    /// The first command of any kind, which is usually part of the handshake.
-    AnyCommand,
-    /// The first command that uses a lock.
-    LockCommand,
-}
-
 /// Injects the faults of a plan in repeated rounds.
 pub(super) struct Rounds<'a> {
     cluster: &'a Rehearsal,
     /// The nodes, followed by the replica if the plan has a failover.
     servers: &'a [Arc<dyn Node>],
     recorder: &'a Arc<Recorder>,
-    traffic: watch::Sender<Traffic>,
+    activity: watch::Sender<Activity>,
     pub(super) faults: Vec<Fault>,
-    /// The nodes from which a held lock is deleted first, to leave its holder a bare majority.
-    spare_nodes: Vec<usize>,
-    /// The rules that hold back the first command on each link.
-    holding_rules: Vec<Rule>,
-    /// The rules that drop lock commands on the links that the first round refuses.
-    dropping_rules: Vec<Rule>,
+    victim_search: VictimSearch,
+    interception: Interception,
     trigger: Trigger,
     /// Whether a correct application makes progress during the faults.
-    is_harmless: bool,
-    /// When each round began and ended.
-    pub(super) spans: Vec<Range<Duration>>,
-    /// How many rounds have taken effect.
-    pub(super) fired: usize,
-    /// The keys of the locks that faults have hit.
-    pub(super) hit_keys: Vec<String>,
-    /// When the first fault that can destroy a lock began. `None` until then.
-    pub(super) destructive_since: Option<Duration>,
-    /// When the replica replaced the first node. `None` until then.
-    failover_at: Option<Duration>,
+    allows_progress: bool,
+    pub(super) log: RoundLog,
 }
 
 impl<'a> Rounds<'a> {
@@ -88,33 +60,27 @@ impl<'a> Rounds<'a> {
         servers: &'a [Arc<dyn Node>],
         plan: &Plan,
         recorder: &'a Arc<Recorder>,
-        traffic: watch::Sender<Traffic>,
+        activity: watch::Sender<Activity>,
         trigger: Trigger,
     ) -> Self {
-        // `OccupyKey` denies a holder the vote of a node by setting the key first. The program's
-        // keys are not known in advance, so the vote is deleted afterwards instead.
-        let (occupied, faults): (Vec<Fault>, _) =
-            plan.faults.iter().partition(|fault| fault.kind == FaultKind::OccupyKey);
-        let is_spare = |node: &usize| occupied.iter().any(|fault| fault.target.is_node(*node));
-        let spare_nodes = (0..cluster.nodes.len()).filter(is_spare).collect();
+        // `OccupyKey` needs the key in advance. `VictimSearch` achieves its effect in another way.
+        let mut faults = plan.faults.clone();
+        faults.retain(|fault| fault.kind != FaultKind::OccupyKey);
+
+        let scenario = Scenario::named(&plan.scenario);
+        let allows_progress = scenario.is_some_and(|scenario| plans::is_harmless(scenario, plan));
 
         Self {
             cluster,
             servers,
             recorder,
-            traffic,
+            activity,
             faults,
-            spare_nodes,
-            holding_rules: Vec::new(),
-            dropping_rules: Vec::new(),
+            victim_search: VictimSearch::new(&cluster.nodes, plan),
+            interception: Interception::default(),
             trigger,
-            is_harmless: Scenario::named(&plan.scenario)
-                .is_some_and(|scenario| is_harmless(scenario, plan)),
-            spans: Vec::new(),
-            fired: 0,
-            hit_keys: Vec::new(),
-            destructive_since: None,
-            failover_at: None,
+            allows_progress,
+            log: RoundLog::default(),
         }
     }
 
@@ -124,28 +90,8 @@ impl<'a> Rounds<'a> {
             return;
         }
 
-        for (node, link) in self.cluster.network.links().enumerate() {
-            let traffic = self.traffic.borrow().clone();
-            let commands = match self.trigger {
-                Trigger::AnyCommand => Match::any(),
-                Trigger::LockCommand => {
-                    Match::any().when(move |command| traffic.roles().is_lock_command(command))
-                }
-            };
-
-            if self.trigger == Trigger::LockCommand && self.refuses_connections_to(node) {
-                // A held acquire would still arrive, and its key would outlast the outage.
-                let drop_and_reset = proxy::Fault::DropRequest(Then::Reset);
-                self.dropping_rules.push(link.inject(commands, drop_and_reset));
-            } else {
-                self.holding_rules.push(link.inject(commands.nth(1), proxy::Fault::HoldRequest));
-            }
-        }
-    }
-
-    fn refuses_connections_to(&self, node: usize) -> bool {
-        let mut refusals = self.faults.iter().filter(|fault| fault.kind == FaultKind::Refuse);
-        refusals.any(|fault| fault.target.is_link(ONLY_CLIENT, node))
+        self.interception =
+            Interception::start(self.cluster, &self.activity, self.trigger, &self.faults);
     }
 
     /// Whether the faults only matter while the program holds a lock.
@@ -155,25 +101,13 @@ impl<'a> Rounds<'a> {
             .any(|fault| fault.when == Cue::Granted || fault.kind == FaultKind::Failover)
     }
 
-    /// Attributes the observations of the replica to node 0, which it has replaced. Drops those
-    /// from before the failover, when the program could not reach the replica.
-    pub(super) fn merge_replica_sightings(&self, sightings: &mut Vec<Sighting>) {
-        sightings.retain_mut(|sighting| {
-            if sighting.node < self.cluster.nodes.len() {
-                return true;
-            }
-            sighting.node = 0;
-            self.failover_at.is_some_and(|at| sighting.until >= at)
-        });
-    }
-
     /// Injects rounds of faults until the program exits or a failover has happened.
     pub(super) async fn repeat(
         &mut self,
         mut has_exited: watch::Receiver<bool>,
     ) -> Result<(), RunError> {
         let mut pause = Duration::ZERO;
-        while !self.faults.is_empty() && self.failover_at.is_none() {
+        while !self.faults.is_empty() && self.log.failover_at.is_none() {
             let key = tokio::select! {
                 biased;
                 _ = has_exited.wait_for(|has_exited| *has_exited) => break,
@@ -185,13 +119,13 @@ impl<'a> Rounds<'a> {
             let span = began..self.recorder.now();
 
             pause = self.next_pause(span.end - span.start, pause);
-            self.spans.push(span);
+            self.log.spans.push(span);
         }
         Ok(())
     }
 
     fn next_pause(&self, round_length: Duration, previous_pause: Duration) -> Duration {
-        if self.is_harmless {
+        if self.allows_progress {
             return MIN_PAUSE;
         }
 
@@ -200,34 +134,10 @@ impl<'a> Rounds<'a> {
         MIN_PAUSE.max(PAUSE_FACTOR * round_length.max(previous_pause))
     }
 
-    /// Returns a sentence about the faults up to the time `end`.
-    pub(super) fn describe(&self, end: Duration) -> String {
-        let (Some(last), Some(fault)) = (self.spans.last(), self.faults.first()) else {
-            return "The servers were healthy all the time".to_owned();
-        };
-
-        let lengths = self.spans.iter().map(|span| span.end.min(end).saturating_sub(span.start));
-        let total = lengths.sum::<Duration>().as_secs_f64();
-        let at_the_end = match end.checked_sub(last.end) {
-            Some(healthy) => {
-                format!("the servers had been healthy for {:.1} s", healthy.as_secs_f64())
-            }
-            None => "it was still going on".to_owned(),
-        };
-        format!(
-            "The fault ({fault}) came {} and lasted {total:.1} s in all. At the end, {at_the_end}",
-            count(self.spans.len(), "time")
-        )
-    }
-
     /// Waits until the next round is due. Returns the key of a held lock, if the faults need one.
     async fn wait_for_next_round(&mut self, pause: Duration) -> Option<Key> {
         sleep(pause).await;
-        let is_triggered = match self.trigger {
-            Trigger::AnyCommand => Traffic::has_any_command,
-            Trigger::LockCommand => Traffic::has_lock_command,
-        };
-        drop(self.traffic.subscribe().wait_for(is_triggered).await);
+        self.trigger.wait(&self.activity).await;
 
         if !self.needs_holder() {
             return None;
@@ -240,15 +150,16 @@ impl<'a> Rounds<'a> {
     /// Waits for a held lock that the observer of keys has had time to see. Otherwise the report's
     /// timeline would lack the very lock that the fault destroys.
     async fn wait_for_observed_lock(&self) -> HeldLock {
-        let mut has_observer_started = !self.hit_keys.is_empty();
+        // Before the first hit, even a key that is in the timeline may not have been polled yet.
+        let mut has_observer_started = !self.log.hit_keys.is_empty();
         loop {
-            let Some(lock) = self.find_held_lock().await else {
+            let Some(lock) = self.find_victim().await else {
                 sleep(SEARCH_INTERVAL).await;
                 continue;
             };
 
             let is_new_key =
-                self.traffic.send_if_modified(|traffic| traffic.add_to_timeline(&lock.key));
+                self.activity.send_if_modified(|activity| activity.add_to_timeline(&lock.key));
             if has_observer_started && !is_new_key {
                 return lock;
             }
@@ -259,16 +170,10 @@ impl<'a> Rounds<'a> {
         }
     }
 
-    async fn find_held_lock(&self) -> Option<HeldLock> {
-        let traffic = self.traffic.borrow().clone();
-        let nodes = self.cluster.nodes.clone();
-        let spare_nodes = self.spare_nodes.clone();
-        // A clock jump does nothing to a key that never expires.
-        let needs_ttl =
-            self.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Jump { .. }));
-
-        let find = move || locks::find_held_lock(&nodes, &traffic, &spare_nodes, needs_ttl);
-        spawn_blocking(find).await.ok().flatten()
+    async fn find_victim(&self) -> Option<HeldLock> {
+        let activity = self.activity.borrow().clone();
+        let search = self.victim_search.clone();
+        spawn_blocking(move || search.find_and_weaken(&activity)).await.ok().flatten()
     }
 
     /// Makes clocks jump by more than a lock has `left`. The plan does not know the program's ttl.
@@ -284,34 +189,43 @@ impl<'a> Rounds<'a> {
     /// Injects all faults once, and waits until they have ended. `key` is the lock to hit, if any.
     async fn inject_round(&mut self, key: Option<Key>) -> Result<(), RunError> {
         if self.faults.iter().any(can_destroy_locks) {
-            self.destructive_since.get_or_insert(self.recorder.now());
+            self.log.destructive_since.get_or_insert(self.recorder.now());
         }
 
-        if let Some(replica) = self.servers.get(self.cluster.nodes.len())
+        if let Some(replica) = self.replica()
             && let Some(key) = &key
         {
-            // Imitate a replica that lags: it takes over with everything but the lock.
-            self.failover_at = Some(self.recorder.now());
-            replica.command(&["REPLICAOF", "NO", "ONE"])?;
-            replica.query_in::<()>(key.database, &["DEL", &key.name])?;
+            self.promote_without_lock(replica, key)?;
         }
 
         let injection = Arc::new(self.prepare_injection(key.as_ref()));
-        let release_first_commands = async {
-            sleep(HEAD_START).await;
-            self.holding_rules.drain(..).for_each(|rule| rule.release());
-        };
-        let (records, ()) = tokio::join!(inject::inject_all(&injection), release_first_commands);
-        self.dropping_rules.drain(..).for_each(|rule| rule.release());
+        let (records, ()) = tokio::join!(
+            inject::inject_all(&injection),
+            self.interception.release_after_head_start()
+        );
+        self.interception.stop_dropping();
 
-        if let Some(problem) = records.iter().find_map(|record| record.trouble.clone()) {
-            return Err(RunError::Plan(problem));
+        if let Some(error) = records.iter().find_map(|record| record.trouble.clone()) {
+            return Err(RunError::Plan(error));
         }
 
         if inject::has_fired(&self.faults, &records) {
-            self.fired += 1;
-            self.hit_keys.extend(key.map(|key| key.name));
+            self.log.effective_rounds += 1;
+            self.log.hit_keys.extend(key.map(|key| key.name));
         }
+        Ok(())
+    }
+
+    /// Returns the replica of the first node. Only a plan with a failover has one.
+    fn replica(&self) -> Option<&'a Arc<dyn Node>> {
+        self.servers.get(self.cluster.nodes.len())
+    }
+
+    /// Imitates the failover to a replica that lags: it takes over with everything but the lock.
+    fn promote_without_lock(&mut self, replica: &Arc<dyn Node>, key: &Key) -> Result<(), RunError> {
+        self.log.failover_at = Some(self.recorder.now());
+        replica.command(&["REPLICAOF", "NO", "ONE"])?;
+        replica.query_in::<()>(key.database, &["DEL", &key.name])?;
         Ok(())
     }
 
@@ -319,9 +233,9 @@ impl<'a> Rounds<'a> {
     fn prepare_injection(&self, key: Option<&Key>) -> FaultContext {
         let Rehearsal { nodes, network, .. } = self.cluster;
         let keys: Vec<_> = key.iter().map(|key| key.name.clone()).collect();
-        let traffic = self.traffic.borrow().clone();
+        let activity = self.activity.borrow().clone();
         FaultContext {
-            filter: Some(Arc::new(move |command| traffic.roles().is_lock_command(command))),
+            filter: Some(Arc::new(move |command| activity.roles().is_lock_command(command))),
             nodes: self.servers.to_vec(),
             database: key.map_or(0, |key| key.database),
             recorder: Arc::clone(self.recorder),

@@ -11,38 +11,18 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::live::inject::is_reading;
-use crate::live::observe::{Seen, Sighting};
+use super::values::{self, StoredValue};
+use crate::live::observe::Sighting;
 use crate::live::proxy::{Command, LoggedCommand};
-use crate::live::rehearsal::roles::{is_script, operation};
 
-/// A value in the key of a lock.
-#[derive(Default)]
+/// A value in the key of a lock, with the commands that have used it.
 pub(super) struct Token<'a> {
-    /// The index of the key.
-    pub(super) resource: usize,
-    /// The key's value. That of a hash is its fields and their values, separated by spaces.
-    pub(super) value: &'a [u8],
-    /// The part of `value` that appears in commands. For a hash, that is the first field.
-    argument: &'a [u8],
-    /// When nodes got the token, in order. It is never empty.
-    appearances: Vec<Appearance>,
-    /// When the token expires, by node. Nodes on which the key has no ttl are left out.
-    expiries: HashMap<usize, Duration>,
-    removals: Vec<Removal>,
+    /// The value, and when the nodes had it.
+    pub(super) stored: StoredValue<'a>,
+    /// The part of the value that appears in commands. For a hash, that is the first field.
+    pub(super) argument: &'a [u8],
     /// The commands that contain both the token and its key.
-    commands: Vec<&'a LoggedCommand>,
-}
-
-struct Appearance {
-    node: usize,
-    at: Duration,
-}
-
-struct Removal {
-    node: usize,
-    /// From the last poll that found the token to the first that did not.
-    between: Range<Duration>,
+    pub(super) commands: Vec<&'a LoggedCommand>,
 }
 
 /// A connection of the program to a node.
@@ -65,25 +45,28 @@ pub(super) fn collect<'a>(
         }
     }
 
-    let mut tokens = from_sightings(sightings);
-    for token in &mut tokens {
-        token.argument = if commands_by_argument.contains_key(token.value) {
-            token.value
+    let mut tokens = Vec::new();
+    for stored in values::from_sightings(sightings) {
+        // A value that no command contains is probably a hash.
+        let argument = if commands_by_argument.contains_key(stored.value) {
+            stored.value
         } else {
-            hash_entries(token.value).next().unwrap_or_default()
+            hash_entries(stored.value).next().unwrap_or_default()
         };
 
         // A token may be the id of a job, which commands for other keys have too.
-        let key = &keys[token.resource];
-        token.commands = commands_by_argument.get(token.argument).cloned().unwrap_or_default();
-        token.commands.retain(|logged| names_key(&logged.command, key));
+        let key = &keys[stored.resource];
+        let mut commands = commands_by_argument.get(argument).cloned().unwrap_or_default();
+        commands.retain(|logged| names_key(&logged.command, key));
+
+        tokens.push(Token { stored, argument, commands });
     }
     tokens
 }
 
 impl Token<'_> {
     pub(super) fn first_seen(&self) -> Duration {
-        self.appearances[0].at
+        self.stored.appearances[0].at
     }
 
     /// Returns a connection that sent the token. Choosing the lowest gives the same one for all
@@ -96,47 +79,63 @@ impl Token<'_> {
     /// Whether this value still contains the `earlier` token. That is so for readers that share a
     /// hash, and after a reentrant acquire.
     pub(super) fn includes(&self, earlier: &Self) -> bool {
-        self.value == earlier.value
-            || hash_entries(self.value).any(|entry| entry == earlier.argument)
+        self.stored.value == earlier.stored.value
+            || hash_entries(self.stored.value).any(|entry| entry == earlier.argument)
     }
 
     /// Returns when expiry leaves the token without a majority. A single node that got the acquire
-    /// late does not prolong the lock.
+    /// late does not prolong the lock: keys that expire at 10, 11 and 50 s yield 11 s.
     pub(super) fn majority_expiry(&self, majority: usize) -> Option<Duration> {
-        let mut expiries: Vec<_> = self.expiries.values().copied().collect();
+        let mut expiries: Vec<_> = self.stored.expiries.values().copied().collect();
         expiries.sort_unstable();
         expiries.into_iter().nth_back(majority - 1)
     }
 
     /// Returns when the lock was held with this token, or `None` if it never certainly was.
     pub(super) fn hold_time(&self, majority: usize, expiry: Duration) -> Option<Range<Duration>> {
-        let granted_at = self.appearances.get(majority - 1)?.at;
+        let granted_at = self.stored.appearances.get(majority - 1)?.at;
+        // The commands of several acquires with one value cannot be told apart.
         if self.is_reused() || self.commands.is_empty() {
             return None;
         }
 
+        // The earliest sign of an end counts.
         let mut end = expiry;
-        if let Some(release) = self.release()
-            && release.seen > granted_at
-        {
-            end = end.min(release.seen);
-        } else if let Some(removal) = self.removals.first() {
-            end = end.min(removal.between.start);
+        if let Some(released_at) = self.release_time(granted_at) {
+            end = end.min(released_at);
         }
-
-        // The real release may be an earlier command. More can follow it, such as the script's text
-        // for a node that has forgotten the script.
-        if let Some(removing) = self.commands.iter().find(|logged| self.may_be_removed_by(logged)) {
-            end = end.min(removing.seen);
+        if let Some(removed_at) = self.first_removing_command_time() {
+            end = end.min(removed_at);
         }
 
         if granted_at < end { Some(granted_at..end) } else { None }
     }
 
+    /// Returns when the release was sent. If none followed the grant, returns when the token was
+    /// last seen on the first node that lost it.
+    fn release_time(&self, granted_at: Duration) -> Option<Duration> {
+        if let Some(release) = self.release()
+            && release.seen > granted_at
+        {
+            return Some(release.seen);
+        }
+        Some(self.stored.removals.first()?.between.start)
+    }
+
+    /// Returns when the first command was sent that coincides with a removal of the token.
+    ///
+    /// The real release need not be the last command. More can follow it, such as the script's text
+    /// for a node that has forgotten the script.
+    fn first_removing_command_time(&self) -> Option<Duration> {
+        let removing = self.commands.iter().find(|logged| self.may_be_removed_by(logged))?;
+        Some(removing.seen)
+    }
+
     /// Whether the program uses this value for more than one acquire.
     fn is_reused(&self) -> bool {
-        let nodes: HashSet<_> = self.appearances.iter().map(|appearance| appearance.node).collect();
-        nodes.len() < self.appearances.len()
+        let nodes: HashSet<_> =
+            self.stored.appearances.iter().map(|appearance| appearance.node).collect();
+        nodes.len() < self.stored.appearances.len()
     }
 
     /// Whether a command equals the first one with this token.
@@ -156,122 +155,23 @@ impl Token<'_> {
 
     /// Whether the token vanished from a node just when that node ran this command.
     fn may_be_removed_by(&self, logged: &LoggedCommand) -> bool {
-        let mut removals = self.removals.iter().filter(|removal| removal.node == logged.node);
+        let mut removals =
+            self.stored.removals.iter().filter(|removal| removal.node == logged.node);
         !self.is_acquire(&logged.command)
             && removals.any(|removal| may_run_in(logged, &removal.between))
     }
-
-    /// Whether anything other than normal lock commands may have removed the token before `by`.
-    pub(super) fn may_be_revoked(&self, key: &str, log: &[LoggedCommand], by: Duration) -> bool {
-        // Without a ttl, the lease may end at a time that only the library knows.
-        if self.expiries.is_empty() {
-            return true;
-        }
-
-        let acquired_at = self.commands.first().map_or(Duration::ZERO, |first| first.seen);
-        log.iter().any(|logged| {
-            may_run_in(logged, &(acquired_at..by))
-                && may_write(&logged.command, key)
-                && !self.is_normal_lock_command(&logged.command)
-        })
-    }
-
-    /// Whether the holder of this token has sent a command of the same form.
-    fn is_normal_lock_command(&self, command: &Command) -> bool {
-        self.commands.iter().any(|logged| self.has_same_form(&logged.command, command))
-    }
-
-    /// Whether `other` differs from `ours`, a command with this token, only in tokens and times.
-    fn has_same_form(&self, ours: &Command, other: &Command) -> bool {
-        if ours.args().len() != other.args().len() || operation(ours) != operation(other) {
-            return false;
-        }
-
-        // Skip the name and the key or script, since `EVAL` and `EVALSHA` may call the same one.
-        let mut pairs = ours.args().iter().zip(other.args()).skip(2);
-        pairs.all(|(ours, other)| ours == other || ours == self.argument || !is_option(ours))
-    }
-}
-
-/// The state of one key on one node, while the sightings are replayed.
-#[derive(Default)]
-struct KeyState {
-    /// The index of the token that the key has.
-    token: Option<usize>,
-    /// When the key was last read, if the polls since then have failed.
-    unknown_since: Option<Duration>,
-}
-
-/// Returns the tokens with their appearances, expiries and removals, but without their commands.
-fn from_sightings(sightings: &[Sighting]) -> Vec<Token<'_>> {
-    let mut tokens = Vec::new();
-    let mut index_by_key_and_value = HashMap::new();
-    let mut states: HashMap<_, KeyState> = HashMap::new();
-
-    for sighting in sightings {
-        let Sighting { node, key, .. } = *sighting;
-        let state = states.entry((node, key)).or_default();
-        let last_read_at = state.unknown_since.take().unwrap_or(sighting.since);
-
-        let current = match &sighting.seen {
-            Seen::Value { value, remaining } => {
-                let index = *index_by_key_and_value.entry((key, value)).or_insert_with(|| {
-                    tokens.push(Token { resource: key, value, ..Token::default() });
-                    tokens.len() - 1
-                });
-                if let Some(remaining) = *remaining {
-                    tokens[index].expiries.insert(node, sighting.at + remaining);
-                }
-                Some(index)
-            }
-            Seen::Nobody => None,
-            Seen::Withheld | Seen::Unreachable => {
-                state.unknown_since = Some(last_read_at);
-                continue;
-            }
-        };
-        if state.token == current {
-            continue;
-        }
-
-        if let Some(old) = state.token {
-            tokens[old].removals.push(Removal { node, between: last_read_at..sighting.until });
-        }
-        if let Some(new) = current {
-            tokens[new].appearances.push(Appearance { node, at: sighting.until });
-        }
-        state.token = current;
-    }
-    tokens
 }
 
 fn hash_entries(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     value.split(|byte| *byte == b' ')
 }
 
-/// Whether an argument looks like an option, such as `XX` or `1`, rather than a token or a time.
-fn is_option(argument: &[u8]) -> bool {
-    argument.len() <= 1 || argument.iter().all(u8::is_ascii_alphabetic)
-}
-
-/// Whether a command may change `key`, even without naming it.
-fn may_write(command: &Command, key: &str) -> bool {
-    let writes_key = names_key(command, key) && !is_reading(command);
-    writes_key || command.name().starts_with("FLUSH") || may_search_for_keys(command)
-}
-
-/// Whether a command is a script that may find its keys itself, as the cleanup of a test does.
-fn may_search_for_keys(command: &Command) -> bool {
-    let declares_no_keys = command.arg(2) == "0";
-    let has_pattern = command.args().iter().any(|argument| argument.ends_with(b"*"));
-    is_script(command) && (declares_no_keys || has_pattern)
-}
-
-fn names_key(command: &Command, key: &str) -> bool {
+pub(super) fn names_key(command: &Command, key: &str) -> bool {
     command.args().iter().any(|argument| argument == key.as_bytes())
 }
 
-/// Whether the node may have run this command within `time`.
-fn may_run_in(logged: &LoggedCommand, time: &Range<Duration>) -> bool {
+/// Whether the node may have run this command within `time`. It did so after the proxy had `seen`
+/// the command, and before it was `answered`.
+pub(super) fn may_run_in(logged: &LoggedCommand, time: &Range<Duration>) -> bool {
     logged.seen <= time.end && logged.answered.is_none_or(|answered| answered >= time.start)
 }

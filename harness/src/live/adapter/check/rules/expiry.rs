@@ -8,13 +8,11 @@ use std::time::{Duration, Instant};
 
 use super::client::Client;
 use super::outcome::{
-    CHANGES_OTHER_LOCK, HELD_AFTER_END, Harm, NO_PROGRESS, NOT_ON_MAJORITY, Outcome, RuleError,
-    RuleResult, TWO_HOLDERS, adapter_mistake, client_bug,
+    CHANGES_OTHER_LOCK, HELD_AFTER_END, Harm, LOSS_NOT_REPORTED, NO_PROGRESS, NOT_ON_MAJORITY,
+    Outcome, RuleError, RuleResult, TWO_HOLDERS, adapter_mistake, client_bug,
 };
 use super::{Checker, KeyState, LONG_TTL, MEDIUM_TTL, SHORT_WAIT, check_validity, fresh_resource};
-use crate::check::Invariant;
 use crate::live::adapter::{Ability, Handle};
-use crate::live::problem::Problem;
 
 /// A lock whose keys are gone, although its holder has not released it.
 struct StaleLock {
@@ -150,7 +148,10 @@ impl Checker<'_> {
 
     /// Counts the keys that still have the ttl of the new holder, which is above `stale_ttl`.
     fn count_intact(&self, key: &str, stale_ttl: Duration) -> Result<usize, RuleError> {
-        let is_intact = |key: &KeyState| matches!(*key, KeyState::ExpiresIn(ttl) if stale_ttl < ttl && ttl <= LONG_TTL);
+        let is_intact = |key: &KeyState| match *key {
+            KeyState::ExpiresIn(ttl) => stale_ttl < ttl && ttl <= LONG_TTL,
+            KeyState::Absent | KeyState::NoExpiry => false,
+        };
         Ok(self.nodes.read(key)?.into_iter().filter(is_intact).count())
     }
 
@@ -163,8 +164,8 @@ impl Checker<'_> {
 
         let advice =
             "write the event as soon as the library tells, or leave \"lost_event\" out of `caps`";
-        match tokio::time::timeout(self.short_ttl + self.reply_timeout, client.adapter.lost()).await
-        {
+        let max_wait = self.short_ttl + self.reply_timeout;
+        match tokio::time::timeout(max_wait, client.adapter.lost()).await {
             Ok(Some(loss)) if loss.handle == grant.handle => {
                 let late = loss.read.saturating_duration_since(granted_at + grant.valid);
                 if late <= SHORT_WAIT {
@@ -177,9 +178,7 @@ impl Checker<'_> {
                 "name the handle of the lock that is lost",
             )),
             Ok(None) => Err(client.explain_closed_stdout().await),
-            Err(_) => {
-                Err(client_bug((Invariant::Termination, Problem::LossLate), "no event", advice))
-            }
+            Err(_) => Err(client_bug(LOSS_NOT_REPORTED, "no event", advice)),
         }
     }
 }

@@ -7,16 +7,14 @@
 use std::time::{Duration, Instant};
 
 use super::outcome::{
-    NO_PROGRESS, NOT_ON_MAJORITY, Outcome, RuleError, RuleResult, TWO_HOLDERS, adapter_mistake,
-    client_bug,
+    FENCE_OUT_OF_ORDER, NO_PROGRESS, NOT_ON_MAJORITY, Outcome, RuleError, RuleResult, TWO_HOLDERS,
+    adapter_mistake, client_bug,
 };
 use super::{
     Checker, KeyState, LONG_TTL, SHORT_WAIT, check_ttl, check_validity, count_present,
     fresh_resource, has_key,
 };
-use crate::check::Invariant;
 use crate::live::adapter::{Ability, FailureKind, Handle};
-use crate::live::problem::Problem;
 
 /// How long a client waits for a lock that is about to be released.
 const MAX_WAIT: Duration = Duration::from_secs(5);
@@ -160,7 +158,8 @@ impl Checker<'_> {
         let grant = holder.acquire(&resource, LONG_TTL).await?;
         holder.release(&grant.handle).await?;
 
-        if let Some(left) = self.wait_until_gone(&key, self.max_leftover_keys).await? {
+        let left = self.wait_for_removal(&key, self.max_leftover_keys).await?;
+        if left > self.max_leftover_keys {
             return Err(client_bug(
                 NO_PROGRESS,
                 format!("{left} nodes still have the key {key} after release"),
@@ -203,7 +202,7 @@ impl Checker<'_> {
         }
 
         let answer = client.adapter.extend(&grant.handle, LONG_TTL, self.reply_timeout).await?;
-        let passed = read_at.elapsed();
+        let elapsed = read_at.elapsed();
         let after = self.nodes.read(&key)?;
 
         let valid = answer.outcome.map_err(|failure| {
@@ -216,15 +215,15 @@ impl Checker<'_> {
         check_validity(valid)?;
         check_ttl(&after, LONG_TTL)?;
 
-        let grown = count_extended(&before, &after, passed);
-        if grown == 0 {
+        let extended = count_extended(&before, &after, elapsed);
+        if extended == 0 {
             return Err(extension_without_effect(&after));
         }
         client.release(&grant.handle).await?;
 
-        if grown < self.nodes.majority() {
+        if extended < self.nodes.majority() {
             return Ok(Outcome::Note(format!(
-                "on {grown} of {} nodes, which is no majority",
+                "on {extended} of {} nodes, which is no majority",
                 after.len()
             )));
         }
@@ -242,9 +241,10 @@ impl Checker<'_> {
             let grant = client.acquire(&resource, LONG_TTL).await?;
             client.release(&grant.handle).await?;
 
+            // `None` is less than any number, so a grant without a fence fails too.
             if grant.fence <= highest {
                 return Err(client_bug(
-                    (Invariant::FenceOrder, Problem::Violated),
+                    FENCE_OUT_OF_ORDER,
                     format!("{} after {}", describe_fence(grant.fence), describe_fence(highest)),
                     "give the library's fencing token, or leave \"fence\" out of `caps`",
                 ));
@@ -262,12 +262,14 @@ fn describe_fence(fence: Option<u64>) -> String {
     }
 }
 
-/// Counts the keys that expire later than before. `passed` is the time between the two readings.
-fn count_extended(before: &[KeyState], after: &[KeyState], passed: Duration) -> usize {
+/// Counts the keys that expire later than before. `elapsed` is the time between the two readings.
+///
+/// Counted from the first reading, a key expired at `old_ttl`, and now does at `elapsed + new_ttl`.
+fn count_extended(before: &[KeyState], after: &[KeyState], elapsed: Duration) -> usize {
     let mut extended = 0;
     for readings in before.iter().zip(after) {
         if let (KeyState::ExpiresIn(old_ttl), KeyState::ExpiresIn(new_ttl)) = readings
-            && *new_ttl + passed > *old_ttl + MIN_EXTENSION_GAIN
+            && *new_ttl + elapsed > *old_ttl + MIN_EXTENSION_GAIN
         {
             extended += 1;
         }

@@ -21,6 +21,12 @@ pub(super) const HELD_AFTER_END: Harm = (Invariant::Api, Problem::Violated);
 pub(super) const CHANGES_OTHER_LOCK: Harm = (Invariant::LeaseSound, Problem::Violated);
 /// A key lives for longer than the requested ttl.
 pub(super) const KEY_OUTLIVES_TTL: Harm = (Invariant::NoGhost, Problem::KeyBeyondTtl);
+/// A key that no client holds blocks the lock.
+pub(super) const LEFT_BEHIND: Harm = (Invariant::NoGhost, Problem::KeyLeft);
+/// A grant's fencing token is not above that of the grant before.
+pub(super) const FENCE_OUT_OF_ORDER: Harm = (Invariant::FenceOrder, Problem::Violated);
+/// A client that claims to report lost locks did not report one.
+pub(super) const LOSS_NOT_REPORTED: Harm = (Invariant::Termination, Problem::LossLate);
 /// An operation failed although nothing stood in its way.
 pub(super) const NO_PROGRESS: Harm = (Invariant::Progress, Problem::Stuck);
 

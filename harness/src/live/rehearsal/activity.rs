@@ -1,0 +1,132 @@
+//! Follows the Redis commands of a user's program while `redlatch-harness rehearse` runs it.
+//!
+//! The harness sees the program only through the proxies in front of the nodes. From its commands,
+//! it learns which nodes the program uses, which locks a fault could hit, and which keys belong in
+//! the *timeline*, the report's picture of who held what.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::watch;
+
+use super::roles::Roles;
+use super::{ONLY_CLIENT, Rehearsal};
+use crate::live::proxy::{Command, Fault, Match};
+use crate::plan::Target;
+
+/// How many of the latest locks are searched for a holder.
+const MAX_LATEST_LOCKS: usize = 6;
+
+// The timeline has limited room. The more a key matters, the longer it is still admitted.
+/// The number of keys in the timeline at which it stops admitting keys that only may be locks.
+const TIMELINE_LIMIT_FOR_CANDIDATES: usize = 6;
+/// The number at which it stops admitting locks.
+const TIMELINE_LIMIT_FOR_LOCKS: usize = 24;
+/// The number at which it stops admitting even the targets of faults.
+const TIMELINE_LIMIT: usize = 30;
+
+/// A key that may be a lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Key {
+    pub(super) database: u32,
+    pub(super) name: String,
+}
+
+/// A summary of the commands that the proxies have seen.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Activity {
+    /// For each node, whether it got a command.
+    used_nodes: Vec<bool>,
+    /// The keys in the timeline: the first possible locks, and the first targets of faults.
+    pub(super) timeline_keys: Vec<Key>,
+    /// The keys of the latest locks, the latest first.
+    pub(super) latest_locks: VecDeque<Key>,
+    /// Decides which keys are locks. All clones share it.
+    roles: Arc<Mutex<Roles>>,
+}
+
+impl Activity {
+    /// Follows all commands from now on, and returns a channel that has the latest summary.
+    ///
+    /// `patterns` match the keys of locks. Without any, locks are detected from the commands.
+    pub(super) fn follow(cluster: &Rehearsal, patterns: &[String]) -> watch::Sender<Self> {
+        let used_nodes = vec![false; cluster.nodes.len()];
+        let roles = Arc::new(Mutex::new(Roles::new(patterns)));
+        let activity = watch::Sender::new(Self { used_nodes, roles, ..Self::default() });
+
+        for (node, link) in cluster.network.links().enumerate() {
+            let sender = activity.clone();
+            // The database that each connection has selected.
+            let databases = Mutex::new(HashMap::new());
+
+            // The proxy calls the predicate of a fault for each command. This one always returns
+            // `false`, so the kind of the fault does not matter.
+            let record = move |command: &Command| {
+                let mut databases = databases.lock().unwrap_or_else(PoisonError::into_inner);
+                if command.is("SELECT") {
+                    databases.insert(command.connection(), command.arg(1).parse().unwrap_or(0));
+                }
+
+                let database = databases.get(&command.connection()).copied().unwrap_or(0);
+                sender.send_modify(|activity| activity.record(node, database, command));
+                false
+            };
+            link.inject(Match::any().when(record), Fault::Duplicate);
+        }
+        activity
+    }
+
+    pub(super) fn roles(&self) -> MutexGuard<'_, Roles> {
+        self.roles.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn has_any_command(&self) -> bool {
+        self.used_nodes.contains(&true)
+    }
+
+    pub(super) fn has_lock_command(&self) -> bool {
+        !self.latest_locks.is_empty()
+    }
+
+    /// Whether the program has sent a command to a node that a fault with this target affects.
+    pub(super) fn has_used(&self, target: Target) -> bool {
+        self.used_nodes
+            .iter()
+            .enumerate()
+            .any(|(node, is_used)| *is_used && target.is_link(ONLY_CLIENT, node))
+    }
+
+    /// Returns the size of a majority of the nodes that the client has actually used.
+    pub(super) fn majority(&self) -> usize {
+        self.used_nodes.iter().filter(|is_used| **is_used).count() / 2 + 1
+    }
+
+    /// Adds a key to the timeline. Returns `false` if it is there already, or there is no room.
+    pub(super) fn add_to_timeline(&mut self, key: &Key) -> bool {
+        if self.timeline_keys.len() >= TIMELINE_LIMIT || self.timeline_keys.contains(key) {
+            return false;
+        }
+        self.timeline_keys.push(key.clone());
+        true
+    }
+
+    fn record(&mut self, node: usize, database: u32, command: &Command) {
+        self.used_nodes[node] = true;
+        let Some(name) = self.roles().record(command) else { return };
+        let is_lock = self.roles().locks.contains(&name);
+        let key = Key { database, name };
+
+        // Mere candidates are watched too, because a lock that overwrites its key looks like a
+        // cache until its first release.
+        let limit = if is_lock { TIMELINE_LIMIT_FOR_LOCKS } else { TIMELINE_LIMIT_FOR_CANDIDATES };
+        if self.timeline_keys.len() < limit {
+            self.add_to_timeline(&key);
+        }
+
+        if is_lock {
+            self.latest_locks.retain(|other| *other != key);
+            self.latest_locks.push_front(key);
+            self.latest_locks.truncate(MAX_LATEST_LOCKS);
+        }
+    }
+}

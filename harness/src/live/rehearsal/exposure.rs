@@ -1,0 +1,165 @@
+//! Implements `Rehearsal::during`, which makes sure that faults really affect the user's work.
+//!
+//! A test that passes proves nothing if its faults have missed. Each scenario affects the first
+//! node, in one of two ways:
+//!
+//! - It destroys a lock in an instant, as `flush` does. The caller has to hold the lock already,
+//!   which is checked before the work begins.
+//! - It disturbs commands for a while, as `node-hung` does. The work has to ask for a lock in that
+//!   time, which is checked afterwards.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::{Rehearsal, destroys_locks_at_once};
+use crate::live::plan::Plan;
+use crate::live::proxy::Command;
+use crate::live::run::{self, RunError};
+use crate::live::{POLL_INTERVAL, inject};
+use crate::plan::{FaultKind, Keep, Target};
+
+const MICROS_PER_MILLI: i64 = 1_000;
+/// How many times the remaining ttl of a lock is added to a clock jump. Once would not be enough
+/// if the lock is being renewed right now.
+const JUMP_TTLS: i64 = 2;
+/// How long a node may take to get a lock that a majority has granted.
+const SLOW_NODE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Commands that clients send without taking a lock.
+const KEYLESS_COMMANDS: [&str; 7] = ["AUTH", "CLIENT", "HELLO", "INFO", "PING", "SCRIPT", "SELECT"];
+
+const NO_LOCK_HELD: &str = "there is no lock to destroy. Call `during` while you hold one, and \
+    name its key with `with_keys`";
+const NO_LOCK_REQUESTED: &str = "the run proved nothing, because the work asked for no lock in \
+    time. It has to take its servers from `urls()`, and lock within a second";
+const NO_COMMAND_HIT: &str = "the run proved nothing, because the fault met no command of a lock";
+
+/// Work that has run under faults.
+struct FinishedWork<T> {
+    output: T,
+    began: Duration,
+    /// Whether the faults ended before the work had connected or sent anything to the first node.
+    has_missed_faults: bool,
+    /// Whether there were faults, but none of them took effect.
+    were_faults_idle: bool,
+}
+
+impl Rehearsal {
+    pub(super) async fn expose_to_faults<T>(
+        &self,
+        scenario: &str,
+        seed: u64,
+        work: impl Future<Output = T>,
+    ) -> Result<T, RunError> {
+        let inconclusive = |why| RunError::Unknown(format!("{scenario}, seed {seed:#x}: {why}"));
+        let mut plan = self.plan(scenario, seed)?;
+        let keeps_granting_locks = run::scenario(scenario)?.adjusted_to(&plan).goes_on;
+
+        let finished = if plan.faults.iter().any(destroys_locks_at_once) {
+            reject_restart_from_disk(&plan)?;
+            let key = self.held_key()?.ok_or_else(|| inconclusive(NO_LOCK_HELD))?;
+            self.lengthen_clock_jumps(&mut plan, key)?;
+            self.leave_bare_majority(&plan, key)?;
+            self.run_work(plan, work).await?
+        } else {
+            let finished = self.run_work(plan, work).await?;
+            // In an outage, a correct client may not get beyond its handshake.
+            let lacks_lock_command =
+                keeps_granting_locks && !self.has_lock_command_since(finished.began);
+            if finished.has_missed_faults || lacks_lock_command {
+                return Err(inconclusive(NO_LOCK_REQUESTED));
+            }
+            finished
+        };
+
+        if finished.were_faults_idle {
+            return Err(inconclusive(NO_COMMAND_HIT));
+        }
+        Ok(finished.output)
+    }
+
+    /// Begins the faults, runs `work`, and waits until the faults have ended.
+    async fn run_work<T>(
+        &self,
+        mut plan: Plan,
+        work: impl Future<Output = T>,
+    ) -> Result<FinishedWork<T>, RunError> {
+        // `OccupyKey` sets a key before the client does, but the user's code does not wait for it.
+        plan.faults.retain(|fault| fault.kind != FaultKind::OccupyKey);
+        let faults = plan.faults.clone();
+        let running_faults = self.carry_out(plan)?;
+
+        // A *use* is a connection or a command that the proxy of a node has seen.
+        let uses_before = self.link(0).uses();
+        let began = self.origin.elapsed();
+        let output = work.await;
+        let injection = running_faults.join().await?;
+
+        let has_faults = !faults.is_empty();
+        Ok(FinishedWork {
+            output,
+            began,
+            has_missed_faults: has_faults && injection.first_link_uses <= uses_before,
+            were_faults_idle: has_faults && !inject::has_fired(&faults, &injection.records),
+        })
+    }
+
+    /// Returns the first key from `with_keys`, if the first node has it. A grant needs only a
+    /// majority, so this node may get the key a little later.
+    fn held_key(&self) -> Result<Option<&str>, RunError> {
+        let Some(key) = self.keys.first() else { return Ok(None) };
+
+        let deadline = Instant::now() + SLOW_NODE_TIMEOUT;
+        while !self.nodes[0].query::<bool>(&["EXISTS", key])? {
+            if Instant::now() >= deadline {
+                return Ok(None);
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+        Ok(Some(key))
+    }
+
+    /// Makes clocks jump beyond the expiry of `key`. The plan does not know the user's ttl.
+    fn lengthen_clock_jumps(&self, plan: &mut Plan, key: &str) -> Result<(), RunError> {
+        let left_ms: i64 = self.nodes[0].query(&["PTTL", key])?;
+        for fault in &mut plan.faults {
+            if let FaultKind::Jump { by_us } = &mut fault.kind {
+                let left_us = left_ms.max(0) * MICROS_PER_MILLI;
+                *by_us += JUMP_TTLS * left_us;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes `key` from the nodes that the plan denies to the holder with `OccupyKey`. A lock on
+    /// five of five nodes would survive the fault of the first, but one on three does not.
+    fn leave_bare_majority(&self, plan: &Plan, key: &str) -> Result<(), RunError> {
+        for fault in &plan.faults {
+            if fault.kind == FaultKind::OccupyKey
+                && let Target::Node(node) = fault.target
+            {
+                self.nodes[usize::from(node)].command(&["DEL", key])?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the client may have used a lock since then. An incomplete log cannot rule that out.
+    fn has_lock_command_since(&self, since: Duration) -> bool {
+        let log = self.log();
+        let mut recent = log.commands.iter().filter(|logged| logged.seen >= since);
+        log.missed > 0 || recent.any(|logged| !is_keyless(&logged.command))
+    }
+}
+
+/// Refuses a crash that loses only the latest writes. The held lock may already be on disk.
+fn reject_restart_from_disk(plan: &Plan) -> Result<(), RunError> {
+    if plan.has(FaultKind::Crash { keep: Keep::Synced }) {
+        let why = "this fault has to begin before the lock is taken: use `restart-without-data`";
+        return Err(RunError::Plan(why.to_owned()));
+    }
+    Ok(())
+}
+
+fn is_keyless(command: &Command) -> bool {
+    KEYLESS_COMMANDS.iter().any(|name| command.is(name))
+}

@@ -1,0 +1,45 @@
+//! Confirms from the log of Redis commands that a fault of a `live` run has had an effect.
+//!
+//! A paused node or a cut link tests nothing if no client used it at the time. *Evidence* is a
+//! short phrase for the report that says what the fault has hit.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::Traffic;
+use crate::live::count;
+use crate::live::plan::{Cue, Fault};
+use crate::live::proxy::LoggedCommand;
+use crate::live::record::FaultRecord;
+use crate::plan::{FaultKind, Target};
+
+impl Traffic<'_> {
+    /// Returns evidence that a fault took effect, for faults that only the commands can show.
+    pub(in crate::live) fn evidence(&self, fault: &Fault, record: &FaultRecord) -> Option<String> {
+        let during: Range<Duration> = record.began?..record.ended?;
+        // The effect of a fault on a client is already known when it is injected.
+        if matches!(fault.target, Target::Client(_)) {
+            return None;
+        }
+
+        let delays_commands =
+            matches!(fault.kind, FaultKind::Pause | FaultKind::Cut { .. } | FaultKind::Slow { .. });
+        if !delays_commands {
+            return None;
+        }
+
+        // Such a fault has waited for a grant to the first client.
+        if fault.when == Cue::Granted {
+            return Some("c0 held a lock".to_owned());
+        }
+
+        let is_affected = |logged: &&LoggedCommand| {
+            fault.target.is_link(logged.client, logged.node) && during.contains(&logged.seen)
+        };
+        let affected = self.log.iter().filter(is_affected).count();
+        if affected == 0 {
+            return None;
+        }
+        Some(format!("it struck {}", count(affected, "command")))
+    }
+}
