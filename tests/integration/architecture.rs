@@ -310,9 +310,8 @@ fn no_file_names_a_path_outside_of_the_tree() {
 
 /// The modules of the simulator, from the lowest. Each may use those before it.
 ///
-/// Inside `sim`, one circle stays: `world` and `access`, `driver`, `execution`, `faults`,
-/// `inspection`, `network`, `recovery` and `worker`. These files divide the methods of one type,
-/// `World`, by topic, and `World` stores the types that they define.
+/// Inside `sim`, one circle stays: `world`, and the files that divide the methods of `World` by
+/// topic. `World` stores the types that they define.
 const SIMULATOR: &str =
     "clock dice plan invariant history judge check system client sim model report bugs";
 /// Those of the harness for real servers.

@@ -65,7 +65,7 @@ pub(super) struct FaultContext {
     pub(super) recorder: Arc<Recorder>,
     /// Each fault sends its index here when it takes effect or ends, possibly more than once.
     /// `None` if the caller does not wait for that.
-    pub(super) in_effect: Option<std::sync::mpsc::Sender<u16>>,
+    pub(super) effect_sender: Option<std::sync::mpsc::Sender<u16>>,
 }
 
 impl FaultContext {
@@ -91,7 +91,7 @@ impl FaultContext {
             clients,
             orders: Vec::new(),
             recorder: Arc::new(Recorder::new(Instant::now())),
-            in_effect: None,
+            effect_sender: None,
         }
     }
 

@@ -172,7 +172,7 @@ impl Rehearsal {
         let deadline = Instant::now() + ONSET_TIMEOUT;
         let (onset_sender, onsets) = mpsc::channel();
         let faults = Faults::start(FaultContext {
-            in_effect: Some(onset_sender),
+            effect_sender: Some(onset_sender),
             ..FaultContext::without_clients(
                 plan.faults,
                 &self.nodes,

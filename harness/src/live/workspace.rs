@@ -30,7 +30,7 @@ const OWNER_FILE: &str = "owner";
 const CONTAINERS_MARKER: &str = "containers";
 
 /// The file in the folder of a node that has the id of its process, for the cleaner.
-pub(super) const PROCESS: &str = "process";
+pub(super) const PID_FILE: &str = "process";
 
 /// The label of all our containers; its value is the workspace.
 pub const LABEL: &str = "redlatch.workspace";

@@ -49,7 +49,7 @@ pub(crate) enum Handled {
         is_taken: bool,
     },
     /// The application has seen its lease expire.
-    End,
+    LeaseExpired,
     /// Any other input.
     Input,
 }
@@ -109,7 +109,7 @@ impl Checker {
         view.answering_node = NodeSet::EMPTY;
 
         match handled {
-            Handled::End => {
+            Handled::LeaseExpired => {
                 view.operation = Operation::SeenOver;
                 view.belief = None;
             }

@@ -247,7 +247,7 @@ impl<S: System> World<'_, S> {
     fn report_lease_end(&mut self, client: usize) {
         self.drive(client, |lock, now, out| {
             let has_ended_lease = lock.lose(now, out);
-            if has_ended_lease { Handled::End } else { Handled::Input }
+            if has_ended_lease { Handled::LeaseExpired } else { Handled::Input }
         });
     }
 

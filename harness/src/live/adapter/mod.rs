@@ -36,11 +36,11 @@ pub async fn with_transport<T: Transport + FromStr<Err: Display>>() {
 }
 
 /// The environment variable that tells a client how much its clock should drift, in ppm.
-pub(super) const CLIENT_RATE: &str = "REDLATCH_HARNESS_CLOCK_PPM";
+pub(super) const CLIENT_RATE_VARIABLE: &str = "REDLATCH_HARNESS_CLOCK_PPM";
 
-/// Applies the drift in `CLIENT_RATE` to the clock of Redlatch's client in this process.
+/// Applies the drift in `CLIENT_RATE_VARIABLE` to the clock of Redlatch's client in this process.
 fn apply_client_rate() {
-    if let Some(ppm) = std::env::var(CLIENT_RATE).ok().and_then(|ppm| ppm.parse().ok()) {
+    if let Some(ppm) = std::env::var(CLIENT_RATE_VARIABLE).ok().and_then(|ppm| ppm.parse().ok()) {
         redlatch::clock_faults::run_at(ppm);
     }
 }

@@ -106,7 +106,7 @@ impl<'a> Injection<'a> {
 
     /// Notifies a caller that waits for the fault to take effect.
     pub(super) fn notify_caller(&self) {
-        if let Some(sender) = &self.context.in_effect {
+        if let Some(sender) = &self.context.effect_sender {
             // The receiver is dropped once the initial faults are in effect.
             let _ = sender.send(self.index);
         }

@@ -32,7 +32,7 @@ pub fn launch<T, E: Display>(
 
     let mut process = Process::start(command).map_err(|error| cannot_run(&program, &error))?;
     // If the harness is killed, its cleanup finds the server through this file.
-    fs::write(folder.join(workspace::PROCESS), format!("{}\n", process.id()))?;
+    fs::write(folder.join(workspace::PID_FILE), format!("{}\n", process.id()))?;
 
     let answered = wait_for(probe, || process.is_running());
     // Unlink libfaketime's files now, so that they cannot leak if the server is killed.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::Stage;
-use crate::live::adapter::{Adapter, CLIENT_RATE, Hello, Init, Options};
+use crate::live::adapter::{Adapter, CLIENT_RATE_VARIABLE, Hello, Init, Options};
 use crate::live::proxy::Connections;
 use crate::live::run::RunError;
 use crate::live::scenario::Focus;
@@ -43,7 +43,7 @@ impl Stage<'_> {
                 // Ask the client to let its clock drift. If it ignores this variable, the worker
                 // stretches its leases. libfaketime is no alternative: under it, timed futex waits,
                 // such as those of Rust's `std`, never end.
-                command.environment.insert(CLIENT_RATE.to_owned(), drift_ppm.to_string());
+                command.environment.insert(CLIENT_RATE_VARIABLE.to_owned(), drift_ppm.to_string());
             }
 
             let init =

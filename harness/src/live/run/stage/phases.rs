@@ -99,7 +99,7 @@ impl Stage<'_> {
             clients: running.tasks.len(),
             orders: running.orders.clone(),
             recorder: Arc::clone(&self.recorder),
-            in_effect: None,
+            effect_sender: None,
         })
     }
 
