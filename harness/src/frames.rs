@@ -22,6 +22,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
     /// Returns the bytes of the next frame, or `None` at the end of the stream; safe to cancel.
     pub(crate) async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         loop {
+            // The parser advances only this temporary slice, so we drain the buffer ourselves.
             if let Some(frame) = resp::frame(&mut self.buffer.as_slice())? {
                 let length = frame.len();
                 return Ok(Some(self.buffer.drain(..length).collect()));

@@ -18,6 +18,7 @@ const BACKLOG: u32 = 511;
 #[derive(Debug)]
 pub struct Port {
     addr: SocketAddr,
+    /// The bound socket that reserves the port. `None` except on Linux.
     _kept: Option<TcpSocket>,
 }
 

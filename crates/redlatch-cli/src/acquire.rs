@@ -32,7 +32,7 @@ pub(crate) async fn acquire(
     let acquire = async {
         match (permits, resources) {
             (None, resources) => match redlatch.acquire(resources.to_vec(), &options).await {
-                // The library names the holder only after a wait.
+                // The library names the holder in the error only after a wait, so look it up.
                 Err(error) if !options.can_wait() => Err(redlatch.with_holder(error).await),
                 result => result,
             },
@@ -61,7 +61,7 @@ pub(crate) async fn compete(
     await_with_reports(compete, Wait { redlatch, resources, permits: None, log }).await
 }
 
-/// Waits until this host is elected. `has_led` says whether it has been the leader before.
+/// Waits until this host is elected. A host that `has_led` before pauses first.
 pub(crate) async fn elect(
     redlatch: &Redlatch,
     resources: &[String],
@@ -69,6 +69,7 @@ pub(crate) async fn elect(
     has_led: bool,
     log: Log,
 ) -> Result<Guard, Failure> {
+    // The library passes each error after which it retries. Contention is normal for a standby.
     let report_outage = |error: Error| {
         if !error.is_contended() {
             log.fail(&error.into());
@@ -117,6 +118,7 @@ async fn report_wait(wait: &Wait<'_>) -> Infallible {
     pending().await
 }
 
+/// Says what redlatch is waiting for: nodes, a permit, or the lock's holder.
 fn describe_wait(
     lock: &Resources,
     inspection: Result<Inspection, Error>,
@@ -163,45 +165,54 @@ async fn diagnose(redlatch: &Redlatch, resources: &[String], error: Error) -> Fa
         return Failure::new(Exit::Contended, message);
     }
 
-    diagnose_timeout_or_no_quorum(redlatch, resources, error).await
-}
-
-/// Tells a held lock from a lack of nodes, after a timeout or a missed quorum. An attempt can end
-/// before every node has answered, so if its votes do not decide this, the nodes are inspected.
-async fn diagnose_timeout_or_no_quorum(
-    redlatch: &Redlatch,
-    resources: &[String],
-    error: Error,
-) -> Failure {
-    let has_timed_out = matches!(error, Error::DeadlineExceeded { votes: Some(_), .. });
-    if !has_timed_out && !matches!(error, Error::NoQuorum { .. }) {
-        return error.into();
-    }
-
-    let lock: Resources = resources.iter().collect();
-    let is_known_held = has_timed_out && error.is_contended();
-    if is_known_held && let Some(votes) = error.votes() {
+    // A timeout counts as contended if a node has rejected the last attempt.
+    if let Error::DeadlineExceeded { votes: Some(votes), .. } = &error
+        && error.is_contended()
+    {
         let message = format!("lock {lock} is held");
         return Failure::new(Exit::Contended, message).with_nodes(votes.iter());
     }
 
-    // An inspection only reads, so it would miss errors such as READONLY.
-    if error.votes().is_some_and(Votes::has_answered_error) {
-        return error.into();
+    let failure = diagnose_by_inspection(redlatch, resources, &error).await;
+    failure.unwrap_or_else(|| error.into())
+}
+
+/// Inspects the nodes after a timeout or a missed quorum, to tell a held lock from a lack of nodes.
+/// The error may not show which it was, because an attempt can end before every node has answered.
+///
+/// Returns `None` if there is no better explanation than `error`.
+async fn diagnose_by_inspection(
+    redlatch: &Redlatch,
+    resources: &[String],
+    error: &Error,
+) -> Option<Failure> {
+    // A timeout without votes came before any attempt.
+    let has_timed_out = matches!(error, Error::DeadlineExceeded { votes: Some(_), .. });
+    if !has_timed_out && !matches!(error, Error::NoQuorum { .. }) {
+        return None;
     }
 
-    match redlatch.inspect(resources.to_vec()).await {
-        Ok(inspection) if !has_quorum(&inspection) => no_quorum_failure(&inspection),
-        Ok(inspection) if has_timed_out => match describe_if_held(&inspection) {
-            Some(state) => Failure::new(Exit::Contended, format!("lock {lock} {state}")),
-            None => error.into(),
-        },
-        Ok(_) | Err(_) => error.into(),
+    // Keep a node's own error, such as READONLY. An inspection only reads, and would miss it.
+    if error.votes().is_some_and(Votes::has_answered_error) {
+        return None;
     }
+
+    let inspection = redlatch.inspect(resources.to_vec()).await.ok()?;
+    if !has_quorum(&inspection) {
+        return Some(no_quorum_failure(&inspection));
+    }
+
+    // A held lock can explain a timeout, but not a missed quorum.
+    if has_timed_out && let Some(state) = describe_if_held(&inspection) {
+        let lock: Resources = resources.iter().collect();
+        return Some(Failure::new(Exit::Contended, format!("lock {lock} {state}")));
+    }
+    None
 }
 
 /// Whether redlatch was started by another one that holds a lock on one of these resources.
 fn is_held_by_ancestor(resources: &[String]) -> bool {
+    // `run` and `lead` pass their resources to the command in this variable, one on each line.
     let held = std::env::var(RESOURCE_VARIABLE).unwrap_or_default();
     held.lines().any(|name| resources.iter().any(|resource| resource == name))
 }
@@ -214,6 +225,7 @@ pub(crate) fn has_quorum(inspection: &Inspection) -> bool {
 
 /// Says how many nodes answered, and why the others did not.
 pub(crate) fn no_quorum_failure(inspection: &Inspection) -> Failure {
+    // Present the answers as votes, to reuse the library's wording. Any answer counts as accepted.
     let votes = inspection.nodes.iter().map(|node| {
         let vote = match &node.state {
             Ok(_) => Vote::Accepted,
@@ -239,6 +251,7 @@ fn describe_if_held(inspection: &Inspection) -> Option<String> {
         LockState::Held { remaining: None } => {
             "is held by a key that never expires; give locks a key prefix".to_owned()
         }
+        // `_` covers a revoked lock, and the states that the library may add.
         LockState::Free | LockState::Undecided | _ => return None,
     })
 }

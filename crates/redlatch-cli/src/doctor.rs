@@ -80,7 +80,8 @@ pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Failure> {
 
 /// Returns the problems in the report.
 ///
-/// A test setup gets one piece of advice instead of a persistence warning for each node.
+/// Several nodes on this machine (`is_local`) that all lack persistence count as a test setup. It
+/// gets one piece of advice instead of a persistence warning for each node.
 fn diagnostics(report: &HealthReport, is_local: bool) -> Vec<Diagnostic<'_>> {
     let is_test_setup = is_local && has_only_volatile_nodes(report);
 
@@ -126,6 +127,7 @@ fn test_setup_advice() -> Diagnostic<'static> {
     }
 }
 
+/// Builds the JSON output.
 fn document<'a>(
     settings: &'a Settings,
     report: &'a HealthReport,
@@ -230,6 +232,7 @@ fn describe_healthy_node(node: &NodeHealth) -> String {
     text
 }
 
+/// Formats the rows in three columns, and wraps the text of the last.
 fn table(report: &HealthReport, diagnostics: &[Diagnostic<'_>]) -> String {
     let rows = rows(report, diagnostics);
 

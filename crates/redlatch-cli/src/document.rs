@@ -33,9 +33,10 @@ struct Document {
     valid_until: String,
 }
 
+/// Formats a lease in the given form, with a final line break.
 pub(crate) fn write(lease: &LeaseParts, form: Form) -> Result<String, Failure> {
     match form {
-        Form::Line => Ok(line(lease)),
+        Form::Line => Ok(format_line(lease)),
         Form::Json => output::json(&Document {
             version: VERSION,
             lease: lease.clone(),
@@ -81,7 +82,7 @@ fn rfc3339(time: SystemTime) -> String {
     humantime::format_rfc3339_millis(time.clamp(SystemTime::UNIX_EPOCH, end_of_9999)).to_string()
 }
 
-fn line(lease: &LeaseParts) -> String {
+fn format_line(lease: &LeaseParts) -> String {
     let until = lease.valid_until.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let text = LeaseText {
         version: VERSION,
@@ -94,6 +95,7 @@ fn line(lease: &LeaseParts) -> String {
     format!("{text}\n")
 }
 
+/// Parses the line form. Returns its format version, and the lease.
 fn parse_line(text: &str) -> Option<(u32, LeaseParts)> {
     let LeaseText { version, resources, token, fence, ttl_ms, valid_until_ms } =
         LeaseText::from_line(text)?;

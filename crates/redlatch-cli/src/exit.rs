@@ -130,6 +130,7 @@ impl fmt::Display for Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let exit = match &error {
+            // The job's key holds another library's lock, or an application's data.
             Error::Blocked { obstacle: Obstacle::Foreign | Obstacle::Record, .. } => Exit::Data,
             Error::Contended { .. } | Error::Blocked { .. } => Exit::Contended,
             Error::NoQuorum { .. }
@@ -147,7 +148,8 @@ impl From<Error> for Failure {
         let mut message = error.to_string();
         let Some(votes) = error.votes() else { return Self::new(exit, message) };
 
-        // Unless the nodes' errors are the cause, only --verbose shows what each node answered.
+        // The library's message includes `votes.reasons()`, the answers of the nodes that did not
+        // accept. Cut that part out unless their errors are the cause; --verbose lists all answers.
         let needs_reasons = votes.has_answered_error() && exit == Exit::NoQuorum;
         if !needs_reasons {
             message = message.replace(&votes.reasons(), "");

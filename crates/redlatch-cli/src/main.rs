@@ -36,11 +36,11 @@ fn main() -> ExitCode {
         return code;
     }
 
-    let args: Vec<_> = std::env::args_os().collect();
-    let arguments = match usage::parse(&args) {
+    let raw_args: Vec<_> = std::env::args_os().collect();
+    let arguments = match usage::parse(&raw_args) {
         Ok(arguments) => arguments,
         Err(error) if error.use_stderr() => {
-            eprint!("{}", usage::describe(error, &args));
+            eprint!("{}", usage::describe(error, &raw_args));
             return Exit::Usage.into();
         }
         // Clap returns the help and the version as errors.
@@ -80,8 +80,10 @@ fn execute(command: Command, log: Log) -> Result<Exit, Failure> {
     }
 }
 
-/// Runs `task` on this thread. If another thread started the command, Linux would kill it when that
-/// thread ends.
+/// Runs `task` on the main thread.
+///
+/// The supervised command asks Linux to kill it when its parent dies. That applies to the thread
+/// that started it, so it must not be a thread that can end early.
 fn block_on(task: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| {

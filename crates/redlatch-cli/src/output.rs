@@ -14,7 +14,8 @@ use crate::exit::{Exit, Failure};
 const MAX_QUEUED_LINES: usize = 256;
 const MAX_FLUSH_WAIT: Duration = Duration::from_secs(5);
 
-/// Writes messages to standard error, in lines that begin with `redlatch:`, up to this level.
+/// A logger, which is just its verbosity. It writes to standard error, in lines that begin with
+/// `redlatch:`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Log {
     Quiet,
@@ -43,18 +44,19 @@ impl Log {
     /// Writes an error, and with --verbose what each node answered. --quiet does not hide bad
     /// usage.
     pub(crate) fn fail(self, failure: &Failure) {
-        let level = if failure.exit == Exit::Usage { Self::Quiet } else { Self::Warnings };
-        self.write(level, failure);
+        let min_level = if failure.exit == Exit::Usage { Self::Quiet } else { Self::Warnings };
+        self.write(min_level, failure);
 
         for node in &failure.nodes {
             self.info(node);
         }
     }
 
-    fn write(self, level: Self, message: impl fmt::Display) {
-        if level <= self {
+    /// Writes a message if the verbosity is at least `min_level`. With `Quiet`, it always does.
+    fn write(self, min_level: Self, message: impl fmt::Display) {
+        if self >= min_level {
             let line = format!("redlatch: {message}\n");
-            match &*writer() {
+            match &*lock_writer() {
                 // If the queue is full, drop the line instead of blocking.
                 Some(Writer { lines, .. }) => drop(lines.try_send(line)),
                 None => write_line(&line),
@@ -70,7 +72,8 @@ struct Writer {
     done: Receiver<()>,
 }
 
-fn writer() -> MutexGuard<'static, Option<Writer>> {
+/// Locks the background writer, which exists between `write_in_background` and `flush`.
+fn lock_writer() -> MutexGuard<'static, Option<Writer>> {
     static WRITER: Mutex<Option<Writer>> = Mutex::new(None);
     WRITER.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -84,7 +87,7 @@ fn write_line(line: &str) {
 ///
 /// The command shares standard error and may fill the pipe. Redlatch must still stop it in time.
 pub(crate) fn write_in_background() {
-    let mut writer = writer();
+    let mut writer = lock_writer();
     if writer.is_some() {
         return;
     }
@@ -104,8 +107,10 @@ pub(crate) fn write_in_background() {
 
 /// Waits for a limited time until all messages are written. Must come last in `main`.
 pub(crate) fn flush() {
-    let writer = writer().take();
+    let writer = lock_writer().take();
     if let Some(Writer { lines, done }) = writer {
+        // Closing the queue makes the thread end after the last line. `join` has no timeout, so
+        // wait on `done` instead.
         drop(lines);
         let _stalled = done.recv_timeout(MAX_FLUSH_WAIT);
     }

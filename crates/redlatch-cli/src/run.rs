@@ -29,7 +29,8 @@ use crate::supervisor::{CommandResult, Limits, Supervisor};
 
 /// Runs a command while holding a lock.
 pub(crate) async fn run(args: RunArgs, log: Log) -> Result<Exit, Failure> {
-    // A job's lease lasts for the shorter of `--once` and `--recover-after`.
+    // The supervisor needs the ttl to stop the command in time. A job's lease lasts for the shorter
+    // of `--once` and `--recover-after`. Without these flags, the usual ttl applies.
     let job_ttl = args.once.into_iter().chain(args.recover_after).min();
     let mut settings =
         Settings::load(&args.common)?.with_acquire_flags(&args.acquire).with_ttl(job_ttl);
@@ -59,6 +60,7 @@ pub(crate) async fn lead(args: LeadArgs, log: Log) -> Result<Exit, Failure> {
     let mut settings = Settings::load(&args.common)?.with_ttl(args.ttl);
     settings.is_shared = args.shared;
 
+    // A leader keeps its lock for as long as its command runs.
     let max_hold = Duration::MAX;
     let mut runner = Runner::new(settings, vec![args.role], args.program, max_hold, log)?;
     runner.supervisor.treat_as_service();
@@ -74,8 +76,10 @@ struct Runner {
     options: Options,
     /// Whether the command inherits `REDLATCH_NODES`, which may have passwords.
     keeps_nodes: bool,
+    /// How long to wait for a release even if a signal has asked redlatch to stop.
     max_release_wait: Duration,
     supervisor: Supervisor,
+    /// Whether this process has been granted the lock at least once.
     has_held_lock: bool,
     log: Log,
 }
@@ -92,7 +96,8 @@ impl Runner {
         Ok(Self {
             redlatch: settings.client_with_warnings(log)?,
             resources,
-            // The supervisor stops the command once only this margin is left of the lease.
+            // The supervisor stops the command once only `stop_margin` is left of the lease, so a
+            // grant with less validity would be useless.
             options: settings.options().renew_up_to(max_hold).min_validity(limits.stop_margin),
             max_release_wait: max_release_wait(&settings),
             keeps_nodes: program.keep_nodes,
@@ -127,6 +132,7 @@ impl Runner {
                 Ok(guard) => guard?,
                 Err(signal) => return Ok(self.cancel_acquire(signal).await),
             };
+            // This is logged as a warning so that it shows without `--verbose`.
             log.warn(format_args!("elected for {}; starting the command", guard.resources()));
 
             match self.run_and_release(guard, waiting_since).await {
@@ -174,6 +180,7 @@ impl Runner {
             return Err(Failure::new(Exit::Contended, why));
         }
 
+        // `None` removes a variable, so that the command does not inherit it.
         let nodes = if self.keeps_nodes { env::var_os(NODES_VARIABLE) } else { None };
         let environment = [
             (RESOURCE_VARIABLE, Some(OsString::from(self.resources.join("\n")))),
@@ -189,38 +196,40 @@ impl Runner {
         signals::exit(signal)
     }
 
-    /// Waits for releases, for a limited time.
+    /// Gives the releases that are still under way a short time to finish, and returns `result`.
     async fn shut_down(self, result: Result<Exit, Failure>) -> Result<Exit, Failure> {
         let max_wait = if self.has_held_lock { WAIT_AFTER_SUCCESS } else { WAIT_AFTER_FAILURE };
         self.redlatch.shutdown_within(max_wait).await;
         result
     }
 
-    /// Releases the lock. Fails if it turns out to be lost.
+    /// Releases the lock. Fails only if the nodes reveal a loss that the guard did not know of.
+    /// Other errors are warnings, because the lock then expires.
     async fn release(&mut self, guard: Guard) -> Result<(), Failure> {
         let resources = guard.resources().clone();
         let was_held = guard.is_valid();
 
         let mut release = pin!(guard.release());
-        let mut result = timeout(self.max_release_wait, &mut release).await.ok();
+        let first_wait = timeout(self.max_release_wait, &mut release).await;
         if !was_held {
-            // The supervisor has reported this loss.
+            // The release only cleans up leftover keys. A loss during the command is the
+            // supervisor's to report.
             return Ok(());
         }
 
-        let has_timed_out = result.is_none();
-        if has_timed_out {
-            // Keep waiting unless a signal asks to stop: a long node timeout can outlast a node
-            // restart.
-            result = self.supervisor.unless_stopped(release).await.ok();
-        }
+        let result = match first_wait {
+            Ok(released) => Ok(released),
+            // Keep waiting unless a signal asks to stop: with a long node timeout, the release can
+            // still succeed after a node has restarted.
+            Err(_timed_out) => self.supervisor.unless_stopped(release).await,
+        };
 
         let log = self.log;
         match result {
-            Some(Ok(())) => log.info(format_args!("released {resources}")),
-            Some(Err(error)) if error.loss() == Some(Loss::Rejected) => return Err(error.into()),
-            Some(Err(error)) => log.warn(error),
-            None => log.warn(format_args!(
+            Ok(Ok(())) => log.info(format_args!("released {resources}")),
+            Ok(Err(error)) if error.loss() == Some(Loss::Rejected) => return Err(error.into()),
+            Ok(Err(error)) => log.warn(error),
+            Err(_signal) => log.warn(format_args!(
                 "too few nodes confirmed the release of {resources}; it is free when its ttl ends",
             )),
         }

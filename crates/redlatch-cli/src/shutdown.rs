@@ -11,9 +11,11 @@ use crate::config::Settings;
 ///
 /// This is ample for a healthy node, yet too short to notice. Keys left on slower nodes expire.
 pub(crate) const WAIT_AFTER_SUCCESS: Duration = Duration::from_millis(50);
-/// How long to wait for releases after a failure. Equals the largest default node timeout.
-pub(crate) const WAIT_AFTER_FAILURE: Duration = Duration::from_millis(500);
+/// How long to wait for releases after a failure.
+pub(crate) const WAIT_AFTER_FAILURE: Duration = MAX_DEFAULT_NODE_TIMEOUT;
 
+/// The longest node timeout that the library chooses if none is set.
+const MAX_DEFAULT_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time for a release on a working connection, after a signal.
 const RELEASE_TIME: Duration = Duration::from_secs(1);
 /// The maximum time added to `RELEASE_TIME` to allow for a reconnect.
@@ -23,6 +25,6 @@ const MAX_RECONNECT_TIME: Duration = Duration::from_secs(5);
 pub(crate) fn max_release_wait(settings: &Settings) -> Duration {
     // Replacing a connection that has died silently takes a node timeout. The limit keeps slow
     // nodes from using up the grace period of a service manager.
-    let node_timeout = settings.node_timeout.unwrap_or(WAIT_AFTER_FAILURE);
+    let node_timeout = settings.node_timeout.unwrap_or(MAX_DEFAULT_NODE_TIMEOUT);
     RELEASE_TIME + node_timeout.min(MAX_RECONNECT_TIME)
 }

@@ -42,7 +42,7 @@ const FORWARD_ONLY: [Signal; 4] = [Signal::USR1, Signal::USR2, Signal::WINCH, Si
 /// Job control signals, which redlatch forwards only if there is no terminal.
 ///
 /// With a terminal, Ctrl-Z suspends redlatch along with the command. CONT is last, so that it is
-/// forwarded after any stop signal that is pending at the same time.
+/// forwarded after any of the other three that is pending at the same time.
 const JOB_CONTROL: [Signal; 4] = [Signal::TSTP, Signal::TTIN, Signal::TTOU, Signal::CONT];
 /// Signals that a terminal sends to the command, and to redlatch too.
 const SENT_BY_TERMINAL: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::WINCH];
@@ -77,7 +77,7 @@ pub(crate) struct Received {
     pub(crate) is_from_terminal: bool,
 }
 
-/// Receives signals.
+/// Receives a set of signals, which then no longer have their default effect on redlatch.
 pub(crate) struct Signals {
     listeners: Vec<Listener>,
     /// The signals that end the wait for a lock.
@@ -87,6 +87,7 @@ pub(crate) struct Signals {
 impl Signals {
     /// Receives the signals that end redlatch while it waits for a lock.
     pub(crate) fn while_waiting() -> Result<Self, Failure> {
+        // Nothing is forwarded, so it does not matter whether a signal comes from a terminal.
         Self::listen(Terminal::Absent, STOP_SIGNALS.into_iter())
     }
 
@@ -99,6 +100,7 @@ impl Signals {
         }
     }
 
+    /// Installs a handler for each of `signals`, except for those that were inherited as ignored.
     fn listen(terminal: Terminal, signals: impl Iterator<Item = Signal>) -> Result<Self, Failure> {
         let ignored_mask = ignored_mask();
 
@@ -122,7 +124,7 @@ impl Signals {
         self.cancelling_signals.retain(|other| *other != signal);
     }
 
-    /// The next signal.
+    /// Waits for the next signal. Of several pending ones, returns the first in `listeners`.
     pub(crate) async fn next(&mut self) -> Received {
         poll_fn(|context| {
             for listener in &mut self.listeners {
@@ -150,6 +152,7 @@ impl Signals {
         &mut self,
         task: impl Future<Output = T>,
     ) -> Result<T, Signal> {
+        // The list is cloned because `next_of` borrows all of `self`.
         let cancelling = self.cancelling_signals.clone();
         tokio::select! {
             biased;
@@ -162,8 +165,10 @@ impl Signals {
 /// Receives one kind of signal.
 struct Listener {
     signal: Signal,
+    /// Wakes the task when the signal arrives, but does not know the sender.
     stream: unix::Signal,
-    /// The sender of each delivery. `None` if the signal cannot come from a terminal.
+    /// A second handler for the same signal, which records the sender of each delivery. `None` if
+    /// the signal cannot come from a terminal.
     origins: Option<SignalsInfo<WithRawSiginfo>>,
     /// When the terminal last sent the signal.
     last_from_terminal: Option<Instant>,
@@ -171,8 +176,8 @@ struct Listener {
 
 impl Listener {
     fn new(signal: Signal, terminal: Terminal) -> io::Result<Self> {
-        // Handlers run in the order of their registration, so the origin is known before the
-        // stream wakes up.
+        // Register `origins` before `stream`. Handlers run in that order, so the sender is recorded
+        // before the task wakes up.
         let may_come_from_terminal =
             terminal == Terminal::Present && SENT_BY_TERMINAL.contains(&signal);
         let origins =
@@ -189,6 +194,7 @@ impl Listener {
             return Received { signal, is_from_terminal: false };
         };
 
+        // One wake-up may stand for several deliveries. The kernel sends those of the terminal.
         let mut is_from_process = false;
         for origin in origins.pending() {
             // On Linux, a positive `si_code` means that the kernel sent the signal. On other
@@ -200,9 +206,10 @@ impl Listener {
             }
         }
 
-        let is_duplicate = is_from_process
-            && self.last_from_terminal.is_some_and(|at| at.elapsed() < MAX_DUPLICATE_DELAY);
-        Received { signal, is_from_terminal: !is_from_process || is_duplicate }
+        // A process that repeats the terminal's signal is a wrapper that forwards it.
+        let repeats_terminal =
+            || self.last_from_terminal.is_some_and(|at| at.elapsed() < MAX_DUPLICATE_DELAY);
+        Received { signal, is_from_terminal: !is_from_process || repeats_terminal() }
     }
 }
 
@@ -238,8 +245,8 @@ pub(crate) fn terminate_by(number: u8) {
 
 /// Returns the mask of signals that this process inherited as ignored, for example from nohup.
 ///
-/// Handling them would make the command receive them too. Only Linux exposes the mask without
-/// unsafe code; elsewhere this returns 0.
+/// These must get no handler: exec resets a handled signal to its default, so the command would no
+/// longer ignore it. Only Linux exposes the mask without unsafe code; elsewhere this returns 0.
 fn ignored_mask() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

@@ -70,6 +70,7 @@ pub(crate) async fn status(args: StatusArgs) -> Result<Exit, Failure> {
     exit_for_state(&inspection)
 }
 
+/// Returns the exit code of `status`: 0 if the lock is taken, 1 if it is free, or else a failure.
 fn exit_for_state(inspection: &Inspection) -> Result<Exit, Failure> {
     match inspection.state {
         LockState::Shared { .. }
@@ -77,6 +78,8 @@ fn exit_for_state(inspection: &Inspection) -> Result<Exit, Failure> {
         | LockState::Revoked { .. }
         | LockState::Done { .. } => Ok(Exit::Done),
         LockState::Free => Ok(Exit::Free),
+        // Here and below, `_` covers the states that the library may add: its enums are
+        // non-exhaustive.
         LockState::Undecided | _ => Err(if has_quorum(inspection) {
             let why = "no majority of the nodes agrees; if the lock is changing hands, try again";
             Failure::new(Exit::Contended, why)
@@ -217,6 +220,7 @@ pub(crate) async fn revoke(args: RevokeArgs) -> Result<Exit, Failure> {
         redlatch.revoke(resources).await
     };
     let is_revoked = result.map_err(|error| {
+        // The key holds a string with a ttl, which may be the lock of another library.
         if let Error::NotALock { found: Found::ExpiringText, .. } = error {
             return Failure::new(Exit::Data, format!("{error}; if it is one, add --foreign"));
         }

@@ -39,7 +39,7 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Arguments, clap::Error> {
         return Err(error);
     }
 
-    // Parse again without these two flags, to get the error for an unknown flag.
+    // Parse again without `-h` and `-V`, so that clap reports the flag as unknown.
     let strict = Arguments::command().disable_help_flag(true).disable_version_flag(true);
     match strict.try_get_matches_from(args) {
         Err(unknown_flag) => Err(unknown_flag),
@@ -50,19 +50,20 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Arguments, clap::Error> {
 /// Whether a line with a help or version flag really asks for that text. It does if the flag is
 /// the last argument, and cannot be meant for the program that redlatch runs.
 fn is_deliberate_help_request(args: &[OsString]) -> bool {
-    let Some((last, before)) = args.split_last() else { return true };
+    let Some((last, all_but_last)) = args.split_last() else { return true };
 
     // `-hdb` names a host for `mysql` and `psql`.
     if last != "-h" && last.as_encoded_bytes().starts_with(b"-h") {
         return false;
     }
 
+    // Parse all but the last argument, to see where that stands. With `ignore_errors`, clap accepts
+    // an incomplete line, and fails only if it meets a help or version flag.
     let lenient = Arguments::command().ignore_errors(true);
     let is_last_a_subcommand = lenient.find_subcommand(last).is_some();
-    let Ok(matches) = lenient.try_get_matches_from(before) else {
-        // Lenient parsing fails only on the flag itself, so the flag is not last. The only such
-        // line that is accepted has the form `redlatch --help run`.
-        return matches!(before, [_redlatch, _flag]) && is_last_a_subcommand;
+    let Ok(matches) = lenient.try_get_matches_from(all_but_last) else {
+        // The flag is not last. That is deliberate only in the form `redlatch --help run`.
+        return matches!(all_but_last, [_redlatch, _flag]) && is_last_a_subcommand;
     };
 
     // After the name of the lock, the flag may be the command's: `redlatch run job df -h`.
@@ -92,32 +93,34 @@ pub(crate) fn describe(mut error: clap::Error, args: &[OsString]) -> String {
     text.lines().map(|line| redlatch::redact(line) + "\n").collect()
 }
 
-/// Says what to write instead, for habits from `flock` and `consul lock`.
+/// Says what to write instead, if the mistake is a known habit from another tool.
 fn tip(error: &clap::Error, args: &[OsString]) -> Option<String> {
-    let command = args.get(SUBCOMMAND_INDEX)?.to_str()?;
+    let subcommand = args.get(SUBCOMMAND_INDEX)?.to_str()?;
     let flag = match error.get(ContextKind::InvalidArg) {
         Some(ContextValue::String(flag)) => flag.as_str(),
         Some(_) | None => "",
     };
 
+    // `parse` has rejected the help flag. Either it is the program's and `--` is missing, or it was
+    // meant to name a host.
     if ["-h", "--help"].contains(&flag) {
         return Some(suggest_command_line(args).unwrap_or(HOST_TIP.to_owned()));
     }
 
-    let reads_lease = ["release", "extend"].contains(&command);
+    let reads_lease = ["release", "extend"].contains(&subcommand);
     if reads_lease && error.kind() == ErrorKind::UnknownArgument {
         return Some(format!(
-            "'{command}' takes no name: it reads the lease that 'redlatch acquire' has printed from its \
-             standard input"
+            "'{subcommand}' takes no name: it reads the lease that 'redlatch acquire' has \
+             printed from its standard input"
         ));
     }
 
-    suggest_command_line(args).or_else(|| flock_tip(command, flag).map(str::to_owned))
+    suggest_command_line(args).or_else(|| flock_tip(subcommand, flag).map(str::to_owned))
 }
 
 /// Names our equivalent of one flag of `flock`.
-fn flock_tip(command: &str, flag: &str) -> Option<&'static str> {
-    if !["run", "acquire"].contains(&command) {
+fn flock_tip(subcommand: &str, flag: &str) -> Option<&'static str> {
+    if !["run", "acquire"].contains(&subcommand) {
         return None;
     }
 

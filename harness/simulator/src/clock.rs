@@ -17,9 +17,9 @@ pub(crate) const SECOND: u64 = 1_000_000_000;
 /// The number of fractional bits in a rate, which is a fixed-point number.
 const FRACTION_BITS: u32 = 32;
 const FIXED_POINT_ONE: u64 = 1 << FRACTION_BITS;
-/// The speed of a correct clock, in parts per million.
-const TRUE_SPEED: i64 = 1_000_000;
-const MAX_SPEED: i64 = 100 * TRUE_SPEED;
+/// The rate of a correct clock, in parts per million.
+const TRUE_RATE_PPM: i64 = 1_000_000;
+const MAX_RATE_PPM: i64 = 100 * TRUE_RATE_PPM;
 /// A later reading is over a century away and counts as never, so that no arithmetic overflows.
 const MAX_REACHABLE_READING: u64 = u64::MAX / 4;
 
@@ -30,10 +30,10 @@ pub struct Clock {
     /// The time of the last jump or change of rate.
     since: TrueTime,
     /// The clock's reading at `since`, in nanoseconds.
-    reading: u64,
+    base_reading: u64,
     /// Nanoseconds of reading per nanosecond of true time, 32 bits after the point.
     rate: u64,
-    /// The reciprocal of `rate`; 0 for a stopped clock.
+    /// The reciprocal of `rate`, which saves `when` a division; 0 for a stopped clock.
     inverse: u64,
 }
 
@@ -41,7 +41,8 @@ impl Clock {
     /// A clock that reads `reading` at the beginning and is off by `ppm` of true time.
     #[must_use]
     pub fn new(reading: u64, ppm: i64) -> Self {
-        let mut clock = Self { since: 0, reading, rate: FIXED_POINT_ONE, inverse: FIXED_POINT_ONE };
+        // `set_rate` fills in the rate and its inverse.
+        let mut clock = Self { since: 0, base_reading: reading, rate: 0, inverse: 0 };
         clock.set_rate(0, ppm);
         clock
     }
@@ -50,14 +51,14 @@ impl Clock {
     #[must_use]
     pub const fn read(&self, now: TrueTime) -> u64 {
         let elapsed = now.saturating_sub(self.since);
-        self.reading + ((elapsed as u128 * self.rate as u128) >> FRACTION_BITS) as u64
+        self.base_reading + ((elapsed as u128 * self.rate as u128) >> FRACTION_BITS) as u64
     }
 
     /// The earliest true time, from its last change on, at which the clock reads `reading` or more;
     /// `TrueTime::MAX` for never.
     #[must_use]
     pub const fn when(&self, reading: u64) -> TrueTime {
-        if reading <= self.reading {
+        if reading <= self.base_reading {
             return self.since;
         }
         let is_stopped = self.inverse == 0;
@@ -65,16 +66,8 @@ impl Clock {
             return NEVER;
         }
 
-        let mut at = self.since.saturating_add(self.true_duration(reading - self.reading));
-        // `inverse` is rounded, so correct the guess once. It is then within 1 or 2 ns.
-        let reading_at_guess = self.read(at);
-        if reading_at_guess < reading {
-            at += self.true_duration(reading - reading_at_guess);
-        } else {
-            at = at.saturating_sub(self.true_duration(reading_at_guess - reading));
-        }
-
-        // Step to the exact nanosecond.
+        // Step from the estimate to the exact nanosecond.
+        let mut at = self.estimate_when(reading);
         while self.read(at) < reading {
             at += 1;
         }
@@ -84,6 +77,19 @@ impl Clock {
         at
     }
 
+    /// Returns the true time of a future `reading`, to within 1 or 2 ns.
+    const fn estimate_when(&self, reading: u64) -> TrueTime {
+        let guess = self.since.saturating_add(self.true_duration(reading - self.base_reading));
+
+        // `inverse` is rounded, so correct the guess by the amount that it misses.
+        let reading_at_guess = self.read(guess);
+        if reading_at_guess < reading {
+            guess + self.true_duration(reading - reading_at_guess)
+        } else {
+            guess.saturating_sub(self.true_duration(reading_at_guess - reading))
+        }
+    }
+
     /// Returns about how much true time passes while the clock advances by `nanos`.
     const fn true_duration(&self, nanos: u64) -> u64 {
         ((nanos as u128 * self.inverse as u128) >> FRACTION_BITS) as u64
@@ -91,18 +97,19 @@ impl Clock {
 
     /// From `now` on the clock is off by `ppm`; at −1,000,000 it stands still.
     pub fn set_rate(&mut self, now: TrueTime, ppm: i64) {
-        self.reading = self.read(now);
+        self.base_reading = self.read(now);
         self.since = now;
 
-        let speed = (TRUE_SPEED + ppm).clamp(0, MAX_SPEED).unsigned_abs();
+        let rate_ppm = (TRUE_RATE_PPM + ppm).clamp(0, MAX_RATE_PPM).unsigned_abs();
         let one = u128::from(FIXED_POINT_ONE);
-        self.rate = (one * u128::from(speed) / TRUE_SPEED as u128) as u64;
+        self.rate = (one * u128::from(rate_ppm) / TRUE_RATE_PPM as u128) as u64;
+        // Dividing two fixed-point numbers cancels their scale, so 1 / rate needs a second `one`.
         self.inverse = (one * one).checked_div(self.rate.into()).unwrap_or(0) as u64;
     }
 
     /// At `now` the clock jumps by `nanos`.
     pub const fn jump(&mut self, now: TrueTime, nanos: i64) {
-        self.reading = self.read(now).saturating_add_signed(nanos);
+        self.base_reading = self.read(now).saturating_add_signed(nanos);
         self.since = now;
     }
 }

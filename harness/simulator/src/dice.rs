@@ -3,9 +3,12 @@
 //! `Dice` is an ordinary generator, and draws plans. During a run, each event instead gets its
 //! own 64 random bits, its *fate*, by hashing the seed with the event's identity. These bits are
 //! split into four *parts*, one for each independent choice, such as a message's delay or loss.
+//! `RandomBits` and `RandomPart` wrap the functions `fate`, `part` and `happens` as methods.
 
 /// The increment of SplitMix64: 2^64 divided by the golden ratio.
 const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
+/// An arbitrary constant that sets the numbers of `Dice` apart from other uses of its seed.
+const DICE_SALT: u64 = 0x5EED_D1CE;
 const PART_BITS: u32 = 16;
 
 /// Sixty-four well-mixed bits: the finaliser of SplitMix64.
@@ -16,19 +19,21 @@ pub const fn mix(word: u64) -> u64 {
     word ^ (word >> 31)
 }
 
-/// Returns 64 random bits for the event that `what` and `which` identify. The result does not
-/// depend on earlier calls, so deleting a fault from a plan leaves the random choices for other
-/// events unchanged.
+/// Returns 64 random bits for event number `index` in the series of events that `stream`
+/// identifies.
+///
+/// The result does not depend on earlier calls, so deleting a fault from a plan leaves the random
+/// choices for other events unchanged.
 #[must_use]
-pub const fn fate(seed: u64, what: u64, which: u64) -> u64 {
-    let stream = mix(seed ^ what.wrapping_mul(GOLDEN));
-    mix(stream.wrapping_add(which.wrapping_mul(GOLDEN)))
+pub const fn fate(seed: u64, stream: u64, index: u64) -> u64 {
+    let stream_seed = mix(seed ^ stream.wrapping_mul(GOLDEN));
+    mix(stream_seed.wrapping_add(index.wrapping_mul(GOLDEN)))
 }
 
-/// Splits `fate` into four 16-bit parts, and scales the one at index `part` to `0..limit`.
+/// Splits `fate` into four 16-bit parts, and scales the one at `index` to `0..limit`.
 #[must_use]
-pub const fn part(fate: u64, part: u32, limit: u64) -> u64 {
-    let fraction = (fate >> (PART_BITS * part)) as u16;
+pub const fn part(fate: u64, index: u32, limit: u64) -> u64 {
+    let fraction = (fate >> (PART_BITS * index)) as u16;
     (fraction as u64 * limit) >> PART_BITS
 }
 
@@ -111,7 +116,7 @@ impl Dice {
     /// Creates a stream from `seed`.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
-        Self(mix(seed ^ 0x5EED_D1CE))
+        Self(mix(seed ^ DICE_SALT))
     }
 
     /// The next sixty-four bits.
@@ -123,6 +128,7 @@ impl Dice {
     /// A number from `low` to `high`, both included.
     pub const fn between(&mut self, low: u64, high: u64) -> u64 {
         let span = high.saturating_sub(low).saturating_add(1);
+        // Treat the 64 bits as a fraction below 1, and multiply `span` by it.
         low + ((self.next() as u128 * span as u128) >> 64) as u64
     }
 

@@ -3,6 +3,10 @@
 //! Written as JSON lines in the shape of Jepsen's histories: `index`, `time_ns`, `process`, `type`
 //! (`invoke`, `ok`, `fail`, `info`), `f`, and the fields of the event. The hash of a history is
 //! stable: equal plans give equal hashes on every machine and with any number of jobs.
+//!
+//! A *worker* is the simulated application on a client. *True time* is the simulator's own time,
+//! which does not drift. A *token* identifies one attempt to get a lock: it is the *nonce* (16
+//! bytes) of the acquire, plus the number of the attempt.
 
 mod hash;
 
@@ -19,7 +23,7 @@ use crate::invariant::Invariant;
 
 /// Separates the random numbers of nonces from the others of the same seed.
 const NONCE_STREAM: u64 = 0x700E;
-/// The bits of a token's attempt that hold its number, without the mark of a reader.
+/// Selects the attempt's number from `Token::attempt`, whose top bits mark a reader's token.
 const ATTEMPT_MASK: u32 = 0x0FFF_FFFF;
 
 /// A readable name for a token: its client, acquire and attempt. Prints as `c1.3/2`.
@@ -50,34 +54,23 @@ impl TokenName {
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub const fn nonce(seed: u64, client: u8, acquire: u32) -> [u8; 16] {
-        let random = fate(seed, NONCE_STREAM, pack(client as u64, acquire as u64)).to_be_bytes();
-        let more_random = mix(u64::from_be_bytes(random)).to_be_bytes();
-        let number = acquire.to_be_bytes();
+        let random = fate(seed, NONCE_STREAM, pack(client as u64, acquire as u64));
 
-        // One byte for the client, four for the acquire, and eleven random ones. A `const fn` can
-        // neither index by a range nor use `for`.
-        let mut nonce = [0; 16];
-        nonce[0] = client;
-        let mut at = 1;
-        while at < nonce.len() {
-            nonce[at] = match at {
-                1..=4 => number[at - 1],
-                5..=12 => random[at - 5],
-                _ => more_random[at - 13],
-            };
-            at += 1;
-        }
-        nonce
+        // One byte for the client, four for the acquire, and eleven random ones.
+        let [a0, a1, a2, a3] = acquire.to_be_bytes();
+        let [r0, r1, r2, r3, r4, r5, r6, r7] = random.to_be_bytes();
+        let [r8, r9, r10, ..] = mix(random).to_be_bytes();
+        [client, a0, a1, a2, a3, r0, r1, r2, r3, r4, r5, r6, r7, r8, r9, r10]
     }
 
-    /// The name of a token of one of the harness's clients.
+    /// Reads the name back from a token whose nonce comes from `TokenName::nonce`.
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub const fn of(token: &Token) -> Self {
-        let [client, a, b, c, d, ..] = token.nonce();
+        let [client, a0, a1, a2, a3, ..] = token.nonce();
         Self {
             client,
-            acquire: u32::from_be_bytes([a, b, c, d]),
+            acquire: u32::from_be_bytes([a0, a1, a2, a3]),
             attempt: token.attempt() & ATTEMPT_MASK,
         }
     }
@@ -320,7 +313,7 @@ pub enum What {
     },
     /// All faults have ended. From here on, clients must make progress.
     Healed,
-    /// A stage of the recovery began, in which clients must make progress.
+    /// A stage of the recovery began. These stages follow the faults, and each demands progress.
     Demand {
         /// The number of the stage.
         step: u8,
@@ -468,6 +461,7 @@ impl History {
     }
 }
 
+/// One event as a line of JSON.
 #[derive(Serialize)]
 struct Line<'a> {
     index: usize,

@@ -62,6 +62,7 @@ pub struct Tolerance {
     pub overlap: Duration,
 }
 
+/// A client that has not given the lock up. Its lease may have expired.
 struct Holder {
     client: usize,
     fence: Option<u64>,
@@ -116,12 +117,15 @@ impl Lock {
         fence: Option<u64>,
         lease: Lease,
     ) -> Vec<Broken> {
-        let is_valid = lease(now) > Duration::ZERO;
+        let is_lease_valid = lease(now) > Duration::ZERO;
         let mut broken = Vec::new();
 
         if let Some(fence) = fence {
+            // Grants can be recorded out of order, by up to `delay`. Dating this one later keeps it
+            // from counting as earlier than a grant that really preceded it. A `Lock` is exclusive,
+            // so it has no shared grants.
             let grant = Grant { at: now + self.tolerance.delay, client, fence, is_shared: false };
-            broken.extend(self.judge_fence(now, &grant, is_valid));
+            broken.extend(self.judge_fence(now, &grant, is_lease_valid));
             self.fences.insert(grant);
         }
 
@@ -143,6 +147,7 @@ impl Lock {
 
         // I4: it exceeds all that were granted before this acquire began.
         let acquire = self.pending.iter().find(|acquire| acquire.client == grant.client);
+        // Without a call of `ask`, the acquire counts as beginning now.
         let began = acquire.map_or(now, |acquire| acquire.began);
         let floor = self.fences.largest_before(began);
         if let Some(broken) = self.fences.judge_order(grant, floor) {
@@ -161,7 +166,8 @@ impl Lock {
         fence: Option<u64>,
         lease: Lease,
     ) -> Option<Broken> {
-        // Read the other lease first: if this one is still valid afterwards, they overlapped.
+        // A lease may ask a live client, so time passes between two calls. Read the older lease
+        // first: if the new one is still valid afterwards, both were valid at once.
         let overlaps = self.holders.iter().map(|other| {
             let other_remaining = (other.lease)(now);
             Overlap { holder: other.client, duration: other_remaining.min(lease(now)) }
@@ -231,6 +237,7 @@ pub(crate) fn judge_exclusion(
     let is_violation = |overlap: &Overlap| overlap.holder != client && overlap.duration > tolerated;
     let Overlap { holder, duration } = overlaps.into_iter().find(is_violation)?;
 
+    // A very short overlap is shown as 1 ms, because "0 ms" would read as no overlap.
     let story = format!(
         "c{client} was granted r{resource} while c{holder} still held it: an overlap of {} ms",
         duration.as_millis().max(1)

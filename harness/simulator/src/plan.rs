@@ -8,6 +8,9 @@
 //! Every choice that the plan leaves open is a hash of the seed and the event's identity: the fate
 //! of the second acquire of client 1 to node 2 is the same whatever else is in the plan. So a plan
 //! can be shrunk by deleting irrelevant parts, and a replay survives changes elsewhere.
+//!
+//! A *fence* is a fencing token, and each node stores the latest as its *fence number*. The
+//! *restart guard* keeps a node that may have lost data from voting for a while.
 
 mod assume;
 mod draw;
@@ -124,6 +127,7 @@ impl Plan {
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub fn draw_sized(seed: u64, profile: Profile, sizes: Sizes) -> Self {
+        // `redraw` overwrites every field, so any plan will do as a start.
         let mut plan = Self::calm(seed, profile);
         plan.redraw(seed, profile, sizes);
         plan
@@ -160,10 +164,12 @@ impl Plan {
 
         // Plans written by commit c9ff9eb have the field `fences_survive`, which is now ignored.
         let shape = value.get_mut("shape").and_then(|shape| shape.as_object_mut());
-        let parsed = match shape.and_then(|shape| shape.remove("fences_survive")) {
-            Some(_) => serde_json::from_value(value),
-            // Parse the text again, so that errors have line numbers.
-            None => serde_json::from_str(json),
+        let removed_field = shape.and_then(|shape| shape.remove("fences_survive"));
+        let parsed = if removed_field.is_some() {
+            serde_json::from_value(value)
+        } else {
+            // Parse the text instead of `value`, so that errors have line numbers.
+            serde_json::from_str(json)
         };
         let plan: Self = parsed.map_err(invalid)?;
 
@@ -206,12 +212,15 @@ impl Plan {
         rollbacks.map(|fault| fault.at_us).min()
     }
 
-    /// Whether all clients know the same nodes.
+    /// Whether all clients know the same nodes. Those with older settings may know fewer.
     pub(crate) fn has_one_node_list(&self) -> bool {
         self.shape.older.is_none_or(|older| older.nodes == self.shape.nodes)
     }
 
     /// Whether each fence must exceed all earlier ones, however close in time the grants are.
+    ///
+    /// This is not the opposite of `forgets_fences`: a long restart guard keeps fences in order
+    /// even if nodes lose their fence numbers.
     pub(crate) fn keeps_fences(&self) -> bool {
         !self.forgets_fences() || assume::is_guard_long_enough(self, CLOCK_ORDER_GAP_MS)
     }

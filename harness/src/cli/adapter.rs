@@ -152,12 +152,14 @@ pub(crate) fn install_if_missing(adapter: &AdapterCommand) -> Result<(), Error> 
     Ok(())
 }
 
+/// Tests an adapter against the rules of the protocol, and prints a line for each rule.
 fn check_adapter(args: &Check) -> Result<Verdict, Error> {
     let command = match &args.name {
         Some(name) => find_bundled(name, &args.adapter_folder)?,
         None => AdapterCommand::new(args.command.clone()),
     };
 
+    // No server at all is fine: then we start our own.
     if matches!(args.servers.len(), 1 | 2) {
         return Err("at least three servers are needed".into());
     }

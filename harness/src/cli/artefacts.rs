@@ -57,6 +57,7 @@ impl OutputPaths {
 
     /// Writes the artefacts of `case` into the folder `name`, without printing their location.
     pub(crate) fn write_quietly(&self, name: &str, case: &Case) -> Result<Files, Error> {
+        // A case that names no Git commit gets the current one.
         let case = Case { commit: case.commit.clone().or_else(commit), ..case.clone() };
         let folder = self.folder(name);
         let files = report::write(&folder, &case)
@@ -119,7 +120,7 @@ pub(crate) fn slug(name: &str) -> String {
 
 /// Builds a report case from the steps by which the model checker reached a violation.
 pub(crate) fn case_from_trace(story: &Story, nodes: usize, clients: usize, replay: &str) -> Case {
-    // A trace counts steps instead of time. The violation comes at its end.
+    // A trace has no clock, so its history puts the steps `STEP` apart. The violation comes last.
     let time = story.steps.len() as u64 * STEP;
     let violation =
         Violation { invariant: story.invariant, time, client: None, story: story.end.clone() };
@@ -133,6 +134,7 @@ pub(crate) fn case_from_trace(story: &Story, nodes: usize, clients: usize, repla
             clients,
             resources: 1,
             majority: nodes / 2 + 1,
+            // The timeline assumes the restart guard, which keeps a restarted node from voting.
             guarded: true,
             faults: Vec::new(),
         },

@@ -19,15 +19,15 @@ use redlatch_harness::live::scenario::SCENARIOS;
 const RANDOM: &str = "random";
 /// The failure name for an inconclusive run.
 pub(crate) const UNKNOWN: &str = "unknown";
-/// The command of a rehearsal has not exited with 0.
+/// The failure name if the user's command under `rehearse` exits with an error.
 pub(crate) const COMMAND_FAILS: &str = "command fails";
-/// The command of a rehearsal was stopped at its deadline.
+/// The failure name if that command is stopped at its timeout.
 pub(crate) const COMMAND_HANGS: &str = "command hangs";
 pub(crate) const TWO_HOLDERS: &str = "two holders";
 /// Two symptoms of the same bug, which a baseline treats as equal.
 ///
 /// Which one shows depends on whether another client tries to acquire at that moment.
-const NO_EXCLUSION: [&str; 2] = [TWO_HOLDERS, "holder without a majority"];
+const EXCLUSION_FAILURES: [&str; 2] = [TWO_HOLDERS, "holder without a majority"];
 
 const HEADER: &str = "\
 # Failures that this project accepts, as SCENARIO: FAILURE. With --baseline, redlatch-harness fails
@@ -50,6 +50,7 @@ pub(crate) struct Baseline {
 struct Line {
     /// The line as it was written, including any comment.
     text: String,
+    /// Empty for a blank line, or one that has only a comment.
     entries: Vec<Accepted>,
 }
 
@@ -68,10 +69,10 @@ impl Baseline {
             .any(|entry| entry.scenario == scenario && is_same_failure(entry.failure, failure))
     }
 
-    /// Whether this failure counts even if it does not repeat.
+    /// Returns whether a new failure counts at once. Others count only if reruns fail too.
     ///
-    /// That applies if the user's command failed or hung. It also applies to broken mutual
-    /// exclusion, unless the baseline accepts that in some scenario.
+    /// A user's command that fails or hangs is critical. So is broken mutual exclusion, unless the
+    /// baseline accepts it in some scenario, which makes it a known weakness of the client.
     pub(crate) fn is_critical(&self, failure: &str) -> bool {
         if [COMMAND_FAILS, COMMAND_HANGS].contains(&failure) {
             return true;
@@ -79,7 +80,7 @@ impl Baseline {
 
         let is_accepted_anywhere =
             self.entries().any(|entry| is_same_failure(entry.failure, failure));
-        NO_EXCLUSION.contains(&failure) && !is_accepted_anywhere
+        EXCLUSION_FAILURES.contains(&failure) && !is_accepted_anywhere
     }
 
     /// Returns the entries whose scenarios were run without that failure.
@@ -87,8 +88,8 @@ impl Baseline {
         self.entries().filter(|entry| tally.is_obsolete(*entry)).collect()
     }
 
-    /// Returns the text with the failures of `tally`. Comments stay, as do the lines of scenarios
-    /// that were not run.
+    /// Returns the file's new text: drops each line whose entries are all obsolete, and appends the
+    /// failures of `tally` that are not accepted yet.
     pub(crate) fn updated(&self, tally: &Tally) -> String {
         let mut text = if self.lines.is_empty() { HEADER.to_owned() } else { String::new() };
         for Line { text: line, entries } in &self.lines {
@@ -149,7 +150,8 @@ impl Tally {
 }
 
 fn is_same_failure(left: &str, right: &str) -> bool {
-    let both_break_exclusion = NO_EXCLUSION.contains(&left) && NO_EXCLUSION.contains(&right);
+    let both_break_exclusion =
+        EXCLUSION_FAILURES.contains(&left) && EXCLUSION_FAILURES.contains(&right);
     left == right || both_break_exclusion
 }
 
@@ -165,15 +167,16 @@ fn parse_line(line: &str) -> Result<Vec<Accepted>, String> {
         ));
     };
 
-    let scenarios: Vec<_> =
+    let scenario_names: Vec<_> =
         SCENARIOS.iter().map(|scenario| scenario.name).chain([RANDOM]).collect();
-    let scenario = find_name("scenario", scenario, &scenarios)?;
+    let scenario = find_name("scenario", scenario, &scenario_names)?;
 
     let headlines = Finding::headlines().into_iter().map(|(name, _)| name);
-    let names: Vec<_> = headlines.chain([COMMAND_FAILS, COMMAND_HANGS, UNKNOWN]).collect();
+    let failure_names: Vec<_> = headlines.chain([COMMAND_FAILS, COMMAND_HANGS, UNKNOWN]).collect();
     let mut entries = Vec::new();
-    for failure in failures.trim_end_matches(',').split(',') {
-        entries.push(Accepted { scenario, failure: find_name("failure", failure, &names)? });
+    for text in failures.trim_end_matches(',').split(',') {
+        let failure = find_name("failure", text, &failure_names)?;
+        entries.push(Accepted { scenario, failure });
     }
     Ok(entries)
 }

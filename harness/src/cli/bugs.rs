@@ -73,6 +73,7 @@ fn replay_command(bug: &PlantedBug) -> String {
     format!("redlatch-harness bugs {} --stories", bug.id)
 }
 
+/// Passes a bug if the search for it has ended as expected.
 fn judge(row: &Row) -> CaseResult {
     if row.is_as_expected() {
         return CaseResult::Valid;
@@ -90,11 +91,11 @@ fn build_case(bug: &PlantedBug, finding: &Finding) -> Case {
     let case = match &finding.evidence {
         Evidence::Story(story) => {
             let (nodes, clients) = match bug.place {
-                Checker::Model(bounds) => {
-                    let bounds = bounds();
+                Checker::Model(make_bounds) => {
+                    let bounds = make_bounds();
                     (bounds.nodes, bounds.clients)
                 }
-                // Only the model checker gives its evidence as a story.
+                // This cannot happen: only the model checker gives its evidence as a story.
                 Checker::Simulator(..) => (0, 0),
             };
             artefacts::case_from_trace(story, nodes, clients, &replay)

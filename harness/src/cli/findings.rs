@@ -42,6 +42,7 @@ pub(crate) struct Kind {
     pub(crate) severity: Severity,
     /// The position of `title` among the judge's headlines, which are sorted by gravity.
     rank: usize,
+    /// The finding's headline, or a sentence about a known limitation or a skipped check.
     pub(crate) title: String,
     /// Keeps different bugs with the same title apart. It is not printed.
     cause: Option<String>,
@@ -51,7 +52,7 @@ pub(crate) struct Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Severity {
     Failure,
-    /// A failure that the baseline accepts, or that did not repeat.
+    /// A failure that the project's baseline file accepts, or that did not repeat.
     Excused,
     /// A problem that the client does not claim to prevent.
     Warning,
@@ -69,6 +70,7 @@ struct Occurrences {
 }
 
 impl Findings {
+    /// Notes that a finding occurred in `scenario`. Only the first story of each kind is kept.
     pub(crate) fn add(&mut self, scenario: &str, Entry { kind, story }: Entry) {
         let seen =
             self.by_kind.entry(kind).or_insert(Occurrences { story, scenarios: BTreeSet::new() });
@@ -85,6 +87,7 @@ impl Findings {
 }
 
 impl Entry {
+    /// Creates an entry that has only a title, and no story.
     pub(crate) fn new(severity: Severity, title: &str) -> Self {
         let rank = Finding::headlines().iter().position(|(headline, _)| *headline == title);
         // Other titles, such as those of skipped checks, sort last.
@@ -93,6 +96,9 @@ impl Entry {
     }
 
     /// Returns the findings of a run, and the checks that it could not make.
+    ///
+    /// A run's *violations* are the findings that its client claims to prevent. All others are
+    /// *warnings*, which fail only with `--strict`.
     pub(crate) fn all_from_run(run: &Run, is_strict: bool) -> Vec<Self> {
         let mut entries = Vec::new();
         for violation in &run.violations {
@@ -156,14 +162,16 @@ impl Severity {
 fn known_limitation(run: &Run, finding: &Finding) -> Option<&'static str> {
     let scenario = Scenario::named(&run.plan.scenario)?;
     let nodes_lose_keys = scenario.breaks != Breaks::Nothing;
-    let is_due_to_lost_keys = nodes_lose_keys && finding.problem == Problem::Violated;
+    let breaks_safety = finding.problem == Problem::Violated;
+    let is_due_to_lost_keys = nodes_lose_keys && breaks_safety;
     let is_late_write = finding.problem == Problem::LateWrite;
     if !is_due_to_lost_keys && !is_late_write {
         return None;
     }
 
-    let has_fencing = run.hello.can(Ability::Fence);
-    let has_restart_guard = run.hello.can(Ability::Guard);
+    let claims = &run.hello;
+    let has_fencing = claims.can(Ability::Fence);
+    let has_restart_guard = claims.can(Ability::Guard);
     match (has_fencing, has_restart_guard) {
         (false, false) => {
             Some("two holders or a late write, for lack of fencing tokens and a restart guard")

@@ -103,7 +103,7 @@ enum Mode<'a> {
 }
 
 impl Args {
-    /// Returns these arguments with the plan in this file.
+    /// Sets `--plan`, and clears the scenarios and the seed, which the file replaces.
     pub(crate) fn with_plan_file(self, plan: &Path) -> Self {
         Self { plan: Some(plan.to_owned()), scenarios: Scenarios::default(), seed: None, ..self }
     }
@@ -120,8 +120,8 @@ impl Args {
 }
 
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
-    if let Some(Workload::Stress(args)) = &args.workload {
-        return stress::run(args);
+    if let Some(Workload::Stress(stress_args)) = &args.workload {
+        return stress::run(stress_args);
     }
     if args.list {
         print_scenarios();
@@ -207,7 +207,7 @@ fn build_generator(runner: &LiveRunner<'_>) -> Result<PlanGenerator, Error> {
     Ok(generator.on(&node_abilities))
 }
 
-/// Prints the first line of output. It ends with the sizes and the ttl of the first plan.
+/// Prints the first line of output. It ends with the first plan's sizes and its scaled ttl.
 fn print_heading(runner: &LiveRunner<'_>, seed: u64, plans: &[Plan]) {
     let shape = match plans.first() {
         Some(plan) => runner.scale.plan(plan).shape.to_string(),

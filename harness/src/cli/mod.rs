@@ -217,8 +217,9 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Fails if this file cannot be written, and makes its folder.
+/// Checks that a file can be written, without creating or changing it. Creates its folder.
 pub(crate) fn check_writable(path: &Path) -> Result<(), Error> {
+    // The parent of a bare file name is empty, which `.` turns into the current folder.
     let folder = Path::new(".").join(path.parent().unwrap_or(path));
     let opened = if path.exists() {
         fs::File::options().append(true).open(path)
@@ -241,6 +242,7 @@ pub(crate) fn quote(word: impl AsRef<OsStr>) -> String {
 
 /// Returns the current Git commit, with `-dirty` if files have changed. `None` outside a checkout.
 pub(crate) fn commit() -> Option<String> {
+    // With all tags excluded, `describe` prints the commit's hash.
     let arguments = ["describe", "--always", "--dirty", "--exclude", "*"];
     let output = std::process::Command::new("git").args(arguments).output().ok()?;
     let commit = String::from_utf8(output.stdout).ok()?.trim().to_owned();

@@ -93,6 +93,7 @@ fn print_header() {
     );
 }
 
+/// Explores one model of the *shipped* lock, which is the real one, without a planted bug.
 fn explore(args: &Args, bounds: &Bounds) -> Result<model::Outcome, Error> {
     let budget = Budget { threads: args.jobs, max_states: args.max_states };
     let spinner = spinner(&bounds.name())?;
@@ -140,6 +141,7 @@ fn replay_command(args: &Args, name: &str) -> String {
     format!("redlatch-harness model{nightly}{shared} --only '{name}'")
 }
 
+/// Passes a model only if it has no violation, and was explored completely.
 fn judge(args: &Args, outcome: &model::Outcome) -> CaseResult {
     if let Some(story) = &outcome.violation {
         return CaseResult::Violated {

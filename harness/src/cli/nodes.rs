@@ -51,6 +51,7 @@ enum BackendKind {
 }
 
 impl Nodes {
+    /// Creates the backend that the flags select. This starts no node yet.
     pub(crate) fn backend(&self) -> Result<Arc<dyn Backend + Send + Sync>, Error> {
         Ok(match self.backend {
             BackendKind::Processes => {
@@ -106,7 +107,7 @@ impl Nodes {
         }
 
         match run::introduce(&*self.backend()?, self.count(), adapter) {
-            Ok((_, limits)) => Ok(limits),
+            Ok((_greeting, limits)) => Ok(limits),
             // Fail now: every run would hang too, or blame a client whose limits are unknown.
             Err(RunError::Adapter(error @ AdapterError::Hung { .. })) => Err(error.into()),
             // If the client does not start, its first run says why.
@@ -129,6 +130,7 @@ impl Nodes {
         Self { server: Some(server.to_owned()), is_faketime_disabled: true, ..self }
     }
 
+    /// Returns the number of nodes: `--nodes`, or for external servers the number of URLs.
     pub(crate) fn count(&self) -> u8 {
         match self.backend {
             BackendKind::Processes | BackendKind::Containers => self.count,

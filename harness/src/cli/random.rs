@@ -31,16 +31,18 @@ pub(crate) struct Search {
 }
 
 impl Search {
+    /// Runs random plans until one fails, and reports that plan in its simplest form.
     pub(crate) fn run(
         &self,
         runner: &dyn Runner,
         mut reporter: Reporter<'_>,
     ) -> Result<Verdict, Error> {
         let config = Config { rng_seed: RngSeed::Fixed(self.seed), ..Config::default() };
-        let mut proptest = TestRunner::new(config);
+        // This runs no tests. It only supplies the random numbers.
+        let mut randomness = TestRunner::new(config);
         let mut trees = Vec::new();
         for _ in 0..self.plan_count {
-            trees.push(self.generator.new_tree(&mut proptest).map_err(|why| why.to_string())?);
+            trees.push(self.generator.new_tree(&mut randomness).map_err(|why| why.to_string())?);
         }
 
         let all_plans: Vec<Plan> = trees.iter().map(ValueTree::current).collect();
@@ -53,6 +55,7 @@ impl Search {
             let plans = batch.iter().map(ValueTree::current).collect();
             let Some(mut failed) = first_failure(runner, &mut reporter, plans)? else { continue };
 
+            // Runs end in any order, so find the tree by its plan.
             if let Some(tree) = batch.iter_mut().find(|tree| tree.current() == failed.plan) {
                 failed = self.shrink(runner, &reporter, tree, failed)?;
             }
@@ -88,7 +91,7 @@ impl Search {
                 failed = simpler;
                 has_candidate = tree.simplify();
             } else {
-                // The last step removed something that the failure needs.
+                // The last step removed something that the failure needs, so go back.
                 has_candidate = tree.complicate();
             }
         }
@@ -129,7 +132,7 @@ fn first_failure(
     let mut failed = None;
     reporter.run_plans(runner, plans, &mut |reporter, run| {
         let is_first_failure = failed.is_none() && !run.failures.is_empty();
-        // A baseline needs the failures of all plans, so that search never stops to shrink.
+        // `--write-baseline` collects the failures of all plans, so it must not stop at the first.
         if is_first_failure && !reporter.is_writing_baseline() {
             failed = Some(run);
         } else {
@@ -139,7 +142,7 @@ fn first_failure(
     Ok(failed)
 }
 
-/// Adds a run's faults to its output, because the scenario name `random` does not describe them.
+/// Prepends a run's faults to its output, as the scenario name `random` does not describe them.
 fn with_fault_lines(mut run: FinishedRun) -> FinishedRun {
     run.lines.splice(..0, run.plan.faults.iter().map(Fault::with_times));
     run

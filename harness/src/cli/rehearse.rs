@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use redlatch_harness::live::count;
-use redlatch_harness::live::rehearsal::command;
+use redlatch_harness::live::rehearsal::command as rehearsal;
 use redlatch_harness::plan::parse_seed;
 
 use self::runner::CommandRunner;
@@ -66,8 +66,8 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// Returns whether no flag selects scenarios. Then only those run in which a correct
-    /// application keeps getting its locks.
+    /// Returns whether no flag selects scenarios. The default set has the scenarios in which a
+    /// correct application keeps getting its locks.
     const fn is_default_set(&self) -> bool {
         !self.smoke && !self.scenarios.has_names() && self.scenarios.faults.is_empty()
     }
@@ -83,7 +83,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let mut reporter = Reporter::new("rehearse", &args.reports)?;
     let seed = args.seed.unwrap_or_else(random_seed);
     let Schedule { plans, left_out } = schedule::from_scenarios(args, seed)?;
-    if args.outage.is_some() && plans.iter().all(|plan| command::outage(plan).is_none()) {
+    if args.outage.is_some() && plans.iter().all(|plan| rehearsal::outage(plan).is_none()) {
         return Err("--outage needs a scenario with an outage: use --smoke".into());
     }
 
@@ -159,10 +159,11 @@ mod tests {
             let time_since_fault = Duration::from_secs(seconds);
             let passed = PassedRun { plan: &plan, had_two_holders: false, time_since_fault };
             let caveats = passed.explanation();
+            // The text says what was "not" shown exactly if the report lists a gap.
             let has_gaps = !passed.untested().is_empty();
             assert_eq!(
                 has_gaps,
-                caveats.as_ref().is_some_and(|it| it.contains(" not ")),
+                caveats.as_ref().is_some_and(|text| text.contains(" not ")),
                 "{flags}"
             );
 

@@ -11,7 +11,7 @@ use redlatch_harness::check::Invariants;
 use redlatch_harness::client::Native;
 use redlatch_harness::plan::{Plan, Profile, parse_seed};
 use redlatch_harness::report::Case;
-use redlatch_harness::sim::{Counterexample, Sessions, replay};
+use redlatch_harness::sim::{Counterexample, Sessions as StateMachine, replay};
 use redlatch_harness::system::Shared;
 
 use super::artefacts::OutputPaths;
@@ -53,9 +53,12 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
 }
 
 /// Replays the folder's `plan.json`, which may have been edited, with the flags in `replay.txt`.
+///
+/// If the simulator cannot run that plan, or there is none, executes the saved command instead.
 fn run_folder(args: &Args, folder: &Path) -> Result<Verdict, Error> {
     let plan_file = folder.join(PLAN_FILE);
     let command_file = folder.join(COMMAND_FILE);
+    // A folder may have only a plan, which then runs without saved flags.
     let saved_command = fs::read_to_string(&command_file).unwrap_or_default();
 
     if plan_file.exists() && !needs_original_subcommand(&saved_command) {
@@ -77,7 +80,7 @@ fn run_folder(args: &Args, folder: &Path) -> Result<Verdict, Error> {
 
 /// Returns whether only the subcommand that saved a plan can run it.
 ///
-/// `live` has another kind of plan. One from `bugs` fails only with its deliberately broken lock.
+/// A plan from `live` has another format. A plan from `bugs` fails only with its planted bug.
 fn needs_original_subcommand(saved_command: &str) -> bool {
     let subcommand = saved_command.split_whitespace().nth(1);
     matches!(subcommand, Some("live" | "bugs"))
@@ -110,8 +113,8 @@ fn run_plan(args: &Args, subject: Subject, plan: &Plan, command: &str) -> Result
     say_text!("{plan}");
 
     let (outcome, history) = match subject.kind() {
-        SystemKind::Exclusive => replay(plan, &Sessions::default(), Invariants::ALL)?,
-        SystemKind::Shared => replay(plan, &Shared::new(Sessions::default()), Invariants::ALL)?,
+        SystemKind::Exclusive => replay(plan, &StateMachine::default(), Invariants::ALL)?,
+        SystemKind::Shared => replay(plan, &Shared::new(StateMachine::default()), Invariants::ALL)?,
         SystemKind::Native => replay(plan, &Native::default(), Invariants::ALL)?,
     };
     say!(

@@ -96,6 +96,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let schedule = Schedule::new(args, &clients)?;
 
     let jobs = schedule.regular_jobs()?;
+    // The caption takes its sizes and its ttl from the first run.
     if let Some(first) = jobs.first() {
         card.shape = first.job.plan.shape.to_string();
     }
@@ -176,6 +177,7 @@ fn replay_command(args: &Args, nodes: &Nodes, scenario: &str, seed: u64, adapter
     command.build()
 }
 
+/// Creates a scorecard without results. Starts each kind of server once, to ask for its version.
 fn empty_card(args: &Args, clients: &[Client]) -> Result<Scorecard, Error> {
     let versions: Vec<String> =
         args.servers().iter().map(Nodes::version).collect::<Result<_, _>>()?;

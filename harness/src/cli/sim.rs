@@ -13,7 +13,7 @@ use redlatch_harness::client::Native;
 use redlatch_harness::plan::{Plan, Profile, parse_seed};
 use redlatch_harness::report::{Case, CaseResult};
 use redlatch_harness::sim::{
-    Campaign, Failure, Report, Sessions, System, Verdict as CampaignVerdict, check,
+    Campaign, Failure, Report, Sessions as StateMachine, System, Verdict as CampaignVerdict, check,
 };
 use redlatch_harness::system::Shared;
 use rustix::time::{ClockId, clock_gettime};
@@ -87,8 +87,10 @@ fn judge(args: &Args, report: &Report) -> Result<CaseResult, Error> {
             Ok(CaseResult::Unknown { why })
         }
         CampaignVerdict::Violated => match args.subject.kind() {
-            SystemKind::Exclusive => report_failure(args, report, &Sessions::default()),
-            SystemKind::Shared => report_failure(args, report, &Shared::new(Sessions::default())),
+            SystemKind::Exclusive => report_failure(args, report, &StateMachine::default()),
+            SystemKind::Shared => {
+                report_failure(args, report, &Shared::new(StateMachine::default()))
+            }
             SystemKind::Native => report_failure(args, report, &Native::default()),
         },
     }
@@ -108,10 +110,12 @@ fn run_until_conclusive(args: &Args, profile: Profile) -> Result<(Report, Durati
             return Ok((report, cpu_time() - began));
         }
 
+        // The lower bound lets `--seeds 0` grow too.
         seeds = seeds.saturating_mul(2).clamp(1, max_seeds);
     }
 }
 
+/// Runs `seeds` seeds of one profile, with a progress bar.
 fn run_campaign(args: &Args, profile: Profile, seeds: u64) -> Result<Report, Error> {
     let campaign = Campaign {
         first: args.first,
@@ -122,10 +126,11 @@ fn run_campaign(args: &Args, profile: Profile, seeds: u64) -> Result<Report, Err
     };
 
     let bar = progress(seeds, "seeds")?;
-    let on_progress = |seeds| bar.inc(seeds);
+    let on_progress = |finished_seeds| bar.inc(finished_seeds);
+    // `run_shipped` and `run_native` do the same as `run`, but are optimized even in debug builds.
     let report = match args.subject.kind() {
         SystemKind::Exclusive => campaign.run_shipped(&on_progress),
-        SystemKind::Shared => campaign.run(&Shared::new(Sessions::default()), on_progress),
+        SystemKind::Shared => campaign.run(&Shared::new(StateMachine::default()), on_progress),
         SystemKind::Native => campaign.run_native(&on_progress),
     };
     bar.finish_and_clear();
@@ -177,7 +182,7 @@ fn cpu_time() -> Duration {
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)
 }
 
-/// Reports the first seed that failed, and writes its artefacts.
+/// Shrinks the plan of the first seed that failed, prints it, and writes its timeline.
 fn report_failure<S: System>(
     args: &Args,
     report: &Report,
@@ -186,7 +191,7 @@ fn report_failure<S: System>(
     let profile = report.profile;
     let (seed, violation) = report.failures.first().ok_or("no seed failed")?;
     let plan = Plan::draw_sized(*seed, profile, args.sizes.sizes()?);
-    let replay = args.subject.seed_replay_command(*seed, profile, args.sizes);
+    let seed_replay = args.subject.seed_replay_command(*seed, profile, args.sizes);
 
     // Run the seed again to get a counterexample, which the campaign does not keep.
     let Err(Failure::Violated(counterexample)) = check(&plan, system) else {
@@ -201,12 +206,13 @@ fn report_failure<S: System>(
     let prefix = if args.subject.native { "client" } else { "sim" };
     let name = format!("{prefix}-{profile}-{seed:#x}");
     let folder = args.output.folder(&name);
+    // No seed yields the shrunk plan, so it can be replayed only from its folder.
     let shrunk_replay = args.subject.folder_replay_command(&folder);
     args.output.write(&name, &Case::of(&shrunk, "sim", &shrunk_replay))?;
 
     Ok(CaseResult::Violated {
         invariant: violation.invariant.to_string(),
         story: shrunk.violation.to_string(),
-        replay,
+        replay: seed_replay,
     })
 }

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use redlatch_harness::check::Coverage;
-use redlatch_harness::live::campaign::{Job, campaign};
+use redlatch_harness::live::campaign::{Job, campaign as run_jobs};
+use redlatch_harness::live::judge::Finding;
 use redlatch_harness::live::node::Processes;
 use redlatch_harness::live::run::{Run, Setup};
 use redlatch_harness::live::scenario::{Pace, SCENARIOS, Sizes};
@@ -29,14 +30,14 @@ const ROUND: Duration = Duration::from_secs(900);
 /// As many clients and nodes as the other commands have by default.
 const SIZES: Sizes = Sizes { nodes: 5, clients: 3, pace: Pace::Quick };
 /// How many scenarios run at the same time.
-const JOBS: usize = 2;
+const PARALLELISM: usize = 2;
 /// The time of a round is divided into equal slots:
 ///
 /// ```text
 /// | simulator: 6 | scenarios: 9 | stress test: 9 |
 /// ```
 ///
-/// The simulator gets one for each `Subject` in each of its three profiles of faults.
+/// The simulator gets one slot for each of the two `Subject`s in each of three fault profiles.
 const SIMULATOR_SLOTS: u32 = 6;
 /// The scenarios and the stress test each get this many slots, because real servers are slow.
 const LIVE_SLOTS: u32 = 9;
@@ -48,7 +49,9 @@ const NANOS_PER_SECOND: f64 = 1e9;
 /// The system that runs in the simulator.
 #[derive(Clone, Copy)]
 enum Subject {
+    /// The lock's state machine alone, which the simulator calls *shipped*.
     Protocol,
+    /// The whole client for Rust, with its tasks and connections.
     NativeClient,
 }
 
@@ -85,7 +88,7 @@ pub(crate) struct Args {
     adapter_folder: AdapterFolder,
 }
 
-/// The coverage of all runs.
+/// The sums over all runs so far, from which the report is written.
 #[derive(Default)]
 struct Totals {
     checks: BTreeMap<String, CheckTotals>,
@@ -101,7 +104,7 @@ struct Failure {
     replay: String,
 }
 
-/// The coverage of one check.
+/// The sums over the runs of one check.
 #[derive(Default)]
 struct CheckTotals {
     runs: u64,
@@ -157,7 +160,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
 }
 
 /// Returns the name of the check that runs the scenarios with this adapter.
-fn check_name(adapter: &str) -> String {
+fn scenario_check_name(adapter: &str) -> String {
     format!("Scenarios on real servers, {adapter}")
 }
 
@@ -185,11 +188,12 @@ fn shuffled_jobs(setups: &[Arc<Setup>]) -> Vec<Job> {
 
     fastrand::shuffle(&mut jobs);
     // Only `calm` checks the clients' Redis commands. It goes first, so that a short soak has it.
-    jobs.sort_by_key(|job| job.plan.scenario != "calm");
+    jobs.sort_by_key(|job| job.plan.scenario != "calm"); // `false` sorts first
     jobs
 }
 
 impl Totals {
+    /// Simulates consecutive seeds, from a random one, for the time `lasts`.
     fn simulate(&mut self, profile: Profile, lasts: Duration, subject: Subject) {
         let first_seed = fastrand::u64(..);
         let campaign = Campaign {
@@ -225,10 +229,10 @@ impl Totals {
     fn run_scenarios(&mut self, setups: &[Arc<Setup>], end: Instant) {
         let start = Instant::now();
         while Instant::now() < end {
-            campaign(shuffled_jobs(setups), JOBS, Some(end), |job, result| {
+            run_jobs(shuffled_jobs(setups), PARALLELISM, Some(end), |job, result| {
                 let adapter = &job.setup.adapter.name;
                 match result {
-                    Ok(run) => self.add_run(adapter, &run),
+                    Ok(run) => self.add_scenario_run(adapter, &run),
                     Err(error) => say!("{adapter}, {}: {error}", job.plan.scenario),
                 }
             });
@@ -237,17 +241,18 @@ impl Totals {
         // The clients have taken turns, so each has had an equal share of the time.
         let wall_time = start.elapsed() / setups.len().max(1) as u32;
         for setup in setups {
-            self.totals_of(&check_name(&setup.adapter.name)).wall_time += wall_time;
+            self.totals_of(&scenario_check_name(&setup.adapter.name)).wall_time += wall_time;
         }
     }
 
-    fn add_run(&mut self, adapter: &str, run: &Run) {
+    /// Adds a conclusive run to the totals of its client, and records its failure if it has one.
+    fn add_scenario_run(&mut self, adapter: &str, run: &Run) {
         let proves_nothing = run.unknown.is_some() && run.violations.is_empty();
         if proves_nothing {
             return;
         }
 
-        let check = self.totals_of(&check_name(adapter));
+        let check = self.totals_of(&scenario_check_name(adapter));
         check.runs += 1;
         check.tested_seconds += run.case.elapsed.as_secs_f64();
         check.grants += run.judgement.counts.grants as u64;
@@ -255,7 +260,13 @@ impl Totals {
             *check.faults.entry(fault.kind.name()).or_default() += 1;
         }
 
-        let Some(finding) = run.violations.first() else { return };
+        if let Some(finding) = run.violations.first() {
+            self.record_scenario_failure(adapter, run, finding);
+        }
+    }
+
+    /// Writes the timeline of a failed run, and records its failure.
+    fn record_scenario_failure(&mut self, adapter: &str, run: &Run, finding: &Finding) {
         let scenario = &run.plan.scenario;
         let seed = run.plan.seed;
         let replay = format!("live --scenario {scenario} --seed {seed:#x} --adapter {adapter}");
@@ -267,13 +278,14 @@ impl Totals {
         self.record_failure(format!("{}: {}", finding.headline(), finding.story), &replay);
     }
 
+    /// Runs the stress test once, and adds it to the totals unless it was inconclusive.
     fn run_stress_test(&mut self, lasts: Duration) -> Result<(), Error> {
         let seed = random_seed();
         let command = clients_command()?;
         let test =
             Stress { clients: 40, resources: 10, nodes: 5, lasts, seed, command, plant: None };
 
-        let outcome = stress(&test, |_| {})?;
+        let outcome = stress(&test, |_progress| {})?;
         let has_failed = outcome.found > 0;
         if !has_failed && let Some(why) = outcome.unknown() {
             say!("stress: {why}");
@@ -302,12 +314,14 @@ impl Totals {
         self.checks.entry(name.to_owned()).or_default()
     }
 
-    fn record_failure(&mut self, story: String, replay: &str) {
-        let replay = format!("redlatch-harness {replay}");
-        say!("FAILED  {story}\n        {replay}");
-        self.failures.push(Failure { description: story, replay });
+    /// Prints a failure, and keeps it for the report.
+    fn record_failure(&mut self, description: String, replay_arguments: &str) {
+        let replay = format!("redlatch-harness {replay_arguments}");
+        say!("FAILED  {description}\n        {replay}");
+        self.failures.push(Failure { description, replay });
     }
 
+    /// Prints the totals so far, and keeps them as a row of the report.
     fn end_round(&mut self, elapsed: Duration) {
         let round = Round {
             elapsed,

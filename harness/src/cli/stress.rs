@@ -6,7 +6,9 @@
 use std::time::{Duration, Instant};
 
 use redlatch_harness::live::count;
-use redlatch_harness::live::stress::{Outcome, Stress, StressBug, clients, stress_on};
+use redlatch_harness::live::stress::{
+    Outcome, Stress, StressBug, clients as client_process, stress_on,
+};
 use redlatch_harness::plan::parse_seed;
 
 use super::nodes::Nodes;
@@ -46,7 +48,7 @@ fn parse_bug(name: &str) -> Result<StressBug, String> {
 
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     if args.as_clients {
-        clients::run()?;
+        client_process::run()?;
         return Ok(Verdict::Valid);
     }
 
@@ -114,6 +116,7 @@ fn print_outcome(outcome: &Outcome, elapsed: Duration) {
 
 /// Prints the verdict, and returns it.
 fn conclude(outcome: &Outcome) -> Verdict {
+    // `found` counts all failures, whereas `findings` keeps only the first ones.
     if outcome.found > 0 {
         let found = usize::try_from(outcome.found).unwrap_or(usize::MAX);
         say!("        {}", count(found, "failure"));

@@ -12,7 +12,7 @@ use fastrand::Rng;
 use redlatch::{Options, Redlatch};
 use tokio::time::sleep;
 
-use super::recorder::Recorder;
+use super::recorder::{AcquireCall, Recorder};
 use super::{LOCK, TTL};
 
 /// A client holds every 16th lock for too long.
@@ -41,18 +41,19 @@ pub(crate) async fn compete(
     let options = Options::new(TTL).wait(MAX_WAIT).node_timeout(NODE_TIMEOUT);
     let mut grants = 0;
 
-    for acquire_number in 1.. {
+    for number in 1.. {
         if Instant::now() > stop_at || recorder.has_two_holders() {
             return;
         }
 
-        recorder.record_acquire(client, acquire_number);
+        let call = AcquireCall { client, number };
+        recorder.record_acquire(call);
         let Ok(guard) = redlatch.acquire(LOCK, options.clone()).await else {
             recorder.record_rejection(client);
             continue;
         };
         let lease = guard.view();
-        let token = recorder.record_grant(client, acquire_number, &lease);
+        let token_name = recorder.record_grant(call, &lease);
         grants += 1;
 
         let value = recorder.read(client, &lease);
@@ -65,11 +66,12 @@ pub(crate) async fn compete(
         } else {
             sleep(Duration::from_millis(rng.u64(WORK_MS))).await;
         }
+        // The client deliberately does not check its lock. Only its fence can stop a late write.
         if let Some(value) = value {
             recorder.write(client, &lease, value);
         }
 
-        let end = if guard.is_valid() { What::Release } else { What::Lost { token } };
+        let end = if guard.is_valid() { What::Release } else { What::Lost { token: token_name } };
         recorder.record_end_of_hold(client, end);
         // If the release fails, the lock expires.
         drop(guard.release().await);

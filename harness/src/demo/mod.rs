@@ -22,14 +22,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::check::Invariant;
-use crate::embedded::{Cluster, Node as Server};
+use crate::embedded::{Cluster, Node};
 use crate::judge::Broken;
 use crate::plan::{Direction, FaultKind, Keep, Target};
 use crate::report::{Case, timeline_html};
 use fastrand::Rng;
 use redlatch::{Options, Redlatch};
 use redlatch_core::Op;
-use redlatch_node::{Command, Node, Notify, Value, WallMillis};
+use redlatch_node::{Command, Node as NodeData, Notify, Value, WallMillis};
 use tokio::time::sleep;
 
 use recorder::Recorder;
@@ -102,13 +102,14 @@ pub fn main(words: impl IntoIterator<Item = String>) -> ExitCode {
     })
 }
 
+/// Starts the nodes, runs the clients on them, and reports the result.
 fn run(args: &Args) -> Result<ExitCode, Error> {
     say!(
         "{CLIENTS} clients compete for a lock on {NODES} in-memory nodes that fail. (seed {})\n",
         args.seed
     );
 
-    let behaviour = if args.is_broken { give_to_everyone } else { Node::run };
+    let behaviour = if args.is_broken { give_to_everyone } else { NodeData::run };
     let cluster = Arc::new(Cluster::builder(NODES.into()).behaviour(behaviour).start()?);
     let recorder = Arc::new(Recorder::new(Arc::clone(&cluster)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -142,6 +143,7 @@ fn conclude(case: &Case, recorder: &Recorder) -> ExitCode {
         say!("\nVIOLATED  {violation}");
         return ExitCode::FAILURE;
     }
+    // The recorder writes no summary for a run with fewer than `MIN_GRANTS` grants.
     let Some(summary) = &case.proven else {
         say!("\nToo little happened to prove anything. Is this machine busy?");
         return ExitCode::from(EXIT_UNKNOWN);
@@ -159,7 +161,8 @@ async fn run_workload(
     recorder: &Arc<Recorder>,
 ) -> Result<(), Error> {
     let clients = (0..CLIENTS).map(|_| build_client(cluster)).collect::<Result<Vec<_>, _>>()?;
-    // New nodes look as if they had lost their data, and would not vote at first.
+    // New nodes look as if they had lost their data, and would not vote at first. This call
+    // marks them as new on the nodes themselves, so it serves all clients.
     clients[0].declare_fresh().await;
 
     let stop_at = Instant::now() + RUN_DURATION;
@@ -227,24 +230,26 @@ async fn fail_nodes(
         FaultKind::Crash { keep: Keep::Nothing },
     ];
 
-    let mut node = 0;
+    let mut index = 0;
     while Instant::now() < stop_at && !recorder.has_two_holders() {
         // Never the same node twice in a row.
-        node = (node + rng.u8(1..NODES)) % NODES;
+        index = (index + rng.u8(1..NODES)) % NODES;
+        let node = &cluster[usize::from(index)];
         let kind = kinds[rng.usize(..kinds.len())];
 
-        let fault = recorder.begin_fault(Target::Node(node), kind);
-        inject_fault(&cluster[node.into()], kind);
+        let fault = recorder.begin_fault(Target::Node(index), kind);
+        inject_fault(node, kind);
         sleep(Duration::from_millis(rng.u64(FAULT_MS))).await;
 
-        heal_fault(&cluster[node.into()], kind)?;
+        heal_fault(node, kind)?;
         recorder.end_fault(fault);
         sleep(FAULT_GAP).await;
     }
     Ok(())
 }
 
-fn inject_fault(node: &Server, kind: FaultKind) {
+/// Begins a fault of one of the kinds that `fail_nodes` draws.
+fn inject_fault(node: &Node, kind: FaultKind) {
     if matches!(kind, FaultKind::Pause) {
         node.hang();
     } else if matches!(kind, FaultKind::Cut { .. }) {
@@ -254,7 +259,7 @@ fn inject_fault(node: &Server, kind: FaultKind) {
     }
 }
 
-fn heal_fault(node: &Server, kind: FaultKind) -> std::io::Result<()> {
+fn heal_fault(node: &Node, kind: FaultKind) -> std::io::Result<()> {
     if let FaultKind::Crash { keep } = kind {
         return node.restart(keep);
     }
@@ -265,7 +270,7 @@ fn heal_fault(node: &Server, kind: FaultKind) -> std::io::Result<()> {
 
 /// Acts as broken nodes do: they forget who holds the lock, and give it to every client that asks.
 fn give_to_everyone(
-    node: &mut Node,
+    node: &mut NodeData,
     now: WallMillis,
     command: &Command<'_>,
     notify: Notify<'_>,

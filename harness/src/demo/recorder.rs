@@ -1,12 +1,16 @@
 //! Records the history of the demo, and checks it as it grows.
 //!
 //! Clients report each step to the `Recorder`, which also polls the keys on the nodes. It passes
-//! grants, reads and writes to the judge, which returns each invariant that they break as a
-//! `Broken`. At the end, the record becomes a `Case`, from which the timeline is drawn.
+//! grants, reads and writes to a *judge*, which tracks who holds the lock and returns the broken
+//! invariants. At the end, the record becomes a `Case`, from which the timeline is drawn.
 //!
-//! A *token* is the value that one attempt to acquire stores in the lock's key. A *fence* is the
-//! number that grows with each grant, by which the protected resource rejects a former holder. A
-//! node is *quarantined*, and may not vote, for a while after a restart.
+//! One call of `acquire` makes *attempts* until a majority of the nodes accepts one. Two unrelated
+//! values belong to the resulting grant:
+//!
+//! - The *token* is the value of the lock's key. It consists of the call's unique id (its *nonce*)
+//!   and the number of the attempt. The history shows it as a `TokenName`: `c1.3/2` is client 1,
+//!   third call, second attempt.
+//! - The *fence* grows with each grant, so the protected resource can reject a former holder.
 //!
 //! Times of type `u64` are nanoseconds since the run began.
 
@@ -17,7 +21,7 @@ use std::time::Instant;
 use crate::check::{Invariant, Violation};
 use crate::embedded::{Cluster, Snapshot};
 use crate::history::{History, Process, TokenName, What};
-use crate::judge::{Access, Broken, Lock, Resource, Tolerance};
+use crate::judge::{Access, Broken as BrokenInvariant, Lock as Judge, Resource, Tolerance};
 use crate::plan::{FaultKind, Target};
 use crate::report::{Case, Fault, Shape};
 use redlatch::LeaseView;
@@ -30,8 +34,28 @@ const NANOS_PER_MILLI: u64 = 1_000_000;
 const RESOURCE: u8 = 0;
 /// Stands in the history for a lease without a fence.
 const NO_FENCE: u64 = 0;
+/// Stands in the history for the value of a rejected read.
+const NO_VALUE: u64 = 0;
+/// The attempt that we assume for a grant whose key is already gone from all nodes.
+const FIRST_ATTEMPT: u32 = 1;
 /// An estimate of how long a restarted node may not vote. The real end is recorded when it comes.
 const ESTIMATED_QUARANTINE_NANOS: u64 = 2 * TTL.as_nanos() as u64;
+
+type Nonce = [u8; 16];
+
+/// One call of `acquire`.
+#[derive(Clone, Copy)]
+pub(crate) struct AcquireCall {
+    pub(crate) client: u8,
+    /// Counts the calls of this client, from 1.
+    pub(crate) number: u32,
+}
+
+impl AcquireCall {
+    fn token_name(self, attempt: u32) -> TokenName {
+        TokenName { client: self.client, acquire: self.number, attempt }
+    }
+}
 
 /// Everything that is known about a run.
 pub(crate) struct Recorder {
@@ -44,13 +68,13 @@ struct State {
     events: Vec<Event>,
     /// These become events only at the end, because a key's owner is unknown until its grant.
     key_changes: Vec<KeyChange>,
-    /// The name of each granted token, by its nonce. All attempts of an acquire share the nonce.
-    granted_tokens: HashMap<[u8; 16], TokenName>,
+    /// The calls that got the lock. `history` looks up here which client has set a key.
+    granted_calls: HashMap<Nonce, AcquireCall>,
     last_observations: [Observation; NODES as usize],
-    /// The judge's view of who holds the lock.
-    lock: Lock,
+    judge: Judge,
     /// The protected resource.
     resource: Resource,
+    /// All faults so far. A fault's number is its index.
     faults: Vec<(Target, FaultKind)>,
     grants: usize,
     late_writes: usize,
@@ -78,6 +102,7 @@ struct KeyChange {
 struct Observation {
     token: Option<Token>,
     ttl_nanos: u64,
+    /// Whether the node may not vote, because it has just restarted and may have lost keys.
     is_quarantined: bool,
 }
 
@@ -86,9 +111,9 @@ impl Recorder {
         let state = State {
             events: Vec::new(),
             key_changes: Vec::new(),
-            granted_tokens: HashMap::new(),
+            granted_calls: HashMap::new(),
             last_observations: Default::default(),
-            lock: Lock::new(RESOURCE.into(), Tolerance::default()),
+            judge: Judge::new(RESOURCE.into(), Tolerance::default()),
             resource: Resource::default(),
             faults: Vec::new(),
             grants: 0,
@@ -118,23 +143,25 @@ impl Recorder {
         self.state().violation.as_ref().is_some_and(is_two_holders)
     }
 
-    pub(crate) fn record_violation(&self, broken: Broken) {
+    /// Records a violation that is not due to a particular client.
+    pub(crate) fn record_violation(&self, broken: BrokenInvariant) {
         let client = None;
         self.keep_violation(&mut self.state(), client, [broken]);
     }
 
-    /// Keeps the first violation with two holders, or else the first one. Broken nodes often hand
-    /// out fences in the wrong order first, but two holders are what the demo is there to show.
+    /// Keeps the one violation to report: the first with two holders, or else the first of all.
+    ///
+    /// With `--broken`, fences often get out of order first, but the demo is about two holders.
     fn keep_violation(
         &self,
         state: &mut State,
         client: Option<u8>,
-        broken: impl IntoIterator<Item = Broken>,
+        broken: impl IntoIterator<Item = BrokenInvariant>,
     ) {
         let time = self.now();
         let client = client.map(Into::into);
 
-        for Broken { invariant, story } in broken {
+        for BrokenInvariant { invariant, story } in broken {
             let violation = Violation { invariant, time, client, story };
             let is_preferred = match &state.violation {
                 None => true,
@@ -160,6 +187,7 @@ impl Recorder {
         number
     }
 
+    /// Records the end of the fault with this number. A crash ends with a restart.
     pub(crate) fn end_fault(&self, fault: u16) {
         let mut state = self.state();
         if let (Target::Node(node), FaultKind::Crash { .. }) = state.faults[usize::from(fault)] {
@@ -168,54 +196,60 @@ impl Recorder {
         self.record(&mut state, Process::Harness, What::FaultEnded { fault });
     }
 
-    /// Records that a client is about to request the lock. `acquire` numbers its requests.
-    pub(crate) fn record_acquire(&self, client: u8, acquire: u32) {
+    /// Records that a client is about to request the lock.
+    pub(crate) fn record_acquire(&self, call: AcquireCall) {
         let mut state = self.state();
-        state.lock.ask(self.started.elapsed(), client.into());
-        self.record(
-            &mut state,
-            Process::Client(client),
-            What::Acquire { resource: RESOURCE, acquire },
-        );
+        // This only notes the request. The client itself sends it to the nodes.
+        state.judge.ask(self.started.elapsed(), call.client.into());
+
+        let what = What::Acquire { resource: RESOURCE, acquire: call.number };
+        self.record(&mut state, Process::Client(call.client), what);
     }
 
     /// Records that a client did not get the lock.
     pub(crate) fn record_rejection(&self, client: u8) {
         let mut state = self.state();
-        state.lock.reject(client.into());
+        state.judge.reject(client.into());
         self.record(&mut state, Process::Client(client), What::Failed);
     }
 
     /// Records and checks a grant. Returns the name of its token in the history.
-    pub(crate) fn record_grant(&self, client: u8, acquire: u32, lease: &LeaseView) -> TokenName {
-        // A `LeaseView` does not reveal its token, so we read that from the nodes.
-        let token = self.most_common_token();
-        let name = TokenName { client, acquire, attempt: token.as_ref().map_or(1, Token::attempt) };
+    pub(crate) fn record_grant(&self, call: AcquireCall, lease: &LeaseView) -> TokenName {
+        // A `LeaseView` does not reveal its token, but a majority of the nodes has just stored it.
+        let stored_token = self.most_common_token();
 
         let mut state = self.state();
-        if let Some(token) = token {
-            state.granted_tokens.insert(token.nonce(), name);
-        }
         state.grants += 1;
+        let token_name = match stored_token {
+            Some(token) => {
+                state.granted_calls.insert(token.nonce(), call);
+                call.token_name(token.attempt())
+            }
+            None => call.token_name(FIRST_ATTEMPT),
+        };
 
         let until = self.now() + lease.remaining().as_nanos() as u64;
         let fence = lease.fence().unwrap_or(NO_FENCE);
-        self.record(
-            &mut state,
-            Process::Client(client),
-            What::Granted { token: name, fence, until },
-        );
+        let what = What::Granted { token: token_name, fence, until };
+        self.record(&mut state, Process::Client(call.client), what);
 
-        // The judge keeps a callback, to ask later whether this client still relies on its lease.
-        let now = self.started.elapsed();
-        let view = lease.clone();
-        let remaining = Box::new(move |_| view.remaining());
-        let broken = state.lock.grant(now, client.into(), lease.fence(), remaining);
-        self.keep_violation(&mut state, Some(client), broken);
-        name
+        self.judge_grant(&mut state, call.client, lease);
+        token_name
     }
 
-    /// Returns the token that most nodes store. Right after a grant, that is the holder's.
+    /// Checks that no other client holds the lock, and that the fence has grown.
+    fn judge_grant(&self, state: &mut State, client: u8, lease: &LeaseView) {
+        let now = self.started.elapsed();
+        // The judge calls this later, to learn whether the client still holds the lock. The lease
+        // reads its own clock, so it does not need the judge's time.
+        let kept_lease = lease.clone();
+        let remaining = Box::new(move |_judge_time| kept_lease.remaining());
+
+        let broken = state.judge.grant(now, client.into(), lease.fence(), remaining);
+        self.keep_violation(state, Some(client), broken);
+    }
+
+    /// Returns the token that most nodes store, or `None` if no node has the lock's key.
     fn most_common_token(&self) -> Option<Token> {
         let tokens: Vec<Token> = self.cluster.iter().filter_map(|node| node.owner(LOCK)).collect();
         let occurrences = |token: &Token| tokens.iter().filter(|other| *other == token).count();
@@ -225,17 +259,17 @@ impl Recorder {
     /// Records that a client is about to release the lock, or has lost it.
     pub(crate) fn record_end_of_hold(&self, client: u8, how: What) {
         let mut state = self.state();
-        state.lock.give_up(client.into());
+        state.judge.give_up(client.into());
         self.record(&mut state, Process::Client(client), how);
     }
 
-    /// Reads the protected resource. Returns `None` if it rejects the client's fencing token.
+    /// Reads the protected resource. Returns `None` if it rejects the client's fence.
     pub(crate) fn read(&self, client: u8, lease: &LeaseView) -> Option<u64> {
         let mut state = self.state();
         let read = state.resource.read(lease.fence());
 
         let accepted = read.is_some();
-        let value = read.unwrap_or(0);
+        let value = read.unwrap_or(NO_VALUE);
         let what = What::Read { client, fence: lease.fence().unwrap_or(NO_FENCE), accepted, value };
         self.record(&mut state, Process::Resource(RESOURCE), what);
 
@@ -244,7 +278,7 @@ impl Recorder {
         read
     }
 
-    /// Updates the protected resource, based on the value that the client read earlier.
+    /// Increments the protected resource. If it has changed since `value_read`, an update is lost.
     pub(crate) fn write(&self, client: u8, lease: &LeaseView, value_read: u64) {
         let mut state = self.state();
         let access = state.resource.write(lease.fence(), value_read);
@@ -262,9 +296,10 @@ impl Recorder {
         self.judge_access(&mut state, client, lease, access);
     }
 
+    /// Checks that the resource has neither rejected the current holder nor lost an update.
     fn judge_access(&self, state: &mut State, client: u8, lease: &LeaseView, access: Access) {
         let now = self.started.elapsed();
-        let broken = state.lock.judge_access(now, client.into(), lease.fence(), access);
+        let broken = state.judge.judge_access(now, client.into(), lease.fence(), access);
         self.keep_violation(state, Some(client), broken);
     }
 
@@ -287,6 +322,7 @@ impl Recorder {
                 });
             }
             if is_quarantined != before.is_quarantined {
+                // The history has no event for the end of a quarantine, so we shorten it to now.
                 let until = if is_quarantined { now + ESTIMATED_QUARANTINE_NANOS } else { now };
                 self.record(&mut state, Process::Node(node), What::Quarantined { until });
             }
@@ -299,13 +335,13 @@ impl Recorder {
         self.state().late_writes
     }
 
-    /// The run as a report.
+    /// Builds the report on the run.
     pub(crate) fn to_case(&self, args: &Args) -> Case {
         let state = self.state();
         let faults = state.faults.iter();
         let faults = faults.map(|(target, kind)| Fault::new(*target, *kind, CLIENTS, NODES));
 
-        let broken = if args.is_broken { " --broken" } else { "" };
+        let flag = if args.is_broken { " --broken" } else { "" };
         let behaviour = if args.is_broken { " that give it to everyone" } else { "" };
         let is_proven = state.violation.is_none() && state.grants >= MIN_GRANTS;
         let proven = format!(
@@ -317,12 +353,13 @@ impl Recorder {
         Case {
             tier: "demo".to_owned(),
             title: format!("{CLIENTS} clients compete for a lock on {NODES} nodes{behaviour}"),
-            replay: format!("{COMMAND}{broken} {}", args.seed),
+            replay: format!("{COMMAND}{flag} {}", args.seed),
             shape: Shape {
                 nodes: NODES.into(),
                 clients: CLIENTS.into(),
                 resources: 1,
                 majority: usize::from(NODES / 2 + 1),
+                // The demo's clients enable the restart guard, which causes the quarantines.
                 guarded: true,
                 faults: faults.collect(),
             },
@@ -352,10 +389,10 @@ impl State {
         history
     }
 
-    /// Returns a token's name in the history, or `None` if its acquire was never granted.
+    /// Returns a token's name in the history, or `None` if its call was never granted.
     fn name_of(&self, token: &Token) -> Option<TokenName> {
-        let granted = *self.granted_tokens.get(&token.nonce())?;
-        Some(TokenName { attempt: token.attempt(), ..granted })
+        let call = self.granted_calls.get(&token.nonce())?;
+        Some(call.token_name(token.attempt()))
     }
 }
 

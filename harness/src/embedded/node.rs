@@ -79,6 +79,7 @@ impl Node {
         let mut machine = self.machine();
         if machine.state != State::Down {
             machine.state = state;
+            // Blocked commands check the new state, and wait again if the node still hangs.
             self.shared.resumed.notify_waiters();
         }
     }
@@ -86,6 +87,7 @@ impl Node {
     /// Kills the node: every connection breaks, and new ones are refused.
     pub fn kill(&self) {
         self.machine().state = State::Down;
+        // Dropping the server closes its sockets, and waits for its thread.
         *self.server() = None;
     }
 
@@ -168,6 +170,7 @@ impl Node {
         self.machine().commands
     }
 
+    /// Locks the node's data and clock. The node runs no command until the guard is dropped.
     pub(super) fn machine(&self) -> MutexGuard<'_, Machine> {
         self.shared.machine()
     }

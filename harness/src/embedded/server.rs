@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::shared::{Execution, Shared};
+use super::shared::{Execution, Outbox, Shared};
 use crate::frames::Frames;
 use crate::port::listen;
 
@@ -34,9 +34,11 @@ pub(super) struct Server {
 }
 
 impl Server {
+    /// Listens on `address` before it returns, and accepts connections on a new thread.
     pub(super) fn start(address: SocketAddr, shared: Arc<Shared>) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let listener = {
+            // A tokio listener registers with the current runtime.
             let _context = runtime.enter();
             listen_when_free(address)
         };
@@ -50,7 +52,7 @@ impl Server {
         };
 
         let (stop, stopped) = oneshot::channel();
-        let serve = move || {
+        let run_until_stopped = move || {
             runtime.block_on(async {
                 tokio::select! {
                     _ = stopped => {}
@@ -58,8 +60,9 @@ impl Server {
                 }
             });
         };
-        let thread =
-            thread::Builder::new().name(format!("node {}", address.port())).spawn(serve)?;
+        let thread = thread::Builder::new()
+            .name(format!("node {}", address.port()))
+            .spawn(run_until_stopped)?;
         Ok(Self { stop: Some(stop), thread: Some(thread) })
     }
 }
@@ -143,18 +146,24 @@ async fn execute_commands(
         }
 
         let Ok(args) = resp::arguments(&command) else { return };
-        let reply = loop {
-            // Register for the wakeup before `execute`, or a resume right after it would be missed.
-            let resumed = shared.resumed.notified();
-            match shared.execute(&args, &replies.downgrade()) {
-                Execution::Finished { reply } => break reply,
-                Execution::Blocked => resumed.await,
-            }
-        };
-
-        let Some(reply) = reply else { continue };
+        // `SUBSCRIBE` stores this sender. It is weak, so that it does not keep the connection open.
+        let outbox = replies.downgrade();
+        let Some(reply) = execute_when_resumed(&shared, &args, &outbox).await else { continue };
         if replies.send(reply).is_err() {
             return;
+        }
+    }
+}
+
+/// Executes a command as soon as the node does not hang. Returns `None` if a fault loses the
+/// command or its reply.
+async fn execute_when_resumed(shared: &Shared, args: &[&[u8]], outbox: &Outbox) -> Option<Vec<u8>> {
+    loop {
+        // Register for the wakeup before `execute`, or a resume right after it would be missed.
+        let resumed = shared.resumed.notified();
+        match shared.execute(args, outbox) {
+            Execution::Finished { reply } => return reply,
+            Execution::Blocked => resumed.await,
         }
     }
 }

@@ -17,9 +17,9 @@ pub(super) const NANOS_PER_MILLI: u64 = 1_000_000;
 const NANOS_PER_MICRO: u64 = 1_000;
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
-/// How many leading hex digits of a waiter's token name the channel on which its client listens.
+/// How many leading hex digits of a nonce identify the client, and so name its channel.
 const CHANNEL_DIGITS: usize = 16;
-/// How many leading hex digits of a token are its nonce, which identifies one call of `acquire`.
+/// The length in hex of a *nonce*, the unique id of one call of `acquire`.
 const NONCE_DIGITS: usize = 32;
 
 /// A node's way of treating commands.
@@ -134,6 +134,7 @@ impl Machine {
         nanos(self.started.elapsed())
     }
 
+    /// Reads the node's wall clock, which a fault may have made wrong.
     pub(super) fn now(&self) -> WallMillis {
         self.clock.read(self.elapsed_nanos()) / NANOS_PER_MILLI
     }
@@ -143,6 +144,9 @@ impl Machine {
     }
 
     /// Copies `data` to `disk` if a new second has begun. Must be called before each change.
+    ///
+    /// This replaces a timer: until its first change in a second, `data` is still what a timer
+    /// would have saved when that second began.
     pub(super) fn sync_disk(&mut self) {
         let second = self.started.elapsed().as_secs();
         if second != self.last_sync_second {
@@ -165,11 +169,12 @@ impl Machine {
         self.state = State::Serving;
     }
 
-    /// Runs a command. Returns the reply, if the client is to get one.
+    /// Runs a command. Returns the reply, or `None` if a mute node withholds it.
     fn run(&mut self, args: &[&[u8]], outbox: &Outbox) -> Option<Vec<u8>> {
         self.sync_disk();
         self.commands += 1;
 
+        // Even a mute node confirms a subscription.
         if let [command, channel] = args
             && command.eq_ignore_ascii_case(b"SUBSCRIBE")
         {
@@ -179,21 +184,24 @@ impl Machine {
             return Some(Value::encode_push("subscribe", channel, &channel_count));
         }
 
-        let doctor_reply = self.answer_doctor(args);
+        let reply = self.answer_doctor(args).unwrap_or_else(|| self.run_on_data(args));
+        if self.state == State::Mute { None } else { Some(reply.encode()) }
+    }
+
+    /// Runs a command on the model of the keys, which may notify a waiting client.
+    fn run_on_data(&mut self, args: &[&[u8]]) -> Value {
         let now = self.now();
         let is_mute = self.state == State::Mute;
         let subscriptions = &mut self.subscriptions;
         let notify: Notify<'_> = &mut |nonce| notify_waiter(subscriptions, nonce, is_mute);
 
-        let reply = match (doctor_reply, Command::parse(args)) {
-            (Some(reply), _) => reply,
-            (None, Ok(command)) => (self.behaviour)(&mut self.data, now, &command, notify),
-            (None, Err(text)) => Value::Error(text.to_owned()),
-        };
-        if is_mute { None } else { Some(reply.encode()) }
+        match Command::parse(args) {
+            Ok(command) => (self.behaviour)(&mut self.data, now, &command, notify),
+            Err(text) => Value::Error(text.to_owned()),
+        }
     }
 
-    /// Answers the commands that only `redlatch doctor` sends.
+    /// Answers the commands that only `redlatch doctor` sends. Returns `None` for any other.
     fn answer_doctor(&self, args: &[&[u8]]) -> Option<Value> {
         match args {
             [command] if command.eq_ignore_ascii_case(b"TIME") => {
@@ -243,6 +251,7 @@ fn notify_waiter(
     nonce: &[u8; 16],
     is_mute: bool,
 ) -> Notified {
+    // This reserves nothing. It builds a token only for its hex form, which begins with the nonce.
     let hex = redlatch_node::reservation(nonce).to_hex();
     let channel = [b"redlatch:notify:", &hex[..CHANNEL_DIGITS]].concat();
     let payload = Value::Bytes(hex[..NONCE_DIGITS].to_vec());

@@ -1,5 +1,8 @@
 //! Runs many plans on real servers, several at a time, and repeats runs that were inconclusive.
 //!
+//! A *plan* is a workload with timed faults. After a run, the *judge* lists what went wrong. A run
+//! is *inconclusive* if it proves nothing, for example because its fault came too late.
+//!
 //! A busy machine can *stall*: it does not schedule our threads for a while, and a correct client
 //! then seems slow. So each run measures its longest stall. If that can explain the result, the run
 //! is repeated at twice the *scale*, which is the factor on the ttl and all other times of a plan.
@@ -47,16 +50,18 @@ pub struct Job {
     pub plan: Plan,
 }
 
-/// Runs up to `jobs` plans at a time, and reports each run as it ends. Skips runs that would begin
-/// after `until`, and returns how many it skipped.
+/// Runs up to `parallelism` jobs at a time, and reports each run as it ends. Skips runs that would
+/// begin after `until`, and returns how many it skipped.
 pub fn campaign(
-    todo: Vec<Job>,
-    jobs: usize,
+    jobs: Vec<Job>,
+    parallelism: usize,
     until: Option<Instant>,
     mut report: impl FnMut(&Job, Result<Run, RunError>),
 ) -> usize {
-    let default_scale = Scale::new(Pace::Quick, None);
-    campaign_at(todo, jobs, until, default_scale, |job, _, run| report(job, run))
+    // Without a custom ttl the factor is 1, whatever the pace.
+    let custom_ttl = None;
+    let unstretched = Scale::new(Pace::Quick, custom_ttl);
+    campaign_at(jobs, parallelism, until, unstretched, |job, _, run| report(job, run))
 }
 
 /// Like `campaign`, but stretches all times by `scale`.
@@ -64,18 +69,18 @@ pub fn campaign(
 /// `report` also gets the scale that each run used, which is larger if the machine was too slow.
 #[doc(hidden)]
 pub fn campaign_at(
-    todo: Vec<Job>,
-    jobs: usize,
+    jobs: Vec<Job>,
+    parallelism: usize,
     until: Option<Instant>,
     scale: Scale,
     mut report: impl FnMut(&Job, Scale, Result<Run, RunError>),
 ) -> usize {
-    let queue = Mutex::new(todo.into_iter().collect::<VecDeque<Job>>());
+    let queue = Mutex::new(VecDeque::from(jobs));
     let next_job = || queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
     let (sender, receiver) = mpsc::channel();
 
     thread::scope(|scope| {
-        for _ in 0..jobs.max(1) {
+        for _ in 0..parallelism.max(1) {
             let sender = sender.clone();
             scope.spawn(move || {
                 while until.is_none_or(|until| Instant::now() < until) {
@@ -95,7 +100,8 @@ pub fn campaign_at(
         }
     });
 
-    queue.into_inner().unwrap_or_else(PoisonError::into_inner).len()
+    let skipped_jobs = queue.into_inner().unwrap_or_else(PoisonError::into_inner);
+    skipped_jobs.len()
 }
 
 /// Runs a job, and repeats it if a slow machine or unlucky timing may have caused the result.
@@ -132,8 +138,9 @@ struct Retries<'a> {
 }
 
 impl Retries<'_> {
-    /// Prepares another attempt if `run` was inconclusive, and one could help. Otherwise returns
-    /// `false`, and `run` is final.
+    /// Returns whether to repeat `run`, and doubles the scale if the machine was too busy for it.
+    ///
+    /// `excuse_violations` must have run first, because any remaining violation is final.
     fn prepare_retry(&mut self, run: &Run, stall: Duration) -> bool {
         let Some(reason) = &run.unknown else { return false };
         let cause = Cause::from_reason(reason);
@@ -172,6 +179,7 @@ impl Retries<'_> {
 enum Cause {
     /// The fault targets a key that this client does not have. No retry can change that.
     KeyMissing,
+    /// The fault waited in vain for a client to get a lock.
     NoLockDuringFault,
     /// The judge or `excuse_violations` has already blamed a stall.
     MachineTooBusy,
@@ -203,7 +211,7 @@ fn excuse_violations(run: &mut Run, stall: Duration, scale: Scale) {
     let headline = first_violation.headline();
     let why = format!("{TOO_BUSY} to blame the client for `{headline}`");
 
-    // The report has its own copy of the verdict. Without a violation, it shows `proven`.
+    // The report has its own copy of the verdict. Without a violation, `proven` is its headline.
     run.case.violation = None;
     run.case.proven = Some(format!("Unknown: {why}."));
 
@@ -221,7 +229,7 @@ fn is_timeout(error: &RunError) -> bool {
 /// too late, but never two holders or a crash.
 fn stall_may_explain(stall: Duration, scale: Scale, finding: &Finding) -> bool {
     match (finding.problem, finding.invariant) {
-        // The second pattern is how the judge reports a crash.
+        // `Violated` is a breach of safety. `Stuck` with `Termination` is a client that crashed.
         (Problem::Violated, _) | (Problem::Stuck, Invariant::Termination) => false,
         (Problem::Hung, _) => stall > scale.of(LONG_STALL),
         _ => stall > scale.of(SHORT_STALL),

@@ -82,7 +82,7 @@ impl Cues {
         }
     }
 
-    /// Reserves the first resource for client 0, whose next acquire is then cued.
+    /// If the plan targets client 0, reserves the first resource for it, and cues its next acquire.
     pub(super) fn begin_fault_phase(&self) {
         self.has_fault_phase_begun.store(true, Ordering::Relaxed);
     }
@@ -113,7 +113,8 @@ impl Cues {
         self.end_reservation();
     }
 
-    /// Signals that the cued acquire has failed. If a fault needs a grant, the next is cued too.
+    /// Signals that the cued acquire has failed. If a fault needs a grant, the reservation stays,
+    /// which makes client 0's next acquire a cued one too.
     pub(super) fn announce_failure(&self) {
         if !self.is_grant_needed {
             self.end_reservation();
@@ -144,13 +145,14 @@ impl Cues {
     }
 }
 
+/// Whether `fault` cannot begin, or cannot end, until client 0 has got its lock.
 fn waits_for_grant(fault: &Fault) -> bool {
     let begins_after_grant = fault.when == Cue::Granted;
     let ends_after_grant = matches!(fault.kind, FaultKind::OccupyKey | FaultKind::Failover);
     begins_after_grant || ends_after_grant
 }
 
-/// Returns `false` on a timeout.
+/// Waits until `signal` is true. Returns `false` on a timeout.
 async fn wait_until_set(signal: &watch::Sender<bool>, max_wait: Duration) -> bool {
     let mut receiver = signal.subscribe();
     timeout(max_wait, receiver.wait_for(|is_set| *is_set)).await.is_ok()

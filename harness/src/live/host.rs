@@ -25,6 +25,7 @@ pub(crate) struct Host {
 }
 
 impl Host {
+    /// Starts a thread with this name, which runs tasks until the host is dropped.
     pub(crate) fn start(name: &str) -> io::Result<Arc<Self>> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
@@ -44,7 +45,7 @@ impl Host {
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        // The task ends with the thread.
+        // Dropping its handle detaches the task. It ends with the thread at the latest.
         drop(self.handle.spawn(task));
     }
 

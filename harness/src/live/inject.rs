@@ -6,6 +6,9 @@
 //!
 //! *Evidence* is a phrase for the report, such as "n1 lost its keys". A run whose faults had no
 //! effect proves nothing about the client.
+//!
+//! In a scenario, the harness drives the clients and knows their keys. The stress test and
+//! rehearsals of a user's application inject the same faults, but do not drive the clients.
 
 mod injection;
 
@@ -31,8 +34,8 @@ pub(super) const FOREIGN_VALUE: &str = "the-key-of-another-program";
 
 /// The commands that count as lock commands if the lock keys are unknown.
 const LOCK_COMMANDS: [&str; 3] = ["SET", "EVAL", "EVALSHA"];
-/// Commands by which some clients check a key before they lock it. A fault must not be used up on
-/// them.
+/// Commands by which some clients check a key before they lock it. A fault that hits only one
+/// command has to skip these, or it would miss the write that follows.
 const READ_COMMANDS: [&str; 7] = ["GET", "EXISTS", "TTL", "PTTL", "WATCH", "HGET", "HEXISTS"];
 
 const MILLION: i128 = 1_000_000;
@@ -63,8 +66,8 @@ pub(super) struct FaultContext {
     pub(super) orders: Vec<mpsc::Sender<Order>>,
     /// The run's history, which gets the start and the end of each fault.
     pub(super) recorder: Arc<Recorder>,
-    /// Each fault sends its index here when it takes effect or ends, possibly more than once.
-    /// `None` if the caller does not wait for that.
+    /// Lets a rehearsal wait until its initial faults are in effect. Each fault sends its index
+    /// here when it takes effect, and again when it ends. `None` in other runs.
     pub(super) effect_sender: Option<std::sync::mpsc::Sender<u16>>,
 }
 
@@ -131,16 +134,17 @@ pub(super) fn is_reading(command: &Command) -> bool {
     READ_COMMANDS.iter().any(|name| command.is(name))
 }
 
-/// Whether any of these faults took effect.
+/// Whether any of these faults may have taken effect.
 ///
-/// Pauses, cuts and delays always count. The caller must check that commands went to their targets.
+/// Pauses, cuts and delays count even without evidence, because they only hold commands up. The
+/// caller must check that the clients sent commands to their targets.
 pub(super) fn has_fired(faults: &[Fault], records: &[FaultRecord]) -> bool {
     let has_evidence = records.iter().any(|record| record.evidence.is_some());
-    has_evidence || faults.iter().any(never_records_evidence)
+    has_evidence || faults.iter().any(shows_only_in_command_log)
 }
 
 /// Whether only the command log shows the effect of this fault.
-fn never_records_evidence(fault: &Fault) -> bool {
+fn shows_only_in_command_log(fault: &Fault) -> bool {
     matches!(fault.kind, FaultKind::Pause | FaultKind::Cut { .. } | FaultKind::Slow { .. })
 }
 
@@ -153,6 +157,7 @@ pub(super) async fn inject_all(context: &Arc<FaultContext>) -> Vec<FaultRecord> 
 
     let mut records = Vec::new();
     for task in tasks {
+        // A task that has panicked gets the empty record of a fault that never began.
         records.push(task.await.unwrap_or_default());
     }
     records
@@ -173,8 +178,8 @@ async fn inject_when_due(context: Arc<FaultContext>, index: u16, fault: Fault) -
     let began = context.recorder.now();
     let injection = Injection::new(&context, index, fault);
     let result = injection.run().await;
-    // A fault that is instant, or has failed, has not notified the caller yet.
-    injection.notify_caller();
+    // Lasting faults have announced themselves already. This covers instant and failed ones.
+    injection.announce_in_effect();
     let ended = context.recorder.now();
     record_events(&context.recorder, index, &fault, began, ended);
 
@@ -193,16 +198,22 @@ async fn inject_when_due(context: Arc<FaultContext>, index: u16, fault: Fault) -
 fn record_events(recorder: &Recorder, index: u16, fault: &Fault, began: Duration, ended: Duration) {
     let process = match fault.target {
         Target::Node(node) => Process::Node(node),
+        // The history has no process for a link, so the fault is listed under its client.
         Target::Client(client) | Target::Link(client, _) => client_of(client.into()),
         Target::All => Process::Harness,
     };
     recorder.note(began, process, What::FaultBegan { fault: index });
     recorder.note(ended, process, What::FaultEnded { fault: index });
 
+    // The crash of a client is recorded by the worker that kills it.
     if let (FaultKind::Crash { .. }, Target::Node(_)) = (fault.kind, fault.target) {
         recorder.note(began, process, What::Crashed);
         recorder.note(ended, process, What::Restarted);
-    } else if let FaultKind::Rate { ppm } = fault.kind {
+    }
+
+    // A `Clock` event gives the state of a clock from then on: its lead and its excess speed. The
+    // lead counts only this fault, so it starts at 0.
+    if let FaultKind::Rate { ppm } = fault.kind {
         let gained_nanos = (ended - began).as_nanos() as i128 * i128::from(ppm) / MILLION;
         let ahead_nanos = i64::try_from(gained_nanos).unwrap_or(0);
         recorder.note(began, process, What::Clock { ahead: 0, ppm });

@@ -74,8 +74,10 @@ impl Finding {
         headline
     }
 
-    /// Whether judging this finding requires knowing who owns each key. A late extension is correct
-    /// if the client's own keys still existed.
+    /// Whether judging this finding requires knowing who owns each key.
+    ///
+    /// That holds only for a late extension, which is correct if the client's own keys still
+    /// existed. Other findings share its invariant, so only the description tells it apart.
     pub(super) fn needs_owner(&self) -> bool {
         self.story.ends_with(safety::LEASE_ENDED)
     }
@@ -87,6 +89,7 @@ impl Finding {
         use Invariant::{Api, FenceOrder, LeaseSound, Mutex, NoFalseLoss, Resource, Witness};
 
         let mut headlines = Vec::new();
+        // One invariant for each headline that `Problem::Violated` can have.
         for invariant in [Mutex, Witness, FenceOrder, Resource, Api, LeaseSound, NoFalseLoss] {
             headlines.push(headline_and_meaning(Problem::Violated, invariant));
         }
@@ -100,7 +103,8 @@ impl Finding {
     }
 }
 
-/// Describes a problem, more precisely than `Problem::words` where the invariant allows it.
+/// Returns the title of a problem, and its explanation. `Problem::words` has the general pair,
+/// which some invariants make more precise.
 const fn headline_and_meaning(
     problem: Problem,
     invariant: Invariant,
@@ -189,18 +193,20 @@ pub(super) fn excused_by_stalls(record: &Record, scale: Scale, found: &[Finding]
         return Vec::new();
     }
 
+    // Judge the run again, without the allowances that the rules make for stalls.
     let without_stalls = Record { stalls: Vec::new(), ..record.clone() };
     let mut suspected = judge_at(&without_stalls, scale).findings;
 
     // A stall can also shorten or delay a fault, which ignoring the stall does not undo.
-    let record = &ScaledRecord::new(record, scale);
-    suspected.extend(outage::suspect_blocked_call(record));
-    suspected.extend(progress::suspect_failing_extensions(record));
+    let with_stalls = &ScaledRecord::new(record, scale);
+    suspected.extend(outage::suspect_blocked_call(with_stalls));
+    suspected.extend(progress::suspect_failing_extensions(with_stalls));
 
     suspected.retain(|suspect| found.iter().all(|known| known.headline() != suspect.headline()));
     suspected
 }
 
+/// Counts the calls, losses and writes of a run.
 fn counts(record: &ScaledRecord<'_>) -> Counts {
     let mut counts = Counts::default();
     for acquire in &record.acquires {

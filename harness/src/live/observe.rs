@@ -31,7 +31,7 @@ const ROUNDING: Duration = Duration::from_millis(2);
 /// Whether the clients use Redlatch's restart guard, which can stop a reachable node from voting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Guard {
-    /// A node that has lost its data or is in quarantine grants no lock.
+    /// A node that may have lost its data grants no lock until its waiting time has passed.
     On,
     /// Any node that does not have the key grants the lock.
     Off,
@@ -114,6 +114,7 @@ impl Watch {
     #[must_use]
     pub fn stop(self) -> Vec<Sighting> {
         let Self { sightings, host, .. } = self;
+        // This ends the polls.
         drop(host);
         let mut sightings =
             std::mem::take(&mut *sightings.lock().unwrap_or_else(PoisonError::into_inner));
@@ -184,10 +185,12 @@ impl Sighting {
     /// Returns whether `later` shows the same state with the same expiry. A remaining ttl that just
     /// counts down is not a change, but an extension is.
     fn is_same_as(&self, later: &Self) -> bool {
+        // Unless both keys have a ttl, no countdown has to be allowed for.
         let (Some(expiry), Some(later_expiry)) = (self.expiry(), later.expiry()) else {
             return self.seen == later.seen;
         };
 
+        // Each expiry is known only as a range, so the two may be equal if the ranges overlap.
         let may_be_same_expiry =
             later_expiry.start <= expiry.end && expiry.start <= later_expiry.end;
         self.seen.value() == later.seen.value() && may_be_same_expiry

@@ -125,8 +125,9 @@ fn has_variable(process: &fs::DirEntry, variable: &str) -> bool {
 #[derive(Debug)]
 pub struct Process {
     child: Child,
-    /// The id of the process, and of its group.
+    /// The id of the process, and of its group unless it was started in ours.
     pid: Pid,
+    /// The exit status, once the process has been reaped.
     status: Option<ExitStatus>,
     is_paused: bool,
 }
@@ -138,15 +139,19 @@ impl Process {
     ///
     /// As [`spawn`].
     pub fn start(mut command: Command) -> io::Result<Self> {
+        // 0 creates a group with the child's id, so that signals reach its descendants too.
         command.process_group(0);
-        Self::start_in_our_group(command)
+        spawn(command).map(Self::from_child)
     }
 
     /// Starts a child that shares our terminal. It cannot be paused, and its own children are not
     /// killed with it.
     pub(super) fn start_in_our_group(command: Command) -> io::Result<Self> {
-        let child = spawn(command)?;
-        Ok(Self { pid: Pid::from_child(&child), child, status: None, is_paused: false })
+        spawn(command).map(Self::from_child)
+    }
+
+    fn from_child(child: Child) -> Self {
+        Self { pid: Pid::from_child(&child), child, status: None, is_paused: false }
     }
 
     /// Returns the child, so that the caller can take its pipes.
@@ -192,7 +197,8 @@ impl Process {
         self.signal(Signal::STOP)?;
 
         // Signals are asynchronous: without this wait the process could still act on something that
-        // comes after `pause`. An exit ends the wait too and stays there for `try_wait`.
+        // comes after `pause`. An exit ends the wait too, and `NOWAIT` leaves its status for
+        // `exited` to collect.
         let until = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         waitid(WaitId::Pid(self.pid), until)?;
         self.is_paused = true;
@@ -241,12 +247,14 @@ impl Process {
     pub fn kill(&mut self) -> Option<ExitStatus> {
         if self.is_running() {
             let _ = kill_process_group(self.pid, Signal::KILL);
+            // A child that was started in our group has no group of its own.
             let _ = self.child.kill();
             self.status = self.child.wait().ok();
         }
         self.status
     }
 
+    /// Sends a signal to the process and its descendants.
     fn signal(&mut self, signal: Signal) -> io::Result<()> {
         // Once a child has been reaped, its id may belong to another process.
         if !self.is_running() {

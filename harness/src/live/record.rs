@@ -74,7 +74,7 @@ impl Record {
         self.caps.contains(&ability)
     }
 
-    /// Returns when the client was killed, if it was.
+    /// Returns when the client's process died, whether a fault killed it or it crashed.
     #[must_use]
     pub fn killed(&self, client: usize) -> Option<Duration> {
         let is_crash =
@@ -332,6 +332,7 @@ impl Recorder {
         self.origin + at
     }
 
+    /// Records that `what` happened to a client, node or resource at the time `at`.
     pub(super) fn note(&self, at: Duration, process: Process, what: What) {
         let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
         events.push(Event { time: nanos(at), process, what });

@@ -154,6 +154,7 @@ impl Rehearsal {
         self.carry_out(self.plan(scenario, seed)?)
     }
 
+    /// Draws the plan of the named scenario for these servers.
     fn plan(&self, scenario: &str, seed: u64) -> Result<Plan, RunError> {
         let nodes = u8::try_from(self.nodes.len()).unwrap_or(u8::MAX);
         draw_plan(run::scenario(scenario)?, seed, nodes, self.pace)
@@ -165,12 +166,15 @@ impl Rehearsal {
     /// If the faults cannot be set up on these servers, or the thread cannot be started.
     pub fn carry_out(&self, plan: Plan) -> Result<Faults, RunError> {
         self.reject_unsupported_faults(&plan)?;
+        // Servers that are to keep data through a crash have to write it to disk from now on.
         keep_on_disk(&self.nodes, &plan)?;
 
         // The injecting thread sends the number of each fault when it has come into effect.
-        let mut pending = immediate_faults(&plan.faults);
+        let pending = immediate_faults(&plan.faults);
         let deadline = Instant::now() + ONSET_TIMEOUT;
         let (onset_sender, onsets) = mpsc::channel();
+        // `without_clients` means that the faults do not control the client's process. They still
+        // act on its proxies.
         let faults = Faults::start(FaultContext {
             effect_sender: Some(onset_sender),
             ..FaultContext::without_clients(
@@ -182,18 +186,11 @@ impl Rehearsal {
             )
         })?;
 
-        while !pending.is_empty() {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let Ok(number) = onsets.recv_timeout(left) else {
-                return Err(RunError::Plan(format!(
-                    "a fault did not begin within {ONSET_TIMEOUT:?}"
-                )));
-            };
-            pending.remove(&number);
-        }
+        wait_for_onsets(pending, &onsets, deadline)?;
         Ok(faults)
     }
 
+    /// Refuses faults that a rehearsal cannot inject. The user may have written the plan by hand.
     fn reject_unsupported_faults(&self, plan: &Plan) -> Result<(), RunError> {
         reject_client_stops(plan)?;
         if plan.has(FaultKind::Failover) {
@@ -224,6 +221,22 @@ fn immediate_faults(faults: &[Fault]) -> BTreeSet<u16> {
         }
     }
     numbers
+}
+
+/// Blocks until the numbers of all `pending` faults have arrived on `onsets`.
+fn wait_for_onsets(
+    mut pending: BTreeSet<u16>,
+    onsets: &mpsc::Receiver<u16>,
+    deadline: Instant,
+) -> Result<(), RunError> {
+    while !pending.is_empty() {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let Ok(number) = onsets.recv_timeout(left) else {
+            return Err(RunError::Plan(format!("a fault did not begin within {ONSET_TIMEOUT:?}")));
+        };
+        pending.remove(&number);
+    }
+    Ok(())
 }
 
 /// Draws the plan of a scenario for a client that the harness does not run.
@@ -268,7 +281,8 @@ pub struct Faults {
 #[derive(Debug, Default)]
 struct InjectionResult {
     records: Vec<FaultRecord>,
-    /// The number of connections and commands on the first link when the faults ended.
+    /// How many connections and commands the proxy of node 0 had seen when the faults ended.
+    /// `during` uses the number to check that the work began in time.
     first_link_uses: u64,
 }
 
@@ -281,6 +295,7 @@ impl Faults {
         Ok(self.join().await?.records)
     }
 
+    /// Injects the faults on a new thread, so that they proceed even if the caller blocks.
     fn start(context: FaultContext) -> Result<Self, RunError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (done, ended) = oneshot::channel();
@@ -299,6 +314,7 @@ impl Faults {
 
     /// Waits for the injecting thread, and fails with the first error that it has recorded.
     async fn join(self) -> Result<InjectionResult, RunError> {
+        // If the thread has panicked, there are no records.
         let ended = self.ended.await.unwrap_or_default();
         match ended.records.iter().find_map(|record| record.trouble.clone()) {
             Some(problem) => Err(RunError::Plan(problem)),

@@ -43,7 +43,7 @@ use super::show_progress;
 use crate::report::Case;
 use crate::system::System;
 
-/// The polling interval of a run.
+/// The pause between two checks of a condition that a run waits for.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The longest stall that cannot explain a bug that has lasted for seconds.
 const MAX_SHORT_STALL: Duration = Duration::from_secs(1);
@@ -113,14 +113,14 @@ impl fmt::Debug for RunError {
 /// Starts a client to learn what it claims, and its limits.
 ///
 /// # Errors
-/// If it or the nodes do not start.
+/// If the client or the nodes do not start.
 #[doc(hidden)]
 pub fn introduce(
     backend: &dyn Backend,
     nodes: u8,
     command: &AdapterCommand,
 ) -> Result<(Hello, Limits), RunError> {
-    let nodes = backend.start_with_true_clocks(nodes.into())?;
+    let servers = backend.start_with_true_clocks(nodes.into())?;
 
     // The client acquires no lock, so any plausible settings will do.
     let options = Options {
@@ -128,7 +128,7 @@ pub fn introduce(
         restart_guard: true,
         node_timeout: Some(Duration::from_millis(160)),
     };
-    let urls = nodes.iter().map(|node| node.url()).collect();
+    let urls = servers.iter().map(|server| server.url()).collect();
     let init = Init { nodes: urls, client: "c0".into(), options };
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -206,8 +206,10 @@ pub fn run_at(setup: &Setup, plan: &Plan, scale: Scale) -> Result<(Run, Duration
 /// A short stall cannot explain a *lasting* bug, such as a loss that is not reported for seconds.
 fn relevant_stall(run: &Run, context: &Context) -> Duration {
     let stall = context.longest_stall();
-    let lasting_bugs = context.adapter_bugs.lasting;
-    let are_all_lasting = lasting_bugs > 0 && lasting_bugs == run.violations.len();
+
+    // Each lasting bug is among the violations, so equal counts mean that there are no others.
+    let lasting_count = context.adapter_bugs.lasting;
+    let are_all_lasting = lasting_count > 0 && lasting_count == run.violations.len();
 
     if are_all_lasting && stall <= MAX_SHORT_STALL { Duration::ZERO } else { stall }
 }
@@ -236,6 +238,7 @@ pub fn simulate_at(
     let record = simulation::play(system, abilities, scenario, scaled_plan, scale)
         .map_err(|error| RunError::Plan(error.to_string()))?;
 
+    // A simulated client does not describe itself. `key` is a template for the name of its keys.
     let hello =
         Hello { name: "simulated".into(), abilities: abilities.into(), key: "{resource}".into() };
     let finished = FinishedRun {
@@ -253,6 +256,7 @@ pub fn simulate_at(
 
 /// Returns the scenario that `plan` names, with only the guarantees that its faults allow.
 fn scenario_of(plan: &Plan) -> Result<Scenario, RunError> {
+    // `RANDOM` is not in the list of scenarios, because it cannot draw faults by itself.
     let named = if plan.scenario == RANDOM.name { &RANDOM } else { scenario(&plan.scenario)? };
     Ok(named.adjusted_to(plan))
 }

@@ -28,7 +28,7 @@ pub struct Scale {
 }
 
 impl Scale {
-    /// Leaves all times as they are.
+    /// Leaves all times as they are. Only the ratio of its two ttls has a meaning.
     pub const ONE: Self = Self { ttl_ms: 1, usual_ms: 1, limits: None };
 
     /// Creates a scale that stretches the default ttl of `pace` to `ttl`. `None` stretches nothing.
@@ -106,6 +106,10 @@ impl Scale {
         time.try_into().unwrap_or(u32::MAX)
     }
 
+    fn stretch_signed(self, time: i64) -> i64 {
+        time.saturating_mul(self.ttl_ms.into()) / i64::from(self.usual_ms)
+    }
+
     /// Stretches the delay of a link.
     ///
     /// Many clients have a fixed timeout. So a delay that they must tolerate grows by at most 2 %
@@ -113,7 +117,8 @@ impl Scale {
     /// goes from 500 ms to 2 s, a delay of 40 ms becomes 70 ms instead of 160 ms.
     fn stretch_delay(self, by_us: u32, shape: Shape) -> u32 {
         // A delay that is meant to cause timeouts has to grow as much as the timeout does.
-        if !shape.allows_delay(by_us) {
+        let must_be_tolerated = shape.allows_delay(by_us);
+        if !must_be_tolerated {
             return self.stretch(by_us);
         }
 
@@ -122,12 +127,12 @@ impl Scale {
         self.stretch(by_us).min(max_us)
     }
 
+    /// Stretches the times of a fault, including a delay or a clock jump. `shape` is not stretched.
     fn stretch_fault(self, fault: Fault, shape: Shape) -> Fault {
         let kind = if let FaultKind::Slow { by_us } = fault.kind {
             FaultKind::Slow { by_us: self.stretch_delay(by_us, shape) }
         } else if let FaultKind::Jump { by_us } = fault.kind {
-            let by_us = by_us.saturating_mul(self.ttl_ms.into()) / i64::from(self.usual_ms);
-            FaultKind::Jump { by_us }
+            FaultKind::Jump { by_us: self.stretch_signed(by_us) }
         } else {
             fault.kind
         };

@@ -4,8 +4,8 @@
 //! scenario. `redlatch-harness scorecard` runs each cell several times, and counts its findings by
 //! *headline*: a short name such as "two holders". A finding is one of two things:
 //!
-//! - A *failure* counts against the client's score.
-//! - A *remark* appears in the table, but does not count against the score.
+//! - A *failure* lowers the client's *score*, the number of scenarios that it has passed.
+//! - A *remark* appears in the table, but does not lower the score.
 //!
 //! Either is *confirmed* once two runs have had it. A cell's text names only confirmed findings.
 
@@ -57,15 +57,15 @@ pub struct Column {
     /// The library's name.
     #[serde(default)]
     pub library: String,
-    /// The name that it reports.
+    /// The name that the client reports when it starts.
     pub title: String,
-    /// Its components, each with its version.
+    /// The client's packages, each with its version.
     pub versions: Vec<String>,
     /// One line about the client.
     pub about: String,
-    /// The abilities that it claims.
+    /// The abilities that the client claims, such as fencing tokens.
     pub caps: Vec<Ability>,
-    /// How many losses the client had to report, and how many of them it reported in time.
+    /// How many lost locks the client had to report, and how many of these it reported in time.
     pub losses: (usize, usize),
     /// One for each scenario, in their order.
     pub cells: Vec<Cell>,
@@ -132,13 +132,13 @@ impl Cell {
     /// Counts a failure with this [headline](Finding::headline).
     #[doc(hidden)]
     pub fn add_named(&mut self, headline: &str, story: &str) {
-        self.record(Found::failure(headline, story));
+        self.record(Found::new(headline, story));
     }
 
     /// Counts a remark, such as two holders whose fencing tokens protected the resource.
     #[doc(hidden)]
     pub fn add_remark(&mut self, headline: &str, story: &str) {
-        self.record(Found::failure(headline, story).into_remark());
+        self.record(Found::new(headline, story).into_remark());
     }
 
     /// Returns whether a finding needs more runs to be confirmed.
@@ -173,8 +173,8 @@ impl Cell {
 
     /// Returns how the table marks this cell.
     ///
-    /// Unlike the score, this includes remarks, so that the same event gets the same symbol for
-    /// every client, whatever that client claims to prevent.
+    /// A harmful remark marks the cell as failed, although it does not lower the score. That way,
+    /// two holders get the same symbol whether or not the client has fencing tokens.
     fn status(&self) -> Status {
         if self.confirmed_findings().any(Found::is_harmful) {
             Status::Failed
@@ -200,8 +200,9 @@ impl Cell {
 }
 
 impl Found {
-    /// Creates a failure that one run has had. A headline that the judge does not know sorts last.
-    fn failure(headline: &str, story: &str) -> Self {
+    /// Creates a finding that one run has had. It is a failure unless `into_remark` follows.
+    fn new(headline: &str, story: &str) -> Self {
+        // `headlines` lists the gravest first. A headline that it lacks sorts last.
         let rank = Finding::headlines().iter().position(|(name, _meaning)| *name == headline);
         Self {
             problem: headline.to_owned(),

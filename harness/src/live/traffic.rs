@@ -80,7 +80,7 @@ impl<'a> Traffic<'a> {
             key_kind: Keys::default(),
         };
 
-        // The last two fields are derived from those before them.
+        // `token_uses` and `key_kind` are placeholders so far. The second depends on the first.
         traffic.index_tokens(acquires);
         traffic.key_kind = traffic.classify_keys();
         traffic

@@ -6,6 +6,10 @@
 //! Some faults have to hit a client at a certain step, for example just after a grant. They target
 //! client 0, which then locks only the first resource, and signals its steps through `Cues`. Other
 //! clients that lock this resource are its *rivals*.
+//!
+//! Client 0 gets the first resource to itself in two cases. If it is *targeted*, that resource is
+//! *reserved* from the start of the faults until its acquire has ended. And before an *outage*,
+//! which cuts all clients off from most nodes, it *excludes* its rivals for one whole hold.
 
 mod calls;
 mod control;
@@ -151,10 +155,7 @@ impl Worker {
     /// Runs the workload until the run stops, or the client dies or hangs.
     pub(super) async fn run(mut self) -> Self {
         while !self.shared.lifecycle.is_stopped() {
-            if self.run_iteration().await.is_err() {
-                break;
-            }
-            if self.rest().await.is_err() {
+            if self.run_iteration().await.is_err() || self.rest().await.is_err() {
                 break;
             }
         }
@@ -174,9 +175,10 @@ impl Worker {
         !self.is_killed && self.output.fatal_error.is_none()
     }
 
-    /// Kills the client's process, and returns its errors and stderr.
+    /// Returns the client's errors and stderr. Dropping its adapter kills the process.
     pub(super) fn into_output(mut self) -> Output {
-        // A client that wrote an invalid line has crashed only if its process has exited since.
+        // An invalid line of output is noted as a crash, since it may be a dying runtime's last
+        // message. If the process still runs, it was not a crash.
         if self.output.crashed_at.is_some() && self.adapter.is_running() {
             self.output.crashed_at = None;
         }
@@ -194,6 +196,7 @@ impl Worker {
         role_of_client_0 != First::Alike
     }
 
+    /// Whether this worker drives the client that faults target.
     fn is_targeted_client(&self) -> bool {
         self.client == 0 && self.has_targeted_client()
     }
@@ -222,21 +225,30 @@ impl Worker {
 
     /// Chooses a resource, and locks it once.
     async fn run_iteration(&mut self) -> Result<(), Stopped> {
-        let cues = Arc::clone(&self.shared.cues);
         self.is_awaited_by_outage = self.client == 0 && self.shared.outage_start.is_waiting();
         if self.is_awaited_by_outage {
-            // A rival could take some nodes, and then even a faulty extension would fail. On a
-            // slow machine, its retries would also hide from the observer when the keys are gone.
-            return cues.rivals.exclude_during(self.work_on(FIRST_RESOURCE)).await;
+            return self.work_without_rivals().await;
         }
 
+        let cues = Arc::clone(&self.shared.cues);
         let resource = self.choose_resource(&cues);
-        if self.is_targeted_client() || resource != FIRST_RESOURCE {
-            return self.work_on(resource).await;
+        let is_rival = resource == FIRST_RESOURCE && !self.is_targeted_client();
+        if is_rival {
+            // Register, so that client 0 can wait until this client has left.
+            cues.rivals.join_during(self.work_on(resource)).await
+        } else {
+            self.work_on(resource).await
         }
+    }
 
-        // Register as a rival for client 0's resource, so that it can wait until that is free.
-        cues.rivals.join_during(self.work_on(resource)).await
+    /// Takes the lock whose extension an outage will test, and keeps rivals away from it.
+    ///
+    /// If a rival took some nodes, even a faulty extension would fail, and so look correct. A
+    /// rival's retries would also hide when the keys expire, since the harness trusts its polls of
+    /// a key only between commands.
+    async fn work_without_rivals(&mut self) -> Result<(), Stopped> {
+        let cues = Arc::clone(&self.shared.cues);
+        cues.rivals.exclude_during(self.work_on(FIRST_RESOURCE)).await
     }
 
     /// Waits for a random time between two locks.
@@ -254,6 +266,7 @@ impl Worker {
         }
 
         let count = self.shared.resources.len();
+        // `Cues` reserves the resource in every run, but only a targeted client uses and frees it.
         let is_reserved = self.has_targeted_client() && cues.is_reserved();
         let must_avoid_first = is_reserved || cues.rivals.are_excluded();
         if must_avoid_first && count > 1 {
@@ -281,6 +294,7 @@ impl Worker {
         }
 
         let Some(lease) = granted? else { return Ok(()) };
+        // The warm-up lasts until each client has had a lock.
         if !self.has_had_lock {
             self.has_had_lock = true;
             self.shared.lifecycle.count_first_grant();

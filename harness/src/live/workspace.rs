@@ -1,7 +1,7 @@
 //! The temporary files and processes of this process, and their cleanup.
 //!
 //! A workspace is one folder that contains all temporary files. Containers are labeled with its
-//! name. Dropping the last node removes the workspace, even while a panic unwinds.
+//! name. The Redis nodes share it, and dropping the last of them removes it, even in a panic.
 //!
 //! After SIGKILL, Ctrl-C or an abort, a *cleaner* stops the servers, and removes the containers and
 //! the folder. It is a shell that waits for a pipe from this process to close, in a separate
@@ -41,6 +41,8 @@ pub const LABEL: &str = "redlatch.workspace";
 /// 2. It kills each server, and removes the shared memory that libfaketime has left for it.
 /// 3. It removes the containers, in several passes: one that is still being created appears late.
 /// 4. It removes the folder.
+///
+/// The files `process` and `containers` are `PID_FILE` and `CONTAINERS_MARKER`.
 const CLEANER_SCRIPT: &str = r#"
     trap '' INT TERM HUP QUIT
     cat >/dev/null
@@ -103,15 +105,7 @@ impl Workspace {
         owner.try_lock()?;
         fs::rename(unlocked, folder.path().join(OWNER_FILE))?;
 
-        let mut cleaner = Command::new("/bin/sh");
-        cleaner
-            .args(["-c", CLEANER_SCRIPT, "redlatch-cleaner"])
-            .arg(folder.path())
-            .arg(label(folder.path()));
-        cleaner.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
-        // The cleaner outlives this process, so it should not keep our working directory in use.
-        let cleaner = cleaner.current_dir("/").spawn()?;
-
+        let cleaner = start_cleaner(folder.path())?;
         Ok(Self { folder: folder.keep(), _owner: owner, cleaner })
     }
 
@@ -148,6 +142,16 @@ impl Drop for Workspace {
         drop(self.cleaner.stdin.take());
         let _ = self.cleaner.wait();
     }
+}
+
+/// Starts the shell that cleans up `folder` as soon as its stdin is closed.
+fn start_cleaner(folder: &Path) -> io::Result<Child> {
+    let mut shell = Command::new("/bin/sh");
+    // The arguments after the script become `$0`, `$1` and `$2`.
+    shell.args(["-c", CLEANER_SCRIPT, "redlatch-cleaner"]).arg(folder).arg(label(folder));
+    shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
+    // The cleaner outlives this process, so it should not keep our working directory in use.
+    shell.current_dir("/").spawn()
 }
 
 /// Returns whether the owner of this workspace has exited. Always `false` for another machine's.

@@ -88,15 +88,17 @@ fn split_at_commas(word: &str) -> Vec<String> {
 }
 
 /// Whether a line is the rest of an address, and not the start of the next.
+///
+/// For example, a password that ends in a line break leaves `@host:6379` on the next line.
 fn continues_previous_line(line: &str) -> bool {
-    let before_scheme = line.split(":/").next().unwrap_or_default();
-    line.starts_with([':', '/', '?', '&']) || before_scheme.contains('@')
+    let supposed_scheme = line.split(":/").next().unwrap_or_default();
+    line.starts_with([':', '/', '?', '&']) || supposed_scheme.contains('@')
 }
 
 /// Whether the `part` after a comma continues `url`.
 ///
-/// It does if it is another sentinel or cluster host, or an option of a .NET connection string.
-/// Such a string is kept whole, because it gets a specific error.
+/// It does if it is another sentinel or cluster host, or an option of a .NET connection string, as
+/// in `host:6379,ssl=true`. Such a string is kept whole, so that the library's error can name it.
 fn continues_after_comma(url: &str, part: &str) -> bool {
     let scheme = url.split("://").next().unwrap_or_default().to_ascii_lowercase();
     let allows_several_hosts = scheme.ends_with("+sentinel") || scheme.ends_with("+cluster");

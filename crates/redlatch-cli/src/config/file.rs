@@ -22,6 +22,7 @@ pub(super) fn find_config_file(flag: Option<&Path>, log: Log) -> Option<PathBuf>
     named.or_else(|| default_file(log))
 }
 
+/// Returns the path of `redlatch.toml` in the user's configuration folder, if the file exists.
 fn default_file(log: Log) -> Option<PathBuf> {
     // Never search the working directory: its owner could then choose the nodes.
     let folder = non_empty_env("XDG_CONFIG_HOME")
@@ -46,6 +47,7 @@ fn default_file(log: Log) -> Option<PathBuf> {
     }
 }
 
+/// Reads and parses the configuration file. Errors begin with its path.
 pub(super) fn parse_file(path: &Path) -> Result<Settings, Failure> {
     let failure_with_path =
         |reason: String| Failure::usage(format!("{}: {reason}", path.display()));
@@ -83,6 +85,7 @@ fn parse(text: &str) -> Result<Settings, String> {
 }
 
 impl Settings {
+    /// Applies one top-level key of the file.
     fn set(&mut self, key: &str, value: &Value) -> Result<(), String> {
         match key {
             "nodes" => self.nodes = parse_nodes(value)?,

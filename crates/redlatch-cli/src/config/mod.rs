@@ -31,7 +31,7 @@ pub(crate) const RESOURCE_VARIABLE: &str = "REDLATCH_RESOURCE";
 /// The default ttl.
 pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(30);
 
-/// The keys of the configuration file. `None` or `false` if not set.
+/// The merged settings, which the help texts in `args.rs` explain. `None` or `false` if not set.
 #[derive(Default)]
 pub(crate) struct Settings {
     nodes: Vec<NodeAddress>,
@@ -53,7 +53,7 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Reads the settings.
+    /// Reads the configuration file, and applies the environment and the common flags on top.
     pub(crate) fn load(common: &CommonFlags) -> Result<Self, Failure> {
         let flags = &common.nodes;
         let log = Log::new(&common.verbosity);
@@ -65,7 +65,8 @@ impl Settings {
         let settings = Self::merge(flags, file)?;
         log.info(settings.origin());
 
-        // Only warn: using this variable would change the keys of a running system that sets it.
+        // Users may expect this variable to work, but redlatch ignores it. Starting to use it would
+        // change the keys of running systems that set it, so only warn.
         let prefix = settings.key_prefix.as_deref().unwrap_or_default();
         if non_empty_env("REDLATCH_KEY_PREFIX").is_some_and(|value| value != prefix) {
             log.warn(format_args!(
@@ -148,22 +149,27 @@ impl Settings {
         if self.no_fence { options.without_fence() } else { options }
     }
 
-    /// Creates a client. With a long node timeout, also waits up to that long for it to connect.
+    /// Creates a client, for the subcommands that acquire no lock.
+    ///
+    /// It waits for the connections only if the node timeout is long, and for at most that time.
     pub(crate) async fn connect(&self) -> Result<Redlatch, Failure> {
         let redlatch = self.builder().build()?;
-        if let Some(timeout) = self.long_timeout() {
+        if let Some(timeout) = self.long_node_timeout() {
             redlatch.connect_within(timeout).await;
         }
         Ok(redlatch)
     }
 
-    /// The node timeout, if it is longer than the usual time for a name lookup and a handshake.
-    fn long_timeout(&self) -> Option<Duration> {
+    /// Returns the node timeout if it exceeds the library's default time to connect. Such a timeout
+    /// means that the nodes are slow, so it applies to connecting too.
+    fn long_node_timeout(&self) -> Option<Duration> {
         self.node_timeout.filter(|timeout| *timeout > Builder::CONNECT_TIMEOUT)
     }
 
-    /// Creates a client that warns about unused parts of node addresses, and about other clients
-    /// with a different node list or permit count.
+    /// Creates a client for the subcommands that acquire a lock.
+    ///
+    /// It warns about unused parts of node addresses, and about other clients with a different node
+    /// list or permit count. Other problems are left to `doctor`.
     pub(crate) fn client_with_warnings(&self, log: Log) -> Result<Redlatch, Failure> {
         let builder = self.builder().on_diagnostic(move |diagnostic| {
             if matches!(
@@ -178,6 +184,7 @@ impl Settings {
         builder.build().map_err(Failure::from)
     }
 
+    /// Translates the settings for the library's client builder.
     fn builder(&self) -> Builder {
         let mut builder = Redlatch::builder().first_wait(WAIT_FOR_ALL_NODES);
         for NodeAddress { name, url } in &self.nodes {
@@ -187,7 +194,8 @@ impl Settings {
             };
         }
 
-        if let Some(timeout) = self.long_timeout() {
+        if let Some(timeout) = self.long_node_timeout() {
+            // `ask_timeout` limits inspections and health checks.
             builder = builder.connect_timeout(timeout).ask_timeout(timeout);
         }
         // Releasing a lease takes no options, so the timeout has to be a client default.
@@ -224,6 +232,8 @@ impl Settings {
     }
 }
 
+/// Says how to name the nodes. An outer redlatch, which sets `REDLATCH_RESOURCE`, removes
+/// `REDLATCH_NODES` from the environment by default, so that case gets its own advice.
 fn no_nodes_failure() -> Failure {
     let is_under_redlatch = env::var_os(RESOURCE_VARIABLE).is_some();
     Failure::usage(if is_under_redlatch {

@@ -40,6 +40,7 @@ pub(super) fn read(file: Option<&Path>) -> Result<String, Failure> {
 /// plant a link or a pipe.
 fn check_owned_by_user(path: &Path) -> io::Result<()> {
     let uid = rustix::process::geteuid().as_raw();
+    // If the path is a symbolic link, both the link and its target must belong to the user.
     let entry = fs::symlink_metadata(path)?;
     let file = fs::metadata(path)?;
 
@@ -85,6 +86,7 @@ impl LeaseFile {
         // Resolve a symbolic link, or the rename would replace the link itself.
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
 
+        // The parent of a bare file name is the empty path.
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
         let temp_file =
             NamedTempFile::with_prefix_in(".redlatch-", folder.unwrap_or(Path::new(".")));

@@ -29,11 +29,11 @@ pub(crate) async fn acquire(args: AcquireArgs, log: Log) -> Result<Exit, Failure
 
     let redlatch = settings.client_with_warnings(log)?;
     let mut signals = Signals::while_waiting()?;
-    let result = signals.unless_stopped(acquire_lease(&redlatch, &args, &settings, log)).await;
+    let acquired = signals.unless_stopped(acquire_lease(&redlatch, &args, &settings, log)).await;
 
-    // From here on signals are ignored: a lease that was not printed would keep the lock for its
-    // ttl.
-    let result = match result {
+    // `signals` still catches signals, but nothing reads them. So they cannot end redlatch before
+    // it has written the lease, without which the lock would stay held for its ttl.
+    let result = match acquired {
         Ok(Ok(lease)) => write_or_release(&redlatch, &lease, form, file, log).await,
         Ok(Err(failure)) => Err(failure),
         Err(signal) => {
@@ -42,8 +42,7 @@ pub(crate) async fn acquire(args: AcquireArgs, log: Log) -> Result<Exit, Failure
         }
     };
 
-    let max_wait =
-        if matches!(result, Ok(Exit::Done)) { WAIT_AFTER_SUCCESS } else { WAIT_AFTER_FAILURE };
+    let max_wait = if result.is_ok() { WAIT_AFTER_SUCCESS } else { WAIT_AFTER_FAILURE };
     redlatch.shutdown_within(max_wait).await;
     result
 }
@@ -93,20 +92,22 @@ pub(crate) async fn extend(args: ExtendArgs, log: Log) -> Result<Exit, Failure> 
     let file = path.map(LeaseFile::prepare).transpose()?;
 
     let redlatch = settings.connect().await?;
-    let result = match extend_lease(&redlatch, &lease, args.duration, &settings).await {
-        Ok(lease) => file::write(&lease, form, file).map(|()| {
-            let ttl = args.duration.unwrap_or_default().max(lease.ttl);
-            log.info(format_args!("extended {} for {}", lease.resources, format_duration(ttl)));
-            Exit::Done
-        }),
-        Err(failure) => Err(failure),
-    };
+    let result = extend_lease(&redlatch, &lease, args.duration, &settings).await;
+    let result = result.and_then(|new_lease| {
+        file::write(&new_lease, form, file)?;
+
+        // `--for` takes effect only if it is longer than the lease's ttl.
+        let ttl = args.duration.unwrap_or_default().max(new_lease.ttl);
+        log.info(format_args!("extended {} for {}", new_lease.resources, format_duration(ttl)));
+        Ok(Exit::Done)
+    });
 
     let max_wait = if result.is_ok() { WAIT_AFTER_SUCCESS } else { WAIT_AFTER_FAILURE };
     redlatch.shutdown_within(max_wait).await;
     result
 }
 
+/// Wraps the lease in a guard, extends the lock, and detaches the new lease from the guard.
 async fn extend_lease(
     redlatch: &Redlatch,
     lease: &LeaseParts,
@@ -123,7 +124,7 @@ async fn extend_lease(
     match extended {
         Ok(()) => Ok(guard.into_parts()?),
         Err(error @ (Error::AtRisk { .. } | Error::Invalid(_))) => {
-            // The lock is still held. Dropping the guard would release it.
+            // The lock is still held, so detach it: dropping the guard would release it.
             drop(guard.into_parts());
             Err(error.into())
         }
@@ -178,6 +179,8 @@ pub(crate) async fn release(args: ReleaseArgs, log: Log) -> Result<Exit, Failure
 }
 
 /// Connects ahead of a request, so that handshakes do not use up its node timeout.
+///
+/// `Settings::connect` is not enough: it waits for connections only if that timeout is long.
 async fn connect_to_majority(redlatch: &Redlatch) {
     // Each connection has its own timeout, so this needs no further limit.
     redlatch.connect_within(Duration::MAX).await;

@@ -31,6 +31,8 @@ impl Runner {
         let Job { done_for, exit_if_done, exit_if_running } = job;
 
         let waiting_since = Instant::now();
+        // For a job, the library takes the ttl as the time for which it stays done, and derives the
+        // ttl of the lock from that.
         let options = self.options.clone().ttl(done_for);
         let compete = acquire::compete(&self.redlatch, &self.resources, options, self.log);
         let outcome = match self.supervisor.unless_stopped(compete).await {
@@ -71,11 +73,12 @@ impl Runner {
         Ok(exit)
     }
 
+    /// Says why this host skips the job, and returns `code`, or else success.
     fn skip_job(&self, why: &str, code: Option<u8>) -> Exit {
         let job: Resources = self.resources.iter().collect();
         let message = format!("job {job} was skipped: {why}");
 
-        // Cron would send a mail from each host that skips the job.
+        // Cron mails any output, so without a terminal only `--verbose` shows the message.
         if io::stderr().is_terminal() {
             self.log.warn(message);
         } else {
@@ -98,7 +101,8 @@ impl Runner {
         let code = ended.exit.code();
         let message = format!("job {job} has failed with exit code {code}, so it is not done");
 
-        // A reserved exit code plus a `redlatch:` message would look like redlatch's own failure.
+        // If redlatch uses this exit code too, a `redlatch:` message would make the failure look
+        // like redlatch's own. So only `--verbose` shows it.
         if ended.exit.is_reserved_command_code() {
             self.log.info(message);
         } else {

@@ -31,14 +31,16 @@ const CURRENT_EXECUTABLE: &str = "/proc/self/exe";
 /// Changes to the environment. `None` removes a variable.
 pub(crate) type Environment<'a> = [(&'a str, Option<OsString>)];
 
-/// Starts `command`. Without a terminal it gets a process group; with one it stays in ours, or it
-/// could not use the terminal. The caller has to reap it.
+/// Starts the command, which the caller has to reap.
+///
+/// Without a terminal, the command gets its own process group. With a terminal, it stays in
+/// redlatch's group, because only the foreground group may use the terminal.
 pub(super) fn start(
-    command: &[OsString],
+    command_line: &[OsString],
     environment: &Environment<'_>,
     terminal: Terminal,
 ) -> io::Result<Pid> {
-    let [program, args @ ..] = command else {
+    let [program, args @ ..] = command_line else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
 
@@ -72,9 +74,11 @@ pub(super) fn start(
 pub(super) struct Watchdog(Child);
 
 impl Watchdog {
+    /// Starts a watchdog for `command`. Returns `None` if that fails; the command runs regardless.
     pub(super) fn start(command: Pid) -> Option<Self> {
         let mut watchdog = helper_command(WATCHDOG, command)?;
-        // The pipe closes when redlatch dies. A separate group survives a signal to ours.
+        // The watchdog notices redlatch's death by the end of this pipe. It gets its own process
+        // group, so that a signal to redlatch's group does not kill both.
         watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
         watchdog.spawn().ok().map(Self)
     }
@@ -89,7 +93,9 @@ impl Watchdog {
     }
 }
 
-/// Prepares to run this program as the helper `name`, with `pid` as its first argument.
+/// Prepares to run this program as the helper `name`. Returns `None` without `/proc`.
+///
+/// `pid` becomes the first argument: redlatch's for the launcher, the command's for the watchdog.
 fn helper_command(name: &str, pid: Pid) -> Option<Command> {
     if !Path::new(CURRENT_EXECUTABLE).exists() {
         return None;
@@ -100,8 +106,8 @@ fn helper_command(name: &str, pid: Pid) -> Option<Command> {
     Some(command)
 }
 
-/// If this process was started as the launcher or the watchdog, does that job. Must come first in
-/// `main`.
+/// Acts as the launcher or the watchdog if `helper_command` started this process, and otherwise
+/// returns `None`. Must come first in `main`.
 pub(crate) fn act_as_helper() -> Option<ExitCode> {
     let mut args = env::args_os();
     let name = args.next().filter(|name| name == LAUNCHER || name == WATCHDOG)?;
@@ -128,7 +134,7 @@ fn launch(parent: Pid, program: &OsStr, args: env::ArgsOs) -> io::Error {
     command.args(args).exec()
 }
 
-/// Passes systemd's sockets and watchdog from `parent` on to the command.
+/// Passes systemd's sockets and keep-alive timer (`WatchdogSec`) from `parent` on to the command.
 ///
 /// systemd names the one pid that may use them. After exec, the command has this process's pid.
 fn inherit_systemd_pids(parent: Pid, command: &mut Command) {
@@ -154,6 +160,7 @@ fn run_watchdog(command: Pid) {
     // The command may have ended long ago, and its pid may belong to another process.
     let is_pid_reused = start_time().is_some_and(|start| Some(start) != original_start);
     if !is_pid_reused {
+        // At a terminal, the command has no group of its own, so only the second call reaches it.
         let _gone = kill_process_group(command, Signal::KILL);
         let _gone = kill_process(command, Signal::KILL);
     }
@@ -169,7 +176,7 @@ fn die_with_parent(parent: Pid) -> io::Result<()> {
 }
 
 /// Converts the command's exit status into redlatch's.
-pub(super) fn exit(status: ExitStatus) -> Exit {
+pub(super) fn exit_for(status: ExitStatus) -> Exit {
     match (status.code(), status.signal()) {
         (Some(code), _) => Exit::Command(u8::try_from(code).unwrap_or(u8::MAX)),
         (None, Some(signal)) => Exit::Signal(u8::try_from(signal).unwrap_or(u8::MAX)),

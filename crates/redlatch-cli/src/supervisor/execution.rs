@@ -9,6 +9,7 @@
 //!   can take over.
 //!
 //! Stopping goes through the [`Stage`]s `Running`, `Terminated` (SIGTERM) and `Killed` (SIGKILL).
+//! A *stop signal* is HUP, INT, QUIT or TERM.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
@@ -46,31 +47,33 @@ pub(super) async fn supervise(
         guard,
         held_since: Instant::now(),
         stage: Stage::Running,
-        has_command_ended: false,
+        has_seen_command_exit: false,
         signal_history: SignalHistory::default(),
         report_at: None,
         poll_interval: MIN_POLL_INTERVAL,
     };
 
-    let ended = execution.wait_until_finished().await;
+    let result = execution.wait_until_finished().await;
     execution.supervisor.shutdown_signal = execution.signal_history.shutdown_signal();
     execution.tree.detach();
-    ended
+    result
 }
 
 /// One run of the command under one lock.
 struct Execution<'a> {
     supervisor: &'a mut Supervisor,
+    /// The command and its descendants. Those that still run are the tree's *members*.
     tree: ProcessTree,
     guard: &'a Guard,
     /// When the lock was granted, or a little later.
     held_since: Instant,
     stage: Stage,
-    /// Whether the command's own exit has been handled, so that only its descendants may be left.
-    has_command_ended: bool,
+    /// Whether the wait for the command itself is over, so that only its descendants may be left.
+    has_seen_command_exit: bool,
     signal_history: SignalHistory,
     /// When to report the processes that are still running. `None` if no report is scheduled.
     report_at: Option<Instant>,
+    /// The time until the next check of the remaining processes.
     poll_interval: Duration,
 }
 
@@ -78,23 +81,16 @@ impl Execution<'_> {
     /// Waits for the command, and then for the processes that it has left.
     async fn wait_until_finished(&mut self) -> Result<CommandResult, Failure> {
         let status = loop {
-            match self.tree.status() {
+            match self.tree.try_wait() {
                 Some(status) => break status,
                 None => self.handle_next_event().await?,
             }
         };
-        self.has_command_ended = true;
-
-        // The terminal and systemd signal both redlatch and the command. Redlatch's signal may
-        // arrive after the command has exited.
-        if let Ok(received) =
-            timeout(SIGNAL_DELAY, self.supervisor.signals.next_of(&STOP_SIGNALS)).await
-        {
-            self.signal_history.record(received);
-        }
+        self.has_seen_command_exit = true;
+        self.record_late_stop_signal().await;
 
         match self.stage {
-            Stage::Running => self.handle_command_exit(status),
+            Stage::Running => self.stop_or_spare_remaining(status),
             // The command may have started more processes since it got SIGTERM.
             Stage::Terminated { .. } => self.tree.terminate_outside_group(),
             Stage::Killed { .. } => {}
@@ -107,6 +103,17 @@ impl Execution<'_> {
         }
 
         self.outcome(status)
+    }
+
+    /// Waits briefly for a stop signal that explains why the command has just exited.
+    ///
+    /// The terminal and systemd signal both redlatch and the command, and the command may exit
+    /// before redlatch gets its signal.
+    async fn record_late_stop_signal(&mut self) {
+        let stop_signal = self.supervisor.signals.next_of(&STOP_SIGNALS);
+        if let Ok(received) = timeout(SIGNAL_DELAY, stop_signal).await {
+            self.signal_history.record(received);
+        }
     }
 
     /// Returns how the command has ended, or fails if it has not kept its lock until then.
@@ -124,17 +131,18 @@ impl Execution<'_> {
         }
 
         let stopped_by = self.signal_history.interrupted_by();
-        Ok(CommandResult { exit: command::exit(status), stopped_by })
+        Ok(CommandResult { exit: command::exit_for(status), stopped_by })
     }
 
     /// Decides what becomes of the processes that the command has left.
-    fn handle_command_exit(&mut self, status: ExitStatus) {
+    fn stop_or_spare_remaining(&mut self, status: ExitStatus) {
+        // If a signal to redlatch has ended the command, the other processes must end too.
         if let Some(received) = self.signal_history.record_exit(status) {
             return self.stop_all_for_signal(received);
         }
 
         let Supervisor { program, is_service, .. } = &*self.supervisor;
-        // With `--close`, they go on without the lock.
+        // With `--close`, the remaining processes go on without the lock.
         if program.close {
             return;
         }
@@ -144,18 +152,24 @@ impl Execution<'_> {
             return self.stop_all(AlreadySignalled::None);
         }
 
-        self.tree.spares_daemons = !program.wait_for_daemons;
-        let has_service_failed = *is_service && !status.success();
-        if has_service_failed && !program.wait_for_daemons {
+        // With `--wait-for-daemons`, nothing is stopped, and the lock is held until all have ended.
+        if program.wait_for_daemons {
+            return;
+        }
+
+        self.tree.spares_daemons = true;
+        if *is_service && !status.success() {
             self.stop_workers();
         }
     }
 
     /// Waits until the workers have ended, and the daemons too unless they may live on.
     async fn wait_for_remaining(&mut self) -> Result<(), Failure> {
+        // If the command was killed, `enter_stage` may have scheduled a report already.
         self.report_at.get_or_insert(Instant::now() + REPORT_DELAY);
 
         loop {
+            // There is no list if a child exits during the scan. The next iteration scans again.
             if let Some(remaining) = self.tree.members_if_stable() {
                 if remaining.is_empty() {
                     return Ok(());
@@ -173,28 +187,33 @@ impl Execution<'_> {
         }
     }
 
-    /// Waits until something happens to the lock or may have happened to the processes.
+    /// Waits for one event and handles it: the time for the next stage, a signal, a child's exit,
+    /// or the poll timer. The caller then checks which processes are left.
+    ///
+    /// In the stage `Killed`, each call first sends SIGKILL, because a process may fork just before
+    /// it is killed.
     async fn handle_next_event(&mut self) -> Result<(), Failure> {
         let is_killed = matches!(self.stage, Stage::Killed { .. });
         if is_killed {
-            // Kill at each turn, because a process may fork just before it is killed.
             self.tree.kill();
         }
+
+        // SIGCHLD reports the command's exit, but not what its descendants do, or a failed kill.
+        let needs_polling = self.has_seen_command_exit || is_killed;
 
         let Supervisor { limits, signals, child_ended, .. } = &mut *self.supervisor;
         tokio::select! {
             biased;
             stage = self.stage.next(self.guard, *limits, self.held_since) => {
                 // If the command has just ended by itself, do not report it as stopped.
-                if self.has_command_ended || self.tree.status().is_none() {
+                let has_just_exited = !self.has_seen_command_exit && self.tree.try_wait().is_some();
+                if !has_just_exited {
                     self.enter_stage(stage);
                 }
             }
             received = signals.next() => self.handle_signal(received),
             _ = child_ended.recv() => {}
-            () = sleep(self.poll_interval), if self.has_command_ended || is_killed => {
-                self.handle_poll_timer()?;
-            }
+            () = sleep(self.poll_interval), if needs_polling => self.handle_poll_timer()?,
         }
         Ok(())
     }
@@ -213,17 +232,19 @@ impl Execution<'_> {
     /// Says what redlatch is waiting for. Fails if the lock is lost and processes have survived.
     fn report_remaining(&mut self) -> Result<(), Failure> {
         let remaining = self.tree.members_to_stop();
-        if remaining.is_empty() && self.tree.status().is_some() {
+        // Without `/proc`, the list may be empty although the command still runs.
+        if remaining.is_empty() && self.tree.try_wait().is_some() {
             return Ok(());
         }
 
-        let remaining = list_names(&remaining);
-        let problem = format!("cannot stop {remaining}, which may belong to another user");
+        let names = list_names(&remaining);
+        let problem = format!("cannot stop {names}, which may belong to another user");
         match self.stage {
             Stage::Running => self.warn(format_args!(
                 "the command has ended; the lock is held until what it has started ends, too: \
-                 {remaining} (to release it at once, use --close)"
+                 {names} (to release it at once, use --close)"
             )),
+            // The processes still have time to stop.
             Stage::Terminated { .. } => {}
             Stage::Killed { loss: None } => self.warn(format_args!("{problem}; keeping the lock")),
             Stage::Killed { loss: Some(_) } => {
@@ -240,11 +261,12 @@ impl Execution<'_> {
         self.signal_history.record(received);
         self.forward_signal(received);
 
-        if !self.has_command_ended || !STOP_SIGNALS.contains(&received.signal) {
+        if !self.has_seen_command_exit || !STOP_SIGNALS.contains(&received.signal) {
             return;
         }
 
-        // If only the workers of a failed service are being stopped, its daemons must follow now.
+        // Do not restart a stop that is under way, unless it came from `stop_workers`: that spares
+        // the daemons, which must now stop too.
         let is_stopping_all = self.stage != Stage::Running && !self.tree.spares_daemons;
         if !is_stopping_all {
             self.stop_all_for_signal(received);
@@ -268,6 +290,8 @@ impl Execution<'_> {
     fn stop_all_for_signal(&mut self, received: Received) {
         let Received { signal, is_from_terminal } = received;
 
+        // Find the group that has got this signal, from the terminal or from `forward_signal`. Its
+        // processes need no SIGTERM.
         let already_signalled = if !STOP_SIGNALS.contains(&signal) {
             // A signal such as USR1 has killed the command, but does not ask the others to stop.
             AlreadySignalled::None
@@ -281,7 +305,8 @@ impl Execution<'_> {
         self.stop_all(already_signalled);
     }
 
-    /// Stops the workers of a failed service, and spares its daemons.
+    /// Stops the workers of a failed service. The caller has set `spares_daemons`, so the tree
+    /// leaves the daemons out.
     fn stop_workers(&mut self) {
         let workers = self.tree.members_to_stop();
         if !workers.is_empty() {
@@ -295,7 +320,7 @@ impl Execution<'_> {
         self.stage = Stage::terminated_while_held(self.supervisor.limits);
     }
 
-    /// Stops workers and daemons.
+    /// Sends SIGTERM to workers and daemons, and begins their grace period.
     fn stop_all(&mut self, already_signalled: AlreadySignalled) {
         self.tree.spares_daemons = false;
 
@@ -312,7 +337,8 @@ impl Execution<'_> {
         self.stage = Stage::terminated_while_held(self.supervisor.limits);
     }
 
-    /// Begins a stage of stopping the processes. SIGKILL is left to `handle_next_event`.
+    /// Enters the stage that `Stage::next` has returned, because the lock is being lost or the
+    /// grace period is over. SIGKILL is left to `handle_next_event`.
     fn enter_stage(&mut self, stage: Stage) {
         let previous_stage = std::mem::replace(&mut self.stage, stage);
         self.poll_interval = MIN_POLL_INTERVAL;
@@ -321,6 +347,7 @@ impl Execution<'_> {
         }
 
         match stage {
+            // `Stage::next` returns neither of these.
             Stage::Running | Stage::Terminated { loss: None, .. } => {}
             Stage::Terminated { loss: Some(loss), .. } => {
                 self.warn(loss_warning(self.guard, loss, self.supervisor.limits));
@@ -337,10 +364,11 @@ impl Execution<'_> {
         self.supervisor.log.warn(message);
     }
 
+    /// Says why SIGKILL is sent, unless it was sent before.
     fn warn_of_kill(&mut self, previous_stage: Stage) {
         match previous_stage {
             Stage::Running => self.warn("the lock has expired already; killing the command"),
-            Stage::Terminated { .. } if self.tree.status().is_some() => {
+            Stage::Terminated { .. } if self.tree.try_wait().is_some() => {
                 let remaining = list_names(&self.tree.members_to_stop());
                 self.warn(format_args!("{remaining} did not stop in time; killing it"));
             }

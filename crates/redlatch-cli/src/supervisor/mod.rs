@@ -38,8 +38,11 @@ pub(crate) struct Supervisor {
     program: ProgramFlags,
     limits: Limits,
     terminal: Terminal,
+    /// Whether the command is that of `lead`. If it fails, the processes that it leaves are
+    /// stopped.
     is_service: bool,
     signals: Signals,
+    /// Receives SIGCHLD.
     child_ended: unix::Signal,
     /// The INT, QUIT or TERM that arrived while the command ran. It ends all later waits, so the
     /// command is not started again.
@@ -57,6 +60,8 @@ pub(crate) struct CommandResult {
 }
 
 impl Supervisor {
+    /// Creates a supervisor, and installs its signal handlers.
+    ///
     /// Must be called before a lock is taken, so that no signal ends redlatch while it holds one.
     pub(crate) fn new(program: ProgramFlags, limits: Limits, log: Log) -> Result<Self, Failure> {
         let terminal = Terminal::find();
@@ -79,7 +84,8 @@ impl Supervisor {
     /// Treats the command as a long-running service, as `redlatch lead` requires.
     pub(crate) fn treat_as_service(&mut self) {
         self.is_service = true;
-        // A service manager sends HUP for a reload, to the standbys too.
+        // Without a terminal, HUP is a service manager's request to reload. Hosts that still wait
+        // for the lock get it too, and must keep waiting.
         if self.terminal == Terminal::Absent {
             self.signals.ignore_while_waiting(Signal::HUP);
         }
@@ -115,6 +121,7 @@ impl Supervisor {
         guard: &Guard,
         environment: &Environment<'_>,
     ) -> Result<CommandResult, Failure> {
+        // From here on, a full standard error must not keep us from stopping the command.
         output::write_in_background();
 
         let tree = match ProcessTree::start(&self.program.command, environment, self.terminal) {

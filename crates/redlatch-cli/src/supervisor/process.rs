@@ -18,6 +18,7 @@ mod field {
     pub(super) const IGNORED_SIGNALS: usize = 30;
 }
 
+/// A snapshot of one process.
 pub(super) struct Process {
     pub(super) pid: Pid,
     /// The start time, in clock ticks since boot. With the pid, it identifies a process uniquely.
@@ -62,6 +63,7 @@ impl Process {
         self.pid == other.pid && self.start_time == other.start_time
     }
 
+    /// Lists all processes, skipping entries that cannot be read or whose name is not a pid.
     fn all() -> impl Iterator<Item = Self> {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         entries.filter_map(|entry| {
@@ -75,18 +77,14 @@ impl Process {
         Self::parse(&String::from_utf8_lossy(&stat))
     }
 
+    /// Parses the content of `/proc/PID/stat`, such as `42 (sleep) S 1 42 42 …`.
     fn parse(stat: &str) -> Option<Self> {
         // The name may have any characters, parentheses too.
         let (pid_and_name, after_name) = stat.rsplit_once(") ")?;
         let (pid, name) = pid_and_name.split_once(" (")?;
         let fields: Vec<&str> = after_name.split_ascii_whitespace().collect();
 
-        // Returns `None` for a malformed field, and `Some(None)` for one that names no process.
-        let pid_at = |index: usize| {
-            let number: i32 = fields.get(index)?.parse().ok()?;
-            // The group and the session of a process that is being reaped are -1.
-            Some(Pid::from_raw(number.max(0)))
-        };
+        let number_at = |index: usize| fields.get(index)?.parse::<i32>().ok();
         let ignored_signals = fields.get(field::IGNORED_SIGNALS)?.parse().ok()?;
 
         // The state is the main thread's, so also check the number of threads.
@@ -96,12 +94,18 @@ impl Process {
         Some(Self {
             pid: Pid::from_raw(pid.parse().ok()?)?,
             start_time: fields.get(field::START_TIME)?.parse().ok()?,
-            parent: pid_at(field::PARENT)?,
-            group: pid_at(field::GROUP)?,
-            session: pid_at(field::SESSION)?,
+            parent: pid_if_positive(number_at(field::PARENT)?),
+            group: pid_if_positive(number_at(field::GROUP)?),
+            session: pid_if_positive(number_at(field::SESSION)?),
             name: name.escape_debug().to_string(),
             ignores_interrupt: mask_contains(ignored_signals, Signal::INT),
             has_ended: is_zombie && !has_other_threads,
         })
     }
+}
+
+/// Converts a field to a pid. Linux writes 0 for a pid outside our namespace, and -1 for the group
+/// and the session of a process that is being reaped.
+fn pid_if_positive(number: i32) -> Option<Pid> {
+    if number > 0 { Pid::from_raw(number) } else { None }
 }

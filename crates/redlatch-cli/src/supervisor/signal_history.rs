@@ -22,6 +22,7 @@ const SHUTDOWN_SIGNALS: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::TERM];
 /// after it, and a window may be resized while the command finishes.
 const HARMLESS_SIGNALS: [Signal; 3] = [Signal::CONT, Signal::WINCH, Signal::URG];
 
+/// The signals of one run, reduced to what the three questions need.
 #[derive(Default)]
 pub(super) struct SignalHistory {
     /// The best explanation if the command exits now: the latest shutdown signal, or else the
@@ -32,17 +33,19 @@ pub(super) struct SignalHistory {
 }
 
 impl SignalHistory {
+    /// Records a signal that redlatch has received.
     pub(super) fn record(&mut self, received: Received) {
         let signal = received.signal;
         if HARMLESS_SIGNALS.contains(&signal) {
             return;
         }
 
+        // These are the first two rows of the table. `record_exit` decides for USR1 and USR2.
         if terminating_signals().any(|other| other == signal) {
             self.interrupted_by = Some(signal);
         }
 
-        // Only a shutdown signal replaces another.
+        // Never replace a shutdown signal with a lesser one: `shutdown_signal` reads this field.
         if SHUTDOWN_SIGNALS.contains(&signal) || self.shutdown_signal().is_none() {
             self.likely_exit_cause = Some(received);
         }

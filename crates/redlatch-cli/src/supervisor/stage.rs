@@ -30,6 +30,7 @@ const MAX_MARGIN_DIVISOR: u32 = 3;
 /// How long the lock may be held, and when the command has to be stopped before it is lost.
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
+    /// The time after the grant at which the lock is no longer renewed.
     pub(super) max_hold: Duration,
     /// The time between SIGTERM and SIGKILL.
     pub(super) grace: Duration,
@@ -38,9 +39,16 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    pub(crate) fn new(settings: &Settings, grace: Option<Duration>, max_hold: Duration) -> Self {
+    /// Computes the limits. The grace period comes from the flag, or else from the settings.
+    ///
+    /// If the user chooses one that exceeds the largest stop margin, it ends after the lease.
+    pub(crate) fn new(
+        settings: &Settings,
+        grace_flag: Option<Duration>,
+        max_hold: Duration,
+    ) -> Self {
         let max_margin = settings.ttl().min(max_hold) / MAX_MARGIN_DIVISOR;
-        let grace = grace.or(settings.grace).unwrap_or(DEFAULT_GRACE.min(max_margin));
+        let grace = grace_flag.or(settings.grace).unwrap_or(DEFAULT_GRACE.min(max_margin));
         Self { max_hold, grace, stop_margin: grace.min(max_margin) }
     }
 }
@@ -68,6 +76,7 @@ impl Stage {
         Self::Terminated { loss: None, kill_at: Instant::now() + limits.grace }
     }
 
+    /// Returns why the lock is being lost, or `None` while it is safely held.
     pub(super) fn loss(self) -> Option<Loss> {
         match self {
             Self::Running => None,
@@ -75,7 +84,7 @@ impl Stage {
         }
     }
 
-    /// Waits until the processes have to be terminated or killed.
+    /// Waits until the next stage is due, and returns that stage. The caller sends its signal.
     pub(super) async fn next(self, guard: &Guard, limits: Limits, held_since: Instant) -> Self {
         let coming_loss = wait_for_coming_loss(guard, limits, held_since);
 
@@ -86,7 +95,7 @@ impl Stage {
                 loss = coming_loss => Self::Killed { loss: Some(loss) },
                 () = sleep_until(kill_at) => Self::Killed { loss: None },
             },
-            Self::Terminated { loss, kill_at } => {
+            Self::Terminated { loss: loss @ Some(_), kill_at } => {
                 sleep_until(kill_at).await;
                 Self::Killed { loss }
             }
@@ -98,7 +107,8 @@ impl Stage {
 
     /// Returns the stage for a running command whose lock is being lost.
     fn after_loss(loss: Loss, guard: &Guard, limits: Limits) -> Self {
-        // This happens if redlatch was suspended. Another holder may run, so there is no grace.
+        // An expiry is normally noticed a stop margin ahead, while the guard is still valid. If
+        // redlatch was suspended and missed that, another holder may run, so there is no grace.
         let has_missed_margin =
             loss == Loss::Expired && !limits.stop_margin.is_zero() && !guard.is_valid();
         if has_missed_margin {
@@ -115,7 +125,8 @@ async fn wait_for_coming_loss(guard: &Guard, limits: Limits, held_since: Instant
     loop {
         let time_left = guard.remaining();
         if time_left <= limits.stop_margin {
-            // A lock that the nodes have rejected has no time left either, but has not expired.
+            // The time left also drops to zero if the nodes reject a renewal. Only `lost` tells
+            // that from an expiry, but awaiting it would use up the stop margin.
             let reported = poll_once(lost.as_mut()).await;
             if reported == Poll::Ready(Loss::Rejected) {
                 return Loss::Rejected;
@@ -126,6 +137,7 @@ async fn wait_for_coming_loss(guard: &Guard, limits: Limits, held_since: Instant
 
         tokio::select! {
             loss = &mut lost => return loss,
+            // A renewal may extend the lease during this sleep, so the loop checks again.
             () = sleep(time_left - limits.stop_margin) => {}
         }
     }

@@ -1,5 +1,6 @@
 //! Finds, signals and reaps the supervised command and all processes that it starts: the *members*
 //! of its process tree. A member in a new session is a *daemon*, which may be allowed to live on.
+//! The command's other descendants are *workers*.
 //!
 //! On Linux, redlatch is a subreaper: a process whose parent ends becomes its child. So all of them
 //! stay below it, whatever files they close and whatever group or session they move to. Other
@@ -21,16 +22,18 @@ use super::command::{self, Environment, Watchdog};
 use super::process::Process;
 use crate::signals::Terminal;
 
+/// The command and its descendants. The members are not stored, but looked up for each use.
 pub(super) struct ProcessTree {
     command: Pid,
     /// The command's exit status, or `None` until it has been reaped.
     status: Option<ExitStatus>,
     /// The command's process group. `None` if it shares redlatch's group, or the group is empty.
-    group: Option<Pid>,
+    command_group: Option<Pid>,
     /// Descendants that predate the command, such as the `tee` of `exec redlatch > >(tee)`.
     preexisting: Vec<Process>,
+    /// The helper process that kills the command if redlatch dies. `None` if it is not running.
     watchdog: Option<Watchdog>,
-    /// The members that were sent SIGTERM individually.
+    /// The members that must not get another SIGTERM, besides those signalled with their group.
     sent_sigterm: Vec<Target>,
     /// Whether daemons are left out when the members are terminated or killed.
     pub(super) spares_daemons: bool,
@@ -69,7 +72,7 @@ pub(super) enum AlreadySignalled {
 impl ProcessTree {
     /// Starts the command, and a watchdog that kills it if redlatch dies.
     pub(super) fn start(
-        command: &[OsString],
+        command_line: &[OsString],
         environment: &Environment<'_>,
         terminal: Terminal,
     ) -> io::Result<Self> {
@@ -83,8 +86,9 @@ impl ProcessTree {
             Some(_) | None => Vec::new(),
         };
 
-        let command = command::start(command, environment, terminal)?;
-        let group = match terminal {
+        let command = command::start(command_line, environment, terminal)?;
+        // Without a terminal, `command::start` creates a group whose id is the command's pid.
+        let command_group = match terminal {
             Terminal::Absent => Some(command),
             Terminal::Present => None,
         };
@@ -93,7 +97,7 @@ impl ProcessTree {
         Ok(Self {
             command,
             status: None,
-            group,
+            command_group,
             preexisting,
             watchdog,
             sent_sigterm: Vec::new(),
@@ -108,8 +112,8 @@ impl ProcessTree {
         }
     }
 
-    /// How the command has ended, if it has.
-    pub(super) fn status(&mut self) -> Option<ExitStatus> {
+    /// Reaps the children that have exited, and returns the command's exit status if it has ended.
+    pub(super) fn try_wait(&mut self) -> Option<ExitStatus> {
         self.reap();
         self.status
     }
@@ -119,14 +123,16 @@ impl ProcessTree {
         let mut has_reaped = false;
         for (pid, status) in reap_children() {
             has_reaped = true;
-            if pid == self.command {
-                self.status.get_or_insert(status);
+            // Once the command is reaped, another child may have its pid.
+            if pid == self.command && self.status.is_none() {
+                self.status = Some(status);
             }
+            // Forget a watchdog that has died, so that `detach` does not kill a reused pid.
             self.watchdog.take_if(|watchdog| watchdog.pid() == pid);
         }
 
         // Forget an empty group: the system may reuse its id for another one.
-        self.group.take_if(|group| test_kill_process_group(*group) == Err(Errno::SRCH));
+        self.command_group.take_if(|group| test_kill_process_group(*group) == Err(Errno::SRCH));
         has_reaped
     }
 
@@ -141,7 +147,7 @@ impl ProcessTree {
 
     /// Lists the members that are still running.
     pub(super) fn members(&self) -> Vec<Member> {
-        let whole_group = self.group.map(Member::whole_group);
+        let whole_group = self.command_group.map(Member::whole_group);
         let Some(redlatch) = Process::current() else {
             // Without `/proc`, only the process group is known.
             return whole_group.into_iter().collect();
@@ -149,7 +155,8 @@ impl ProcessTree {
 
         let processes = redlatch.descendants(|process| self.is_unrelated(process));
         let nested = nested_pids(&processes, &redlatch.name);
-        // The command does not count as a daemon, even if it creates a session.
+        // If the command itself creates a session, that has the command's pid as its id. Its
+        // processes are still workers.
         let worker_sessions = [redlatch.session, Some(self.command)];
 
         let mut members = Vec::new();
@@ -164,8 +171,9 @@ impl ProcessTree {
             });
         }
 
-        // The group may have processes that `/proc` does not show as our descendants.
-        let is_group_visible = processes.iter().any(|process| process.group == self.group);
+        // The group may have processes that `/proc` does not show as our descendants. If it shows
+        // none at all, one member stands for the whole group.
+        let is_group_visible = processes.iter().any(|process| process.group == self.command_group);
         if !is_group_visible {
             members.extend(whole_group);
         }
@@ -178,13 +186,14 @@ impl ProcessTree {
             || self.watchdog.as_ref().is_some_and(|watchdog| watchdog.pid() == process.pid)
     }
 
-    /// Passes a signal on to the process group of the command, or at a terminal to the command.
+    /// Sends a signal to the command's process group, or to the command if it has no such group.
     pub(super) fn signal_group_or_command(&self, signal: Signal) {
-        let Some(group) = self.group else { return self.signal_command(signal) };
+        let Some(group) = self.command_group else { return self.signal_command(signal) };
         // Errors are ignored: the supervisor checks later which processes are left.
         let _failed = kill_process_group(group, signal);
     }
 
+    /// Sends a signal to the command alone, unless it has been reaped.
     pub(super) fn signal_command(&self, signal: Signal) {
         // Once the command is reaped, another process may have its pid.
         if self.status.is_none() {
@@ -197,6 +206,7 @@ impl ProcessTree {
         self.signal_group_or_command(Signal::TERM);
         // A suspended process handles TERM only after CONT.
         self.signal_group_or_command(Signal::CONT);
+        // A command without a group of its own would otherwise get a second SIGTERM below.
         self.sent_sigterm.push(Target::Process(self.command));
 
         self.terminate_outside_group();
@@ -215,10 +225,12 @@ impl ProcessTree {
             let was_asked = self.was_asked_with_group(&member, already_signalled)
                 || self.sent_sigterm.contains(&member.target);
 
+            // A nested member gets its SIGTERM from the redlatch above it.
             if !was_asked && !member.is_nested {
                 member.signal(Signal::TERM);
                 self.sent_sigterm.push(member.target);
             }
+            // Whichever way a member was asked, it cannot react while it is suspended.
             member.signal(Signal::CONT);
         }
     }
@@ -227,7 +239,7 @@ impl ProcessTree {
     fn was_asked_with_group(&self, member: &Member, already_signalled: AlreadySignalled) -> bool {
         let (group, signal) = match already_signalled {
             AlreadySignalled::None => return false,
-            AlreadySignalled::CommandGroup(signal) => (self.group, signal),
+            AlreadySignalled::CommandGroup(signal) => (self.command_group, signal),
             AlreadySignalled::ForegroundGroup(signal) => (Some(getpgrp()), signal),
         };
 
@@ -237,6 +249,7 @@ impl ProcessTree {
         is_in_group && !has_ignored_signal
     }
 
+    /// Sends SIGKILL to all members, except for daemons that are spared.
     pub(super) fn kill(&self) {
         // Kill the members first, because they may be impossible to find once the command ends.
         for member in self.members_to_stop() {
@@ -245,6 +258,7 @@ impl ProcessTree {
         self.signal_group_or_command(Signal::KILL);
     }
 
+    /// Lists the running members, without the daemons if those are spared.
     pub(super) fn members_to_stop(&self) -> Vec<Member> {
         let mut members = self.members();
         if self.spares_daemons {
@@ -275,23 +289,27 @@ impl Member {
     }
 }
 
-/// Finds the processes below another redlatch. Parents must be listed before their children.
-fn nested_pids(processes: &[Process], own_name: &str) -> Vec<Pid> {
-    let mut supervisors = Vec::new();
+/// Finds the processes below another redlatch, as in `redlatch run a -- redlatch run b -- job`.
+///
+/// A redlatch is recognized by its process name. Parents must be listed before their children.
+fn nested_pids(processes: &[Process], redlatch_name: &str) -> Vec<Pid> {
+    let mut inner_redlatches = Vec::new();
     let mut nested = Vec::new();
 
     for process in processes {
         let has_parent_in = |pids: &[Pid]| process.parent.is_some_and(|pid| pids.contains(&pid));
-        if has_parent_in(&supervisors) || has_parent_in(&nested) {
+        if has_parent_in(&inner_redlatches) || has_parent_in(&nested) {
             nested.push(process.pid);
-        } else if process.name == own_name {
-            supervisors.push(process.pid);
+        } else if process.name == redlatch_name {
+            inner_redlatches.push(process.pid);
         }
     }
     nested
 }
 
-/// The first few members, for a message.
+/// Names the first few members, for a message.
+///
+/// An empty list gives "the command", which may be running unseen if there is no `/proc`.
 pub(super) fn list_names(members: &[Member]) -> String {
     const MAX_NAMES: usize = 3;
 
@@ -309,6 +327,7 @@ pub(super) fn reap_children() -> impl Iterator<Item = (Pid, ExitStatus)> {
     ended.map(|(pid, status)| (pid, ExitStatus::from_raw(status.as_raw())))
 }
 
+/// Checks whether redlatch has any child process, without waiting for it or reaping it.
 fn has_children() -> bool {
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
     !matches!(waitid(WaitId::All, options), Err(Errno::CHILD))

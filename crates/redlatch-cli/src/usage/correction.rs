@@ -54,6 +54,7 @@ fn suggest_with_program_at(args: &[OsString], index: usize) -> Option<String> {
         return None;
     }
 
+    // Skip the path by which redlatch was called: the tip uses its plain name.
     let quoted_args: Vec<_> =
         new_args.iter().skip(SUBCOMMAND_INDEX).map(|arg| shell_quote(arg)).collect();
     Some(format!("{}: redlatch {}", reasons.join("; "), quoted_args.join(" ")))
@@ -65,6 +66,7 @@ struct Correction {
     reasons: Vec<&'static str>,
 }
 
+/// Replaces each flag of `flock` with ours, or drops it if we have none. Keeps all other arguments.
 fn replace_flock_flags(args: &[OsString]) -> Correction {
     let mut new_args = Vec::new();
     let mut reasons = Vec::new();

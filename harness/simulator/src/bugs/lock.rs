@@ -3,7 +3,7 @@
 //! `planted_lock` implements them. A *seal* is the second round of an acquire, which raises the
 //! nodes to one fence if they answered with different ones.
 //!
-//! Most of these bugs break the invariant `Witness`: a majority of nodes must keep a holder's key.
+//! Many of these bugs break the invariant `Witness`: a majority of nodes must keep a holder's key.
 //! `models` describes the small worlds in which the model checker looks for them.
 
 use super::models::{

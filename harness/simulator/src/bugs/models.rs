@@ -45,7 +45,7 @@ pub(super) fn faulty_nodes() -> Bounds {
     Bounds { reductions: KEEP_ALL_REQUESTS, ..two_clients() }
 }
 
-/// The first client may make a second attempt.
+/// The first client may make a second attempt. `tries` has an entry for each possible client.
 pub(super) fn retrying() -> Bounds {
     Bounds { tries: [2, 1, 1], ..two_clients() }
 }
@@ -82,6 +82,7 @@ pub(super) fn one_client(invariant: Invariant) -> Bounds {
         invariants: vec![invariant],
         fences: None,
         reductions: Reductions::NONE,
+        // Unlike `exclusion`, this base is untimed. Its fences are not needed.
         ..Bounds::fencing(2, 1)
     }
 }

@@ -77,6 +77,7 @@ impl PlantedLock {
         self.latest_command == Some(Asked::Acquire) && self.client.lock.lease().is_none()
     }
 
+    /// Passes `input` to the lock, with the time and the reply that the bug lets it see.
     fn handle_input(&mut self, now: Instant, input: Input<CoreRequest>) {
         self.end_overstatement_if_due(now);
         let lock_time = self.distort_clock(now);
@@ -97,8 +98,10 @@ impl PlantedLock {
         }
     }
 
+    /// Sends the lock's commands, unless the bug withholds them.
     fn send_commands(&mut self, now: Instant, out: &mut Outbox<CoreRequest>) {
         while let Some(command) = self.client.lock.poll_command() {
+            // `asked` is the kind of the command: acquire, extend and so on.
             let request = CoreRequest::new(Some(command.id), command.op);
             self.latest_command = Some(request.asked());
 
@@ -125,7 +128,7 @@ impl Client for PlantedLock {
         self.handle_input(now, input);
         self.send_commands(now, out);
 
-        // A queued acquire is sent when it reaches the head of the queue.
+        // Only `OneByOne` queues acquires. It sends each when it reaches the head of the queue.
         if let Some(head) = self.acquire_queue.commands.first()
             && previous_head != Some(*head)
         {
@@ -149,8 +152,8 @@ impl Client for PlantedLock {
     }
 }
 
-// The model checker compares locks by their hashed fields. A lock has only one bug, so fields of
-// one type that belong to different bugs are hashed as one.
+// The model checker compares locks by their hashed fields. A lock has only one bug, so it uses at
+// most one of the three rounds, of the two tokens and of the two times. Only that one is hashed.
 impl Hash for PlantedLock {
     fn hash<H: Hasher>(&self, state: &mut H) {
         // Without `..`, a new field cannot be forgotten here.

@@ -2,7 +2,8 @@
 //!
 //! A [`Cell`] is the correct model of one lock on one node: its key, its fence number and its queue
 //! of waiters. [`PlantedNode`] changes a cell before or after a script runs, or answers in its
-//! place. A *reservation* is a key that a node keeps for the next waiter.
+//! place. A *reservation* is a key that a node keeps for the next waiter. A *seal* raises the
+//! node's fence to the one that the client has chosen.
 
 use redlatch_core::{Fence, Op, Reply, Token};
 use redlatch_node::{Cell, Key, Notify, WallMillis, is_reservation, no_listener, reservation};
@@ -15,13 +16,14 @@ use crate::system::{CoreRequest, Node};
 pub struct PlantedNode {
     bug: NodeBug,
     cell: Cell,
-    /// The fence that [`NodeBug::FenceIsWrittenLate`] has stored.
-    written: u64,
+    /// The fence that [`NodeBug::FenceIsWrittenLate`] shows to the checker. It catches up with the
+    /// cell's fence only while there is no key.
+    late_fence: u64,
 }
 
 impl PlantedNode {
     pub(super) fn new(bug: NodeBug) -> Self {
-        Self { bug, cell: Cell::default(), written: 0 }
+        Self { bug, cell: Cell::default(), late_fence: 0 }
     }
 
     /// Runs a faulty script in place of the correct one; `None` if the bug has none for `op`.
@@ -83,12 +85,13 @@ impl PlantedNode {
             (NodeBug::AcquireOverwrites, Op::Acquire { token, .. }) if owner != Some(token) => {
                 cell.key = None;
             }
+            // A client joins the queue by sending a release with a position.
             (NodeBug::QueueingDeletes, Op::Release { position: Some(_), .. }) => cell.key = None,
             (NodeBug::ReservesWhatIsHeld, Op::Release { .. }) if !cell.queue.is_empty() => {
                 cell.key = None;
             }
 
-            // The script's increment only restores the fence.
+            // An acquire with a proposal asks for a fence. The script adds 1, so subtract 1 first.
             (NodeBug::AcquireDoesNotRaise, Op::Acquire { proposal: Some(_), .. }) if is_free => {
                 cell.fence = cell.fence.saturating_sub(1);
             }
@@ -110,13 +113,14 @@ impl PlantedNode {
     fn after_script(&mut self, fence_before: u64, reply: &mut Reply) {
         match (self.bug, &mut self.cell.key, reply) {
             (NodeBug::FenceNeverRises, _, Reply::Accepted { fence: Some(fence) }) => {
+                // The very first fence stays, because the 0 before it is no fence.
                 *fence = Fence::new(fence_before).unwrap_or(*fence);
                 self.cell.fence = fence.get();
             }
             (NodeBug::ReservationForever, Some(key), _) if is_reservation(&key.token) => {
                 key.expires_at = WallMillis::MAX;
             }
-            (NodeBug::FenceIsWrittenLate, None, _) => self.written = self.cell.fence,
+            (NodeBug::FenceIsWrittenLate, None, _) => self.late_fence = self.cell.fence,
             _ => {}
         }
     }
@@ -150,7 +154,7 @@ impl Node for PlantedNode {
     }
 
     fn fence(&self) -> u64 {
-        if self.bug == NodeBug::FenceIsWrittenLate { self.written } else { self.cell.fence }
+        if self.bug == NodeBug::FenceIsWrittenLate { self.late_fence } else { self.cell.fence }
     }
 
     fn has_waiters(&self) -> bool {
@@ -160,7 +164,7 @@ impl Node for PlantedNode {
     fn drop_key(&mut self) {
         self.cell.drop_key();
         if self.bug == NodeBug::FenceIsWrittenLate {
-            self.written = self.cell.fence;
+            self.late_fence = self.cell.fence;
         }
     }
 

@@ -21,16 +21,14 @@ const AUTOMATIC_JOBS: usize = 0;
 /// Looks for the planted bug with this id; `None` if there is none.
 #[must_use]
 pub fn run_one(id: &str, budget: Budget) -> Option<Row> {
+    // The result refers to the public description, but only the entry has every kind of system.
     let bug = BUGS.iter().find(|bug| bug.id == id)?;
     let entry = entries().find(|entry| entry.id == id)?;
 
     let verdict = search(&entry, Scope::ExpectedInvariant, budget);
 
     let must_others_miss_it = bug.seen == Seen::Once;
-    let mut others = None;
-    if must_others_miss_it {
-        others = Some(search(&entry, Scope::OtherInvariants, budget));
-    }
+    let others = must_others_miss_it.then(|| search(&entry, Scope::OtherInvariants, budget));
     Some(Row { bug, verdict, others })
 }
 
@@ -41,6 +39,7 @@ enum Scope {
     OtherInvariants,
 }
 
+/// Looks for `bug` in the place that its entry names.
 fn search(bug: &Entry, scope: Scope, budget: Budget) -> Verdict {
     match bug.place {
         Place::Model(make_bounds) => {
@@ -68,6 +67,7 @@ fn search_in_model(system: FaultySystem, bounds: &Bounds, budget: Budget) -> Ver
     match system {
         FaultySystem::Exclusive(system) => explore_model(&system, bounds, budget),
         FaultySystem::Shared(bug) => {
+            // The model checker runs bare locks, without the sessions that the simulator adds.
             let system = Shared { clients: Shipped, bug: Some(bug) };
             explore_model(&system, bounds, budget)
         }

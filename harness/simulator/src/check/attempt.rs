@@ -44,7 +44,7 @@ pub(super) struct Backoff {
     pub(super) is_waiting: bool,
     /// The earliest time of the next attempt without a notification; `None` for any time.
     earliest_end: Option<u64>,
-    /// Whether a notification ended the previous pause early.
+    /// Whether a notification cut the latest finished pause short.
     was_cut_short: bool,
 }
 
@@ -63,8 +63,10 @@ impl Checker {
         }
         view.begin_attempt(client_time, token);
 
-        let is_spinning = view.end_backoff(client_time);
-        if is_spinning {
+        // If notifications could cut every pause short, waiters could keep waking each other.
+        let was_previous_cut_short = view.backoff.was_cut_short;
+        view.end_backoff(client_time);
+        if was_previous_cut_short && view.backoff.was_cut_short {
             self.violate(Invariant::Api, now, Some(client), || {
                 format!("c{client} begins one attempt after the other, at every notification")
             });
@@ -77,22 +79,23 @@ impl Checker {
     /// Sets the deadline of a new attempt, and checks that the retry policy allows it.
     fn count_attempt(&mut self, client: usize, now: TrueTime, client_time: u64) {
         let view = &mut self.clients[client];
+        // A request that waited for a connection can leave after its acquire has ended.
         let Operation::Acquiring { began, attempts, .. } = view.operation else { return };
-        let attempt = attempts + 1;
+        let number = attempts + 1;
 
         // Any attempt ends within a ttl. A retry also ends with the application's wait.
         let mut due = client_time + view.limits.ttl;
-        if attempt > 1 {
+        if number > 1 {
             let end_of_wait = began.saturating_add(view.limits.wait);
-            due = end_of_wait.clamp(client_time, due);
+            due = due.min(end_of_wait).max(client_time);
         }
-        view.operation = Operation::Acquiring { began, attempts: attempt, due };
+        view.operation = Operation::Acquiring { began, attempts: number, due };
 
         let waited = client_time - began;
-        if !is_attempt_allowed(&view.limits, attempt, waited) {
+        if !is_attempt_allowed(&view.limits, number, waited) {
             self.violate(Invariant::Termination, now, Some(client), || {
                 let waited = format_ms(waited);
-                format!("c{client} began attempt {attempt} of one acquire after {waited}")
+                format!("c{client} began attempt {number} of one acquire after {waited}")
             });
         }
     }
@@ -137,20 +140,17 @@ impl ClientView {
     /// attempts may be sent late.
     fn is_new_attempt(&self, token: &Token) -> bool {
         // The names of tokens sort by their acquire, and then by their attempt.
-        let attempt = TokenName::of(token);
-        let latest = self.attempt.token.as_ref().map(TokenName::of);
-        attempt.acquire >= self.latest_acquire && latest.is_none_or(|latest| latest < attempt)
+        let name = TokenName::of(token);
+        let latest_name = self.attempt.token.as_ref().map(TokenName::of);
+        let is_of_current_acquire = name.acquire >= self.latest_acquire;
+        is_of_current_acquire && latest_name.is_none_or(|latest| latest < name)
     }
 
-    /// Ends the pause before an attempt. Returns whether the client *spins*: notifications have cut
-    /// two pauses in a row short, so waiters could keep waking each other.
-    fn end_backoff(&mut self, client_time: u64) -> bool {
+    /// Ends the pause before an attempt, and records whether a notification has cut it short.
+    fn end_backoff(&mut self, client_time: u64) {
         // Other inputs may end any pause: a client also retries once it has subscribed.
         let is_cut_short = self.is_handling_notification && self.backoff.is_too_short(client_time);
-        let is_spinning = is_cut_short && self.backoff.was_cut_short;
-
         self.backoff = Backoff { was_cut_short: is_cut_short, ..Backoff::default() };
-        is_spinning
     }
 
     fn begin_attempt(&mut self, client_time: u64, token: &Token) {

@@ -25,7 +25,7 @@ use crate::judge::{Backing, Overlap, describe_backers, is_backed, judge_backers,
 enum Reason {
     /// A lease was granted or extended, so its backing must last until its new end.
     GrantOrExtension,
-    /// Something else changed.
+    /// The lease became shorter, or a node or a clock changed.
     Change,
 }
 
@@ -75,7 +75,7 @@ impl Checker {
         }
     }
 
-    /// Whether any client believes that it holds `resource`.
+    /// Whether any client has a belief in `resource`, even one that has expired unnoticed.
     pub(crate) fn is_believed(&self, resource: usize) -> bool {
         self.clients.iter().any(|view| view.belief.is_some() && view.resource == resource)
     }
@@ -102,6 +102,8 @@ impl Checker {
         self.check_backing(nodes, client, now, Reason::Change)
     }
 
+    /// Checks that a majority backs the client's lease until it ends. Returns the future time at
+    /// which that backing ends too early; `None` if there is no need to check again.
     fn check_backing(
         &mut self,
         nodes: &impl Nodes,
@@ -131,16 +133,16 @@ impl Checker {
             return None;
         }
 
-        // Otherwise only a grant or an extension is a violation (I8), because the client may still
-        // give up the lease in time.
+        // The backing ends in the future. A lease that was just granted or extended is then too
+        // long (I8). After any other change, the client may still give the lease up in time.
         let backing_ends = first_time(now, last_moment, |at| !keys.is_backed_by_majority(at));
         if reason == Reason::GrantOrExtension {
             self.violate(Invariant::LeaseSound, now, Some(client), || {
-                let backers = describe_backers(&keys.backing_by_node(backing_ends));
+                let missing = describe_backers(&keys.backing_by_node(backing_ends));
                 let name = TokenName::of(&belief.token);
                 let ends = format_ms(belief.ends);
                 let gone = format_ms(backing_ends);
-                format!("c{client} was promised {name} until {ends}, but from {gone} on {backers}")
+                format!("c{client} was promised {name} until {ends}, but from {gone} on {missing}")
             });
         }
         Some(backing_ends)
@@ -163,7 +165,9 @@ impl Checker {
             }
         }
 
-        if let Some(broken) = judge_exclusion(resource, client, overlaps, Duration::ZERO) {
+        // Unlike a real run, a simulated one has exact times.
+        let tolerated = Duration::ZERO;
+        if let Some(broken) = judge_exclusion(resource, client, overlaps, tolerated) {
             self.cover(Situation::TwoHolders);
             self.report(now, client, [broken]);
         }

@@ -39,13 +39,15 @@ struct UnreleasedKey {
 struct LateAcceptance {
     node: usize,
     token: Token,
-    /// Whether it is a violation if the client does not release the key at once.
+    /// Whether it is a violation if the client does not release the key at once. Other late
+    /// acceptances are recorded too, since their release is exempt from the budget of commands.
     requires_release: bool,
 }
 
 impl Checker {
     /// Checks that a client has released a late acceptance while it handled that input.
     pub(super) fn check_late_acceptance_is_released(&mut self, client: usize, now: TrueTime) {
+        // If the client had sent the release, `resolve_late_acceptance` would have cleared this.
         let Some(late) = self.clients[client].cleanup.late_acceptance.take() else { return };
 
         if late.requires_release {
@@ -127,6 +129,7 @@ impl Cleanup {
 
         // A client may ignore a duplicate answer, and its release is not visible while it connects.
         let is_exempt = answer.is_duplicated || limits.must_connect;
+        // After a ttl, the client may leave the key to expire.
         let is_within_ttl = client_time < answer.sent + limits.ttl;
 
         self.late_acceptance = Some(LateAcceptance {

@@ -53,7 +53,7 @@ impl ClientView {
     fn deadline(&self, client_time: u64, lease: Option<&Lease>) -> Option<u64> {
         let deadline = match self.operation {
             // A lease that was seen to expire and a cancelled acquire have to end at once, without
-            // a timer. `operation` checks that.
+            // a timer. `observe_state` has separate checks for them.
             Operation::None | Operation::SeenOver | Operation::Cancelled => return None,
             Operation::Acquiring { began, due, .. } => {
                 let end_of_wait = began.saturating_add(self.limits.wait);

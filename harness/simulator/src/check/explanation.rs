@@ -1,8 +1,8 @@
 //! Checks that a simulated client truthfully reports what the nodes answered (invariant I13).
 //!
 //! A client *explains* a failure by listing each node's vote, which must match the [`Tally`] that
-//! its lock counted. It *inspects* a lock by reading the key on each node, and must conclude what a
-//! majority of them shows.
+//! its lock counted. It *inspects* a lock by reading the key on each node. Each node's answer is a
+//! *sighting*, and the client must conclude what a majority of them shows.
 
 use redlatch_core::{Agreement, Cause, Event, NodeSet, Tally, Token};
 
@@ -21,16 +21,16 @@ pub(crate) struct Sighting {
 }
 
 impl Checker {
-    /// Checks that the `votes` that the client reports for `event` are those that decided it. Call
-    /// it before `observe_event`.
+    /// Checks that the votes `reported` for `event` are those that the lock counted. Call it before
+    /// `observe_event`, because it needs to know whether the client was already between attempts.
     pub(crate) fn check_explanation(
         &mut self,
         client: usize,
         now: TrueTime,
         event: &Event,
-        votes: &Tally,
+        reported: &Tally,
     ) {
-        let tally = match event {
+        let counted = match event {
             Event::Retrying { tally, .. }
             | Event::Failed { tally, .. }
             | Event::AtRisk { tally, .. } => tally,
@@ -39,17 +39,17 @@ impl Checker {
             }
         };
 
-        let ignored = self.possibly_changed_votes(client, event, tally);
-        if !votes_agree(votes, tally, ignored) {
+        let ignored = self.possibly_changed_votes(client, event, counted);
+        if !votes_agree(reported, counted, ignored) {
             self.violate(Invariant::Api, now, Some(client), || {
-                let reported = describe_votes(votes);
-                let counted = describe_votes(tally);
+                let reported = describe_votes(reported);
+                let counted = describe_votes(counted);
                 format!("c{client} explains a failure: {reported}; but what counted is: {counted}")
             });
         }
 
         if let Event::Failed { cause: Cause::NoQuorum, .. } = event {
-            self.check_quorum(client, now, tally);
+            self.check_quorum(client, now, counted);
         }
     }
 
@@ -57,7 +57,8 @@ impl Checker {
     fn possibly_changed_votes(&self, client: usize, event: &Event, tally: &Tally) -> NodeSet {
         let view = &self.clients[client];
 
-        // If an answer comes just after the deadline, the lock counts its node as silent first.
+        // The input that caused the event may be an answer just after the deadline. The lock has
+        // then counted its node as unknown, but the client reports the answer.
         let mut changed = view.answering_node.intersection(tally.unknown);
 
         // A node that has accepted the acquire can reject the second round, which seals the fence.
@@ -66,7 +67,8 @@ impl Checker {
             changed = changed.union(tally.accepted);
         }
 
-        // Slow nodes may have answered since the attempt failed.
+        // An acquire that ends between two attempts has the tally of the last attempt. Slow nodes
+        // may have answered since.
         if view.backoff.is_waiting {
             let decided = tally.accepted.union(tally.rejected);
             let undecided = NodeSet::first(MAX_NODES).minus(decided);
@@ -81,7 +83,7 @@ impl Checker {
         let unavailable = tally.unknown.union(view.session.denied);
         let voters = view.limits.nodes - unavailable.len();
 
-        // A node that has accepted the lock may not have answered the seal.
+        // The tally shows only the first round. A seal can miss its quorum after that succeeded.
         if voters >= view.limits.majority && !view.attempt.has_sealed {
             self.violate(Invariant::Api, now, Some(client), || {
                 format!("c{client} gives up for want of a quorum, but {voters} nodes can give one")
@@ -102,14 +104,14 @@ impl Checker {
             return;
         }
 
-        let claim = match verdict {
+        let conclusion = match verdict {
             Agreement::Free => "is free",
             Agreement::Held { .. } => "is held",
             Agreement::Undecided => "may be held or free",
         };
         self.violate(Invariant::Api, now, Some(client), || {
             let owners = describe_owners(sightings);
-            format!("c{client} finds that the lock {claim}, but of its keys {owners}")
+            format!("c{client} finds that the lock {conclusion}, but of its keys {owners}")
         });
     }
 }
@@ -125,6 +127,7 @@ fn is_verdict_correct(verdict: Agreement, sightings: &[Option<Sighting>], majori
             let Some(Sighting { owner: Some(owner), .. }) = sightings[node.index()] else {
                 return false;
             };
+            // `None` means that a key never expires, both in the verdict and in a sighting.
             let reported_ms = remaining.map_or(u64::MAX, |left| left.as_millis() as u64);
             let lasting_keys = with_owner(sightings, Some(owner))
                 .filter(|key| key.remaining_ms.is_none_or(|left_ms| left_ms >= reported_ms));
@@ -139,6 +142,7 @@ fn is_verdict_correct(verdict: Agreement, sightings: &[Option<Sighting>], majori
     }
 }
 
+/// Returns the sightings of `owner`'s key; for `None`, those of nodes without a key.
 fn with_owner(
     sightings: &[Option<Sighting>],
     owner: Option<Token>,
@@ -149,13 +153,13 @@ fn with_owner(
 /// Whether the reported votes are those that counted, except on the `ignored` nodes.
 fn votes_agree(reported: &Tally, counted: &Tally, ignored: NodeSet) -> bool {
     let agree = |left: NodeSet, right: NodeSet| left.minus(ignored) == right.minus(ignored);
-    // An attempt can end before a node is late, so fewer nodes may be reported as silent.
-    let wrongly_silent = reported.unknown.minus(ignored).minus(counted.unknown);
+    // An attempt can end before a node is late, so fewer nodes may be reported as unknown.
+    let wrongly_unknown = reported.unknown.minus(ignored).minus(counted.unknown);
 
     agree(reported.accepted, counted.accepted)
         && agree(reported.rejected, counted.rejected)
         && agree(reported.quarantined, counted.quarantined)
-        && wrongly_silent.is_empty()
+        && wrongly_unknown.is_empty()
 }
 
 /// Formats the key of each node that answered an inspection.

@@ -31,7 +31,7 @@ const END_OF_TIME: Duration = Duration::MAX;
 impl Checker {
     /// Records the *floor* of an acquire that begins now: the fence that it must exceed (I4).
     pub(super) fn note_floor(&mut self, nodes: &impl Nodes, client: usize, now: TrueTime) {
-        let cutoff = if self.nodes_keep_fences {
+        let cutoff = if self.are_fences_ordered {
             END_OF_TIME
         } else {
             let slowest_clock = wall_clocks(nodes, now).min().unwrap_or(0);
@@ -51,7 +51,7 @@ impl Checker {
     /// Handles a node's clock being set back. If nodes can lose their numbers, the fences of
     /// pending acquires no longer have a guaranteed order.
     pub(crate) fn node_clock_goes_back(&mut self) {
-        if !self.nodes_keep_fences {
+        if !self.are_fences_ordered {
             for view in &mut self.clients {
                 view.floor = None;
             }
@@ -73,19 +73,21 @@ impl Checker {
         let at = Duration::from_millis(self.latest_node_clock_ms);
         let grant = Grant { at, client, fence, is_shared: lease.token.is_shared() };
 
+        // The checker keeps only the first violation, so the order of these checks matters.
         let must_be_ordered = self.must_be_ordered(&lease.token, now);
         if must_be_ordered {
-            self.report(now, client, self.fences[resource].judge_unique(&grant));
+            let duplicate = self.fences[resource].judge_unique(&grant);
+            self.report(now, client, duplicate);
         }
         if grant.is_shared {
-            self.check_readers(nodes, client, now, fence);
+            self.check_readers_share_fence(nodes, client, now, fence);
         }
         if must_be_ordered {
             self.check_order(now, &grant);
         }
 
         self.fences[resource].insert(grant);
-        self.check_witnesses(nodes, client, now, lease);
+        self.check_fence_is_stored(nodes, client, now, lease);
     }
 
     /// Checks that the fence exceeds those before its acquire (I4), and before its grant (I5).
@@ -93,6 +95,7 @@ impl Checker {
         let view = &self.clients[grant.client];
         let fences = &self.fences[view.resource];
         let below_floor = fences.judge_order(grant, view.floor);
+        // No cutoff is needed: I5 is not checked in runs whose nodes can lose the order of fences.
         let overtaken = fences.judge_holder(grant, END_OF_TIME);
 
         if overtaken.is_some() {
@@ -103,7 +106,8 @@ impl Checker {
     }
 
     /// Whether the fence of `token` has to exceed those of earlier writers. For a reader, that is
-    /// only guaranteed while no node can vote with an outdated fence number.
+    /// only guaranteed while no node can vote with an outdated fence number. A writer needs no
+    /// exemption here, because its floor already allows for lost fences.
     fn must_be_ordered(&self, token: &Token, now: TrueTime) -> bool {
         let is_writer = !token.is_shared();
         if is_writer {
@@ -111,7 +115,7 @@ impl Checker {
         }
 
         let may_have_stale_node = self.stale_votes_from.is_some_and(|from| now >= from);
-        self.nodes_keep_fences && !may_have_stale_node
+        self.are_fences_ordered && !may_have_stale_node
     }
 
     /// Checks that no lease is extended after a rival was granted a larger fence (I5).

@@ -105,7 +105,7 @@ struct ClientView {
     limits: Limits,
     operation: Operation,
     belief: Option<Belief>,
-    /// The grant with the largest fence when the acquire began; `None` if no grant constrains it.
+    /// The earlier grant whose fence the current acquire must exceed, if there is one.
     floor: Option<Grant>,
     /// The number of the latest acquire.
     latest_acquire: u32,
@@ -139,10 +139,11 @@ pub struct Checker {
     fences: Vec<Fences>,
     /// For each resource, the largest fence that it has accepted from a writer.
     highest_accepted: Vec<Option<AcceptedFence>>,
-    /// Whether nodes keep fence numbers for as long as they have to.
-    nodes_keep_fences: bool,
-    /// When a node may first restart with older data, and vote too soon for the fences of readers
-    /// to stay in order; `None` if that cannot happen.
+    /// Whether each fence must exceed all earlier ones. It need not if a node can lose its fence
+    /// number and vote again soon.
+    are_fences_ordered: bool,
+    /// From when a node that has gone back to older data may vote, so that the fences of readers
+    /// can be out of order; `None` if that never happens.
     stale_votes_from: Option<TrueTime>,
     /// For each resource, whether readers that overlap must have the same fence.
     expects_equal_reader_fences: Vec<bool>,
@@ -153,8 +154,8 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// Creates a checker for those `invariants` whose assumptions hold under `plan`. Clients that
-    /// have to connect may fail before they send anything.
+    /// Creates a checker for those `invariants` whose assumptions hold under `plan`. `must_connect`
+    /// says that clients open connections, so that an attempt may fail before it sends a request.
     pub(crate) fn new(plan: &Plan, invariants: Invariants, must_connect: bool) -> Self {
         let resources = usize::from(plan.shape.resources);
         let new_view = |client| ClientView {
@@ -172,7 +173,7 @@ impl Checker {
             clients: (0..plan.shape.clients.into()).map(new_view).collect(),
             fences: (0..resources).map(Fences::new).collect(),
             highest_accepted: vec![None; resources],
-            nodes_keep_fences: plan.keeps_fences(),
+            are_fences_ordered: plan.keeps_fences(),
             stale_votes_from: plan
                 .first_unguarded_rollback_us()
                 .map(|us| us.saturating_mul(MICROSECOND)),

@@ -87,6 +87,7 @@ impl Checker {
                 let due = client_time + view.limits.max_release_time;
                 Operation::Releasing { valid_until: belief.valid_until, due }
             }
+            // There is nothing to release or to cancel.
             (operation, _) => operation,
         };
         view.belief = None;
@@ -114,7 +115,8 @@ impl Checker {
                 view.belief = None;
             }
             Handled::Answer { answer, is_taken: has_reached_lock } => {
-                // These two concern what the node has done, whether or not the lock learns of it.
+                // Even an answer that never reaches the lock shows what the node has done: it has
+                // not accepted the current attempt, or it has accepted an abandoned one.
                 view.note_missing_acceptance(client_time, answer);
                 view.cleanup.note_late_acceptance(client_time, answer, &view.limits);
                 if *has_reached_lock {
@@ -126,6 +128,7 @@ impl Checker {
     }
 
     /// Records what the lock learns from an answer: that a key is gone, or that access is denied.
+    /// Also notes the node, because the events of this input may not have counted its vote yet.
     fn note_delivered_answer(&mut self, client: usize, answer: &Answer) {
         let view = &mut self.clients[client];
         view.cleanup.note_confirmed_release(answer);

@@ -49,7 +49,7 @@ impl Checker {
         event: &Event,
     ) {
         let operation = self.clients[client].operation;
-        match self.next_operation(client, now, client_time, event) {
+        match self.apply_event(client, now, client_time, event) {
             Some(next) => self.clients[client].operation = next,
             None => self.violate(Invariant::Api, now, Some(client), || {
                 format!("c{client} reports {event:?} while {operation:?}")
@@ -57,8 +57,9 @@ impl Checker {
         }
     }
 
-    /// Records `event`, and returns the operation after it, or `None` if the event is out of order.
-    fn next_operation(
+    /// Returns the operation after `event`, or `None` if the event is out of order. Also runs the
+    /// checks for that kind of event, and counts it towards the run's coverage.
+    fn apply_event(
         &mut self,
         client: usize,
         now: TrueTime,
@@ -70,6 +71,7 @@ impl Checker {
         match (event, operation) {
             (Event::Granted(_), Operation::Acquiring { .. }) => {
                 self.cover(Situation::Granted);
+                // A seal is a second round, which raises the nodes to one fence.
                 if self.clients[client].attempt.has_sealed {
                     self.cover(Situation::Sealed);
                 }
@@ -101,7 +103,7 @@ impl Checker {
                 Some(operation)
             }
             (Event::Lost { loss, .. }, Operation::Held { granted }) => {
-                self.check_loss(client, now, client_time, granted, *loss);
+                self.observe_loss(client, now, client_time, granted, *loss);
                 Some(Operation::None)
             }
             (Event::Lost { .. }, Operation::SeenOver) => Some(Operation::None),
@@ -169,6 +171,7 @@ impl Checker {
         client_time: u64,
         lease: Option<&Lease>,
     ) {
+        // The checker sets `belief` at a grant, and clears it at a release or a loss.
         let granted = self.clients[client].belief.map(|belief| belief.token);
         if let Some(mismatch) = describe_mismatch(client_time, granted, lease) {
             self.violate(Invariant::Api, now, Some(client), || format!("c{client} {mismatch}"));

@@ -33,6 +33,7 @@ impl Checker {
         answer: &Answer,
     ) {
         let view = &mut self.clients[client];
+        // The keys of earlier attempts do not count for the lease.
         if view.attempt.token != Some(answer.token) {
             return;
         }
@@ -41,6 +42,8 @@ impl Checker {
             (Asked::Acquire | Asked::Extend, Answered::Accepted) => {
                 view.attempt.promises.add(answer.node, answer.sent, view.limits.validity);
             }
+            // A node rejects these if the key is gone. A seal only raises the fence, so accepting
+            // one promises nothing.
             (Asked::Seal | Asked::Extend, Answered::Rejected) => {
                 view.attempt.promises.withdraw(answer.node, client_time);
                 self.check_rejected_holder(client, now, client_time, answer.node);
@@ -57,6 +60,7 @@ impl Checker {
         client_time: u64,
         node: usize,
     ) {
+        // The reply's events came first, so a client that has reported the loss has no belief.
         let is_holder = self.clients[client].belief.is_some();
         if is_holder && self.majority_promised_until(client) <= client_time {
             self.violate(Invariant::Api, now, Some(client), || {
@@ -69,7 +73,7 @@ impl Checker {
     }
 
     /// Ends the client's lease, and checks that it does not report the loss too early.
-    pub(super) fn check_loss(
+    pub(super) fn observe_loss(
         &mut self,
         client: usize,
         now: TrueTime,
@@ -88,23 +92,19 @@ impl Checker {
             promised_until = promised_until.min(valid_until);
         }
 
+        if loss == Loss::Expired {
+            self.cover(Situation::Expired);
+        }
+
         let objection = match loss {
-            Loss::Expired => {
-                self.cover(Situation::Expired);
-                if client_time + ROUNDING_SLACK >= promised_until {
-                    return;
-                }
+            Loss::Expired if client_time + ROUNDING_SLACK < promised_until => {
                 "a majority's promises stand for longer"
             }
-            Loss::MaxHold => {
-                let held_for = client_time - granted_at;
-                if held_for + ROUNDING_SLACK >= limits.max_hold {
-                    return;
-                }
+            Loss::MaxHold if client_time - granted_at + ROUNDING_SLACK < limits.max_hold => {
                 "it was not held for the longest time"
             }
-            // Nodes have withdrawn their promises. I1 checks whether they did so too early.
-            Loss::Rejected => return,
+            // A loss by rejection is never too early: nodes have withdrawn their promises.
+            Loss::Expired | Loss::MaxHold | Loss::Rejected => return,
         };
 
         self.violate(Invariant::NoFalseLoss, now, Some(client), || {

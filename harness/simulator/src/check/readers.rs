@@ -27,7 +27,8 @@ use crate::history::{Answered, Asked};
 const ALL_NODES_WAIT_DIVISOR: u64 = 2;
 
 impl Checker {
-    /// Records that the client sends a seal.
+    /// Records that the client sends a seal. If a reader has stopped waiting for all nodes by then,
+    /// the readers of its resource may have different fences for the rest of the run.
     pub(super) fn observe_seal(&mut self, client: usize, client_time: u64, token: &Token) {
         let view = &mut self.clients[client];
         view.attempt.has_sealed = true;
@@ -39,7 +40,7 @@ impl Checker {
     }
 
     /// Checks that the `fence` of a new reader is that of all current readers.
-    pub(super) fn check_readers(
+    pub(super) fn check_readers_share_fence(
         &mut self,
         nodes: &impl Nodes,
         client: usize,
@@ -52,6 +53,7 @@ impl Checker {
         }
 
         for (other, view) in self.clients.iter().enumerate() {
+            // A belief is the lease on which a client relies. The new reader has none yet.
             let Some(belief) = view.valid_belief(resource, now) else { continue };
             if !belief.token.is_shared() || belief.fence == fence {
                 continue;
@@ -98,6 +100,7 @@ impl ClientView {
 
 /// Whether a node that has accepted `token` does not have it any more.
 fn has_lost_a_key(view: &ClientView, token: &Token, nodes: &impl Nodes, now: TrueTime) -> bool {
+    // A node has *promised* if it accepted the token, and *withdrawn* if it later rejected it.
     let promises = &view.attempt.promises;
     (0..nodes.count()).any(|node| {
         let is_lost_unnoticed =

@@ -74,6 +74,7 @@ impl SessionView {
     }
 
     /// Records whether `node` denies access, according to its latest answer.
+    /// A denied seal, the second round of an attempt, counts like a denied acquire.
     pub(super) fn note_access(&mut self, node: NodeId, answer: &Answer) {
         if !answer.is_denied {
             self.denied.remove(node);

@@ -13,7 +13,7 @@ use crate::history::TokenName;
 
 impl Checker {
     /// Checks that a majority of nodes has a number as large as the fence of `lease` (I6).
-    pub(super) fn check_witnesses(
+    pub(super) fn check_fence_is_stored(
         &mut self,
         nodes: &impl Nodes,
         client: usize,

@@ -27,15 +27,15 @@ type Call<T> = Pin<Box<dyn Future<Output = T>>>;
 #[derive(Default)]
 pub(super) struct Application {
     state: State,
-    /// The token of the latest grant.
+    /// The simulator's token for the latest grant. `observe` sets it before the guard arrives.
     token: Option<Token>,
     bug: Option<Bug>,
     /// How long a lease lasts: the ttl, less the margin for clock drift.
     validity: Duration,
     /// With [`Bug::ForgottenRelease`], the calls that should have been dropped.
     forgotten: Vec<Call<Result<Guard, Error>>>,
-    /// With [`Bug::LateRenewal`], the wrong end of the lease.
-    renewed_until: Option<Instant>,
+    /// With [`Bug::LateRenewal`], the end of the lease, counted from the latest reply.
+    wrong_lease_end: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -44,8 +44,8 @@ enum State {
     Idle,
     Acquiring {
         call: Call<Result<Guard, Error>>,
-        /// Whether the acquire has already failed, and the client is only looking up the holder.
-        has_failed: bool,
+        /// Whether `observe` has reported a failure. The call goes on, to look up the holder.
+        is_failure_reported: bool,
     },
     Holding {
         guard: Arc<Guard>,
@@ -66,7 +66,7 @@ impl Application {
 
     pub(super) fn acquire(&mut self, redlatch: Redlatch, options: Options) {
         let call = Box::pin(async move { redlatch.acquire(RESOURCE, options).await });
-        self.state = State::Acquiring { call, has_failed: false };
+        self.state = State::Acquiring { call, is_failure_reported: false };
     }
 
     pub(super) fn extend(&mut self) {
@@ -80,7 +80,7 @@ impl Application {
     pub(super) fn release(&mut self, now: Instant, style: ReleaseStyle, out: &mut Outbox<Command>) {
         let lease = self.lease(now);
         match std::mem::take(&mut self.state) {
-            State::Acquiring { call, has_failed } => {
+            State::Acquiring { call, is_failure_reported } => {
                 // Dropping the future cancels the acquire.
                 if self.bug == Some(Bug::ForgottenRelease) {
                     self.forgotten.push(call);
@@ -88,12 +88,12 @@ impl Application {
                     drop(call);
                 }
 
-                if !has_failed {
+                if !is_failure_reported {
                     out.tell(Event::Failed { cause: Cause::Cancelled, tally: NO_TALLY });
                 }
             }
             State::Holding { guard, lost, extension } => {
-                // A pending extension has the only other reference to the guard.
+                // A pending extension has the only other reference, so `into_inner` succeeds.
                 drop(lost);
                 drop(extension);
                 let guard = Arc::into_inner(guard);
@@ -102,7 +102,8 @@ impl Application {
                     (ReleaseStyle::Explicit, Some(guard), Some(lease)) => {
                         self.state = State::Releasing { call: Box::pin(guard.release()), lease };
                     }
-                    // The client releases in the background, so the application is done at once.
+                    // The style is `DropGuard`, or the lease has expired. The client releases in
+                    // the background, so the application is done at once.
                     (_, guard, _) => {
                         drop(guard);
                         out.tell(Event::Released(Released::Confirmed));
@@ -137,20 +138,21 @@ impl Application {
         }
     }
 
+    /// Reports the grant or the failure if the acquire has finished, and returns whether it has.
     fn poll_acquire(
         &mut self,
         cx: &mut Context<'_>,
         now: Instant,
         out: &mut Outbox<Command>,
     ) -> bool {
-        let State::Acquiring { call, has_failed } = &mut self.state else { return false };
+        let State::Acquiring { call, is_failure_reported } = &mut self.state else { return false };
         let Poll::Ready(result) = call.as_mut().poll(cx) else { return false };
 
         match result {
             Ok(guard) => self.hold(guard, now, out),
             Err(_) => {
                 // Usually `observe` has reported the failure already, with its real cause.
-                if !*has_failed {
+                if !*is_failure_reported {
                     out.tell(Event::Failed { cause: Cause::NoQuorum, tally: NO_TALLY });
                 }
                 self.state = State::Idle;
@@ -159,6 +161,7 @@ impl Application {
         true
     }
 
+    /// Reports the loss if the lock is lost, and returns whether it is.
     fn poll_loss(
         &mut self,
         cx: &mut Context<'_>,
@@ -176,6 +179,7 @@ impl Application {
         true
     }
 
+    /// Reports the result if an extension has finished, and returns whether one has.
     fn poll_extension(
         &mut self,
         cx: &mut Context<'_>,
@@ -195,6 +199,7 @@ impl Application {
         true
     }
 
+    /// Reports the result if the release has finished, and returns whether it has.
     fn poll_release(
         &mut self,
         cx: &mut Context<'_>,
@@ -220,27 +225,28 @@ impl Application {
         match (event, &mut self.state) {
             (Event::Granted(lease), _) => {
                 self.token = servers.tokens.translate(&lease.token);
-                self.renewed_until = None;
+                self.wrong_lease_end = None;
             }
             (Event::Extended(_), _) if self.bug == Some(Bug::LateRenewal) => {
-                self.renewed_until = Some(now.saturating_add(self.validity));
+                self.wrong_lease_end = Some(now.saturating_add(self.validity));
             }
-            // Completing the subscription can start the next attempt early. Report a cause after
-            // which the checker allows that.
+            // The client may retry early when its subscription to notifications completes. The
+            // checker demands a pause after `Contended`, so report another cause until then.
             (Event::Retrying { at, tally, .. }, State::Acquiring { .. })
                 if !servers.is_subscribed() =>
             {
                 out.tell(Event::Retrying { at, cause: Cause::NoQuorum, tally });
             }
             (Event::Retrying { .. }, State::Acquiring { .. }) => out.tell(event),
-            (Event::Failed { .. }, State::Acquiring { has_failed, .. }) => {
-                *has_failed = true;
+            (Event::Failed { .. }, State::Acquiring { is_failure_reported, .. }) => {
+                *is_failure_reported = true;
                 out.tell(event);
             }
             _ => {}
         }
     }
 
+    /// Keeps the guard of a new lock, and reports the grant.
     fn hold(&mut self, guard: Guard, now: Instant, out: &mut Outbox<Command>) {
         let lost = Box::pin(guard.lost());
         self.state = State::Holding { guard: Arc::new(guard), lost, extension: None };
@@ -250,7 +256,7 @@ impl Application {
         }
     }
 
-    /// Returns the lease according to the guard.
+    /// Returns the lease according to the guard; `None` if the lock is not held, or has expired.
     pub(super) fn lease(&self, now: Instant) -> Option<Lease> {
         let State::Holding { guard, .. } = &self.state else { return None };
         let remaining = guard.remaining();
@@ -260,7 +266,7 @@ impl Application {
 
         let token = self.token?;
         let fence = guard.fence().and_then(Fence::new);
-        let valid_until = self.renewed_until.unwrap_or(now.saturating_add(remaining));
+        let valid_until = self.wrong_lease_end.unwrap_or(now.saturating_add(remaining));
         Some(Lease { token, fence, valid_until })
     }
 
@@ -278,7 +284,7 @@ const fn extension_event(result: &Result<(), Error>, lease: Lease) -> Option<Eve
     match result {
         Ok(()) => Some(Event::Extended(lease)),
         Err(Error::AtRisk { .. }) => Some(Event::AtRisk { lease, tally: NO_TALLY }),
-        // The guard reports the loss.
+        // The lock is lost, which `poll_loss` reports.
         Err(_) => None,
     }
 }

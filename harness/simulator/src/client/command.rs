@@ -22,7 +22,7 @@ pub struct Command {
     pub(super) time: Option<WallMillis>,
     /// Whether the node replaced the client's timestamp with its own time.
     pub(super) is_corrected: bool,
-    /// The client's standing in the node's queue; `None` unless the client polls.
+    /// The client's place in the node's queue; `None` unless the client polls.
     pub(super) standing: Option<Standing>,
 }
 
@@ -64,6 +64,8 @@ impl Request for Command {
     fn with_correct_proposal(self, now: WallMillis) -> Self {
         match self.kind {
             Kind::Lock(op) => {
+                // The simulator calls this just before a node runs the command, so `now` is also
+                // the time that the node reports.
                 let corrected = correct_proposal(now, op);
                 let is_corrected = corrected != op;
                 Self { kind: Kind::Lock(corrected), time: Some(now), is_corrected, ..self }

@@ -29,6 +29,7 @@ const NARROW_BYTES: usize = 100;
 
 /// The server's side of a connection.
 pub(super) struct Connection {
+    /// Counts the client's connections, from 1. `Command::number` counts within a connection.
     pub(super) number: u32,
     pub(super) node: usize,
     pub(super) socket: ServerEnd,
@@ -110,6 +111,7 @@ impl Connection {
         !answers_with_error
     }
 
+    /// Sends an answer to the client, and notes if it confirms a subscription.
     pub(super) fn send_answer(&mut self, answer: &[u8]) {
         self.socket.send(answer);
         self.is_subscribed |= confirms_subscription(answer);
@@ -140,6 +142,7 @@ impl Connection {
         self.input = rest.to_vec();
     }
 
+    /// Passes one Redis command to the simulator; for a batch, each of its members.
     fn forward_command(&mut self, args: &[&[u8]], tokens: &mut Tokens, out: &mut Outbox<Command>) {
         // Redis caches a script that it gets in full.
         if matches!(args, [b"EVAL", ..]) {
@@ -167,7 +170,7 @@ impl Connection {
     }
 
     /// Returns the arguments that each member of a batch would have alone. The list is empty if
-    /// `args` is no batch, or if the node lacks the script to run one.
+    /// `args` is no batch, or if the node lacks the script, so that the whole call gets `NOSCRIPT`.
     fn batch_members<'a>(&self, args: &'a [&'a [u8]]) -> Vec<Vec<&'a [u8]>> {
         if self.scripts == ScriptCache::Empty {
             return Vec::new();
@@ -176,6 +179,7 @@ impl Connection {
         members.map(|member| member.alone().collect()).collect()
     }
 
+    /// Numbers a command, queues it for its reply, and hands it to the simulator's network.
     fn send_to_node(&mut self, kind: Kind, pending: Pending, out: &mut Outbox<Command>) {
         let sequence_number = self.oldest_pending + self.pending.len() as u32;
         self.pending.push_back(pending);
@@ -189,6 +193,7 @@ fn translate(command: &Decoded, tokens: &mut Tokens) -> Kind {
         Decoded::Lock(op) => Kind::Lock(tokens.translate_op(*op)),
         Decoded::Other { .. } => {
             // The command has no token of its own, but the simulator needs one for each request.
+            // `Connect` stands for any command that changes no lock, and 0 for no attempt.
             let latest_acquire = tokens.latest().unwrap_or_default();
             Kind::Connect(Token::new(latest_acquire, 0))
         }

@@ -64,7 +64,8 @@ impl NativeClient {
         self.wall_ahead_us = wall_us.saturating_sub(self.now.as_nanos() / MICROSECOND);
     }
 
-    /// Whether the commands for `input` should be sent in a batch with other commands.
+    /// Whether the commands for `input` should be sent in a batch: one script call with several
+    /// commands. The random nonce of the acquire decides.
     fn is_batched(&self, input: &Input<Command>) -> bool {
         match input {
             Input::Acquire { nonce, .. } => variation::batches_acquire(nonce),
@@ -101,10 +102,12 @@ impl NativeClient {
 
         match input {
             Input::Acquire { nonce, proposal, .. } => {
-                // The client makes its token from this number, which leads back to `nonce`.
+                // The client makes its own tokens from a random number. `tokens` chooses that
+                // number so that it can map them back to the simulator's `nonce`.
                 let random = self.servers.tokens.add(nonce);
                 self.machine.set_random(random);
 
+                // The simulator proposes a fence only if it wants one.
                 let options = match proposal {
                     Some(_) => self.options.clone(),
                     None => self.options.clone().without_fence(),
@@ -118,6 +121,7 @@ impl NativeClient {
             }
             Input::Reply { request, reply, .. } => self.servers.answer(&request, &reply),
             Input::Notification { node, nonce } => self.servers.notify(node, &nonce),
+            // Setting the machine's time has already woken the timers that are due.
             Input::Timeout => {}
         }
     }
@@ -149,6 +153,8 @@ impl Client for NativeClient {
         let now = self.now;
         self.adjust_wall_clock(&input);
 
+        // Inside `enter`, the client uses the machine's clocks and sockets. The closure borrows all
+        // of `self`, so it needs the process and a handle to the machine separately.
         let Some(mut process) = self.process.take() else { return };
         let machine = self.machine.clone();
         machine.enter(|| {
@@ -187,7 +193,8 @@ impl Client for NativeClient {
 
 impl Drop for NativeClient {
     fn drop(&mut self) {
-        // Anything that the client still sends is discarded.
+        // A guard releases its lock when it is dropped, which must use the simulated sockets. No
+        // server reads them any more, as after a crash.
         self.machine.enter(|| drop(self.process.take()));
     }
 }

@@ -21,6 +21,7 @@ pub(super) fn encode_reply(command: &Command, op: &Op, reply: &Reply) -> Vec<u8>
     if *reply == Reply::Unknown {
         return b"-ERR the script was stopped\r\n".to_vec();
     }
+    // Only a waiter that polls gets a standing: its place in the queue.
     if let Some(standing) = command.standing {
         return encode_standing(standing).encode();
     }
@@ -35,6 +36,7 @@ pub(super) fn encode_reply(command: &Command, op: &Op, reply: &Reply) -> Vec<u8>
 ///
 /// Unlike a real node, the simulated one has already run such a member, so it then runs twice.
 pub(super) fn encode_in_batch(command: &Command, reply: &Reply) -> Option<Value> {
+    // The other members are releases of unrelated locks, which only fill the batch.
     let Kind::Lock(op) = command.kind else { return Some(Value::Int(ACCEPTED)) };
 
     // Only a rejected acquire gets a full answer.
@@ -46,6 +48,7 @@ pub(super) fn encode_in_batch(command: &Command, reply: &Reply) -> Option<Value>
     if command.is_corrected {
         return None;
     }
+    // Look for a code from which the client would decode exactly this reply.
     for code in [ACCEPTED, REJECTED] {
         if batch::decode(&op, code) == Some(*reply) {
             return Some(Value::Int(code));
@@ -56,6 +59,7 @@ pub(super) fn encode_in_batch(command: &Command, reply: &Reply) -> Option<Value>
 
 /// Returns the answer to a waiter that asks for its place in the queue.
 fn encode_standing(standing: Standing) -> Value {
+    // The fields are the status, the number of waiters ahead or a code, and the key's ttl.
     let fields = if let Standing::Behind { ahead, remaining } = standing {
         let remaining_ms = remaining.map_or(NO_TTL, |left| left.as_millis() as i64);
         [ACCEPTED, ahead.into(), remaining_ms]

@@ -33,7 +33,9 @@ struct State {
     random: u64,
     timers: BTreeMap<TimerId, Waker>,
     last_timer_serial: u64,
+    /// New connections that the servers have not taken yet.
     opened: Vec<ServerEnd>,
+    /// Events of the client's locks that the application has not taken yet.
     events: Vec<Event>,
 }
 
@@ -122,6 +124,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// A future that finishes when the machine's clock reaches `at`.
 struct Timer {
     machine: Machine,
     at: Instant,
@@ -170,8 +173,11 @@ struct Pipe {
     /// How many more bytes the client can send until the server reads.
     room: usize,
     to_client: Vec<u8>,
-    is_closed: bool,
+    /// Whether the server has dropped its end.
+    is_closed_by_server: bool,
+    /// The client's task that waits to read.
     reader: Option<Waker>,
+    /// The client's task that waits for room.
     writer: Option<Waker>,
 }
 
@@ -202,6 +208,7 @@ impl ServerEnd {
 
     /// Returns whether the client has closed its end.
     pub(super) fn is_closed(&self) -> bool {
+        // The client's end has the only other reference.
         Arc::strong_count(&self.pipe) == 1
     }
 }
@@ -209,7 +216,7 @@ impl ServerEnd {
 impl Drop for ServerEnd {
     fn drop(&mut self) {
         let mut pipe = lock(&self.pipe);
-        pipe.is_closed = true;
+        pipe.is_closed_by_server = true;
         let wakers = [pipe.reader.take(), pipe.writer.take()];
         drop(pipe);
         wakers.into_iter().flatten().for_each(Waker::wake);
@@ -225,7 +232,7 @@ impl Stream for ClientEnd {
     fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut pipe = lock(&self.pipe);
         let len = buffer.len().min(pipe.to_client.len());
-        if len == 0 && !pipe.is_closed {
+        if len == 0 && !pipe.is_closed_by_server {
             return Err(io::ErrorKind::WouldBlock.into());
         }
 
@@ -236,7 +243,7 @@ impl Stream for ClientEnd {
 
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         let mut pipe = lock(&self.pipe);
-        if pipe.is_closed {
+        if pipe.is_closed_by_server {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
         if pipe.room == 0 && !bytes.is_empty() {
@@ -251,7 +258,7 @@ impl Stream for ClientEnd {
 
     fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut pipe = lock(&self.pipe);
-        if pipe.is_closed || !pipe.to_client.is_empty() {
+        if pipe.is_closed_by_server || !pipe.to_client.is_empty() {
             return Poll::Ready(Ok(()));
         }
         pipe.reader = Some(cx.waker().clone());
@@ -260,7 +267,7 @@ impl Stream for ClientEnd {
 
     fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut pipe = lock(&self.pipe);
-        if pipe.is_closed || pipe.room > 0 {
+        if pipe.is_closed_by_server || pipe.room > 0 {
             return Poll::Ready(Ok(()));
         }
         pipe.writer = Some(cx.waker().clone());

@@ -26,6 +26,7 @@ impl Node for NativeNode {
 
     fn add_hints(&self, now: WallMillis, request: &mut Command) {
         if let Kind::Lock(op) = &request.kind {
+            // `Readers` computes a waiter's place in the queue, even for a lock without readers.
             let no_readers = Readers::<0>::default();
             request.standing = no_readers.standing(&self.0, now, op);
         }

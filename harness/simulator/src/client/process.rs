@@ -41,7 +41,7 @@ impl Process {
             builder = builder.node(format!("redis://n{node}"));
         }
         let redlatch = builder
-            // The simulated nodes keep no settings.
+            // Simulated nodes do not store the list of nodes that the client would compare.
             .accept_other_nodes()
             .runtime(runtime.handle().clone())
             .build()
@@ -64,6 +64,8 @@ impl Process {
         out: &mut Outbox<Command>,
     ) {
         let Self { application, runtime, idle_detector, .. } = self;
+        // The client's tasks run while this future is pending. When they all wait, the runtime
+        // parks, and the detector has this future polled again.
         runtime.block_on(poll_fn(|cx| {
             let mut has_finished_call = false;
             while application.poll(cx, now, machine, servers, out) {

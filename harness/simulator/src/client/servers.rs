@@ -33,7 +33,7 @@ pub(super) struct Servers {
     latest_acquire_answer: Option<Vec<u8>>,
     /// A planted bug: each command of a batch gets the answer to the one before it.
     pub(super) shifts_batches: bool,
-    open: Vec<Connection>,
+    connections: Vec<Connection>,
     /// How many connections have been opened.
     opened_count: u32,
     /// Whether the simulator's latest reply was passed on to the client.
@@ -48,7 +48,7 @@ impl Servers {
 
     /// Closes connections that the client has not used for a while.
     pub(super) fn close_idle(&mut self, now: Instant) {
-        self.open.retain(|connection| !connection.has_timed_out(now));
+        self.connections.retain(|connection| !connection.has_timed_out(now));
     }
 
     /// Receives what the client has sent, and passes it on. Returns whether a socket was full, so
@@ -61,43 +61,51 @@ impl Servers {
     ) -> bool {
         for socket in machine.take_opened() {
             self.opened_count += 1;
-            self.open.push(Connection::new(self.opened_count, socket, now));
+            self.connections.push(Connection::new(self.opened_count, socket, now));
         }
 
         let mut was_any_full = false;
-        for connection in &mut self.open {
+        for connection in &mut self.connections {
             was_any_full |= connection.read_socket(now);
             connection.forward_input(&mut self.tokens, out);
         }
 
-        self.open.retain(|connection| !connection.socket.is_closed());
+        self.connections.retain(|connection| !connection.socket.is_closed());
         was_any_full
     }
 
-    /// Passes a node's reply to the client, or closes the connection if the node has failed.
+    /// Passes a node's reply to the client, or closes the connection if the node has failed or an
+    /// earlier reply is missing.
     pub(super) fn answer(&mut self, command: &Command, reply: &Reply) {
         self.was_reply_delivered = false;
-        let index = self.open.iter().position(|open| open.number == command.connection);
+        let index =
+            self.connections.iter().position(|connection| connection.number == command.connection);
         let Some(index) = index else { return };
-        let connection = &mut self.open[index];
+        let connection = &self.connections[index];
 
         // A proxy has repeated the command, but the client expects only one answer.
         if connection.has_answered(command) {
             return;
         }
         if connection.is_broken_by(command, reply) {
-            self.open.remove(index);
+            self.connections.remove(index);
             return;
         }
 
-        // The simulator replies only to commands that were sent, so this one is the oldest.
+        // The two checks have ruled out earlier and later commands, so this is the oldest pending.
+        self.answer_oldest_pending(index, command, reply);
+    }
+
+    /// Answers `command`, which is next in line on the connection at `index`.
+    fn answer_oldest_pending(&mut self, index: usize, command: &Command, reply: &Reply) {
+        let connection = &mut self.connections[index];
         let Some(pending) = connection.take_oldest_pending() else { return };
 
         match pending {
             Pending::Lock => {
                 let Kind::Lock(op) = command.kind else { return };
                 let answer = self.apply_bug(&op, encode_reply(command, &op, reply));
-                self.open[index].send_answer(&answer);
+                self.connections[index].send_answer(&answer);
                 self.was_reply_delivered = true;
             }
             Pending::Other { answer } => {
@@ -126,8 +134,9 @@ impl Servers {
         previous.unwrap_or(answer)
     }
 
+    /// Sends the collected answers of a batch as one array, on the connection at `index`.
     fn send_batch_answers(&mut self, index: usize) {
-        let connection = &mut self.open[index];
+        let connection = &mut self.connections[index];
         let mut answers = std::mem::take(&mut connection.batch_answers);
         if self.shifts_batches {
             answers.rotate_right(1);
@@ -139,7 +148,7 @@ impl Servers {
     pub(super) fn is_subscribed(&self) -> bool {
         // A node counts once, even if it has several connections.
         let mut node_bits = 0_u8;
-        for connection in &self.open {
+        for connection in &self.connections {
             if connection.is_subscribed {
                 node_bits |= 1 << connection.node;
             }
@@ -150,12 +159,14 @@ impl Servers {
     /// Publishes a node's notification on the client's subscribed connections to that node.
     pub(super) fn notify(&self, node: usize, nonce: &Nonce) {
         let Some(client_nonce) = self.tokens.client_nonce(nonce) else { return };
+        // A node reserves the key for the waiter with a token. The start of that token names the
+        // client's channel, and a longer part of it is the message.
         let hex = reservation(&client_nonce).to_hex();
         let channel = [b"redlatch:notify:", &hex[..CLIENT_DIGITS]].concat();
         let waiter = Value::Bytes(hex[..NONCE_DIGITS].to_vec());
         let message = Value::encode_push("message", &channel, &waiter);
 
-        for connection in &self.open {
+        for connection in &self.connections {
             if connection.node == node && connection.is_subscribed {
                 connection.socket.send(&message);
             }

@@ -1,7 +1,7 @@
-//! Translates between the tokens of the client and those of the harness.
+//! Translates between the tokens of the real client and those of the harness.
 //!
 //! A token consists of a *nonce*, which is unique to an acquire, and the number of an attempt. The
-//! checker needs the simulator's nonces, but the real client makes its own from a random number.
+//! checker needs the harness's nonces, but the real client makes its own from a random number.
 //! So the harness hides the index of the acquire in that number, and finds it again in each token
 //! that the client sends:
 //!
@@ -42,6 +42,7 @@ impl Tokens {
 
         let index_bits = INDEX_BYTES as u32 * u8::BITS;
         let upper_bytes = index << (u64::BITS - index_bits);
+        // The remaining bytes stay random: they are a hash of the nonce.
         let lower_bytes = mix(random_bits(&nonce)) >> index_bits;
         upper_bytes | lower_bytes
     }

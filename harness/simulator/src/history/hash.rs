@@ -18,7 +18,7 @@ const MULTIPLIERS: [u64; 3] = [0x9E37_79B9_7F4A_7C15, 0xD6E8_FEB8_6659_FD93, 0xB
 /// Returns `hash` after one more event.
 #[inline(always)]
 pub(super) const fn add_event(hash: u64, time: TrueTime, process: Process, what: &What) -> u64 {
-    let process = match process {
+    let process_byte = match process {
         Process::Client(client) => client as u64,
         Process::Node(node) => NODE | node as u64,
         Process::Resource(resource) => RESOURCE | resource as u64,
@@ -26,12 +26,16 @@ pub(super) const fn add_event(hash: u64, time: TrueTime, process: Process, what:
     };
     let Encoded { header, payload } = encode(what);
 
-    let header = (hash ^ header).wrapping_mul(MULTIPLIERS[0]).rotate_left(29);
-    let payload = (payload ^ (process << 56)).wrapping_mul(MULTIPLIERS[1]);
-    (header ^ payload ^ time).wrapping_mul(MULTIPLIERS[2]).rotate_left(31)
+    // Multiplying spreads bits only upwards, so the rotations bring high bits back down. The
+    // process goes into the payload's top byte.
+    let mixed_header = (hash ^ header).wrapping_mul(MULTIPLIERS[0]).rotate_left(29);
+    let mixed_payload = (payload ^ (process_byte << 56)).wrapping_mul(MULTIPLIERS[1]);
+    (mixed_header ^ mixed_payload ^ time).wrapping_mul(MULTIPLIERS[2]).rotate_left(31)
 }
 
-// Callers know the variant, so inlining reduces this match to one arm.
+/// Encodes an event. Fields may overlap or lose high bits, which only weakens the hash a little.
+///
+/// Callers know the variant, so inlining reduces this match to one arm.
 #[inline(always)]
 const fn encode(what: &What) -> Encoded {
     match *what {
@@ -109,6 +113,7 @@ const fn encode(what: &What) -> Encoded {
 struct Encoded {
     /// The tag of the event's variant in the lowest byte, and small fields above it.
     header: u64,
+    /// The remaining fields.
     payload: u64,
 }
 

@@ -37,6 +37,7 @@ impl Fences {
         Self { resource, writers: Vec::new(), readers: Vec::new(), peaks: Vec::new() }
     }
 
+    /// Records `grant`. If its fence is in the list already, the first grant stays.
     pub(crate) fn insert(&mut self, grant: Grant) {
         let grants = if grant.is_shared { &mut self.readers } else { &mut self.writers };
         if let Err(index) = search(grants, grant.fence) {
@@ -70,7 +71,7 @@ impl Fences {
             earlier = grant_with_fence(&self.readers, new.fence);
         }
 
-        earlier.map(|earlier| self.broken(Invariant::FenceUnique, new, earlier, "already"))
+        earlier.map(|earlier| self.violation(Invariant::FenceUnique, new, earlier, "already"))
     }
 
     /// Checks the fence against `floor`, the largest one from before `new` was asked for (I4).
@@ -79,24 +80,25 @@ impl Fences {
         if new.may_follow(&floor) {
             return None;
         }
-        Some(self.broken(Invariant::FenceOrder, new, &floor, "before that was asked for"))
+        Some(self.violation(Invariant::FenceOrder, new, &floor, "before that was asked for"))
     }
 
-    /// Checks that the new holder has the largest fence so far (I5).
-    pub(crate) fn judge_holder(&self, new: &Grant, now: Duration) -> Option<Broken> {
-        let rival = self.largest_rival(new.is_shared, now)?;
+    /// Checks that the new holder has a larger fence than its rivals before `cutoff` (I5).
+    pub(crate) fn judge_holder(&self, new: &Grant, cutoff: Duration) -> Option<Broken> {
+        let rival = self.largest_rival(new.is_shared, cutoff)?;
         if new.may_follow(&rival) {
             return None;
         }
-        Some(self.broken(Invariant::HoldOrder, new, &rival, "before"))
+        Some(self.violation(Invariant::HoldOrder, new, &rival, "before"))
     }
 
-    /// Returns the conflicting grant with the largest fence. A reader conflicts only with writers.
-    pub(crate) fn largest_rival(&self, is_shared: bool, now: Duration) -> Option<Grant> {
+    /// Returns the rival grant before `cutoff` with the largest fence. The rivals of a reader
+    /// (`is_shared`) are the writers, and those of a writer are all clients.
+    pub(crate) fn largest_rival(&self, is_shared: bool, cutoff: Duration) -> Option<Grant> {
         if is_shared {
-            self.writers.iter().rfind(|writer| writer.at < now).copied()
+            self.writers.iter().rfind(|writer| writer.at < cutoff).copied()
         } else {
-            self.largest_before(now)
+            self.largest_before(cutoff)
         }
     }
 
@@ -105,7 +107,8 @@ impl Fences {
         self.writers.len().max(self.peaks.len())
     }
 
-    fn broken(&self, invariant: Invariant, new: &Grant, old: &Grant, when: &str) -> Broken {
+    /// Describes a conflict of two grants. `when` ends the sentence, and says when `old` happened.
+    fn violation(&self, invariant: Invariant, new: &Grant, old: &Grant, when: &str) -> Broken {
         let story = format!(
             "c{} was granted r{} with fence {}, but c{} had been granted fence {} {when}",
             new.client, self.resource, new.fence, old.client, old.fence
@@ -115,6 +118,7 @@ impl Fences {
 }
 
 impl Grant {
+    /// Whether this fence is in order after that of `earlier`.
     const fn may_follow(&self, earlier: &Self) -> bool {
         let are_readers = self.is_shared && earlier.is_shared;
         self.fence > earlier.fence || (are_readers && self.fence == earlier.fence)
@@ -126,6 +130,7 @@ fn grant_with_fence(grants: &[Grant], fence: u64) -> Option<&Grant> {
     Some(&grants[index])
 }
 
+/// Returns the index of `fence` in the sorted `grants`, or else the index at which to insert it.
 fn search(grants: &[Grant], fence: u64) -> Result<usize, usize> {
     grants.binary_search_by_key(&fence, |grant| grant.fence)
 }

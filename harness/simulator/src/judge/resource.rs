@@ -52,7 +52,8 @@ impl Resource {
 
     /// Checks a fencing token and records it. An access without one is always accepted.
     fn accepts(&mut self, fence: Option<u64>) -> bool {
+        let is_current = self.is_current(fence);
         self.highest = self.highest.max(fence.unwrap_or(0));
-        self.is_current(fence)
+        is_current
     }
 }

@@ -258,7 +258,8 @@ impl Bounds {
         self.nodes / 2 + 1
     }
 
-    /// The configuration of a client's lock.
+    /// Returns the configuration of a client's lock. It also fails if the bounds ask for an
+    /// invariant that a model cannot check.
     pub(crate) fn config(&self, client: usize) -> Result<Config, BoundsError> {
         if let Some(unsupported) =
             self.invariants.iter().find(|invariant| !MODELLED.contains(invariant))
@@ -296,9 +297,10 @@ impl Bounds {
         let has_rivals = self.clients > 1;
         [
             (Situation::Granted, true),
-            // In models with readers, the first client is the only writer.
+            // Contention needs a writer. In models with readers, only the first client writes.
             (Situation::Contended, has_rivals && self.acquires[0] > 0),
             (Situation::Retried, self.tries[..self.clients].iter().any(|&tries| tries > 1)),
+            // Rivals leave different fence numbers on the nodes, which a *seal* then raises.
             (Situation::Sealed, self.fences.is_some() && has_rivals),
             (Situation::Extended, self.extensions > 0),
             (Situation::Expired, self.time != Time::Untimed),

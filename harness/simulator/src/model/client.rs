@@ -36,15 +36,18 @@ pub(crate) struct Setup<Client> {
     cancels: bool,
     /// Whether waiters queue on the nodes.
     queues: bool,
-    /// Whether each client may wait as a poller. Only a client that retries joins a queue.
+    /// Whether each client may poll for its turn instead of listening for a notification. Only a
+    /// client that retries has that choice.
     may_poll: [bool; MAX_CLIENTS],
     /// The age in nanoseconds from which all instants count as equal.
     max_age: u64,
     pub(crate) reductions: Reductions,
 }
 
-/// A client's lock, its application, and its messages. States that differ only in the origin of
-/// time are interned as one, so each state carries its own clock.
+/// A client's lock, its application, and its messages.
+///
+/// The model has no global clock. Each state has its own, so that the search can replace it with an
+/// equivalent state from an earlier or later time.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientState<Client> {
     /// The client's number.
@@ -100,7 +103,8 @@ impl Message {
         Input::Reply { node: self.node.into(), request: self.request(), reply }
     }
 
-    /// Whether the client expects no reply to this message, and joins no queue with it.
+    /// Whether the client expects no reply to this message, and joins no queue with it. A client
+    /// joins a queue by a release that carries a position.
     const fn is_one_way(&self) -> bool {
         self.id.is_none() && !matches!(self.op, Op::Release { position: Some(_), .. })
     }
@@ -152,10 +156,12 @@ impl MessageSet {
         (self.0 >> index) & 1 == 1
     }
 
+    /// Whether all members are less than `index`.
     const fn are_all_below(self, index: usize) -> bool {
         self.0 >> index == 0
     }
 
+    /// Counts the members that are less than `index`.
     const fn count_below(self, index: usize) -> usize {
         let lower_bits = (1 << index) - 1;
         (self.0 & lower_bits).count_ones() as usize
@@ -216,8 +222,8 @@ impl<Client: ModelClient> Setup<Client> {
     }
 }
 
-/// The nonce of an acquire. It names the client and the number of the acquire, as a `TokenName`
-/// reads it.
+/// Returns the *nonce* of an acquire, the bytes that identify it in tokens. Real nonces are random.
+/// These hold the two numbers, so that a token can be traced to its client.
 pub(crate) const fn nonce(client: u8, acquire: u32) -> [u8; 16] {
     let mut nonce = [0; 16];
     nonce[CLIENT_BYTE] = client;
@@ -283,9 +289,11 @@ impl<Client: ModelClient> ClientState<Client> {
 
         for (node, CoreRequest { id, op, .. }) in out.requests {
             match op {
+                // No event announces the start of a retry, so its first request does.
                 Op::Acquire { .. } if self.app.stage == Stage::BetweenAttempts => {
                     self.app.stage = Stage::Acquiring;
                 }
+                // A *seal* raises a node's fence number before a grant.
                 Op::Seal { .. } => effects.coverage.insert(Situation::Sealed),
                 Op::Acquire { .. } | Op::Extend { .. } | Op::Release { .. } => {}
             }
@@ -309,27 +317,28 @@ impl<Client: ModelClient> ClientState<Client> {
             effects.coverage.insert(Situation::Contended);
         }
 
-        self.app.stage = match event {
-            Event::Granted(_) => Stage::Held,
-            Event::Retrying { .. } => Stage::BetweenAttempts,
-            Event::Failed { .. } | Event::Lost { .. } | Event::Released(_) => Stage::CleaningUp,
-            Event::Extended(_) | Event::AtRisk { .. } => self.app.stage,
-        };
-
-        if let Event::Granted(lease) = event {
-            effects.granted = Some(*lease);
+        match event {
+            Event::Granted(lease) => {
+                self.app.stage = Stage::Held;
+                effects.granted = Some(*lease);
+                effects.coverage.insert(Situation::Granted);
+            }
+            Event::Retrying { .. } => {
+                self.app.stage = Stage::BetweenAttempts;
+                effects.coverage.insert(Situation::Retried);
+            }
+            Event::Failed { .. } => {
+                self.app.stage = Stage::CleaningUp;
+                effects.coverage.insert(Situation::Failed);
+            }
+            Event::Lost { .. } => {
+                self.app.stage = Stage::CleaningUp;
+                effects.coverage.insert(Situation::Expired);
+            }
+            Event::Released(_) => self.app.stage = Stage::CleaningUp,
+            Event::Extended(_) => effects.coverage.insert(Situation::Extended),
+            Event::AtRisk { .. } => effects.coverage.insert(Situation::AtRisk),
         }
-
-        let situation = match event {
-            Event::Granted(_) => Situation::Granted,
-            Event::Retrying { .. } => Situation::Retried,
-            Event::Failed { .. } => Situation::Failed,
-            Event::Lost { .. } => Situation::Expired,
-            Event::Extended(_) => Situation::Extended,
-            Event::AtRisk { .. } => Situation::AtRisk,
-            Event::Released(_) => return,
-        };
-        effects.coverage.insert(situation);
     }
 
     /// Returns the client with `reply` on its way, in answer to the request at `index`.

@@ -21,9 +21,11 @@ use std::hash::{Hash, Hasher};
 
 use super::bounds::{MAX_CLIENTS, MAX_NODES};
 
-/// The number of entries in a table of nodes.
+/// The number of entries in a table of nodes: 16, the core's limit. The model's own `MAX_NODES` is
+/// lower.
 const TABLE_LEN: usize = redlatch_core::MAX_NODES;
-/// A nonce is as long as a table, so only the size of their entries tells them apart.
+/// The length of a *nonce*, which identifies an acquire and begins with its client's number. It has
+/// as many entries as a table, so only the size of the entries tells the two apart.
 const NONCE_BYTES: usize = TABLE_LEN;
 const WORD_BYTES: usize = size_of::<u64>();
 /// The start of a client's clock. Only instants and `u64::MAX` are this large.
@@ -65,7 +67,7 @@ pub(crate) struct Dissector {
     client_names: [u8; MAX_CLIENTS],
     /// Whether to skip single bytes, which are node ids.
     skips_node_ids: bool,
-    /// The number of entries that remain in the current table.
+    /// The number of entries that remain in the current table; 0 outside a table.
     table_entries_left: usize,
     pub(crate) scalars: Vec<u64>,
     pub(crate) nodes: [Vec<u64>; MAX_NODES],
@@ -83,7 +85,8 @@ impl Dissector {
         }
     }
 
-    /// Records `value`, which belongs to one node, without the id of that node.
+    /// Returns the scalars of `value`, such as a message, without the id of its node. `value` must
+    /// have no sets or tables of nodes, and no single byte other than that id.
     pub(crate) fn without_node_id(
         frame: TimeFrame,
         client_names: [u8; MAX_CLIENTS],
@@ -95,12 +98,14 @@ impl Dissector {
         dissector.scalars
     }
 
-    /// Returns the list of the node that owns the next entry of the current table, if any.
-    fn next_table_entry(&mut self) -> Option<&mut Vec<u64>> {
-        let index = TABLE_LEN - self.table_entries_left;
-        self.table_entries_left = self.table_entries_left.checked_sub(1)?;
+    /// Records the next entry of the current table in the list of its node.
+    fn push_table_entry(&mut self, entry: u64) {
+        let node = TABLE_LEN - self.table_entries_left;
+        self.table_entries_left -= 1;
         // Entries beyond the model's `MAX_NODES` are empty, and are skipped.
-        self.nodes.get_mut(index)
+        if let Some(list) = self.nodes.get_mut(node) {
+            list.push(entry);
+        }
     }
 
     /// Records a nonce, with the new name of its client.
@@ -108,6 +113,7 @@ impl Dissector {
         let mut nonce = [0; NONCE_BYTES];
         nonce.copy_from_slice(bytes);
 
+        // The nonce of a client outside the model stays as it is.
         if let Some(name) = self.client_names.get(usize::from(nonce[0])) {
             nonce[0] = *name;
         }
@@ -130,14 +136,15 @@ impl Hasher for Dissector {
 
     /// Records an array of integers, which `Hash` writes in one piece after its length.
     fn write(&mut self, bytes: &[u8]) {
-        let follows_table_len = std::mem::take(&mut self.table_entries_left) == TABLE_LEN;
+        let follows_table_len = self.table_entries_left == TABLE_LEN;
+        self.table_entries_left = 0;
 
         if follows_table_len && bytes.len() == NONCE_BYTES {
             self.push_nonce(bytes);
         } else if follows_table_len && bytes.len().is_multiple_of(TABLE_LEN) {
             let entries = bytes.chunks_exact(bytes.len() / TABLE_LEN);
-            for (node, entry) in self.nodes.iter_mut().zip(entries) {
-                node.push(self.frame.relative(little_endian(entry)));
+            for (list, entry) in self.nodes.iter_mut().zip(entries) {
+                list.push(self.frame.relative(little_endian(entry)));
             }
         } else {
             for word in bytes.chunks(WORD_BYTES) {
@@ -155,8 +162,8 @@ impl Hasher for Dissector {
     /// Records a set of nodes.
     fn write_u16(&mut self, set: u16) {
         self.table_entries_left = 0;
-        for (index, node) in self.nodes.iter_mut().enumerate() {
-            node.push((set >> index & 1).into());
+        for (node, list) in self.nodes.iter_mut().enumerate() {
+            list.push((set >> node & 1).into());
         }
     }
 
@@ -169,11 +176,12 @@ impl Hasher for Dissector {
         let number = self.frame.relative(number);
         if self.table_entries_left == 0 {
             self.scalars.push(number);
-        } else if let Some(node) = self.next_table_entry() {
-            node.push(number);
+        } else {
+            self.push_table_entry(number);
         }
     }
 
+    /// Records the variant of an enum.
     fn write_isize(&mut self, discriminant: isize) {
         self.push_scalar(discriminant as u64);
     }

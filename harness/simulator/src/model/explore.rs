@@ -145,6 +145,7 @@ pub fn explore<S: System<Client: ModelClient, Node: ModelNode>>(
     let mut states = 1;
     let mut depth = 0;
     let mut widest = 1;
+    // No step leads to the initial state, so it is checked here.
     let mut violating_step = space.check_state(&initial).map(|invariant| ViolatingStep {
         invariant,
         from: root,
@@ -190,8 +191,10 @@ pub fn explore<S: System<Client: ModelClient, Node: ModelNode>>(
     })
 }
 
-/// Lets the workers find the successors of all states of `level`. They stop whenever `visited` has
-/// to grow.
+/// Lets the workers find the successors of all states of `level`.
+///
+/// `visited` cannot grow while threads share it. So the workers return when it is too full, and
+/// resume at `next_index` after it has grown.
 fn expand_level<Client: ModelClient, Node: ModelNode>(
     space: &Space<Client, Node>,
     visited: &mut Visited,
@@ -276,24 +279,26 @@ impl Worker {
         state: &State,
     ) {
         let Self { cache, successors, next_level, transitions, violating_step } = self;
-        space.successors(state, cache, |_, state, violated| {
-            successors.push(Successor { fingerprint: space.fingerprint(&state), state, violated });
+        space.successors(state, cache, |_step, next, violated| {
+            let fingerprint = space.fingerprint(&next);
+            successors.push(Successor { fingerprint, state: next, violated });
         });
         *transitions += successors.len() as u64;
 
-        for Successor { fingerprint: to, state, mut violated } in successors.drain(..) {
+        for Successor { fingerprint: to, state: next, mut violated } in successors.drain(..) {
+            // Comparing with `from` only saves a lookup, for steps that change nothing.
             let is_new = to != from && visited.insert(to, from);
             if is_new && violated.is_none() {
-                violated = space.check_state(&state);
+                violated = space.check_state(&next);
             }
 
             if let Some(invariant) = violated {
-                // Keep the least one, so that the order of discovery does not choose among them.
+                // Keep the violation that sorts first, whichever was discovered first.
                 let candidate = ViolatingStep { invariant, from, to };
                 *violating_step =
                     Some(violating_step.map_or(candidate, |earlier| earlier.min(candidate)));
             } else if is_new {
-                next_level.push(HashedState { fingerprint: to, state });
+                next_level.push(HashedState { fingerprint: to, state: next });
             }
         }
     }

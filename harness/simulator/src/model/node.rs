@@ -58,7 +58,8 @@ impl<Node: ModelNode> NodeState<Node> {
     pub(crate) fn new(cell: Node, fence: u64, waiters: &[Nonce]) -> Self {
         let mut node = Self { cell, clock: NODE_EPOCH, quarantine: 0 };
 
-        // An earlier holder leaves the fence number behind.
+        // Only a request can set the fence number, so an earlier holder proposes `fence`, and then
+        // loses its key. A `fence` of 0 is not a valid proposal, and leaves the node as it is.
         if let Ok(proposal) = Proposal::from_unix_micros(fence)
             && let Ok(ttl) = Ttl::from_millis(1)
         {
@@ -68,7 +69,8 @@ impl<Node: ModelNode> NodeState<Node> {
             node.cell.drop_key();
         }
 
-        // A client joins a queue by a release that carries a position.
+        // A client joins a queue by a release that carries a position. Skipping all notifications
+        // keeps that release from reserving the free key.
         for nonce in waiters {
             let join_queue =
                 Op::Release { token: reservation(nonce), position: Some(LISTENER_POSITION) };
@@ -81,10 +83,12 @@ impl<Node: ModelNode> NodeState<Node> {
         self.cell.has_waiters()
     }
 
+    /// Returns the token in the lock key, if there is a key.
     pub(crate) fn owner(&self) -> Option<Token> {
         self.cell.owner(self.clock)
     }
 
+    /// Whether the node keeps the key for `token`, alone or among readers.
     pub(crate) fn has(&self, token: &Token) -> bool {
         self.cell.has(self.clock, token)
     }
@@ -103,6 +107,7 @@ impl<Node: ModelNode> NodeState<Node> {
     pub(crate) fn apply(&self, op: &Op, subscriber: Subscriber) -> Option<(Self, Reply)> {
         let mut next = *self;
         if self.is_quarantined() && matches!(op, Op::Acquire { .. }) {
+            // The node notifies no waiter. `remaining` is arbitrary: the model retries at any time.
             let reply = Reply::Quarantined { remaining: Duration::from_millis(TICK_MS) };
             return if subscriber == Subscriber::Absent { Some((next, reply)) } else { None };
         }
@@ -141,6 +146,7 @@ impl<Node: ModelNode> NodeState<Node> {
         if !is_quarantined_forever {
             next.quarantine = self.quarantine.saturating_sub(1);
         }
+        // The clock stops short of the key's expiry, so that only `expired` lets it expire.
         if self.owner().is_some() && !self.may_expire() {
             next.clock += TICK_MS;
         }
@@ -150,8 +156,8 @@ impl<Node: ModelNode> NodeState<Node> {
     /// Returns the node without its key, if the key may expire now. In an untimed model it always
     /// may.
     pub(crate) fn expired(&self, is_timed: bool) -> Option<Self> {
-        self.owner()?;
-        if is_timed && !self.may_expire() {
+        let can_expire = self.owner().is_some() && (!is_timed || self.may_expire());
+        if !can_expire {
             return None;
         }
 

@@ -9,6 +9,9 @@
 //!
 //! `successors` enumerates the steps from a state, `invariants` checks them, and `fingerprint`
 //! decides which states count as equal.
+//!
+//! An entry is identified by its *canonical form*: its fields as lists of numbers, with times
+//! relative to now. A *digest* is a hash of such a list. A *fence* is a grant's fencing token.
 
 mod fingerprint;
 mod invariants;
@@ -48,6 +51,7 @@ pub(crate) struct Space<Client, Node> {
     permutations: Vec<Permutation>,
     clients: Interner<Box<[u64]>, ClientEntry<Client>>,
     nodes: Interner<Box<[u64]>, NodeEntry<Node>>,
+    // Operations and replies are interned only to get small keys for the `Cache`.
     ops: Interner<Op, Op>,
     replies: Interner<Reply, Reply>,
 }
@@ -73,6 +77,7 @@ struct FaultsLeft {
     crashes: u8,
     requests_twice: u8,
     replies_twice: u8,
+    /// Errors that a client gets for a request that may still arrive.
     unknowns: u8,
 }
 
@@ -95,7 +100,9 @@ pub(crate) struct ClientEntry<Client> {
     /// For each node, the hash of the client's fields and messages that concern it.
     node_digests: [u64; MAX_NODES],
     pub(crate) belief: Option<Belief>,
+    /// Whether the lock is busy, but has neither a lease nor a timer.
     is_stuck: bool,
+    /// Whether the lock is idle and no message is pending.
     is_quiescent: bool,
     /// The nodes to which the client has requests that may be useless, such as a release for a key
     /// that is gone. Empty if the reduction that drops (*prunes*) such requests is off.
@@ -122,6 +129,7 @@ struct Request {
     /// Its index in the client's messages.
     index: u8,
     node: u8,
+    /// The id of its operation in `Space::ops`.
     op_id: u32,
 }
 
@@ -241,7 +249,8 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         let canonical = client_state.canonical_form(&self.setup);
         let nodes = &canonical.nodes[..self.bounds.nodes];
 
-        // The lengths keep the lists of different nodes apart.
+        // The key joins the client's number, which the canonical form omits, and all lists. The
+        // lengths mark where each node's list ends.
         let mut key = vec![u64::from(client_state.client)];
         key.extend(nodes.iter().map(|node| node.len() as u64));
         key.extend(nodes.iter().flatten());
@@ -286,9 +295,10 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
 
     /// Returns the id of a node state. States with the same canonical form share an id.
     fn intern_node(&self, node: NodeState<Node>) -> NodeStateId {
+        // `IDENTITY` renames no client: an entry has to tell which client owns the lock.
         let key = node.canonical_form(IDENTITY);
         self.nodes.intern(key.into(), || NodeEntry {
-            digests: self.node_digests(&node),
+            digests: self.digests_by_permutation(&node),
             owner: node.owner(),
             state: node,
             after_tick: OnceLock::new(),

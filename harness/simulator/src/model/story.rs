@@ -56,10 +56,12 @@ pub(crate) struct ViolatingStep {
 struct Grant {
     client: u8,
     token: Token,
+    /// The fencing token; 0 if the lease has none.
     fence: u64,
 }
 
-/// Builds the story that follows `path` and ends with `violating_step`.
+/// Builds the story that follows `path` and ends with `violating_step`. `path` has the fingerprints
+/// of the states before that step, beginning with the initial state.
 pub(crate) fn build<Client: ModelClient, Node: ModelNode>(
     space: &Space<Client, Node>,
     path: &[u64],
@@ -98,7 +100,8 @@ pub(crate) fn build<Client: ModelClient, Node: ModelNode>(
     Story { invariant, end, steps, history }
 }
 
-/// Returns the first step from `state` whose result satisfies `is_wanted`.
+/// Returns the first step from `state` that satisfies `is_wanted`, and the next state. `is_wanted`
+/// gets that state, and the invariant that the step itself violates, if any.
 fn find_step<Client: ModelClient, Node: ModelNode>(
     space: &Space<Client, Node>,
     state: &State,
@@ -127,7 +130,7 @@ fn granted_by<Client: ModelClient, Node: ModelNode>(
     Some(Grant { client, token: lease.token, fence })
 }
 
-/// Describes the violation in a sentence.
+/// Describes the violation in a sentence. `granted` is the lease that the last step has granted.
 fn describe_violation<Client: ModelClient, Node: ModelNode>(
     space: &Space<Client, Node>,
     state: &State,
@@ -186,7 +189,8 @@ fn holders<Client: ModelClient, Node: ModelNode>(
     holders
 }
 
-/// Describes a lease that too few nodes back. Returns `None` if a majority does.
+/// Describes a lease that too few nodes *back*, by storing its token or by not voting at all.
+/// Returns `None` if a majority backs it.
 fn describe_if_unbacked<Client: ModelClient, Node: ModelNode>(
     space: &Space<Client, Node>,
     state: &State,

@@ -4,6 +4,12 @@
 //! file also decides whether *fences* (fencing tokens) must stay in order under a plan. A fence
 //! comes from a number that nodes store and from the wall clock, so a node may lose its number if
 //! its *restart guard* keeps it from voting until the clocks have caught up.
+//!
+//! | profile | Do majorities overlap, and are clocks bounded? | May nodes lose data? |
+//! | --- | --- | --- |
+//! | synchronous | yes | only with a restart guard |
+//! | lossy | yes | yes |
+//! | asynchronous | no | yes |
 
 use redlatch_core::wire::Dialect;
 
@@ -21,7 +27,8 @@ pub(super) const READER_CLOCK_ORDER_GAP_MS: u64 = CLOCK_ORDER_GAP_MS + 1_000;
 
 /// How long nodes keep fence numbers, in milliseconds.
 pub(crate) const FENCE_RETENTION_MS: u64 = Dialect::FENCE_RETENTION.as_secs() * 1_000;
-/// Clock jumps of this total size may make a fence number expire while it still matters.
+/// Clock jumps that add up to this, half the retention, may make a fence number expire while it
+/// still matters.
 const FENCE_EXPIRING_JUMP_US: u64 = FENCE_RETENTION_MS * 1_000 / 2;
 
 /// Returns an error that names the first assumption that `plan` breaks.
@@ -41,7 +48,8 @@ pub(super) fn check(plan: &Plan) -> Result<(), PlanError> {
     Ok(())
 }
 
-/// Clients of an older release may lack one node. With more, two majorities could be disjoint.
+/// Checks that clients of an older release lack at most one node. If they lacked more, their
+/// majority and that of a newer client could be disjoint.
 fn check_majorities_overlap(plan: &Plan) -> Result<(), PlanError> {
     if plan.shape.older.is_some_and(|older| older.nodes + 1 < plan.shape.nodes) {
         return Err(outside_profile(plan.profile, "lists of nodes differ by more than one"));
@@ -49,7 +57,7 @@ fn check_majorities_overlap(plan: &Plan) -> Result<(), PlanError> {
     Ok(())
 }
 
-/// No clock may make a key expire before the lease that relies on it.
+/// Checks that no clock can make a key expire before the lease that relies on it.
 fn check_clocks_are_bounded(plan: &Plan) -> Result<(), PlanError> {
     let Plan { profile, shape, faults, .. } = plan;
     if exceeds_drift_allowance(shape, shape.clocks.rate_ppm) {
@@ -69,8 +77,8 @@ fn check_clocks_are_bounded(plan: &Plan) -> Result<(), PlanError> {
     Ok(())
 }
 
-/// A node must not vote after it has lost keys. The restart guard ensures that, except after an
-/// eviction, which it does not notice.
+/// Checks that no node votes right after it has lost keys. The restart guard ensures that, except
+/// after an eviction, which it does not notice.
 fn check_data_loss_is_guarded(plan: &Plan) -> Result<(), PlanError> {
     let Plan { profile, shape, faults, .. } = plan;
     for fault in faults.iter().filter(|fault| loses_node_data(fault)) {
@@ -93,8 +101,8 @@ fn exceeds_drift_allowance(shape: &Shape, ppm: u32) -> bool {
     2 * u64::from(ppm) > u64::from(shape.drift_ppm)
 }
 
-/// Whether `fault` makes some clock run or jump to the lock's disadvantage: a node's ahead, or a
-/// client's back.
+/// Whether `fault` can make a lease outlast its keys. A node's clock that jumps ahead expires keys
+/// early, and a client's clock that jumps back or stops makes it trust its lease for too long.
 #[expect(clippy::wildcard_enum_match_arm, reason = "most kinds of fault do nothing here")]
 fn is_unsafe_clock_fault(shape: &Shape, fault: &Fault) -> bool {
     match fault.kind {
@@ -130,10 +138,9 @@ const fn targets_nodes(fault: &Fault) -> bool {
 /// on it.
 pub(super) fn forgets_fences(plan: &Plan) -> bool {
     // An eviction takes lock keys only.
-    let loses_data =
+    let loses_fence_numbers =
         plan.faults.iter().any(|fault| loses_node_data(fault) && fault.kind != FaultKind::Evict);
-
-    if loses_data {
+    if loses_fence_numbers {
         return true;
     }
 
@@ -149,6 +156,7 @@ pub(super) fn forgets_fences(plan: &Plan) -> bool {
 pub(super) fn is_guard_long_enough(plan: &Plan, order_gap_ms: u64) -> bool {
     let Plan { profile, shape, .. } = plan;
     let Some(guard_ms) = shape.restart_guard_ms else { return false };
+    // Only this profile assumes both bounded clocks and a guard that notices every loss of data.
     if *profile != Profile::Synchronous {
         return false;
     }

@@ -1,6 +1,6 @@
 //! Draws a random plan from a seed: first its shape, the parameters of the world, then its faults.
 //!
-//! `shape` and `fault` draw the details. In all three files, chances are in permille, and a value
+//! The modules `shape` and `fault` draw the details. Chances are in permille, and a value
 //! that a list repeats is picked more often. The order of the draws decides which plan a seed
 //! gives, so even a draw whose result goes unused must stay in its place.
 
@@ -22,7 +22,7 @@ pub(super) fn draw(plan: &mut Plan, seed: u64, profile: Profile, sizes: Sizes) {
     plan.profile = profile;
     plan.shape = draw_shape(dice, profile, sizes);
 
-    // A separate generator, so that these draws do not change the rest of a seed's plan.
+    // A second generator, from the inverted seed, so that these draws do not shift those of `dice`.
     let feature_dice = &mut Dice::new(!seed ^ profile as u64);
     plan.shape.queues = feature_dice.chance(600);
     if feature_dice.chance(200) {
@@ -51,15 +51,16 @@ fn add_faults(dice: &mut Dice, plan: &mut Plan) {
     }
 }
 
-/// Draws a mask of about a quarter of [`KINDS`], with at least one.
+/// Draws a mask in which bit i enables `KINDS[i]`. About a quarter are enabled, and at least one.
 fn draw_enabled_kinds(dice: &mut Dice) -> u64 {
+    // A bit is set in both of two random words with a probability of 1 in 4.
     let random_quarter = dice.next() & dice.next();
     let guaranteed_kind = 1 << dice.between(0, KINDS.len() as u64 - 1);
     let all_kinds = (1 << KINDS.len()) - 1;
     (random_quarter | guaranteed_kind) & all_kinds
 }
 
-/// Draws the index of a bit that is set.
+/// Draws the index of one of the bits that are set in `bits`, which must not be 0.
 fn pick_set_bit(dice: &mut Dice, mut bits: u64) -> usize {
     let skipped = dice.between(0, u64::from(bits.count_ones()) - 1);
     for _ in 0..skipped {
@@ -72,9 +73,9 @@ fn pick_set_bit(dice: &mut Dice, mut bits: u64) -> usize {
 /// Lets several nodes' clocks jump in quick succession, so that keys expire during an attempt.
 fn spread_jump(dice: &mut Dice, plan: &mut Plan, jump: &Fault) {
     let two_round_trips_us = u64::from(plan.shape.network.latency_us) * 4;
-    let nodes = dice.between(1, plan.shape.nodes.into()) as u8;
+    let node_count = dice.between(1, plan.shape.nodes.into()) as u8;
 
-    for node in 0..nodes {
+    for node in 0..node_count {
         let at_us = jump.at_us + dice.between(0, two_round_trips_us);
         add_if_allowed(plan, Fault { at_us, target: Target::Node(node), ..*jump });
     }

@@ -24,6 +24,7 @@ pub const MAX_CLIENTS: usize = 5;
 pub const MAX_RESOURCES: usize = 2;
 /// One day.
 const MAX_HORIZON_MS: usize = 86_400_000;
+/// The largest drift of a clock without faults: 50%.
 const MAX_RATE_PPM: u32 = 500_000;
 
 /// The size of a world, its conditions, and the lock's configuration.
@@ -46,14 +47,15 @@ pub struct Shape {
     pub drift_ppm: u32,
     /// The lock's retry policy.
     pub retries: Retries,
-    /// Whether clients queue on the nodes and get notifications (R18).
+    /// Whether clients queue on the nodes and get notifications (R18 in `docs/protocol.md`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub queues: bool,
     /// The maximum hold time, if locks are renewed automatically.
     pub renewal_ms: Option<u32>,
     /// Whether the workers ask for fences.
     pub fenced: bool,
-    /// The restart guard's maximum ttl in milliseconds; `None` if nodes have no guard (R16).
+    /// The longest ttl that the restart guard allows for, in milliseconds: a node that may have
+    /// lost keys does not vote until they would have expired. `None` if nodes have no guard.
     pub restart_guard_ms: Option<u32>,
     /// The interval at which nodes write to disk, for crashes that keep only synced data.
     pub sync_ms: u32,
@@ -97,20 +99,25 @@ impl Sizes {
     /// # Errors
     /// [`PlanError`] if there are none, or too many: [`MAX_NODES`], [`MAX_CLIENTS`].
     pub fn new(nodes: Option<u8>, clients: Option<u8>) -> Result<Self, PlanError> {
-        check_range("nodes", nodes.unwrap_or(1).into(), MAX_NODES)?;
-        check_range("clients", clients.unwrap_or(1).into(), MAX_CLIENTS)?;
+        if let Some(nodes) = nodes {
+            check_range("nodes", nodes.into(), MAX_NODES)?;
+        }
+        if let Some(clients) = clients {
+            check_range("clients", clients.into(), MAX_CLIENTS)?;
+        }
         Ok(Self { nodes, clients })
     }
 
-    pub(super) fn nodes(self, drawn: u8) -> u8 {
+    pub(super) fn nodes_or(self, drawn: u8) -> u8 {
         self.nodes.unwrap_or(drawn)
     }
 
-    pub(super) fn clients(self, drawn: u8) -> u8 {
+    pub(super) fn clients_or(self, drawn: u8) -> u8 {
         self.clients.unwrap_or(drawn)
     }
 }
 
+/// Checks that `value` is in `1..=max`.
 fn check_range(name: &str, value: usize, max: usize) -> Result<(), PlanError> {
     if value == 0 || value > max {
         return Err(PlanError::new(format!("{name} is {value}; it may be 1 to {max}")));
@@ -288,7 +295,7 @@ impl Shape {
             check_range("older.nodes", older.nodes.into(), self.nodes.into())?;
         }
 
-        // Client 1 has the older settings, if there are any.
+        // The core must accept both the current settings and any older ones, which client 1 has.
         self.config()?;
         self.of_client(1).config()?;
         Ok(())
@@ -302,6 +309,7 @@ impl Shape {
 }
 
 impl Retries {
+    /// Converts to the core's retry policy. Returns `None` if `max_attempts` is 0.
     fn policy(&self) -> Option<Retry> {
         let attempts = NonZeroU32::new(self.max_attempts)?;
         let policy = match self.wait_ms {

@@ -30,11 +30,10 @@ fn fewer_faults(plan: &Plan, candidates: &mut Vec<Plan>) {
 
 /// Adds plans in which one parameter of the world is smaller, or one feature is off.
 fn simpler_shapes(plan: &Plan, candidates: &mut Vec<Plan>) {
-    let shape = &plan.shape;
     let mut add = |change: &dyn Fn(&mut Shape)| {
         let mut candidate = plan.clone();
         change(&mut candidate.shape);
-        if candidate.shape != *shape && candidate.shape.checked().is_ok() {
+        if candidate.shape != plan.shape && candidate.shape.checked().is_ok() {
             candidates.push(candidate);
         }
     };
@@ -46,10 +45,10 @@ fn simpler_shapes(plan: &Plan, candidates: &mut Vec<Plan>) {
     add(&|shape| shape.horizon_ms = shape.horizon_ms.saturating_sub(1).max(1));
 
     // A smaller world.
-    for nodes in 1..shape.nodes {
+    for nodes in 1..plan.shape.nodes {
         add(&|shape| shape.nodes = nodes);
     }
-    for clients in 1..shape.clients {
+    for clients in 1..plan.shape.clients {
         add(&|shape| shape.clients = clients);
     }
     add(&|shape| shape.resources = 1);
@@ -93,7 +92,8 @@ fn shorter_faults(plan: &Plan, candidates: &mut Vec<Plan>) {
 
         add(&|fault| fault.for_us /= 2);
 
-        // Whole milliseconds are easier to read.
+        // Whole milliseconds are easier to read. Round the duration down, or else round the start
+        // down and keep the end.
         add(&|fault| fault.for_us -= fault.for_us % 1_000);
         add(&|fault| {
             fault.for_us += fault.at_us % 1_000;

@@ -79,6 +79,17 @@ impl<T: Clone> Shrinker<T> {
     pub fn new(value: T, simpler: fn(&T) -> Vec<T>) -> Self {
         Self { simpler, failing: value.clone(), current: value, candidates: Vec::new().into_iter() }
     }
+
+    /// Makes the next candidate current. If none is left, goes back to `failing` and returns false.
+    fn try_next_candidate(&mut self) -> bool {
+        let Some(candidate) = self.candidates.next() else {
+            self.current = self.failing.clone();
+            return false;
+        };
+
+        self.current = candidate;
+        true
+    }
 }
 
 impl<T: Clone + std::fmt::Debug> ValueTree for Shrinker<T> {
@@ -92,17 +103,11 @@ impl<T: Clone + std::fmt::Debug> ValueTree for Shrinker<T> {
     fn simplify(&mut self) -> bool {
         self.failing = self.current.clone();
         self.candidates = (self.simpler)(&self.failing).into_iter();
-        self.complicate()
+        self.try_next_candidate()
     }
 
-    // proptest calls this when the current value has passed, so try the next candidate.
+    // proptest calls this when the current value has passed the test.
     fn complicate(&mut self) -> bool {
-        let Some(candidate) = self.candidates.next() else {
-            self.current = self.failing.clone();
-            return false;
-        };
-
-        self.current = candidate;
-        true
+        self.try_next_candidate()
     }
 }

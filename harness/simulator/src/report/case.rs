@@ -93,7 +93,7 @@ pub struct Shape {
     pub majority: usize,
     /// Whether nodes that may have forgotten something are kept from voting (the restart guard).
     pub guarded: bool,
-    /// The faults, in the order in which `FaultBegan` counts them.
+    /// The faults. The events `FaultBegan` and `FaultEnded` refer to them by index.
     pub faults: Vec<Fault>,
 }
 

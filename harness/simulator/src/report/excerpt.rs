@@ -12,7 +12,8 @@ use crate::history::{Event, What};
 
 /// The window's share of the available bytes. The rest is reserved for the context.
 const WINDOW_TENTHS: usize = 9;
-/// The share of the window for the events that lead to a violation. Live runs continue after it.
+/// The share of the window for the events that lead to a violation. The rest shows what followed,
+/// because runs on real servers continue after a violation.
 const LEAD_UP_QUARTERS: usize = 3;
 
 /// The selected events, as indices into the history.
@@ -35,7 +36,7 @@ impl Excerpt {
         let window = select_window(case, &offsets, max_bytes);
         let context = select_context(&case.history.events()[..window.start]);
 
-        let omitted = offsets.ends.len() - window.len() - context.len();
+        let omitted = offsets.event_count() - window.len() - context.len();
         Self { context, window, omitted }
     }
 
@@ -44,9 +45,10 @@ impl Excerpt {
     }
 }
 
+/// Selects all events if they fit, or else those around the violation or with the most faults.
 fn select_window(case: &Case, offsets: &Offsets, max_bytes: usize) -> Range<usize> {
     if offsets.total_bytes() <= max_bytes {
-        return 0..offsets.ends.len();
+        return 0..offsets.event_count();
     }
 
     let events = case.history.events();
@@ -60,7 +62,8 @@ fn select_window(case: &Case, offsets: &Offsets, max_bytes: usize) -> Range<usiz
     }
 }
 
-/// Tries a window from each fault on. Without faults, the window begins with the history.
+/// Of the windows that begin at a fault, returns the one in which the most faults begin. Without
+/// faults, the window begins with the history.
 fn window_with_most_faults(events: &[Event], offsets: &Offsets, bytes: usize) -> Range<usize> {
     let mut faults = Vec::new();
     for (index, event) in events.iter().enumerate() {
@@ -106,12 +109,16 @@ impl Offsets {
         Self { ends }
     }
 
+    fn event_count(&self) -> usize {
+        self.ends.len()
+    }
+
     fn bytes_before(&self, index: usize) -> usize {
         if index == 0 { 0 } else { self.ends[index - 1] }
     }
 
     fn total_bytes(&self) -> usize {
-        self.bytes_before(self.ends.len())
+        self.bytes_before(self.event_count())
     }
 
     /// Returns the longest window that begins with the event `first` and fits into `bytes`.
@@ -126,11 +133,16 @@ impl Offsets {
     /// ends at 1020, it covers about 620..1020.
     fn window_around(&self, index: usize, bytes: usize) -> Range<usize> {
         let lead_up_bytes = bytes / 4 * LEAD_UP_QUARTERS;
-        let first = self.ends.partition_point(|end| end + lead_up_bytes < self.bytes_before(index));
+        let lead_up_first = self.event_at(self.bytes_before(index).saturating_sub(lead_up_bytes));
 
-        // A later start than this would reach the end of the history with bytes to spare.
-        let latest_first = self.ends.partition_point(|end| self.total_bytes() - end > bytes) + 1;
-        self.window_from(first.min(latest_first), bytes)
+        // The *tail* is the window that ends with the history. Starting later would waste bytes.
+        let last_before_tail = self.event_at(self.total_bytes().saturating_sub(bytes));
+        self.window_from(lead_up_first.min(last_before_tail + 1), bytes)
+    }
+
+    /// Returns the index of the first event that ends at or after `offset`.
+    fn event_at(&self, offset: usize) -> usize {
+        self.ends.partition_point(|&end| end < offset)
     }
 }
 
@@ -144,7 +156,7 @@ enum Topic {
         resource: u8,
     },
     Quarantine,
-    /// A crash ends a lease, so a restart must not supersede it.
+    /// Separate from `Restart`: even after a restart, the page needs the crash to end a lease.
     Crash,
     Restart,
     Hang,

@@ -143,8 +143,8 @@ pub fn junit(suite: &Suite) -> String {
     report.to_string().unwrap_or_default()
 }
 
+/// Collapses all whitespace into single spaces, and replaces characters that are illegal in XML.
 fn one_line(text: &str) -> String {
-    // XML cannot represent these characters.
     let is_illegal = |c: char| c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}');
     text.split_whitespace().collect::<Vec<_>>().join(" ").replace(is_illegal, "\u{fffd}")
 }

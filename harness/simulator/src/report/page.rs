@@ -50,6 +50,7 @@ pub(super) fn json(case: &Case, max_bytes: usize) -> String {
     let metadata = metadata(case, &excerpt);
     let shown: Vec<&str> =
         excerpt.indices().filter_map(|index| lines.get(index).copied()).collect();
+    // The events are JSON text already, so the object around them is assembled by hand.
     format!("{{{metadata},\n\"events\":[\n{}\n]}}", shown.join(EVENT_SEPARATOR))
 }
 
@@ -85,6 +86,8 @@ fn metadata(case: &Case, excerpt: &Excerpt) -> String {
         },
         "violation": violation,
         "story": case.story,
+        // The number of events at the start of the list that only give the state before the part
+        // that the page shows.
         "standing": excerpt.context.len(),
         "left_out": excerpt.omitted,
     });

@@ -3,6 +3,8 @@
 //! A holder reads the value and then writes, so two holders at once can lose an update. One such
 //! `Access` takes up to four trips, each a `Step`. The resource may reject a read or a write whose
 //! fence (fencing token) is older than one that it has seen.
+//!
+//! `note` adds an event to the run's history, and the *checker* checks the invariants.
 
 use redlatch_core::Token;
 
@@ -43,7 +45,7 @@ enum Step {
 }
 
 impl<S: System> World<'_, S> {
-    /// Reads the resource, and, when the answer comes, writes it.
+    /// Sends the read that begins an access, unless the client's previous access is still running.
     pub(super) fn begin_access(
         &mut self,
         client: usize,
@@ -75,7 +77,8 @@ impl<S: System> World<'_, S> {
         let mut delay = for_latency.around(self.settings.latency);
 
         if self.settings.work.careless {
-            // A careless worker pauses between its read and its write.
+            // A *careless* application pauses after each read, and writes without checking its
+            // lock. Delaying the answer simulates that pause.
             let process = &self.clients[usize::from(access.client)];
             let answers_read = matches!(access.step, Step::ReadAnswer { .. });
             if answers_read && let Some(interval) = process.worker.step_interval() {
@@ -89,6 +92,8 @@ impl<S: System> World<'_, S> {
         self.schedule.add(self.now() + delay, Due::Access(Access { random, ..access }));
     }
 
+    /// Handles the end of a trip. An answer waits for a paused client, and is lost if the client
+    /// has crashed. A read or write takes effect whatever has happened to its sender.
     pub(super) fn access_arrives(&mut self, access: Access) {
         let client = usize::from(access.client);
         let paused_until = self.clients[client].paused_until;
@@ -109,6 +114,7 @@ impl<S: System> World<'_, S> {
                 self.send_access(Access { step: Step::Write { value_read: value }, ..access });
             }
             Step::Write { value_read } => self.serve_write(access, value_read),
+            // The access ends after a write, or after a read that no write follows.
             Step::ReadAnswer { .. } | Step::WriteAnswer => {
                 self.clients[client].worker.is_accessing = false;
             }
@@ -122,7 +128,8 @@ impl<S: System> World<'_, S> {
         let checked_fence = self.fence_to_check(&access);
         let register = &mut self.registers[resource];
 
-        // A shared holder must not raise the resource's fence, which would lock other readers out.
+        // `read` also raises the resource's fence. A shared holder must not do that, because it
+        // would lock other readers out.
         let accepted = if token.is_shared() {
             register.is_current(checked_fence)
         } else {
@@ -151,7 +158,8 @@ impl<S: System> World<'_, S> {
             return false;
         }
 
-        // The same bits decided whether the answer stalled, so a stall always skips the check.
+        // `send_access` used the same part to decide on a stall. A draw that hits 1 in 16 also hits
+        // 1 in 8, so a stalled answer always skips the check.
         let [.., for_mishap] = access.random.split();
         let skips_check = self.settings.work.careless || for_mishap.one_in(UNCHECKED_WRITE_ONE_IN);
 
@@ -194,6 +202,7 @@ impl<S: System> World<'_, S> {
     /// Returns the fence of a read or a write; `None` if the resource does not look at it.
     fn fence_to_check(&self, access: &Access) -> Option<u64> {
         let is_write = matches!(access.step, Step::Write { .. });
+        // `rejects_old_fences` is true, unless a planted bug breaks the resource.
         let checks_fence = self.settings.resource_mode.checks_fence(is_write)
             && self.settings.environment.rejects_old_fences;
         if checks_fence { Some(access.fence) } else { None }

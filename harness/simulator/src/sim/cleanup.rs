@@ -41,6 +41,7 @@ impl<S: System> World<'_, S> {
         }
     }
 
+    /// Whether the key that `node` has for `token` is one of `keys`, and has no excuse.
     fn must_be_gone(&self, keys: Keys, node: usize, token: Token) -> bool {
         let name = TokenName::of(&token);
         let client = usize::from(name.client);
@@ -51,11 +52,11 @@ impl<S: System> World<'_, S> {
         }
 
         match keys {
-            // Clients count their acquires from 1.
+            // Clients count their acquires from 1, so this matches the key of any acquire.
             Keys::All => name.acquire > 0,
             Keys::SinceRecovery => {
                 let before =
-                    self.clients.get(client).map_or(0, |client| client.acquires_before_recovery);
+                    self.clients.get(client).map_or(0, |owner| owner.acquires_before_recovery);
                 name.acquire > before && !is_reservation(&token)
             }
         }

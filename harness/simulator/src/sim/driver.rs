@@ -5,6 +5,8 @@
 //! The checker sees all of it, including the client's *belief*: the lease that it thinks it holds.
 //!
 //! A *reading* is a time on the client's own clock, which may drift from true time.
+//!
+//! The checker only watches: none of its methods affects the lock.
 
 use redlatch_core::{Event, Instant, Lease};
 
@@ -23,12 +25,12 @@ impl<S: System> World<'_, S> {
         });
     }
 
-    /// Calls `handle` on the client's lock, sends the resulting requests, handles the events, and
-    /// reports all of it to the checker. `handle` returns which kind of input it has passed.
+    /// Calls `pass_input` on the client's lock, sends the resulting requests, handles the events,
+    /// and reports all of it to the checker. `pass_input` returns the kind of its input.
     pub(super) fn drive(
         &mut self,
         client: usize,
-        handle: impl FnOnce(&mut S::Client, Instant, &mut Outbox<S::Request>) -> Handled,
+        pass_input: impl FnOnce(&mut S::Client, Instant, &mut Outbox<S::Request>) -> Handled,
     ) {
         let now = self.now();
         // Take the reusable buffer out of `self`, which the calls below borrow mutably.
@@ -40,11 +42,11 @@ impl<S: System> World<'_, S> {
         let reading = process.clock.read(now);
         process.latest_reading = process.latest_reading.max(reading);
         let latest_reading = process.latest_reading;
-        let handled = handle(&mut process.lock, Instant::from_nanos(reading), &mut out);
+        let input_kind = pass_input(&mut process.lock, Instant::from_nanos(reading), &mut out);
         let lease = process.lock.lease();
 
-        self.record_notification_coverage(client, &handled, &out);
-        self.checker.observe_input(client, latest_reading, &handled);
+        self.record_notification_coverage(client, &input_kind, &out);
+        self.checker.observe_input(client, latest_reading, &input_kind);
         self.send_requests(client, &out, lease.as_ref());
         self.handle_events(client, &out.events);
         if let Some(lease) = &lease {
@@ -63,28 +65,32 @@ impl<S: System> World<'_, S> {
 
         let wake_at = process.lock.wake_at().map(Instant::as_nanos);
         process.timer.set_lock_timeout(wake_at, &process.clock);
+        // A *quiet* lock is idle and has also finished its background releases.
         if process.lock.is_quiet() {
             self.checker.check_no_keys_left(client, now, latest_reading);
         }
         self.checker.observe_state(client, now, latest_reading, lease, wake_at);
 
+        // Wake a worker that has postponed its acquire because the lock was still busy.
         if process.worker.awaits_idle_lock() && process.lock.is_idle() {
             process.worker.next_step_at = now;
         }
         self.set_timer(client);
     }
 
-    /// Notes for the coverage whether a notification has triggered an attempt.
+    /// Tracks whether a notification has triggered an attempt. This only serves the *coverage*, the
+    /// list of situations that the run has reached.
     fn record_notification_coverage(
         &mut self,
         client: usize,
-        handled: &Handled,
+        input_kind: &Handled,
         out: &Outbox<S::Request>,
     ) {
-        let is_notification = matches!(handled, Handled::Notification);
+        let is_notification = matches!(input_kind, Handled::Notification);
         let mut requests = out.requests.iter().map(|(_, request)| request);
 
         if let Some(attempt) = requests.find(|request| request.asked() == Asked::Acquire) {
+            // The worker compares this token with that of its next grant.
             self.clients[client].notified_attempt =
                 if is_notification { Some(attempt.token()) } else { None };
         } else if is_notification {
@@ -92,6 +98,7 @@ impl<S: System> World<'_, S> {
         }
     }
 
+    /// Shows each request to the checker, and hands it to the network.
     fn send_requests(&mut self, client: usize, out: &Outbox<S::Request>, lease: Option<&Lease>) {
         let now = self.now();
         let latest_reading = self.clients[client].latest_reading;
@@ -114,9 +121,11 @@ impl<S: System> World<'_, S> {
         }
     }
 
+    /// Shows each event to the checker, and lets the worker react to it.
     fn handle_events(&mut self, client: usize, events: &[Event]) {
         let now = self.now();
         let latest_reading = self.clients[client].latest_reading;
+        // Some locks explain a failure with the nodes' answers, which the checker then verifies.
         let votes = self.clients[client].lock.votes();
 
         for event in events {
@@ -135,7 +144,8 @@ impl<S: System> World<'_, S> {
         let is_granted = events.iter().any(|event| matches!(event, Event::Granted(_)));
         let clock = &self.clients[client].clock;
 
-        // The checker returns when the keys behind the lease expire, and must look again then.
+        // A lease is *backed* while enough nodes would refuse other clients. The checker returns
+        // when that backing will end, and has to look at the lease again then.
         let backing_ends = match self.checker.belief(client) {
             None if is_granted => self.checker.observe_grant(
                 &self.cluster,
@@ -151,6 +161,7 @@ impl<S: System> World<'_, S> {
                 self.history.note(now, process, What::Extended { token, until });
                 self.checker.update_lease_end(&self.cluster, client, now, valid_until, until)
             }
+            // The end has not moved, or the application does not rely on this lease.
             Some(_) | None => None,
         };
         self.schedule_recheck(client, backing_ends);

@@ -3,6 +3,9 @@
 //! A request is one Lua script, which acts on a *cell*: the node's lock key, fence number and queue
 //! for one resource. A script that frees the key may put a *reservation* for the next waiter into
 //! it, and notify that waiter. `checker.cover` only records that the run has reached a situation.
+//!
+//! `node` is always an index, and `server` the node's state. `wall` is the time on its clock, and a
+//! cell's *owner* is the token in its lock key.
 
 use redlatch_core::{Reply, Token};
 use redlatch_node::{Nonce, Notified, is_reservation, reservation};
@@ -19,7 +22,10 @@ use crate::system::{Node, Request, System};
 const LOST_SUBSCRIPTION_ONE_IN: u64 = 16;
 
 impl<S: System> World<'_, S> {
-    /// Runs `request`, and adds to it the node's hints, which travel back with the reply.
+    /// Runs `request`, and checks what it has changed.
+    ///
+    /// The request travels back with the reply, so the node writes its *hints* into it: its time,
+    /// and the client's position in the queue.
     pub(super) fn execute(
         &mut self,
         client: usize,
@@ -31,18 +37,19 @@ impl<S: System> World<'_, S> {
         let resource = self.checker.resource_of(client);
         let token = request.token();
         let asked = request.asked();
-        self.mark_overtaking_release(client, node, asked, token);
+        self.cover_overtaking_release(client, node, asked, token);
 
-        let target = &mut self.cluster.nodes[node];
-        target.sync(now);
-        let wall = target.wall(now);
-        let before = target.data.cells[resource];
-        let guard_before = target.data.guard;
+        let server = &mut self.cluster.nodes[node];
+        server.sync_to_disk_if_due(now);
+        let wall = server.wall(now);
+        let before = server.data.cells[resource];
+        let guard_before = server.data.guard;
         let owner_before = before.owner(wall);
 
         let reply = self.run_script(node, resource, request, random);
 
         let is_acquired = asked == Asked::Acquire && matches!(reply, Reply::Accepted { .. });
+        // A repeated acquire has found the key that its first copy set.
         if is_acquired && owner_before == Some(token) {
             self.checker.cover(Situation::OwnToken);
         }
@@ -52,9 +59,12 @@ impl<S: System> World<'_, S> {
 
         self.check_cell_change(node, resource, &before, owner_before);
 
+        // The restart *guard* changes when it notices that the node may have lost keys. It then
+        // begins a *quarantine*, in which the node does not vote.
         let has_quarantine_begun = self.cluster.nodes[node].data.guard != guard_before;
         if has_quarantine_begun {
-            // Until now it was not known when the node would vote again.
+            // Holders are safe from this node only until it votes again, and that time is now
+            // known.
             self.recheck_all_holders();
         }
         reply
@@ -63,13 +73,13 @@ impl<S: System> World<'_, S> {
     /// Remembers the key's reservation, to notice at the next request if it has expired unused.
     fn track_reservation(&mut self, node: usize, resource: usize, owner_before: Option<Token>) {
         let now = self.now();
-        let target = &mut self.cluster.nodes[node];
-        if target.reserved[resource].is_some() && owner_before.is_none() {
+        let server = &mut self.cluster.nodes[node];
+        if server.reserved[resource].is_some() && owner_before.is_none() {
             self.checker.cover(Situation::ReservationExpired);
         }
 
-        let owner = target.data.cells[resource].owner(target.wall(now));
-        target.reserved[resource] = owner.filter(is_reservation);
+        let owner = server.data.cells[resource].owner(server.wall(now));
+        server.reserved[resource] = owner.filter(is_reservation);
     }
 
     /// Records a cell that a script has changed, and checks the invariants that depend on it.
@@ -123,18 +133,19 @@ impl<S: System> World<'_, S> {
         };
 
         let now = self.now();
-        let target = &mut self.cluster.nodes[node];
-        let wall = target.wall(now);
+        let server = &mut self.cluster.nodes[node];
+        let wall = server.wall(now);
         // Like the real script, the node replaces a timestamp that is far from its own time.
         if self.settings.environment.corrects_times {
             *request = request.with_correct_proposal(wall);
         }
 
-        let script = draw_script(for_abort, for_abort_point, target.script_abort_permille);
+        let script = draw_script(for_abort, for_abort_point, server.script_abort_permille);
         let quarantine = self.settings.quarantine_ms;
-        let reply = target.execute(now, resource, request, quarantine, script, &mut notify);
+        let reply = server.execute(now, resource, request, quarantine, script, &mut notify);
+        // `Unknown` is the error of an aborted script, which returns no hints.
         if reply != Reply::Unknown {
-            target.data.cells[resource].add_hints(wall, request);
+            server.data.cells[resource].add_hints(wall, request);
         }
 
         if let Some((waiter, nonce)) = notified {
@@ -158,18 +169,18 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Notes the key and the fence number that a node has now.
+    /// Adds a node's current key and fence number to the run's history.
     pub(super) fn note_cell(&mut self, node: usize, resource: usize) {
-        let target = &self.cluster.nodes[node];
-        let owner = target.data.cells[resource].owner(target.wall(self.now()));
+        let server = &self.cluster.nodes[node];
+        let owner = server.data.cells[resource].owner(server.wall(self.now()));
         // Finding the expiry is slow, and only a recorded history shows it.
         let until = match owner {
             Some(owner) if self.history.is_recording() => {
-                target.key_expires_at(resource, &owner, self.now())
+                server.key_expires_at(resource, &owner, self.now())
             }
             Some(_) | None => 0,
         };
-        let fence = target.data.cells[resource].fence();
+        let fence = server.data.cells[resource].fence();
 
         let resource = resource as u8;
         let owner = owner.map(|token| TokenName::of(&token));
@@ -178,7 +189,7 @@ impl<S: System> World<'_, S> {
     }
 
     /// Records in the coverage when a release arrives before the acquire that it should undo.
-    fn mark_overtaking_release(&mut self, client: usize, node: usize, asked: Asked, token: Token) {
+    fn cover_overtaking_release(&mut self, client: usize, node: usize, asked: Asked, token: Token) {
         let link = &mut self.links[client][node];
         match asked {
             Asked::Release => link.released = Some(token),
@@ -192,6 +203,7 @@ impl<S: System> World<'_, S> {
 
 /// Returns the client whose acquire has this nonce, unless it has crashed since that acquire.
 fn find_waiter<L>(clients: &[SimClient<L>], nonce: &Nonce) -> Option<usize> {
+    // A simulated nonce encodes its client and acquire. `TokenName` reads them from any token.
     let name = TokenName::of(&reservation(nonce));
     let waiter = usize::from(name.client);
     let client = clients.get(waiter)?;

@@ -3,6 +3,9 @@
 //! A fault acts on nodes, clients, or the links between them. Faults may overlap, so crashes are
 //! counted, and clock rates and links are recomputed from all active faults. An instant fault, such
 //! as a flush, only begins. `checker.cover` only records that the run has reached a situation.
+//!
+//! The *checker* watches the invariants. To *recheck* a holder is to verify that enough nodes still
+//! protect its lease. A node's *cells* are its data, one for each resource.
 
 use crate::check::Situation;
 use crate::clock::{MICROSECOND, NEVER, TrueTime};
@@ -91,38 +94,41 @@ impl<S: System> World<'_, S> {
             .any(|due| matches!(due, Due::Message(message) if message.kind == kind))
     }
 
+    /// Applies a fault to one of its nodes. A pause ends by itself, at `paused_until`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults do not act on nodes")]
     fn begin_node_fault(&mut self, node: usize, fault: &Fault) {
         let now = self.now();
         let ends = end_of(fault, self.settings.horizon);
         let process = &mut self.cluster.nodes[node];
-        let before = process.data.cells;
+        let old_cells = process.data.cells;
 
         match fault.kind {
             FaultKind::Crash { keep } => {
                 process.crash(now, keep);
                 self.checker.cover(Situation::NodeCrashed);
                 self.note_node(node, What::Crashed);
-                self.check_data_change(node, before);
+                self.check_data_change(node, old_cells);
             }
             FaultKind::Pause => process.paused_until = process.paused_until.max(ends),
             FaultKind::Suspend => {
                 process.paused_until = process.paused_until.max(ends);
+                // A suspension is a pause that also stops the clock.
                 self.update_node_clock(node);
             }
             FaultKind::Rate { .. } | FaultKind::Freeze => self.update_node_clock(node),
             FaultKind::Jump { by_us } => {
                 self.jump_node_clock(node, by_us);
-                self.check_data_change(node, before);
+                self.check_data_change(node, old_cells);
             }
             FaultKind::Evict => {
                 process.evict();
-                self.check_data_change(node, before);
+                self.check_data_change(node, old_cells);
             }
             FaultKind::Flush => {
                 process.flush();
-                self.check_data_change(node, before);
+                self.check_data_change(node, old_cells);
             }
+            // The replica falls behind from now on, and takes over when the fault ends.
             FaultKind::Failover => process.stop_replication(),
             FaultKind::HalfScripts { permille } => process.script_abort_permille = permille,
             FaultKind::Refuse => process.active_denials += 1,
@@ -130,6 +136,7 @@ impl<S: System> World<'_, S> {
         }
     }
 
+    /// Ends a fault on one of its nodes. The fault must already be marked as inactive.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults leave nothing to undo")]
     fn end_node_fault(&mut self, node: usize, kind: FaultKind) {
         let process = &mut self.cluster.nodes[node];
@@ -142,10 +149,10 @@ impl<S: System> World<'_, S> {
                 self.update_node_clock(node);
             }
             FaultKind::Failover => {
-                let before = process.data.cells;
+                let old_cells = process.data.cells;
                 process.promote_replica();
                 self.note_node(node, What::Restarted);
-                self.check_data_change(node, before);
+                self.check_data_change(node, old_cells);
             }
             FaultKind::HalfScripts { .. } => process.script_abort_permille = 0,
             FaultKind::Refuse => process.active_denials = process.active_denials.saturating_sub(1),
@@ -153,9 +160,11 @@ impl<S: System> World<'_, S> {
         }
     }
 
+    /// Moves a node's clock forward, or back if `by_us` is negative.
     fn jump_node_clock(&mut self, node: usize, by_us: i64) {
         let now = self.now();
-        // The checker has to know the latest time that any node has shown.
+        // Fencing tokens derive from clocks. To judge their order, the checker has to know the
+        // latest time that any node has shown, and whether a clock goes back.
         self.checker.note_node_clocks(&self.cluster, now);
         if by_us < 0 {
             self.checker.node_clock_goes_back();
@@ -165,6 +174,8 @@ impl<S: System> World<'_, S> {
         self.update_node_clock(node);
     }
 
+    /// Applies a fault to one of its clients. Only `WallSkew` affects the client's wall clock. The
+    /// other clock faults affect the monotonic clock, which measures leases.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults do not act on clients")]
     fn begin_client_fault(&mut self, client: usize, fault: &Fault) {
         let now = self.now();
@@ -201,6 +212,7 @@ impl<S: System> World<'_, S> {
         }
     }
 
+    /// Kills a client's process. The new `incarnation` makes it ignore replies to the old process.
     fn crash_client(&mut self, client: usize) {
         if self.lease_end(client).is_some() {
             self.checker.cover(Situation::HolderCrashed);
@@ -224,7 +236,7 @@ impl<S: System> World<'_, S> {
             self.checker.cover(Situation::HolderPaused);
         }
 
-        // A suspension also stops the clock.
+        // If the fault is a suspension, this stops the clock. A plain pause leaves it running.
         self.update_client_clock(client);
     }
 
@@ -234,9 +246,9 @@ impl<S: System> World<'_, S> {
         if self.now() < end { Some(end) } else { None }
     }
 
-    /// Records that a fault may have changed a node's data from `before`, and rechecks all holders.
-    fn check_data_change(&mut self, node: usize, before: [S::Node; MAX_RESOURCES]) {
-        for (resource, before) in before.iter().enumerate().take(self.settings.resources) {
+    /// Records that a fault may have changed a node's data, and rechecks all holders.
+    fn check_data_change(&mut self, node: usize, old_cells: [S::Node; MAX_RESOURCES]) {
+        for (resource, before) in old_cells.iter().enumerate().take(self.settings.resources) {
             let now = self.now();
             let wall = self.cluster.nodes[node].wall(now);
             let after = &self.cluster.nodes[node].data.cells[resource];
@@ -266,7 +278,8 @@ impl<S: System> World<'_, S> {
         faults.filter_map(|fault| drift_ppm_of(&fault.kind)).last()
     }
 
-    /// Updates a node's clock rate. Its keys then expire at other times, which affects holders.
+    /// Sets a node's clock rate from the active faults, and records the clock in the history. After
+    /// a new rate or a jump, keys expire at other times, so it also rechecks the holders.
     fn update_node_clock(&mut self, node: usize) {
         let now = self.now();
         let faulty_ppm = self.active_drift_ppm(|target| target.is_node(node));
@@ -279,7 +292,8 @@ impl<S: System> World<'_, S> {
         self.recheck_all_holders();
     }
 
-    /// Updates a client's clock rate, and with it the true times of its timer and its lease's end.
+    /// Sets a client's clock rate from the active faults, and records the clock in the history.
+    /// Then recomputes when that clock will reach the client's timer and the end of its lease.
     fn update_client_clock(&mut self, client: usize) {
         let now = self.now();
         let faulty_ppm = self.active_drift_ppm(|target| target.is_client(client));

@@ -32,7 +32,8 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// `ordinal` counts this acquire's earlier requests of the same kind to the same node.
+    /// Identifies a request. `ordinal` counts this acquire's earlier requests of the same kind to
+    /// the same node.
     pub(super) fn of_request(
         client: usize,
         node: usize,
@@ -47,6 +48,8 @@ impl Identity {
         }
     }
 
+    /// Identifies a node's `ordinal`th notification to a client. The topic, a tag in the highest
+    /// byte, keeps its bits independent of those of requests.
     pub(super) fn of_notification(client: usize, node: usize, ordinal: u32) -> Self {
         let link = client as u64 | (node as u64) << NODE_SHIFT;
         Self { stream: topic::NOTIFICATION | link, index: ordinal.into() }

@@ -42,6 +42,7 @@ pub(super) enum InspectionStep {
 }
 
 impl<S: System> World<'_, S> {
+    /// Handles one step of an inspection, unless the period with faults (`Chaos`) is over.
     pub(super) fn inspect(&mut self, step: InspectionStep) {
         if self.stage != Stage::Chaos {
             return;
@@ -73,6 +74,7 @@ impl<S: System> World<'_, S> {
     /// Returns when the request to `node`, or its answer, arrives; `None` if it is lost or late.
     fn inspection_arrival(&self, node: usize, trip: Trip) -> Option<TrueTime> {
         let Inspection { number, client, deadline, .. } = self.inspection;
+        // Each node and direction gets its own series of random bits.
         let stream = topic::INSPECTION | node as u64 | (trip as u64) << 8;
         let random = RandomBits::new(self.settings.seed, stream, number);
 
@@ -83,15 +85,15 @@ impl<S: System> World<'_, S> {
     /// Records the node's key, if the node answers and its answer will arrive in time.
     fn answer_inspection(&mut self, node: usize) {
         let now = self.now();
-        let target = &self.cluster.nodes[node];
-        let is_silent = target.is_down() || target.denies_access() || target.paused_until > now;
+        let server = &self.cluster.nodes[node];
+        let is_silent = server.is_down() || server.denies_access() || server.paused_until > now;
         if is_silent {
             return;
         }
 
-        let cell = &target.data.cells[self.checker.resource_of(self.inspection.client)];
-        let owner = cell.owner(target.wall(now));
-        let remaining_ms = cell.remaining_ms(target.wall(now));
+        let cell = &server.data.cells[self.checker.resource_of(self.inspection.client)];
+        let owner = cell.owner(server.wall(now));
+        let remaining_ms = cell.remaining_ms(server.wall(now));
         if self.inspection_arrival(node, Trip::ToClient).is_some() {
             self.inspection.sightings[node] = Some(Sighting { owner, remaining_ms });
         }
@@ -112,10 +114,10 @@ impl<S: System> World<'_, S> {
 }
 
 impl Sighting {
-    /// Returns the node's answer, as a client reads it.
+    /// Builds the node's Redis reply, and parses it as a client does. `None` if that fails.
     fn answer(&self) -> Option<KeyState> {
-        let token = self.owner.map(|owner| owner.to_hex());
-        let token = token.as_ref().map_or(Value::Nil, |token| Value::Bytes(token));
+        let hex = self.owner.map(|owner| owner.to_hex());
+        let token = hex.as_ref().map_or(Value::Nil, |bytes| Value::Bytes(bytes));
         let remaining = self.remaining_ms.map_or(NO_EXPIRY, u64::cast_signed);
         KeyState::of(&Value::Array(&[token, Value::Int(remaining), Value::Int(NO_FENCE)]))
     }

@@ -3,6 +3,10 @@
 //! In that part of a run, the *recovery*, each client must get the lock within a time limit. The
 //! limit only has to tell a slow lock from a stuck one, so it is a generous sum of everything that
 //! can delay a grant. Times are in nanoseconds, unless their names say otherwise.
+//!
+//! A plan's `Shape` has its parameters other than faults. A *waiter* is a client in a node's queue,
+//! and its *position* there is a timestamp. A *poller* is a waiter that asks for its turn instead
+//! of being notified. A *budget* limits the commands of one acquire.
 
 use redlatch_node::{RESERVATION_MS, WANTED_MS};
 
@@ -27,7 +31,8 @@ const RECOVERY_MARGIN: u64 = 4;
 const MAX_DOUBLINGS: u32 = 16;
 /// For how many ttls keys may remain after the faults, as late requests can still set them.
 const SETTLING_TTLS: u64 = 4;
-/// The commands that one attempt may send to each node: acquire, seal and release.
+/// The commands that one attempt may send to each node: acquire, seal (which raises the node's
+/// fence number) and release.
 const COMMANDS_PER_ATTEMPT: u32 = 3;
 /// By how many round trips retry delays must be able to differ, to break a tie.
 const TIE_BREAK_ROUND_TRIPS: u64 = 4;
@@ -79,7 +84,8 @@ fn max_lockout(shape: &Shape, system: &impl System) -> Result<u64, PlanError> {
     // A restarted node does not vote for a while.
     let quarantine = ms_to_nanos(shape.restart_guard_ms.unwrap_or(0));
 
-    // A writer that has given up still keeps readers out. If there are readers, client 1 is one.
+    // A writer that has given up still keeps readers out for `WANTED_MS`. Systems with readers
+    // always make client 1 a reader, so it is enough to look at that client.
     let has_readers = system.configure(1, shape.config()?).is_shared();
     let reader_lockout = if has_readers { WANTED_MS * MILLISECOND } else { 0 };
 
@@ -112,8 +118,10 @@ fn lingering_delay_of(fault: &Fault) -> u64 {
     }
 }
 
+/// Whether a client of a correct lock may never get its turn while others keep acquiring.
 fn may_starve(plan: &Plan, environment: Environment, waiting: &Waiting) -> bool {
-    // A client that chooses its own queue position by a wrong clock may always be last.
+    // The simulator assigns queue positions, except to clients with connections and in runs with
+    // pollers. A client that chooses its own position by a wrong clock may always be last.
     let chooses_positions = environment.has_connections || waiting.has_pollers();
     let has_wrong_clocks = !clocks_agree(plan) || medians_diverge(plan);
     if chooses_positions && has_wrong_clocks {
@@ -130,9 +138,11 @@ fn medians_diverge(plan: &Plan) -> bool {
     !plan.has_one_node_list() && plan.shape.clocks.rate_ppm > plan.shape.drift_ppm
 }
 
-/// Whether retry delays can differ by several round trips before the attempts run out. Their upper
-/// bound doubles with each attempt: from a minimum of 2 ms, three retries reach 16 ms, which is a
-/// spread of 14 ms.
+/// Whether clients that have split the votes can separate: their random retry delays must be able
+/// to differ by several round trips before the attempts run out.
+///
+/// The longest delay doubles with each retry. From a minimum of 2 ms, three retries reach 16 ms,
+/// which is a spread of 14 ms.
 fn can_break_ties(shape: &Shape, max_commands: Option<u32>) -> bool {
     let Retries { max_attempts, wait_ms, delay_min_ms, delay_max_ms } = shape.retries;
     let attempt_cost = COMMANDS_PER_ATTEMPT * u32::from(shape.nodes);

@@ -24,7 +24,7 @@ pub(super) struct Link {
     pub(super) impairment: Impairment,
     /// The arrival time of the latest message, for each connection and each `Trip`.
     last_arrivals: [[TrueTime; 2]; CONNECTIONS_PER_LINK],
-    /// The last token whose release the node carried out.
+    /// The token of the last release that the node ran, to notice if its acquire arrives later.
     pub(super) released: Option<Token>,
     /// The token of the last acquire that the node may have accepted after the client stopped
     /// waiting for the answer.
@@ -32,8 +32,8 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Records and returns a message's arrival: at `earliest`, or else just after the previous
-    /// message on its connection and in its direction.
+    /// Records and returns when a message arrives. That is at `earliest`, unless it has to wait for
+    /// the previous message on its connection and in its direction.
     pub(super) fn arrive_in_order(
         &mut self,
         connection: u32,
@@ -65,6 +65,7 @@ pub(super) struct Impairment {
 /// The independent random choices for one trip of a message.
 struct TripChoices {
     latency: RandomPart,
+    /// Whether the message is one of the few very slow ones, the *tail* of the latencies.
     is_straggler: RandomPart,
     straggler_delay: RandomPart,
     is_lost: RandomPart,
@@ -105,6 +106,7 @@ impl<S: System> World<'_, S> {
             let max_jitter = self.links[client][node].impairment.max_jitter;
             Some(latency + TripChoices::new(random).jitter.below(max_jitter))
         } else if self.stage == Stage::Lockstep {
+            // This stage provokes a tie between clients, with fixed latencies.
             Some(self.lockstep_latency(client, node))
         } else {
             Some(self.calm_latency(random))
@@ -161,13 +163,13 @@ impl<S: System> World<'_, S> {
 
     /// Whether the message with this identity arrives twice.
     pub(super) fn is_duplicated(&self, client: usize, node: usize, identity: Identity) -> bool {
-        let permille = self.links[client][node].impairment.duplicate_permille;
-        let permille = permille.max(self.settings.network.duplicate_permille);
+        let fault_permille = self.links[client][node].impairment.duplicate_permille;
+        let permille = fault_permille.max(self.settings.network.duplicate_permille);
         if self.stage != Stage::Chaos || permille == 0 {
             return false;
         }
 
-        // The first trip of the original decides.
+        // Use the part that `TripChoices` leaves over, from the first trip of copy 0.
         let original = 0;
         let [.., for_duplicate] =
             identity.trip_bits(self.settings.seed, original, Trip::ToNode).split();

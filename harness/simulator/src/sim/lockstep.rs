@@ -17,6 +17,7 @@ impl<S: System> World<'_, S> {
     pub(super) fn is_lockstep_possible(&self) -> bool {
         let nodes = self.cluster.nodes.len();
         let rivals = self.rivals();
+        // Each rival is the first at an equal share of the nodes.
         let most_votes = nodes.div_ceil(rivals);
         let majority = nodes / 2 + 1;
         let can_tie = rivals > 1 && most_votes < majority;
@@ -27,6 +28,7 @@ impl<S: System> World<'_, S> {
     pub(super) fn align_resting_clients(&mut self) {
         for client in 0..self.clients.len() {
             if self.is_resting(client) {
+                // In lockstep, every rest ends at a multiple of the ttl.
                 self.begin_rest(client);
                 self.set_timer(client);
             }

@@ -3,6 +3,9 @@
 //! A request goes through `send_request`, `request_arrives` and `reply_arrives`, with a call of
 //! `transmit` for each of its two trips. `link` decides how long a trip takes, and whether the
 //! message is lost. Each step is noted in the run's history.
+//!
+//! The *checker* only watches the run, and `checker.cover` records that a situation was reached. A
+//! *reading* is a time on the client's own clock.
 
 use redlatch_core::Reply;
 
@@ -21,6 +24,7 @@ pub(super) struct Message<R> {
     reply: Option<Reply>,
     /// The message's number in the history.
     number: u32,
+    /// The source of the message's random choices, such as its delay.
     identity: Identity,
     client: u8,
     node: u8,
@@ -58,6 +62,7 @@ impl<S: System> World<'_, S> {
         let identity = Identity::of_request(client, node, kind, *ordinal, token);
         *ordinal = ordinal.wrapping_add(1);
 
+        // One stage of a run imitates a proxy that loses each first reply, and repeats the request.
         let is_repeated_by_proxy = self.stage.is_repeated_by_proxy();
         let is_duplicated = is_repeated_by_proxy || self.is_duplicated(client, node, identity);
         let copies = if is_duplicated { 2 } else { 1 };
@@ -111,7 +116,7 @@ impl<S: System> World<'_, S> {
         let random = message.identity.trip_bits(self.settings.seed, message.copy, trip);
         let delay = self.travel_time(client, node, trip, random)?;
 
-        // Latencies are constant in lockstep, so messages are already in order.
+        // The `Lockstep` stage has constant latencies, so its messages are already in order.
         if self.stage == Stage::Lockstep {
             return Some(delay);
         }
@@ -128,6 +133,7 @@ impl<S: System> World<'_, S> {
         Some(arrival - now)
     }
 
+    /// Handles the end of a trip. A request becomes its own reply, so `message` is mutable.
     pub(super) fn message_arrives(&mut self, message: &mut Message<S::Request>) {
         match message.reply {
             Some(reply) => self.reply_arrives(message, reply),
@@ -138,23 +144,24 @@ impl<S: System> World<'_, S> {
     /// Runs a request if the node is able to, and sends the reply back.
     fn request_arrives(&mut self, message: &mut Message<S::Request>) {
         let node = usize::from(message.node);
-        let target = &self.cluster.nodes[node];
-        if target.paused_until > self.now() {
-            self.schedule.add(target.paused_until, Due::Message(*message));
+        let server = &self.cluster.nodes[node];
+        if server.paused_until > self.now() {
+            self.schedule.add(server.paused_until, Due::Message(*message));
             return;
         }
         self.events += 1;
 
         let random = message.identity.execution_bits(self.settings.seed);
         // A node that is down refuses half of the connections, and ignores the others.
-        let is_ignored = target.is_down() && random.as_u64().is_multiple_of(2);
-        if target.hung || is_ignored {
+        let is_ignored = server.is_down() && random.as_u64().is_multiple_of(2);
+        if server.hung || is_ignored {
             self.note_node(node, What::Dropped { message: message.number, answer: false });
             return;
         }
 
-        message.is_denied = !target.is_down() && target.denies_access();
-        let reply = if target.is_down() || message.is_denied {
+        message.is_denied = !server.is_down() && server.denies_access();
+        // A refused connection and a denial both reach the client as an error, `Reply::Unknown`.
+        let reply = if server.is_down() || message.is_denied {
             Reply::Unknown
         } else {
             self.execute(message.client.into(), node, &mut message.request, random)
@@ -192,8 +199,7 @@ impl<S: System> World<'_, S> {
         let (answered, _) = answer_of(&reply);
         self.note_client(client, What::Answer { message: message.number, answered });
 
-        // A reply does not reach the lock if the client has closed the connection meanwhile.
-        let mut reached_lock = false;
+        // The checker's view of the reply.
         let mut answer = Answer {
             node,
             token,
@@ -203,19 +209,24 @@ impl<S: System> World<'_, S> {
             is_duplicated: message.is_duplicated,
             is_denied,
         };
+
+        // `drive` runs the closure at once, and then handles the lock's output.
+        let mut reached_lock = false;
         self.drive(client, |lock, now, out| {
             if is_denied {
-                // To a lock that does not recognize denials, this is an ordinary error.
+                // The checker counts a denial only if the lock tells it from other errors.
                 answer.is_denied = lock.handle_denial(now, node, request, out);
             } else {
                 lock.input(now, Input::Reply { node, request, reply }, out);
             }
+            // The client discards a reply if it has closed the connection meanwhile.
             reached_lock = lock.got_reply();
             Handled::Answer { answer, is_taken: reached_lock }
         });
 
         let reading = self.clients[client].latest_reading;
         if reached_lock {
+            // `drive` has reported the answer before its effects. This check has to follow them.
             self.checker.observe_reply(client, self.now(), reading, &answer);
         }
 
@@ -230,6 +241,7 @@ impl<S: System> World<'_, S> {
     /// about a key that its request has set, so the cleanup checks must excuse that key.
     fn excuse_unknown_key(&mut self, client: usize, answer: &Answer) {
         let may_have_key = answer.asked == Asked::Acquire && answer.answered != Answered::Rejected;
+        // Only a client with connections is excused, because closing one loses its replies.
         if self.settings.environment.has_connections && may_have_key {
             self.links[client][answer.node].unanswered = Some(answer.token);
         }

@@ -46,7 +46,8 @@ pub(crate) struct SimNode<N> {
     next_sync: TrueTime,
     /// The data as of the moment when replication stopped.
     replica: Data<N>,
-    /// The node's `run_id`, which increases with each crash or failover.
+    /// Identifies the process. It increases with each crash or failover, which is how the restart
+    /// guard notices them.
     run_id: u64,
     /// How many faults keep the process down.
     pub(crate) active_crashes: u8,
@@ -98,8 +99,11 @@ impl<N: Node> SimNode<N> {
         self.clock.read(now) / MILLISECOND
     }
 
-    /// Writes the data to the simulated disk if a sync is due. Call it before changing the data.
-    pub(crate) fn sync(&mut self, now: TrueTime) {
+    /// Writes the data to the simulated disk if a sync is due.
+    ///
+    /// No timer does this. Call it before changing the data, which is then still as it was when the
+    /// sync became due.
+    pub(crate) fn sync_to_disk_if_due(&mut self, now: TrueTime) {
         if now >= self.next_sync {
             self.synced = self.data;
             self.next_sync = (now / self.sync_interval + 1) * self.sync_interval;
@@ -135,7 +139,8 @@ impl<N: Node> SimNode<N> {
             ScriptRun::AbortsHalfWay => {
                 let had_owner = cell.owner(wall).is_some();
                 let _ = cell.apply(wall, request, notify);
-                // The script stops after writing the fence number, and before writing the key.
+                // A cell cannot stop half-way, so undo the last write: an acquire keeps its fence
+                // number, but not its new key. Other requests take full effect.
                 if request.asked() == Asked::Acquire && !had_owner {
                     cell.drop_key();
                 }
@@ -146,7 +151,7 @@ impl<N: Node> SimNode<N> {
 
     /// Kills the process. It restarts with a new run id, and with the data that `keep` selects.
     pub(crate) fn crash(&mut self, now: TrueTime, keep: Keep) {
-        self.sync(now);
+        self.sync_to_disk_if_due(now);
         self.run_id += 1;
         match keep {
             Keep::All => {}
@@ -179,6 +184,7 @@ impl<N: Node> SimNode<N> {
         self.reset_to(self.replica);
     }
 
+    /// Replaces the data, both in memory and on disk.
     fn reset_to(&mut self, data: Data<N>) {
         self.data = data;
         self.synced = data;
@@ -197,11 +203,13 @@ impl<N: Node> SimNode<N> {
 
     /// Starts the quarantine if the node needs one, as the first acquire after a restart does.
     pub(crate) fn begin_quarantine(&mut self, now: TrueTime, quarantine_ms: u64) {
+        // `check` starts the quarantine as a side effect. Its reply is not needed.
         let _ = self.data.guard.check(self.wall(now), self.run_id, quarantine_ms);
     }
 
     /// The true time at which the quarantine ends.
     pub(crate) fn quarantined_until(&self) -> TrueTime {
+        // The guard names the last millisecond of the quarantine, hence the 1.
         self.clock.when((self.data.guard.quarantined_until() + 1) * MILLISECOND)
     }
 }
@@ -250,13 +258,13 @@ impl<N: Node> Nodes for Cluster<N> {
     }
 
     fn owner(&self, node: usize, resource: usize, at: TrueTime) -> Option<Token> {
-        let node = &self.nodes[node];
-        node.data.cells[resource].owner(node.wall(at))
+        let server = &self.nodes[node];
+        server.data.cells[resource].owner(server.wall(at))
     }
 
     fn has(&self, node: usize, resource: usize, at: TrueTime, token: &Token) -> bool {
-        let node = &self.nodes[node];
-        node.data.cells[resource].has(node.wall(at), token)
+        let server = &self.nodes[node];
+        server.data.cells[resource].has(server.wall(at), token)
     }
 
     /// Whether the restart guard keeps the node from voting, now or when it is up again.

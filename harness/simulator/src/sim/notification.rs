@@ -25,7 +25,8 @@ impl<S: System> World<'_, S> {
     /// Sends a notification. It uses a separate connection, so it can overtake replies, or fall
     /// behind them.
     pub(super) fn notify(&mut self, node: usize, client: usize, nonce: Nonce) {
-        let token = TokenName::of(&reservation(&nonce));
+        let token = waiter_name(&nonce);
+        // `Calls` is the history's event for sending a notification.
         self.note_node(node, What::Calls { token });
 
         let waiter = &mut self.clients[client];
@@ -60,9 +61,14 @@ impl<S: System> World<'_, S> {
 
         self.events += 1;
         if is_alive {
-            let token = TokenName::of(&reservation(&nonce));
+            let token = waiter_name(&nonce);
             self.note_client(client, What::Notified { node, token });
             self.pass_to_lock(client, Input::Notification { node: node.into(), nonce });
         }
     }
+}
+
+/// Returns a waiter's name in the history: that of the token which reserves a key for it.
+const fn waiter_name(nonce: &Nonce) -> TokenName {
+    TokenName::of(&reservation(nonce))
 }

@@ -14,6 +14,10 @@
 //! | `Hung` | one client gets the lock while some nodes hang | violation |
 //! | `Lockstep` | clients that acquire together break their tie | violation |
 //! | `FinalDrain` | all clients become idle | violation |
+//!
+//! Three stages give the previous one more time. In `ContendStarved`, only clients that have not
+//! had the lock still acquire. `SettleQueues` waits until queue entries have expired too, and
+//! `LoneRelease` until the release has finished.
 
 use crate::check::{Invariant, Situation};
 use crate::history::{Process, What};
@@ -124,6 +128,7 @@ impl<S: System> World<'_, S> {
         }
     }
 
+    /// Ends the period with faults, and lets all clients contend for the lock.
     fn begin_recovery(&mut self) {
         self.note(Process::Harness, What::Healed);
         for client in &mut self.clients {
@@ -132,11 +137,13 @@ impl<S: System> World<'_, S> {
 
         self.enter_stage(Stage::Contend);
         for client in 0..self.clients.len() {
+            // At most one call applies: the first to a holder, the second to a resting client.
             self.release_now(client);
             self.acquire_now(client);
         }
     }
 
+    /// Begins the wait for all keys and quarantines to expire.
     fn begin_settle(&mut self) {
         self.enter_stage(Stage::Settle);
 
@@ -149,6 +156,7 @@ impl<S: System> World<'_, S> {
         }
     }
 
+    /// Checks that all keys have expired. Then waits for the queues, if that is still to do.
     fn end_settle(&mut self) {
         self.check_keys_are_gone(Keys::All, "though no client wants the lock for more than a ttl");
 
@@ -165,7 +173,7 @@ impl<S: System> World<'_, S> {
         self.acquire_now(self.settings.seed as usize % self.clients.len());
     }
 
-    /// Hangs some nodes, and lets the client after that of `Stage::Lone` acquire.
+    /// Hangs some nodes, and lets one client acquire: the next after the one in `begin_lone`.
     fn begin_hung(&mut self) {
         self.enter_stage(Stage::Hung);
 
@@ -174,6 +182,7 @@ impl<S: System> World<'_, S> {
         self.acquire_now(seed.wrapping_add(1) % self.clients.len());
     }
 
+    /// Moves on to `Lockstep`, or skips it if the plan allows no tie that the lock could break.
     fn end_hung(&mut self) {
         // Resume the hung nodes, so that they receive the release.
         for node in &mut self.cluster.nodes {
@@ -195,10 +204,10 @@ impl<S: System> World<'_, S> {
         let shortest = list_len(0).min(list_len(1));
         let minority = (shortest - 1) / 2;
 
-        let nodes = self.cluster.nodes.len();
-        for (node, target) in self.cluster.nodes.iter_mut().enumerate() {
-            let rotated_index = (node + seed % nodes) % nodes;
-            target.hung = rotated_index < minority;
+        let node_count = self.cluster.nodes.len();
+        for (node, server) in self.cluster.nodes.iter_mut().enumerate() {
+            let rotated_index = (node + seed % node_count) % node_count;
+            server.hung = rotated_index < minority;
         }
     }
 
@@ -210,7 +219,7 @@ impl<S: System> World<'_, S> {
         self.stage.may_acquire()
     }
 
-    /// Counts a grant as progress in the current stage.
+    /// Counts a grant as progress in the current stage, if its acquire began after the faults.
     pub(super) fn record_progress(&mut self, client: usize) {
         let winner = &self.clients[client];
         // An acquire that began during the faults may have skipped nodes that have since recovered.
@@ -222,7 +231,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Counts a failed attempt. A client without rivals may have none, and ties must end.
+    /// Counts a failed attempt. Fails the run if the client has no rivals, or if a tie in
+    /// `Lockstep` has lasted too long.
     pub(super) fn record_failed_attempt(&mut self) {
         self.progress.failed_attempts += 1;
 
@@ -263,6 +273,7 @@ impl<S: System> World<'_, S> {
         self.fail_run(Invariant::Termination, message);
     }
 
+    /// Fails the run because a client or the network is still busy at the deadline.
     fn fail_not_idle(&mut self) {
         let message = match self.clients.iter().rposition(|client| !client.lock.is_quiet()) {
             Some(client) => format!("c{client} does not become idle"),

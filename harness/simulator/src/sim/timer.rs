@@ -83,6 +83,7 @@ impl<S: System> World<'_, S> {
         if self.clients[client].timer.lock_timeout.true_time <= now {
             self.pass_to_lock(client, Input::Timeout);
         }
+        // A step reschedules the worker, so this does not repeat the step above.
         if self.clients[client].worker.next_step_at <= now {
             self.step_worker(client);
         }

@@ -55,6 +55,7 @@ impl Waiting {
             if plan.shape.queues { VARIANTS_WITH_QUEUES } else { VARIANTS_WITHOUT_QUEUES };
         let variant = variants[plan.seed as usize % VARIANT_COUNT];
 
+        // With wrong clocks, a poller could starve even if the lock is correct.
         let has_pollers = variant.has_pollers && clocks_agree(plan);
         Self {
             poller_mask: if has_pollers { Some(draw_poller_mask(plan.seed)) } else { None },
@@ -86,6 +87,7 @@ impl Waiting {
 const fn draw_poller_mask(seed: u64) -> u64 {
     // The remainder of this division has selected the variant.
     let rest_of_seed = seed / VARIANT_COUNT as u64;
+    // The 1 selects the last run of each group, instead of the first.
     let all_poll = (rest_of_seed + 1).is_multiple_of(ALL_POLL_ONE_IN);
     if all_poll { u64::MAX } else { mix(seed) }
 }

@@ -4,6 +4,9 @@
 //! triggered by its timer. In a step under the lock it checks its lease, and may then extend it or
 //! access the resource. It cancels acquires and lets locks expire only in `Stage::Chaos`, the
 //! period with faults. `driver` passes the worker's calls to the lock.
+//!
+//! Calls such as `checker.acquire` only inform the checker of invariants, and `note_client` adds an
+//! event to the run's history. Neither affects the lock.
 
 use redlatch_core::{Event, Fence, Lease, Proposal, QueuePosition, Released, Token};
 
@@ -68,17 +71,20 @@ struct Hold {
     step_interval: u64,
     /// Whether the worker lets the lock expire, instead of releasing it.
     lets_lock_expire: bool,
-    /// The end of the lease on the client's clock, as the worker knew it at its last step.
+    /// The end of the lease on the client's clock, as the worker knew it at its last step. It is
+    /// `NEVER` before the first step.
     known_until: u64,
 }
 
 impl<S: System> World<'_, S> {
-    /// Makes `client` rest for a while before it acquires.
+    /// Makes `client` rest until its next acquire. In a stage without a `max_pause`, it rests until
+    /// `acquire_now` is called.
     pub(super) fn begin_rest(&mut self, client: usize) {
         let next = match self.stage.max_pause(&self.settings) {
             Some(max_pause) => {
-                let [for_pause, for_jitter, ..] = self.acquire_random_bits(client).split();
+                let [for_pause, for_jitter, ..] = self.bits_of_latest_acquire(client).split();
                 let pause = for_pause.below(max_pause) + for_jitter.below(MICROSECOND);
+                // `align` changes the time only in the stage where all clients acquire together.
                 self.stage.align(self.now() + pause, &self.settings)
             }
             None => NEVER,
@@ -89,8 +95,9 @@ impl<S: System> World<'_, S> {
         worker.next_step_at = next;
     }
 
-    /// Returns the random bits for the worker's choices about its latest acquire.
-    fn acquire_random_bits(&self, client: usize) -> RandomBits {
+    /// Returns the random bits for the worker's choices about its latest acquire. They are the same
+    /// on each call, so each choice uses a different part of them.
+    fn bits_of_latest_acquire(&self, client: usize) -> RandomBits {
         let acquire = self.clients[client].acquires;
         RandomBits::new(self.settings.seed, topic::WORK | client as u64, acquire.into())
     }
@@ -98,8 +105,8 @@ impl<S: System> World<'_, S> {
     /// Makes a resting worker acquire now.
     pub(super) fn acquire_now(&mut self, client: usize) {
         let now = self.now();
-        let worker = &mut self.clients[client].worker;
-        if matches!(worker.activity, Activity::Resting | Activity::AwaitingIdleLock) {
+        if self.is_resting(client) {
+            let worker = &mut self.clients[client].worker;
             worker.activity = Activity::Resting;
             worker.next_step_at = now;
         }
@@ -119,6 +126,7 @@ impl<S: System> World<'_, S> {
         let now = self.now();
         let worker = &mut self.clients[client].worker;
         if let Activity::Holding(hold) = &mut worker.activity {
+            // With no work left, the next step is the release.
             hold.steps_done = hold.steps;
             hold.lets_lock_expire = false;
             worker.next_step_at = now;
@@ -150,12 +158,14 @@ impl<S: System> World<'_, S> {
         let random = RandomBits::new(self.settings.seed, topic::ACCESS | client as u64, step_id);
         let [for_extend, for_access, for_stale_deadline, _] = random.split();
 
+        // If the lock has no lease, there is no deadline to check.
         let until = process.lock.lease().map_or(NEVER, |lease| lease.valid_until.as_nanos());
         let steps_done = hold.steps_done + 1;
         process.worker.activity =
             Activity::Holding(Hold { steps_done, known_until: until, ..hold });
         process.worker.next_step_at = now + hold.step_interval;
 
+        // An application may miss an extension, and give up a lease that the lock still holds.
         let uses_stale_deadline = for_stale_deadline.one_in(STALE_DEADLINE_ONE_IN);
         let deadline = if uses_stale_deadline { hold.known_until } else { until };
         if process.clock.read(now) >= deadline {
@@ -186,6 +196,7 @@ impl<S: System> World<'_, S> {
 
         process.worker.activity = Activity::Acquiring;
         process.acquires += 1;
+        // The network numbers the requests of each acquire from 0.
         process.request_counts = Default::default();
         let acquire = process.acquires;
         let reading = process.read_clock(now);
@@ -204,7 +215,7 @@ impl<S: System> World<'_, S> {
     /// For some acquires, schedules a step that cancels them unless they have ended by then.
     fn maybe_schedule_cancellation(&mut self, client: usize) {
         let settings = &self.settings;
-        let [.., for_cancel, for_delay] = self.acquire_random_bits(client).split();
+        let [.., for_cancel, for_delay] = self.bits_of_latest_acquire(client).split();
         if self.stage != Stage::Chaos || !for_cancel.chance(settings.work.cancel_permille) {
             return;
         }
@@ -239,6 +250,7 @@ impl<S: System> World<'_, S> {
         let reading = self.clients[client].read_clock(self.schedule.now());
         self.checker.release(client, reading);
 
+        // Rest first, because `pass_to_lock` sets the timer for the worker's next step.
         self.begin_rest(client);
         self.pass_to_lock(client, Input::Release);
     }
@@ -246,6 +258,7 @@ impl<S: System> World<'_, S> {
     /// Tells the lock that its lease has ended by the worker's clock.
     fn report_lease_end(&mut self, client: usize) {
         self.drive(client, |lock, now, out| {
+            // Some locks then end the lease for good. For the others, this is an ordinary timeout.
             let has_ended_lease = lock.lose(now, out);
             if has_ended_lease { Handled::LeaseExpired } else { Handled::Input }
         });
@@ -264,8 +277,7 @@ impl<S: System> World<'_, S> {
                 self.record_failed_attempt();
                 self.begin_rest(client);
             }
-            // `update_belief` records extensions, because a lease can also change without this
-            // event.
+            // `driver` records extensions, because a lease can also change without this event.
             Event::Extended(_) => {}
             Event::AtRisk { .. } => self.note_client(client, What::AtRisk),
             Event::Lost { lease, .. } => {
@@ -279,6 +291,7 @@ impl<S: System> World<'_, S> {
         }
     }
 
+    /// Records a grant, and lets the worker begin its work under the lock.
     fn handle_grant(&mut self, client: usize, lease: &Lease) {
         let process = &self.clients[client];
         let until = process.clock.when(lease.valid_until.as_nanos());
@@ -300,27 +313,26 @@ impl<S: System> World<'_, S> {
         let now = self.now();
         let settings = &self.settings;
 
-        // Once the faults are over, a worker holds the lock only briefly.
-        let step_interval = settings.latency.min(settings.ttl / BRIEF_HOLDS_PER_TTL);
-        let mut hold = Hold {
-            token,
-            fence,
-            steps: 0,
-            steps_done: 0,
-            step_interval,
-            lets_lock_expire: false,
-            known_until: NEVER,
-        };
-
-        if self.stage == Stage::Chaos {
-            let random = self.acquire_random_bits(client).remix();
+        let (steps, step_interval, lets_lock_expire) = if self.stage == Stage::Chaos {
+            let random = self.bits_of_latest_acquire(client).remix();
             let [for_steps, for_hold_time, for_expiry, _] = random.split();
             let steps = for_steps.below(MAX_STEPS);
-            hold.steps = steps as u8;
             // One more interval passes between the last step and the release.
-            hold.step_interval = for_hold_time.below(settings.max_hold_time) / (steps + 1);
-            hold.lets_lock_expire = for_expiry.chance(settings.work.lapse_permille);
-        }
+            let interval = for_hold_time.below(settings.max_hold_time) / (steps + 1);
+            (steps as u8, interval, for_expiry.chance(settings.work.lapse_permille))
+        } else {
+            // Once the faults are over, a worker does no work, and releases after a brief interval.
+            (0, settings.latency.min(settings.ttl / BRIEF_HOLDS_PER_TTL), false)
+        };
+        let hold = Hold {
+            token,
+            fence,
+            steps,
+            steps_done: 0,
+            step_interval,
+            lets_lock_expire,
+            known_until: NEVER,
+        };
 
         let process = &mut self.clients[client];
         process.worker.activity = Activity::Holding(hold);

@@ -33,7 +33,8 @@ pub(super) const EPOCH: u64 = 1_790_000_000_000_000_000;
 const CLIENT_EPOCH: u64 = 1_000_000_000_000_000;
 /// The maximum difference between the initial clock readings of clients, in nanoseconds.
 const CLIENT_EPOCH_SPREAD: u64 = 1_000 * SECOND;
-/// Keeps the random draws for a node and for the client with the same number independent.
+/// Keeps the random draws for a node and for the client with the same number independent. In each
+/// topic, one of the two roles adds it; it does not matter which.
 const ROLE_SALT: u64 = 0x100;
 
 /// Tags that keep random draws for different purposes independent; see `RandomBits::new`.
@@ -160,6 +161,7 @@ impl<'a, S: System> World<'a, S> {
         Ok(outcome)
     }
 
+    /// Starts the nodes and clients, and schedules the first events.
     fn create(
         system: &'a S,
         plan: &Plan,
@@ -204,6 +206,7 @@ impl<'a, S: System> World<'a, S> {
         Ok(world)
     }
 
+    /// Schedules the beginning and the end of each fault, both no later than the horizon.
     fn schedule_faults(&mut self) {
         let horizon = self.settings.horizon;
         for (number, fault) in self.faults.iter().enumerate() {
@@ -215,6 +218,7 @@ impl<'a, S: System> World<'a, S> {
         }
     }
 
+    /// Creates the nodes. Each clock has a random drift (`ppm`) and a random offset (*skew*).
     fn start_nodes(&mut self, shape: &Shape) {
         let seed = self.settings.seed;
         let max_skew_us = i64::from(shape.clocks.wall_skew_ms) * 1_000;
@@ -233,6 +237,8 @@ impl<'a, S: System> World<'a, S> {
         }
     }
 
+    /// Creates the clients. Each has a drifting monotonic clock with an arbitrary origin, and a
+    /// wall clock with a random offset.
     fn start_clients(&mut self, shape: &Shape) {
         let seed = self.settings.seed;
         let max_skew_us = i64::from(shape.clocks.wall_skew_ms) * 1_000;
@@ -263,7 +269,7 @@ impl<'a, S: System> World<'a, S> {
             Due::Message(message) => self.message_arrives(message),
             Due::Notification(notification) => self.notification_arrives(*notification),
             Due::Access(access) => self.access_arrives(*access),
-            Due::Inspection(inspect) => self.inspect(*inspect),
+            Due::Inspection(step) => self.inspect(*step),
             Due::Timer(client) => self.timer_fires(*client),
             Due::Recheck(client) => self.recheck_lease(*client),
             Due::FaultBegins(fault) => self.fault_begins(*fault),
@@ -325,6 +331,7 @@ impl<'a, S: System> World<'a, S> {
         &self.cluster
     }
 
+    /// Adds an event to the history, at the current time.
     #[inline(always)]
     pub(super) fn note(&mut self, process: Process, what: What) {
         self.history.note(self.schedule.now(), process, what);
@@ -347,6 +354,7 @@ impl<'a, S: System> World<'a, S> {
         self.schedule_recheck(client, backing_ends);
     }
 
+    /// Schedules a call of `recheck_lease`, if the checker has named a time for it.
     pub(super) fn schedule_recheck(&mut self, client: usize, at: Option<TrueTime>) {
         if let Some(at) = at {
             self.schedule.add(at, Due::Recheck(client));
@@ -377,8 +385,8 @@ pub(super) const fn clock_reading(clock: &Clock, now: TrueTime, ppm: i64) -> Wha
     What::Clock { ahead, ppm: ppm as i32 }
 }
 
-/// Draws a clock's error, between −`max` and `max`. Bugs show at the extremes, so each of these has
-/// a probability of 5 in 16.
+/// Draws a clock's error, between −`max` and `max`. Bugs show at the two extremes, so each extreme
+/// has a probability of 5 in 16.
 fn draw_clock_error(random: RandomBits, max: i64) -> i64 {
     let [.., for_extreme] = random.split();
     match for_extreme.below(16) {

@@ -90,6 +90,7 @@ enum Call {
 /// A session, and what its driver keeps for it.
 #[derive(Debug)]
 struct ActiveSession {
+    /// The random bytes that identify the acquire in tokens and notifications.
     nonce: Nonce,
     session: PlantedSession,
     /// Commands without an answer. A proxy may repeat a command, but its client gets one answer.
@@ -120,7 +121,7 @@ impl SessionClient {
         self.now = self.now.max(now);
         let target = self.route(call);
 
-        let mut is_any_over = false;
+        let mut has_any_finished = false;
         for index in 0..self.sessions.len() {
             let active = &mut self.sessions[index];
             if target == Some(index) {
@@ -132,22 +133,20 @@ impl SessionClient {
             }
 
             self.drain_outputs(index, out);
-            is_any_over |= self.sessions[index].session.has_finished();
+            has_any_finished |= self.sessions[index].session.has_finished();
         }
 
-        if is_any_over {
+        if has_any_finished {
             self.sessions.retain(|active| !active.session.has_finished());
         }
     }
 
-    /// Returns the index of the session that handles `call`. An acquire gets a new session.
+    /// Returns the index of the session that handles `call`; `None` for a timeout, or if no session
+    /// waits for the call. An acquire gets a new session, and a reply marks its command answered.
     fn route(&mut self, call: Call) -> Option<usize> {
         match call {
             Call::Input(Input::Acquire { nonce, .. }) => {
-                let mut session = PlantedSession::new(Session::new(self.config), self.bug);
-                session.set_max_commands(self.max_commands);
-                self.sessions.push(ActiveSession::new(nonce, session));
-                self.is_busy = true;
+                self.start_session(nonce);
                 self.latest_index()
             }
             Call::Input(Input::Extend | Input::Release) | Call::LeaseEnded => self.latest_index(),
@@ -163,6 +162,15 @@ impl SessionClient {
         }
     }
 
+    /// Adds the session for a new acquire. `handle_input` then starts its first attempt.
+    fn start_session(&mut self, nonce: Nonce) {
+        let mut session = PlantedSession::new(Session::new(self.config), self.bug);
+        session.set_max_commands(self.max_commands);
+        self.sessions.push(ActiveSession::new(nonce, session));
+        self.is_busy = true;
+    }
+
+    /// Returns the index of the session that the application uses. Older ones only clean up.
     fn latest_index(&self) -> Option<usize> {
         self.sessions.len().checked_sub(1)
     }
@@ -197,10 +205,12 @@ impl SessionClient {
                     session.set_queue_position(position);
                     session.acquire(now, nonce, proposal).unwrap_or(());
                 } else {
+                    // With a node list, the session chooses its own position.
                     session.acquire_on(now, &self.node_list, nonce, proposal).unwrap_or(());
                 }
 
                 if self.wait_mode == WaitMode::Listening {
+                    // Subscriptions are not simulated, so they all succeed at once.
                     let all_nodes = session.config().quorum().nodes();
                     session.handle_listening(now, all_nodes);
                 }
@@ -218,6 +228,7 @@ impl SessionClient {
         }
     }
 
+    /// Passes a reply to a session: with its hints, as an error, or as it is.
     fn handle_reply(&mut self, index: usize, request: &CoreRequest, reply: Reply) {
         let Some(id) = request.id else { return };
         let session = &mut self.sessions[index].session;
@@ -241,6 +252,7 @@ impl SessionClient {
         }
 
         while let Some(event) = active.session.poll_event() {
+            // Only a planted bug uses the previous votes.
             self.votes = active.session.votes_after(&self.votes);
 
             let is_final =
@@ -249,6 +261,7 @@ impl SessionClient {
             out.tell(active.session.prepare_event(event));
         }
 
+        // Send all commands that were not sent before the events.
         active.send_commands(out);
         active.wake_at = active.session.poll_timeout();
     }

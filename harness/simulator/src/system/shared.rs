@@ -71,6 +71,7 @@ pub(crate) enum SharedBug {
 }
 
 impl SharedBug {
+    /// Whether the bug applies to `request`. All but `PollDeletes` apply to those of readers.
     fn affects(self, request: &CoreRequest) -> bool {
         if self == Self::PollDeletes { request.is_poll() } else { request.token().is_shared() }
     }
@@ -93,7 +94,7 @@ impl SharedCell {
     }
 
     /// Runs the correct script.
-    fn run(&mut self, now: WallMillis, op: &Op, notify: Notify<'_>) -> Reply {
+    fn run_script(&mut self, now: WallMillis, op: &Op, notify: Notify<'_>) -> Reply {
         self.readers.apply(&mut self.cell, now, op, notify)
     }
 
@@ -109,7 +110,7 @@ impl SharedCell {
         let key_before = self.cell.key;
         let fence_before = self.cell.fence;
 
-        // These bugs mislead the script.
+        // These bugs mislead the script. An acquire with a `proposal` asks for a fence.
         match (bug, op) {
             (SharedBug::PollDeletes, _) => self.cell.key = None,
             (SharedBug::JoinsWriter, _) if !had_readers => self.cell.key = None,
@@ -119,7 +120,7 @@ impl SharedCell {
             _ => {}
         }
 
-        let mut reply = self.run(now, op, notify);
+        let mut reply = self.run_script(now, op, notify);
 
         // These bugs overwrite its result.
         match (bug, op, &mut reply) {
@@ -147,15 +148,15 @@ impl SharedCell {
 
     /// Empties the list of readers after their key has been deleted.
     ///
-    /// A new `Readers` would also forget that the latest fence went to readers, which Redis keeps.
-    /// The script empties only the list, on any command of a reader. So this runs a seal, which
-    /// has no other effect without a key.
+    /// Replacing `readers` would also erase its record of their latest fence, which Redis keeps.
+    /// But the script empties just the list whenever a reader's command finds no key. So this sends
+    /// a seal (a request to raise the fence), which the script then rejects without other effects.
     fn clear_readers(&mut self) {
         let Some(reader) = self.readers.iter(START_OF_TIME).next() else { return };
         let Some(any_fence) = Fence::new(1) else { return };
 
         let seal = Op::Seal { token: reader.token, fence: any_fence };
-        let _ = self.run(START_OF_TIME, &seal, &mut no_listener);
+        let _ = self.run_script(START_OF_TIME, &seal, &mut no_listener);
     }
 }
 
@@ -165,7 +166,7 @@ impl Node for SharedCell {
     fn apply(&mut self, now: WallMillis, request: &CoreRequest, notify: Notify<'_>) -> Reply {
         match self.bug {
             Some(bug) if bug.affects(request) => self.run_with_bug(bug, now, &request.op, notify),
-            Some(_) | None => self.run(now, &request.op, notify),
+            Some(_) | None => self.run_script(now, &request.op, notify),
         }
     }
 
@@ -183,6 +184,8 @@ impl Node for SharedCell {
             return self.cell.owner(now);
         }
 
+        // The list also has reservations for waiters. Their tokens are not shared, so any real
+        // reader sorts after them.
         let readers = self.readers.iter(now);
         let last = readers.max_by_key(|reader| (reader.token.is_shared(), reader.expires_at))?;
         Some(last.token)

@@ -130,6 +130,7 @@ impl CoreClient {
             }
             Input::Notification { node, nonce } => match NodeId::new(node) {
                 Some(node) if nonce == self.nonce => lock.handle_notification(now, node),
+                // A notification for an earlier acquire only tells the lock the time.
                 Some(_) | None => lock.handle_timeout(now),
             },
             Input::Extend => lock.extend(now).unwrap_or(()),
@@ -171,6 +172,7 @@ impl Client for CoreClient {
 }
 
 impl Outbox<CoreRequest> {
+    /// Sends `command` to the node that its id names.
     pub(crate) fn command(&mut self, command: &Command) {
         let request = CoreRequest::new(Some(command.id), command.op);
         self.send(command.id.node().index(), request);
@@ -186,6 +188,7 @@ impl<const WAITERS: usize> Node for Cell<WAITERS> {
     }
 
     fn add_hints(&self, now: WallMillis, request: &mut CoreRequest) {
+        // `Readers` computes a waiter's place in the queue, even for a lock without readers.
         let no_readers = Readers::<0>::default();
         request.add_hints(now, self, &no_readers);
     }

@@ -1,8 +1,8 @@
 //! Extracts facts from the descriptions of findings.
 //!
-//! A *finding* is a problem that a run of `live` revealed, and its *story* says what happened. The
-//! library's public types have some facts only in such text. The reports read them here, and each
-//! constant names the module that writes its phrase.
+//! A *finding* is a problem that a run of `live` revealed, and its *story* says what happened. Some
+//! facts, such as which test failed, have no field in `Finding` or `Run`, so we parse them out of
+//! the text. Each constant names the module that writes its phrase.
 
 use redlatch_harness::check::Invariant;
 use redlatch_harness::live::judge::{Finding, Problem};
@@ -76,7 +76,10 @@ pub(crate) fn first_story<'a>(lines: &'a [String], failures: &[&str]) -> Option<
     Some(story)
 }
 
-/// Returns the checks that a run could not make. Its report has a line of notes for each.
+/// Returns the checks that a run could not make.
+///
+/// `live` stores its notes on a run in `Case::proven`: a line for each skipped check, and possibly
+/// one that calls the whole run inconclusive.
 pub(super) fn skipped_checks(run: &Run) -> impl Iterator<Item = SkippedCheck<'_>> {
     let notes = run.case.proven.as_deref().unwrap_or_default();
     notes.lines().filter(|note| !note.starts_with(INCONCLUSIVE_PREFIX)).map(parse_skipped_check)

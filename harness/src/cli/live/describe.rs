@@ -27,6 +27,8 @@ pub(super) fn failure_names(run: &Run, is_strict: bool) -> Vec<&'static str> {
 /// Returns the verdict on a run. One that has only warnings counts as skipped.
 pub(super) fn verdict(run: &Run, case: &Case, failures: &[&str]) -> CaseResult {
     if !failures.is_empty() {
+        // `case` has the run's main violation, or else its main warning. `Outcome::of` turns either
+        // into `CaseResult::Violated`.
         let attachments = None;
         let Outcome { told: failure, .. } = Outcome::of(case, attachments);
         failure
@@ -83,6 +85,7 @@ struct Group<'a> {
 }
 
 impl Group<'_> {
+    /// Formats `HEADLINE (INVARIANT): STORY`, with `qualifier` before the colon.
     fn to_line(&self, qualifier: &str) -> String {
         let Finding { invariant, story, .. } = self.example;
         let line = format!("{} ({invariant}){qualifier}: {story}", self.example.headline());

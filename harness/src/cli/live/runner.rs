@@ -120,6 +120,7 @@ impl<'a> LiveRunner<'a> {
         Ok(())
     }
 
+    /// Runs the plans one by one in virtual time, which cannot stall, so the scale never grows.
     fn simulate(&self, plans: &[Plan], deadline: Option<Instant>, on_finish: OnFinish<'_>) {
         for plan in plans {
             if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
@@ -136,9 +137,9 @@ impl<'a> LiveRunner<'a> {
         &self,
         plan: &Plan,
         final_scale: Scale,
-        run: Result<Run, RunError>,
+        result: Result<Run, RunError>,
     ) -> FinishedRun {
-        let run = match run {
+        let run = match result {
             Ok(run) => run,
             Err(error) => {
                 let no_folder = None;
@@ -159,6 +160,7 @@ impl<'a> LiveRunner<'a> {
             findings: Entry::all_from_run(&run, self.args.strict),
             counts: describe::activity(run.judgement.counts),
             lines: self.detail_lines(&run, final_scale),
+            // Only `rehearse` uses these two fields.
             overlap: None,
             caveats: None,
             artefacts: Some(Artefacts { folder, case }),
@@ -200,6 +202,7 @@ impl<'a> LiveRunner<'a> {
             command.arg("--simulated");
         }
         self.add_plan_flags(&mut command, plan, folder);
+        // `ttl` is `None` for the default, which needs no flag.
         if let Some(ttl) = final_scale.ttl() {
             command.duration("--ttl", ttl);
         }
@@ -215,6 +218,7 @@ impl<'a> LiveRunner<'a> {
 
     /// Adds the flags that select this plan again.
     fn add_plan_flags(&self, command: &mut CommandLine, plan: &Plan, folder: Option<&str>) {
+        // `--plan` goes first: `replay` adds it to a saved command, which may have `--random`.
         if let Some(path) = &self.args.plan {
             command.option("--plan", quote(path));
         } else if let Some(plan_count) = self.args.random {

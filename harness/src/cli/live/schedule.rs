@@ -14,6 +14,7 @@ use crate::cli::scenarios::why_unsupported;
 
 const DEFAULT_ROUNDS: u64 = 3;
 
+/// Draws the plans of all rounds, and lists the chosen scenarios that cannot run.
 pub(super) fn from_scenarios(runner: &LiveRunner<'_>) -> Result<Schedule, Error> {
     let abilities = node_abilities(runner)?;
 
@@ -65,7 +66,7 @@ fn why_left_out(
         if scenario.plan(runner.seed, runner.sizes()).has(FaultKind::ForgetScripts) {
             return Some("simulated nodes have no scripts".to_owned());
         }
-        // The simulator gets only the plan, so it would miss any other step of the scenario.
+        // The simulator runs only plans, which cannot express a fault while the clients start.
         if !scenario.is_all_in_plan() {
             return Some("simulated clients need no start".to_owned());
         }

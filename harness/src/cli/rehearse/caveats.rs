@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use redlatch_core::settings::WAIT as DEFAULT_WAIT;
 use redlatch_harness::live::plan::Plan;
-use redlatch_harness::live::rehearsal::command;
+use redlatch_harness::live::rehearsal::command as rehearsal;
 use redlatch_harness::live::scenario::Scenario;
 
 use super::SMOKE_OUTAGE;
@@ -36,10 +36,10 @@ impl PassedRun<'_> {
         let mut sentences = Vec::new();
         if self.had_two_holders {
             sentences.push(SECOND_HOLDER.to_owned());
-        } else if command::destroys_locks(scenario, self.plan) {
+        } else if rehearsal::destroys_locks(scenario, self.plan) {
             sentences.push(NO_SECOND_HOLDER.to_owned());
         }
-        if let Some(length) = command::outage(self.plan) {
+        if let Some(length) = rehearsal::outage(self.plan) {
             sentences.push(explain_outage(length, self.time_since_fault));
         }
 
@@ -51,12 +51,12 @@ impl PassedRun<'_> {
         let mut gaps = Vec::new();
 
         let destroys_locks = Scenario::named(&self.plan.scenario)
-            .is_some_and(|scenario| command::destroys_locks(scenario, self.plan));
+            .is_some_and(|scenario| rehearsal::destroys_locks(scenario, self.plan));
         if destroys_locks && !self.had_two_holders {
             gaps.push("No second holder came");
         }
 
-        if let Some(length) = command::outage(self.plan) {
+        if let Some(length) = rehearsal::outage(self.plan) {
             if self.time_since_fault < length {
                 gaps.push("The command ended during the outage");
             } else if length <= DEFAULT_WAIT {

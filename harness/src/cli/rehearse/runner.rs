@@ -2,6 +2,9 @@
 //!
 //! The library starts the servers, injects the faults, and returns its observations as `Rehearsed`.
 //! This file turns those into a verdict, lines for the terminal, and a timeline.
+//!
+//! An *outage* is a fault during which no lock can be acquired. An *overlap* means that two of the
+//! command's workers held a lock at once.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -10,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use redlatch_harness::live::count;
 use redlatch_harness::live::plan::Plan;
-use redlatch_harness::live::rehearsal::command::{self, Rehearsed, Task};
+use redlatch_harness::live::rehearsal::command::{self as rehearsal, Rehearsed, Task};
 use redlatch_harness::live::scenario::Scenario;
 use redlatch_harness::report::{Case, CaseResult};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -43,13 +46,14 @@ impl Runner for CommandRunner<'_> {
             argv,
             locks,
             timeout: *timeout,
+            // With `--outage` or `--smoke`, an outage begins at the first lock, not on connecting.
             outage_waits_for_lock: self.args.outage_length().is_some(),
             is_cancelled: &self.is_cancelled,
         };
 
         for plan in plans {
             announce(&plan);
-            let rehearsed = command::rehearse(&*nodes.backend()?, &plan, &task);
+            let rehearsed = rehearsal::rehearse(&*nodes.backend()?, &plan, &task);
             if self.is_cancelled.load(Ordering::Relaxed) {
                 return Err("stopped by a signal".into());
             }
@@ -64,6 +68,7 @@ impl Runner for CommandRunner<'_> {
         Ok(())
     }
 
+    /// Draws the plan again. The fallbacks are not expected, as `old` was drawn in the same way.
     fn with_seed(&self, old: &Plan, seed: u64) -> Plan {
         let Some(scenario) = Scenario::named(&old.scenario) else { return old.clone() };
         draw_plan(self.args, scenario, seed).unwrap_or_else(|_| old.clone())
@@ -97,6 +102,7 @@ impl<'a> CommandRunner<'a> {
         let caption = description.timeline_caption(&plan.scenario, &rehearsed.output);
         let artefacts = Artefacts {
             folder: format!("rehearse-{}-{:#x}", plan.scenario, plan.seed),
+            // The timeline shows `proven` as its headline, whether or not the run passed.
             case: Case { replay: replay.clone(), proven: Some(caption), ..rehearsed.case },
         };
 
@@ -115,6 +121,7 @@ impl<'a> CommandRunner<'a> {
         }
     }
 
+    /// Says how the command ended. After a timeout, adds what the servers did meanwhile.
     fn describe_exit(&self, rehearsed: &Rehearsed) -> String {
         if let Some(status) = rehearsed.status {
             return format!("the command ended with {status}");
@@ -136,7 +143,7 @@ impl<'a> CommandRunner<'a> {
         }
         // `--outage` is an error for a scenario that has none.
         if args.outage_length().is_some()
-            && let Some(length) = command::outage(plan)
+            && let Some(length) = rehearsal::outage(plan)
         {
             line.duration("--outage", length);
         }
@@ -203,7 +210,7 @@ impl Description {
 fn announce(plan: &Plan) {
     let fault = Scenario::named(&plan.scenario).map_or("", |scenario| scenario.fault);
     say!("{:<8}{:<21} {fault}", "running", plan.scenario);
-    if command::wipes_data(plan) {
+    if rehearsal::wipes_data(plan) {
         say!("{:<8}{DATA_LOSS_WARNING}", "warning");
     }
 }

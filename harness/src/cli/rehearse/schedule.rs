@@ -5,7 +5,7 @@
 
 use redlatch_harness::live::node::Ability;
 use redlatch_harness::live::plan::Plan;
-use redlatch_harness::live::rehearsal::command;
+use redlatch_harness::live::rehearsal::command as rehearsal;
 use redlatch_harness::live::scenario::Scenario;
 
 use super::Args;
@@ -37,6 +37,7 @@ pub(super) fn from_scenarios(args: &Args, seed: u64) -> Result<Schedule, Error> 
     let mut plans = Vec::new();
     for round in 0..args.reports.rounds(DEFAULT_ROUNDS) {
         for scenario in &possible {
+            // `check_possible` has already reported the scenarios for which this fails.
             if let Ok(plan) = draw_plan(args, scenario, seed.wrapping_add(round)) {
                 plans.push(plan);
             }
@@ -58,7 +59,7 @@ fn selected_scenarios(args: &Args, seed: u64) -> Vec<&'static Scenario> {
 
 /// Returns whether a correct application keeps getting its locks in this scenario.
 fn is_harmless(args: &Args, scenario: &Scenario, seed: u64) -> bool {
-    draw_plan(args, scenario, seed).is_ok_and(|plan| command::is_harmless(scenario, &plan))
+    draw_plan(args, scenario, seed).is_ok_and(|plan| rehearsal::is_harmless(scenario, &plan))
 }
 
 /// Checks that both the nodes and `rehearse` itself support the scenario's fault.
@@ -79,6 +80,7 @@ fn check_possible(
 pub(super) fn describe_untried_scenarios(args: &Args, plans: &[Plan]) -> String {
     let any_seed = 0;
     let mut others = Vec::new();
+    // This is called only if no flag selects scenarios, so `chosen` yields all of them.
     for scenario in args.scenarios.chosen() {
         let is_possible = draw_plan(args, scenario, any_seed).is_ok();
         let is_planned = plans.iter().any(|plan| plan.scenario == scenario.name);
@@ -97,12 +99,13 @@ pub(super) fn describe_untried_scenarios(args: &Args, plans: &[Plan]) -> String 
 
 /// Draws a plan, and applies `--ttl` and `--outage`. Fails if a rehearsal cannot cause the fault.
 pub(super) fn draw_plan(args: &Args, scenario: &Scenario, seed: u64) -> Result<Plan, String> {
-    let drawn = command::plan(scenario, seed, args.nodes.count(), args.nodes.pace())
+    let drawn = rehearsal::plan(scenario, seed, args.nodes.count(), args.nodes.pace())
         .map_err(|error| error.to_string())?;
+    // Stretch all times of the plan in proportion to `--ttl`.
     let mut plan = args.times.scale(&args.nodes).plan(&drawn);
 
     if let Some(length) = args.outage_length() {
-        command::set_outage(&mut plan, length);
+        rehearsal::set_outage(&mut plan, length);
     }
     Ok(plan)
 }

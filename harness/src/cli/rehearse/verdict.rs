@@ -4,16 +4,17 @@
 //! passes, provided that the fault affected one of its locks. If not, the run is inconclusive.
 
 use redlatch_harness::live::plan::Plan;
-use redlatch_harness::live::rehearsal::command::{self, Rehearsed};
+use redlatch_harness::live::rehearsal::command::{self as rehearsal, Rehearsed};
 use redlatch_harness::plan::FaultKind;
 use redlatch_harness::report::CaseResult;
 
 use super::caveats::describe_outage_length;
 use crate::cli::baseline::{COMMAND_FAILS, COMMAND_HANGS, TWO_HOLDERS};
 
-/// Returns the names of a run's failures, as a baseline has them.
+/// Returns the names of a run's failures, such as "command hangs".
 pub(super) fn failures(rehearsed: &Rehearsed) -> Vec<&'static str> {
     let mut failures = Vec::new();
+    // A command that never reached a node is set up wrongly, so its exit status says nothing.
     if rehearsed.has_used_nodes {
         match rehearsed.status {
             // The harness stopped the command at `--timeout`.
@@ -39,7 +40,7 @@ pub(super) fn judge(plan: &Plan, rehearsed: &Rehearsed, exit: &str, replay: &str
 
     if let Some(&failure) = failures(rehearsed).first() {
         let story = match &rehearsed.overlap {
-            Some(overlap) => format!("{exit}. {overlap}"),
+            Some(two_holders) => format!("{exit}. {two_holders}"),
             None => exit.to_owned(),
         };
         return CaseResult::Violated {
@@ -49,22 +50,36 @@ pub(super) fn judge(plan: &Plan, rehearsed: &Rehearsed, exit: &str, replay: &str
         };
     }
 
-    let took_no_lock = rehearsed.keys.is_empty();
-    let fault_fired = rehearsed.rounds > 0;
-    let hit_the_only_node = fault_fired && plan.shape.nodes == 1;
-    let fault_missed = !fault_fired && !plan.faults.is_empty();
-    let fault_hit_wrong_key = rehearsed.has_missed_likeliest_locks;
-    if took_no_lock && hit_the_only_node {
-        unknown("took no lock. If the fault kept it from connecting, it has to try for longer")
-    } else if took_no_lock {
-        unknown("took no lock. Name their keys with --lock")
-    } else if fault_missed {
-        unknown(why_missed(plan))
-    } else if fault_hit_wrong_key {
-        unknown("the key that the fault met may be no lock. Name your locks with --lock")
-    } else {
-        CaseResult::Valid
+    match why_inconclusive(plan, rehearsed) {
+        Some(why) => unknown(why),
+        None => CaseResult::Valid,
     }
+}
+
+/// Returns why a run without failures proves nothing, or `None` if it has tested a lock.
+fn why_inconclusive(plan: &Plan, rehearsed: &Rehearsed) -> Option<&'static str> {
+    let took_no_lock = rehearsed.keys.is_empty();
+    let hit_the_only_node = has_fault_fired(rehearsed) && plan.shape.nodes == 1;
+    let fault_missed = !has_fault_fired(rehearsed) && !plan.faults.is_empty();
+    // Without `--lock`, the harness guesses which keys are locks.
+    let fault_hit_wrong_key = rehearsed.has_missed_likeliest_locks;
+
+    if took_no_lock && hit_the_only_node {
+        Some("took no lock. If the fault kept it from connecting, it has to try for longer")
+    } else if took_no_lock {
+        Some("took no lock. Name their keys with --lock")
+    } else if fault_missed {
+        Some(why_missed(plan))
+    } else if fault_hit_wrong_key {
+        Some("the key that the fault met may be no lock. Name your locks with --lock")
+    } else {
+        None
+    }
+}
+
+/// Returns whether the fault took effect. It repeats in rounds for as long as the command runs.
+const fn has_fault_fired(rehearsed: &Rehearsed) -> bool {
+    rehearsed.rounds > 0
 }
 
 /// Describes in a few sentences how the command ended, and what happened to its locks.
@@ -74,13 +89,13 @@ pub(super) fn describe(
     result: &CaseResult,
     exit: &str,
 ) -> String {
+    // `judge` begins each `why` with `exit`, so both openings say how the command ended.
     let opening = if let CaseResult::Unknown { why } = result { why.as_str() } else { exit };
     let mut sentences = vec![format!("{opening}.")];
 
     // For a run that passed, the caveats already give the length of the outage.
-    let fault_fired = rehearsed.rounds > 0;
-    if fault_fired && *result != CaseResult::Valid {
-        sentences.extend(command::outage(plan).map(describe_outage_length));
+    if has_fault_fired(rehearsed) && *result != CaseResult::Valid {
+        sentences.extend(rehearsal::outage(plan).map(describe_outage_length));
     }
 
     let first_affected_lock = rehearsed.first_hit.clone();

@@ -3,6 +3,9 @@
 //! Most libraries have failures that show only now and then, so no baseline lists them all. A new
 //! failure therefore counts only if reruns with other seeds *confirm* it. The exception is a
 //! *critical* failure, such as two holders, which counts at once.
+//!
+//! An inconclusive run is treated like a failure named `unknown`. A run's `baseline_names` include
+//! that name, whereas its `failures` do not.
 
 use super::{FinishedRun, Runner};
 use crate::cli::baseline::Baseline;
@@ -11,6 +14,9 @@ use crate::cli::{Error, Verdict};
 /// Added to a failed run's seed, one for each rerun. They are large, because the regular rounds
 /// already use the next few seeds.
 const RERUN_SEED_OFFSETS: [u64; 2] = [1 << 16, 2 << 16];
+
+/// The index of the original run, which `confirm` lists before its reruns.
+const ORIGINAL: usize = 0;
 
 /// Removes the failures that the baseline accepts. If it accepts all, the run counts as skipped.
 pub(super) fn remove_accepted_failures(baseline: &Baseline, mut run: FinishedRun) -> FinishedRun {
@@ -25,6 +31,7 @@ pub(super) fn remove_accepted_failures(baseline: &Baseline, mut run: FinishedRun
     }
 
     run.failures.retain(|name| !baseline.accepts(&scenario, name));
+    // Unlike `names`, this list no longer has the accepted failures.
     let missing_entries: Vec<_> =
         run.baseline_names().iter().map(|name| format!("`{scenario}: {name}`")).collect();
     run.lines.push(format!("the baseline does not have {}", missing_entries.join(", ")));
@@ -55,7 +62,7 @@ pub(super) fn confirm(
     let is_confirmed = runs.iter().all(|run| Verdict::of(&run.result) != Verdict::Valid);
     if is_confirmed {
         let first_failed = runs.iter().position(|run| !run.failures.is_empty());
-        return Ok(runs.swap_remove(first_failed.unwrap_or(0)));
+        return Ok(runs.swap_remove(first_failed.unwrap_or(ORIGINAL)));
     }
 
     // A rerun may have found something that needs no confirmation.
@@ -63,7 +70,8 @@ pub(super) fn confirm(
         return Ok(runs.swap_remove(index));
     }
 
-    let original = runs.swap_remove(0);
+    // A rerun has passed, so the original failure does not count.
+    let original = runs.swap_remove(ORIGINAL);
     let names = original.baseline_names().join(", ");
     let why = format!("not in the baseline, but it did not happen three times in a row: {names}");
     Ok(original.excused(why))

@@ -33,7 +33,8 @@ pub(crate) struct FinishedRun {
     pub(crate) artefacts: Option<Artefacts>,
     /// The command line that repeats the run.
     pub(crate) replay: String,
-    /// Whether the run's setup was broken. A baseline cannot accept such a run.
+    /// Whether the run tested nothing, for example because a server did not start. A baseline
+    /// cannot accept such a run.
     pub(crate) has_broken_setup: bool,
 }
 
@@ -64,6 +65,8 @@ impl FinishedRun {
     }
 
     /// Returns the names to look up in the baseline: the failures, or `unknown` if inconclusive.
+    ///
+    /// A broken setup does not yield `unknown`, so that no baseline can excuse it.
     pub(super) fn baseline_names(&self) -> Vec<&'static str> {
         let is_unknown = matches!(self.result, CaseResult::Unknown { .. });
         if is_unknown && !self.has_broken_setup { vec![UNKNOWN] } else { self.failures.clone() }
@@ -73,6 +76,7 @@ impl FinishedRun {
     pub(super) fn findings_to_report(&self) -> Vec<Entry> {
         let mut entries = self.findings.clone();
         for Entry { kind, .. } in &mut entries {
+            // The title of a failure's entry is the name that it has in `failures`.
             let still_counts = self.failures.contains(&kind.title.as_str());
             if kind.severity == Severity::Failure && !still_counts {
                 kind.severity = Severity::Excused;
@@ -90,21 +94,24 @@ impl FinishedRun {
     }
 
     /// Whether the run has only findings that any client with the same abilities would have.
+    ///
+    /// An example is a late write without fencing tokens. The console omits such a run, so this is
+    /// `false` if there are `lines` to print.
     pub(super) fn has_only_expected_findings(&self) -> bool {
         // `Severity` sorts the worst first.
         let worst = self.findings.iter().map(|entry| entry.kind.severity).min();
         self.lines.is_empty() && worst == Some(Severity::Expected)
     }
 
-    /// Returns the reason for its verdict, for the summary.
+    /// Returns the reason for the run's verdict, for the summary.
     pub(super) fn reason(&self) -> String {
         match &self.result {
             CaseResult::Valid => self.caveats.clone().unwrap_or_default(),
             CaseResult::Skipped { why } | CaseResult::Unknown { why } => why.clone(),
             CaseResult::Violated { story, .. } => {
                 // `story` may be about an excused failure, so prefer one that still counts.
-                let story = text::first_story(&self.lines, &self.failures).unwrap_or(story);
-                format!("{}: {story}", self.failures.join(", "))
+                let unexcused_story = text::first_story(&self.lines, &self.failures);
+                format!("{}: {}", self.failures.join(", "), unexcused_story.unwrap_or(story))
             }
         }
     }

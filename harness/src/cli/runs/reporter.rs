@@ -1,6 +1,7 @@
 //! Passes each finished run to the terminal and to the reports, and decides the exit code.
 //!
-//! A command calls `register`, then `run_and_report`, and at last `finish`.
+//! A command calls `register`, then `run_and_report`, and at last `finish`. A run is *pending*
+//! from `register` until it is reported.
 //!
 //! A *baseline* is a file of failures that a project accepts. With one, only new failures count,
 //! and most of those must first be *confirmed* by more runs. `comparison` has these rules.
@@ -104,7 +105,7 @@ impl<'a> Reporter<'a> {
     ) -> Result<(), Error> {
         let mut unconfirmed = Vec::new();
         runner.run_plans(plans, &mut |run| {
-            self.count_failures(&run);
+            self.tally_run(&run);
             if self.flags.baseline.is_none() {
                 on_verdict(self, run);
                 return;
@@ -121,6 +122,7 @@ impl<'a> Reporter<'a> {
 
         for original in unconfirmed {
             let run = comparison::confirm(&self.baseline, runner, original)?;
+            // `report_unconfirmed` added the interim results in this order, so ours is the oldest.
             self.results.remove_oldest_unconfirmed();
             on_verdict(self, run);
         }
@@ -148,8 +150,8 @@ impl<'a> Reporter<'a> {
         self.conclude("a plan has failed")
     }
 
-    /// Adds a run to the tally, unless a broken setup kept it from testing anything.
-    fn count_failures(&mut self, run: &FinishedRun) {
+    /// Adds a run to the tally, or notes that its setup failed, which forbids writing a baseline.
+    fn tally_run(&mut self, run: &FinishedRun) {
         if run.has_broken_setup {
             self.results.has_broken_setup = true;
         } else {
@@ -157,6 +159,7 @@ impl<'a> Reporter<'a> {
         }
     }
 
+    /// Prints a new failure, and lists it in the JUnit report until its reruns have decided.
     fn report_unconfirmed(&mut self, run: &FinishedRun) {
         self.console.print_unconfirmed(run);
         self.results.add_unconfirmed(run);
@@ -164,22 +167,25 @@ impl<'a> Reporter<'a> {
     }
 
     /// Writes the folder with a run's timeline. An uneventful run gets one only with `--pictures`.
+    ///
+    /// Returns the paths of the files, if they were written.
     fn write_artefacts(&mut self, run: &FinishedRun) -> Option<Files> {
         let Artefacts { folder, case } = run.artefacts.as_ref()?;
-        let is_uneventful = run.result == CaseResult::Valid && run.overlap.is_none();
+        let had_two_holders = run.overlap.is_some();
+        let is_uneventful = run.result == CaseResult::Valid && !had_two_holders;
         if is_uneventful && !self.flags.pictures {
             return None;
         }
 
         let written = if run.has_only_expected_findings() {
-            // The console has not printed this run, so a path would seem to belong to another.
+            // The console omits such runs, so a printed path would seem to belong to another run.
             self.flags.output.write_quietly(folder, case)
         } else {
             self.console.bar.suspend(|| self.flags.output.write(folder, case))
         };
         let files = self.defer_error(written)?;
 
-        // Rewrite the folder's JUnit file, because the baseline may have changed the verdict.
+        // The folder's JUnit file now has the verdict of `case`, which ignores the baseline.
         let suite = self.results.suite_of_run(run, &files);
         self.defer_error(write(&files.junit, &junit(&suite)));
         Some(files)
@@ -200,6 +206,7 @@ impl<'a> Reporter<'a> {
         let verdict = match &self.flags.write_baseline {
             Some(path) => {
                 self.write_baseline(path)?;
+                // The baseline now accepts every failure that happened.
                 Verdict::Valid
             }
             None => self.results.conclude(),
@@ -207,7 +214,7 @@ impl<'a> Reporter<'a> {
 
         match self.write_error {
             None => Ok(verdict),
-            // The exit code has to show the violation.
+            // An `Err` would exit with the code for "unknown", and hide the violation.
             Some(error) if verdict == Verdict::Violation => {
                 eprintln!("redlatch-harness: {error}");
                 Ok(verdict)
@@ -266,7 +273,7 @@ impl<'a> Reporter<'a> {
         Ok(())
     }
 
-    /// Keeps an error for [`finish`](Self::finish).
+    /// Returns the value, or keeps the error for `conclude` so that the runs can go on.
     fn defer_error<T>(&mut self, written: Result<T, Error>) -> Option<T> {
         match written {
             Ok(value) => Some(value),
@@ -283,6 +290,7 @@ impl<'a> Reporter<'a> {
         self.write_junit(&CaseResult::Unknown { why })
     }
 
+    /// Writes the JUnit report, in which each pending run has `pending_result`.
     fn write_junit(&self, pending_result: &CaseResult) -> Result<(), Error> {
         let cases = self.results.test_cases(pending_result);
         self.flags.output.write_junit(self.results.subcommand, cases)

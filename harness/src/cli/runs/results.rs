@@ -9,7 +9,7 @@ use std::time::Duration;
 use redlatch_harness::live::count;
 use redlatch_harness::report::{CaseResult, Files, Outcome as TestCase, Suite};
 
-use super::{FinishedRun, LeftOut};
+use super::{Artefacts, FinishedRun, LeftOut};
 use crate::cli::baseline::TWO_HOLDERS;
 use crate::cli::{Verdict, artefacts};
 
@@ -23,7 +23,7 @@ pub(super) struct Results {
     pub(super) finished: Vec<TestCase>,
     /// The failures of pending runs that count only if they happen again, the oldest first.
     unconfirmed: VecDeque<TestCase>,
-    /// The results of `overlap_case` for the finished runs.
+    /// An extra test case for each run that did not fail, although a lock had two holders.
     overlaps: Vec<TestCase>,
     /// The command that repeats the first run which failed or was inconclusive.
     replay: Option<String>,
@@ -44,15 +44,18 @@ impl Results {
             self.replay.get_or_insert_with(|| run.replay.clone());
         }
 
+        // Pending runs of one scenario are interchangeable, so remove any one of them.
         if let Some(index) = self.pending.iter().position(|name| *name == run.plan.scenario) {
             self.pending.remove(index);
         }
     }
 
+    /// Lists a failure while reruns check whether it repeats. Its run stays pending.
     pub(super) fn add_unconfirmed(&mut self, run: &FinishedRun) {
         self.unconfirmed.push_back(self.bare_case(&run.plan.scenario, run.result.clone()));
     }
 
+    /// Removes the failure whose reruns have just ended. Failures are rerun in order.
     pub(super) fn remove_oldest_unconfirmed(&mut self) {
         self.unconfirmed.pop_front();
     }
@@ -110,12 +113,13 @@ impl Results {
 
     /// Returns the test case with the verdict on a run.
     fn main_case(&self, run: &FinishedRun, files: Option<&Files>) -> TestCase {
-        let Some(artefacts) = &run.artefacts else {
+        let Some(Artefacts { case: record, .. }) = &run.artefacts else {
             return self.bare_case(&run.plan.scenario, run.result.clone());
         };
 
-        let mut case =
-            TestCase { told: run.result.clone(), ..TestCase::of(&artefacts.case, files) };
+        let mut case = TestCase::of(record, files);
+        // Replace the record's verdict, which does not know whether a failure was excused.
+        case.told = run.result.clone();
         if self.subcommand == "live" {
             // CI tracks a test by name, and the default name includes the library's version.
             case.name.clone_from(&run.plan.scenario);

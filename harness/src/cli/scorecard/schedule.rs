@@ -28,6 +28,7 @@ pub(super) struct Schedule<'a> {
     args: &'a Args,
     /// The clients under test, in the order of the scorecard's columns.
     clients: &'a [Client],
+    /// The main server (`--server`), followed by those of `--more-servers`. Never empty.
     servers: Vec<Server>,
     sizes: Sizes,
 }
@@ -113,6 +114,7 @@ impl<'a> Schedule<'a> {
         scenario.is_possible(&server.abilities, self.sizes.nodes)
     }
 
+    /// Creates one run of a cell. It gets its own `Setup`, by which `table` recognises it later.
     fn job(
         &self,
         server: &Server,

@@ -44,18 +44,22 @@ impl<'a> Table<'a> {
         Self { args, card, findings_in_timeline: HashMap::new(), write_error: None }
     }
 
-    /// Runs the jobs client by client, because each client may need its own scale of durations.
+    /// Runs the jobs client by client, and enters their results.
+    ///
+    /// A `Scale` stretches all times of a batch of runs. Each client needs its own, because some
+    /// libraries can set a ttl only in whole seconds.
     pub(super) fn run_jobs(&mut self, jobs: &[ScheduledJob], clients: &[Client]) {
         let nodes = &self.args.nodes;
         let parallelism = nodes.jobs(self.args.jobs);
         let deadline = None;
+        let custom_ttl = None;
 
         for client in clients {
             let mut client_jobs: Vec<Job> =
                 jobs.iter().map(|scheduled| scheduled.job.clone()).collect();
             client_jobs.retain(|job| job.setup.adapter.name == client.adapter.name);
 
-            let scale = Scale::new(nodes.pace(), None).within(client.limits);
+            let scale = Scale::new(nodes.pace(), custom_ttl).within(client.limits);
             campaign_at(client_jobs, parallelism, deadline, scale, |job, _, result| match result {
                 Ok(run) => self.record_run(job, &run, replay_of(job, jobs)),
                 Err(error) => self.record_error(job, &error),
@@ -83,10 +87,10 @@ impl<'a> Table<'a> {
     /// Enters a finished run into its cell, and prints its result.
     fn record_run(&mut self, job: &Job, run: &Run, replay: &str) {
         let Some(position) = self.position(job) else { return };
-        let client = &mut self.card.clients[position.column];
-        update_client_details(client, run);
+        let column = &mut self.card.clients[position.column];
+        update_client_details(column, run);
 
-        let cell = &mut client.cells[position.row];
+        let cell = &mut column.cells[position.row];
         let failures = add_failures(cell, run);
         let remarks = collect_remarks(run, &failures);
         for (headline, description) in &remarks {
@@ -104,6 +108,7 @@ impl<'a> Table<'a> {
         }
     }
 
+    /// Finds the cell of a job. Every scheduled job has one.
     fn position(&self, job: &Job) -> Option<Position> {
         let adapter = &job.setup.adapter.name;
         let column = self.card.clients.iter().position(|client| client.adapter == *adapter)?;
@@ -113,12 +118,12 @@ impl<'a> Table<'a> {
 
     /// Writes the timeline of a run, and links its cell to it.
     fn write_timeline(&mut self, run: &Run, position: Position, replay: &str) {
-        let client = &mut self.card.clients[position.column];
-        let name = slug(&client.adapter);
+        let column = &mut self.card.clients[position.column];
+        let name = slug(&column.adapter);
         let folder = self.args.artefacts.join(format!("{name}-{}", run.plan.scenario));
 
         // The command has to repeat this run, not the first of the cell.
-        let cell = &mut client.cells[position.row];
+        let cell = &mut column.cells[position.row];
         replay.clone_into(&mut cell.replay);
 
         let case = Case { replay: cell.replay.clone(), ..run.case.clone() };
@@ -132,18 +137,20 @@ impl<'a> Table<'a> {
     }
 }
 
-/// Returns the command that repeats `job`. No two jobs share a `Setup`, so that identifies it.
+/// Returns the command that repeats `job`, which is a clone of one of `jobs`.
+///
+/// Each scheduled job has its own `Arc<Setup>`, so that pointer leads back to the original.
 fn replay_of<'a>(job: &Job, jobs: &'a [ScheduledJob]) -> &'a str {
     let scheduled = jobs.iter().find(|other| Arc::ptr_eq(&other.job.setup, &job.setup));
     scheduled.map_or("", |scheduled| &scheduled.replay)
 }
 
 /// Stores how the client described itself in its greeting, and adds up its lost locks.
-fn update_client_details(client: &mut Column, run: &Run) {
-    client.title.clone_from(&run.hello.name);
-    client.caps.clone_from(&run.hello.abilities);
+fn update_client_details(column: &mut Column, run: &Run) {
+    column.title.clone_from(&run.hello.name);
+    column.caps.clone_from(&run.hello.abilities);
 
-    let (lost, reported_in_time) = &mut client.losses;
+    let (lost, reported_in_time) = &mut column.losses;
     *lost += run.judgement.counts.losses;
     *reported_in_time += run.judgement.counts.losses_in_time;
 }
@@ -201,10 +208,12 @@ fn print_result(job: &Job, result: &str) {
 
 /// Returns a run's observations other than its `failures`, as descriptions by headline.
 ///
-/// Two holders do not fail a client with fencing tokens, but the table must still show them.
+/// If fencing tokens make two holders harmless, they are neither a violation nor a warning. The
+/// table must still show them, so this reads the unfiltered `judgement.findings`.
 fn collect_remarks<'a>(run: &'a Run, failures: &[&str]) -> BTreeMap<&'static str, &'a str> {
     let mut remarks = BTreeMap::new();
     for finding in &run.judgement.findings {
+        // `Mutex` is broken by two holders, and `Witness` by a holder without a majority of nodes.
         let breaks_exclusion = matches!(finding.invariant, Invariant::Mutex | Invariant::Witness);
         if breaks_exclusion && !failures.contains(&finding.headline()) {
             remarks.insert(finding.headline(), finding.story.as_str());

@@ -127,10 +127,10 @@ fn write_faults(checks: &BTreeMap<String, CheckTotals>, out: &mut String) {
     let kinds: BTreeSet<&str> =
         checks.values().flat_map(|check| check.faults.keys().copied()).collect();
     for kind in kinds {
-        let times =
+        let format_cell =
             |check: &CheckTotals| check.faults.get(kind).map_or("–".to_owned(), u64::to_string);
-        let times: Vec<String> = checks.values().map(times).collect();
-        let _ = writeln!(out, "| {kind} | {} |", times.join(" | "));
+        let cells: Vec<String> = checks.values().map(format_cell).collect();
+        let _ = writeln!(out, "| {kind} | {} |", cells.join(" | "));
     }
 }
 

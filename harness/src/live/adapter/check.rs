@@ -88,8 +88,10 @@ pub async fn check(
         servers,
         reply_timeout: patience,
         start_timeout: patience,
+        // A release has to delete its key on every node.
         max_leftover_keys: 0,
         nodes: Nodes::connect(servers)?,
+        // The test of `start` fills this in with the client's description of itself.
         hello: None,
         short_ttl: Duration::from_millis(SHORT_TTL_MS.into()),
     };
@@ -133,6 +135,7 @@ fn to_point(
         Err(RuleError::Skipped(text) | RuleError::Unsupported(text)) => (Mark::Skipped, text),
         Err(RuleError::Broken { seen, advice, harm }) => {
             let mut details = format!("seen:  {seen}\nto do: {advice}");
+            // `harm` is `None` if only the adapter can have caused the failure.
             if harm.is_some() {
                 details.push_str("\nwhere: in the library, or else in its adapter");
             }

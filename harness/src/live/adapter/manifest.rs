@@ -150,6 +150,7 @@ impl AdapterCommand {
         let target = root.join("target/adapters").join(&name);
         let harness = env::current_exe().unwrap_or_else(|_| "redlatch-harness".into());
 
+        // A manifest names paths by placeholders, since they differ from machine to machine.
         let expand = |text: &String| {
             text.replace("{here}", &folder.to_string_lossy())
                 .replace("{root}", &root.to_string_lossy())
@@ -201,10 +202,12 @@ impl AdapterCommand {
             self.run(argv)?;
         }
 
+        // A copy of the pinned files lets `is_done` notice when their versions change.
         let receipt = install.read_pinned().map_err(io)?;
         fs::write(install.receipt_path(), receipt).map_err(io)
     }
 
+    /// Runs one command of the installation in the adapter's folder.
     fn run(&self, argv: &[String]) -> Result<(), ManifestError> {
         let failed = |why: String| ManifestError::Failed(self.name.clone(), why);
         let [program, arguments @ ..] = argv else { return Ok(()) };
@@ -235,6 +238,7 @@ impl AdapterCommand {
         }
     }
 
+    /// Returns the command that starts the adapter, or an error if it is not installed.
     pub(super) fn to_command(&self) -> io::Result<Command> {
         if !self.is_installed() {
             return Err(io::Error::new(io::ErrorKind::NotFound, "it is not installed"));
@@ -261,6 +265,7 @@ impl Install {
         Ok(files.concat())
     }
 
+    /// Whether the last installation has used the pinned files as they are now.
     fn is_done(&self) -> bool {
         match (self.read_pinned(), fs::read(self.receipt_path())) {
             (Ok(pinned), Ok(installed)) => pinned == installed,

@@ -259,6 +259,7 @@ impl Adapter {
         mut self,
         patience: Duration,
     ) -> Result<ExitStatus, AdapterError> {
+        // Without a sender, the thread that writes the requests ends and drops the pipe.
         self.pipes.requests = None;
         let hung = AdapterError::Hung { what: "the end of its stdin", after: patience };
         self.wait_for_exit(patience).await.ok_or(hung)
@@ -340,11 +341,13 @@ impl Adapter {
         parse: impl FnOnce(Fields) -> Result<T, Flaw>,
         patience: Duration,
     ) -> Result<Answer<T>, AdapterError> {
+        // Only a misplaced call of `overdue` finds no request. That has no error of its own.
         let Some(Outstanding { id, what, sent }) = self.outstanding else {
             return Err(AdapterError::Busy);
         };
 
         let received = match tokio::time::timeout(patience, self.pipes.replies.recv()).await {
+            // The request stays outstanding, so that `overdue` can wait for it again.
             Err(_) => return Err(AdapterError::Hung { what, after: patience }),
             Ok(None) => return Err(self.exit_error().await),
             Ok(Some(received)) => received,
@@ -365,11 +368,13 @@ impl Adapter {
         Ok(Answer { sent, read: reply.read_at, outcome })
     }
 
+    /// Creates the error for a process whose stdout has ended.
     async fn exit_error(&mut self) -> AdapterError {
         let status = self.wait_for_exit(EXIT_TIMEOUT).await;
         AdapterError::Died { status, errors: self.errors() }
     }
 
+    /// Returns the exit status, or `None` if the process still runs after `patience`.
     async fn wait_for_exit(&mut self, patience: Duration) -> Option<ExitStatus> {
         let until = Instant::now() + patience;
         loop {

@@ -331,6 +331,7 @@ impl Fields {
     }
 
     pub(super) fn limits(&self) -> Result<Limits, Flaw> {
+        // By default, a client can set any whole number of milliseconds.
         let ttl_step_ms = self.ttl_step_ms.unwrap_or(1);
         let divides_a_second = 1_000_u32.checked_rem(ttl_step_ms) == Some(0);
         if !divides_a_second {
@@ -358,6 +359,7 @@ impl Fields {
         Ok(Grant { handle, valid, fence: self.fence })
     }
 
+    /// Returns the validity. It is capped, because a library's subtraction may have wrapped around.
     pub(super) fn valid(&self) -> Result<Duration, Flaw> {
         let ms = self.valid_ms.ok_or("the reply has `valid_ms`, how long the lock is good for")?;
         if !ms.is_finite() || ms < 0.0 {

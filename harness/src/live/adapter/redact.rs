@@ -15,6 +15,7 @@ pub fn redact(text: &str) -> String {
     lines.join("\n")
 }
 
+/// Splits `text` into words and the runs of other characters, and replaces the token-like words.
 fn hide_tokens(text: &str) -> String {
     let is_word_char = |c: char| c.is_ascii_alphanumeric() || "+=-_".contains(c);
 
@@ -23,8 +24,8 @@ fn hide_tokens(text: &str) -> String {
     while let Some(first) = rest.chars().next() {
         let is_word = is_word_char(first);
         let end = rest.find(|c| is_word_char(c) != is_word).unwrap_or(rest.len());
-        let (word, tail) = rest.split_at(end);
-        redacted.push_str(if is_word && is_token(word) { PLACEHOLDER } else { word });
+        let (run, tail) = rest.split_at(end);
+        redacted.push_str(if is_word && is_token(run) { PLACEHOLDER } else { run });
         rest = tail;
     }
     redacted

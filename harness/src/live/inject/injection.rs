@@ -39,12 +39,17 @@ pub(super) struct Injection<'a> {
     index: u16,
     kind: FaultKind,
     duration: Duration,
+    /// The indices of the targeted nodes. `on_node` provides the server for an index.
     nodes: Vec<usize>,
+    /// The indices of the targeted clients.
     clients: Vec<usize>,
+    /// The targeted link, or all links of the targeted nodes and clients. A *link* is the proxy
+    /// between one client and one node.
     link_ids: Vec<LinkId>,
 }
 
 impl<'a> Injection<'a> {
+    /// Expands the fault's target into lists of nodes, clients and links.
     pub(super) fn new(context: &'a FaultContext, index: u16, fault: Fault) -> Self {
         let target = fault.target;
 
@@ -74,6 +79,7 @@ impl<'a> Injection<'a> {
         reason = "the other faults exist only in simulations"
     )]
     pub(super) async fn run(&self) -> Result<Evidence, NodeError> {
+        // A crash or a pause hits either clients or nodes. With `Target::All`, it hits the clients.
         let targets_clients = !self.clients.is_empty();
 
         match self.kind {
@@ -104,8 +110,9 @@ impl<'a> Injection<'a> {
         }
     }
 
-    /// Notifies a caller that waits for the fault to take effect.
-    pub(super) fn notify_caller(&self) {
+    /// Tells a rehearsal that waits for its initial faults that this one is in effect. Does nothing
+    /// in other runs. Repeated calls are harmless.
+    pub(super) fn announce_in_effect(&self) {
         if let Some(sender) = &self.context.effect_sender {
             // The receiver is dropped once the initial faults are in effect.
             let _ = sender.send(self.index);
@@ -114,23 +121,25 @@ impl<'a> Injection<'a> {
 
     /// Reports that the fault is in effect, and waits for its planned duration.
     async fn sustain(&self) {
-        self.notify_caller();
+        self.announce_in_effect();
         sleep(self.duration).await;
     }
 
-    /// Runs a blocking operation on a node, on another thread.
+    /// Runs a blocking operation on the server of node number `node`, on another thread.
     async fn on_node<T: Send + 'static>(
         &self,
         node: usize,
         operation: impl FnOnce(&(dyn Node + 'static)) -> Result<T, NodeError> + Send + 'static,
     ) -> Result<T, NodeError> {
-        let node = Arc::clone(&self.context.nodes[node]);
-        let name = node.name().to_owned();
-        let joined = spawn_blocking(move || operation(&*node)).await;
+        let server = Arc::clone(&self.context.nodes[node]);
+        let name = server.name().to_owned();
+        let joined = spawn_blocking(move || operation(&*server)).await;
         joined.unwrap_or_else(|error| Err(injection_error(&name, &error)))
     }
 }
 
-fn injection_error(node: &str, error: &impl ToString) -> NodeError {
-    NodeError::Failed { node: node.to_owned(), what: "a fault".to_owned(), why: error.to_string() }
+/// Creates the error for a fault that could not be injected. `culprit` names a node or the plan.
+fn injection_error(culprit: &str, error: &impl ToString) -> NodeError {
+    let node = culprit.to_owned();
+    NodeError::Failed { node, what: "a fault".to_owned(), why: error.to_string() }
 }

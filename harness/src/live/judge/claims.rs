@@ -13,13 +13,16 @@
 //! release, loss or kill                             x
 //! claims                   |=============|     |====|
 //! ```
+//!
+//! A report takes up to `report_delay()` to arrive, and longer while the client or the harness is
+//! *suspended*: paused by a fault, or not scheduled on a busy machine.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use super::grant::Grant;
 use super::{SHORTEST as TIME_RESOLUTION, ScaledRecord};
-use crate::live::record::{Acquire, Hold, Kept as KeyState};
+use crate::live::record::{Acquire, Hold};
 
 /// An interval in which a client certainly relied on a lock.
 #[derive(Clone, Debug)]
@@ -72,7 +75,8 @@ impl<'a> HeldLock<'a> {
 
         let mut claims = Vec::new();
         let mut current = self.claim(grant.certain_lease(record, acquire.client), Origin::Acquire);
-        let mut expiry = grant.valid_until;
+        // The end of the lease as reported. `current` ends sooner, at the last certain moment.
+        let mut reported_expiry = grant.valid_until;
 
         for extension in hold.extensions.iter().filter_map(Grant::of_extension) {
             let lease = extension.certain_lease(record, acquire.client);
@@ -80,12 +84,12 @@ impl<'a> HeldLock<'a> {
             let has_gap = lease.start > current.during.end + record.report_delay();
             if has_gap {
                 claims.push(current);
-                current = self.claim(lease, self.classify_extension(extension, expiry));
+                current = self.claim(lease, self.classify_extension(extension, reported_expiry));
             } else {
                 current.during.end = current.during.end.max(lease.end);
             }
 
-            expiry = expiry.max(extension.valid_until);
+            reported_expiry = reported_expiry.max(extension.valid_until);
         }
 
         claims.push(current);
@@ -99,34 +103,37 @@ impl<'a> HeldLock<'a> {
     /// Decides whether an extension came too late for a lease that ended at `expiry` at the latest.
     fn classify_extension(&self, extension: Grant, expiry: Duration) -> Origin {
         let decided_at = extension.earliest_decision(self.record, self.acquire.client);
-        if decided_at <= expiry + self.record.report_delay() {
-            return Origin::Extension;
-        }
+        let may_be_in_time = decided_at <= expiry + self.record.report_delay();
 
         // If the keys outlasted the lease, no other client can have had the lock in between.
-        let granted_at = self.hold.at;
-        if self.has_majority_kept_key(granted_at..extension.reported_at) {
-            return Origin::Extension;
+        let since_grant = self.hold.at..extension.reported_at;
+        if may_be_in_time || self.has_majority_kept_key(&since_grant) {
+            Origin::Extension
+        } else {
+            Origin::LateExtension
         }
-        Origin::LateExtension
     }
 
-    /// Whether a majority was seen with this lock's key, and with nothing else during `span`.
-    fn has_majority_kept_key(&self, span: Range<Duration>) -> bool {
-        let Self { record, acquire, .. } = *self;
-        let is_in_span =
-            |state: &&KeyState| span.start < state.during.end && state.during.start < span.end;
+    fn has_majority_kept_key(&self, span: &Range<Duration>) -> bool {
+        let keepers = (0..self.record.nodes).filter(|node| self.has_node_kept_key(*node, span));
+        keepers.count() >= self.record.majority()
+    }
 
-        let mut nodes_with_key = 0;
-        for node in 0..record.nodes {
-            let states = record.key_states(node).filter(|state| state.resource == acquire.resource);
-            let had_key = states.clone().any(|state| state.is_key_of(acquire));
-            let had_nothing_else = states.filter(is_in_span).all(|state| state.is_key_of(acquire));
-            if had_key && had_nothing_else {
-                nodes_with_key += 1;
+    /// Whether `node` was seen with this lock's key, and in no other state during `span`. The
+    /// observations have holes, which count in the client's favour.
+    fn has_node_kept_key(&self, node: usize, span: &Range<Duration>) -> bool {
+        let Self { record, acquire, .. } = *self;
+
+        let mut had_key = false;
+        for state in record.key_states(node).filter(|state| state.resource == acquire.resource) {
+            let is_in_span = span.start < state.during.end && state.during.start < span.end;
+            if state.is_key_of(acquire) {
+                had_key = true;
+            } else if is_in_span {
+                return false;
             }
         }
-        nodes_with_key >= record.majority()
+        had_key
     }
 
     /// Returns when the client stopped relying on the lock, if it released it, lost it or died.
@@ -155,13 +162,17 @@ impl<'a> HeldLock<'a> {
 
     /// Returns when the client may have sent the report that the harness read at `reported_at`.
     fn backdate_loss_report(&self, reported_at: Duration, claims: &[Claim<'_>]) -> Duration {
-        let sent_at = reported_at.saturating_sub(self.record.report_delay());
-
-        // The prompt report of a normal expiry is not backdated. That would cut off the last
-        // milliseconds of the claim, in which a validity that is too long shows.
-        let has_expired =
+        let earliest_sent_at = reported_at.saturating_sub(self.record.report_delay());
+        let in_transit = earliest_sent_at..reported_at;
+        let is_prompt = self.record.suspended_time(self.acquire.client, in_transit).is_zero();
+        let is_normal_expiry =
             claims.iter().all(|claim| claim.during.end <= reported_at + TIME_RESOLUTION);
-        let suspension = self.record.suspended_time(self.acquire.client, sent_at..reported_at);
-        if has_expired && suspension.is_zero() { reported_at } else { sent_at }
+
+        // Backdating such a report would cut off the last milliseconds of the claim. Only those
+        // reveal a client that relies on its lock for longer than the keys exist.
+        if is_normal_expiry && is_prompt {
+            return reported_at;
+        }
+        earliest_sent_at
     }
 }

@@ -30,6 +30,7 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
     let mut joined_states = HashMap::new();
     let mut reported = HashSet::new();
 
+    // The pieces of each key come in order of time. `joined_states` has its latest joined state.
     for piece in &record.kept {
         let key = (piece.node, piece.resource);
         let joined = joined_states.entry(key).or_insert_with(|| piece.clone());
@@ -39,7 +40,7 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
             joined.clone_from(piece);
         }
 
-        // A state is judged each time that it grows, so it can miss one deadline after another.
+        // Judge after each piece: a key can first miss its cleanup, and later its expiry too.
         let Some(finding) = judge_state(record, joined) else { continue };
         let is_new = reported.insert((finding.problem, finding.client));
         if is_new {
@@ -53,6 +54,7 @@ fn is_continuation(record: &ScaledRecord<'_>, previous: &KeyState, next: &KeySta
     previous.content == next.content && !reservation::may_be_renewed(record, previous, next)
 }
 
+/// Applies the rule for the kind of key that the node stored.
 fn judge_state(record: &ScaledRecord<'_>, state: &KeyState) -> Option<Finding> {
     match state.content {
         Content::Key { last: last_command_at, .. } => {

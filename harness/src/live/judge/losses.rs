@@ -32,6 +32,7 @@ pub(super) fn find_wrong_report(record: &ScaledRecord<'_>, acquire: &Acquire) ->
 
     match classify_report(record, acquire.client, hold) {
         LossReport::LateOrMissing => Some(late_report(record, acquire, hold)),
+        // A report that was not late may still have come too early.
         LossReport::NotRequired | LossReport::InTime => find_false_report(record, acquire, hold),
     }
 }
@@ -45,7 +46,7 @@ pub(super) fn classify_report(record: &ScaledRecord<'_>, client: usize, hold: &H
     let expiry = hold.max_until();
     let deadline = report_deadline(record, client, expiry);
     if has_ended_before(record, client, hold, deadline) {
-        // A client that has already reported the expiry still gets credit for it.
+        // No report was due. One that came after the expiry still counts in the statistics.
         return match hold.lost {
             Some(reported_at) if reported_at > expiry => LossReport::InTime,
             Some(_) | None => LossReport::NotRequired,
@@ -91,6 +92,7 @@ fn has_ended_before(
     was_given_up || was_killed || record.ended < deadline
 }
 
+/// Describes a loss that the client reported too late, or never.
 fn late_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) -> Finding {
     let Acquire { client, resource, .. } = *acquire;
     let expiry = hold.max_until();
@@ -120,6 +122,7 @@ fn find_false_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) 
         return None;
     }
 
+    // A report before the expiry is right if the keys were gone, for example through a fault.
     let nodes_with_key =
         record.count_nodes_with(|key| key.is_key_of(acquire) && key.during.contains(&reported_at));
     if nodes_with_key < record.majority() {

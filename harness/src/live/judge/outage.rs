@@ -22,7 +22,8 @@ use super::{Finding, HANG_TOLERANCE, Problem, ScaledRecord, ms};
 use crate::check::Invariant;
 use crate::live::record::{Acquire, End};
 
-/// Checks that calls time out, if the outage was long enough for that even without its stalls.
+/// Finds a call that blocked throughout the outage. The outage has to last beyond the
+/// `timeout_deadline` even after its stalls are subtracted.
 pub(super) fn find_blocked_call(record: &ScaledRecord<'_>) -> Option<Finding> {
     let outage = record.outage.as_ref()?;
 
@@ -46,9 +47,9 @@ pub(super) fn suspect_blocked_call(record: &ScaledRecord<'_>) -> Option<Finding>
     find_call_spanning_silence(record, outage)
 }
 
-/// Returns by when the calls have ended that got their replies just before the outage.
+/// Returns by when a call has ended if a majority answered it just before the outage.
 fn replies_drained_at(record: &ScaledRecord<'_>, outage: &Range<Duration>) -> Duration {
-    // This exceeds the usual node timeout, for which such a call may wait for the other nodes.
+    // Such a call may still wait one node timeout for the other nodes. This is usually longer.
     let drain_time = record.ttl / 4;
     outage.start + drain_time
 }
@@ -121,6 +122,7 @@ struct Call {
     ended: Duration,
 }
 
+/// Lists the calls of all clients. Those that never returned are left to the rule in `liveness`.
 fn finished_calls(record: &ScaledRecord<'_>) -> Vec<Call> {
     let mut calls = Vec::new();
     for Acquire { client, asked, end, .. } in &record.acquires {

@@ -33,9 +33,10 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
     findings.extend(find_failing_extensions(record, window));
 }
 
-/// Finds what `find_failing_extensions` may miss after a stall, which can leave too few extensions
-/// or let some succeed before the fault began. Its finding does not count against the client: it
-/// shows that the run may have missed a problem.
+/// Applies a looser form of `find_failing_extensions` after a stall: most extensions failed.
+///
+/// A stall can leave too few extensions for the strict rule, or let some succeed before the fault
+/// began. This finding does not count against the client, but makes the run inconclusive.
 pub(super) fn suspect_failing_extensions(record: &ScaledRecord<'_>) -> Option<Finding> {
     let window = record.progress_window()?;
 
@@ -46,7 +47,7 @@ pub(super) fn suspect_failing_extensions(record: &ScaledRecord<'_>) -> Option<Fi
 
     let ExtensionCounts { succeeded, failed } = count_extensions(record, window);
     if has_stalled && failed > succeeded {
-        return Some(failing_extensions(window, failed));
+        return Some(extension_finding(window, failed));
     }
     None
 }
@@ -74,22 +75,18 @@ fn find_failed_recovery(demand: &Demand) -> Option<Finding> {
 
 /// Checks that some lock was granted in the window, if any acquire had the chance.
 fn find_no_grant(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<Finding> {
-    let mut was_grant_possible = false;
-    let mut last_error = None;
-
-    for acquire in record.acquires.iter().filter(|acquire| acquire.asked < window.end) {
-        if window.contains(&acquire.ended_at()) {
-            match &acquire.end {
-                End::Granted(_) => return None,
-                End::Rejected { text, .. } => last_error = Some(text),
-                End::Hung(_) | End::Killed(_) => {}
-            }
-        }
-        was_grant_possible |= could_have_succeeded(record, acquire, window);
+    let acquires = || record.acquires.iter().filter(|acquire| acquire.asked < window.end);
+    if !acquires().any(|acquire| could_have_succeeded(record, acquire, window)) {
+        return None;
     }
 
-    if !was_grant_possible {
-        return None;
+    let mut last_error = None;
+    for acquire in acquires().filter(|acquire| window.contains(&acquire.ended_at())) {
+        match &acquire.end {
+            End::Granted(_) => return None,
+            End::Rejected { text, .. } => last_error = Some(text),
+            End::Hung(_) | End::Killed(_) => {}
+        }
     }
 
     let error_suffix = last_error.map(|error| format!(": {error}")).unwrap_or_default();
@@ -131,7 +128,7 @@ fn could_have_succeeded(
 fn find_failing_extensions(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<Finding> {
     let ExtensionCounts { succeeded, failed } = count_extensions(record, window);
     if succeeded == 0 && failed >= MIN_FAILED_EXTENSIONS {
-        return Some(failing_extensions(window, failed));
+        return Some(extension_finding(window, failed));
     }
     None
 }
@@ -165,7 +162,7 @@ fn count_extensions(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Exte
     counts
 }
 
-fn failing_extensions(window: &Range<Duration>, failed: usize) -> Finding {
+fn extension_finding(window: &Range<Duration>, failed: usize) -> Finding {
     Finding {
         invariant: Invariant::Progress,
         problem: Problem::Stuck,

@@ -34,8 +34,8 @@ pub(super) fn judge(record: &ScaledRecord<'_>) -> Vec<Finding> {
         findings.extend(find_expired_grant(record, acquire, hold));
     }
 
-    let resources = record.acquires.iter().map(|acquire| acquire.resource + 1).max().unwrap_or(1);
-    for resource in 0..resources {
+    let last_resource = record.acquires.iter().map(|acquire| acquire.resource).max().unwrap_or(0);
+    for resource in 0..=last_resource {
         findings.extend(replay_lock(record, resource, &claims));
     }
     findings
@@ -67,6 +67,7 @@ fn find_expired_grant(
 
 /// Whether a grant had no validity left, and the lock library must have known that.
 fn was_expired(record: &ScaledRecord<'_>, client: usize, grant: Grant) -> bool {
+    // Only the time at which a majority had answered can prove what the library knew.
     let Some(majority_at) = grant.majority_at else { return false };
     let has_no_validity = grant.valid_until <= grant.reported_at;
 
@@ -80,6 +81,7 @@ fn was_expired(record: &ScaledRecord<'_>, client: usize, grant: Grant) -> bool {
     has_no_validity && took_whole_ttl && suspension < long_suspension
 }
 
+/// Turns a broken invariant into a finding against `client`.
 fn violation(at: Duration, client: usize, broken: Broken) -> Finding {
     let Broken { invariant, story } = broken;
     Finding { invariant, problem: Problem::Violated, at, client: Some(client), story }

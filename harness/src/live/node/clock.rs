@@ -1,15 +1,15 @@
 //! Skews the wall clocks of servers with libfaketime.
 //!
 //! Redis uses the wall clock for `TIME` and key expiry, and the monotonic clock for its event loop.
-//! Only the wall clock is faked. libfaketime computes `start + (true − start) · rate + offset`,
-//! where `start` is when the process began, and reads rate and offset from a file before each call.
+//! Only the wall clock is faked. libfaketime computes `start + (true − start) · speed + offset`,
+//! where `start` is when the process began, and reads speed and offset from a file for each call.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-/// The file in a node's folder from which libfaketime reads the offset and the rate.
+/// The file in a node's folder from which libfaketime reads the offset and the speed.
 pub(super) const FILE: &str = "clock";
 
 const MILLION: u64 = 1_000_000;
@@ -23,6 +23,7 @@ pub(super) struct WallClock {
 }
 
 impl WallClock {
+    /// Creates a clock that shows true time. It never drifts, so any `since` will do.
     pub(super) fn accurate() -> Self {
         Self { since: SystemTime::UNIX_EPOCH, ahead_us: 0, rate_ppm: 0 }
     }
@@ -32,7 +33,7 @@ impl WallClock {
         Self { since: SystemTime::now(), ahead_us: ahead_ms.saturating_mul(1_000), rate_ppm }
     }
 
-    /// Reads the clock at `now`.
+    /// Returns what the clock shows when the true time is `now`.
     pub(super) fn time_at(&self, now: SystemTime) -> SystemTime {
         let ahead_us = self.ahead_us_at(now);
         let offset = Duration::from_micros(ahead_us.unsigned_abs());
@@ -40,21 +41,24 @@ impl WallClock {
         shown.unwrap_or(now)
     }
 
+    /// Returns the clock's lead over true time at `now`: its initial lead plus its drift.
     fn ahead_us_at(&self, now: SystemTime) -> i64 {
         self.ahead_us.saturating_add(drift_us(self.since, now, self.rate_ppm))
     }
 
     /// Writes libfaketime's clock file for a process that began at `start`.
+    ///
+    /// For a clock with an offset of 1.5 s and double speed, it reads `+1.500000 x2.000000`.
     pub(super) fn write(&self, folder: &Path, start: SystemTime) -> io::Result<()> {
         let now = SystemTime::now();
-        // libfaketime applies the rate from `start` on, so the offset has to cancel that drift.
+        // libfaketime applies the speed from `start` on, so the offset has to cancel that drift.
         // To double the speed of an accurate clock 10 s after `start`, for example, it is -10 s.
         let offset_us = self.ahead_us_at(now).saturating_sub(drift_us(start, now, self.rate_ppm));
 
         let sign = if offset_us < 0 { '-' } else { '+' };
         let seconds = format_millionths(offset_us.unsigned_abs());
-        let rate = format_millionths(MILLION.saturating_add_signed(i64::from(self.rate_ppm)));
-        let text = format!("{sign}{seconds} x{rate}\n");
+        let speed = format_millionths(MILLION.saturating_add_signed(i64::from(self.rate_ppm)));
+        let text = format!("{sign}{seconds} x{speed}\n");
 
         // Replace the file atomically, so that libfaketime never reads a partial one.
         let new = folder.join("clock.new");

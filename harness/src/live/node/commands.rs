@@ -23,7 +23,8 @@ const MAX_EVICTION_STEPS: usize = 200;
 /// The database number that stands for the database in the node's URL.
 const URL_DATABASE: u32 = 0;
 
-/// Shifts the remaining ttl of every key atomically, as a jump of the wall clock does.
+/// A script that subtracts `ARGV[1]` milliseconds from the ttl of every key in every database, and
+/// deletes the keys that have no time left. A jump of the wall clock has the same effect.
 const SHIFT_EXPIRIES: &str = "
     local by = tonumber(ARGV[1])
     for database in string.gmatch(redis.call('INFO', 'keyspace'), 'db(%d+):') do
@@ -129,6 +130,8 @@ impl dyn Node + '_ {
         }
         self.wait_for_rewrite()?;
 
+        // Unlike `set_config`, save the settings only now: `remember` also notes the length of the
+        // append-only file for simulated power losses, so that file has to be complete.
         for (name, value) in fsync.settings() {
             self.remember(name, value);
         }
@@ -138,6 +141,7 @@ impl dyn Node + '_ {
     /// Sets the node's `maxmemory` and eviction policy. `None` removes the limit.
     pub fn limit_memory(&self, bytes: Option<u64>, eviction: Eviction) -> Result<(), NodeError> {
         self.set_config("maxmemory-policy", eviction.policy())?;
+        // To Redis, 0 means no limit.
         self.set_config("maxmemory", &bytes.unwrap_or(0).to_string())
     }
 
@@ -159,7 +163,7 @@ impl dyn Node + '_ {
         self.set_config("maxmemory-policy", policy)?;
 
         let lowered = self.lower_limit_until_evicted(database, keys);
-        // Lift the limit even if the eviction failed.
+        // Restore the defaults of Redis, even if the eviction failed.
         self.limit_memory(None, Eviction::Refuse)?;
         lowered?;
 
@@ -173,7 +177,7 @@ impl dyn Node + '_ {
         self.run_admin_command(&["EVAL", SHIFT_EXPIRIES, "0", &by_ms.to_string()])
     }
 
-    /// Waits until the server has copied its data to a new append-only file, in the background.
+    /// Waits for the background rewrite with which Redis creates its append-only file.
     fn wait_for_rewrite(&self) -> Result<(), NodeError> {
         let deadline = Instant::now() + PATIENCE;
         while self.is_rewriting()? {
@@ -209,14 +213,15 @@ impl dyn Node + '_ {
 
     /// Lowers `maxmemory` in small steps until `keys` are gone, to evict few other keys.
     fn lower_limit_until_evicted(&self, database: u32, keys: &[&str]) -> Result<(), NodeError> {
-        let exists = [&["EXISTS"], keys].concat();
+        let exists_command = [&["EXISTS"], keys].concat();
         // With more samples, Redis is more likely to find the keys that expire first.
         self.set_config("maxmemory-samples", "64")?;
 
         let mut evicted_before = self.eviction_count()?;
         let mut step_bytes = 1;
         for _ in 0..MAX_EVICTION_STEPS {
-            if self.query_in::<u64>(database, &exists)? == 0 {
+            let remaining_keys: u64 = self.query_in(database, &exists_command)?;
+            if remaining_keys == 0 {
                 return Ok(());
             }
 

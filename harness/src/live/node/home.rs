@@ -2,7 +2,7 @@
 //!
 //! Nodes that are processes or containers call `Home::prepare` before each start. That is where a
 //! restart loses data: a power loss truncates the AOF, and a total loss selects an empty AOF
-//! folder.
+//! folder. Redis splits its AOF into several files there, and appends only to the newest.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -29,9 +29,10 @@ pub(super) struct Home {
     /// The path under which the server sees `folder`. It differs inside a container.
     server_path: PathBuf,
     listen: SocketAddr,
+    /// The settings that tests can change. They go at the end of the configuration file.
     settings: BTreeMap<String, String>,
     clock: WallClock,
-    /// When the server last started.
+    /// When the server last started, in true time. libfaketime counts a clock's drift from then.
     pub(super) started: SystemTime,
     /// The number in the name of the AOF folder. Each start without data increments it.
     generation: u32,
@@ -66,6 +67,7 @@ impl Home {
     /// Saves a setting that was changed in a running server, for its next start.
     pub(super) fn remember(&mut self, name: &str, value: &str) {
         self.settings.insert(name.to_owned(), value.to_owned());
+        // The new policy puts only later writes at risk, so count the earlier ones as synced.
         if name == "appendfsync" || name == "appendonly" {
             self.baseline_bytes = self.append_only_bytes();
         }
@@ -76,11 +78,12 @@ impl Home {
         self.stopped_at = Some(self.clock.time_at(SystemTime::now()));
     }
 
-    /// Prepares the files for a server that starts now.
+    /// Discards the data that `keep` does not cover, and writes the files for the next start.
     pub(super) fn prepare(&mut self, keep: Keep) -> io::Result<()> {
         match keep {
             Keep::All => {}
             Keep::Synced => self.lose_power()?,
+            // The configuration then names a new AOF folder, so Redis finds no data.
             Keep::Nothing => self.generation += 1,
         }
         self.baseline_bytes = self.append_only_bytes();
@@ -91,11 +94,13 @@ impl Home {
         self.clock.write(&self.folder, self.started)
     }
 
+    /// Skews the clock. A running server follows at once, because libfaketime rereads the file.
     pub(super) fn set_clock(&mut self, ahead_ms: i64, rate_ppm: i32) -> io::Result<()> {
         self.clock = WallClock::skewed(ahead_ms, rate_ppm);
         self.clock.write(&self.folder, self.started)
     }
 
+    /// Returns the text of `redis.conf`.
     fn configuration(&self) -> String {
         let mut lines = vec![
             format!("bind {}", self.listen.ip()),
@@ -107,6 +112,7 @@ impl Home {
             // `lose_power` needs to know when each command was written, and a file that only grows.
             "aof-timestamp-enabled yes".to_owned(),
             "auto-aof-rewrite-percentage 0".to_owned(),
+            // Disable snapshots, so that data survives only in the AOF.
             "save \"\"".to_owned(),
             "enable-debug-command yes".to_owned(),
         ];
@@ -118,7 +124,7 @@ impl Home {
         self.settings.get(name).map_or("", String::as_str)
     }
 
-    /// The newest append-only file.
+    /// Returns the file that Redis appends to, or `None` if it has never had an AOF in this folder.
     fn append_only_file(&self) -> Option<PathBuf> {
         let folder = self.folder.join(format!("aof-{}", self.generation));
         let files = fs::read_dir(folder).ok()?.flatten().map(|entry| entry.path());
@@ -137,17 +143,17 @@ impl Home {
     fn lose_power(&mut self) -> io::Result<()> {
         let Some(file) = self.append_only_file() else { return Ok(()) };
 
-        let kept = match self.setting("appendfsync") {
+        let kept_bytes = match self.setting("appendfsync") {
             "always" => return Ok(()),
             "everysec" => {
-                let second = self.first_unsynced_second();
-                synced_bytes(&fs::read(&file)?, second)
+                let first_lost_second = self.first_unsynced_second();
+                synced_bytes(&fs::read(&file)?, first_lost_second)
             }
-            // With `no`, assume the worst: the kernel has not flushed any newer write.
+            // With `no`, assume the worst: the kernel has not flushed any write since the baseline.
             _ => self.baseline_bytes,
         };
 
-        File::options().write(true).open(file)?.set_len(kept)
+        File::options().write(true).open(file)?.set_len(kept_bytes)
     }
 
     /// Returns the Unix time from which `everysec` may not have synced the server's writes.
@@ -168,6 +174,7 @@ impl Fsync {
             Self::Always => ("yes", "always"),
             Self::EverySecond => ("yes", "everysec"),
             Self::Never => ("yes", "no"),
+            // Without an AOF the policy has no effect, so this is just the default of Redis.
             Self::Off => ("no", "everysec"),
         };
         [("appendonly", append_only), ("appendfsync", policy)]
@@ -181,7 +188,10 @@ fn sequence_number(file: &Path) -> Option<u32> {
     stem.rsplit('.').next()?.parse().ok()
 }
 
-/// How much of an append-only file had been written before `second`, by its timestamps.
+/// Returns the length of the part of an AOF that was written before the Unix time `second`.
+///
+/// The file is a series of *frames*, each a command or a timestamp. An incomplete last frame does
+/// not count.
 fn synced_bytes(mut file: &[u8], second: u64) -> u64 {
     let mut bytes = 0;
     while let Ok(Some(frame)) = resp::frame(&mut file) {

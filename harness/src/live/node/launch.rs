@@ -37,12 +37,16 @@ pub fn launch<T, E: Display>(
     let answered = wait_for(probe, || process.is_running());
     // Unlink libfaketime's files now, so that they cannot leak if the server is killed.
     clock::forget_shared_memory(process.id());
-    let Err(error) = answered else { return Ok(process) };
 
-    let quoted = last_lines(&fs::read(output_path)?);
-    Err(io::Error::other(format!("{program} did not start: {error}; its output:\n{quoted}")))
+    if let Err(error) = answered {
+        let quoted = last_lines(&fs::read(output_path)?);
+        let message = format!("{program} did not start: {error}; its output:\n{quoted}");
+        return Err(io::Error::other(message));
+    }
+    Ok(process)
 }
 
+/// Adds advice to the error of a program that could not be started.
 fn cannot_run(program: &str, error: &io::Error) -> io::Error {
     let advice = match program {
         "redis-server" => {
@@ -53,6 +57,7 @@ fn cannot_run(program: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("cannot run {program} ({error}); {advice}"))
 }
 
+/// Returns the end of a server's output, to quote in an error.
 pub(super) fn last_lines(output: &[u8]) -> String {
     let output = String::from_utf8_lossy(output);
     let lines: Vec<_> = output.lines().collect();

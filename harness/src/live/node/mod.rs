@@ -125,6 +125,8 @@ pub trait Node: Send + Sync + fmt::Debug {
     fn set_clock(&self, ahead_ms: i64, rate_ppm: i32) -> Result<(), NodeError>;
 
     /// Saves a setting that was changed with `CONFIG SET`, so that it survives a restart.
+    ///
+    /// The default does nothing, which suits nodes that the harness cannot restart.
     fn remember(&self, _name: &str, _value: &str) {}
 }
 

@@ -86,6 +86,7 @@ impl Backend for Processes {
     fn start(&self, count: usize) -> Result<Vec<Arc<dyn Node>>, NodeError> {
         in_parallel(count, |index| {
             let node = ProcessNode::new(index, self)?;
+            // A new node has no data yet, so there is nothing to discard.
             node.start(Keep::All)?;
             Ok(Arc::new(node) as Arc<dyn Node>)
         })
@@ -121,6 +122,7 @@ impl fmt::Debug for ProcessNode {
 }
 
 impl ProcessNode {
+    /// Reserves a folder and a port for node number `index`. The node is down until `start`.
     fn new(index: usize, config: &Processes) -> Result<Self, NodeError> {
         let name = format!("n{index}");
         let setup_error = |error| NodeError::failed(&name, "make a folder and a port", error);
@@ -186,6 +188,7 @@ impl Node for ProcessNode {
         if let Some(mut process) = state.process.take() {
             process.kill();
             state.home.record_stop();
+            // A killed process cannot remove the files that libfaketime has created for it.
             clock::forget_shared_memory(process.id());
         }
         Ok(())

@@ -17,7 +17,8 @@ use crate::live::proxy::Answer;
 /// guard's marker matches the server's `run_id`, and whether the node is in quarantine.
 ///
 /// `KEYS` has the marker, the quarantine key, and then the watched keys. `ARGV` may have a database
-/// for each watched key. A hash or a set is returned as its joined elements.
+/// for each watched key. A hash or a set is returned as its joined elements, and any other type as
+/// its name. The script detects these by the error of `GET`, which `pcall` returns as a table.
 const POLL_SCRIPT: &str = "
     local seen = {}
     for i = 3, #KEYS do
@@ -42,6 +43,7 @@ pub(super) fn auth_command(url: &str) -> Option<Vec<u8>> {
     Some(redis::cmd("AUTH").arg(settings.username()).arg(password).get_packed_command())
 }
 
+/// Encodes the call of `POLL_SCRIPT`. `databases` is empty, or has the database of each key.
 pub(super) fn poll_command(databases: &[u32], keys: &[String]) -> Vec<u8> {
     let guard_keys = [MARKER, QUARANTINE];
     let key_count = guard_keys.len() + keys.len();

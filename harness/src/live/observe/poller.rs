@@ -27,10 +27,12 @@ const MAX_SILENCE: Duration = Duration::from_millis(20);
 
 /// Polls the keys of one node.
 pub(super) struct Poller {
+    /// The index of the node.
     pub(super) node: usize,
     pub(super) addr: SocketAddr,
     pub(super) auth_command: Option<Vec<u8>>,
     pub(super) poll_command: Vec<u8>,
+    /// Whether the clients' restart guard can keep this node from voting.
     pub(super) guard: Guard,
     /// The instant from which all times are counted.
     pub(super) origin: Instant,
@@ -41,6 +43,7 @@ pub(super) struct Poller {
     pub(super) poll_times: Arc<Mutex<Vec<Vec<Duration>>>>,
 }
 
+/// The latest observations of one key, with which the next poll is compared.
 #[derive(Clone, Default)]
 pub(super) struct WatchedKey {
     last_change: Option<Sighting>,
@@ -59,6 +62,7 @@ impl Poller {
         }
     }
 
+    /// Connects to the node, and polls it until an error occurs.
     async fn poll_while_connected(&mut self) -> io::Result<()> {
         let connecting = time::timeout(CONNECT_TIMEOUT, TcpStream::connect(self.addr));
         let stream = connecting.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
@@ -78,7 +82,8 @@ impl Poller {
         }
     }
 
-    /// Sends a command, and returns its send time and reply. A silent node counts as unreachable.
+    /// Sends a command, and returns its send time and reply. After `MAX_SILENCE`, records the node
+    /// as unreachable, and keeps waiting.
     async fn request(
         &mut self,
         frames: &mut Frames<OwnedReadHalf>,
@@ -105,8 +110,8 @@ impl Poller {
         let reply = PollReply::parse(answer, self.guard)?;
         self.record_poll_time(sent_at);
 
-        for (key, state) in reply.key_states.into_iter().enumerate() {
-            self.record_if_changed(key, sent_at, state?);
+        for (key_index, state) in reply.key_states.into_iter().enumerate() {
+            self.record_if_changed(key_index, sent_at, state?);
         }
         Ok(())
     }
@@ -119,18 +124,18 @@ impl Poller {
     }
 
     fn record_unreachable(&mut self, sent_at: Duration) {
-        for key in 0..self.keys.len() {
-            self.record_if_changed(key, sent_at, Seen::Unreachable);
+        for key_index in 0..self.keys.len() {
+            self.record_if_changed(key_index, sent_at, Seen::Unreachable);
         }
     }
 
     /// Records a sighting, if the key has changed.
-    fn record_if_changed(&mut self, key: usize, sent_at: Duration, seen: Seen) {
-        let Some(watched) = self.keys.get_mut(key) else { return };
+    fn record_if_changed(&mut self, key_index: usize, sent_at: Duration, seen: Seen) {
+        let Some(watched) = self.keys.get_mut(key_index) else { return };
 
         let sighting = Sighting {
             node: self.node,
-            key,
+            key: key_index,
             since: watched.last_polled_at,
             at: sent_at,
             until: self.origin.elapsed(),

@@ -56,13 +56,16 @@ impl Plan {
         let mut plan = self.without_faults(abilities);
         plan.faults = self.faults_at(cues);
         plan.shape.horizon_ms = whole_millis(cues.granted_us + length_us);
-        // The nodes write to disk just before client 0's acquire, so a crash can lose its key.
+        // `sync_ms` is the interval between writes to disk. This puts a write just before client
+        // 0's acquire, so that a crash can lose its key.
         plan.shape.sync_ms = whole_millis(cues.acquire_us);
         with_strictest_profile(plan)
     }
 
-    /// Returns the plan of the trial run. Its faults come at the very end, and are not left out,
-    /// because their mere presence affects how the simulated clients wait.
+    /// Returns the plan of the trial run, whose faults come too late to disturb it.
+    ///
+    /// The faults cannot be left out: their mere presence changes how simulated clients wait, and
+    /// the trial has to match the final run.
     fn trial_plan(&self, abilities: &[Ability]) -> Result<sim::Plan, PlanError> {
         let latest_start_us = micros(MAX_SEARCH_MS) - self.length_after_cue_us();
 
@@ -88,6 +91,7 @@ impl Plan {
         is_slow_holder || waits_for_client
     }
 
+    /// Translates the faults, each timed from its cue.
     fn faults_at(&self, cues: CueTimes) -> Vec<sim::Fault> {
         self.faults.iter().map(|fault| fault::translate(fault, cues.time_us(fault.when))).collect()
     }
@@ -103,20 +107,24 @@ impl Plan {
             clients,
             // A simulated client keeps to one resource, and client 0 needs a rival.
             resources: self.shape.resources.min(clients.saturating_sub(1)).max(1),
+            // The length of the trial run. `simulated` shortens it for the final plan.
             horizon_ms: MAX_SEARCH_MS,
             ttl_ms,
             node_timeout_ms,
             retries: sim::Retries {
+                // As on real servers, only its wait limits an acquire.
                 max_attempts: u32::MAX,
                 wait_ms: Some(wait_ms),
                 ..defaults.retries
             },
+            // Waiters queue on the nodes, as those of Redlatch do.
             queues: true,
             fenced: can(Ability::Fence),
             restart_guard_ms: can(Ability::Guard).then_some(ttl_ms),
             work: self.simulated_workload(abilities),
             ..defaults
         };
+        // The profile is a placeholder, which `with_strictest_profile` replaces.
         sim::Plan { shape, ..sim::Plan::calm(self.seed, Profile::Synchronous) }
     }
 
@@ -126,11 +134,13 @@ impl Plan {
         let can_extend = abilities.contains(&Ability::Extend);
 
         sim::Work {
-            // The trial run needs a lock that is free at times, and at times held until it expires.
+            // The trial run needs a lock that is free at times, so pauses last as long as holds.
             think_ms: max_rest_ms.max(max_hold_ms),
+            // It also needs a lock that is held until it expires.
             lapse_permille: self.work.lapse_permille.max(MIN_LAPSE_PERMILLE),
             hold_ms: max_hold_ms,
             extend_permille: if can_extend { self.work.extend_permille } else { 0 },
+            // The workload on real servers never cancels an acquire.
             cancel_permille: 0,
             // Each holder reads the resource, and later writes it without checking its lock.
             access_permille: 1_000,
@@ -141,7 +151,7 @@ impl Plan {
 
 /// Gives a plan the strictest profile, or set of assumptions, that allows its faults.
 fn with_strictest_profile(mut plan: sim::Plan) -> Result<sim::Plan, PlanError> {
-    // The profiles are sorted from the strictest. If none fits, the last one explains why.
+    // The strictest profile comes first. `checked` fails if a fault contradicts the profile.
     for profile in Profile::ALL {
         plan.profile = profile;
         if plan.checked().is_ok() {
@@ -149,6 +159,7 @@ fn with_strictest_profile(mut plan: sim::Plan) -> Result<sim::Plan, PlanError> {
         }
     }
 
+    // If no profile fits, return the error of the last and most lenient one.
     plan.checked()?;
     Ok(plan)
 }

@@ -41,7 +41,7 @@ struct Request {
 struct PendingReply {
     log_entry: Entry,
     action: ReplyAction,
-    /// The rule that counts the reply when it arrives.
+    /// The rule that has fired on the command, if a test may wait for this reply through that rule.
     rule: Option<Arc<RuleShared>>,
 }
 
@@ -53,7 +53,7 @@ enum ReplyAction {
     Hold(Arc<RuleShared>),
     /// Discards the reply to a duplicate, which the client does not expect.
     Discard,
-    /// Drops this reply and all later ones.
+    /// Drops this reply and all later ones. `Then` says whether the connection hangs or is reset.
     Lose(Then),
 }
 
@@ -61,7 +61,7 @@ enum ReplyAction {
 enum Delivery {
     /// A reply with the log entry of its command, or a push, which has none.
     Frame { frame: Vec<u8>, due: Due, log_entry: Option<Entry> },
-    /// The reply was discarded.
+    /// The reply was that to a duplicate, so the client gets nothing.
     Nothing,
     /// No more frames reach the client, and its connection hangs or is reset.
     Lost(Then),
@@ -76,6 +76,7 @@ enum Due {
 }
 
 impl Due {
+    /// Returns the due time for a delay. Zero skips the timer, which would round up to 1 ms.
     fn after(delay: Duration) -> Self {
         match delay {
             Duration::ZERO => Self::Now,

@@ -47,8 +47,8 @@ pub struct Link {
     port: Port,
     url: String,
     shared: Arc<Shared>,
-    controls: mpsc::UnboundedSender<ControlRequest>,
-    /// Dropped last. The network's thread ends with its last link.
+    controls: mpsc::UnboundedSender<ControlMessage>,
+    /// Keeps the network's thread alive, which ends with its last link. Dropped last.
     _host: Arc<Host>,
 }
 
@@ -61,7 +61,7 @@ impl fmt::Debug for Link {
 }
 
 /// A message from a `Link` to its `Acceptor`, which sends the result to `done`.
-struct ControlRequest {
+struct ControlMessage {
     control: Control,
     done: std::sync::mpsc::SyncSender<io::Result<()>>,
 }
@@ -70,6 +70,7 @@ struct ControlRequest {
 enum Control {
     /// Sets how new connections are treated.
     SetMode(Connections),
+    /// Resets all open connections, and waits until they have closed.
     ResetAll,
     /// Does nothing. The answer shows that the network's thread is running.
     Ping,
@@ -99,7 +100,7 @@ impl Link {
         let state = Mutex::default();
         let shared = Arc::new(Shared { id, recorder, state, cut: watch::Sender::new(None) });
 
-        let (controls, requests) = mpsc::unbounded_channel();
+        let (controls, control_receiver) = mpsc::unbounded_channel();
         let acceptor = Acceptor {
             connection_tasks: JoinSet::new(),
             listener: None,
@@ -110,7 +111,7 @@ impl Link {
             modes: watch::Sender::new(Connections::Refuse),
             resets: watch::Sender::default(),
         };
-        host.spawn(acceptor.run(requests));
+        host.spawn(acceptor.run(control_receiver));
 
         let link = Self { port, url, shared, controls, _host: host };
         // The acceptor starts without a listener. This opens one, and reports if that fails.
@@ -204,7 +205,10 @@ impl Link {
         self.shared.recorder.of_link(client, node)
     }
 
-    /// Counts connections and commands. The log has no trace of attempts at a node that is down.
+    /// Returns the number of connections plus the number of commands so far.
+    ///
+    /// If it grows, the client has tried this node. The log may not show that for a node that is
+    /// down, because the connection can end before its first command is read.
     pub(in crate::live) fn uses(&self) -> u64 {
         self.shared.state().uses
     }
@@ -214,7 +218,7 @@ impl Link {
         self.shared.recorder.clear();
     }
 
-    /// Blocks until the network's thread has handled an empty request.
+    /// Blocks until the network's thread has handled an empty message.
     ///
     /// # Errors
     ///
@@ -227,12 +231,13 @@ impl Link {
     /// Sends `control` to the network's thread, and waits for the result.
     fn send_control(&self, control: Control) -> io::Result<()> {
         let (done, result) = std::sync::mpsc::sync_channel(1);
-        let ended = |_| io::Error::other("the network's thread ended");
-        self.controls.send(ControlRequest { control, done }).map_err(ended)?;
+        if self.controls.send(ControlMessage { control, done }).is_err() {
+            return Err(io::Error::other("the network's thread ended"));
+        }
 
-        let silent =
-            |_| io::Error::new(io::ErrorKind::TimedOut, "the network's thread does not answer");
-        result.recv_timeout(PATIENCE).map_err(silent)?
+        result.recv_timeout(PATIENCE).unwrap_or_else(|_| {
+            Err(io::Error::new(io::ErrorKind::TimedOut, "the network's thread does not answer"))
+        })
     }
 }
 
@@ -267,12 +272,12 @@ struct Acceptor {
 
 impl Acceptor {
     /// Runs until the link is dropped.
-    async fn run(mut self, mut requests: mpsc::UnboundedReceiver<ControlRequest>) {
+    async fn run(mut self, mut controls: mpsc::UnboundedReceiver<ControlMessage>) {
         loop {
             tokio::select! {
                 biased;
-                request = requests.recv() => {
-                    let Some(ControlRequest { control, done }) = request else { return };
+                message = controls.recv() => {
+                    let Some(ControlMessage { control, done }) = message else { return };
                     let result = self.handle(control).await;
                     let _ = done.send(result);
                 }
@@ -283,6 +288,7 @@ impl Acceptor {
         }
     }
 
+    /// Starts the task that relays a new connection to the server, or to its failover replacement.
     fn spawn_connection(&mut self, client: TcpStream) {
         self.accepted += 1;
         self.connection_tasks.spawn(connection::serve(
@@ -295,6 +301,7 @@ impl Acceptor {
         ));
     }
 
+    /// Carries out a `Control`. No connection is accepted meanwhile.
     async fn handle(&mut self, control: Control) -> io::Result<()> {
         match control {
             Control::SetMode(mode) => {
@@ -303,6 +310,8 @@ impl Acceptor {
                 result
             }
             Control::ResetAll => {
+                // Each connection's task watches this channel, and ends with a reset when it
+                // changes.
                 self.resets.send_replace(());
                 while self.connection_tasks.join_next().await.is_some() {}
                 Ok(())

@@ -47,13 +47,15 @@ impl LoggedCommand {
     /// Returns the commands of a batch, or `None` if this is not a batch.
     ///
     /// A batch is one script call that carries the commands of several locks. Its reply has one
-    /// element for each, which is `ALONE` if the client has to send that command separately.
+    /// element for each. The code `ALONE` there means that the node has skipped that command, and
+    /// that the client has to send it separately.
     fn split_batch(&self) -> Option<Vec<Self>> {
         let args: Vec<&[u8]> = self.command.args().iter().map(Vec::as_slice).collect();
 
         let mut commands = Vec::new();
         for (index, member) in batch::split(&args)?.enumerate() {
-            let command = Command::new(self.connection, member.alone().map(Vec::from).collect());
+            let unbatched_args = member.alone().map(Vec::from).collect();
+            let command = Command::new(self.connection, unbatched_args);
             let answer = match &self.answer {
                 Some(Answer::Array(answers)) => answers.get(index).cloned(),
                 // An error, or the lack of a reply, applies to all commands of the batch.
@@ -152,9 +154,11 @@ pub(crate) struct Recorder {
     record: Arc<Mutex<Record>>,
 }
 
+/// The log, and the bookkeeping that limits its size.
 #[derive(Debug)]
 struct Record {
     log: Log,
+    /// The estimated size of `log`.
     bytes: usize,
     max_bytes: usize,
     /// The number of cleared entries, which is also the number of the first remaining entry.
@@ -164,7 +168,8 @@ struct Record {
 /// A handle by which the proxy completes the entry of a command.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entry {
-    /// `None` if the log was full. Clearing the log does not reuse numbers.
+    /// The command's position among all that were ever logged, including cleared ones. So a late
+    /// reply cannot complete a newer command's entry. `None` if the log was full.
     number: Option<usize>,
 }
 
@@ -182,6 +187,8 @@ impl Recorder {
         self.record().log.clone()
     }
 
+    /// Returns the commands from one client to one node. `missed` covers all links, because the log
+    /// does not know whose commands it has missed.
     pub(super) fn of_link(&self, client: usize, node: usize) -> Log {
         let record = self.record();
         let is_of_link = |logged: &&LoggedCommand| logged.client == client && logged.node == node;
@@ -245,6 +252,7 @@ impl Recorder {
         let mut record = self.record();
 
         let Some(number) = entry.number else { return };
+        // A smaller number belongs to an entry that has been cleared.
         let Some(index) = number.checked_sub(record.cleared) else { return };
         if let Some(logged) = record.log.commands.get_mut(index) {
             change(logged, now);

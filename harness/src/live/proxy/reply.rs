@@ -14,8 +14,10 @@ const MAX_TEXT_BYTES: usize = 256;
 const MAX_DEPTH: usize = 4;
 const MAX_ITEMS: usize = 1_000;
 
-/// Whether a frame is a push rather than a reply. In RESP3, the reply to `SUBSCRIBE` has the type
-/// of a push, but counts as a reply.
+/// Whether a frame is a push rather than a reply.
+///
+/// In RESP3, a push has the type `>`, and its first element names it. The reply to `SUBSCRIBE` has
+/// that type too, but counts as a reply.
 pub(super) fn is_push(mut frame: &[u8]) -> bool {
     let Ok(Some(Item { kind: b'>', .. })) = item(&mut frame) else { return false };
     let Ok(Some(push_name)) = item(&mut frame) else { return true };
@@ -31,6 +33,8 @@ pub(in crate::live) fn answer(mut frame: &[u8]) -> Answer {
 
 /// Parses the next value, which is nested in `depth` arrays, and advances `rest` past it.
 fn parse_value(rest: &mut &[u8], depth: usize) -> Option<Answer> {
+    // `item` reads one header: the type byte, the text, and the number of elements that follow. It
+    // fails for malformed input, and returns `None` for incomplete input.
     let Item { kind, text, children, .. } = item(rest).ok()??;
     let string = || String::from_utf8_lossy(text).into_owned();
 
@@ -38,10 +42,13 @@ fn parse_value(rest: &mut &[u8], depth: usize) -> Option<Answer> {
         b'+' => Answer::Status(string()),
         b'-' | b'!' => Answer::Error(string()),
         b':' => Answer::Integer(string().parse().ok()?),
+        // `item` also reports the nulls of RESP2 (`$-1` and `*-1`) as this type.
         b'_' => Answer::Nil,
         // A boolean, which RESP2 sends as 0 or 1.
         b'#' => Answer::Integer(i64::from(text == b"t")),
+        // A bulk string or a verbatim string.
         b'$' | b'=' => Answer::Text(text[..text.len().min(MAX_TEXT_BYTES)].to_vec()),
+        // An array or a set.
         b'*' | b'~' if children <= MAX_ITEMS && depth < MAX_DEPTH => {
             let mut elements = Vec::new();
             for _ in 0..children {

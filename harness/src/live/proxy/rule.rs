@@ -1,7 +1,10 @@
 //! Rules, by which the proxy injects faults into single commands.
 //!
 //! A rule pairs a `Match`, which selects commands, with a `Fault`, such as a delay. It *fires* each
-//! time that it applies its fault, until the test *releases* it through its `Rule` handle.
+//! time that it applies its fault, until the test *releases* it through its `Rule` handle. The
+//! commands that it has fired on are *struck*.
+//!
+//! The proxy keeps the matchers in `Rules`. It reports to the handles through `RuleShared`.
 
 use std::borrow::Cow;
 use std::error::Error;
@@ -104,6 +107,7 @@ impl Match {
         Self { nth: Some(n), ..self }
     }
 
+    /// Checks the name and the predicate. `Rules::fire` checks `nth`, because it keeps the count.
     fn matches(&self, command: &Command) -> bool {
         let has_name = self.name.as_ref().is_none_or(|name| command.is(name));
         has_name && self.predicate.as_ref().is_none_or(|predicate| predicate(command))
@@ -215,9 +219,10 @@ impl Rule {
     /// Held requests reach the server soon after this call returned; see
     /// [`wait_answered`](Self::wait_answered). What is lost stays lost.
     pub fn release(&self) {
-        self.shared.update(|progress| progress.is_released = true);
+        self.shared.release();
     }
 
+    /// Waits until the rule's progress satisfies `is_reached`. `goal` describes that in the error.
     async fn wait(
         &self,
         goal: &str,
@@ -251,6 +256,10 @@ impl RuleShared {
         self.progress.send_modify(change);
     }
 
+    fn release(&self) {
+        self.update(|progress| progress.is_released = true);
+    }
+
     pub(super) fn note_fired(&self) {
         self.update(|progress| progress.struck += 1);
     }
@@ -279,6 +288,7 @@ pub(super) struct Rules {
 #[derive(Debug)]
 struct ActiveRule {
     matcher: Match,
+    /// How many commands have matched so far, to find the one that `Match::nth` selects.
     match_count: usize,
     shared: Arc<RuleShared>,
 }
@@ -293,11 +303,13 @@ impl Rules {
 
     pub(super) fn release_all(&mut self) {
         for active in self.active.drain(..) {
-            Rule { shared: active.shared }.release();
+            active.shared.release();
         }
     }
 
-    /// Returns the first rule that fires on this command.
+    /// Returns the first rule that fires on this command. Later rules do not see the command.
+    ///
+    /// The caller applies the fault, and reports that with `note_fired`.
     pub(super) fn fire(&mut self, command: &Command) -> Option<Arc<RuleShared>> {
         self.active.retain(|active| !active.shared.is_released());
 

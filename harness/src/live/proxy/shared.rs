@@ -71,7 +71,8 @@ impl Shared {
         let fate = rule.as_ref().map_or(Fate::Passed, |rule| Fate::Struck(rule.fault));
         let entry = self.log_command(command, fate);
 
-        // This comes last, because it wakes a test that may then read the log.
+        // `fire` has only selected the rule. Count it after logging, because that wakes a test that
+        // may then read the log.
         if let Some(rule) = &rule {
             rule.note_fired();
         }
@@ -94,8 +95,8 @@ impl Shared {
     pub(super) async fn wait_until_open(&self, kind: MessageKind) {
         let is_open = |cut: &Option<Direction>| match cut {
             None => true,
-            Some(Direction::Requests) => matches!(kind, MessageKind::Reply),
-            Some(Direction::Replies) => matches!(kind, MessageKind::Request),
+            Some(Direction::Requests) => kind != MessageKind::Request,
+            Some(Direction::Replies) => kind != MessageKind::Reply,
             Some(Direction::Both) => false,
         };
 
@@ -105,7 +106,7 @@ impl Shared {
 }
 
 /// The direction of a message.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum MessageKind {
     Request,
     Reply,

@@ -3,6 +3,8 @@
 //! Two things limit them. The nodes must support a fault (`node::Ability`): the harness cannot kill
 //! a user's own server, for example. And the client must have the features to survive it
 //! (`adapter::Ability`): without fencing tokens, for example, no lock survives a paused holder.
+//!
+//! A plan's `Shape` has its sizes and timeouts. A *link* connects one client with one node.
 
 use std::ops::RangeInclusive;
 
@@ -42,7 +44,7 @@ impl FaultPool {
         self.node_abilities.contains(&ability)
     }
 
-    /// Returns the candidate faults for a plan. Common kinds appear twice, to be chosen more often.
+    /// Returns the candidate faults for a plan, each with a random target and random times.
     pub(super) fn draw_candidates(&self, shape: Shape, rng: &mut Rng) -> Vec<Fault> {
         let tolerated = self.draw_tolerated(rng);
 
@@ -57,6 +59,7 @@ impl FaultPool {
         node_faults.extend([cut, FaultKind::Refuse, slow]);
         node_faults.extend(self.clock_and_data_faults(tolerated, jump));
 
+        // A client stores no data, so its crash keeps nothing.
         let mut client_faults = vec![cut, FaultKind::Crash { keep: Keep::Nothing }];
         if tolerated.client_pauses {
             client_faults.push(FaultKind::Pause);
@@ -78,7 +81,8 @@ impl FaultPool {
 
     /// Decides from the client's claims which of the harsher faults one plan may have.
     fn draw_tolerated(&self, rng: &mut Rng) -> Tolerated {
-        // Fencing cannot survive data loss combined with wrong clocks, so pick one of the two.
+        // Fencing tokens stay in order if nodes lose their data, or if clocks are wrong and keys
+        // vanish early, but not if both happen. So each plan gets only one of the two.
         let prefers_data_loss = rng.bool();
         let claims = match &self.scope {
             Scope::Claimed(claims) => claims,
@@ -86,17 +90,21 @@ impl FaultPool {
         };
 
         let has_fencing = claims.contains(&adapter::Ability::Fence);
+        // A restart guard keeps a node that has lost its data from voting until old locks expire.
         let has_restart_guard = claims.contains(&adapter::Ability::Guard);
         let data_loss = has_restart_guard && prefers_data_loss;
         Tolerated {
             data_loss,
             early_expiry: has_fencing && !prefers_data_loss,
+            // A slow clock only prolongs keys, so it needs no feature. But it is a wrong clock.
             slow_clocks: !data_loss,
             client_pauses: has_fencing,
         }
     }
 
     /// Returns the supported faults that make commands fail, but leave a server's keys intact.
+    ///
+    /// The most common ones appear twice, so that plans choose them more often.
     fn server_outages(&self) -> Vec<FaultKind> {
         let can_restart = self.nodes_can(node::Ability::Process);
         let can_configure = self.nodes_can(node::Ability::Command);
@@ -108,6 +116,8 @@ impl FaultPool {
         if self.nodes_can(node::Ability::Pause) {
             kinds.push(FaultKind::Pause);
         }
+        // This fault restarts nothing, but needs a server that the harness owns: if the harness is
+        // killed meanwhile, the server stays read-only.
         if can_restart && can_configure {
             kinds.extend([FaultKind::ReadOnly; 2]);
         }
@@ -178,9 +188,6 @@ enum TargetKind {
 }
 
 /// Draws the target, the start and the duration for a fault of this kind.
-///
-/// The times make the faults of a plan overlap. With a ttl of 300 ms, a long fault starts by 100 ms
-/// and lasts 750 to 900 ms. A short one starts between 100 and 600 ms, during all the long ones.
 fn draw_fault(shape: Shape, target_kind: TargetKind, kind: FaultKind, rng: &mut Rng) -> Fault {
     let node = rng.u8(..shape.nodes);
     let client = rng.u8(..shape.clients);
@@ -191,27 +198,32 @@ fn draw_fault(shape: Shape, target_kind: TargetKind, kind: FaultKind, rng: &mut 
         TargetKind::All => Target::All,
     };
 
+    let (at_ms, for_ms) = draw_times(shape, target, kind, rng);
+    Fault { when: Cue::Start, at_ms, for_ms, target, kind }
+}
+
+/// Draws the start and the duration of a fault, in milliseconds.
+///
+/// The times make the faults of a plan overlap. With a ttl of 300 ms, a long fault starts by 100 ms
+/// and lasts 750 to 900 ms. A short one starts between 100 and 600 ms, during all the long ones.
+fn draw_times(shape: Shape, target: Target, kind: FaultKind, rng: &mut Rng) -> (u32, u32) {
     let ttl_ms = shape.ttl_ms;
     let overlap_start_ms = ttl_ms / 3;
-    let short_start_ms = overlap_start_ms..=ttl_ms * 2;
-    let long_duration_ms = ttl_ms * 5 / 2..=ttl_ms * 3;
+    // Long faults ignore this value, but skipping the draw would change the plan of each seed.
+    let short_start_ms = rng.u32(overlap_start_ms..=ttl_ms * 2);
 
-    let at_ms = rng.u32(short_start_ms);
-    let instant_fault = Fault { when: Cue::Start, at_ms, for_ms: 0, target, kind };
+    // A killed client is not restarted, so its crash has no duration either.
     let kills_client = matches!((kind, target), (FaultKind::Crash { .. }, Target::Client(_)));
     if kind.is_instant() || kills_client {
-        return instant_fault;
+        (short_start_ms, 0)
+    } else if affects_one_command(kind) {
+        // Long enough for the client to give up on the command.
+        (short_start_ms, shape.node_timeout_ms * 2)
+    } else {
+        let long_start_ms = rng.u32(0..=overlap_start_ms);
+        let long_duration_ms = rng.u32(ttl_ms * 5 / 2..=ttl_ms * 3);
+        (long_start_ms, long_duration_ms)
     }
-
-    if affects_one_command(kind) {
-        let beyond_timeout_ms = shape.node_timeout_ms * 2;
-        return Fault { for_ms: beyond_timeout_ms, ..instant_fault };
-    }
-
-    // All other faults are long.
-    let early_start_ms = rng.u32(0..=overlap_start_ms);
-    let for_ms = rng.u32(long_duration_ms);
-    Fault { at_ms: early_start_ms, for_ms, ..instant_fault }
 }
 
 fn affects_one_command(kind: FaultKind) -> bool {

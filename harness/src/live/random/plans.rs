@@ -6,6 +6,9 @@
 //!
 //! Half of the plans are built around a hung node, and test that the client still gets locks. The
 //! others combine faults freely, even if no majority is left.
+//!
+//! Each plan names a *scenario*, which says what the client has to achieve. Random plans name
+//! `RANDOM`, which has no faults itself and drops the demands that a plan's faults make impossible.
 
 use std::ops::RangeInclusive;
 
@@ -32,6 +35,7 @@ const MIN_CLIENTS: u8 = 2;
 #[must_use]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn plans(sizes: Sizes) -> Plans {
+    // Assume a client without optional features, and nodes that support every fault.
     let scope = Scope::Claimed(Vec::new());
     Plans { sizes, pool: FaultPool { scope, node_abilities: node::Ability::ALL.into() } }
 }
@@ -67,6 +71,7 @@ impl Plans {
         self
     }
 
+    /// Draws the plan for a seed. Odd seeds get a hung node, if the number of nodes allows that.
     fn draw(&self, seed: u64) -> Plan {
         let wants_hang = seed % 2 == 1;
         if wants_hang
@@ -89,16 +94,18 @@ impl Plans {
         let mut candidates = self.pool.draw_candidates(plan.shape, &mut rng);
         candidates.retain(|fault| can_accompany_hang(fault, plan.shape.ttl_ms));
         rng.shuffle(&mut candidates);
-        let count = rng.usize(FAULTS_PER_PLAN);
+        let fault_count = rng.usize(FAULTS_PER_PLAN);
 
         for candidate in candidates {
-            if plan.faults.len() >= count {
+            if plan.faults.len() >= fault_count {
                 break;
             }
             if !has_free_target(&candidate, &plan) {
                 continue;
             }
 
+            // The hang starts at 0, so its duration is also its end. Candidates start well before
+            // that.
             let until_hang_ends_ms = hang.for_ms - candidate.at_ms;
             let fault = Fault { for_ms: until_hang_ends_ms, ..candidate };
             if keeps_grant_requirement(fault, &plan) {
@@ -135,11 +142,11 @@ impl Plans {
 
         let mut rng = Rng::with_seed(seed);
         let mut candidates = self.pool.draw_candidates(plan.shape, &mut rng);
-        let count = rng.usize(FAULTS_PER_PLAN);
+        let fault_count = rng.usize(FAULTS_PER_PLAN);
         rng.shuffle(&mut candidates);
 
         for fault in candidates {
-            if plan.faults.len() < count && has_free_target(&fault, &plan) {
+            if plan.faults.len() < fault_count && has_free_target(&fault, &plan) {
                 plan.faults.push(fault);
             }
         }
@@ -149,7 +156,9 @@ impl Plans {
     }
 }
 
-/// Whether a fault outlasts a lock, and affects the nodes or the network rather than a client.
+/// Whether a fault can be prolonged until a hang ends, while all clients keep working.
+///
+/// Only lasting faults, such as a cut, are drawn with a duration above the ttl.
 fn can_accompany_hang(fault: &Fault, ttl_ms: u32) -> bool {
     fault.for_ms > ttl_ms && !matches!(fault.target, Target::Client(_))
 }
@@ -158,12 +167,14 @@ fn can_accompany_hang(fault: &Fault, ttl_ms: u32) -> bool {
 fn keeps_grant_requirement(fault: Fault, plan: &Plan) -> bool {
     let mut with_fault = plan.clone();
     with_fault.faults.push(fault);
+    // With a single node, the hang alone excuses the clients. Then any fault may be added.
     requires_grants(&with_fault) == requires_grants(plan)
 }
 
 /// Whether clients must still get locks during the faults of `plan`, because a majority is healthy.
 fn requires_grants(plan: &Plan) -> bool {
-    RANDOM.adjusted_to(plan).goes_on
+    let Scenario { goes_on: must_grant_locks, .. } = RANDOM.adjusted_to(plan);
+    must_grant_locks
 }
 
 /// Whether `plan` has no fault on the same node or client yet. Two such faults would interfere: for

@@ -66,11 +66,14 @@ impl Subject {
         // The adapter reports its features, and which ttls and how many servers it can use.
         let (hello, limits) = on_own_thread(|| run::introduce(&backend, nodes, &adapter))?;
         let nodes = if limits.is_one_server { 1 } else { nodes };
+        // The pace is the default timing that suits these servers.
         let pace = backend.pace();
+        // This keeps the names of concurrent tests apart, such as those of their report folders.
         let prefix = format!("test-{:x}", fastrand::u32(..));
 
         Ok(Self {
             sizes: Sizes { nodes, clients: CLIENTS, pace },
+            // Start with the default ttl, rounded up to one that the client can set.
             scale: Scale::new(pace, None).within(limits),
             claims: hello.abilities,
             node_abilities: node::abilities(&backend)?,
@@ -96,6 +99,7 @@ impl Subject {
         }
 
         let verdict = self.verdict_of(plan);
+        // proptest does not say when it shrinks, but it begins right after the first failure.
         if matches!(verdict, Err(RunError::Violated(_))) {
             self.is_shrinking.store(true, Ordering::Relaxed);
         }
@@ -117,12 +121,13 @@ impl Subject {
         match verdict {
             Ok(run) => Ok(run),
             Err(error @ RunError::Violated(_)) => Err(TestCaseError::fail(error.to_string())),
-            // Reject the plan: if it failed, it would replace the one with the violation.
+            // This run has proved nothing. `reject` makes proptest skip the plan, whereas `fail`
+            // would make it report this plan instead of the one with the violation.
             Err(error) => Err(TestCaseError::reject(error.to_string())),
         }
     }
 
-    /// Runs a named scenario. `calm` also tries the rules that random plans do not reach.
+    /// Runs a named scenario. The scenario `calm` also checks rules that random plans do not reach.
     ///
     /// # Errors
     /// As [`check`](Self::check), and if these servers cannot have the scenario's fault.

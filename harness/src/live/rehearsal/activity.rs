@@ -54,13 +54,14 @@ impl Activity {
         let roles = Arc::new(Mutex::new(Roles::new(patterns)));
         let activity = watch::Sender::new(Self { used_nodes, roles, ..Self::default() });
 
+        // The program counts as one client, so there is one link, or proxy, for each node.
         for (node, link) in cluster.network.links().enumerate() {
             let sender = activity.clone();
             // The database that each connection has selected.
             let databases = Mutex::new(HashMap::new());
 
-            // The proxy calls the predicate of a fault for each command. This one always returns
-            // `false`, so the kind of the fault does not matter.
+            // To see each command, add a fault that never fires: the proxy calls its predicate,
+            // which records the command and returns `false`. The kind of fault does not matter.
             let record = move |command: &Command| {
                 let mut databases = databases.lock().unwrap_or_else(PoisonError::into_inner);
                 if command.is("SELECT") {
@@ -76,6 +77,7 @@ impl Activity {
         activity
     }
 
+    /// Returns the classification of the keys, which is current even in an old clone.
     pub(super) fn roles(&self) -> MutexGuard<'_, Roles> {
         self.roles.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -110,8 +112,11 @@ impl Activity {
         true
     }
 
+    /// Adds a command to the summary.
     fn record(&mut self, node: usize, database: u32, command: &Command) {
         self.used_nodes[node] = true;
+
+        // `Roles` returns the command's key only if it is a lock, or a candidate for one.
         let Some(name) = self.roles().record(command) else { return };
         let is_lock = self.roles().locks.contains(&name);
         let key = Key { database, name };

@@ -31,6 +31,7 @@ use super::roles::Roles;
 use super::timeline::KeyObserver;
 use crate::live::node::Backend;
 use crate::live::plan::{Fault, Plan};
+use crate::live::proxy::Log;
 use crate::live::record::Recorder;
 use crate::live::run::{RunError, nodes, verdict};
 use crate::report::{Case, Shape};
@@ -42,8 +43,8 @@ pub struct Task<'a> {
     /// Patterns for the keys of locks. Without any, locks are detected from the commands.
     pub locks: &'a [String],
     pub timeout: Duration,
-    /// Whether an outage begins with the first command of a lock. Otherwise it begins with the
-    /// handshake, and may be over before the application asks for a lock.
+    /// Whether an *outage*, the loss of a majority of the nodes, begins with the first command of a
+    /// lock. Otherwise it begins with the handshake, and may be over before the program locks.
     pub outage_waits_for_lock: bool,
     /// Stops the program when it is set.
     pub is_cancelled: &'a AtomicBool,
@@ -101,6 +102,7 @@ pub fn rehearse(
     let nodes = servers[..plan.shape.nodes.into()].to_vec();
     let cluster = Rehearsal::with_proxies(nodes, backend.pace())?;
     let recorder = Arc::new(Recorder::new(cluster.origin));
+    // A channel in which the proxies keep a summary of the program's commands.
     let activity = Activity::follow(&cluster, task.locks);
 
     let trigger = if task.outage_waits_for_lock && outage(plan).is_some() {
@@ -129,13 +131,13 @@ pub fn rehearse(
     let inject_faults = rounds.repeat(has_exited.subscribe());
     let (exit, ()) = runtime.block_on(async { tokio::try_join!(run_program, inject_faults) })?;
 
-    let activity = activity.borrow().clone();
+    let final_activity = activity.borrow().clone();
     let run = FinishedRun {
         plan,
         cluster: &cluster,
         recorder: &recorder,
         rounds: &rounds,
-        activity,
+        activity: final_activity,
         exit,
     };
     Ok(run.evaluate(observer, output))
@@ -154,20 +156,25 @@ struct FinishedRun<'a> {
 impl FinishedRun<'_> {
     /// Works out who held which lock, and what the faults have hit.
     fn evaluate(&self, observer: KeyObserver<'_>, output: Output) -> Rehearsed {
+        // `roles` knows which keys are locks. Move it out of its mutex, since the run is over.
         let roles = std::mem::take(&mut *self.activity.roles());
         // A sighting is a poll that found a key changed.
         let (keys, mut sightings) = observer.stop(&roles);
         self.rounds.log.merge_replica_sightings(&mut sightings, self.cluster.nodes.len());
 
-        let log = self.cluster.log().without_batches();
+        // Redlatch may send the commands of several locks as one batch. This call splits them up.
+        let Log { commands, missed: unlogged_commands } = self.cluster.log().without_batches();
         let majority = self.activity.majority();
-        let holders =
-            Holders::infer(&keys, &sightings, &log.commands, majority, self.recorder.now());
+        let holders = Holders::infer(&keys, &sightings, &commands, majority, self.recorder.now());
 
-        // An incomplete log may lack the command that deleted a lock, so it excuses any overlap.
-        let excused_since =
-            if log.missed > 0 { Some(Duration::ZERO) } else { self.rounds.log.destructive_since };
-        let overlap = holders.find_overlap(&keys, &log.commands, excused_since);
+        // Two holders prove no bug once a fault may have destroyed a lock. An incomplete log may
+        // lack the command that deleted a lock, so it excuses them from the start.
+        let excused_since = if unlogged_commands > 0 {
+            Some(Duration::ZERO)
+        } else {
+            self.rounds.log.destructive_since
+        };
+        let overlap = holders.find_overlap(&keys, &commands, excused_since);
 
         let case = self.report_case(holders, keys.len());
         let first_hit = self.rounds.log.hit_keys.first();
@@ -206,6 +213,7 @@ impl FinishedRun<'_> {
     /// Whether some key is more likely to be a lock than all the keys that the faults have hit.
     fn has_missed_likeliest_locks(&self, roles: &Roles) -> bool {
         let hit_keys = &self.rounds.log.hit_keys;
+        // Evidence that a key is a lock is ordered by strength, and `None` is the weakest.
         let strongest_hit = hit_keys.iter().filter_map(|key| roles.evidence.get(key)).max();
         let strongest_overall = roles.evidence.values().max();
         !hit_keys.is_empty() && strongest_hit < strongest_overall
@@ -227,6 +235,8 @@ impl FinishedRun<'_> {
             faults: self.rounds.faults.iter().map(describe).collect(),
             ..Shape::default()
         };
+        let events = [holders.events, self.recorder.events()].concat();
+        let cut_off_at = None;
 
         Case {
             tier: "rehearse".to_owned(),
@@ -234,7 +244,7 @@ impl FinishedRun<'_> {
             seed: Some(self.plan.seed),
             elapsed: self.cluster.origin.elapsed(),
             shape,
-            history: verdict::history([holders.events, self.recorder.events()].concat(), None),
+            history: verdict::history(events, cut_off_at),
             ..Case::default()
         }
     }

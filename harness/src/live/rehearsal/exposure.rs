@@ -38,12 +38,13 @@ struct FinishedWork<T> {
     output: T,
     began: Duration,
     /// Whether the faults ended before the work had connected or sent anything to the first node.
-    has_missed_faults: bool,
+    began_too_late: bool,
     /// Whether there were faults, but none of them took effect.
     were_faults_idle: bool,
 }
 
 impl Rehearsal {
+    /// Runs `work` under the faults of a scenario, and fails if they cannot have affected it.
     pub(super) async fn expose_to_faults<T>(
         &self,
         scenario: &str,
@@ -62,10 +63,11 @@ impl Rehearsal {
             self.run_work(plan, work).await?
         } else {
             let finished = self.run_work(plan, work).await?;
-            // In an outage, a correct client may not get beyond its handshake.
+            // Demand a lock command only if the faults leave the nodes able to grant locks.
+            // Otherwise a correct client may not get beyond its handshake.
             let lacks_lock_command =
                 keeps_granting_locks && !self.has_lock_command_since(finished.began);
-            if finished.has_missed_faults || lacks_lock_command {
+            if finished.began_too_late || lacks_lock_command {
                 return Err(inconclusive(NO_LOCK_REQUESTED));
             }
             finished
@@ -83,7 +85,8 @@ impl Rehearsal {
         mut plan: Plan,
         work: impl Future<Output = T>,
     ) -> Result<FinishedWork<T>, RunError> {
-        // `OccupyKey` sets a key before the client does, but the user's code does not wait for it.
+        // `OccupyKey` has to set a key before the client does, but the user's code does not wait
+        // for that. `leave_bare_majority` takes its place.
         plan.faults.retain(|fault| fault.kind != FaultKind::OccupyKey);
         let faults = plan.faults.clone();
         let running_faults = self.carry_out(plan)?;
@@ -94,11 +97,13 @@ impl Rehearsal {
         let output = work.await;
         let injection = running_faults.join().await?;
 
+        let uses_when_faults_ended = injection.first_link_uses;
+        // A scenario without faults, such as `calm`, has nothing to miss.
         let has_faults = !faults.is_empty();
         Ok(FinishedWork {
             output,
             began,
-            has_missed_faults: has_faults && injection.first_link_uses <= uses_before,
+            began_too_late: has_faults && uses_when_faults_ended <= uses_before,
             were_faults_idle: has_faults && !inject::has_fired(&faults, &injection.records),
         })
     }
@@ -123,6 +128,7 @@ impl Rehearsal {
         let left_ms: i64 = self.nodes[0].query(&["PTTL", key])?;
         for fault in &mut plan.faults {
             if let FaultKind::Jump { by_us } = &mut fault.kind {
+                // `PTTL` is negative for a key that is missing or never expires.
                 let left_us = left_ms.max(0) * MICROS_PER_MILLI;
                 *by_us += JUMP_TTLS * left_us;
             }

@@ -36,11 +36,14 @@ const KEYLESS_COMMANDS: [&str; 11] = [
 pub(super) enum Role {
     /// Writes the key only if it is free.
     Takes,
-    /// May acquire a lock, which only a later release confirms: a semaphore stores a token just as
-    /// a sliding-window rate limiter does.
+    /// May acquire a lock, but only a later release can confirm that. For example, a semaphore and
+    /// a sliding-window rate limiter both store a token.
     MayTake,
+    /// Deletes the key, or an entry in it.
     Removes,
+    /// Increments or decrements the key.
     Counts,
+    /// Has no effect that tells a lock from other data.
     Other,
 }
 
@@ -79,6 +82,7 @@ impl Role {
 
         match scripts.by_hash.get(&operation(command)) {
             Some(script) => script.role(values),
+            // The program has not sent the text of this script or function, so it may do anything.
             None => Self::MayTake,
         }
     }
@@ -93,13 +97,15 @@ pub(super) struct Scripts {
 impl Scripts {
     /// Remembers the script in `EVAL text` or `SCRIPT LOAD text`.
     pub(super) fn record(&mut self, command: &Command) {
-        if command.is("EVAL") {
-            let text = command.arg(1);
-            self.by_hash.entry(hash(&text)).or_insert_with(|| Script::new(&text));
+        let text = if command.is("EVAL") {
+            command.arg(1)
         } else if command.is("SCRIPT") {
-            let text = command.arg(2);
-            self.by_hash.insert(hash(&text), Script::new(&text));
-        }
+            // Other subcommands add a harmless entry, whose hash no call uses.
+            command.arg(2)
+        } else {
+            return;
+        };
+        self.by_hash.entry(hash(&text)).or_insert_with(|| Script::new(&text));
     }
 
     pub(super) fn is_known(&self, hash: &str) -> bool {
@@ -141,8 +147,8 @@ impl Script {
             return false;
         }
 
-        // A script with `SET NX` and `INCR` is a lock with a fence if it gets a token. Otherwise it
-        // is a rate limiter.
+        // Without a token, only `SET NX` suggests a lock, and not if the script also counts: that
+        // is a rate limiter. With a token, such a counter numbers the grants of the lock.
         if values.iter().any(|value| is_token(value)) {
             self.sets_if_free() || self.checks_and_sets() || self.checks_hash_field()
         } else {
@@ -170,6 +176,7 @@ impl Script {
         self.mentions_any(&["del", "unlink", "hdel", "zrem"]) && !self.mentions_any(&["zadd"])
     }
 
+    /// The script of a job queue, which may also set keys with a ttl and a token.
     fn uses_queue(&self) -> bool {
         self.mentions_any(&["xadd", "lpush", "rpush", "rpoplpush", "lmove", "srem"])
     }

@@ -22,7 +22,7 @@ use crate::live::observe::{Seen, Sighting};
 use crate::live::proxy::LoggedCommand;
 use crate::live::record::{client_of, history_index, nanos};
 
-/// With more workers than this, new ones take the names of those that hold no lock.
+/// From this many workers on, a new connection counts as an idle worker, to keep the report small.
 const MAX_WORKERS: usize = 12;
 /// In an event, the expiry of a key that is missing or has no ttl.
 const NO_EXPIRY: u64 = 0;
@@ -63,6 +63,8 @@ struct Worker {
 
 impl<'a> Holders<'a> {
     /// Infers the holders of `keys` in a run that lasted until `run_end`.
+    ///
+    /// A *resource* is an index into `keys`, as is the field `key` of a sighting.
     pub(super) fn infer(
         keys: &[String],
         sightings: &'a [Sighting],
@@ -157,13 +159,17 @@ impl<'a> Holders<'a> {
         majority: usize,
         run_end: Duration,
     ) -> TokenName {
+        // The report shows the acquire from when the first node had the token.
         let requested_at = token.first_seen();
         let worker = self.idle_worker(token.connection(), requested_at);
         self.workers[worker].acquires += 1;
         let acquire = self.workers[worker].acquires;
+        // Retries cannot be told from new acquires, so each token counts as a first attempt.
         let name = TokenName { client: history_index(worker), acquire, attempt: 1 };
 
+        // A lock without a ttl can last until the end of the run.
         let expiry = token.majority_expiry(majority).unwrap_or(run_end);
+        // A token that never held the lock still needs its name, for the events of its keys.
         let Some(time) = token.hold_time(majority, expiry) else { return name };
 
         let client = client_of(worker);
@@ -180,7 +186,8 @@ impl<'a> Holders<'a> {
         name
     }
 
-    /// Finds or adds a worker with this connection that holds no lock at that time.
+    /// Returns the index of a worker that holds no lock at that time. It prefers a worker with this
+    /// connection. Otherwise it adds one, or from `MAX_WORKERS` on, takes any that is idle.
     fn idle_worker(&mut self, connection: Option<Connection>, at: Duration) -> usize {
         let is_idle = |worker: &Worker| worker.busy_until <= at;
         let same_connection = self
@@ -208,6 +215,9 @@ impl<'a> Holders<'a> {
 
 impl Hold<'_> {
     /// Whether `later` began during this hold, although the two exclude each other.
+    ///
+    /// They do not if the later value includes this token, as with readers that share a lock. For
+    /// the same reason, a hold never conflicts with itself.
     fn conflicts_with(&self, later: &Self) -> bool {
         self.token.stored.resource == later.token.stored.resource
             && self.time.contains(&later.time.start)

@@ -36,9 +36,10 @@ pub(super) struct Roles {
     pub(super) locks: BTreeSet<String>,
     /// The strongest evidence for each lock that has any.
     pub(super) evidence: HashMap<String, Evidence>,
+    /// The keys that have turned out to be counters. They never count as locks again.
     counters: HashSet<String>,
     scripts: Scripts,
-    /// For each pair of key and token, the operation that first sent it.
+    /// For each pair of key and token, the `Write::operation` that first sent it.
     first_operations: HashMap<(String, Vec<u8>), String>,
 }
 
@@ -72,6 +73,7 @@ impl Roles {
         }
 
         let mut arguments = Arguments::of(command);
+        // Redlatch's scripts also name the keys of its bookkeeping, which are not locks.
         arguments.keys.retain(|key| !is_redlatch_record(key));
         if self.patterns.is_empty() {
             self.detect_lock(command, &arguments)
@@ -89,7 +91,8 @@ impl Roles {
         let key = known_lock.or(keys.first())?.clone();
         let role = Role::of(command, &self.scripts);
 
-        // A rate limiter may create its counter with `SET NX`, which has looked like a lock.
+        // A rate limiter may create its counter with `SET NX`, which has looked like a lock. Undo
+        // that guess, unless the key has also been released or extended like a lock.
         if role == Role::Counts && !self.evidence.contains_key(&key) {
             self.locks.remove(&key);
             self.counters.insert(key.clone());
@@ -146,6 +149,7 @@ impl Roles {
             return if is_lock && removes { Some(Evidence::Removed) } else { None };
         }
 
+        // The token is repeated. A plain write that does so may just store the same data again.
         let may_extend = write.is_script && is_lock;
         // A script whose text was never sent may do anything.
         let may_remove = write.is_script && !self.scripts.is_known(&write.operation);
@@ -170,6 +174,7 @@ impl Roles {
             return false;
         }
 
+        // A script with further keys, such as a counter of grants, has to take or remove a key.
         let writes_only_locks = lock_count == keys.len() && !is_reading(command);
         writes_only_locks || matches!(Role::of(command, &self.scripts), Role::Takes | Role::Removes)
     }
@@ -177,9 +182,12 @@ impl Roles {
 
 /// Whether `key` matches `pattern`, in which `*` stands for any text.
 fn matches_pattern(pattern: &str, key: &str) -> bool {
-    let Some((start, pattern)) = pattern.split_once('*') else { return pattern == key };
-    let Some(key) = key.strip_prefix(start) else { return false };
-    (0..=key.len()).filter_map(|at| key.get(at..)).any(|rest| matches_pattern(pattern, rest))
+    let Some((prefix, after_star)) = pattern.split_once('*') else { return pattern == key };
+    let Some(rest) = key.strip_prefix(prefix) else { return false };
+
+    // Let the star stand for each possible length. `get` skips those that split a character.
+    let mut suffixes = (0..=rest.len()).filter_map(|length| rest.get(length..));
+    suffixes.any(|suffix| matches_pattern(after_star, suffix))
 }
 
 #[cfg(test)]

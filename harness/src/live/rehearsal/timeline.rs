@@ -40,6 +40,7 @@ impl<'a> KeyObserver<'a> {
     pub(super) fn poll_new_keys(&mut self) -> io::Result<()> {
         // Work on a copy, so that the proxies need not wait.
         let keys = self.activity.borrow().timeline_keys.clone();
+        // Keys are only ever appended, so the indexes in earlier sightings stay valid too.
         if keys.len() <= self.names.len() {
             return Ok(());
         }
@@ -47,6 +48,7 @@ impl<'a> KeyObserver<'a> {
         // A poller's keys are fixed, so replace it. The new one starts first, to leave no gap.
         let databases: Vec<_> = keys.iter().map(|key| key.database).collect();
         self.names = keys.into_iter().map(|key| key.name).collect();
+        // `Guard::Off` reads the keys even of a node that Redlatch bars from voting.
         let poller =
             Poller::start_in(self.servers, &databases, &self.names, self.origin, Guard::Off)?;
         if let Some(previous) = self.poller.replace(poller) {
@@ -63,7 +65,7 @@ impl<'a> KeyObserver<'a> {
 
         let is_lock = |name: &String| roles.locks.contains(name);
         self.sightings.retain(|sighting| is_lock(&self.names[sighting.key]));
-        // Renumber the keys, to close the gaps that the others leave.
+        // Only locks remain in `names`, so a key's new index is the number of locks before it.
         for sighting in &mut self.sightings {
             sighting.key = self.names[..sighting.key].iter().filter(|name| is_lock(name)).count();
         }

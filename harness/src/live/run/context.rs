@@ -39,12 +39,12 @@ pub(super) struct Context {
 }
 
 impl Context {
-    /// Only real clients have an output.
+    /// Whether the run was simulated. A real run has an output for each client, even a silent one.
     pub(super) const fn is_simulated(&self) -> bool {
         self.outputs.is_empty()
     }
 
-    /// Whether the keys reveal enough to be sure of `finding`.
+    /// Whether `finding` is reliable. Some findings need keys that show which client owns them.
     pub(super) fn can_judge(&self, finding: &Finding) -> bool {
         self.keys == Keys::Owned || !finding.needs_owner()
     }
@@ -61,6 +61,7 @@ impl Context {
         }
 
         for note in &self.adapter_bugs.skipped {
+            // If no key was seen at all, the remark above covers each rule that needs one.
             let repeats_remark = self.keys == Keys::Absent && note.contains(MISSING_KEY_PHRASE);
             if !repeats_remark {
                 notes.push(note.clone());

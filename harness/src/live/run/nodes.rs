@@ -20,6 +20,8 @@ pub(in crate::live) fn start(
     let is_failover = plan.has(FaultKind::Failover);
     let count = usize::from(plan.shape.nodes) + usize::from(is_failover);
     let has_drift = plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Rate { .. }));
+
+    // Adjustable clocks slow the nodes down, so use them only if a fault needs them.
     let nodes =
         if has_drift { backend.start(count)? } else { backend.start_with_true_clocks(count)? };
 
@@ -40,19 +42,17 @@ pub(in crate::live) fn keep_on_disk(nodes: &[Arc<dyn Node>], plan: &Plan) -> Res
         return Ok(());
     };
 
-    let mut nodes = nodes.iter().filter(|node| node.can(Ability::Process));
-    nodes.try_for_each(|node| node.set_fsync(fsync))
+    // The harness can only crash the nodes whose process it controls.
+    let mut crashable = nodes.iter().filter(|node| node.can(Ability::Process));
+    crashable.try_for_each(|node| node.set_fsync(fsync))
 }
 
-/// Makes `replica` replicate `node`, and waits until the replication link is up.
-fn start_replication(
-    replica: &(dyn Node + 'static),
-    node: &(dyn Node + 'static),
-) -> Result<(), RunError> {
+/// Makes `replica` replicate `primary`, and waits until the replication link is up.
+fn start_replication(replica: &dyn Node, primary: &dyn Node) -> Result<(), RunError> {
     // By default, Redis waits 5 s for more replicas before it starts the sync.
-    node.command(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"])?;
+    primary.command(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"])?;
 
-    let address = node.addr_among_nodes()?;
+    let address = primary.addr_among_nodes()?;
     let host = address.ip().to_string();
     let port = address.port().to_string();
     replica.command(&["REPLICAOF", &host, &port])?;
@@ -65,5 +65,5 @@ fn start_replication(
         }
         thread::sleep(POLL_INTERVAL);
     }
-    Err(RunError::Plan(format!("{} did not follow {}", replica.name(), node.name())))
+    Err(RunError::Plan(format!("{} did not follow {}", replica.name(), primary.name())))
 }

@@ -48,6 +48,7 @@ pub(in crate::live) enum Loss {
 
 /// The result of a trial.
 pub(in crate::live) enum Outcome {
+    /// The holder reported its loss in time, or stopped renewing after its release.
     Correct,
     /// The holder went on as if nothing had happened.
     Missed(String),
@@ -66,6 +67,7 @@ pub(in crate::live) const LOST_EARLY: &str = "c0 ended or lost its lock on healt
 
 /// The setup for one test of one holder.
 pub(in crate::live) struct Trial<'a> {
+    /// The command that starts the client under test.
     pub(in crate::live) adapter: &'a AdapterCommand,
     pub(in crate::live) nodes: &'a [Arc<dyn Node>],
     pub(in crate::live) resource: String,
@@ -102,7 +104,9 @@ impl Trial<'_> {
         let Holder { mut adapter, links, key } = holder;
 
         // First wait for more than a ttl, to see that renewal works on healthy nodes.
-        if timeout(reaction_time, adapter.lost()).await.is_ok() {
+        // `lost()` returns when the client reports a loss, or with `None` when it exits.
+        let has_lost_or_exited = timeout(reaction_time, adapter.lost()).await.is_ok();
+        if has_lost_or_exited {
             return Ok(Outcome::LostEarly);
         }
         if !self.has_key(&key) {
@@ -110,14 +114,9 @@ impl Trial<'_> {
             return Ok(Outcome::Violated(symptom.to_owned()));
         }
 
-        // Leave just under a majority of nodes intact, so that the holder has to count its votes.
-        let affected = match loss {
-            Loss::Silent | Loss::Taken => nodes.len().div_ceil(2),
-            Loss::Gone => nodes.len(),
-        };
         // The keys of another holder must not expire while this one has time to react.
         let rival_ttl = reaction_time * 2;
-        for (node, link) in nodes.iter().zip(&links).take(affected) {
+        for (node, link) in nodes.iter().zip(&links).take(loss.affected_nodes(nodes.len())) {
             loss.inject(&**node, link, &key, rival_ttl)?;
         }
 
@@ -143,6 +142,7 @@ impl Trial<'_> {
             Acquisition::Granted(handle) => handle,
             Acquisition::Failed(outcome) => return Ok(outcome),
         };
+        // The last step relies on keys that expire within a ttl unless they are renewed.
         if !self.has_expiring_key(&holder.key) {
             return Err(RunError::Plan("the keys of c0 do not have their ttl".to_owned()));
         }
@@ -151,11 +151,11 @@ impl Trial<'_> {
         let max_hidden_time = self.ttl / 6;
         self.run_on_nodes(HIDE_KEY, &holder.key)?;
         let mut releasing = pin!(holder.adapter.release(&handle, self.ttl + PATIENCE));
-        let answer = timeout(max_hidden_time, &mut releasing).await;
+        let while_hidden = timeout(max_hidden_time, &mut releasing).await;
         self.run_on_nodes(RESTORE_KEY, &holder.key)?;
 
-        // The release may report success or failure, but it has to end.
-        match answer {
+        // The answer may be success or failure. `?` only catches a client that hangs or crashes.
+        match while_hidden {
             Ok(answer) => answer?,
             Err(_still_retrying) => releasing.await?,
         };
@@ -174,7 +174,7 @@ impl Trial<'_> {
 
     /// Starts the client, with a proxy in front of each node.
     async fn start_holder(&self) -> Result<Holder, RunError> {
-        let Self { adapter, nodes, ref resource, ttl } = *self;
+        let Self { adapter: command, nodes, ref resource, ttl } = *self;
         let links = nodes.iter().map(|node| Link::alone(&node.url(), node.addr()));
         let links = links.collect::<Result<Vec<_>, _>>()?;
 
@@ -184,7 +184,7 @@ impl Trial<'_> {
             Options { max_ttl: ttl, node_timeout: Some(node_timeout), ..Options::default() };
         let init =
             Init { nodes: links.iter().map(Link::url).collect(), client: "c0".into(), options };
-        let (adapter, hello) = Adapter::start(adapter, &init, MAX_START).await?;
+        let (adapter, hello) = Adapter::start(command, &init, MAX_START).await?;
 
         Ok(Holder { adapter, links, key: hello.key_of(resource) })
     }
@@ -198,6 +198,7 @@ impl Trial<'_> {
 
         let handle = match answer.outcome {
             Ok(grant) => grant.handle,
+            // An adapter answers an op that it does not know with the kind `Other`.
             Err(failure) if failure.kind == FailureKind::Other => {
                 return Ok(Acquisition::Failed(Outcome::Unsupported(failure.to_string())));
             }
@@ -213,7 +214,7 @@ impl Trial<'_> {
         Ok(Acquisition::Granted(handle))
     }
 
-    /// Returns how long a holder may take to react.
+    /// Returns how long a holder may take to notice a loss: its lease, and a margin.
     fn max_reaction_time(&self) -> Duration {
         let busy_machine_margin = self.ttl / 3;
         self.ttl + busy_machine_margin
@@ -240,6 +241,16 @@ impl Trial<'_> {
 }
 
 impl Loss {
+    /// Returns on how many nodes the holder loses its key or its link.
+    const fn affected_nodes(self, node_count: usize) -> usize {
+        match self {
+            // Leave just under a majority intact, so that the holder has to count its votes.
+            Self::Silent | Self::Taken => node_count.div_ceil(2),
+            Self::Gone => node_count,
+        }
+    }
+
+    /// Causes this loss on one node. `link` is the holder's proxy for that node.
     fn inject(
         self,
         node: &dyn Node,
@@ -282,6 +293,7 @@ impl Loss {
     }
 }
 
+/// Sends a command directly to `node`, bypassing the holder's proxy.
 fn send(node: &dyn Node, args: &[&str]) -> Result<(), RunError> {
     ask(node.url(), args, PATIENCE).map_err(|error| RunError::Plan(error.to_string()))
 }

@@ -13,7 +13,9 @@ use crate::check::{Invariants, Nodes};
 use crate::history::TokenName;
 use crate::live::adapter::Ability;
 use crate::live::plan::{Cue, Fault, Plan};
-use crate::live::record::{Acquire, Content, Demand, End, FaultRecord, Kept, Record, nanos};
+use crate::live::record::{
+    Acquire, Content, Demand, End, FaultRecord, Kept as KeyState, Record, nanos,
+};
 use crate::live::scale::Scale;
 use crate::live::scenario::Scenario;
 use crate::plan::PlanError;
@@ -31,19 +33,19 @@ pub(super) fn play(
     plan: &Plan,
     scale: Scale,
 ) -> Result<Record, PlanError> {
-    let simulated = plan.simulated(system, abilities)?;
-    let resources = usize::from(simulated.shape.resources);
+    let sim_plan = plan.simulated(system, abilities)?;
+    let resources = usize::from(sim_plan.shape.resources);
 
     // All faults end at the simulator's *horizon*. The clients then get some time to recover.
-    let healed = Duration::from_millis(simulated.shape.horizon_ms.into());
-    let ended = healed + scale.max_progress(plan);
+    let healed_at = Duration::from_millis(sim_plan.shape.horizon_ms.into());
+    let ended = healed_at + scale.max_progress(plan);
 
     // Disable the simulator's checks, which would end the run before the judge sees a violation.
-    let mut world = World::new(system, &simulated, Invariants::NONE)?;
+    let mut world = World::new(system, &sim_plan, Invariants::NONE)?;
     let mut key_logs = KeyLog::for_all_keys(plan.shape.nodes.into(), resources);
     while world.now() < nanos(ended) && world.step() {
-        // Keys also expire between two steps.
-        let next_step = world.next_step().unwrap_or(0).min(nanos(ended));
+        // Poll until the next step, since keys also expire in between. Without one, poll nothing.
+        let next_step = world.next_step().unwrap_or(world.now()).min(nanos(ended));
         for at_ns in (world.now()..next_step).step_by(POLL_INTERVAL_NS) {
             for log in &mut key_logs {
                 log.poll(world.nodes(), at_ns);
@@ -51,17 +53,21 @@ pub(super) fn play(
         }
     }
 
-    if world.now() < nanos(healed) {
+    // The simulator stops before its horizon only if it reaches its limit of events.
+    if world.now() < nanos(healed_at) {
         return Err(PlanError::new("the run has too many events"));
     }
 
     let events = world.history().events().to_vec();
-    let faults = simulated.faults.iter().map(|fault| fault_record(fault, healed)).collect();
+    let faults = sim_plan.faults.iter().map(|fault| fault_record(fault, healed_at)).collect();
     let mut record =
-        Record::read(scenario, plan, abilities, events, faults, Duration::ZERO..healed);
-    add_evidence(&mut record, plan);
+        Record::read(scenario, plan, abilities, events, faults, Duration::ZERO..healed_at);
+    add_majority_times(&mut record);
+    for (index, fault) in plan.faults.iter().enumerate() {
+        record.faults[index].evidence = describe_effect(&record, fault, &record.faults[index]);
+    }
 
-    let demands = recovery_demands(&record, resources, healed..ended);
+    let demands = recovery_demands(&record, resources, healed_at..ended);
     let key_states = key_logs.into_iter().flat_map(|log| log.states).collect();
     // Simulated clients have no error messages to judge, so leave out the outage.
     Ok(Record { kept: key_states, demands, ended, outage: None, ..record })
@@ -73,37 +79,36 @@ fn recovery_demands(record: &Record, resources: usize, recovery: Range<Duration>
     for client in (0..record.clients).filter(|client| record.killed(*client).is_none()) {
         demands.push(Demand {
             client,
+            // Each simulated client always locks this one resource.
             resource: client % resources,
             asked: recovery.start,
             due: recovery.end,
             granted: first_grant(record, client, recovery.start),
+            // The judge quotes this error only if `granted` is missing or late.
             last: "no acquire succeeded".to_owned(),
         });
     }
     demands
 }
 
-/// A simulated fault happens exactly as planned, but ends at `healed` at the latest.
-fn fault_record(fault: &crate::plan::Fault, healed: Duration) -> FaultRecord {
+/// Records a simulated fault, which happens as planned but ends by `healed_at`.
+fn fault_record(fault: &crate::plan::Fault, healed_at: Duration) -> FaultRecord {
     FaultRecord {
         began: Some(Duration::from_micros(fault.at_us)),
-        ended: Some(Duration::from_micros(fault.at_us + fault.for_us).min(healed)),
+        ended: Some(Duration::from_micros(fault.at_us + fault.for_us).min(healed_at)),
         ..FaultRecord::default()
     }
 }
 
-/// Adds what the proxies would have shown.
-fn add_evidence(record: &mut Record, plan: &Plan) {
+/// Sets `knew`, the time at which a majority had answered a call. On real servers the proxies show
+/// that time. A simulated client reports without delay, so it is the time of the report.
+fn add_majority_times(record: &mut Record) {
     for acquire in &mut record.acquires {
-        // `knew` is when a majority had answered. A simulated client reports that without delay.
-        if let End::Granted(hold) = &mut acquire.end {
-            hold.knew = Some(hold.at);
-            hold.extensions.iter_mut().for_each(|extension| extension.knew = Some(extension.at));
+        let End::Granted(hold) = &mut acquire.end else { continue };
+        hold.knew = Some(hold.at);
+        for extension in &mut hold.extensions {
+            extension.knew = Some(extension.at);
         }
-    }
-
-    for (index, fault) in plan.faults.iter().enumerate() {
-        record.faults[index].evidence = evidence(record, fault, &record.faults[index]);
     }
 }
 
@@ -111,7 +116,7 @@ fn add_evidence(record: &mut Record, plan: &Plan) {
 struct KeyLog {
     node: usize,
     resource: usize,
-    states: Vec<Kept>,
+    states: Vec<KeyState>,
 }
 
 impl KeyLog {
@@ -136,10 +141,11 @@ impl KeyLog {
         {
             previous.during.end = now;
         } else {
-            self.states.push(Kept { node, resource, during: now..now, content });
+            self.states.push(KeyState { node, resource, during: now..now, content });
         }
     }
 
+    /// Returns what the node stores under the key at this time.
     fn read(&self, nodes: &impl Nodes, at_ns: u64) -> Content {
         // A *withheld* node grants no lock, regardless of its keys.
         if nodes.is_withheld(self.node, at_ns) {
@@ -149,11 +155,12 @@ impl KeyLog {
             return Content::Free;
         };
 
+        // A simulated token names its owner. A *reservation* keeps a lock for the next waiter.
         let TokenName { client, acquire, .. } = TokenName::of(&token);
         if is_reservation(&token) {
             return Content::Reserved { client: client.into() };
         }
-        // Without a proxy's log, the time of the poll stands in for that of the last command.
+        // `last` is the time of the key's last command. No proxy logs that, so use the poll's.
         Content::Key { client: client.into(), acquire, last: Duration::from_nanos(at_ns) }
     }
 }
@@ -169,9 +176,8 @@ fn is_unchanged(previous: Content, current: Content) -> bool {
     }
 }
 
-/// Describes the acquire that a fault affected, if any. A fault with `Cue::Granted` must begin
-/// while client 0 holds a lock.
-fn evidence(record: &Record, fault: &Fault, times: &FaultRecord) -> Option<String> {
+/// Names the first acquire that a fault affected, as evidence that the fault tested something.
+fn describe_effect(record: &Record, fault: &Fault, times: &FaultRecord) -> Option<String> {
     let began = times.began?;
     let ended = times.ended?;
 
@@ -180,7 +186,9 @@ fn evidence(record: &Record, fault: &Fault, times: &FaultRecord) -> Option<Strin
         let held = hold_interval(acquire);
 
         let is_affected = match fault.when {
+            // A fault that waits for a grant is meant to hit client 0 while it holds the lock.
             Cue::Granted => client == 0 && held.contains(&began),
+            // Any other fault has to hit a link of the client, during its acquire or its hold.
             Cue::Start | Cue::Asking => {
                 let is_target = (0..record.nodes).any(|node| fault.target.is_link(client, node));
                 let overlaps_fault = acquire.asked <= ended && began <= held.end;

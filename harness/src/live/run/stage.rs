@@ -71,8 +71,8 @@ impl<'a> Stage<'a> {
     ) -> Result<Self, RunError> {
         let nodes = nodes::start(&*setup.backend, plan)?;
         // A replica for a failover comes last, and gets no proxy.
-        let used = &nodes[..plan.shape.nodes.into()];
-        let network = Arc::new(Network::start(used, plan.shape.clients.into(), origin)?);
+        let proxied_nodes = &nodes[..plan.shape.nodes.into()];
+        let network = Arc::new(Network::start(proxied_nodes, plan.shape.clients.into(), origin)?);
 
         let plan = Arc::new(plan.clone());
         let recorder = Arc::new(Recorder::new(origin));
@@ -82,11 +82,13 @@ impl<'a> Stage<'a> {
     /// Starts the clients, and runs all phases.
     pub(super) async fn play(self) -> Result<Recording, RunError> {
         let (adapters, hello) = self.start_clients().await?;
+        // Each client names its Redis keys in its own way, which its `Hello` describes.
         let keys: Vec<String> = self.resource_names().map(|name| hello.key_of(&name)).collect();
 
         let observers = self.start_observers(&keys, &hello)?;
         let running = self.start_workers(adapters, &hello);
         let workload = self.run_phases(running, &keys).await?;
+        // The observers still run, and record how long leftover keys stay.
         self.wait_until_free(keys.clone()).await;
 
         let (record, mut context) = self.collect(observers, workload, &keys, &hello).await;

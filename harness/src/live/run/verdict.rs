@@ -62,15 +62,16 @@ struct ReportedFindings {
 impl FinishedRun<'_> {
     /// Judges the run, and builds its report.
     pub(super) fn into_verdict(self) -> Run {
+        // `judgement` keeps all findings. `reported` has explained copies of those that users see.
         let mut judgement = self.judge();
         let mut reported = self.classify(&judgement.findings);
 
         // The rules of `adapter check` ran without faults, so no scenario excuses their findings.
-        let adapter = self.adapter_findings();
-        judgement.findings.extend_from_slice(&adapter.violations);
-        judgement.findings.extend_from_slice(&adapter.warnings);
-        reported.violations.extend(adapter.violations);
-        reported.warnings.extend(adapter.warnings);
+        let unconditional = self.adapter_findings();
+        judgement.findings.extend_from_slice(&unconditional.violations);
+        judgement.findings.extend_from_slice(&unconditional.warnings);
+        reported.violations.extend(unconditional.violations);
+        reported.warnings.extend(unconditional.warnings);
 
         let inconclusive_reason = why_inconclusive(&self, &judgement);
         let report = self.report(reported.main_finding(), inconclusive_reason.as_deref());
@@ -98,6 +99,7 @@ impl FinishedRun<'_> {
         Judgement { findings, counts }
     }
 
+    /// Returns a finding for each client whose process died, other than through a fault.
     fn client_crashes(&self) -> Vec<Finding> {
         // Unless all clients have had a lock, the setup may be at fault.
         if self.context.warm_up_error.is_some() {
@@ -110,6 +112,7 @@ impl FinishedRun<'_> {
                 && let Some(error) = &output.fatal_error
             {
                 crashes.push(Finding {
+                    // Reports show this pair of invariant and problem as "crashes".
                     invariant: Invariant::Termination,
                     problem: Problem::Stuck,
                     at,
@@ -151,6 +154,7 @@ impl FinishedRun<'_> {
         let to_finding =
             |((invariant, problem), story)| Finding { invariant, problem, at, client: None, story };
 
+        // A bug is *doubtful* if a correct client could look the same.
         let bugs = &self.context.adapter_bugs;
         ReportedFindings {
             violations: bugs.certain.iter().cloned().map(to_finding).collect(),
@@ -187,6 +191,7 @@ impl FinishedRun<'_> {
                 client: finding.client,
                 story: finding.story.clone(),
             }),
+            // Despite its name, this field takes any remarks on the result.
             proven: one_per_line(&remarks),
             ..Case::default()
         }
@@ -204,6 +209,7 @@ impl FinishedRun<'_> {
             clients: self.record.clients,
             resources: shape.resources.into(),
             majority: self.record.majority(),
+            // Whether the client claims a restart guard.
             guarded: self.record.can(Ability::Guard),
             faults: faults.collect(),
         }

@@ -18,6 +18,7 @@ impl Scenario {
     /// This scenario, without the demands that the faults of `plan` make impossible.
     pub(in crate::live) fn adjusted_to(&self, plan: &Plan) -> Self {
         let clients = usize::from(plan.shape.clients);
+        // One such client is enough, because the judge only demands that some lock is granted.
         let is_majority_reachable = (0..clients).any(|client| reaches_majority(client, plan));
         let must_grant_locks = self.goes_on && is_majority_reachable && !may_block_progress(plan);
 
@@ -25,6 +26,7 @@ impl Scenario {
         let may_lose_data = self.breaks_assumption(Breaks::Memory, plan);
         let has_wrong_clock = plan.faults.iter().any(is_wrong_clock);
 
+        // `Keys` takes precedence: a restart guard makes up for lost data, but not for lost keys.
         let breaks = if may_expire_early {
             Breaks::Keys
         } else if may_lose_data {
@@ -35,6 +37,7 @@ impl Scenario {
 
         Self {
             goes_on: must_grant_locks,
+            // Fencing tokens can survive either kind of fault, but not both at once.
             breaks_fences: may_lose_data && (may_expire_early || has_wrong_clock),
             is_outage: self.is_outage && !is_majority_reachable,
             breaks,
@@ -56,6 +59,7 @@ fn reaches_majority(client: usize, plan: &Plan) -> bool {
     reachable > nodes / 2
 }
 
+/// Whether some fault may keep `client` from getting the vote of `node`.
 fn is_link_blocked(client: usize, node: usize, plan: &Plan) -> bool {
     plan.faults
         .iter()
@@ -64,6 +68,7 @@ fn is_link_blocked(client: usize, node: usize, plan: &Plan) -> bool {
 
 /// Whether correct clients may get no lock for a while, although they reach a majority of nodes.
 fn may_block_progress(plan: &Plan) -> bool {
+    // A fault of a node affects all clients. A fault of a client or its link affects only one.
     let blocking = plan.faults.iter().filter(|fault| may_block_votes(fault, plan));
     let (node_faults, client_faults): (Vec<&Fault>, Vec<_>) =
         blocking.partition(|fault| matches!(fault.target, Target::Node(_) | Target::All));
@@ -80,6 +85,7 @@ fn may_block_progress(plan: &Plan) -> bool {
     timeout_may_exceed_ttl || may_lack_votes || plan.faults.iter().any(is_wrong_clock)
 }
 
+/// Whether `fault` makes a clock drift by more than clients allow for.
 const fn is_wrong_clock(fault: &Fault) -> bool {
     let FaultKind::Rate { ppm } = fault.kind else { return false };
     ppm.unsigned_abs() > MAX_DRIFT_PPM.unsigned_abs()

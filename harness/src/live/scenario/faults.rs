@@ -3,6 +3,10 @@
 //! A fault starts `at_ms` after its trigger (`Cue`), and lasts `for_ms`. Faults that have to hit a
 //! certain step of a client target client 0. Faults of nodes always include node 0, which is the
 //! one that single-node clients use.
+//!
+//! A fault on one node matters only if the holder needs that node's vote. So `occupy_minority`
+//! blocks the spare nodes during client 0's acquire. `on_deciding_node` does that too, and then
+//! hits node 0 just after the grant.
 
 use fastrand::Rng;
 
@@ -13,7 +17,9 @@ use crate::plan::{Direction, FaultKind, Keep, Target};
 /// How much a clock is off in `clock-drift`, in parts per million: less than 1 % between node and
 /// client.
 pub(in crate::live) const DRIFT_PPM: i32 = 4_500;
+/// The drift of a clock that gains one second in each second.
 pub(in crate::live) const DOUBLE_SPEED_PPM: i32 = 1_000_000;
+/// The drift of a clock that loses half a second in each second.
 pub(in crate::live) const HALF_SPEED_PPM: i32 = -500_000;
 
 pub(super) fn none(_: &FaultBuilder, _: &mut Rng) -> Vec<Fault> {
@@ -49,12 +55,15 @@ pub(super) fn node_read_only(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault
 
 // The network fails.
 
+/// Cuts client 0 off from a majority of nodes, as soon as it has the lock.
 pub(super) fn partition_minority(builder: &FaultBuilder, _: &mut Rng) -> Vec<Fault> {
     let cut = FaultKind::Cut { direction: Direction::Both };
     builder.on_majority(|node| builder.fault(Cue::Granted, Target::Link(0, node), cut))
 }
 
+/// Cuts all clients off from a majority of nodes.
 pub(super) fn partition_majority(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
+    // A single client can test only one direction, so the seed chooses it.
     if builder.shape.clients == 1 {
         let directions = [Direction::Both, Direction::Requests, Direction::Replies];
         let cut = FaultKind::Cut { direction: directions[rng.usize(..directions.len())] };
@@ -86,6 +95,7 @@ pub(super) fn slow_link(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
     })
 }
 
+/// Delays client 0's acquire and resets its connections, so that its cleanup overtakes the acquire.
 pub(super) fn late_set(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
     // The delay outlasts the timeouts of the attempt and its cleanup, but is shorter than the ttl.
     let cleaned_up_ms = builder.shape.node_timeout_ms * 3;
@@ -93,6 +103,7 @@ pub(super) fn late_set(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
     builder.during_acquire(delay_ms, FaultKind::HoldRequest { reset: true })
 }
 
+/// Delays client 0's acquire on open connections, so that the replies come after its timeout.
 pub(super) fn late_reply(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
     // The commands arrive just after the client has begun its cleanup, before it retries.
     let past_timeout_ms = rng.u32(10..=20);
@@ -139,6 +150,7 @@ pub(super) fn restart_with_data(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fa
     faults.push(first_crash);
 
     let last_of_majority = builder.majority() - 1;
+    // With a single node, the first is also the last.
     if last_of_majority != 0 {
         faults.push(Fault { target: Target::Node(last_of_majority), ..first_crash });
     }
@@ -161,6 +173,7 @@ pub(super) fn eviction(builder: &FaultBuilder, rng: &mut Rng) -> Vec<Fault> {
     builder.on_deciding_node(rng, FaultKind::Evict)
 }
 
+/// Replaces node 0, whose vote the holder needs, with a replica that lacks its key.
 pub(super) fn failover(builder: &FaultBuilder, _: &mut Rng) -> Vec<Fault> {
     // Replication stops just before the lock is acquired, so the replica never gets its key.
     let failover = builder.fault(Cue::Asking, Target::Node(0), FaultKind::Failover);

@@ -66,10 +66,12 @@ pub struct Scenario {
     /// Whether nodes lose data, and also have wrong clocks or evict keys. Then not even fences
     /// hold. Only `adjusted_to` sets this, for a plan that combines such faults.
     breaks_fences: bool,
+    /// The checks that the scenario adds to its faults.
     pub(super) focus: Focus,
     timing: Timing,
     /// The behavior of client 0, which faults target if they have to hit a holder.
     targeted_client: First,
+    /// Generates the faults of a plan.
     draw_faults: fn(&FaultBuilder, &mut Rng) -> Vec<Fault>,
 }
 
@@ -231,59 +233,59 @@ impl Scenario {
     /// Returns the guarantees that a client with these abilities has to keep.
     #[must_use]
     pub fn promised(&self, abilities: &[ClientAbility]) -> Invariants {
-        let liveness = Invariants::NONE
+        // No fault excuses a client that stays stuck, hangs, or grants an expired lock (`Api`).
+        let always = Invariants::NONE
             .with(Invariant::Progress)
             .with(Invariant::Termination)
             .with(Invariant::Api);
-        let fences = liveness
+        // Fencing tokens are unique and ordered, so that the resource loses no update.
+        let with_fencing = always
             .with(Invariant::FenceUnique)
             .with(Invariant::FenceOrder)
             .with(Invariant::Resource);
 
         if self.breaks_fences {
-            return liveness;
+            return always;
         }
         match self.breaks {
             Breaks::Nothing => Invariants::ALL,
             Breaks::Memory if abilities.contains(&ClientAbility::Guard) => Invariants::ALL,
             // A fencing token that the node has lost may be issued again.
             // `NoGhost` still applies: no key may be left behind.
-            Breaks::Memory => liveness.with(Invariant::NoGhost),
-            Breaks::Keys => fences,
+            Breaks::Memory => always.with(Invariant::NoGhost),
+            Breaks::Keys => with_fencing,
         }
     }
 
     /// Returns whether `finding` violates a guarantee of a client with these abilities.
     #[must_use]
     pub fn is_broken_promise(&self, finding: &Finding, abilities: &[ClientAbility]) -> bool {
+        let is_promised = self.promised(abilities).contains(finding.invariant);
         match finding.problem {
-            Problem::KeyLeft => {
-                abilities.contains(&ClientAbility::Cleanup)
-                    && self.promised(abilities).contains(finding.invariant)
-            }
+            // A client may leave its keys to expire, unless it claims to clean up.
+            Problem::KeyLeft => is_promised && abilities.contains(&ClientAbility::Cleanup),
             // No lock without a fence can prevent late writes, and an unclear error breaks nothing.
             Problem::ErrorUnclear | Problem::LateWrite => false,
             Problem::Violated
             | Problem::Hung
             | Problem::Stuck
             | Problem::KeyBeyondTtl
-            | Problem::LossLate => self.promised(abilities).contains(finding.invariant),
+            | Problem::LossLate => is_promised,
         }
     }
 
-    /// Whether `finding` is worth reporting. If keys expire early, a client with fences is judged
-    /// by the writes that the resource accepted. Without fences, two holders are reported.
+    /// Returns whether `finding` is worth reporting, as a violation or as a warning.
     #[must_use]
     pub fn is_told(&self, finding: &Finding, abilities: &[ClientAbility]) -> bool {
-        match self.breaks {
-            Breaks::Nothing | Breaks::Memory => true,
-            Breaks::Keys => {
-                let is_promised = self.promised(abilities).contains(finding.invariant);
-                let is_overlap = matches!(finding.invariant, Invariant::Witness | Invariant::Mutex);
-                let is_unfenced_overlap = is_overlap && !abilities.contains(&ClientAbility::Fence);
-                self.breaks_fences || is_promised || is_unfenced_overlap
-            }
+        let tests_only_fencing = self.breaks == Breaks::Keys && !self.breaks_fences;
+        if !tests_only_fencing || self.promised(abilities).contains(finding.invariant) {
+            return true;
         }
+
+        // Keys expire early, so holders are bound to lose their majority (`Witness`) and to overlap
+        // (`Mutex`). That deserves a warning only if no fencing token protects the resource.
+        let is_overlap = matches!(finding.invariant, Invariant::Witness | Invariant::Mutex);
+        is_overlap && !abilities.contains(&ClientAbility::Fence)
     }
 }
 

@@ -20,7 +20,7 @@ const RESOURCES: u8 = 2;
 const LAPSE_PERMILLE: u16 = 60;
 /// How many locks in 1,000 are usually extended.
 const EXTEND_PERMILLE: u16 = 300;
-/// The same if a node fails, because the judge needs several extensions during that fault.
+/// How many locks in 1,000 are extended if a node fails. The judge needs several extensions then.
 const EXTEND_OFTEN_PERMILLE: u16 = 600;
 
 /// The multiplier of the hash FNV-1a.
@@ -75,6 +75,7 @@ impl Scenario {
         }
     }
 
+    /// Chooses how the clients use their locks, and how long each phase of the run lasts.
     fn workload(&self, ttl_ms: u32, fault_duration_ms: u32) -> Work {
         // Holds are short and pauses shorter, so that locks are contended and often change hands.
         let max_hold_ms = ttl_ms / 8;
@@ -86,9 +87,10 @@ impl Scenario {
             (1, short_pause_ms)
         };
 
-        // Each phase has room for a few holds. A fault that waits for client 0 prolongs its phase.
+        // Each phase has room for a few holds.
         let before_ms = ttl_ms / 4;
-        // Scenarios whose faults have to hit client 0 make it a slow or a careless holder.
+        // `during_ms` is only a minimum: the phase lasts until all faults have ended. It can be
+        // short if the faults aim at one lock of client 0, which is then `Slow` or `Careless`.
         let during_ms = match self.targeted_client {
             First::Alike => fault_duration_ms,
             First::Slow | First::Careless => ttl_ms / 2,

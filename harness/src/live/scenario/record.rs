@@ -1,8 +1,8 @@
 //! Builds the judge's input, a `Record`, from the events of a run.
 //!
 //! `acquires` reads what the clients did. This module adds what the scenario expects of them in the
-//! *overlap*, the interval in which all faults were active at once. If the faults cut off a
-//! majority of nodes, the overlap is an outage. If they leave a majority healthy, locks may have to
+//! *overlap*, the interval in which all faults were active at once. If the scenario tests the loss
+//! of a majority, the overlap is an outage. If a majority stays healthy, locks may have to
 //! be granted in the *progress window*, which leaves out the overlap's uncertain edges:
 //!
 //! ```text

@@ -53,10 +53,10 @@ pub fn markdown_with(card: &Scorecard, one_server: Option<&Scorecard>) -> String
     out.push_str("\n## Clients\n");
     write_clients(card, &mut out);
 
-    if let Some(card) = one_server {
+    if let Some(one_server) = one_server {
         out.push_str("\n## One server\n\n");
-        write_results(card, &mut out);
-        write_clients(card, &mut out);
+        write_results(one_server, &mut out);
+        write_clients(one_server, &mut out);
     }
 
     out.push_str(HOW_TO_RUN);
@@ -90,10 +90,11 @@ fn spell_out_shape(shape: &str) -> String {
     let Some(sizes) = shape.strip_prefix('n') else { return shape.to_owned() };
     let servers = if sizes.starts_with("1 ") { " server, " } else { " servers, " };
 
-    // Each noun replaces the text after its number. The locks go first, as the others add commas.
-    let sizes = sizes.replacen(',', " locks,", 1);
-    let sizes = sizes.replacen(" k", servers, 1);
-    sizes.replacen(" r", " clients, ", 1)
+    // The locks go first, because the other steps add commas.
+    sizes
+        .replacen(',', " locks,", 1) // 5 k3 r2 locks,
+        .replacen(" k", servers, 1) // 5 servers, 3 r2 locks,
+        .replacen(" r", " clients, ", 1)
 }
 
 fn write_legend(out: &mut String) {

@@ -70,7 +70,7 @@ fn describe_violation(call: &str, failure: impl Display) -> String {
 async fn forget_connections(links: &[Link]) {
     sleep(IDLE).await;
     for link in links {
-        // A link numbers its connections in order, so later ones do not match.
+        // A link numbers its connections from 1 upwards, so future ones get numbers above `newest`.
         let commands = link.log().commands;
         let newest = commands.iter().map(|command| command.connection).max().unwrap_or(0);
         let on_existing_connections =

@@ -3,7 +3,7 @@
 //!
 //! Webdis serves Redis over HTTP: `GET /SET/key/value` returns `{"SET":[true,"OK"]}`. This scenario
 //! puts an imitation before each server. A client passes if it rejects the answers to other
-//! requests.
+//! requests. An `Adapter` is the process of a client under test.
 
 use std::collections::VecDeque;
 use std::io;
@@ -36,6 +36,7 @@ const MAX_REQUEST_BYTES: u64 = 1 << 20;
 /// nodes.
 pub async fn mixed_answers(adapter: &AdapterCommand) -> Result<Option<String>, RunError> {
     let is_replaying = Arc::new(AtomicBool::new(false));
+    // Dropping this set stops the proxies, and with them the servers.
     let mut proxies = JoinSet::new();
     let mut proxy_urls = Vec::new();
     for node in Processes::new().without_clocks().start(NODES)? {
@@ -53,6 +54,7 @@ pub async fn mixed_answers(adapter: &AdapterCommand) -> Result<Option<String>, R
         return Err(RunError::Plan(format!("c0 got no lock through healthy proxies: {failure}")));
     }
 
+    // The servers reject c1, because c0 has the lock. But c1 gets the answers that c0 got.
     let (mut second, _) = Adapter::start(adapter, &init("c1"), MAX_START).await?;
     is_replaying.store(true, Ordering::Relaxed);
     let outcome = second.acquire(RESOURCE, TTL, NO_WAIT, PATIENCE).await?.outcome;
@@ -74,6 +76,7 @@ struct Proxy {
 }
 
 impl Proxy {
+    /// Accepts connections, each of which carries one request.
     async fn serve(self: Arc<Self>, listener: TcpListener) {
         let mut connections = JoinSet::new();
         while let Ok((stream, _)) = listener.accept().await {
@@ -88,6 +91,7 @@ impl Proxy {
 
         let mut recorded = self.recorded.lock().await;
         if self.is_replaying.load(Ordering::Relaxed) {
+            // Once the recorded answers are used up, the client gets the real ones.
             answer = recorded.pop_front().unwrap_or(answer);
         } else {
             recorded.push_back(answer.clone());
@@ -98,18 +102,21 @@ impl Proxy {
         stream.write_all(format!("{head}\r\n\r\n{answer}").as_bytes()).await
     }
 
-    /// Runs the command in the body of a request, or in its path.
+    /// Runs the command in the body of a request, or else in its path. Returns Webdis's answer.
     fn execute(&self, request: &Request) -> String {
         let Request { target, body } = request;
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let command = if body.is_empty() { path.trim_start_matches('/') } else { body };
-        let args: Vec<_> =
+        let decoded: Vec<_> =
             command.split('/').map(|arg| percent_decode_str(arg).decode_utf8_lossy()).collect();
-        let args: Vec<&str> = args.iter().map(|arg| &**arg).collect();
+        let args: Vec<&str> = decoded.iter().map(|arg| &**arg).collect();
 
-        let result = self.node.command(&args);
-        let result = result.map_or_else(|error| json!([false, error.to_string()]), to_json);
-        let answer = json!({ args[0]: result });
+        let reply = match self.node.command(&args) {
+            Ok(value) => to_json(value),
+            Err(error) => json!([false, error.to_string()]),
+        };
+        let command_name = args[0];
+        let answer = json!({ command_name: reply });
 
         // With JSONP, the answer repeats a name from the request, which a client can check.
         let mut parameters = query.split('&').filter_map(|parameter| parameter.split_once('='));
@@ -129,7 +136,7 @@ struct Request {
 async fn read_request(stream: &mut TcpStream) -> io::Result<Request> {
     let mut reader = BufReader::new(stream.take(MAX_REQUEST_BYTES));
     let mut head = String::new();
-    // An empty line ends the head.
+    // Append lines to `head` up to the empty one. `read_line` returns the length of each.
     while reader.read_line(&mut head).await? > "\r\n".len() {}
 
     let length = content_length(&head).unwrap_or(0);

@@ -73,10 +73,12 @@ fn orphan_overlaps_next_holder(
         kill_process(pid, Signal::TERM).map_err(std::io::Error::from)?;
     }
 
-    // Give a faulty wrapper time to run the second command. A correct one waits for the child.
+    // Give a faulty wrapper time to run the second command. A correct one waits for the child, so
+    // this wait may time out.
     let _second = scripts.start(wrapper, DETECT_CHILD)?;
     scripts.appears_within("done", ORPHAN_LIFETIME);
 
+    // End the child. Now every wrapper has to run the second command.
     scripts.touch("stop")?;
     scripts.wait_for("done", "second command")?;
     Ok(scripts.exists("overlap"))

@@ -31,9 +31,11 @@ const TASK_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval for polling the number of live tasks.
 const COUNT_TASKS_EVERY: Duration = Duration::from_millis(5);
 
-/// How many ttls the final acquires wait, so that old keys and restart guards can expire.
+/// How many ttls `check_locks_are_free` waits for a lock. Old keys have to expire, and a node that
+/// has just lost its data does not vote for a ttl.
 const FINAL_WAIT_TTLS: u32 = 3;
-/// The client that makes the final acquires. `StressBug::Exclusion` affects only even numbers.
+/// The client number for `check_locks_are_free`. It is odd, so that the client uses the real keys
+/// even with `StressBug::Exclusion`.
 const FINAL_CLIENT: usize = 1;
 
 /// Runs the clients as instructed on standard input, until that is closed.
@@ -48,6 +50,7 @@ pub fn run() -> io::Result<()> {
     runtime.block_on(run_clients(init))
 }
 
+/// Sends a message to the parent, as a line of JSON.
 fn send(line: &Line) -> io::Result<()> {
     let mut out = io::stdout().lock();
     serde_json::to_writer(&mut out, line)?;
@@ -68,6 +71,7 @@ fn spawn_stdin_reader() -> mpsc::UnboundedReceiver<String> {
     instructions
 }
 
+/// Waits for `GO`, runs the workers until `STOP`, makes the final checks, and sends the report.
 async fn run_clients(init: Init) -> io::Result<()> {
     let mut instructions = spawn_stdin_reader();
     send(&Line::Ready)?;
@@ -111,11 +115,12 @@ async fn work_until_stopped(
     }
 
     stop.send_replace(true);
-    while let Some(worker) = workers.join_next().await {
-        if let Err(error) = worker {
+    while let Some(joined) = workers.join_next().await {
+        if let Err(error) = joined {
             shared.judge.add_finding("panic", error.to_string());
         }
     }
+    // Wait until the task is gone, so that neither it nor its connections count as leaked.
     node_watcher.abort();
     drop(node_watcher.await);
     Ok(())
@@ -128,6 +133,7 @@ async fn watch_nodes(shared: Arc<Shared>) {
     witness::watch(&shared.judge, nodes, resources, count_check).await;
 }
 
+/// Fails unless the parent has sent `expected`. `None` means that it has closed stdin.
 fn expect_instruction(instruction: Option<String>, expected: &str) -> io::Result<()> {
     match instruction {
         Some(instruction) if instruction == expected => Ok(()),
@@ -162,6 +168,7 @@ impl Shared {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns a copy of the counters, with the current size of the heap.
     fn snapshot(&self) -> Counts {
         Counts { heap: heap::in_use(), ..*self.counts() }
     }
@@ -170,18 +177,23 @@ impl Shared {
         Duration::from_millis(self.init.ttl_ms)
     }
 
+    /// Whether this run has the deliberate bug `plant`, to show that the test detects it.
     fn is_planted(&self, plant: StressBug) -> bool {
         self.init.plant == Some(plant)
     }
 
     /// Creates a client. Its number selects the proxies through which it reaches the nodes.
+    ///
+    /// On failure, records a finding and returns `None`.
     fn connect(&self, client: usize) -> Option<Redlatch> {
         let urls = &self.init.proxy_sets[client % self.init.proxy_sets.len()];
         let mut builder = urls.iter().fold(Redlatch::builder(), |builder, url| builder.node(url));
         if self.is_planted(StressBug::Exclusion) && client.is_multiple_of(2) {
+            // With other keys, the even clients do not exclude the odd ones.
             builder = builder.key_prefix("apart:");
         }
 
+        // Faults wipe nodes. The guard keeps such a node from voting until its old locks expire.
         match builder.restart_guard(self.ttl()).build() {
             Ok(redlatch) => Some(redlatch),
             Err(error) => {
@@ -194,11 +206,12 @@ impl Shared {
     /// Plants `StressBug::Key`: sets a lock key that never expires.
     async fn plant_leaked_key(&self) {
         let Some(url) = self.init.nodes.first() else { return };
-        let Some(name) = self.init.resources.first() else { return };
+        // A lock's key is the name of its resource.
+        let Some(key) = self.init.resources.first() else { return };
 
         let Ok(client) = redis::Client::open(url.as_str()) else { return };
         if let Ok(mut connection) = client.get_multiplexed_async_connection().await {
-            let set = redis::cmd("SET").arg(name).arg("for ever").to_owned();
+            let set = redis::cmd("SET").arg(key).arg("for ever").to_owned();
             drop(set.exec_async(&mut connection).await);
         }
     }

@@ -83,6 +83,8 @@ impl<'a> Faults<'a> {
 
     /// Injects these faults together, and waits until all have ended.
     async fn inject_set(&self, faults: &[Fault]) -> Result<(), RunError> {
+        // To the network, each set of proxies is one client. The real clients are in another
+        // process, where these faults cannot pause or kill them.
         let context = FaultContext::without_clients(
             faults.to_vec(),
             self.nodes,
@@ -110,9 +112,10 @@ impl<'a> Faults<'a> {
 }
 
 /// Draws a fault for one node, or for one of its proxies.
-fn draw_fault(rng: &mut Rng, node: u8, remaining_ms: u32) -> Fault {
-    let link = Target::Link(rng.u8(..PROXY_SETS as u8), node);
-    let node = Target::Node(node);
+fn draw_fault(rng: &mut Rng, node_index: u8, remaining_ms: u32) -> Fault {
+    let proxy_set = rng.u8(..PROXY_SETS as u8);
+    let link = Target::Link(proxy_set, node_index);
+    let node = Target::Node(node_index);
     let directions = [Direction::Both, Direction::Requests, Direction::Replies];
     let direction = rng.choice(directions).unwrap_or(Direction::Both);
     let node_or_link = if rng.bool() { node } else { link };
@@ -135,6 +138,7 @@ fn draw_fault(rng: &mut Rng, node: u8, remaining_ms: u32) -> Fault {
 
     // Shorten the last faults, so that the run ends about on time.
     let at_ms = rng.u32(..MAX_DELAY_MS).min(remaining_ms);
-    let for_ms = rng.u32(LENGTH_MS).min(remaining_ms.max(LENGTH_MS.start));
+    let max_length_ms = remaining_ms.max(LENGTH_MS.start);
+    let for_ms = rng.u32(LENGTH_MS).min(max_length_ms);
     Fault { when: Cue::Start, at_ms, for_ms, target, kind }
 }

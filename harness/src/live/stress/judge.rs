@@ -17,9 +17,10 @@ use crate::judge::{Access, Broken, Lock, Resource, Tolerance};
 /// How many findings are kept. Beyond this limit, only the first of each new kind is kept.
 const MAX_FINDINGS: usize = 20;
 
+/// The checker that all workers share. Its methods take resources and clients by index.
 pub(super) struct Judge {
     origin: Instant,
-    locks: Vec<Mutex<Entry>>,
+    entries: Vec<Mutex<Entry>>,
     findings: Mutex<Findings>,
 }
 
@@ -30,9 +31,11 @@ pub(super) struct Findings {
     pub(super) total: u64,
 }
 
-/// A lock, and the resource that it protects.
+/// The judge's state for one resource.
 struct Entry {
-    lock: Lock,
+    /// The record of which clients want or hold the lock. Its methods send nothing to Redis.
+    model: Lock,
+    /// The data that the lock protects: a counter that rejects stale fencing tokens.
     protected: Resource,
 }
 
@@ -46,11 +49,11 @@ pub(super) struct Holder {
 impl Judge {
     pub(super) fn new(resources: usize) -> Self {
         let entry = |resource| Entry {
-            lock: Lock::new(resource, Tolerance::default()),
+            model: Lock::new(resource, Tolerance::default()),
             protected: Resource::default(),
         };
-        let locks = (0..resources).map(|resource| Mutex::new(entry(resource))).collect();
-        Self { origin: Instant::now(), locks, findings: Mutex::default() }
+        let entries = (0..resources).map(|resource| Mutex::new(entry(resource))).collect();
+        Self { origin: Instant::now(), entries, findings: Mutex::default() }
     }
 
     fn now(&self) -> Duration {
@@ -58,42 +61,43 @@ impl Judge {
     }
 
     fn entry(&self, resource: usize) -> MutexGuard<'_, Entry> {
-        self.locks[resource].lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries[resource].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that `client` is about to request the lock.
     pub(super) fn begin_acquire(&self, resource: usize, client: usize) {
-        self.entry(resource).lock.ask(self.now(), client);
+        self.entry(resource).model.ask(self.now(), client);
     }
 
     /// Records that `client` did not get the lock.
     pub(super) fn fail_acquire(&self, resource: usize, client: usize) {
-        self.entry(resource).lock.reject(client);
+        self.entry(resource).model.reject(client);
     }
 
-    /// Records and checks a grant.
+    /// Records that `client` has got the lock, and checks that grant.
     ///
-    /// The client counts as a holder until its lease ends or [`give_up`](Self::give_up) is called.
-    pub(super) fn grant(&self, resource: usize, client: usize, guard: &Guard) {
+    /// The client counts as a holder until its lease ends or `end_hold` is called.
+    pub(super) fn begin_hold(&self, resource: usize, client: usize, guard: &Guard) {
         // A view follows the guard, so the judge sees later extensions and losses.
         let view = guard.view();
-        let remaining_validity = Box::new(move |_| view.remaining());
-        let broken =
-            self.entry(resource).lock.grant(self.now(), client, guard.fence(), remaining_validity);
-        self.report(broken);
+        let remaining_validity = Box::new(move |_now| view.remaining());
+        let violations =
+            self.entry(resource).model.grant(self.now(), client, guard.fence(), remaining_validity);
+        self.report(violations);
     }
 
     /// Records that `client` has stopped relying on the lock.
-    pub(super) fn give_up(&self, resource: usize, client: usize) {
-        self.entry(resource).lock.give_up(client);
+    pub(super) fn end_hold(&self, resource: usize, client: usize) {
+        self.entry(resource).model.give_up(client);
     }
 
     /// Reads the resource. Returns `None` if it rejects the fencing token.
     pub(super) fn read(&self, resource: usize, client: usize, fence: Option<u64>) -> Option<u64> {
-        let Entry { lock, protected } = &mut *self.entry(resource);
+        let Entry { model, protected } = &mut *self.entry(resource);
         let value = protected.read(fence);
+        // An accepted read cannot break a rule, so only a rejected one is judged.
         if value.is_none() {
-            self.report(lock.judge_access(self.now(), client, fence, Access::Rejected));
+            self.report(model.judge_access(self.now(), client, fence, Access::Rejected));
         }
         value
     }
@@ -106,25 +110,26 @@ impl Judge {
         fence: Option<u64>,
         value_read: u64,
     ) -> bool {
-        let Entry { lock, protected } = &mut *self.entry(resource);
+        let Entry { model, protected } = &mut *self.entry(resource);
         let access = protected.write(fence, value_read);
-        self.report(lock.judge_access(self.now(), client, fence, access));
+        self.report(model.judge_access(self.now(), client, fence, access));
         access != Access::Rejected
     }
 
     /// Returns a client that relies on this lock now.
     pub(super) fn holder(&self, resource: usize) -> Option<Holder> {
-        let (client, fence) = self.entry(resource).lock.holder(self.now())?;
+        let (client, fence) = self.entry(resource).model.holder(self.now())?;
         Some(Holder { client, fence })
     }
 
     /// Adds a finding for each broken invariant.
-    pub(super) fn report(&self, broken: impl IntoIterator<Item = Broken>) {
-        for Broken { invariant, story } in broken {
+    pub(super) fn report(&self, violations: impl IntoIterator<Item = Broken>) {
+        for Broken { invariant, story } in violations {
             self.add_finding(invariant.name(), story);
         }
     }
 
+    /// Counts a finding, and keeps it if there is room or it is the first of its kind.
     pub(super) fn add_finding(&self, kind: &str, description: String) {
         let mut findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
         findings.total += 1;

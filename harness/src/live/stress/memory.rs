@@ -51,12 +51,14 @@ impl Memory {
     /// This is the buffer of one connection, because a client opens up to two for each node.
     pub const FOR_CLIENT: u64 = 8 << 10;
 
+    /// Evaluates a run of length `lasts`. Without samples after the warm-up, all values are 0.
     pub(super) fn from_samples(samples: &[Sample], lasts: Duration, clients: u16) -> Self {
         let stretches = lowest_per_stretch(samples, lasts);
         let (Some(first), Some(last)) = (stretches.first(), stretches.last()) else {
             return Self::default();
         };
 
+        // Growth is measured from one stretch to the next, so six stretches give five steps.
         let steps = u64::from(STRETCHES - 1);
         let mean_growth = last.heap.saturating_sub(first.heap) / steps;
 
@@ -135,9 +137,12 @@ fn median_growth(stretches: &[Sample]) -> u64 {
 /// A measurement of the clients' process. `resident` and `heap` are in bytes.
 #[derive(Debug)]
 pub(super) struct Sample {
+    /// The time since the clients started.
     pub(super) at: Duration,
     pub(super) resident: u64,
     pub(super) heap: u64,
+    /// The number of acquires so far. It only grows, so its minimum in a stretch is its first
+    /// value.
     pub(super) acquires: u64,
 }
 

@@ -189,12 +189,14 @@ pub fn stress_on(
     if !nodes.iter().all(|node| node.can(Ability::Process)) {
         return Err(RunError::Plan("stress kills servers: use processes or containers".to_owned()));
     }
+    // Some crashes keep the node's data, which needs an append-only file.
     nodes.iter().try_for_each(|node| node.set_fsync(Fsync::EverySecond))?;
     let network = Arc::new(Network::start(&nodes, PROXY_SETS, origin)?);
 
     let resources: Vec<String> =
         (0..stress.resources).map(|index| format!("stress-{:x}-{index}", stress.seed)).collect();
     let mut clients = ClientProcess::start(stress, &nodes, &network, &resources)?;
+    // The process is still idle. It has to return to these numbers of threads and open files.
     let baseline = Baseline::measure(&clients)?;
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -216,6 +218,7 @@ pub fn stress_on(
     }
     clients.quit();
 
+    // The report lists only the first violations, but counts all.
     let found = report.found + leaks.len() as u64;
     let mut findings = report.findings;
     findings.extend(leaks);
@@ -249,11 +252,12 @@ impl<F: FnMut(&Counts)> FaultPhase<'_, F> {
         let injected = loop {
             tokio::select! {
                 injected = &mut injecting => break injected?,
-                Some(lasts) = pauses.recv() => clients.pause_for(lasts).await?,
+                Some(duration) = pauses.recv() => clients.pause_for(duration).await?,
                 () = tokio::time::sleep(SAMPLE_EVERY) => self.sample(clients, began)?,
             }
         };
 
+        // Leave no fault behind, because the clients' final acquires have to succeed.
         let network = Arc::clone(&self.network);
         tokio::task::spawn_blocking(move || network.heal()).await.unwrap_or(Ok(()))?;
         Ok(injected)
@@ -268,7 +272,7 @@ impl<F: FnMut(&Counts)> FaultPhase<'_, F> {
         let Counts { heap, acquires, .. } = counts;
         self.samples.push(Sample { at: began.elapsed(), resident, heap, acquires });
 
-        // All links share one command log, which would otherwise keep growing.
+        // All proxies share one command log, which would otherwise keep growing. Any can clear it.
         self.network.link(0, 0).clear_log();
         Ok(())
     }

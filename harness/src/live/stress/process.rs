@@ -24,6 +24,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
 /// A handle to the clients' process. Dropping it ends the process.
 pub(super) struct ClientProcess {
     process: Process,
+    /// `None` only during `quit`.
     stdin: Option<ChildStdin>,
     /// The latest counters that the process has reported.
     counts: Arc<Mutex<Counts>>,
@@ -66,6 +67,7 @@ impl ClientProcess {
         }
     }
 
+    /// Waits for the child's next message other than counters.
     fn receive(&mut self) -> Result<Line, RunError> {
         self.lines.recv_timeout(REPLY_TIMEOUT).map_err(|error| {
             RunError::Plan(match error {
@@ -96,7 +98,7 @@ impl ClientProcess {
         }
     }
 
-    /// Ends the process.
+    /// Ends the process: closes its input, and then kills it by dropping `self`.
     pub(super) fn quit(mut self) {
         drop(self.stdin.take());
     }

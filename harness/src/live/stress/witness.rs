@@ -3,13 +3,14 @@
 //! During the stress test, this task reads the keys of held locks directly from the nodes. So it
 //! detects an unsafe lock even if no second client happens to take it.
 //!
-//! A lock key contains its holder's random *token*, but the test knows only the holder's *fence*,
-//! the number that grows with each grant. It learns the token from a node that stores that fence:
-//! if the key had changed owner there, the fence would be larger. Any node with that token backs
-//! the lock.
+//! A node *protects* the holder if its lock key contains the holder's random *token*, or if it
+//! grants no locks at all. A check has three steps:
 //!
-//! The nodes answer at different times, so each is polled twice. A removed token never returns, so
-//! all nodes that lack it in both answers lacked it at the same moment.
+//! 1. Poll all nodes twice. They answer at different times, but a removed token never returns. So
+//!    all nodes that lack it in both answers lacked it at the same moment, between the polls.
+//! 2. Find the holder's token. The test knows only its *fence*, the number that grows with each
+//!    grant. A key on a node with that fence is the holder's: a later owner would have raised it.
+//! 3. Count the nodes that certainly do not protect the holder. The others must be a majority.
 
 use std::time::Duration;
 
@@ -26,11 +27,14 @@ const REPLY_TIMEOUT: Duration = Duration::from_millis(100);
 /// The delay before each resource is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
-/// A script that returns the lock's token, its fence, and whether the node withholds all locks.
+/// A script that returns the lock's token (empty if it is free), its fence, and whether the node
+/// withholds all locks.
 ///
-/// The keys are the lock key, the fence key, the marker and the quarantine key. The last two belong
-/// to the restart guard, which makes a node withhold locks while it may have lost data: if the
-/// marker lacks the `run_id` of the current server process, or the quarantine key exists.
+/// `KEYS[1]` is the lock key, and `KEYS[2]` the fence key.
+///
+/// A node withholds locks while it may have lost data. `KEYS[3]`, the *marker*, names the server
+/// process that clients last saw, so it is missing or outdated after a flush or a restart. The
+/// client that notices this sets `KEYS[4]`, the *quarantine* key, which outlasts the lost locks.
 const READ_STATE: &str = "
     local marker = redis.call('GET', KEYS[3])
     local is_known = marker and string.find(redis.call('INFO', 'server'), 'run_id:' .. marker, 1, true)
@@ -83,26 +87,29 @@ fn find_token(holder_fence: u64, poll: &[NodeState]) -> Option<&str> {
 }
 
 /// Checks the resources' locks in turn, until the task is aborted.
+///
+/// Calls `on_check` for each completed check, and reports violations to `judge`.
 pub(super) async fn watch(
     judge: &Judge,
-    nodes: &[String],
-    resources: &[String],
+    node_urls: &[String],
+    lock_keys: &[String],
     on_check: impl Fn(),
 ) {
-    let mut observers: Vec<Observer> = nodes.iter().cloned().map(Observer::new).collect();
-    for (resource, name) in resources.iter().enumerate().cycle() {
+    let mut observers: Vec<Observer> = node_urls.iter().cloned().map(Observer::new).collect();
+    for (resource, key) in lock_keys.iter().enumerate().cycle() {
         sleep(CHECK_INTERVAL).await;
         let Some(holder) = judge.holder(resource) else { continue };
         let Some(fence) = holder.fence else { continue };
 
-        let first_poll = poll_all(&mut observers, name).await;
-        let second_poll = poll_all(&mut observers, name).await;
+        let first_poll = poll_all(&mut observers, key).await;
+        let second_poll = poll_all(&mut observers, key).await;
 
         // The answers count only if the client has held the lock all the time.
         if judge.holder(resource) == Some(holder) {
             on_check();
             let unprotected = count_unprotected(fence, &first_poll, &second_poll);
-            judge.report(judge_backing(resource, holder.client, unprotected, observers.len()));
+            let violation = judge_backing(resource, holder.client, unprotected, observers.len());
+            judge.report(violation);
         }
     }
 }
@@ -123,6 +130,7 @@ impl Observer {
         Self { url, connection: None }
     }
 
+    /// Reads the state of a lock. After an error or a timeout, the next poll reconnects.
     async fn poll(&mut self, key: &str) -> NodeState {
         match timeout(REPLY_TIMEOUT, self.read_state(key)).await {
             Ok(Ok(state)) => state,
@@ -143,6 +151,7 @@ impl Observer {
             }
         };
 
+        // Redlatch stores the fence of the lock `a` in `redlatch:fence:{a}`.
         let fence_key = format!("redlatch:fence:{{{key}}}");
         let keys = [key.as_bytes(), fence_key.as_bytes(), MARKER, QUARANTINE];
         let mut command = redis::cmd("EVAL");

@@ -15,6 +15,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::Traffic;
+use crate::live::proxy::LoggedCommand;
 use crate::live::record::{Acquire, End};
 
 /// One request of the harness to acquire or extend a lock.
@@ -27,7 +28,7 @@ struct Call {
     valid_until: Option<Duration>,
 }
 
-/// The commands that one call has sent with one token.
+/// The commands that one call has sent with one *token*, the value that it stores in the key.
 struct Attempt<'a> {
     token: &'a [u8],
     /// When the attempt's first command was sent.
@@ -63,6 +64,8 @@ impl<'a> Traffic<'a> {
     }
 
     /// Returns when the client got the answer that completed a majority for its last attempt.
+    ///
+    /// `None` means that the log does not narrow down the time of the claim.
     fn majority_answered_at(&self, call: &Call, majority: usize) -> Option<Duration> {
         let attempt = self.last_attempt(call)?;
         let mut answer_times: Vec<Duration> = attempt.answers.into_values().collect();
@@ -82,25 +85,28 @@ impl<'a> Traffic<'a> {
     /// Groups the commands of a call by token, since each attempt usually has its own, and returns
     /// the last group.
     fn last_attempt(&self, call: &Call) -> Option<Attempt<'a>> {
-        let commands = self.log.iter().filter(|logged| {
-            logged.client == call.client
-                && (call.started..=call.ended).contains(&logged.seen)
-                && self.is_for_resource(logged, call.resource)
-        });
-
         let mut attempts: Vec<Attempt<'a>> = Vec::new();
-        for logged in commands {
+        for logged in self.log {
+            let LoggedCommand { client, node, seen: sent, delivered, .. } = *logged;
+            let belongs_to_call = client == call.client
+                && (call.started..=call.ended).contains(&sent)
+                && self.is_for_resource(logged, call.resource);
+            if !belongs_to_call {
+                continue;
+            }
+
             let Some(token) = self.token_in_command(&logged.command) else { continue };
             let known = attempts.iter().position(|attempt| attempt.token == token);
             let index = known.unwrap_or_else(|| {
-                attempts.push(Attempt { token, sent: logged.seen, answers: HashMap::new() });
+                attempts.push(Attempt { token, sent, answers: HashMap::new() });
                 attempts.len() - 1
             });
 
-            if let Some(delivered) = logged.delivered
+            // The claim cannot rest on an answer that reached the client after the call.
+            if let Some(delivered) = delivered
                 && delivered <= call.ended
             {
-                attempts[index].answers.entry(logged.node).or_insert(delivered);
+                attempts[index].answers.entry(node).or_insert(delivered);
             }
         }
         attempts.pop()

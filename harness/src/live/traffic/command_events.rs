@@ -1,7 +1,7 @@
 //! Turns the Redis commands of a `live` run into the events from which its report is drawn.
 //!
-//! The proxy between a client and a node logs up to four times for each command. If a fault drops
-//! the command or its reply, the later ones are missing:
+//! The proxy between a client and a node logs up to four timestamps for each command. If a fault
+//! drops the command or its reply, the later timestamps are missing:
 //!
 //! ```text
 //! client --> proxy --> node --> proxy --> client
@@ -25,6 +25,7 @@ impl Traffic<'_> {
     pub(super) fn command_events(&self, acquires: &[Acquire]) -> Vec<Event> {
         let used_nodes = self.used_nodes();
         let mut events = Vec::new();
+        // The meaning of a command depends on earlier commands, which `interpret` remembers here.
         let mut last_operations = HashMap::new();
 
         for (message, logged) in (0..).zip(self.log) {

@@ -22,13 +22,14 @@ impl Traffic<'_> {
             return None;
         }
 
+        // Only these kinds leave no evidence of their own when they are injected.
         let delays_commands =
             matches!(fault.kind, FaultKind::Pause | FaultKind::Cut { .. } | FaultKind::Slow { .. });
         if !delays_commands {
             return None;
         }
 
-        // Such a fault has waited for a grant to the first client.
+        // This fault began only after client 0 had got a lock, so it has hit a holder.
         if fault.when == Cue::Granted {
             return Some("c0 held a lock".to_owned());
         }

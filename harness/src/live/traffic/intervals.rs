@@ -20,7 +20,8 @@ use crate::live::record::Kept;
 
 /// An interval in which all polls of a key showed the same state.
 pub(super) struct KeyInterval<'a> {
-    /// The node as the clients know it. After a failover, node 0 is the former replica.
+    /// The node as the clients know it, whereas `sighting.node` is the server that was polled.
+    /// They differ after a failover, when the former replica serves as node 0.
     pub(super) node: usize,
     pub(super) during: Range<Duration>,
     pub(super) sighting: &'a Sighting,
@@ -29,6 +30,7 @@ pub(super) struct KeyInterval<'a> {
 impl<'a> Traffic<'a> {
     /// Returns the intervals in which the content of each key is certain.
     pub(in crate::live) fn certain_intervals(&self) -> Vec<Kept> {
+        // The client stores its locks under other keys, so the polled keys only seem free.
         if self.key_kind == Keys::Absent {
             return Vec::new();
         }
@@ -38,6 +40,7 @@ impl<'a> Traffic<'a> {
 
         let mut certain = Vec::new();
         for KeyInterval { node, during, sighting } in self.key_intervals() {
+            // A library for one server ignores the other nodes.
             if node >= used_nodes {
                 continue;
             }
@@ -49,8 +52,8 @@ impl<'a> Traffic<'a> {
             let polled = during.start..during.end.min(last_poll.copied().unwrap_or_default());
 
             let gaps = all_gaps.get(&(node, resource)).map(Vec::as_slice).unwrap_or_default();
-            for during in subtract(polled, gaps) {
-                certain.push(Kept { node, resource, during, content });
+            for part in subtract(polled, gaps) {
+                certain.push(Kept { node, resource, during: part, content });
             }
         }
         certain
@@ -58,35 +61,42 @@ impl<'a> Traffic<'a> {
 
     /// Returns the interval of each sighting, sorted by start. Gaps are not taken out.
     pub(super) fn key_intervals(&self) -> Vec<KeyInterval<'a>> {
-        let nodes = usize::from(self.plan.shape.nodes);
-        // The replica's index follows those of the nodes.
-        let replica = nodes;
-
         let mut intervals = Vec::new();
         for (index, sighting) in self.sightings.iter().enumerate() {
             let mut later = self.sightings[index + 1..].iter();
             let next = later.find(|next| next.node == sighting.node && next.key == sighting.key);
             // From the reply of this poll to the last poll before the next change.
-            let mut during = sighting.until..next.map_or(Duration::MAX, |next| next.since);
-
-            // To the clients, node 0 is the primary until a failover, and the replica afterwards.
-            let mut node = sighting.node;
-            if let Some(failover_at) = self.failover_at {
-                if node == 0 {
-                    during.end = during.end.min(failover_at);
-                } else if node == replica {
-                    node = 0;
-                    during.start = during.start.max(failover_at);
-                }
-            }
-
-            if node < nodes && !during.is_empty() {
-                intervals.push(KeyInterval { node, during, sighting });
-            }
+            let during = sighting.until..next.map_or(Duration::MAX, |next| next.since);
+            intervals.extend(self.visible_to_clients(sighting, during));
         }
 
         intervals.sort_by_key(|interval| interval.during.start);
         intervals
+    }
+
+    /// Returns the part of `during` in which the polled server was one of the clients' nodes.
+    ///
+    /// To the clients, node 0 is the primary until a failover, and the replica afterwards.
+    fn visible_to_clients(
+        &self,
+        sighting: &'a Sighting,
+        during: Range<Duration>,
+    ) -> Option<KeyInterval<'a>> {
+        let server = sighting.node;
+        // The only server after the nodes is the replica.
+        let is_replica = server >= usize::from(self.plan.shape.nodes);
+
+        let (node, visible) = match self.failover_at {
+            Some(failover_at) if is_replica => (0, during.start.max(failover_at)..during.end),
+            Some(failover_at) if server == 0 => (0, during.start..during.end.min(failover_at)),
+            None if is_replica => return None,
+            Some(_) | None => (server, during),
+        };
+        if visible.is_empty() {
+            None
+        } else {
+            Some(KeyInterval { node, during: visible, sighting })
+        }
     }
 
     /// Returns the gaps by node and resource, sorted by start.
@@ -117,7 +127,8 @@ impl<'a> Traffic<'a> {
         // If node 0 died before its next poll, use the next poll of its replica.
         let was_replaced = node == 0 && self.failover_at.is_some();
         if poll.is_none() && was_replaced {
-            return first_from(self.poll_times.last()?, start);
+            let replica_poll_times = self.poll_times.last()?;
+            return first_from(replica_poll_times, start);
         }
         poll
     }

@@ -39,9 +39,12 @@ impl Traffic<'_> {
             }
 
             let owner = self.displayed_owner(content);
-            let had_owner = owned_keys.remove(&(node, sighting.key));
+            let key = (node, sighting.key);
+            let had_owner = owned_keys.contains(&key);
             if owner.is_some() {
-                owned_keys.insert((node, sighting.key));
+                owned_keys.insert(key);
+            } else {
+                owned_keys.remove(&key);
             }
 
             // A key that stays free needs no event.
@@ -54,6 +57,7 @@ impl Traffic<'_> {
         events
     }
 
+    /// Returns the client and the acquire that the report shows as the owner of a key.
     fn displayed_owner(&self, content: Content) -> Option<TokenName> {
         match content {
             Content::Free | Content::Withheld => None,

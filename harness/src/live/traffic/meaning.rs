@@ -33,7 +33,8 @@ pub(super) struct Exchange<'a> {
 impl<'a> Traffic<'a> {
     /// Returns the meaning of a command, or `None` if it is no operation on a lock.
     ///
-    /// Call it for each command in order, with the same `last_operations`.
+    /// `acquires` are the harness's requests for locks. Call this for each command in order, with
+    /// the same `last_operations`, in which it remembers the latest operation of each exchange.
     pub(super) fn interpret(
         &self,
         logged: &'a LoggedCommand,
@@ -83,9 +84,10 @@ pub(super) fn tokenless_operation(command: &Command) -> Option<Asked> {
 /// Classifies a command whose token was sent before, by what its client was doing at the time.
 fn classify_later_command(
     logged: &LoggedCommand,
-    token: &TokenUse,
+    usage: &TokenUse,
     latest_acquire: Option<&Acquire>,
 ) -> Asked {
+    // A client may retry its acquire with the same token.
     let has_nx = logged.command.args().iter().any(|argument| argument.eq_ignore_ascii_case(b"NX"));
     if logged.command.name() == "SET" && has_nx {
         return Asked::Acquire;
@@ -99,7 +101,7 @@ fn classify_later_command(
     let sent_at = logged.seen;
     if is_extending(hold, sent_at) {
         Asked::Extend
-    } else if is_sealing(hold, token, sent_at) {
+    } else if is_sealing(hold, usage, sent_at) {
         Asked::Seal
     } else {
         Asked::Release
@@ -114,11 +116,13 @@ fn is_extending(hold: &Hold, sent_at: Duration) -> bool {
     })
 }
 
-/// Whether a command is a *seal*: a second one before the grant, which stores the fencing token.
-fn is_sealing(hold: &Hold, token: &TokenUse, sent_at: Duration) -> bool {
+/// Whether a command is a *seal*: the second step of an acquire, which stores the lock's *fence*, a
+/// number that grows with each grant.
+fn is_sealing(hold: &Hold, usage: &TokenUse, sent_at: Duration) -> bool {
     let granted_at = hold.at;
-    // The cleanup of a failed attempt also precedes the grant, but its token is not used again.
-    let is_granted_token = token.last_run >= granted_at;
+    // The cleanup of a failed attempt also precedes the grant. But only the token of the attempt
+    // that succeeded appears in commands after the grant.
+    let is_granted_token = usage.last_run >= granted_at;
     sent_at < granted_at && hold.fence.is_some() && is_granted_token
 }
 

@@ -31,6 +31,8 @@ impl Traffic<'_> {
 
     /// Reports a key whose ttl is far longer than requested. It blocks the lock if its holder
     /// crashes.
+    ///
+    /// A *sighting* is a poll of a node that found the key changed.
     fn excessive_ttl(&self, sighting: &Sighting) -> Option<Finding> {
         let Seen::Value { remaining: Some(left), .. } = sighting.seen else { return None };
         let ttl = self.plan.ttl();
@@ -44,6 +46,7 @@ impl Traffic<'_> {
             Some(Content::Key { client, .. }) => Some(client),
             // Reservations and the harness's own keys have other ttls.
             Some(_) => return None,
+            // The owner is unknown, but the ttl is still wrong.
             None => None,
         };
         let owner = client.map_or_else(|| "a client".to_owned(), |client| format!("c{client}"));
@@ -101,6 +104,8 @@ impl Traffic<'_> {
         for logged in self.log {
             let Some(resource) = self.resource_of(&logged.command) else { continue };
             let Some(token) = self.token_in_command(&logged.command) else { continue };
+            // `token_in_command` only guesses. An argument that was never seen in a key may be
+            // something else, which clients are free to share.
             if !self.stored_values.contains(token) {
                 continue;
             }
@@ -173,6 +178,7 @@ fn outside_transactions(log: &[LoggedCommand]) -> Vec<&LoggedCommand> {
     outside
 }
 
+/// Reports a command that could change the lock of another client. `story` is the explanation.
 fn safety_violation(logged: &LoggedCommand, story: String) -> Finding {
     Finding {
         invariant: Invariant::LeaseSound,

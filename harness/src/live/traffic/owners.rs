@@ -62,7 +62,8 @@ impl Traffic<'_> {
             }
         }
 
-        // A key that is set but never seen has expired at once, a bug that the checks must find.
+        // If clients have set a key that no poll has seen, it has expired at once. The checks must
+        // find that bug, so such keys count as `Owned`, not as `Absent`.
         if owned + anonymous == 0 && !self.has_set_any_key() {
             Keys::Absent
         } else if anonymous > owned {
@@ -72,6 +73,7 @@ impl Traffic<'_> {
         }
     }
 
+    /// Whether any client has sent `SET` for the key of a lock.
     fn has_set_any_key(&self) -> bool {
         let mut sets = self.log.iter().filter(|logged| logged.command.is("SET"));
         sets.any(|set| self.keys.contains(&set.command.arg(1).into_owned()))
@@ -91,6 +93,7 @@ impl Traffic<'_> {
         if let Some(waiter) = self.waiter_of(value) {
             return Some(Content::Reserved { client: waiter.client });
         }
+        // Among anonymous keys, a value matches a token only by chance.
         if self.key_kind == Keys::Owned
             && let Some(TokenUse { client, acquire, last_run, .. }) = self.owner_of(sighting)
         {
@@ -106,11 +109,13 @@ impl Traffic<'_> {
 
     /// Returns the acquire that set this key, or `None` if its value does not identify one.
     fn owner_of(&self, sighting: &Sighting) -> Option<TokenUse> {
+        let Sighting { key: resource, until: read_at, .. } = *sighting;
         let token = self.token_in_value(sighting.seen.value()?)?;
-        let owner = self.token_use_at(token, sighting.key, sighting.until)?;
+        let owner = self.token_use_at(token, resource, read_at)?;
 
         // A small number in a command may as well be a ttl or a flag.
         let is_number = token.len() < MIN_TOKEN_BYTES && token.iter().all(u8::is_ascii_digit);
+        // A value that several clients send identifies none of them.
         let mut uses = self.token_uses.get(token)?.iter();
         let is_shared =
             uses.any(|other| other.resource == owner.resource && other.client != owner.client);

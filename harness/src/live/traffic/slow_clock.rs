@@ -24,7 +24,8 @@ impl Traffic<'_> {
             return;
         }
 
-        // A drift of -200,000 parts per million is a speed of 0.8.
+        // A drift of -200,000 parts per million is a speed of 0.8. The stretching has used the same
+        // lower limit.
         let speed = 1.0 + f64::from(drift_ppm.max(MIN_RATE_PPM)) / TRUE_SPEED_PPM;
         let stretched_end = hold.max_until();
 
@@ -42,6 +43,7 @@ impl Traffic<'_> {
             return;
         }
 
+        // The grant and each successful extension is a claim, made `at` a time and valid `until`.
         hold.until = unstretch(hold.at, hold.until, speed);
         for extension in &mut hold.extensions {
             extension.until = extension.until.map(|until| unstretch(extension.at, until, speed));

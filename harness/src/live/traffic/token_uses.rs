@@ -60,11 +60,14 @@ impl<'a> Traffic<'a> {
             if is_reused {
                 uses.push(usage);
             } else {
+                // This command continues the previous use, in the same acquire or as a late one.
                 previous.last_run = previous.last_run.max(usage.last_run);
             }
         }
     }
 
+    /// Describes a command as if it were the only use of its token. `index_tokens` merges the uses.
+    ///
     /// Returns `None` for a command that has no token, or belongs to no acquire.
     fn sent_token(&self, logged: &'a LoggedCommand, acquires: &[Acquire]) -> Option<SentToken<'a>> {
         let LoggedCommand { client, seen: first_sent, at: forwarded, answered, .. } = *logged;

@@ -26,6 +26,7 @@ impl<'a> Traffic<'a> {
         stored.or_else(|| arguments.find(|argument| self.could_be_token(argument)))
     }
 
+    /// Whether an argument is long enough for a token, and is neither a number nor a key.
     fn could_be_token(&self, argument: &[u8]) -> bool {
         let is_number = argument.iter().all(u8::is_ascii_digit);
         // Libraries derive the names of their other keys and channels from the key of the lock.
@@ -40,6 +41,7 @@ impl<'a> Traffic<'a> {
             return Some(token);
         }
 
+        // One token may be part of another, so the longest match counts.
         let known = self.token_uses.keys().copied();
         let embedded =
             known.filter(|token| token.len() >= MIN_TOKEN_BYTES && contains(value, token));
@@ -47,6 +49,9 @@ impl<'a> Traffic<'a> {
     }
 
     /// Returns the waiting acquire for which Redlatch has reserved a key with this value, if any.
+    ///
+    /// A release can pass the key on to the next waiter. Its value is then the waiter's nonce,
+    /// followed by `RESERVED_ATTEMPT`.
     pub(super) fn waiter_of(&self, value: &[u8]) -> Option<TokenUse> {
         let nonce = value.strip_suffix(RESERVED_ATTEMPT)?;
         if nonce.len() != NONCE_BYTES {

@@ -44,21 +44,23 @@ impl Worker {
 
         let token = self.token();
         let until = at + self.to_real_time(validity);
+        // Events use 0 for a missing fencing token.
         self.note(at, What::Granted { token, fence: fence.unwrap_or(0), until: nanos(until) });
         Ok(Some(Lease { handle, fence, granted_at: at, valid_until: until, is_lost: false }))
     }
 
-    /// Returns whether the extension has succeeded.
+    /// Sends one request to extend `lease`, and returns whether it has succeeded.
     pub(super) async fn extend(&mut self, lease: &mut Lease) -> Result<bool, Stopped> {
         self.note(self.now(), What::Extend);
         let answer = self
             .adapter
             .extend(&lease.handle, self.ttl(), self.ttl() + self.hang_tolerance())
             .await;
-        self.note_losses(lease);
+        self.check_for_loss(lease);
 
         let (at, validity) = self.finish_call(Operation::Extension, answer)?;
         let Some(validity) = validity else {
+            // This is the event for a failed extension. The old lease still runs.
             self.note(at, What::AtRisk);
             return Ok(false);
         };
@@ -69,10 +71,11 @@ impl Worker {
         Ok(true)
     }
 
+    /// Sends one release request, and records whether the client confirms it.
     pub(super) async fn release(&mut self, mut lease: Lease) -> Result<(), Stopped> {
         self.note(self.now(), What::Release);
         let answer = self.adapter.release(&lease.handle, self.ttl() + self.hang_tolerance()).await;
-        self.note_losses(&mut lease);
+        self.check_for_loss(&mut lease);
 
         let (at, released) = self.finish_call(Operation::Release, answer)?;
         self.note(at, What::Released { confirmed: released.is_some() });
@@ -80,7 +83,7 @@ impl Worker {
     }
 
     /// Records a loss of `lease` that the client has reported during the last call.
-    fn note_losses(&mut self, lease: &mut Lease) {
+    fn check_for_loss(&mut self, lease: &mut Lease) {
         for loss in self.adapter.losses() {
             if loss.handle == lease.handle && !lease.is_lost {
                 self.note_loss(loss.read, lease);
@@ -88,6 +91,7 @@ impl Worker {
         }
     }
 
+    /// Marks `lease` as lost, and records when the harness read that report.
     pub(super) fn note_loss(&self, reported_at: Instant, lease: &mut Lease) {
         lease.is_lost = true;
 
@@ -96,7 +100,8 @@ impl Worker {
         self.note(at, What::Lost { token: self.token() });
     }
 
-    /// Returns when an operation ended, and its result unless it failed.
+    /// Returns when a call ended, and its value. If the client answered with an error, saves that
+    /// in the output, and returns `None` as the value. Without a valid answer, stops the worker.
     fn finish_call<T>(
         &mut self,
         operation: Operation,

@@ -2,6 +2,8 @@
 //!
 //! The faults are over by then, and the other clients are idle. As always, a worker only records
 //! what its client does, and the judge evaluates that later.
+//!
+//! Each call records its own failure, so the results of releases are dropped here.
 
 use std::time::Duration;
 
@@ -61,6 +63,7 @@ impl Worker {
                     }
                     sleep(DEMAND_PAUSE).await;
                 }
+                // The client is no longer usable, which ends the loop.
                 Err(Stopped) => last_error = String::from("it has crashed, or hangs"),
             }
         }

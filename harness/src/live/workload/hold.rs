@@ -54,45 +54,49 @@ impl Worker {
         }
 
         let is_extended = self.extend(lease).await?;
-        let length = match plan.kind {
+        let length = match (plan.kind, is_extended) {
             // The expiry has moved, and the hold has to outlast it.
-            HoldKind::UntilExpiry | HoldKind::Careless if is_extended => {
+            (HoldKind::UntilExpiry | HoldKind::Careless, true) => {
                 plan.length.max(self.length_past_expiry(lease))
             }
-            // The extension has failed. The client may go on trying, so the end of its lease is
-            // unknown. `extend_after` has passed, so this releases the lock at once.
-            HoldKind::UntilExpiry => extend_after,
-            HoldKind::Short | HoldKind::MostOfLease | HoldKind::Careless => plan.length,
+            // The client may go on trying to extend, so the expiry to wait for is unknown.
+            // `extend_after` has already passed, so the hold ends at once.
+            (HoldKind::UntilExpiry, false) => extend_after,
+            // A careless holder ignores the failure. The other kinds end before the expiry anyway.
+            (HoldKind::Careless, false) | (HoldKind::Short | HoldKind::MostOfLease, _) => {
+                plan.length
+            }
         };
         self.idle_until(start + length, Some(lease)).await
     }
 
     /// Reads the resource. Returns `None` if it rejects the fence.
     fn read(&self, resource: usize, fence: Option<u64>) -> Option<u64> {
-        let cell = &self.shared.resources[resource].state;
-        let read = cell.lock().unwrap_or_else(PoisonError::into_inner).read(fence);
+        let mutex = &self.shared.resources[resource].state;
+        let value = mutex.lock().unwrap_or_else(PoisonError::into_inner).read(fence);
 
+        // Events use 0 for a missing fence or value.
         let what = What::Read {
             client: history_index(self.client),
             fence: fence.unwrap_or(0),
-            accepted: read.is_some(),
-            value: read.unwrap_or(0),
+            accepted: value.is_some(),
+            value: value.unwrap_or(0),
         };
         self.shared.recorder.note(self.now(), Process::Resource(history_index(resource)), what);
-        read
+        value
     }
 
-    /// Writes to the resource, based on the value `read`, and records the result.
-    fn write(&self, resource: usize, fence: Option<u64>, read: u64) {
-        let cell = &self.shared.resources[resource].state;
-        let mut cell = cell.lock().unwrap_or_else(PoisonError::into_inner);
-        let access = cell.write(fence, read);
+    /// Writes to the resource, based on `value_read`, and records the result.
+    fn write(&self, resource: usize, fence: Option<u64>, value_read: u64) {
+        let mutex = &self.shared.resources[resource].state;
+        let mut state = mutex.lock().unwrap_or_else(PoisonError::into_inner);
+        let access = state.write(fence, value_read);
 
         let what = What::Written {
             client: history_index(self.client),
             fence: fence.unwrap_or(0),
             accepted: access != Access::Rejected,
-            value: cell.value(),
+            value: state.value(),
             lost_update: access == Access::LostUpdate,
         };
         self.shared.recorder.note(self.now(), Process::Resource(history_index(resource)), what);

@@ -14,7 +14,7 @@ use crate::live::plan::First;
 const LOSS_REPORT_MARGIN: Duration = Duration::from_millis(60);
 /// The length of a `HoldKind::MostOfLease`, as a percentage of the lease.
 const MOST_OF_LEASE_PERCENT: u32 = 85;
-/// An early extension comes after one such part of the lease: after 25 ms of 500 ms.
+/// An early extension comes after the lease divided by this: after 25 ms of 500 ms.
 const EARLY_EXTENSION_DIVISOR: u32 = 20;
 
 /// How a lock is held. The times count from its grant.
@@ -38,7 +38,7 @@ pub(super) enum HoldKind {
 
 /// When a lock is extended.
 #[derive(Clone, Copy)]
-enum Extension {
+enum ExtensionTime {
     Never,
     /// Soon after the grant, so that the faults cover all of the extended lease.
     Early,
@@ -49,7 +49,7 @@ enum Extension {
 /// A hold whose times have yet to be computed from the lease.
 struct HoldChoice {
     kind: HoldKind,
-    extension: Extension,
+    extension: ExtensionTime,
     /// The length, if the hold is `Short`.
     short_length: Duration,
     /// The minimum length, if the hold outlasts the lease.
@@ -66,7 +66,8 @@ impl HoldChoice {
 }
 
 impl Worker {
-    /// Decides how to hold a lock. `is_cued` says whether faults have waited for this acquire.
+    /// Decides how to hold a lock, and starts an outage that has waited for this grant. `is_cued`
+    /// says whether faults have waited for this acquire.
     pub(super) fn plan_hold(&mut self, lease: &Lease, is_cued: bool) -> HoldPlan {
         let mut choice = self.choose_random_hold();
 
@@ -76,11 +77,12 @@ impl Worker {
         if self.is_awaited_by_outage {
             self.trigger_outage(&mut choice);
         }
+        // A minimum length is set only for the grants with which a scenario tests validity.
         if let Some(min_length) = self.shared.long_holds.min_length(lease.granted_at) {
             self.adapt_to_validity_test(&mut choice, min_length);
         }
         if !self.shared.can_extend {
-            choice.extension = Extension::Never;
+            choice.extension = ExtensionTime::Never;
         }
 
         self.compute_times(&choice, lease)
@@ -94,16 +96,21 @@ impl Worker {
         let extends = self.chance(work.extend_permille);
         let expires = self.chance(work.lapse_permille);
 
+        // A test of validity is inconclusive unless some client sets this flag.
         self.output.has_held_until_expiry |= expires;
         HoldChoice {
             kind: if expires { HoldKind::UntilExpiry } else { HoldKind::Short },
-            extension: if extends && !expires { Extension::Halfway } else { Extension::Never },
+            extension: if extends && !expires {
+                ExtensionTime::Halfway
+            } else {
+                ExtensionTime::Never
+            },
             short_length,
             min_long_length: Duration::ZERO,
         }
     }
 
-    /// Faults that have waited for client 0's acquire need the hold that the run's plan names.
+    /// Chooses the hold that the run's plan prescribes for client 0, so that its faults can hit it.
     fn adapt_to_cued_faults(&self, choice: &mut HoldChoice) {
         let role_of_client_0 = self.shared.plan.work.first;
         match role_of_client_0 {
@@ -112,35 +119,39 @@ impl Worker {
             // The fault cuts this holder off from the nodes, to test an extension that fails.
             First::Careless => {
                 choice.kind = HoldKind::Careless;
-                choice.extension = Extension::Halfway;
+                choice.extension = ExtensionTime::Halfway;
             }
         }
     }
 
     /// Lets a waiting outage begin, and makes the holder attempt an extension during it.
     fn trigger_outage(&self, choice: &mut HoldChoice) {
-        // Another fault is about to cut this holder off.
+        // A careless hold belongs to a fault that cuts this client off, so the outage keeps
+        // waiting.
         if choice.kind == HoldKind::Careless {
             return;
         }
 
+        // The outage may have timed out during the acquire, and begun without a holder.
         let was_outage_waiting = self.shared.outage_start.announce_holder();
         if was_outage_waiting {
             choice.prolong_until_expiry();
-            choice.extension = Extension::Halfway;
+            choice.extension = ExtensionTime::Halfway;
         }
     }
 
-    /// A test of validity needs locks that expire during its faults, with and without an extension.
+    /// Holds the lock until it expires, and extends every second such lock. That tests the validity
+    /// of both grants and extensions.
     fn adapt_to_validity_test(&mut self, choice: &mut HoldChoice, min_length: Duration) {
         choice.prolong_until_expiry();
         choice.min_long_length = min_length;
         self.output.has_held_until_expiry = true;
 
         let extends = self.shared.long_holds.take_turn_to_extend();
-        choice.extension = if extends { Extension::Early } else { Extension::Never };
+        choice.extension = if extends { ExtensionTime::Early } else { ExtensionTime::Never };
     }
 
+    /// Turns a choice into times, most of which depend on the length of the lease.
     fn compute_times(&self, choice: &HoldChoice, lease: &Lease) -> HoldPlan {
         let validity = self.validity(lease);
         let length = match choice.kind {
@@ -152,9 +163,9 @@ impl Worker {
         };
 
         let extend_after = match choice.extension {
-            Extension::Never => None,
-            Extension::Early => Some(validity / EARLY_EXTENSION_DIVISOR),
-            Extension::Halfway => Some(length.min(validity) / 2),
+            ExtensionTime::Never => None,
+            ExtensionTime::Early => Some(validity / EARLY_EXTENSION_DIVISOR),
+            ExtensionTime::Halfway => Some(length.min(validity) / 2),
         };
         HoldPlan { kind: choice.kind, length, extend_after }
     }

@@ -27,26 +27,31 @@ impl Worker {
     pub(super) async fn idle_until(
         &mut self,
         until: Instant,
-        mut lock: Option<&mut Lease>,
+        mut lease: Option<&mut Lease>,
     ) -> Result<Wakeup, Stopped> {
+        let holds_lock = lease.is_some();
         loop {
             tokio::select! {
+                // Handle orders and losses first, even if the time has already passed.
                 biased;
                 order = self.orders.recv() => match order {
                     Some(Order::Pause(reply)) => {
-                        self.pause_client(reply, lock.is_some()).await?;
-                        if lock.is_some() {
+                        self.pause_client(reply, holds_lock).await?;
+                        if holds_lock {
                             return Ok(Wakeup::Paused);
                         }
                     }
-                    Some(Order::Kill(reply)) => return Err(self.kill_client(reply, lock.is_some())),
+                    Some(Order::Kill(reply)) => return Err(self.kill_client(reply, holds_lock)),
+                    // Two pauses overlapped, and the first to end has resumed the client.
                     Some(Order::Resume(reply)) => drop(reply.send(())),
+                    // The run has ended.
                     None => return Err(Stopped),
                 },
                 // If the client has closed its stdout, the next operation reports that.
-                Some(loss) = self.adapter.lost(), if lock.is_some() => {
-                    if let Some(lease) = lock.as_mut().filter(|lease| lease.handle == loss.handle) {
-                        self.note_loss(loss.read, lease);
+                Some(loss) = self.adapter.lost(), if holds_lock => {
+                    // Ignore a late report about an earlier lock.
+                    if let Some(held) = lease.as_mut().filter(|held| held.handle == loss.handle) {
+                        self.note_loss(loss.read, held);
                         return Ok(Wakeup::Lost);
                     }
                 }
@@ -73,12 +78,14 @@ impl Worker {
                     return Ok(());
                 }
                 Some(Order::Kill(reply)) => return Err(self.kill_client(reply, holds_lock)),
+                // Another fault pauses the client, which is paused already.
                 Some(Order::Pause(reply)) => drop(reply.send(holds_lock)),
                 None => return Err(Stopped),
             }
         }
     }
 
+    /// Kills the client's process, and tells the fault whether it held a lock.
     fn kill_client(&mut self, reply: oneshot::Sender<bool>, holds_lock: bool) -> Stopped {
         // Record the crash before the kill: from here on, the client relies on no lock.
         self.is_killed = true;

@@ -23,17 +23,17 @@ impl PlantedLock {
 
         match (self.bug, &mut command.op) {
             (LockBug::NeverReleases, Op::Release { .. }) => return None,
-            // The command waits until the node before it has answered.
+            // `input` sends the queued command when the node before it has answered.
             (LockBug::OneByOne, Op::Acquire { .. }) => {
                 self.acquire_queue.record(command);
                 return None;
             }
 
-            // The keys expire exactly when the client stops relying on them.
+            // The validity is how long the client relies on its keys, so no margin is left.
             (LockBug::NoDriftMargin, Op::Acquire { ttl, .. } | Op::Extend { ttl, .. }) => {
                 *ttl = Ttl::new(self.config().validity()).unwrap_or(*ttl);
             }
-            // Later extensions are other rounds, and keep their ttl.
+            // `first_extension` is empty until the first round of extensions, and then keeps it.
             (LockBug::ShortFirstExtension, Op::Extend { ttl, .. })
                 if !self.first_extension.is_other_round(id) =>
             {
@@ -58,6 +58,7 @@ impl PlantedLock {
                 if self.leaves_key_behind(id.node(), *token) =>
             {
                 *token = Token::new(UNKNOWN_NONCE, 0);
+                // A release with a position would put the unknown client into the node's queue.
                 *position = None;
             }
             _ => {}
@@ -83,8 +84,9 @@ impl PlantedLock {
                 LockBug::ExtendedFromReply | LockBug::OneExtendsAll | LockBug::AnyExtension,
                 Op::Extend { .. },
             ) => self.round.record(command),
+            // A seal raises the nodes to one fence. The bug keeps that fence, whatever they answer.
             (LockBug::AnySealOfLatecomers, Op::Seal { fence, .. }) => {
-                self.round.fence = self.round.fence.max(Some(fence));
+                self.round.fence_to_grant = self.round.fence_to_grant.max(Some(fence));
             }
             // Stop the lock's clock, so that no reply seems late.
             (LockBug::LateMajority, Op::Acquire { .. }) => {
@@ -96,6 +98,7 @@ impl PlantedLock {
 
     /// Whether `NoUndo` or `NoUndoAtOneNode` fails to release `token` on `node`.
     fn leaves_key_behind(&self, node: NodeId, token: Token) -> bool {
+        // Both bugs affect only the keys of failed attempts.
         let was_granted = self.granted_token == Some(token);
         if was_granted {
             return false;

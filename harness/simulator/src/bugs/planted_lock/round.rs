@@ -10,13 +10,13 @@ pub(super) struct Round {
     pub(super) commands: Vec<Command>,
     /// The nodes that have accepted their command.
     pub(super) accepted: NodeSet,
-    /// The fence that the bug will make the lock grant; `None` until there is one.
-    pub(super) fence: Option<Fence>,
+    /// The fence with which the bug lets this attempt succeed; `None` until it has chosen one.
+    pub(super) fence_to_grant: Option<Fence>,
 }
 
 impl Round {
     pub(super) const EMPTY: Self =
-        Self { commands: Vec::new(), accepted: NodeSet::EMPTY, fence: None };
+        Self { commands: Vec::new(), accepted: NodeSet::EMPTY, fence_to_grant: None };
 
     /// Adds `command`. If it begins another round, the recorded one is forgotten.
     pub(super) fn record(&mut self, command: Command) {

@@ -2,6 +2,9 @@
 //!
 //! The application may call the lock, a timer may fire, or a notification or replies may arrive.
 //! Each possibility is tried on a copy of the client.
+//!
+//! `handle_input` passes an input to that copy's lock. `normalize` then discards the details that
+//! would keep equivalent states apart.
 
 use std::collections::VecDeque;
 
@@ -37,15 +40,15 @@ impl<Client: ModelClient> ClientState<Client> {
 
         if self.may_release(setup) {
             let mut next = self.clone();
-            next.app.stage = Stage::CleaningUp;
             let effects = next.handle_input(Input::Release);
-            // The operation is over, whatever stage the lock's events have led to.
+            // A release ends the operation at once, even if the lock reports that only later.
             next.app.stage = Stage::CleaningUp;
             results.push(ActionResult { action: Action::Release, next, effects });
         }
 
         if let Some(deadline) = self.ready_timer(setup) {
             let mut next = self.clone();
+            // An untimed model has no ticks, so the clock jumps to the deadline.
             next.now = next.now.max(deadline);
             let effects = next.handle_input(Input::Timeout);
             results.push(ActionResult { action: Action::Timer, next, effects });
@@ -111,6 +114,7 @@ impl<Client: ModelClient> ClientState<Client> {
         }
     }
 
+    /// Whether the application may call `release`, which also cancels an acquire.
     fn may_release(&self, setup: &Setup<Client>) -> bool {
         match self.app.stage {
             Stage::Held => true,
@@ -138,12 +142,14 @@ impl<Client: ModelClient> ClientState<Client> {
         next.now += TICK_NANOS;
         let is_due = self.lock.wake_at().is_some_and(|deadline| deadline.as_nanos() <= next.now);
 
-        // A timer that may be late stays due. Otherwise the lock gets a timeout even if none is
-        // due, as its contract allows, so that states do not differ by the time of the last input.
+        // The search also tries each later start of a retry, so that timer may always be late.
         let may_be_late = setup.time == Time::TimedLate || self.app.stage == Stage::BetweenAttempts;
         let effects = if is_due && may_be_late {
+            // The timer stays due, and `Action::Timer` can fire it at any later step.
             Effects::default()
         } else {
+            // A lock allows a timeout even if none is due. It updates the lock's own clock, so that
+            // states do not differ by the time of their last input.
             next.handle_input(Input::Timeout)
         };
 
@@ -194,11 +200,15 @@ impl<Client: ModelClient> ClientState<Client> {
         }
     }
 
-    /// Receives the reply that was at `index` before the `silent` replies were removed.
+    /// Receives the last reply of a batch, on a client that has already received the `silent` ones.
+    /// All indices refer to `messages` as it was before the batch.
     fn receive_reply(&self, index: usize, silent: MessageSet) -> ActionResult<Client> {
         let mut next = self.clone();
-        let message = next.messages.remove(index - silent.count_below(index));
+        // Each received reply has left the list, and moved the later messages forward.
+        let current_index = index - silent.count_below(index);
+        let message = next.messages.remove(current_index);
 
+        // Only a message with an id expects a reply.
         let effects = match (message.id, message.reply) {
             (Some(_), Some(reply)) => next.handle_input(message.reply_input(reply)),
             (None, _) | (_, None) => Effects::default(),

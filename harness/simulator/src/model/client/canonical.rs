@@ -3,12 +3,15 @@
 //! Two optional reductions keep the search small. `retire` resets a client that has finished its
 //! last operation, and `dead` drops messages that can have no effect. A *one-way* request is one
 //! for which the client expects no reply, and with which it joins no queue.
+//!
+//! A `Dissector` is a `Hasher` that records the fields of a value as lists of numbers: one list for
+//! each node, and `scalars` for the rest. These lists are the canonical form.
 
 use std::hash::Hash;
 
 use redlatch_core::{Instant, NodeId, NodeSet, Op, Reply};
 
-use super::{App, ClientState, Message, Setup, Stage};
+use super::{App, ClientState, Setup, Stage};
 use crate::model::bounds::MAX_CLIENTS;
 use crate::model::dissect::{CLIENT_EPOCH, Dissector, TimeFrame};
 use crate::system::{Input, ModelClient, Outbox};
@@ -25,8 +28,10 @@ impl<Client: ModelClient> ClientState<Client> {
         next
     }
 
-    /// Returns the nodes to which the client has one-way requests, but no pending acquire. These
-    /// requests can be dropped unless the node has the client's key.
+    /// Returns the nodes to which the client has one-way requests, but no pending acquire.
+    ///
+    /// Without an acquire, the client's key cannot appear on such a node. So the caller may drop
+    /// these requests if the node has neither that key nor waiters.
     pub(crate) fn prunable_nodes(&self) -> NodeSet {
         let mut with_one_way = NodeSet::EMPTY;
         let mut with_acquire = NodeSet::EMPTY;
@@ -57,6 +62,7 @@ impl<Client: ModelClient> ClientState<Client> {
         }
 
         let frame = self.frame(setup);
+        // Messages may arrive in any order, so their order in the list must not tell states apart.
         self.messages.sort_by_cached_key(|message| {
             (message.node, Dissector::without_node_id(frame, ANONYMOUS, message))
         });
@@ -69,24 +75,28 @@ impl<Client: ModelClient> ClientState<Client> {
         self.app =
             App { acquires_left: 0, acquires_begun: 0, extensions_left: 0, stage: Stage::Retired };
 
-        self.messages.retain(|message| message.reply.is_none());
-        for message in &mut self.messages {
-            message.id = None;
-        }
+        self.drop_replies_to(|_| true);
     }
 
     /// Drops the replies to releases. They matter only if the client will acquire again, or if the
-    /// release also joins a queue.
+    /// release has a `position`, with which it also joins a queue.
     fn drop_release_replies(&mut self) {
         if self.app.acquires_left > 0 {
             return;
         }
 
-        let is_release =
-            |message: &Message| matches!(message.op, Op::Release { position: None, .. });
-        self.messages.retain(|message| !(is_release(message) && message.reply.is_some()));
-        for message in self.messages.iter_mut().filter(|message| is_release(message)) {
-            message.id = None;
+        self.drop_replies_to(|op| matches!(op, Op::Release { position: None, .. }));
+    }
+
+    /// Drops the replies to the selected operations: those in transit, and all future ones.
+    fn drop_replies_to(&mut self, is_selected: impl Fn(&Op) -> bool) {
+        self.messages.retain(|message| message.reply.is_none() || !is_selected(&message.op));
+
+        // A node still executes a request without an id, but sends no reply.
+        for message in &mut self.messages {
+            if is_selected(&message.op) {
+                message.id = None;
+            }
         }
     }
 
@@ -119,6 +129,7 @@ impl<Client: ModelClient> ClientState<Client> {
         });
     }
 
+    /// Returns the parameters with which a `Dissector` makes instants relative to now.
     const fn frame(&self, setup: &Setup<Client>) -> TimeFrame {
         TimeFrame { epoch: CLIENT_EPOCH, now: self.now, max_age: setup.max_age }
     }

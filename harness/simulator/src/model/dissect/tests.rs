@@ -98,7 +98,8 @@ impl Twin {
     }
 }
 
-/// Checks both properties on random locks that have `field` as an additional field.
+/// Checks that twins have the same form, and that different locks never do. `field` maps the number
+/// of a step to a value that is hashed as if it were another field of the lock.
 fn check<T: Hash + Eq + Copy>(field: impl Fn(u64) -> T) -> Result<(), String> {
     let mut seen = HashMap::new();
     for seed in 0..SEEDS {
@@ -119,6 +120,7 @@ fn check<T: Hash + Eq + Copy>(field: impl Fn(u64) -> T) -> Result<(), String> {
             }
 
             let state = (original.lock, original.pending.clone(), field(step));
+            // Locks at different times may rightly share a form, so the time is part of the key.
             let first_with_form = seen.entry((original.now, form)).or_insert_with(|| state.clone());
             if *first_with_form != state {
                 return Err(format!("not told apart: seed {seed}, {:?}", original.lock));
@@ -137,6 +139,7 @@ fn each_field_of_a_lock_is_taken_for_what_it_is() {
 fn a_field_that_only_looks_like_nodes_or_an_instant_is_noticed() {
     // Any 16-bit number is taken for a set of nodes.
     assert!(check(|step| step as u16).is_err_and(|why| why.starts_with("not symmetric")));
+    // Its high bits are lost, because a model has no nodes with these numbers.
     assert!(check(|step| (step as u16) << 8).is_err_and(|why| why.starts_with("not told apart")));
 
     // These are taken for a table of nodes, and for an instant.

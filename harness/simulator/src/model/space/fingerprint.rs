@@ -27,6 +27,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         let faults_left = u32::from_le_bytes([crashes, requests_twice, replies_twice, unknowns]);
         let mut hash = mix(self.symmetric_hash(state), faults_left.into());
 
+        // The fences granted to writers name no client. Unused slots are 0, and come last.
         for &fence in state.writer_fences.iter().take_while(|fence| **fence > 0) {
             hash = mix(hash, fence.into());
         }
@@ -43,6 +44,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         for (entry, &id) in clients.iter_mut().zip(&state.clients[..self.bounds.clients]) {
             *entry = Some(self.client(id));
         }
+        // Unused slots have id 0, which is a valid entry. They are cut off below.
         let nodes = state.nodes.map(|id| self.node(id));
 
         let mut least = u64::MAX;
@@ -53,16 +55,18 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
             let mut hash = 0;
             for &client in &permutation[..self.bounds.clients] {
                 let Some(entry) = clients[usize::from(client)] else { continue };
+                // The *floor* is the number that the fence of the client's acquire must exceed.
                 let floor = state.fence_floors[usize::from(client)];
                 hash = mix(hash, entry.scalar_digest.wrapping_add(floor.into()));
 
+                // This is 0 unless the client has had a fence as a reader.
                 let reader_fence = state.reader_fences[usize::from(client)];
                 if reader_fence > 0 {
                     hash = mix(hash, reader_fence.into());
                 }
 
-                // A client's view of a node goes into that node's hash, so they are sorted
-                // together.
+                // The client's fields and messages that concern a node go into that node's hash, so
+                // that they move with the node when the hashes are sorted.
                 for (node_hash, view) in node_hashes.iter_mut().zip(&entry.node_digests) {
                     *node_hash = mix(*node_hash, *view);
                 }
@@ -80,9 +84,10 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     }
 
     /// Hashes a node under each permutation of the clients.
-    pub(super) fn node_digests(&self, node: &NodeState<Node>) -> [u64; MAX_PERMUTATIONS] {
+    pub(super) fn digests_by_permutation(&self, node: &NodeState<Node>) -> [u64; MAX_PERMUTATIONS] {
         let mut digests = [0; MAX_PERMUTATIONS];
         for (index, permutation) in self.permutations.iter().enumerate() {
+            // Invert the permutation: in the order [2, 0, 1], client 2 gets the name 0.
             let mut new_names = [0; MAX_CLIENTS];
             for (position, &client) in (0..).zip(permutation) {
                 new_names[usize::from(client)] = position;

@@ -3,6 +3,9 @@
 //! A client *believes* in a lease until it ends by the client's clock. A node *backs* the lease if
 //! it would give the lock to no other client. The *floor* of an acquire is the number that its
 //! fence must exceed, given the grants before it began.
+//!
+//! A *fence* is a grant's fencing token. A *reader* holds a shared lease, and a *writer* an
+//! exclusive one. Each `check_*` method returns the violated invariant, or `None` if all hold.
 
 use redlatch_core::{Lease, Token};
 
@@ -13,13 +16,14 @@ use crate::model::client::{Effects, client_of};
 use crate::system::{ModelClient, ModelNode};
 
 impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
-    fn checks(&self, invariant: Invariant) -> bool {
+    /// Whether the bounds ask for `invariant` to be checked.
+    fn is_enabled(&self, invariant: Invariant) -> bool {
         self.bounds.invariants.contains(&invariant)
     }
 
     /// Whether `invariant` is checked, and the model has the fences that it is about.
     pub(super) fn checks_fences(&self, invariant: Invariant) -> bool {
-        self.bounds.fences.is_some() && self.checks(invariant)
+        self.bounds.fences.is_some() && self.is_enabled(invariant)
     }
 
     /// Returns the floor for an acquire that `client` begins in `state`.
@@ -34,7 +38,8 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         largest.saturating_sub(1).max(state.largest_writer_fence())
     }
 
-    /// Records the effects of an input, and returns the invariant that they violate, if any.
+    /// Checks what an input has made a client's lock do, and updates the coverage and the fences.
+    /// `state` already has the client as it is after that input.
     pub(super) fn check_effects(
         &self,
         state: &mut State,
@@ -46,11 +51,11 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
 
         let is_rejected_alone =
             effects.coverage.contains(Situation::Contended) && self.bounds.clients == 1;
-        if is_rejected_alone && self.checks(Invariant::Progress) {
+        if is_rejected_alone && self.is_enabled(Invariant::Progress) {
             return Some(Invariant::Progress);
         }
 
-        // A floor that outlived its acquire would keep equal states apart.
+        // Clear the floor once the acquire is over, or it would keep equal states apart.
         let floor = state.fence_floors[client];
         if !self.client(state.clients[client]).state.is_acquiring() {
             state.fence_floors[client] = 0;
@@ -61,6 +66,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     }
 
     /// Checks that a majority backs a new lease, and that its fence is new and above `floor`.
+    /// Records a fence that passes.
     fn check_grant(
         &self,
         state: &mut State,
@@ -68,10 +74,11 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         lease: &Lease,
         floor: u32,
     ) -> Option<Invariant> {
-        if self.checks(Invariant::Witness) && !self.is_backed(state, &lease.token) {
+        if self.is_enabled(Invariant::Witness) && !self.is_backed(state, &lease.token) {
             return Some(Invariant::Witness);
         }
 
+        // A lease without a fence needs no further checks.
         let fence = fence_to_u32(lease.fence?.get());
         state.fence_floors[client] = 0;
 
@@ -95,12 +102,14 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         if is_shared {
             state.reader_fences[client] = fence;
         } else if self.checks_fences(Invariant::FenceUnique) {
-            // The last slot is free, unless a client got more grants than it asked for.
+            // Uniqueness needs all fences. They are sorted largest first, so the last slot is free
+            // (0), unless a client got more grants than it asked for.
             state.writer_fences[MAX_GRANTS - 1] = fence;
             state.writer_fences.sort_unstable_by(|a, b| b.cmp(a));
         } else if self.checks_fences(Invariant::FenceOrder)
             || self.checks_fences(Invariant::HoldOrder)
         {
+            // The order needs only the largest fence.
             state.writer_fences[0] = state.writer_fences[0].max(fence);
         }
     }
@@ -117,12 +126,12 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
 
     /// Returns an invariant that `state` violates, if any.
     pub(crate) fn check_state(&self, state: &State) -> Option<Invariant> {
-        if self.has_conflicting_holders(state) && self.checks(Invariant::Mutex) {
+        if self.has_conflicting_holders(state) && self.is_enabled(Invariant::Mutex) {
             return Some(Invariant::Mutex);
         }
 
         for belief in self.beliefs(state) {
-            if self.checks(Invariant::Witness) && !self.is_backed(state, &belief.token) {
+            if self.is_enabled(Invariant::Witness) && !self.is_backed(state, &belief.token) {
                 return Some(Invariant::Witness);
             }
             if self.checks_fences(Invariant::HoldOrder) && self.has_stale_fence(state, belief) {
@@ -130,12 +139,12 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
             }
         }
 
-        if self.checks(Invariant::Termination)
+        if self.is_enabled(Invariant::Termination)
             && self.client_entries(state).any(|client| client.is_stuck)
         {
             return Some(Invariant::Termination);
         }
-        if self.checks(Invariant::NoGhost) && self.has_orphaned_key(state) {
+        if self.is_enabled(Invariant::NoGhost) && self.has_orphaned_key(state) {
             return Some(Invariant::NoGhost);
         }
         None
@@ -153,8 +162,10 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         if is_writer {
             belief.fence < state.largest_fence()
         } else if self.readers_share_fence {
+            // In a model without writers and faults, overlapping readers must have equal fences.
             self.beliefs(state).any(|other| other.fence > belief.fence)
         } else {
+            // Other readers may be ahead, but a reader's fence must exceed that of every writer.
             belief.fence <= state.largest_writer_fence()
         }
     }

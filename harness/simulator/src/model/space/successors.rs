@@ -3,6 +3,9 @@
 //! `client` and `node` define what a single process does. This module combines the two, and
 //! adds the faults that the bounds still allow. Clients, nodes, operations and replies are
 //! interned, so they appear as ids here, and each thread caches the results of requests.
+//!
+//! An id resolves to an *entry*, whose `after_*` fields cache the ids of its successors. The
+//! *coverage* only records which situations the search has reached.
 
 use redlatch_core::Reply;
 use rustc_hash::FxHashMap;
@@ -113,7 +116,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     ) {
         let entry = self.node(state.nodes[node]);
 
-        let expire = || entry.state.expired(self.is_timed).map(|node| self.intern_node(node));
+        let expire = || entry.state.expired(self.is_timed).map(|next| self.intern_node(next));
         if let Some(expired) = *entry.after_expiry.get_or_init(expire) {
             let mut next = *state;
             next.nodes[node] = expired;
@@ -153,6 +156,9 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     }
 
     /// Visits each way in which a node can carry out `request`.
+    ///
+    /// A release notifies queued waiters in turn, and reserves the key for the first that is
+    /// subscribed. Each choice of that *subscriber* is a step: none, the first waiter, and so on.
     fn visit_request(
         &self,
         state: &State,
@@ -196,6 +202,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
                 cache.coverage.insert(Situation::Duplicated);
             }
 
+            // With an error, the request stays in transit, and `execution` is not applied.
             let has_reached_node = delivery != Delivery::ErrorWhilePending;
             if has_reached_node {
                 next.nodes[usize::from(request.node)] = execution.next_node_state;
@@ -264,15 +271,17 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
 
     /// Drops requests that can no longer have an effect, so that they do not multiply the states.
     ///
-    /// An example is a release whose reply the client does not need, to a node without its key.
+    /// The candidates are *one-way* requests, such as a release whose reply the client does not
+    /// need. `prunable_nodes` has their nodes, except those where an acquire may still set the key.
     fn drop_useless_requests(&self, mut state: State) -> State {
         for client in 0..self.bounds.clients {
-            for node in self.client(state.clients[client]).prunable_nodes {
-                let node = node.index();
+            for node_id in self.client(state.clients[client]).prunable_nodes {
+                let node = node_id.index();
                 if may_change_node(client, self.node(state.nodes[node])) {
                     continue;
                 }
 
+                // Look the client up again, because an earlier iteration may have replaced it.
                 let entry = self.client(state.clients[client]);
                 state.clients[client] = *entry.after_pruning[node].get_or_init(|| {
                     self.intern_client(entry.state.without_one_way_requests(&self.setup, node))
@@ -298,6 +307,7 @@ fn spend_fault(mut state: State, delivery: Delivery) -> Option<State> {
 
 /// Whether a request of `client` other than an acquire may change the node.
 fn may_change_node<Node: ModelNode>(client: usize, node: &NodeEntry<Node>) -> bool {
+    // Readers share a key, so this client may be among them even if `owner` names another.
     let may_have_key = node
         .owner
         .is_some_and(|owner| owner.is_shared() || usize::from(client_of(&owner)) == client);

@@ -3,6 +3,9 @@
 //! A sentence begins with a cause, and goes on with its consequences: "c0 asks for the lock, sends
 //! acquire to n0". The model does not record consequences, so the narrator finds them by comparing
 //! each client and node before and after the step. The events feed the timeline of a report.
+//!
+//! A `State` holds only ids, which the `Space` resolves to *entries* for clients and nodes. A
+//! client's *belief* is the lease that is still valid by its own clock.
 
 mod requests;
 
@@ -11,7 +14,7 @@ use std::fmt;
 use redlatch_core::{Lease, Token};
 use redlatch_node::is_reservation;
 
-use self::requests::SentRequest;
+use self::requests::RequestLog;
 use super::STEP as TIME_PER_STEP;
 use crate::clock::TrueTime;
 use crate::history::{History, Process, TokenName, What};
@@ -39,12 +42,13 @@ enum Validity {
 pub(super) struct Narrator<'a, Client, Node> {
     space: &'a Space<Client, Node>,
     pub(super) history: History,
+    /// The sentences of the finished steps.
     pub(super) steps: Vec<String>,
     /// The sentence for the current step.
     sentence: String,
     /// The subject of the sentence's last clause.
     subject: Option<Process>,
-    sent: Vec<SentRequest>,
+    request_log: RequestLog,
 }
 
 impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
@@ -55,15 +59,16 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
             steps: Vec::new(),
             sentence: String::new(),
             subject: None,
-            sent: Vec::new(),
+            request_log: RequestLog::new(),
         }
     }
 
+    /// Returns the position of the current step on the timeline. The model's ticks do not count.
     fn now(&self) -> TrueTime {
         (self.steps.len() as u64 + 1) * TIME_PER_STEP
     }
 
-    /// Notes an event, and continues the sentence with what `process` does.
+    /// Adds `event` to the timeline, and `clause` to the sentence, with `process` as its subject.
     fn record(&mut self, process: Process, event: What, clause: fmt::Arguments<'_>) {
         self.history.note(self.now(), process, event);
 
@@ -111,12 +116,13 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
                 // A step does not store its reply, so execute the request again.
                 let node = self.space.node(before.nodes[usize::from(message.node)]);
                 if let Some((_, reply)) = node.state.apply(&message.op, subscriber) {
-                    self.describe_execution(client, message, delivery, &reply);
+                    self.describe_delivery(client, message, delivery, &reply);
                 }
             }
             Step::Crash { node } => self.describe_crash(after, node),
             // `describe_node` reports that the key is gone.
             Step::Expire { .. } => {}
+            // A tick has no process and no event, so it begins the sentence without `record`.
             Step::Tick => self.sentence = format!("{TICK_MS} ms passes"),
         }
     }
@@ -134,6 +140,7 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
         self.space.actions(self.client_in(before, client)).get(usize::from(index))
     }
 
+    /// Describes a crash and the restart, which are one step in the model.
     fn describe_crash(&mut self, after: &State, node: u8) {
         let process = Process::Node(node);
         self.record(process, What::Crashed, format_args!("crashes"));
@@ -145,6 +152,7 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
         }
     }
 
+    /// Describes a client's action. `entry` is the client before that action.
     fn describe_action(&mut self, client: u8, entry: &ClientEntry<Client>, action: Action) {
         let process = Process::Client(client);
         match action {
@@ -161,14 +169,17 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
             Action::Release => {
                 self.record(process, What::Release, format_args!("gives up the lock"))
             }
+            // The timeline has no event for a timer, so it begins the sentence without `record`.
             Action::Timer => self.sentence = format!("a timer of c{client} fires"),
             Action::Notified { node } => {
+                // A notification is for a whole acquire, which attempt 0 stands for.
                 let token =
                     TokenName { client, acquire: entry.state.app.acquires_begun, attempt: 0 };
                 let notified = What::Notified { node, token };
                 self.record(process, notified, format_args!("is notified by n{node}"));
             }
             Action::ReceiveReplies { silent, last } => {
+                // One step delivers several replies, of which only the last has a visible effect.
                 for index in silent.indices().chain([usize::from(last)]) {
                     if let Some(message) = entry.state.messages.get(index) {
                         self.describe_reply(client, message);
@@ -205,6 +216,7 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
                     format_args!("believes no longer that it holds the lock"),
                 );
             }
+            // The lease goes on, or `describe_action` has already reported its release.
             (Some(_), _) => {}
             // The step may have granted a lease that has already expired.
             (None, None) => {
@@ -222,19 +234,7 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
         let new = self.space.node(after.nodes[node]);
 
         if old.owner != new.owner {
-            let owner = new.owner.map(|token| TokenName::of(&token));
-            let until = if owner.is_some() { AFTER_THE_STORY } else { 0 };
-            let key = What::Key { resource: RESOURCE, owner, until };
-            match new.owner {
-                Some(token) if is_reservation(&token) => {
-                    let waiter = client_of(&token);
-                    self.record(process, key, format_args!("reserves the key for c{waiter}"));
-                }
-                Some(token) => {
-                    self.record(process, key, format_args!("has the key of {}", token_name(&token)))
-                }
-                None => self.record(process, key, format_args!("has no key any more")),
-            }
+            self.describe_key(process, new.owner);
         }
 
         let fence = new.state.fence();
@@ -249,6 +249,24 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
         }
     }
 
+    /// Describes the new value of a node's lock key: a token, or `None` if the key is gone.
+    fn describe_key(&mut self, node: Process, value: Option<Token>) {
+        let Some(token) = value else {
+            let event = What::Key { resource: RESOURCE, owner: None, until: 0 };
+            self.record(node, event, format_args!("has no key any more"));
+            return;
+        };
+
+        let owner = Some(TokenName::of(&token));
+        let event = What::Key { resource: RESOURCE, owner, until: AFTER_THE_STORY };
+        if is_reservation(&token) {
+            self.record(node, event, format_args!("reserves the key for c{}", client_of(&token)));
+        } else {
+            self.record(node, event, format_args!("has the key of {}", token_name(&token)));
+        }
+    }
+
+    /// Describes a grant. For a shared lease, it also marks the client as a reader on the timeline.
     fn describe_granted(&mut self, client: u8, lease: &Lease, validity: Validity) {
         let fence = lease.fence.map_or(0, |fence| fence.get());
         if lease.token.is_shared() {
@@ -272,6 +290,7 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
     }
 }
 
+/// Names a token in a sentence. `FOREIGN_CLIENT` held the lock before the story began.
 fn token_name(token: &Token) -> String {
     match client_of(token) {
         FOREIGN_CLIENT => "another client".to_owned(),

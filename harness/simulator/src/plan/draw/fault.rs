@@ -21,12 +21,12 @@ const FAULTY_RATE_FACTOR: i64 = 3;
 const MAX_FAULT_TTLS: u64 = 3;
 /// The smallest delay of a slow or reordering link.
 const MIN_DELAY_US: u64 = 100;
-/// The latest start of a fault that is drawn again, in percent of the period with faults.
+/// If a fault would start after the period with faults, it moves into this first part of it.
 const LATEST_START_PERCENT: u64 = 90;
 const ALL_NODES_MASK: u64 = (1 << MAX_NODES) - 1;
 const ALL_CLIENTS_MASK: u64 = (1 << MAX_CLIENTS) - 1;
 
-/// A kind of fault whose details are still to be drawn.
+/// A kind of fault without its parameters. `draw_details` turns it into a `FaultKind`.
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
     Crash,
@@ -90,12 +90,13 @@ struct Targets {
 
 /// Draws a fault of this kind; `None` if the plan's profile does not allow it.
 pub(super) fn draw_fault(dice: &mut Dice, plan: &Plan, kind: Kind) -> Option<Fault> {
-    let (target, kind) = draw_details(dice, plan, kind)?;
+    let (target, fault_kind) = draw_details(dice, plan, kind)?;
     let duration_us = draw_duration_us(dice, plan);
     let at_us = draw_start_us(dice, plan);
 
-    let for_us = if kind.is_instant() { 0 } else { duration_us };
-    Some(Fault { at_us, for_us, target, kind })
+    // A fault without a duration draws one too, to keep the order of the draws.
+    let for_us = if fault_kind.is_instant() { 0 } else { duration_us };
+    Some(Fault { at_us, for_us, target, kind: fault_kind })
 }
 
 /// Draws the target and the parameters of a fault.
@@ -116,8 +117,11 @@ fn draw_details(dice: &mut Dice, plan: &Plan, kind: Kind) -> Option<(Target, Fau
         }
         Kind::Split => (Target::All, FaultKind::Split { nodes: node_mask, clients: client_mask }),
         Kind::Bridge => {
-            let node = draw_index(dice, plan.shape.nodes);
-            (Target::All, FaultKind::Bridge { nodes: node_mask, clients: client_mask, node })
+            let bridge = draw_index(dice, plan.shape.nodes);
+            (
+                Target::All,
+                FaultKind::Bridge { nodes: node_mask, clients: client_mask, node: bridge },
+            )
         }
         Kind::Ring => {
             (Target::All, FaultKind::MajoritiesRing { first: draw_index(dice, MAX_NODES as u8) })
@@ -136,6 +140,7 @@ fn draw_details(dice: &mut Dice, plan: &Plan, kind: Kind) -> Option<(Target, Fau
         Kind::StoppedClock if !is_asynchronous => return None,
         Kind::StoppedClock => (process, dice.pick(&[FaultKind::Freeze, FaultKind::Suspend])),
         Kind::WallSkew => {
+            // The clock is either slightly off, or wrong by up to more than a year.
             let max_us = dice.pick(&[ttl_us(plan), 400 * DAY_US]);
             (client, FaultKind::WallSkew { by_us: draw_signed(dice, max_us) })
         }
@@ -150,6 +155,7 @@ fn draw_details(dice: &mut Dice, plan: &Plan, kind: Kind) -> Option<(Target, Fau
     })
 }
 
+/// Draws one target of each sort, whichever of them the fault will use.
 fn draw_targets(dice: &mut Dice, plan: &Plan) -> Targets {
     let node_index = draw_index(dice, plan.shape.nodes);
     let client_index = draw_index(dice, plan.shape.clients);
@@ -162,6 +168,8 @@ fn draw_targets(dice: &mut Dice, plan: &Plan) -> Targets {
         client,
         process: if dice.chance(500) { node } else { client },
         links: dice.pick(&[node, client, link, link, Target::All]),
+        // The masks cover the largest world. Bits of nodes and clients that do not exist are
+        // ignored.
         node_mask: dice.between(1, ALL_NODES_MASK - 1) as u8,
         client_mask: dice.between(0, ALL_CLIENTS_MASK) as u8,
     }
@@ -172,9 +180,10 @@ fn may_lose_data(plan: &Plan) -> bool {
     plan.profile != Profile::Synchronous || plan.shape.restart_guard_ms.is_some()
 }
 
+/// Draws the crash of a node or, less often, of a client, and the data that survives it.
 fn draw_crash(dice: &mut Dice, plan: &Plan, targets: Targets) -> (Target, FaultKind) {
-    let keep = dice.pick(&[Keep::All, Keep::Synced, Keep::Nothing, Keep::Nothing]);
-    let keep = if may_lose_data(plan) { keep } else { Keep::All };
+    let drawn_keep = dice.pick(&[Keep::All, Keep::Synced, Keep::Nothing, Keep::Nothing]);
+    let keep = if may_lose_data(plan) { drawn_keep } else { Keep::All };
     let target = if dice.chance(700) { targets.node } else { targets.client };
     (target, FaultKind::Crash { keep })
 }
@@ -192,6 +201,7 @@ fn draw_delay_us(dice: &mut Dice, plan: &Plan) -> u32 {
     dice.between(MIN_DELAY_US, ttl_us(plan)) as u32
 }
 
+/// Draws the drift of a faulty clock: the profile's maximum in either direction, or half of it.
 fn draw_rate_ppm(dice: &mut Dice, plan: &Plan) -> i32 {
     let mut max_ppm = i64::from(max_rate_ppm(plan.shape.drift_ppm, plan.profile));
     if plan.profile == Profile::Asynchronous {
@@ -264,6 +274,7 @@ fn draw_up_to(dice: &mut Dice, max: u64) -> i64 {
     dice.between(0, max) as i64
 }
 
+/// Draws a number in `-max..=max`.
 fn draw_signed(dice: &mut Dice, max: u64) -> i64 {
     let magnitude = draw_up_to(dice, max);
     if dice.chance(500) { magnitude } else { -magnitude }

@@ -13,9 +13,11 @@ const ENDLESS_ATTEMPTS: u32 = 1_000;
 const MIN_NODE_TIMEOUT_MS: u32 = 2;
 /// The drift of clocks in the asynchronous profile, which is far beyond any lock's allowance.
 const ASYNCHRONOUS_RATE_PPM: u32 = 300_000;
-/// The extra length with which a restart guard also keeps fences in order.
+/// A restart guard with this extra length can also keep fences in order: it gives the clocks, from
+/// which fences are derived, time to pass the fence numbers that a node has lost.
 const FENCE_ORDER_GUARD_MS: u32 = 1_000;
 
+/// Draws a shape that suits `profile`. A number that `sizes` fixes replaces the drawn one.
 pub(super) fn draw_shape(dice: &mut Dice, profile: Profile, sizes: Sizes) -> Shape {
     let ttl_ms = dice.pick(&[20, 50, 50, 100, 100, 200, 500]);
     let latency_us = draw_latency_us(dice, profile, ttl_ms);
@@ -32,8 +34,8 @@ pub(super) fn draw_shape(dice: &mut Dice, profile: Profile, sizes: Sizes) -> Sha
     let has_renewal = dice.chance(300);
 
     Shape {
-        nodes: sizes.nodes(dice.pick(&[3, 3, 3, 5, 5, 1, 2, 4, 6, 7])),
-        clients: sizes.clients(dice.pick(&[2, 2, 3, 3, 1, 4, 5])),
+        nodes: sizes.nodes_or(dice.pick(&[3, 3, 3, 5, 5, 1, 2, 4, 6, 7])),
+        clients: sizes.clients_or(dice.pick(&[2, 2, 3, 3, 1, 4, 5])),
         resources: dice.pick(&[1, 1, 1, 2]),
         ttl_ms,
         node_timeout_ms,
@@ -87,6 +89,7 @@ fn draw_restart_guard_ms(dice: &mut Dice, profile: Profile, ttl_ms: u32) -> Opti
     Some(dice.pick(&[ttl_ms, ttl_ms * 2, ttl_ms * 2 + FENCE_ORDER_GUARD_MS]))
 }
 
+/// Draws the accesses whose fences the resource checks. Without fences, the draw goes unused.
 fn draw_resource_mode(dice: &mut Dice, fenced: bool) -> ResourceMode {
     use ResourceMode::{FencedReadsAndWrites, FencedWrites, Unfenced};
 
@@ -102,15 +105,19 @@ fn draw_work(dice: &mut Dice, ttl_ms: u32) -> Work {
         access_permille: dice.pick(&[0, 300, 700]),
         lapse_permille: dice.pick(&[0, 0, 100]),
         cancel_permille: dice.pick(&[0, 0, 50]),
+        // Only plans that are converted from live runs have workers that never check their lock.
         careless: false,
     }
 }
 
 /// Draws the settings of clients that are not upgraded yet: maybe a node fewer, or a shorter ttl.
 pub(super) fn draw_older_release(dice: &mut Dice, shape: &Shape) -> Older {
+    let missing_nodes = dice.between(0, 1) as u8;
+    // The older release has the same node timeout, so keep its ttl at least that long.
+    let shorter_ttl_ms = (shape.ttl_ms / 2).max(shape.node_timeout_ms);
     Older {
-        nodes: (shape.nodes - dice.between(0, 1) as u8).max(1),
-        ttl_ms: dice.pick(&[shape.ttl_ms, (shape.ttl_ms / 2).max(shape.node_timeout_ms)]),
+        nodes: (shape.nodes - missing_nodes).max(1),
+        ttl_ms: dice.pick(&[shape.ttl_ms, shorter_ttl_ms]),
     }
 }
 

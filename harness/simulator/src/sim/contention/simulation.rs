@@ -74,11 +74,13 @@ pub(super) struct Simulation {
     config: Config,
     seed: u64,
     nodes: [Cell<QUEUE_CAPACITY>; NODES],
-    /// Each host's estimate of the nodes' clocks.
+    /// Each host's estimate of the nodes' clocks. Queue positions are timestamps, so without it, a
+    /// host whose clock is behind would jump the queue.
     node_clocks: [NodeClock; HOSTS],
     acquisitions: Vec<Acquisition>,
     workers: Vec<Worker>,
     schedule: Schedule<Due>,
+    /// The number of messages so far, from which the next random latency is derived.
     messages: u64,
     commands: u64,
     sections: u64,
@@ -233,6 +235,7 @@ impl Simulation {
                 self.drive_lock(id, Lock::handle_timeout);
             }
             Due::WorkDone { id } => {
+                // An error means that there is nothing left to release.
                 self.drive_lock(id, |lock, now| lock.release(now).unwrap_or(()))
             }
         }
@@ -257,6 +260,7 @@ impl Simulation {
         let mut notified = None;
         // Like the real script, the node replaces a timestamp that is far from its own time.
         let op = correct_proposal(wall_ms, command.op);
+        // A node that reserves the key for a waiter calls the closure with that waiter's nonce.
         let reply = self.nodes[node.index()].apply(wall_ms, &op, &mut |nonce| {
             notified = acquisitions.iter().rposition(|acquisition| acquisition.nonce == *nonce);
             // All hosts are subscribed, and drop notifications for locks that are gone.
@@ -267,6 +271,7 @@ impl Simulation {
             self.send(Due::Notification { id: waiter, node });
         }
 
+        // A rejection carries the node's time, which the host uses for later queue positions.
         let reports_time = matches!((op, reply), (Op::Acquire { .. }, Reply::Rejected { .. }));
         let node_time = if reports_time { Some(wall_ms) } else { None };
         self.send(Due::Reply { id, command_id: command.id, reply, node_time });
@@ -282,7 +287,9 @@ impl Simulation {
         }
 
         let Acquisition { lock, timer, .. } = &mut self.acquisitions[id];
+        // A lock stores at most one event, so this needs no loop.
         let event = lock.poll_event();
+        // Timers cannot be cancelled. An outdated one still fires, which a lock tolerates.
         if let Some(at) = lock.poll_timeout().map(Instant::as_nanos)
             && at < *timer
         {

@@ -14,6 +14,9 @@ use redlatch_core::{
 
 use crate::history::Asked;
 
+/// A session keeps the driver's error for each failed command. Simulated errors have no content.
+const NO_DETAILS: () = ();
+
 /// A bug in a driver, or in the sessions that it drives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum SessionBug {
@@ -75,7 +78,7 @@ impl PlantedSession {
     pub(super) fn handle_denial(&mut self, now: Instant, id: CommandId) {
         // With `NoDenial`, the session takes it for an ordinary error.
         let is_denied = self.bug != SessionBug::NoDenial;
-        self.session.handle_failure(now, id, (), is_denied);
+        self.session.handle_failure(now, id, NO_DETAILS, is_denied);
 
         // A release before the grant cancels the acquire.
         if self.bug == SessionBug::OneDenial && self.session.lease().is_none() {
@@ -92,7 +95,7 @@ impl PlantedSession {
         }
 
         let is_denied = false;
-        self.session.handle_failure(now, id, (), is_denied);
+        self.session.handle_failure(now, id, NO_DETAILS, is_denied);
     }
 
     /// Ends the lease for good, because the application has seen it expire.
@@ -105,7 +108,7 @@ impl PlantedSession {
         self.session.lose(now, Loss::Expired);
     }
 
-    /// Returns the votes that explain a new event. Those of the `previous` one should not matter.
+    /// Returns the votes that explain a new event. Only `EarlierAnswers` uses `previous`.
     pub(super) fn votes_after(&self, previous: &Tally) -> Tally {
         if self.bug == SessionBug::EarlierAnswers {
             return count_votes(&self.session, previous.accepted);
@@ -116,11 +119,11 @@ impl PlantedSession {
     /// Returns `event` as the application gets it. Two bugs act when an acquire fails.
     pub(super) fn prepare_event(&mut self, mut event: Event) -> Event {
         if let Event::Failed { cause, .. } = &mut event {
-            // The application has not cancelled the acquire, so blame the nodes.
+            // `OneDenial` gives up by cancelling, so replace the cause `Cancelled`.
             if self.is_given_up {
                 *cause = Cause::NoQuorum;
             }
-            // Only releases follow a failure, so only they exceed the budget.
+            // Lift the budget of commands now, when only releases are left to send.
             if self.bug == SessionBug::CostlyReleases {
                 self.session.set_max_commands(u32::MAX);
             }
@@ -159,6 +162,7 @@ fn count_votes(session: &Session, stale_acceptances: NodeSet) -> Tally {
         match response {
             Response::Accepted => votes.accepted.insert(node),
             Response::Rejected { .. } => votes.rejected.insert(node),
+            // In a tally, nodes that may not vote yet are a subset of the unknown ones.
             Response::Quarantined { .. } => {
                 votes.unknown.insert(node);
                 votes.quarantined.insert(node);

@@ -28,7 +28,8 @@ impl Bugs {
         rule: &str,
         result: RuleResult,
     ) -> Result<(), CheckError> {
-        // In this test, a waiter has ignored a free lock for several seconds.
+        // A library breaks this rule only if its waiter ignores a free lock for several seconds.
+        // The match below also adds that bug to `certain`.
         if name == WAKE_RULE && matches!(result, Ok(Outcome::LibraryBug(..))) {
             self.lasting += 1;
         }

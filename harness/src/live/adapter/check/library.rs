@@ -22,6 +22,8 @@ use crate::live::adapter::AdapterCommand;
 use crate::live::problem::Problem;
 
 /// The rules that a library can break without failing in the workload of `live`.
+///
+/// `RULES` has their texts. A name has a constant only if some code treats that rule specially.
 const LIBRARY_RULES: [&str; 15] = [
     "free",
     "key",
@@ -68,6 +70,7 @@ pub(in crate::live) async fn find_bugs(
         // Leftover keys do not block the next holder as long as a majority is free.
         max_leftover_keys: used_nodes - nodes.majority(),
         nodes,
+        // The test of `start` fills this in with the client's description of itself.
         hello: None,
         short_ttl,
     };
@@ -83,6 +86,7 @@ async fn confirm_results(
 ) -> Result<Bugs, CheckError> {
     let mut bugs = Bugs::default();
     for &(name, requirement) in RULES {
+        // Only `start` and the `LIBRARY_RULES` have been tested.
         let Some(mut result) = first_results.remove(name) else { continue };
         if needs_second_attempt(name, &result) {
             result = checker.test_rule(name).await;
@@ -135,7 +139,8 @@ fn needs_second_attempt(name: &str, result: &RuleResult) -> bool {
     }
 }
 
-/// A client that reaches no node may hang, exit or fail to start. It must only stay safe.
+/// Whether a client that reaches no node may have this result. It may hang, exit or fail to start.
+/// It must not grant a lock, which the test reports as `Problem::Violated`.
 fn is_acceptable_without_nodes(result: &RuleResult) -> bool {
     let is_fatal = matches!(result, Err(RuleError::Fatal(_)));
     !is_fatal && problem_of(result) != Some(Problem::Violated)

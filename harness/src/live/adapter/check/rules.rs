@@ -20,7 +20,7 @@ use self::outcome::{KEY_OUTLIVES_TTL, NO_PROGRESS, NOT_ON_MAJORITY, client_bug};
 use super::nodes::{KeyState, Nodes};
 use crate::live::adapter::{Ability, Adapter, AdapterCommand, AdapterError, Hello, Init, Options};
 
-/// The ttl of locks that must not expire during an attempt.
+/// The ttl of locks that must not expire during a test.
 const LONG_TTL: Duration = Duration::from_secs(120);
 /// A ttl that also outlasts a test, but whose keys are easily told from those with `LONG_TTL`.
 const MEDIUM_TTL: Duration = Duration::from_secs(30);
@@ -136,10 +136,12 @@ impl Checker<'_> {
         }
     }
 
+    /// Starts a process of the adapter for the real nodes.
     async fn start_client(&self) -> Result<Client, RuleError> {
         Ok(self.start_client_for(self.servers, self.start_timeout).await?)
     }
 
+    /// Starts a process of the adapter, and sends it `init` with these URLs.
     async fn start_client_for(
         &self,
         nodes: &[String],
@@ -161,9 +163,8 @@ impl Checker<'_> {
             tokio::time::sleep(self.short_ttl + SHORT_WAIT).await;
         }
 
-        let max_left = 0;
-        let left = self.wait_for_removal(key, max_left).await?;
-        if left > max_left {
+        let left = self.wait_for_removal(key, 0).await?;
+        if left > 0 {
             return Err(client_bug(
                 KEY_OUTLIVES_TTL,
                 format!(
@@ -180,6 +181,7 @@ impl Checker<'_> {
         self.lasts_on_majority(key, Duration::ZERO)
     }
 
+    /// Whether a majority of the nodes has `key` with at least `min_ttl` left.
     fn lasts_on_majority(&self, key: &str, min_ttl: Duration) -> Result<bool, RuleError> {
         Ok(count_lasting(&self.nodes.read(key)?, min_ttl) >= self.nodes.majority())
     }
@@ -214,14 +216,14 @@ fn check_validity(valid: Duration) -> Result<(), RuleError> {
     ))
 }
 
-/// Checks that no key has more time left than the requested `ttl`.
-fn check_ttl(keys: &[KeyState], ttl: Duration) -> Result<(), RuleError> {
-    let is_too_long = |key: &KeyState| match *key {
+/// Checks that the key has no more than the requested `ttl` left on any node.
+fn check_ttl(states: &[KeyState], ttl: Duration) -> Result<(), RuleError> {
+    let is_too_long = |state: &KeyState| match *state {
         KeyState::Absent => false,
         KeyState::NoExpiry => true,
         KeyState::ExpiresIn(remaining) => remaining > ttl,
     };
-    if keys.iter().any(is_too_long) {
+    if states.iter().any(is_too_long) {
         return Err(client_bug(
             KEY_OUTLIVES_TTL,
             "a key that lives for longer than ttl_ms, or for ever",
@@ -232,23 +234,24 @@ fn check_ttl(keys: &[KeyState], ttl: Duration) -> Result<(), RuleError> {
     Ok(())
 }
 
-fn has_key(keys: &[KeyState]) -> bool {
-    keys.iter().any(|key| *key != KeyState::Absent)
+/// Whether any node has the key. `states` has the state of that key on each node.
+fn has_key(states: &[KeyState]) -> bool {
+    count_present(states) > 0
 }
 
 /// Counts the nodes that have the key.
-fn count_present(keys: &[KeyState]) -> usize {
-    keys.iter().filter(|key| **key != KeyState::Absent).count()
+fn count_present(states: &[KeyState]) -> usize {
+    states.iter().filter(|state| **state != KeyState::Absent).count()
 }
 
-/// Counts the keys that last for at least this time.
-fn count_lasting(keys: &[KeyState], time: Duration) -> usize {
-    let lasts = |key: &&KeyState| match key {
+/// Counts the nodes on which the key has at least `min_ttl` left.
+fn count_lasting(states: &[KeyState], min_ttl: Duration) -> usize {
+    let lasts = |state: &&KeyState| match state {
         KeyState::Absent => false,
         KeyState::NoExpiry => true,
-        KeyState::ExpiresIn(left) => *left >= time,
+        KeyState::ExpiresIn(ttl) => *ttl >= min_ttl,
     };
-    keys.iter().filter(lasts).count()
+    states.iter().filter(lasts).count()
 }
 
 /// Returns a resource name that has not been used before.

@@ -112,6 +112,7 @@ fn read_stdout(
                 if losses.try_send(Loss { handle, read: read_at }).is_ok() {
                     continue;
                 }
+                // Waiting for room would hold up the replies, so fail the next request instead.
                 Err(invalid(format!("more than {MAX_LOSSES} lost events that nobody waits for")))
             }
             Err(flaw) => Err(invalid(flaw)),
@@ -123,6 +124,7 @@ fn read_stdout(
     }
 }
 
+/// Parses a line with its newline, which is missing if reading stopped at `MAX_LINE` or at the end.
 fn parse_line(bytes: &[u8]) -> Result<Line, Flaw> {
     let Some(line) = bytes.strip_suffix(b"\n") else {
         return Err(match u64::try_from(bytes.len()) {

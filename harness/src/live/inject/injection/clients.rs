@@ -9,6 +9,7 @@ use super::{Evidence, Injection};
 use crate::live::workload::Order;
 
 impl Injection<'_> {
+    /// Kills the clients. They are not restarted, so the fault ends at once.
     pub(super) async fn kill_clients(&self) -> Evidence {
         let mut evidence = Evidence::new();
         for &client in &self.clients {
@@ -20,6 +21,7 @@ impl Injection<'_> {
         evidence
     }
 
+    /// Suspends the clients for the fault's duration.
     pub(super) async fn pause_clients(&self) -> Evidence {
         let mut evidence = Evidence::new();
         for &client in &self.clients {
@@ -37,7 +39,10 @@ impl Injection<'_> {
         evidence
     }
 
-    /// Sends an order to a client's worker. Returns its reply, or the default if no worker runs.
+    /// Sends an order to a client's worker, and returns the reply.
+    ///
+    /// The reply to `Kill` and `Pause` is whether the client held a lock. If no worker runs, the
+    /// result is the default, `false`.
     async fn send_order<T: Default>(
         &self,
         client: usize,

@@ -9,6 +9,7 @@ use super::{Evidence, Injection};
 use crate::live::node::{Node, NodeError};
 
 const MILLION: i64 = 1_000_000;
+const NORMAL_RATE_PPM: i32 = 0;
 const PPM_PER_PERCENT: f64 = 1e4;
 
 impl Injection<'_> {
@@ -16,7 +17,8 @@ impl Injection<'_> {
     pub(super) async fn change_clock_rates(&self, ppm: i32) -> Result<Evidence, NodeError> {
         let mut initial_offsets_ms = Vec::new();
         for &node in &self.nodes {
-            initial_offsets_ms.push(self.on_node(node, move |node| start_drift(node, ppm)).await?);
+            let offset_ms = self.on_node(node, move |server| start_drift(server, ppm)).await?;
+            initial_offsets_ms.push(offset_ms);
         }
 
         let began = Instant::now();
@@ -24,12 +26,14 @@ impl Injection<'_> {
 
         let mut evidence = Evidence::new();
         for (&node, initial_ms) in self.nodes.iter().zip(initial_offsets_ms) {
-            let offset_ms =
-                self.on_node(node, move |node| stop_drift(node, initial_ms, began, ppm)).await?;
+            let offset_ms = self
+                .on_node(node, move |server| stop_drift(server, initial_ms, began, ppm))
+                .await?;
             evidence.push(format!("n{node}'s clock was {offset_ms:+} ms off"));
         }
 
-        // A client's clock has run at this rate since the harness started its process.
+        // Nothing needs injecting for a client: if the harness has started its process, it gave
+        // that process a clock with this rate.
         if self.context.controls_clients() {
             let percent = f64::from(ppm) / PPM_PER_PERCENT;
             for client in &self.clients {
@@ -41,35 +45,39 @@ impl Injection<'_> {
 }
 
 /// Sets the rate of a node's clock. Keeps and returns the offset that earlier faults have left.
-fn start_drift(node: &dyn Node, ppm: i32) -> Result<i64, NodeError> {
-    let offset_ms = measure_offset_ms(node)?;
-    node.set_clock(offset_ms, ppm)?;
+fn start_drift(server: &dyn Node, ppm: i32) -> Result<i64, NodeError> {
+    let offset_ms = measure_offset_ms(server)?;
+    server.set_clock(offset_ms, ppm)?;
     Ok(offset_ms)
 }
 
 /// Restores the normal rate of a node's clock, and returns its measured offset.
 fn stop_drift(
-    node: &dyn Node,
+    server: &dyn Node,
     initial_offset_ms: i64,
     began: Instant,
     ppm: i32,
 ) -> Result<i64, NodeError> {
-    let offset_ms = measure_offset_ms(node)?;
+    // Only a measurement proves that the clock has drifted, so the report gets this value.
+    let measured_offset_ms = measure_offset_ms(server)?;
 
-    // Keep the offset: correcting the clock would make it jump.
+    // Leave the clock where the drift has taken it, or it would jump. That offset is calculated,
+    // because a measurement can fall short by a round trip.
     let gained_ms = began.elapsed().as_millis() as i64 * i64::from(ppm) / MILLION;
-    node.set_clock(initial_offset_ms + gained_ms, 0)?;
-    Ok(offset_ms)
+    server.set_clock(initial_offset_ms + gained_ms, NORMAL_RATE_PPM)?;
+    Ok(measured_offset_ms)
 }
 
-fn measure_offset_ms(node: &dyn Node) -> Result<i64, NodeError> {
+/// Compares the server's `TIME` with this machine's clock.
+fn measure_offset_ms(server: &dyn Node) -> Result<i64, NodeError> {
     let before = local_time_ms();
-    let node_time = node.clock()?.as_millis() as i64;
+    let server_time = server.clock()?.as_millis() as i64;
+    // `clamp` below would panic if this machine's clock had just been set back.
     let after = local_time_ms().max(before);
 
     // The node read its clock at some time between `before` and `after`, so only the distance from
     // that interval is certain to be an offset.
-    Ok(node_time - node_time.clamp(before, after))
+    Ok(server_time - server_time.clamp(before, after))
 }
 
 fn local_time_ms() -> i64 {

@@ -19,25 +19,27 @@ const DELETE_IF_SAME: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then retu
 const NO_EXPIRY: i64 = -1;
 
 impl Injection<'_> {
-    /// Shifts the expiry of all keys, as a jump of the wall clock does.
+    /// Shifts the expiry of all keys, as a jump of the wall clock does. The first key counts as
+    /// dropped if it existed at that moment.
     pub(super) async fn jump_clocks(&self, by_us: i64) -> Result<Evidence, NodeError> {
         let database = self.context.database;
         let by_ms = by_us / 1_000;
 
-        self.remove_keys("dropped a key", move |node, key| {
-            let keys_before = node.query_in(database, &["EXISTS", key])?;
-            node.jump(by_ms)?;
+        self.remove_keys("dropped a key", move |server, key| {
+            let keys_before = server.query_in(database, &["EXISTS", key])?;
+            server.jump(by_ms)?;
             Ok(keys_before)
         })
         .await
     }
 
+    /// Deletes all keys. That has an effect if the locks' database had any.
     pub(super) async fn flush(&self) -> Result<Evidence, NodeError> {
         let database = self.context.database;
 
-        self.remove_keys("lost its keys", move |node, _key| {
-            let keys_before = node.query_in(database, &["DBSIZE"])?;
-            node.flush()?;
+        self.remove_keys("lost its keys", move |server, _key| {
+            let keys_before = server.query_in(database, &["DBSIZE"])?;
+            server.flush()?;
             Ok(keys_before)
         })
         .await
@@ -46,23 +48,25 @@ impl Injection<'_> {
     /// Lowers the nodes' memory limits until they evict the first key.
     pub(super) async fn evict(&self) -> Result<Evidence, NodeError> {
         let database = self.context.database;
-        // A single server is often a cache too, whose policy evicts any key. Do not imitate that
-        // under a user's application, which may have other keys there.
         let is_single_server = self.context.nodes_in_use == 1;
-        let is_user_application = !self.context.controls_clients();
-        let is_cache = is_single_server && !is_user_application;
+        // A single server is often a cache too, whose policy evicts any key. Imitate that only if
+        // the harness drives the clients, because a user's application may have other keys there.
+        let imitates_cache = is_single_server && self.context.controls_clients();
 
-        self.remove_keys("evicted keys", move |node, key| {
-            // `volatile-ttl` never evicts a key without an expiry.
-            let expires = node.query_in::<i64>(database, &["PTTL", key])? != NO_EXPIRY;
-            let policy = if expires && !is_cache { "volatile-ttl" } else { "allkeys-lru" };
-            node.evict_by(policy, database, &[key])
+        self.remove_keys("evicted keys", move |server, key| {
+            let never_expires = server.query_in::<i64>(database, &["PTTL", key])? == NO_EXPIRY;
+            // `volatile-ttl` spares all keys without an expiry, even if the lock key is one.
+            let may_evict_any_key = imitates_cache || never_expires;
+            let policy = if may_evict_any_key { "allkeys-lru" } else { "volatile-ttl" };
+            server.evict_by(policy, database, &[key])
         })
         .await
     }
 
-    /// Calls `remove` with each node and the first key. `remove` returns how many keys it has
-    /// affected. Unless that is 0, the evidence gets a phrase such as "n1 `effect`".
+    /// Calls `remove` with each targeted server and the first key.
+    ///
+    /// `remove` returns how many keys it has affected. Unless that is 0, the evidence gets the
+    /// node's name followed by `effect`, as in "n1 lost its keys".
     async fn remove_keys<F>(&self, effect: &str, remove: F) -> Result<Evidence, NodeError>
     where
         F: Fn(&dyn Node, &str) -> Result<u64, NodeError> + Copy + Send + 'static,
@@ -70,7 +74,7 @@ impl Injection<'_> {
         let mut evidence = Evidence::new();
         for &node in &self.nodes {
             let key = self.context.first_key();
-            let affected_keys = self.on_node(node, move |node| remove(node, &key)).await?;
+            let affected_keys = self.on_node(node, move |server| remove(server, &key)).await?;
             if affected_keys > 0 {
                 evidence.push(format!("n{node} {effect}"));
             }
@@ -78,7 +82,10 @@ impl Injection<'_> {
         Ok(evidence)
     }
 
-    /// Sets the lock's key as another program would, and deletes it once client 0 has the lock.
+    /// Sets the lock's key on the targeted nodes, as another program would.
+    ///
+    /// Client 0 then has to get the lock from the remaining nodes. Once it has, the foreign keys
+    /// are deleted, which leaves the targeted nodes free for other clients.
     pub(super) async fn occupy_key(&self) -> Result<Evidence, NodeError> {
         let cues = &self.context.cues;
         // On a slow machine, the run stretches all its times by this scale.
@@ -88,7 +95,9 @@ impl Injection<'_> {
         let mut occupied_nodes = Vec::new();
         for &node in &self.nodes {
             let key = self.context.first_key();
-            if self.on_node(node, move |node| set_foreign_key(node, &key, ttl, deadline)).await? {
+            let setting =
+                self.on_node(node, move |server| set_foreign_key(server, &key, ttl, deadline));
+            if setting.await? {
                 occupied_nodes.push(node);
             }
         }
@@ -99,7 +108,7 @@ impl Injection<'_> {
 
         for &node in &occupied_nodes {
             let key = self.context.first_key();
-            self.on_node(node, move |node| delete_foreign_key(node, &key)).await?;
+            self.on_node(node, move |server| delete_foreign_key(server, &key)).await?;
         }
 
         if !is_granted || occupied_nodes.is_empty() {
@@ -111,14 +120,14 @@ impl Injection<'_> {
 
 /// Sets `key` as soon as no client holds it. Returns whether that was before the deadline.
 fn set_foreign_key(
-    node: &dyn Node,
+    server: &dyn Node,
     key: &str,
     ttl: Duration,
     deadline: Instant,
 ) -> Result<bool, NodeError> {
     let ttl_ms = ttl.as_millis().to_string();
     while Instant::now() < deadline {
-        let reply = node.command(&["SET", key, FOREIGN_VALUE, "NX", "PX", &ttl_ms])?;
+        let reply = server.command(&["SET", key, FOREIGN_VALUE, "NX", "PX", &ttl_ms])?;
         if matches!(reply, redis::Value::Okay) {
             return Ok(true);
         }
@@ -127,7 +136,8 @@ fn set_foreign_key(
     Ok(false)
 }
 
-fn delete_foreign_key(node: &dyn Node, key: &str) -> Result<(), NodeError> {
-    node.command(&["EVAL", DELETE_IF_SAME, "1", key, FOREIGN_VALUE])?;
+/// Deletes `key`, unless the foreign value has expired and a client has set the key since.
+fn delete_foreign_key(server: &dyn Node, key: &str) -> Result<(), NodeError> {
+    server.command(&["EVAL", DELETE_IF_SAME, "1", key, FOREIGN_VALUE])?;
     Ok(())
 }

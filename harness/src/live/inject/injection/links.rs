@@ -3,6 +3,8 @@
 //! Some affect a whole link. The others add a *rule* to it, which *fires* on single commands. Each
 //! fault returns *evidence*: phrases for the report, which show that it had an effect. Cuts and
 //! delays return none, because only the command log shows whether they affected a command.
+//!
+//! A *lock command* is one that may write a lock's key. `sustain` waits for the fault's duration.
 
 use std::io;
 use std::sync::Arc;
@@ -18,6 +20,7 @@ use crate::live::proxy::{Connections, Fault, Link, LinkId, Match, Rule, Then};
 use crate::plan::Direction;
 
 impl Injection<'_> {
+    /// Holds back all traffic in `direction`, and delivers it when the fault ends.
     pub(super) async fn cut_links(&self, direction: Direction) -> Evidence {
         self.links().for_each(|link| link.cut(Some(direction)));
         self.sustain().await;
@@ -25,6 +28,7 @@ impl Injection<'_> {
         Evidence::new()
     }
 
+    /// Delays each request and each reply by `delay_us`.
     pub(super) async fn delay_links(&self, delay_us: u32) -> Evidence {
         let delay = Duration::from_micros(delay_us.into());
 
@@ -70,7 +74,8 @@ impl Injection<'_> {
 
     /// Holds back the next lock command on each link, and delivers it when the fault ends.
     ///
-    /// With `reset`, the client loses its connection meanwhile, so its later commands overtake it.
+    /// With `reset`, the client loses its connection meanwhile, so its later commands overtake the
+    /// held one on a new connection.
     pub(super) async fn hold_request(&self, reset: bool) -> Result<Evidence, NodeError> {
         let rules = self.inject_into_next_command(Fault::HoldRequest);
         for (&id, rule) in self.link_ids.iter().zip(&rules) {
@@ -94,9 +99,10 @@ impl Injection<'_> {
         self.sustain().await;
 
         let evidence = release_rules(&rules);
-        let has_fired = !evidence.is_empty();
-        if then == Then::Hang && has_fired {
-            // Lost data makes the connection useless, which one end eventually notices.
+        let has_dropped_reply = !evidence.is_empty();
+        if then == Then::Hang && has_dropped_reply {
+            // A connection that has lost data stays silent even without its rule. Reset it, as TCP
+            // eventually would.
             for &id in &self.link_ids {
                 self.on_link(id, Link::reset_all).await?;
             }
@@ -112,8 +118,9 @@ impl Injection<'_> {
             rules.push(link.inject(next_lock_command, fault));
         }
 
-        self.notify_caller();
-        // Client 0 may have put off its acquire until the rules are in place.
+        // The command cannot come while its sender waits for these rules. So wake both that may be
+        // waiting: a rehearsal of a user's application, and client 0 of a scenario.
+        self.announce_in_effect();
         self.context.cues.announce_fault_begun();
         rules
     }
@@ -129,6 +136,7 @@ impl Injection<'_> {
         has_fired()
     }
 
+    /// Returns the targeted links, in the order of `link_ids`.
     fn links(&self) -> impl Iterator<Item = &Link> {
         self.link_ids.iter().map(|id| self.context.network.link(id.client, id.node))
     }
@@ -148,7 +156,7 @@ impl Injection<'_> {
     }
 }
 
-/// Ends the rules, and reports on how many commands they fired.
+/// Ends the rules, and reports on how many commands they fired. Empty if none has fired.
 fn release_rules(rules: &[Rule]) -> Evidence {
     rules.iter().for_each(Rule::release);
 

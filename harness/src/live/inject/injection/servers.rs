@@ -2,6 +2,8 @@
 //!
 //! Each returns *evidence*: phrases for the report, which show that the fault had an effect. To
 //! detect lost data, they watch the *first key*, the lock key of the run's first resource.
+//!
+//! `sustain` announces that a fault is in effect, and waits for its planned duration.
 
 use std::time::{Duration, Instant};
 
@@ -34,9 +36,9 @@ impl Injection<'_> {
         };
 
         let began = Instant::now();
-        self.on_node(node, |node| node.kill()).await?;
+        self.on_node(node, |server| server.kill()).await?;
         self.sustain().await;
-        self.on_node(node, move |node| node.start(keep)).await?;
+        self.on_node(node, move |server| server.start(keep)).await?;
 
         // Compare the values, because the next client may have set its own key by now.
         let value_after = self.dump_first_key(node).await?;
@@ -55,13 +57,13 @@ impl Injection<'_> {
     /// Pauses the nodes. Only the command log shows whether that has delayed a command.
     pub(super) async fn pause_nodes(&self) -> Result<Evidence, NodeError> {
         for &node in &self.nodes {
-            self.on_node(node, |node| node.pause()).await?;
+            self.on_node(node, |server| server.pause()).await?;
         }
 
         self.sustain().await;
 
         for &node in &self.nodes {
-            self.on_node(node, |node| node.resume()).await?;
+            self.on_node(node, |server| server.resume()).await?;
         }
         Ok(Evidence::new())
     }
@@ -76,9 +78,10 @@ impl Injection<'_> {
         self.stop_replication(replica).await?;
         if self.context.controls_clients() {
             // The replica may still have the previous holder's key. That would keep a second
-            // client out, and so hide the lost lock.
+            // client out, and so hide the lost lock. A user's application does not wait for this
+            // fault, so its key may belong to a current holder, and has to stay.
             let key = self.context.first_key();
-            self.on_node(replica, move |replica| replica.command(&["DEL", &key])).await?;
+            self.on_node(replica, move |server| server.command(&["DEL", &key])).await?;
         }
 
         // Client 0 has put off its acquire until this signal.
@@ -91,11 +94,12 @@ impl Injection<'_> {
         let mut evidence = Evidence::new();
         for &node in &self.nodes {
             let value_on_primary = self.dump_first_key(node).await?;
-            self.on_node(node, |node| node.kill()).await?;
+            self.on_node(node, |server| server.kill()).await?;
             self.redirect_clients(node, replica);
 
             let value_on_replica = self.dump_first_key(replica).await?;
-            if value_on_primary.is_some() && value_on_primary != value_on_replica {
+            let is_lock_lost = value_on_primary.is_some() && value_on_primary != value_on_replica;
+            if is_lock_lost {
                 evidence.push(format!("the replica of n{node} had not the key that n{node} had"));
             }
         }
@@ -108,23 +112,25 @@ impl Injection<'_> {
         let mut flushes = 0;
         while Instant::now() < end {
             for &node in &self.nodes {
-                self.on_node(node, |node| node.flush_scripts()).await?;
+                self.on_node(node, |server| server.flush_scripts()).await?;
                 flushes += 1;
             }
-            self.notify_caller();
+            // This loop takes the place of `sustain`. Only the first announcement matters.
+            self.announce_in_effect();
             sleep(SCRIPT_FLUSH_INTERVAL).await;
         }
 
         if flushes == 0 {
             return Ok(Evidence::new());
         }
+        // This counts the flushes of all nodes together.
         Ok(vec![format!("{flushes} times")])
     }
 
     /// Makes the nodes replicas of a nonexistent server, so they reject writes but keep their data.
     pub(super) async fn make_read_only(&self) -> Result<Evidence, NodeError> {
         for &node in &self.nodes {
-            self.on_node(node, |node| node.command(&["REPLICAOF", "127.0.0.1", "1"])).await?;
+            self.on_node(node, |server| server.command(&["REPLICAOF", "127.0.0.1", "1"])).await?;
         }
 
         self.sustain().await;
@@ -134,7 +140,7 @@ impl Injection<'_> {
             self.stop_replication(node).await?;
 
             let error_counters: String =
-                self.on_node(node, |node| node.query(&["INFO", "errorstats"])).await?;
+                self.on_node(node, |server| server.query(&["INFO", "errorstats"])).await?;
             if error_counters.contains("READONLY") {
                 evidence.push(format!("n{node} rejected writes"));
             }
@@ -142,8 +148,9 @@ impl Injection<'_> {
         Ok(evidence)
     }
 
+    /// Turns a replica into a primary, which keeps its data and accepts writes.
     async fn stop_replication(&self, node: usize) -> Result<(), NodeError> {
-        self.on_node(node, |node| node.command(&["REPLICAOF", "NO", "ONE"])).await?;
+        self.on_node(node, |server| server.command(&["REPLICAOF", "NO", "ONE"])).await?;
         Ok(())
     }
 
@@ -155,10 +162,12 @@ impl Injection<'_> {
         }
     }
 
-    /// Returns the value of the first key, which need not be a string.
+    /// Returns the serialized value of the first key, or `None` if the key does not exist.
+    ///
+    /// Unlike `GET`, `DUMP` also works for clients that store a lock in a hash.
     async fn dump_first_key(&self, node: usize) -> Result<Option<Vec<u8>>, NodeError> {
         let database = self.context.database;
         let key = self.context.first_key();
-        self.on_node(node, move |node| node.query_in(database, &["DUMP", &key])).await
+        self.on_node(node, move |server| server.query_in(database, &["DUMP", &key])).await
     }
 }

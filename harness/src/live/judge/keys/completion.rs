@@ -17,6 +17,7 @@ pub(super) struct Completion {
 }
 
 impl Completion {
+    /// Uses the client's report or its death, whichever came first, and else a timeout.
     pub(super) fn of(record: &ScaledRecord<'_>, acquire: &Acquire) -> Self {
         match (Self::reported(acquire), record.killed(acquire.client)) {
             (Some(reported), None) => reported,

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! key unused      cleanup deadline           expiry deadline
-//! 0 ms            200 ms                     500 + 150 ms
+//! 0 ms            200 + 20 ms                500 + 150 ms
 //! |---- fine -----|-------- `KeyLeft` -------|---- `KeyBeyondTtl` ---->
 //! ```
 //!
@@ -47,7 +47,9 @@ struct LockKey<'a> {
     /// When the client was done with the acquire, including its release.
     completion: Completion,
     node: usize,
+    /// The start of the interval in which polls showed the key.
     first_seen_at: Duration,
+    /// The end of that interval.
     last_seen_at: Duration,
     /// When the node last ran a command with the key's token.
     last_command_at: Duration,
@@ -85,6 +87,7 @@ impl LockKey<'_> {
         self.completion.at.max(self.record.faults_ended_at()).max(self.last_command_at)
     }
 
+    /// Returns by when the client should have deleted the key.
     fn cleanup_deadline(&self) -> Duration {
         // The client cannot delete the key before it exists, nor while its process does not run.
         let start = self.unused_since().max(self.first_seen_at);
@@ -102,6 +105,7 @@ impl LockKey<'_> {
         self.completion.could_clean_up && !may_have_reappeared && !appeared_after_ttl
     }
 
+    /// Describes a key that the node still stored at the time `at`.
     fn finding(&self, problem: Problem, at: Duration) -> Finding {
         let Acquire { client, resource, number, .. } = *self.acquire;
         let mut story = format!(
@@ -127,6 +131,7 @@ impl LockKey<'_> {
 
     /// Whether a prompt cleanup would have found no key yet. This only adds a hint to the message.
     fn was_set_after_cleanup(&self) -> bool {
+        // Neither time is before the key was set, so the earlier one is the better estimate.
         let set_at = self.last_command_at.min(self.first_seen_at);
         set_at > self.completion.at + self.record.scale.of(CLEANUP_TIME)
     }

@@ -65,6 +65,7 @@ pub(super) fn may_be_renewed(
     is_long_gap || is_waiting_or_holding(record, client, previous.resource, gap.start)
 }
 
+/// Whether `client` had begun an acquire of `resource` at `time`, and was not yet done with it.
 fn is_waiting_or_holding(
     record: &ScaledRecord<'_>,
     client: usize,

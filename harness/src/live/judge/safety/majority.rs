@@ -20,7 +20,7 @@ use crate::live::judge::claims::Claim;
 use crate::live::judge::{Finding, SHORTEST as MIN_GAP, ScaledRecord, ms};
 use crate::live::record::{Acquire, Content, Kept as KeyState};
 
-/// The time within which the observer sees a new key. A key that appears later may be restored.
+/// The time within which the polls of a node see a key that a command has set.
 const MAX_OBSERVER_DELAY: Duration = Duration::from_millis(50);
 
 /// Finds the first moment at which `claim` certainly lacked the backing of a majority.
@@ -37,6 +37,7 @@ pub(super) fn find_missing_majority(
 
     for at in gap_starts {
         let nodes: Vec<_> = (0..record.nodes).map(|node| backing_at(&gaps, node, at)).collect();
+        // `judge_backers` returns a violation unless a majority is `Backing::Backs`.
         if let Some(Broken { invariant, story }) = judge_backers(resource, client, &nodes) {
             let story = format!("at {}, {story}", ms(at));
             return Some(violation(at, client, Broken { invariant, story }));
@@ -61,15 +62,18 @@ fn backing_gaps(record: &ScaledRecord<'_>, claim: &Claim<'_>) -> Vec<KeyState> {
 /// Whether this state of a key prevents all clients other than `client` from locking the node.
 fn backs(record: &ScaledRecord<'_>, state: &KeyState, client: usize) -> bool {
     match state.content {
+        // The holder's key is gone: the node is free, kept for a waiter, or used by another
+        // program.
         Content::Free | Content::Reserved { .. } | Content::Foreign => false,
         // The restart guard keeps the node from voting for any client.
         Content::Withheld => true,
-        // Any key of this client keeps others out, whichever acquire set it. So does an old key
-        // that was restored with its node.
-        Content::Key { client: owner, last: last_command, .. } => {
-            let is_restored = record.restored.contains(&state.node)
-                && last_command + record.scale.of(MAX_OBSERVER_DELAY) < state.during.start;
-            owner == client || is_restored
+        // Any key of this client keeps others out, whichever acquire set it.
+        Content::Key { client: owner, .. } if owner == client => true,
+        // Another client's key is harmless only if a fault has restored it, because then it blocks
+        // all clients. Such a key appears long after its last command.
+        Content::Key { last: last_command_at, .. } => {
+            let expected_by = last_command_at + record.scale.of(MAX_OBSERVER_DELAY);
+            record.restored.contains(&state.node) && expected_by < state.during.start
         }
     }
 }

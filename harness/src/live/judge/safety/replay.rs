@@ -3,6 +3,10 @@
 //! The rules are those of `LockChecker`, which the simulator uses too. This module feeds it with
 //! the record of a run. As a client's lease, it passes only the *claim*: the interval in which the
 //! client certainly relied on the lock, however late the harness read its reports.
+//!
+//! The checker takes no lock. Its methods `ask`, `grant`, `hold` and `give_up` only note what a
+//! client did, and `grant` and `hold` return the invariants that this breaks. The history needs no
+//! step for a release, because a claim ends there anyway.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -17,6 +21,7 @@ use crate::live::record::{Acquire, Hold, history_index};
 
 /// An event in the history of one lock.
 enum Step<'a> {
+    /// A client began an acquire that later succeeded. Its fence has to exceed all earlier ones.
     Requested(&'a Acquire),
     Granted(&'a Acquire, &'a Hold),
     /// An extension began a new claim, after a gap.
@@ -97,9 +102,11 @@ fn lock_history<'a>(
     steps
 }
 
-/// Returns the claim that began with the grant of `acquire`. It is empty if no part was certain.
+/// Returns the interval of the claim that began with the grant of `acquire`. A very short hold has
+/// no claim, and gets an empty interval, so that the checker still judges its fence.
 fn initial_claim(claims: &[Claim<'_>], acquire: &Acquire) -> Range<Duration> {
     for claim in claims {
+        // Both references point into the same record, so the address identifies the acquire.
         if claim.origin == Origin::Acquire && std::ptr::eq(claim.acquire, acquire) {
             return claim.during.clone();
         }
@@ -127,6 +134,7 @@ fn judge_access(checker: &LockChecker, at: Duration, event: &Event) -> Option<Fi
     let client = usize::from(client);
     // Events use 0 for a missing fencing token.
     let fence = if fence == 0 { None } else { Some(fence) };
+    // A rejection is a violation only if the client still relied on its lock.
     let broken = checker.judge_access(at, client, fence, access)?;
 
     // No lock can prevent a late write without a fencing token, so that is a lesser problem.
@@ -137,6 +145,7 @@ fn judge_access(checker: &LockChecker, at: Duration, event: &Event) -> Option<Fi
     Some(finding)
 }
 
+/// Describes an extension that succeeded after the lease had ended.
 fn late_extension(acquire: &Acquire, at: Duration) -> Finding {
     let Acquire { client, resource, .. } = *acquire;
     let story =

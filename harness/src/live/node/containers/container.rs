@@ -32,12 +32,14 @@ pub(super) const CONTAINER_PORT: u16 = 6379;
 /// How much of a container's id `docker ps` shows.
 const SHORT_ID_LENGTH: usize = 12;
 
+/// The container of one node. It keeps its id and its files when it is restarted.
 pub(super) struct Container {
     /// The name by which errors refer to the container's node.
     node_name: String,
     id: String,
     engine: Engine,
-    /// `None` after the removal, and while `quote_output` lends it to the engine's thread.
+    /// The handle of testcontainers, which only `remove` and `quote_output` need. Each takes it
+    /// out, because a call on the engine's thread has to own its data. `quote_output` puts it back.
     handle: Mutex<Option<ContainerAsync<GenericImage>>>,
 }
 
@@ -48,6 +50,7 @@ impl Container {
         engine: &Engine,
         request: ContainerRequest<GenericImage>,
     ) -> Result<Self, NodeError> {
+        // testcontainers has its own Docker client, so it needs only the engine's thread.
         let started = engine.call(|_| request.start());
         let handle =
             started.map_err(|why| NodeError::failed(node_name, "start a container", why))?;
@@ -113,27 +116,28 @@ impl Container {
         Err(NodeError::failed(&self.node_name, "tell its address", "it has none; is it down?"))
     }
 
+    /// Stops and deletes the container. Does nothing the second time.
     pub(super) fn remove(&mut self) {
-        let container = self.handle.get_mut().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(container) = container {
+        let handle = self.handle.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(handle) = handle {
             // If the engine does not answer, the next harness process removes the container.
-            let _ = self.engine.host.run(ENGINE_TIMEOUT, async move { container.rm().await });
+            let _ = self.engine.host.run(ENGINE_TIMEOUT, async move { handle.rm().await });
         }
     }
 
-    /// Quotes the end of the server's output, for an error.
+    /// Quotes the end of the server's output, for an error. Empty if the engine does not answer.
     pub(super) fn quote_output(&self) -> String {
-        let container = self.handle.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let Some(container) = container else { return String::new() };
+        let taken = self.handle.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let Some(handle) = taken else { return String::new() };
 
-        let output = self.engine.host.run(ENGINE_TIMEOUT, async move {
-            let output = container.stdout_to_vec().await.unwrap_or_default();
-            let errors = container.stderr_to_vec().await.unwrap_or_default();
-            (container, [output, errors].concat())
+        let result = self.engine.host.run(ENGINE_TIMEOUT, async move {
+            let stdout = handle.stdout_to_vec().await.unwrap_or_default();
+            let stderr = handle.stderr_to_vec().await.unwrap_or_default();
+            (handle, [stdout, stderr].concat())
         });
-        let Ok((container, output)) = output else { return String::new() };
+        let Ok((handle, output)) = result else { return String::new() };
 
-        *self.handle.lock().unwrap_or_else(PoisonError::into_inner) = Some(container);
+        *self.handle.lock().unwrap_or_else(PoisonError::into_inner) = Some(handle);
         format!("it said:\n{}", last_lines(&output))
     }
 
@@ -192,6 +196,7 @@ pub(super) fn container_request(
             config.port_bindings = Some(bindings.into());
         });
 
+    // If the image has libfaketime, load it, so that faults can set the server's clock.
     if let Some(preload) = &image.preload {
         let clock_file = Path::new(MOUNT_PATH).join(clock::FILE);
         for (name, value) in clock::environment(preload, &clock_file) {

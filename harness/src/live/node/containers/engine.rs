@@ -4,6 +4,7 @@
 //! calls on a `Host`, a background thread with a Tokio runtime.
 
 use std::fmt::Display;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,6 +49,7 @@ pub(super) struct Engine {
 }
 
 impl Engine {
+    /// Starts the background thread, and checks that the engine answers.
     pub(super) fn connect() -> Result<Self, String> {
         let host = Host::start("containers").map_err(|error| error.to_string())?;
         let connecting = host.run(ENGINE_TIMEOUT, async {
@@ -56,8 +58,7 @@ impl Engine {
             Ok::<_, String>(docker)
         });
 
-        let docker = connecting.unwrap_or_else(|error| Err(error.to_string()));
-        let docker = docker.map_err(|error| format!("{NO_ENGINE}: {error}"))?;
+        let docker = flatten_timeout(connecting).map_err(|why| format!("{NO_ENGINE}: {why}"))?;
         Ok(Self { host, docker })
     }
 
@@ -69,13 +70,14 @@ impl Engine {
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
-        let answer = make_request(self.docker.clone());
-        let answer = async { answer.await.map_err(|error| error.to_string()) };
-        self.host.run(ENGINE_TIMEOUT, answer).map_err(|error| error.to_string())?
+        let request = make_request(self.docker.clone());
+        let job = async { request.await.map_err(|error| error.to_string()) };
+        flatten_timeout(self.host.run(ENGINE_TIMEOUT, job))
     }
 
     /// Removes the containers that killed harness processes have left behind.
     pub(super) fn remove_abandoned(&self) -> Result<(), String> {
+        // Each container of the harness has this label, which names its owner's temporary folder.
         let filters = [("label", vec![workspace::LABEL])].into();
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
         let containers =
@@ -120,13 +122,14 @@ impl Engine {
         let pulling = self.host.run(PULL_TIMEOUT, async move {
             GenericImage::new(name, tag).pull_image().await.map(drop).map_err(|e| e.to_string())
         });
-        pulling.unwrap_or_else(|error| Err(error.to_string())).map_err(|error| {
+        flatten_timeout(pulling).map_err(|error| {
             format!("{wanted} is not here and cannot be pulled ({error}); on Debian, scripts/live-image.sh builds one")
         })?;
 
         self.find_local(wanted)?.ok_or_else(|| format!("{wanted} was pulled, and is not here"))
     }
 
+    /// Looks for an image among those that the engine has stored.
     fn find_local(&self, wanted: &str) -> Result<Option<Image>, String> {
         let (name, tag) = name_and_tag(wanted);
         // The engine lists the images of its default registry under their short names.
@@ -141,6 +144,12 @@ impl Engine {
     }
 }
 
+/// Merges the two errors of `Host::run`: the outer is a timeout, and the inner is the job's own.
+fn flatten_timeout<T>(result: io::Result<Result<T, String>>) -> Result<T, String> {
+    result.map_err(|timeout| timeout.to_string())?
+}
+
+/// Splits `redis:8` into `redis` and `8`. The tag defaults to `latest`.
 fn name_and_tag(image: &str) -> (String, String) {
     match image.rsplit_once(':') {
         // A colon before a slash belongs to the registry's port, as in `localhost:5000/redis`.

@@ -76,8 +76,10 @@ impl ContainerNode {
         let host_port = Port::reserve().map_err(setup_error)?;
         let owner_label = workspace.label_for_containers().map_err(setup_error)?;
 
+        // Docker forwards to the container's network interface, so loopback would not do.
         let listen = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), CONTAINER_PORT);
         let mut home = Home::new(folder.path(), Path::new(MOUNT_PATH), listen, fsync);
+        // This writes the configuration. A new node has no data to discard.
         home.prepare(Keep::All).map_err(setup_error)?;
 
         let request = container_request(image, folder.path(), &host_port, &owner_label);
@@ -106,7 +108,9 @@ impl ContainerNode {
         NodeError::failed(&self.name, action, why)
     }
 
-    /// Records the process's start time from the engine. libfaketime measures drift from that time.
+    /// Replaces the start time that `Home::prepare` has assumed with the one that Docker reports.
+    ///
+    /// A container starts noticeably later, and libfaketime counts drift from the real start.
     fn record_start_time(&self, state: &mut State) -> Result<(), NodeError> {
         if let Some(started) = self.container.start_time()? {
             state.home.started = started;
@@ -114,6 +118,7 @@ impl ContainerNode {
         Ok(())
     }
 
+    /// Waits until the server answers `PING`. Gives up early if its container exits.
     fn wait_ready(&self) -> Result<(), NodeError> {
         let is_running = || self.container.is_running().unwrap_or(false);
         wait_for(|| ping(&self.url()), is_running).map_err(|error| {
@@ -136,6 +141,7 @@ impl ContainerNode {
         Ok(())
     }
 
+    /// Fails while the container runs. `wait_for` returns that error only after `PATIENCE`.
     fn check_exited(&self) -> Result<(), NodeError> {
         if self.container.is_running()? {
             return Err(self.error("end", format!("it is still there after {PATIENCE:?}")));

@@ -10,7 +10,7 @@
 //!                   acquire_us            granted_us
 //! ```
 //!
-//! The simulator is deterministic, so the real run is the same up to its first fault.
+//! The simulator is deterministic, so the final run equals the trial run up to its first fault.
 
 use super::ACQUIRE_US;
 use crate::check::{Invariants, Nodes};
@@ -20,8 +20,9 @@ use crate::plan::{self as sim, PlanError};
 use crate::sim::World;
 use crate::system::System;
 
-/// For how long a lock has to be free before its cue. Nodes write to disk at a whole millisecond,
-/// and an earlier key that came back from there would still keep rivals out.
+/// For how long a lock has to be free before the acquire. The nodes write to disk at the last whole
+/// millisecond before it. If they saved an earlier holder's key, a crash would restore that key,
+/// and no rival could take the lock.
 const MIN_FREE_US: u64 = 1_000;
 const NANOS_PER_MICRO: u64 = 1_000;
 
@@ -57,18 +58,14 @@ pub(super) fn find_cues(
     // The resource that client 0 locks.
     let resource = 0;
     let mut world = World::new(system, trial, Invariants::NONE)?;
-    let mut search = CueSearch { from_us, free_since_us: None, candidate: Candidate::None };
+    let mut search = CueSearch { from_us, free_since_us: None, candidate: Candidate::Unsuitable };
     let mut events_seen = 0;
 
     while world.step() {
         let now_ns = world.now();
         let mut nodes = 0..usize::from(trial.shape.nodes);
         let is_lock_free = nodes.all(|node| world.nodes().owner(node, resource, now_ns).is_none());
-        if is_lock_free {
-            search.free_since_us.get_or_insert(now_ns / NANOS_PER_MICRO);
-        } else {
-            search.free_since_us = None;
-        }
+        search.track_free_time(is_lock_free, now_ns / NANOS_PER_MICRO);
 
         let events = world.history().events();
         for event in &events[events_seen..] {
@@ -86,7 +83,7 @@ pub(super) fn find_cues(
 struct CueSearch {
     /// Acquires up to this time are ignored.
     from_us: u64,
-    /// Since when no node has had a key for client 0's resource.
+    /// Since when no node has had a key for client 0's resource. `None` while some node has one.
     free_since_us: Option<u64>,
     candidate: Candidate,
 }
@@ -94,12 +91,24 @@ struct CueSearch {
 /// The progress of client 0's current acquire, for as long as it is suitable.
 #[derive(Clone, Copy)]
 enum Candidate {
-    None,
-    Acquiring { acquire_us: u64 },
+    /// There is no acquire yet, or it does not match the diagram above.
+    Unsuitable,
+    Acquiring {
+        acquire_us: u64,
+    },
     Holding(CueTimes),
 }
 
 impl CueSearch {
+    /// Keeps `free_since_us` up to date.
+    fn track_free_time(&mut self, is_lock_free: bool, now_us: u64) {
+        if is_lock_free {
+            self.free_since_us.get_or_insert(now_us);
+        } else {
+            self.free_since_us = None;
+        }
+    }
+
     /// Returns the cues if this event is the expiry of a suitable lock.
     fn handle(&mut self, event: &Event) -> Option<CueTimes> {
         let now_us = event.time / NANOS_PER_MICRO;
@@ -109,9 +118,10 @@ impl CueSearch {
                 self.on_acquire(now_us)
             }
             (Process::Client(0), What::Answer { answered: Answered::Rejected, .. }) => {
-                self.candidate = Candidate::None;
+                self.candidate = Candidate::Unsuitable;
             }
             (_, What::Read { client: 0, .. }) => self.on_read(now_us),
+            // No fault has begun yet, so a loss is an expiry.
             (Process::Client(0), What::Lost { .. }) => {
                 if let Candidate::Holding(cues) = self.candidate {
                     return Some(cues);
@@ -122,21 +132,24 @@ impl CueSearch {
         None
     }
 
+    /// Replaces the candidate with the acquire that begins now. That also discards a lock that was
+    /// released before it expired.
     fn on_acquire(&mut self, now_us: u64) {
         let was_free = self.free_since_us.is_some_and(|since| since + MIN_FREE_US < now_us);
         self.candidate = if was_free {
             // The faults have to be active already when the first command is sent.
             Candidate::Acquiring { acquire_us: now_us - 1 }
         } else {
-            Candidate::None
+            Candidate::Unsuitable
         };
     }
 
     /// Handles a read of the resource, which shows that the client has the lock.
     fn on_read(&mut self, now_us: u64) {
         let acquire_us = match self.candidate {
-            Candidate::None => return,
+            Candidate::Unsuitable => return,
             Candidate::Acquiring { acquire_us } => acquire_us,
+            // A holder may read several times. The last read counts.
             Candidate::Holding(cues) => cues.acquire_us,
         };
 

@@ -3,6 +3,9 @@
 //! It has two halves, which run concurrently. `read_requests` queues the client's commands for the
 //! *server side*, the task that owns the server's socket. `write_replies` sends the client what
 //! that task has queued in return. The parent module has a diagram.
+//!
+//! A *frame* is one message of the Redis protocol. `Shared` has the faults and the command log of
+//! the *link*, the proxy between this client and this node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -51,7 +54,8 @@ pub(in crate::live::proxy) async fn serve(
 
     let relaying = async {
         // A connection that is meant to hang waits here.
-        if modes.wait_for(|mode| *mode == Connections::Pass).await.is_err() {
+        let is_link_dropped = modes.wait_for(|mode| *mode == Connections::Pass).await.is_err();
+        if is_link_dropped {
             return Close::Graceful;
         }
         relay(&mut client, connection_number, upstream, &shared).await
@@ -76,23 +80,24 @@ async fn relay(
     shared: &Arc<Shared>,
 ) -> Close {
     let (reader, writer) = client.split();
-    let (requests, to_server) = mpsc::channel(MAX_FRAMES);
-    let (from_server, replies) = mpsc::channel(MAX_FRAMES);
-    tokio::spawn(server_side::run(upstream, Arc::clone(shared), to_server, from_server));
+    let (request_sender, requests) = mpsc::channel(MAX_FRAMES);
+    let (delivery_sender, deliveries) = mpsc::channel(MAX_FRAMES);
+    // A separate task outlives this one, so delayed requests arrive even after the client has left.
+    tokio::spawn(server_side::run(upstream, Arc::clone(shared), requests, delivery_sender));
 
-    let reads = read_requests(Frames::new(reader), connection_number, shared, requests);
-    let writes = write_replies(writer, shared, replies);
+    let reads = read_requests(Frames::new(reader), connection_number, shared, request_sender);
+    let writes = write_replies(writer, shared, deliveries);
     join_halves(reads, writes).await
 }
 
-/// Runs both halves until the connection is over.
+/// Runs both halves until one ends, and then finishes the other if it still has work to do.
 async fn join_halves(
     reads: impl Future<Output = Close>,
     writes: impl Future<Output = AfterReplies>,
 ) -> Close {
     tokio::pin!(reads, writes);
     tokio::select! {
-        close = &mut reads => match close {
+        after_reads = &mut reads => match after_reads {
             // The client may have closed only its sending half: replies still go out.
             Close::Graceful => match writes.await {
                 AfterReplies::Close(close) => close,
@@ -101,7 +106,7 @@ async fn join_halves(
             },
             Close::Reset => Close::Reset,
         },
-        next = &mut writes => match next {
+        after_writes = &mut writes => match after_writes {
             AfterReplies::Close(close) => close,
             AfterReplies::KeepReading => reads.await,
         },
@@ -132,15 +137,19 @@ async fn read_requests(
             continue;
         }
 
-        // A closed queue means that the server is gone, which the other half tells the client.
+        // `route` also logs the command. Sending fails only if the server is gone, and then
+        // `write_replies` closes the connection.
         match route(frame, command, shared) {
-            Route::Once(request) => drop(requests.send(request).await),
+            Route::Once(request) => {
+                let _ = requests.send(request).await;
+            }
             Route::Twice { original, duplicate } => {
                 let _ = requests.send(original).await;
                 let _ = requests.send(duplicate).await;
             }
             Route::Lost(Then::Reset) => return Close::Reset,
-            // Keep the queue open: dropping it would close the client's connection.
+            // Do not return: that would end the server side, and so close a connection that is
+            // meant to hang.
             Route::Lost(Then::Hang) => has_lost_request = true,
         }
     }
@@ -158,6 +167,7 @@ async fn write_replies(
                 due.wait().await;
                 shared.wait_until_open(MessageKind::Reply).await;
 
+                // A pub/sub message answers no command, so it has no entry.
                 if let Some(log_entry) = log_entry {
                     shared.recorder.mark_delivered(log_entry);
                 }
@@ -165,9 +175,10 @@ async fn write_replies(
                     return AfterReplies::Close(Close::Graceful);
                 }
             }
+            // The server has answered a duplicate that the proxy made, not the client.
             Delivery::Nothing => {}
             Delivery::Lost(Then::Reset) => return AfterReplies::Close(Close::Reset),
-            // Dropping the queue makes the server side throw later replies away.
+            // Returning drops the queue, which makes the server side discard later replies.
             Delivery::Lost(Then::Hang) => return AfterReplies::KeepReading,
         }
     }

@@ -25,6 +25,7 @@ pub(super) enum Route {
 pub(super) fn route(frame: Vec<u8>, command: Command, shared: &Shared) -> Route {
     let (log_entry, rule) = shared.apply_rules(command.clone());
 
+    // Start with a request that no rule affects. A rule then changes one part of it.
     let link_delay = shared.request_delay();
     let pending = PendingReply { log_entry, action: ReplyAction::Pass, rule: None };
     let mut request = Request { frame, due: Due::after(link_delay), pending };
@@ -50,6 +51,7 @@ pub(super) fn route(frame: Vec<u8>, command: Command, shared: &Shared) -> Route 
         }
     }
 
+    // The rule counts the reply, so that a test can wait until the server has run the command.
     request.pending.rule = Some(rule);
     Route::Once(request)
 }

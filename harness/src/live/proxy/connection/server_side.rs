@@ -29,9 +29,11 @@ pub(super) async fn run(
     requests: mpsc::Receiver<Request>,
     deliveries: mpsc::Sender<Delivery>,
 ) {
-    // Count the attempt, because it shows that the client has tried a node that may be down.
+    // The harness reads `uses` to learn whether a client has tried a node. Count before connecting,
+    // because the node may be down.
     shared.state().uses += 1;
     let Ok(Ok(mut server)) = time::timeout(PATIENCE, TcpStream::connect(upstream)).await else {
+        // The proxy has accepted the client already, so a reset is the closest thing to a refusal.
         let _ = deliveries.send(Delivery::Lost(Then::Reset)).await;
         return;
     };
@@ -42,7 +44,8 @@ pub(super) async fn run(
     let forwarding = write_requests(writer, &shared, requests, pending_sender);
     let answering = read_replies(Frames::new(reader), &shared, pending, deliveries);
 
-    // After the last request, its reply is still to come. After the last reply, nothing is left.
+    // If the requests end first, wait for their replies. If the replies end first, the server has
+    // closed the connection, so no request can be written any more.
     tokio::pin!(forwarding, answering);
     tokio::select! {
         () = &mut forwarding => drop(answering.await),
@@ -83,8 +86,11 @@ async fn read_replies(
 ) -> io::Result<()> {
     loop {
         let delivery = tokio::select! {
+            // Check the queue first. A command is queued before it is written, so its reply cannot
+            // end up in the second branch.
             biased;
             next = pending_replies.recv() => match next {
+                // `write_requests` has ended, and all its commands are answered.
                 None => return Ok(()),
                 Some(pending) => {
                     let Some(frame) = next_reply(&mut frames, &deliveries).await? else {
@@ -93,8 +99,9 @@ async fn read_replies(
                     pending.into_delivery(frame, shared)
                 }
             },
-            // No reply is expected, so this is a push or a pub/sub message.
+            // No reply is expected, so this is a push, such as a pub/sub message.
             frame = frames.next() => match frame? {
+                // The server has closed the connection.
                 None => return Ok(()),
                 Some(frame) => Delivery::from_push(frame),
             },
@@ -120,6 +127,7 @@ async fn next_reply(
 }
 
 impl Delivery {
+    /// Wraps a push. It belongs to no command, so it has no delay and no log entry.
     fn from_push(frame: Vec<u8>) -> Self {
         Self::Frame { frame, due: Due::Now, log_entry: None }
     }
@@ -129,6 +137,7 @@ impl PendingReply {
     /// Logs the reply that has arrived, and decides whether and when the client gets it.
     fn into_delivery(self, frame: Vec<u8>, shared: &Shared) -> Delivery {
         shared.recorder.mark_answered(self.log_entry, reply::answer(&frame));
+        // If a rule has injected a fault into the command, a test may be waiting for this answer.
         if let Some(rule) = &self.rule {
             rule.note_answer();
         }

@@ -55,6 +55,7 @@ impl Subject {
     }
 }
 
+/// Writes a scenario's verdict to standard error.
 fn show_verdict(name: &str, verdict: &Result<Run, RunError>) {
     let lines = match verdict {
         Ok(run) => iter::once("passed".to_owned()).chain(remarks(run)).collect(),
@@ -95,6 +96,8 @@ fn remarks(run: &Run) -> Vec<String> {
         }
     }
 
+    // `proven` is the report's note on the limits of a run. After a pass, it has one line for each
+    // rule that was not checked.
     if let Some(skipped_rules) = &run.case.proven {
         lines.extend(skipped_rules.lines().map(str::to_owned));
     }

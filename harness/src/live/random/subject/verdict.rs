@@ -64,13 +64,14 @@ impl Subject {
         let name = format!("{}-{scenario}-{seed:#x}-{verdict}", self.setup.prefix);
         let folder = target_folder().join("redlatch-harness").join(name);
 
+        // A `Case` is the content of a report. Writing it also saves the plan as `plan.json`.
         let case = Case { replay: self.replay_command(&folder, scale), ..run.case.clone() };
         let timeline = match report::write(&folder, &case) {
             Ok(files) => format!("timeline: {}", files.html.display()),
             Err(error) => format!("no timeline: cannot write {}: {error}", folder.display()),
         };
 
-        // These are marked as planned, because a violation's times differ: they count from the
+        // Label these times as planned, because those in a violation differ: they count from the
         // start of the run, and may have been stretched.
         let planned = faults.iter().map(|fault| format!("planned: {}", fault.with_times()));
         planned.chain([timeline]).map(|line| format!("  {line}\n")).collect()
@@ -80,6 +81,7 @@ impl Subject {
     fn replay_command(&self, folder: &Path, scale: Scale) -> String {
         let Setup { backend, adapter, .. } = &*self.setup;
         let plan = folder.join("plan.json").display().to_string();
+        // The command line expresses the scale as a ttl. An unstretched run needs none.
         let ttl = scale.ttl().map(|ttl| format!("{}ms", ttl.as_millis()));
 
         let mut argv = vec!["redlatch-harness", "live", "--plan", &plan];

@@ -25,14 +25,14 @@ pub fn plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Pla
 /// Whether every correct application keeps getting its locks under this plan.
 #[must_use]
 pub fn is_harmless(scenario: &Scenario, plan: &Plan) -> bool {
-    let expected = scenario.adjusted_to(plan);
-    let keeps_granting_locks = expected.goes_on;
-    keeps_granting_locks && expected.breaks == Breaks::Nothing
+    let keeps_granting_locks = scenario.adjusted_to(plan).goes_on;
+    keeps_granting_locks && !destroys_locks(scenario, plan)
 }
 
 /// Whether this plan destroys locks, so that a second worker can get one.
 #[must_use]
 pub fn destroys_locks(scenario: &Scenario, plan: &Plan) -> bool {
+    // `breaks` names the assumption of locks that the faults violate, such as that nodes keep data.
     scenario.adjusted_to(plan).breaks != Breaks::Nothing
 }
 
@@ -49,6 +49,7 @@ pub fn outage(plan: &Plan) -> Option<Duration> {
         return None;
     }
 
+    // All faults begin together. The outage counts as over when the first of them ends.
     let shortest_ms = blocking.iter().map(|fault| fault.for_ms).min()?;
     Some(Duration::from_millis(shortest_ms.into()))
 }

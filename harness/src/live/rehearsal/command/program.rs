@@ -54,7 +54,9 @@ pub(super) async fn run(
         sleep(POLL_INTERVAL).await;
     }
 
+    // The program may have used a new key during the last sleep.
     observer.poll_new_keys()?;
+    // If the program is still running, dropping `process` kills it.
     Ok(process.exited())
 }
 

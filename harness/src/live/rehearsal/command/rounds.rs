@@ -4,6 +4,9 @@
 //! takes its locks, so a fixed schedule could miss them all. Instead, the first round waits for the
 //! program's first Redis command, and faults that have to hit a holder wait until a lock is held.
 //! Between the rounds, the program gets time to recover.
+//!
+//! The held lock that a round aims at is its *victim*. Meanwhile, an *observer* polls the keys of
+//! the *timeline*, the report's picture of who held which lock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,11 +46,15 @@ pub(super) struct Rounds<'a> {
     cluster: &'a Rehearsal,
     /// The nodes, followed by the replica if the plan has a failover.
     servers: &'a [Arc<dyn Node>],
+    /// The clock of the run, and the events of its faults.
     recorder: &'a Arc<Recorder>,
+    /// The summary of the program's commands, which the proxies keep up to date.
     activity: watch::Sender<Activity>,
     pub(super) faults: Vec<Fault>,
     victim_search: VictimSearch,
+    /// Keeps the trigger from the nodes until the first round. It does nothing in later rounds.
     interception: Interception,
+    /// The kind of command for which the first round waits.
     trigger: Trigger,
     /// Whether a correct application makes progress during the faults.
     allows_progress: bool,
@@ -63,7 +70,8 @@ impl<'a> Rounds<'a> {
         activity: watch::Sender<Activity>,
         trigger: Trigger,
     ) -> Self {
-        // `OccupyKey` needs the key in advance. `VictimSearch` achieves its effect in another way.
+        // `OccupyKey` denies a holder the vote of a node by setting its key first, but the keys are
+        // not known yet. `VictimSearch` deletes the holder's key from that node instead.
         let mut faults = plan.faults.clone();
         faults.retain(|fault| fault.kind != FaultKind::OccupyKey);
 
@@ -86,6 +94,7 @@ impl<'a> Rounds<'a> {
 
     /// Intercepts the commands that trigger the faults, so that they cannot outrun the faults.
     pub(super) fn intercept_first_commands(&mut self) {
+        // Faults that wait for a holder need the commands to pass, or no lock would be granted.
         if self.faults.is_empty() || self.needs_holder() {
             return;
         }
@@ -107,6 +116,7 @@ impl<'a> Rounds<'a> {
         mut has_exited: watch::Receiver<bool>,
     ) -> Result<(), RunError> {
         let mut pause = Duration::ZERO;
+        // A failover cannot be repeated, because there is only one replica.
         while !self.faults.is_empty() && self.log.failover_at.is_none() {
             let key = tokio::select! {
                 biased;
@@ -124,6 +134,7 @@ impl<'a> Rounds<'a> {
         Ok(())
     }
 
+    /// Returns how long the program may recover after a round.
     fn next_pause(&self, round_length: Duration, previous_pause: Duration) -> Duration {
         if self.allows_progress {
             return MIN_PAUSE;
@@ -151,25 +162,28 @@ impl<'a> Rounds<'a> {
     /// timeline would lack the very lock that the fault destroys.
     async fn wait_for_observed_lock(&self) -> HeldLock {
         // Before the first hit, even a key that is in the timeline may not have been polled yet.
-        let mut has_observer_started = !self.log.hit_keys.is_empty();
+        // So the first search always waits for the observer once.
+        let mut is_observer_ready = !self.log.hit_keys.is_empty();
         loop {
             let Some(lock) = self.find_victim().await else {
                 sleep(SEARCH_INTERVAL).await;
                 continue;
             };
 
+            // Adding a key to the timeline makes the observer poll it.
             let is_new_key =
                 self.activity.send_if_modified(|activity| activity.add_to_timeline(&lock.key));
-            if has_observer_started && !is_new_key {
+            if is_observer_ready && !is_new_key {
                 return lock;
             }
 
             // The lock may be released meanwhile, so search again afterwards.
-            has_observer_started = true;
+            is_observer_ready = true;
             sleep(OBSERVER_DELAY).await;
         }
     }
 
+    /// Looks once for a held lock, and reduces it to a bare majority if the plan asks for that.
     async fn find_victim(&self) -> Option<HeldLock> {
         let activity = self.activity.borrow().clone();
         let search = self.victim_search.clone();
@@ -222,6 +236,8 @@ impl<'a> Rounds<'a> {
     }
 
     /// Imitates the failover to a replica that lags: it takes over with everything but the lock.
+    ///
+    /// The fault `Failover` does the rest: it kills the primary and redirects the proxy.
     fn promote_without_lock(&mut self, replica: &Arc<dyn Node>, key: &Key) -> Result<(), RunError> {
         self.log.failover_at = Some(self.recorder.now());
         replica.command(&["REPLICAOF", "NO", "ONE"])?;
@@ -236,6 +252,7 @@ impl<'a> Rounds<'a> {
         let activity = self.activity.borrow().clone();
         FaultContext {
             filter: Some(Arc::new(move |command| activity.roles().is_lock_command(command))),
+            // The program uses only `nodes`, but a failover also acts on the replica.
             nodes: self.servers.to_vec(),
             database: key.map_or(0, |key| key.database),
             recorder: Arc::clone(self.recorder),

@@ -35,9 +35,11 @@ impl Trigger {
             Self::AnyCommand => Activity::has_any_command,
             Self::LockCommand => Activity::has_lock_command,
         };
+        // The wait cannot fail, because `activity` keeps the channel open.
         drop(activity.subscribe().wait_for(is_triggered).await);
     }
 
+    /// Selects such commands for a rule. Even a clone of `Activity` knows the locks found later.
     fn matching_commands(self, activity: Activity) -> Match {
         match self {
             Self::AnyCommand => Match::any(),

@@ -52,29 +52,33 @@ impl VictimSearch {
         Self { nodes: nodes.to_vec(), spare_nodes, needs_ttl }
     }
 
-    /// Finds a held lock that the first node has. Deletes it from the spare nodes, if it is on all
-    /// the others. Blocks while it queries the nodes.
+    /// Finds a held lock that the first node has, and deletes it from the spare nodes if the holder
+    /// can do without them. Blocks while it queries the nodes.
     pub(super) fn find_and_weaken(&self, activity: &Activity) -> Option<HeldLock> {
         let first_node = self.nodes.first()?;
         for key in &activity.latest_locks {
-            // The key may have turned out to be a counter.
+            // Locks are guessed from commands, and this key may have turned out to be a counter.
             if !activity.roles().locks.contains(&key.name) {
                 continue;
             }
 
-            let Some(value) = self.read_key(first_node, key) else { continue };
+            let Some(StoredValue { ttl, digest }) = self.read_key(first_node, key) else {
+                continue;
+            };
             let values: Vec<_> = self.nodes.iter().map(|node| self.read_key(node, key)).collect();
-            if values.iter().flatten().count() < activity.majority() {
+            let is_held = values.iter().flatten().count() >= activity.majority();
+            if !is_held {
                 continue;
             }
 
-            if self.is_on_all_but_spare_nodes(&values, &value.digest) {
-                let is_deleted = self.delete_from_spare_nodes(key, &value.digest);
+            // A holder that lacks one of the other nodes needs the spare nodes for its majority.
+            if self.is_on_all_but_spare_nodes(&values, &digest) {
+                let is_deleted = self.delete_from_spare_nodes(key, &digest);
                 if !is_deleted {
                     continue;
                 }
             }
-            return Some(HeldLock { key: key.clone(), ttl: value.ttl });
+            return Some(HeldLock { key: key.clone(), ttl });
         }
         None
     }
@@ -84,10 +88,10 @@ impl VictimSearch {
         let (ttl_ms, digest): (i64, String) =
             node.query_in(key.database, &["EVAL", READ_TTL_AND_DIGEST, "1", &key.name]).ok()?;
 
-        let ttl = match u64::try_from(ttl_ms) {
-            Ok(ttl_ms) => Some(Duration::from_millis(ttl_ms)),
-            Err(_) if ttl_ms == NO_TTL && !self.needs_ttl => None,
-            Err(_) => return None,
+        let ttl = match ttl_ms {
+            0.. => Some(Duration::from_millis(ttl_ms.unsigned_abs())),
+            NO_TTL if !self.needs_ttl => None,
+            _ => return None,
         };
         Some(StoredValue { ttl, digest })
     }

@@ -15,6 +15,8 @@ use crate::live::rehearsal::guess::{is_script, operation};
 
 impl Token<'_> {
     /// Whether anything other than normal lock commands may have removed the token before `by`.
+    ///
+    /// `log` has all commands of the program, and `self.commands` those that contain this token.
     pub(super) fn may_be_revoked(&self, key: &str, log: &[LoggedCommand], by: Duration) -> bool {
         // Without a ttl, the lease may end at a time that only the library knows.
         if self.stored.expiries.is_empty() {
@@ -42,11 +44,13 @@ impl Token<'_> {
             return false;
         }
 
-        // Skip the name and the key or script, since `EVAL` and `EVALSHA` may call the same one.
+        // Skip the name and the key or script. `operation` has compared scripts by their hash, so
+        // that `EVAL text` matches `EVALSHA hash`.
         let mut pairs = ours.args().iter().zip(other.args()).skip(2);
-        pairs.all(|(ours, other)| {
-            let may_differ = ours == self.argument || !is_option(ours);
-            may_differ || ours == other
+        pairs.all(|(our_argument, other_argument)| {
+            let is_token = our_argument == self.argument;
+            let may_differ = is_token || !is_option(our_argument);
+            may_differ || our_argument == other_argument
         })
     }
 }

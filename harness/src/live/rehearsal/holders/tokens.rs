@@ -19,7 +19,7 @@ use crate::live::proxy::{Command, LoggedCommand};
 pub(super) struct Token<'a> {
     /// The value, and when the nodes had it.
     pub(super) stored: StoredValue<'a>,
-    /// The part of the value that appears in commands. For a hash, that is the first field.
+    /// The part of the value that appears in commands. For a Redis hash, that is the first field.
     pub(super) argument: &'a [u8],
     /// The commands that contain both the token and its key.
     pub(super) commands: Vec<&'a LoggedCommand>,
@@ -47,7 +47,7 @@ pub(super) fn collect<'a>(
 
     let mut tokens = Vec::new();
     for stored in values::from_sightings(sightings) {
-        // A value that no command contains is probably a hash.
+        // A value that no command contains is probably a Redis hash with the token as a field.
         let argument = if commands_by_argument.contains_key(stored.value) {
             stored.value
         } else {
@@ -65,6 +65,7 @@ pub(super) fn collect<'a>(
 }
 
 impl Token<'_> {
+    /// Returns when the first node had the token. Every stored value has appeared at least once.
     pub(super) fn first_seen(&self) -> Duration {
         self.stored.appearances[0].at
     }
@@ -93,28 +94,30 @@ impl Token<'_> {
 
     /// Returns when the lock was held with this token, or `None` if it never certainly was.
     pub(super) fn hold_time(&self, majority: usize, expiry: Duration) -> Option<Range<Duration>> {
+        // The appearances on the nodes are sorted by time, so this one completes the majority.
         let granted_at = self.stored.appearances.get(majority - 1)?.at;
-        // The commands of several acquires with one value cannot be told apart.
+        // The release cannot be found without commands, or if several acquires share the value.
         if self.is_reused() || self.commands.is_empty() {
             return None;
         }
 
         // The earliest sign of an end counts.
         let mut end = expiry;
-        if let Some(released_at) = self.release_time(granted_at) {
+        if let Some(released_at) = self.end_by_last_command(granted_at) {
             end = end.min(released_at);
         }
-        if let Some(removed_at) = self.first_removing_command_time() {
+        if let Some(removed_at) = self.end_by_removal() {
             end = end.min(removed_at);
         }
 
         if granted_at < end { Some(granted_at..end) } else { None }
     }
 
-    /// Returns when the release was sent. If none followed the grant, returns when the token was
-    /// last seen on the first node that lost it.
-    fn release_time(&self, granted_at: Duration) -> Option<Duration> {
-        if let Some(release) = self.release()
+    /// Estimates the end of the hold as the time when the last command, the release, was sent.
+    ///
+    /// If no release followed the grant, uses the last poll before a node first lost the token.
+    fn end_by_last_command(&self, granted_at: Duration) -> Option<Duration> {
+        if let Some(release) = self.guess_release()
             && release.seen > granted_at
         {
             return Some(release.seen);
@@ -122,30 +125,30 @@ impl Token<'_> {
         Some(self.stored.removals.first()?.between.start)
     }
 
-    /// Returns when the first command was sent that coincides with a removal of the token.
+    /// Estimates the end of the hold from the first command during which a node lost the token.
     ///
     /// The real release need not be the last command. More can follow it, such as the script's text
     /// for a node that has forgotten the script.
-    fn first_removing_command_time(&self) -> Option<Duration> {
+    fn end_by_removal(&self) -> Option<Duration> {
         let removing = self.commands.iter().find(|logged| self.may_be_removed_by(logged))?;
         Some(removing.seen)
     }
 
-    /// Whether the program uses this value for more than one acquire.
+    /// Whether the program uses this value for several acquires: it appeared twice on some node.
     fn is_reused(&self) -> bool {
         let nodes: HashSet<_> =
             self.stored.appearances.iter().map(|appearance| appearance.node).collect();
         nodes.len() < self.stored.appearances.len()
     }
 
-    /// Whether a command equals the first one with this token.
+    /// Whether a command is a copy of the acquire, which is the first command with this token.
     fn is_acquire(&self, command: &Command) -> bool {
         self.commands.first().is_some_and(|first| first.command.args() == command.args())
     }
 
     /// Guesses that the last command is the release, and returns its first copy. A client sends it
     /// to each node, and may repeat it.
-    fn release(&self) -> Option<&LoggedCommand> {
+    fn guess_release(&self) -> Option<&LoggedCommand> {
         let last = &self.commands.last()?.command;
         if self.is_acquire(last) {
             return None;
@@ -162,6 +165,7 @@ impl Token<'_> {
     }
 }
 
+/// Splits a Redis hash, which polls record as its fields and values with spaces between them.
 fn hash_entries(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     value.split(|byte| *byte == b' ')
 }

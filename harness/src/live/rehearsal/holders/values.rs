@@ -78,6 +78,7 @@ struct KeyState {
 }
 
 impl<'a> Replay<'a> {
+    /// Records that a key has this value, and the earliest time at which it can expire.
     fn record_value(&mut self, sighting: &Sighting, value: &'a [u8], ttl: Option<Duration>) {
         let index = self.find_or_add(sighting.key, value);
         if let Some(ttl) = ttl {
@@ -89,8 +90,10 @@ impl<'a> Replay<'a> {
     /// Records that a key has the value with the index `content`, or none.
     fn record_content(&mut self, sighting: &Sighting, content: Option<usize>) {
         let state = self.key_state(sighting);
+        // After failed polls, the old value is certain only up to the last poll that succeeded.
         let last_read_at = state.unknown_since.take().unwrap_or(sighting.since);
         let previous = std::mem::replace(&mut state.content, content);
+        // An extension is a sighting too, although it changes only the ttl.
         if previous == content {
             return;
         }

@@ -3,6 +3,8 @@
 //! A `Trial` tests one holder that renews its lock in the background. A busy machine can make a
 //! correct client fail a trial, so a *series* repeats a failed one before it blames the client.
 //! A *certain* bug fails the run, and a *doubtful* one is only a warning.
+//!
+//! Each bug is listed as `((violated invariant, problem), description)`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +41,7 @@ pub(in crate::live::run) async fn find_bugs(
             let story = format!("with renewal in the background, {symptom}");
             bugs.certain.push(((Invariant::NoGhost, Problem::KeyBeyondTtl), story));
         }
-        // The other trials say why a client cannot renew.
+        // The client is correct, or got no renewed lock, which `judge_losses` has dealt with.
         Ok(_) => {}
         Err(error) => bugs.skipped.push(format!("A release that fails was skipped: {error}.")),
     }
@@ -51,6 +53,7 @@ pub(in crate::live::run) async fn find_bugs(
 
 /// The settings that the attempts at one trial share.
 struct TrialSeries<'a> {
+    /// Names the series in resources and messages.
     name: &'static str,
     setup: &'a Setup,
     nodes: &'a [Arc<dyn Node>],
@@ -61,7 +64,7 @@ impl TrialSeries<'_> {
     /// A repeated trial has a longer ttl, so that it outlasts a stall of the machine.
     const RETRY_TTL_FACTOR: u32 = 2;
 
-    /// Returns the outcome that counts, after up to three attempts.
+    /// Tests whether the holder reports `loss`. A failure counts only if a later attempt fails too.
     async fn test_loss(&self, loss: Loss) -> Result<Outcome, RunError> {
         let first = self.trial(1, self.ttl).inject_loss(loss).await;
         if matches!(first, Ok(Outcome::Correct | Outcome::Unsupported(_))) {
@@ -81,7 +84,7 @@ impl TrialSeries<'_> {
         if matches!(third, Ok(Outcome::Missed(_))) { third } else { second }
     }
 
-    /// Returns the outcome that counts, after up to two attempts.
+    /// Tests whether renewal stops after a failed release. A second attempt overrides a bad result.
     async fn test_failed_release(&self) -> Result<Outcome, RunError> {
         let first = self.trial(1, self.ttl).fail_release().await;
         if matches!(first, Ok(Outcome::Correct | Outcome::Unsupported(_) | Outcome::NotAcquired(_)))
@@ -91,15 +94,15 @@ impl TrialSeries<'_> {
         self.trial(2, self.ttl * Self::RETRY_TTL_FACTOR).fail_release().await
     }
 
-    /// Each attempt locks a new resource, because the keys of earlier ones may still exist.
+    /// Sets up an attempt. It locks a new resource, because earlier keys may still exist.
     fn trial(&self, attempt: u32, ttl: Duration) -> Trial<'_> {
         let resource = format!("{}-{}-{attempt}", self.setup.prefix, self.name);
         Trial { adapter: &self.setup.adapter, nodes: self.nodes, resource, ttl }
     }
 }
 
-/// Turns the outcomes into bugs. Some libraries cannot report losses at all, so a missed loss is a
-/// certain bug only if the client reported the other one.
+/// Turns the outcomes of the two named series into bugs. Some libraries cannot report losses at
+/// all, so a missed loss is a certain bug only if the client passed the other series.
 fn judge_losses(outcomes: [(&str, Result<Outcome, RunError>); 2]) -> Bugs {
     let can_report = outcomes.iter().any(|(_, outcome)| matches!(outcome, Ok(Outcome::Correct)));
 

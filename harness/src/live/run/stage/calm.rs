@@ -20,7 +20,7 @@ impl Stage<'_> {
         self.scenario.focus == Focus::Commands
     }
 
-    /// Lets one client release an expired lock that the next one holds.
+    /// Lets client 0 release an expired lock while client 1 holds the lock.
     pub(super) async fn release_late_if_calm(&self, workers: &mut [Worker]) {
         let [late, next, ..] = workers else { return };
         if self.is_calm() && late.is_usable() && next.is_usable() {
@@ -55,16 +55,16 @@ impl Stage<'_> {
     async fn find_adapter_bugs(&self, record: &Record) -> Result<Bugs, RunError> {
         // The workload has ended, so the proxies of client 0 are free.
         let urls = self.network.urls(0);
-        let times = (record.ttl, self.max_start());
-        let bugs = find_bugs(&self.setup.adapter, (&urls, record.nodes), times);
-        let renewals = renewal::series::find_bugs(self.setup, &self.nodes, record.ttl);
-        let (bugs, renewals) = tokio::join!(bugs, renewals);
+        let adapter_rules =
+            find_bugs(&self.setup.adapter, (&urls, record.nodes), (record.ttl, self.max_start()));
+        let renewal_trials = renewal::series::find_bugs(self.setup, &self.nodes, record.ttl);
+        let (rule_bugs, renewal_bugs) = tokio::join!(adapter_rules, renewal_trials);
 
-        let mut bugs = bugs.map_err(|error| RunError::Plan(error.to_string()))?;
-        bugs.certain.extend(renewals.certain);
-        bugs.lasting += renewals.lasting;
-        bugs.doubtful.extend(renewals.doubtful);
-        bugs.skipped.extend(renewals.skipped);
+        let mut bugs = rule_bugs.map_err(|error| RunError::Plan(error.to_string()))?;
+        bugs.certain.extend(renewal_bugs.certain);
+        bugs.lasting += renewal_bugs.lasting;
+        bugs.doubtful.extend(renewal_bugs.doubtful);
+        bugs.skipped.extend(renewal_bugs.skipped);
         Ok(bugs)
     }
 }

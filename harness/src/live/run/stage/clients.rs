@@ -30,6 +30,7 @@ impl Stage<'_> {
     async fn spawn_clients(&self, clients: usize) -> Result<(Vec<Adapter>, Hello), RunError> {
         let options = Options {
             max_ttl: self.plan.ttl(),
+            // A client that has no restart guard ignores this option.
             restart_guard: true,
             node_timeout: Some(Duration::from_millis(self.plan.shape.node_timeout_ms.into())),
         };
@@ -40,9 +41,9 @@ impl Stage<'_> {
             let mut command = self.setup.adapter.clone();
             let drift_ppm = self.plan.client_rate(client);
             if drift_ppm != 0 {
-                // Ask the client to let its clock drift. If it ignores this variable, the worker
-                // stretches its leases. libfaketime is no alternative: under it, timed futex waits,
-                // such as those of Rust's `std`, never end.
+                // Ask the client to let its clock drift. For clients that cannot, the harness
+                // imitates the drift in the leases that it records. libfaketime is no alternative:
+                // under it, timed futex waits, such as those of Rust's `std`, never end.
                 command.environment.insert(CLIENT_RATE_VARIABLE.to_owned(), drift_ppm.to_string());
             }
 
@@ -55,8 +56,8 @@ impl Stage<'_> {
         let mut adapters = Vec::new();
         // All clients are the same program, so one description is enough.
         let mut first_hello = None;
-        for started in starting {
-            let started = started.await.map_err(|error| RunError::Plan(error.to_string()))?;
+        for task in starting {
+            let started = task.await.map_err(|error| RunError::Plan(error.to_string()))?;
             let (adapter, hello) = started?;
             adapters.push(adapter);
             first_hello.get_or_insert(hello);
@@ -72,20 +73,11 @@ impl Stage<'_> {
         &self,
         clients: usize,
     ) -> Result<(Vec<Adapter>, Hello), RunError> {
-        let nodes = usize::from(self.plan.shape.nodes);
-        let minority = (nodes - 1) / 2;
-        for client in 0..clients {
-            // With five nodes, client 0 reaches nodes 0 and 1, client 1 nodes 2 and 3, and so on.
-            let first_reachable = client * minority;
-            for offset in minority..nodes {
-                let node = (first_reachable + offset) % nodes;
-                self.network.link(client, node).connections(Connections::Refuse)?;
-            }
-        }
+        self.confine_to_minorities(clients)?;
 
         let mut starting = pin!(self.spawn_clients(clients));
         let during_partition = timeout(MAX_PARTITION, &mut starting).await;
-        // Some clients connect only after they have replied to `init`.
+        // Keep the partition for a while: some clients connect only after their reply to `init`.
         sleep(self.plan.ttl()).await;
         self.network.heal()?;
 
@@ -99,5 +91,20 @@ impl Stage<'_> {
             // A client has refused to start without them.
             Err(_) => self.spawn_clients(clients).await,
         }
+    }
+
+    /// Makes the proxies of each client refuse connections to all but a minority of the nodes.
+    fn confine_to_minorities(&self, clients: usize) -> Result<(), RunError> {
+        let nodes = usize::from(self.plan.shape.nodes);
+        let minority = (nodes - 1) / 2;
+        for client in 0..clients {
+            // With five nodes, client 0 reaches nodes 0 and 1, client 1 nodes 2 and 3, and so on.
+            let first_reachable = client * minority;
+            for offset in minority..nodes {
+                let node = (first_reachable + offset) % nodes;
+                self.network.link(client, node).connections(Connections::Refuse)?;
+            }
+        }
+        Ok(())
     }
 }

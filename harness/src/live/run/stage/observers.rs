@@ -30,6 +30,7 @@ pub(super) struct Observers {
 }
 
 impl Stage<'_> {
+    /// Starts polling `keys` on all nodes, and watching for stalls.
     pub(super) fn start_observers(
         &self,
         keys: &[String],
@@ -40,8 +41,9 @@ impl Stage<'_> {
         let watch = Watch::start(&self.nodes, keys.to_vec(), origin, guard)?;
         let pulse = Pulse::start(Arc::clone(&self.recorder));
 
-        // The scheduler favors a mostly idle thread, so `pulse` can miss stalls of the busy proxy
-        // thread. Ping that thread twice, since a command needs it for both request and reply.
+        // The scheduler favors a mostly idle thread, so `pulse` can miss stalls of the busy thread
+        // that runs all proxies. Ping that thread through any two links, since a command needs it
+        // twice: for the request and for the reply.
         let proxies = Arc::clone(&self.network);
         let round_trip = move || proxies.links().take(2).for_each(|link| drop(link.ping()));
         let proxy_pulse = Pulse::start_with_probe(Arc::clone(&self.recorder), round_trip);
@@ -64,12 +66,14 @@ impl Stage<'_> {
 
         let events = recorder.events();
         // The judge excuses only stalls of the harness. The context gets those of the proxies too.
-        let stalls = pulse.stop();
+        let harness_stalls = pulse.stop();
         let poll_times = watch.looks();
-        let all_stalls = [proxy_pulse.stop(), stalls.clone()].concat();
+        let all_stalls = [proxy_pulse.stop(), harness_stalls.clone()].concat();
 
-        let record = Record::read(scenario, plan, &hello.abilities, events, faults, during);
-        let mut record = Record { stalls, demands, ended: recorder.now(), ..record };
+        let mut record = Record::read(scenario, plan, &hello.abilities, events, faults, during);
+        record.stalls = harness_stalls;
+        record.demands = demands;
+        record.ended = recorder.now();
 
         // Require no grants during the faults if a correct client may have had none: a failed
         // warm-up may be due to a busy machine, and a stretched delay may exceed a fixed timeout.
@@ -78,10 +82,13 @@ impl Stage<'_> {
         }
 
         let key_changes = spawn_blocking(move || watch.stop()).await.unwrap_or_default();
-        let seen = (&key_changes[..], &poll_times[..]);
+        let polls = (&key_changes[..], &poll_times[..]);
+        // A batch carries the commands of several locks. This splits each batch into those.
         let log = self.network.log().without_batches();
+
+        // `Traffic` matches the polls with the commands, to learn which client owns each key.
         let traffic =
-            Traffic::new(plan, keys, seen, &log.commands, &record.acquires, &record.faults);
+            Traffic::new(plan, keys, polls, &log.commands, &record.acquires, &record.faults);
         self.add_evidence(&mut record, &traffic);
 
         let context = Context {
@@ -91,6 +98,7 @@ impl Stage<'_> {
             unsafe_commands: if self.is_calm() { traffic.mistakes() } else { Vec::new() },
             keys: traffic.key_kind,
             is_log_truncated: log.missed > 0,
+            // `add_calm_checks` fills this in later.
             adapter_bugs: Bugs::default(),
             warm_up_error,
             stalls: all_stalls,
@@ -101,6 +109,7 @@ impl Stage<'_> {
 
     /// Whether a link is slower than planned, because all times were stretched for a slow machine.
     fn has_stretched_delay(&self) -> bool {
+        // A scale has a ttl only if it changes the default one.
         let is_stretched = self.scale.ttl().is_some();
         let mut faults = self.plan.faults.iter();
         is_stretched && faults.any(|fault| matches!(fault.kind, FaultKind::Slow { .. }))
@@ -109,11 +118,14 @@ impl Stage<'_> {
     /// Adds what was seen on the nodes and in the proxies: the states of the keys, more exact times
     /// for each acquire, and the evidence that each fault has affected a client.
     fn add_evidence(&self, record: &mut Record, traffic: &Traffic<'_>) {
+        // A library for a single server uses only the first node, which is then its majority.
         record.nodes = traffic.used_nodes();
         record.kept = traffic.certain_intervals();
 
         for acquire in &mut record.acquires {
             traffic.record_majority_times(acquire);
+            // The harness imitates a slow client clock by recording longer leases. Undo that if the
+            // client's timer, which runs at normal speed, has ended the lock sooner.
             traffic.unstretch_if_ended_by_timer(acquire);
         }
 
@@ -132,6 +144,7 @@ fn add_errors(record: &mut Record, outputs: &[Output]) {
         let End::Rejected { at, kind, text } = &mut acquire.end else { continue };
         let failed_calls = &outputs[acquire.client].failed_calls;
 
+        // The worker gave the event and its error the same time, which identifies the call.
         if let Some(call) = failed_calls.iter().find(|call| call.at == *at) {
             *kind = call.failure.kind;
             text.clone_from(&call.failure.text);

@@ -33,7 +33,7 @@ pub(super) struct FinishedWorkload {
     /// Why the warm-up failed, in which case no faults were injected. `None` if it succeeded.
     pub(super) warm_up_error: Option<String>,
     pub(super) fault_phase: FaultPhase,
-    /// The acquires of the recovery phase.
+    /// The acquires of the recovery phase, each of which had to succeed.
     pub(super) demands: Vec<Demand>,
 }
 
@@ -93,12 +93,14 @@ impl Stage<'_> {
             nodes_in_use: self.plan.shape.nodes.into(),
             network: Arc::clone(&self.network),
             keys: keys.to_vec(),
+            // The keys are known and in the default database, so no filter has to find them.
             database: 0,
             filter: None,
             cues: Arc::clone(&running.shared.cues),
             clients: running.tasks.len(),
             orders: running.orders.clone(),
             recorder: Arc::clone(&self.recorder),
+            // A run waits for the end of all faults, and needs no notice of their effects.
             effect_sender: None,
         })
     }
@@ -126,6 +128,7 @@ impl Stage<'_> {
     fn begin_fault_phase(&self, shared: &Shared) -> Duration {
         let began = self.recorder.now();
         shared.cues.begin_fault_phase();
+        // To test validity, workers keep the locks that they get in this window until they expire.
         if let Some(window) = self.long_hold_window(began) {
             shared.long_holds.request(window);
         }

@@ -59,6 +59,7 @@ fn ineffective_fault(run: &FinishedRun<'_>) -> Option<String> {
             return Some(format!("{fault}: {injection_error}"));
         }
 
+        // The *evidence* describes an effect of the fault that the harness has observed.
         if injected.evidence.is_none() && needs_evidence(run, fault) {
             return Some(explain_missed_fault(run, fault, injected));
         }
@@ -85,7 +86,8 @@ fn needs_evidence(run: &FinishedRun<'_>, fault: &Fault) -> bool {
         return false;
     }
 
-    // A client that uses one node only is not affected by faults of the others.
+    // `record.nodes` counts only the nodes that the clients used. A fault on any other node cannot
+    // affect them.
     (0..record.clients).any(|client| {
         let targets_used_link = (0..record.nodes).any(|node| fault.target.is_link(client, node));
         targets_used_link || fault.target.is_client(client)
@@ -94,7 +96,7 @@ fn needs_evidence(run: &FinishedRun<'_>, fault: &Fault) -> bool {
 
 /// Says why a fault has affected no client.
 fn explain_missed_fault(run: &FinishedRun<'_>, fault: &Fault, injected: &FaultRecord) -> String {
-    // This fault blocks a minority of nodes, and waits for client 0 to lock the others.
+    // `OccupyKey` blocks a minority of nodes, and waits for client 0 to lock the others.
     let has_awaited_grant = fault.kind == FaultKind::OccupyKey && injected.began.is_some();
 
     if has_awaited_grant && !was_granted_during(run.record, injected) {
@@ -130,6 +132,7 @@ fn has_lock_survived_pause(record: &Record, resumed_at: Duration) -> bool {
 
     let nodes_with_key = record.count_nodes_with(|state| {
         let is_of_paused_client = matches!(state.content, Content::Key { client: 0, .. });
+        // Ignore a key that client 0 may have set anew, right after it resumed.
         let was_set_before_resume = state.during.start + REPORT_DELAY < resumed_at;
         let prevented_takeover = state.during.end + takeover_time > resumed_at;
         is_of_paused_client && was_set_before_resume && prevented_takeover

@@ -32,14 +32,9 @@ pub(super) fn with_circumstances(finding: &Finding, run: &FinishedRun<'_>) -> Fi
     let FinishedRun { plan, record, context, .. } = run;
     let mut sentences = vec![finding.story.clone()];
 
-    // A recent change to another client's key is the likeliest cause.
-    let mut foreign_writes = context.foreign_writes.iter();
-    if let Some((_, write)) = foreign_writes.rfind(|(at, _)| is_recent(*at, finding, record)) {
-        sentences.push(write.clone());
-    } else if let Some(hint) = overstated_validity(finding, plan, record) {
-        sentences.push(hint.to_owned());
-    }
+    sentences.extend(likely_cause(finding, run));
 
+    // The record counts the nodes that the clients used, and the plan those that they were given.
     let has_ignored_nodes = record.nodes == 1 && plan.shape.nodes > 1;
     if has_ignored_nodes && finding.invariant == Invariant::Progress {
         sentences.push(ONE_SERVER.to_owned());
@@ -53,6 +48,15 @@ pub(super) fn with_circumstances(finding: &Finding, run: &FinishedRun<'_>) -> Fi
     sentences.extend(quote_error(finding, &context.outputs));
     sentences.extend(quote_stderr(finding, record, &context.outputs));
     Finding { story: sentences.join(". "), ..*finding }
+}
+
+/// Blames a recent change to another client's key, or else a validity that is too long.
+fn likely_cause(finding: &Finding, run: &FinishedRun<'_>) -> Option<String> {
+    let mut foreign_writes = run.context.foreign_writes.iter();
+    match foreign_writes.rfind(|(at, _)| is_recent(*at, finding, run.record)) {
+        Some((_, description)) => Some(description.clone()),
+        None => overstated_validity(finding, run.plan, run.record).map(str::to_owned),
+    }
 }
 
 /// Whether something that the harness noted at this time may have happened before a finding.
@@ -160,6 +164,7 @@ pub(super) const fn remedy(scenario: &Scenario, finding: &Finding) -> Option<&'s
 
 /// Explains a finding late in a lease by the validity that its client has reported.
 fn overstated_validity(finding: &Finding, plan: &Plan, record: &Record) -> Option<&'static str> {
+    // Keys that expire too soon show as a holder without a majority (`Witness`) or as two holders.
     let is_about_keys = matches!(finding.invariant, Invariant::Witness | Invariant::Mutex);
     if !is_about_keys {
         return None;
@@ -169,7 +174,8 @@ fn overstated_validity(finding: &Finding, plan: &Plan, record: &Record) -> Optio
         relies_on_whole_ttl(hold, record.ttl) && is_late_in_lease(finding.at, hold, record.ttl)
     })?;
 
-    // The record is in real time, in which the lease of a client with a slow clock lasts longer.
+    // A slow client clock prolongs the recorded lease. Such a client may have subtracted the time
+    // of its call correctly, and lack only the margin for drift.
     let has_slow_clock = plan.client_rate(acquire.client) < 0;
     Some(if has_slow_clock { NO_DRIFT_MARGIN } else { VALIDITY_FROM_GRANT })
 }

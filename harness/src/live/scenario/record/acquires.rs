@@ -32,6 +32,7 @@ pub(super) fn read_acquires(
     reader.acquires
 }
 
+/// Builds the acquires of one client, event by event.
 #[derive(Default)]
 struct AcquireReader {
     client: usize,
@@ -52,6 +53,7 @@ struct PendingAcquire {
 }
 
 impl AcquireReader {
+    /// Notes the start of a call, or passes the event to the pending acquire or the current hold.
     fn handle(&mut self, event: EventKind, at: Duration) {
         match (event, self.pending) {
             (EventKind::Acquire { resource, acquire: number }, _) => {

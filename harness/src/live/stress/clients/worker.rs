@@ -3,6 +3,9 @@
 //! In each *turn*, the worker acquires a lock, reads the resource that it protects, holds the lock
 //! for a while, writes, and releases. It reports each step to the *judge*, which all workers share
 //! and which detects violations. A *planted* bug is a deliberate one that the test must detect.
+//!
+//! The judge also plays the resources. Each is a counter that rejects an access if it has seen a
+//! larger *fence*, the fencing token that grows with each grant. `resource` is always an index.
 
 use std::ops::{Range, RangeTo};
 use std::sync::Arc;
@@ -65,6 +68,7 @@ impl Worker {
         Self { client, shared: Arc::clone(shared), is_stopped: is_stopped.clone(), rng }
     }
 
+    /// Takes turns, with a rest before each, until the test stops.
     pub(super) async fn run(mut self) {
         if self.shared.is_planted(StressBug::Task) {
             tokio::spawn(std::future::pending::<()>());
@@ -75,18 +79,13 @@ impl Worker {
         }
 
         let mut rest = Duration::from_millis(self.rng.u64(START_DELAY_MS));
-        loop {
-            let must_stop =
-                timeout(rest, self.is_stopped.wait_for(|stopped| *stopped)).await.is_ok();
-            if must_stop {
-                break;
-            }
-
+        while !self.is_stopped_within(rest).await {
             self.take_turn(&redlatch).await;
 
             if self.rng.u16(..1_000) < REPLACE_PERMILLE {
                 self.shared.counts().replaced += 1;
-                // A client that is only dropped has to clean up in the background.
+                // Test both ways to end a client: a shutdown, and a drop that cleans up in the
+                // background.
                 if self.rng.bool() {
                     redlatch.shutdown().await;
                 }
@@ -98,40 +97,60 @@ impl Worker {
         redlatch.shutdown().await;
     }
 
+    /// Waits for `duration`, or until the test stops. Returns whether it has stopped.
+    async fn is_stopped_within(&mut self, duration: Duration) -> bool {
+        timeout(duration, self.is_stopped.wait_for(|stopped| *stopped)).await.is_ok()
+    }
+
     /// Asks for one lock, works under it, and gives it up, in one of many ways.
     async fn take_turn(&mut self, redlatch: &Redlatch) {
         let shared = Arc::clone(&self.shared);
         let resource = self.rng.usize(..shared.init.resources.len());
-        let wait = Duration::from_millis(self.rng.u64(WAIT_MS));
-        let mut options = Options::new(shared.ttl()).node_timeout(NODE_TIMEOUT).wait(wait);
-        let is_renewed = self.chance(RENEW_PERCENT);
-        if is_renewed {
-            options = options.renew_up_to(shared.ttl() * MAX_RENEWAL_TTLS);
-        }
+        let (options, is_renewed) = self.draw_options();
 
         let Some(guard) = self.acquire(redlatch, resource, &options).await else { return };
         shared.counts().grants += 1;
         let fence = guard.fence();
-        shared.judge.grant(resource, self.client, &guard);
+        shared.judge.begin_hold(resource, self.client, &guard);
 
+        // `None` if the resource rejects the fence. The worker then has nothing to update.
         let value_read = shared.judge.read(resource, self.client, fence);
         let after_hold = self.hold(redlatch, guard, resource, &options, is_renewed).await;
         if let Some(value_read) = value_read
             && after_hold.should_write
         {
-            let is_accepted = shared.judge.write(resource, self.client, fence, value_read);
-            if is_accepted {
-                shared.counts().writes += 1;
-            } else {
-                shared.counts().rejected_writes += 1;
-            }
+            self.write(resource, fence, value_read);
         }
 
-        shared.judge.give_up(resource, self.client);
+        // Tell the judge first, because another client may get the lock before the release returns.
+        shared.judge.end_hold(resource, self.client);
         if let Some(guard) = after_hold.guard
             && !self.chance(DROP_PERCENT)
         {
             self.detect_hang("release", resource, guard.release()).await;
+        }
+    }
+
+    /// Draws the options for an acquire. Also returns whether they enable background renewal.
+    fn draw_options(&mut self) -> (Options, bool) {
+        let ttl = self.shared.ttl();
+        let wait = Duration::from_millis(self.rng.u64(WAIT_MS));
+        let mut options = Options::new(ttl).node_timeout(NODE_TIMEOUT).wait(wait);
+
+        let is_renewed = self.chance(RENEW_PERCENT);
+        if is_renewed {
+            options = options.renew_up_to(ttl * MAX_RENEWAL_TTLS);
+        }
+        (options, is_renewed)
+    }
+
+    /// Updates the resource, and counts whether it has accepted the fence.
+    fn write(&self, resource: usize, fence: Option<u64>, value_read: u64) {
+        let is_accepted = self.shared.judge.write(resource, self.client, fence, value_read);
+        if is_accepted {
+            self.shared.counts().writes += 1;
+        } else {
+            self.shared.counts().rejected_writes += 1;
         }
     }
 
@@ -183,7 +202,7 @@ impl Worker {
         result
     }
 
-    /// Holds the lock for a while, or until it is lost.
+    /// Uses the lock in a random way, and decides whether the worker then writes.
     async fn hold(
         &mut self,
         redlatch: &Redlatch,
@@ -209,10 +228,11 @@ impl Worker {
             }
             Usage::Overrun => {
                 let loss = self.detect_hang("wait for the loss", resource, guard.lost()).await;
-                if loss.is_none() {
+                let has_hung = loss.is_none();
+                if has_hung {
                     return AfterHold::ABANDONED;
                 }
-                true
+                return self.prepare_late_write(guard).await;
             }
             Usage::HandOver => return self.hand_over(redlatch, guard, resource, options),
         };
@@ -220,6 +240,7 @@ impl Worker {
         if is_lost {
             return self.prepare_late_write(guard).await;
         }
+        // Like a careful application, check the lock once more before writing.
         AfterHold { should_write: guard.is_valid(), guard: Some(guard) }
     }
 
@@ -231,8 +252,9 @@ impl Worker {
         resource: usize,
         options: &Options,
     ) -> AfterHold {
-        // No client relies on the lock during the handover.
-        self.shared.judge.give_up(resource, self.client);
+        // The judge watches the old guard, which ends here. It is not told of the adopted guard,
+        // because adopting is not a new grant.
+        self.shared.judge.end_hold(resource, self.client);
         let Ok(parts) = guard.into_parts() else { return AfterHold::ABANDONED };
         let Ok(guard) = redlatch.adopt(&parts, options) else { return AfterHold::ABANDONED };
 
@@ -253,11 +275,12 @@ impl Worker {
         AfterHold { guard: Some(guard), should_write: true }
     }
 
+    /// Returns `true` in `percent` of 100 calls.
     fn chance(&mut self, percent: u8) -> bool {
         self.rng.u8(..100) < percent
     }
 
-    /// Waits for an operation, and reports it if it hangs.
+    /// Waits for an operation. If it hangs, reports that to the judge and returns `None`.
     async fn detect_hang<T>(
         &self,
         name: &str,
@@ -284,13 +307,17 @@ enum Usage {
     Renewed,
     /// Works until the lock has expired.
     Overrun,
+    /// Works briefly, and then extends the lock.
     Extend,
+    /// Exports the lock, and adopts it again.
     HandOver,
+    /// Works briefly.
     Plain,
 }
 
 impl Usage {
     fn draw(rng: &mut Rng, is_renewed: bool) -> Self {
+        // A renewed lock ignores this value, but skipping the draw would change each seed's run.
         let percentile = rng.u8(..100);
         if is_renewed {
             return Self::Renewed;

@@ -22,12 +22,15 @@ struct Ownership {
 
 impl Traffic<'_> {
     /// Describes a command that compares no token, if it has changed the key of another client.
+    ///
+    /// `intervals` are the states of all keys that polling has found, sorted by start.
     pub(super) fn foreign_plain_command(
         &self,
         logged: &LoggedCommand,
         intervals: &[KeyInterval<'_>],
     ) -> Option<ForeignWrite> {
         let LoggedCommand { client, node, ref command, .. } = *logged;
+        // Both `DEL` and `PEXPIRE` reply with 1 if the key existed.
         let has_changed_key = logged.answer == Some(Answer::Integer(1));
         if tokenless_operation(command).is_none() || !has_changed_key {
             return None;
@@ -68,11 +71,13 @@ impl Traffic<'_> {
                 Some(Content::Key { client, .. }) => {
                     return Some(Ownership { owner: client, since: interval.during.start });
                 }
-                // The key was hidden, reserved for a waiter, or set by a fault.
+                // The node was barred from voting, or its key was reserved for a waiter or set by
+                // a fault. No client can be named as the owner.
                 Some(Content::Withheld | Content::Reserved { .. } | Content::Foreign) => {
                     return None;
                 }
-                // A poll may have seen the deletion before its reply was logged, so look further.
+                // A poll may have seen the deletion before its reply was logged. So skip a missing
+                // key, as well as a poll that has revealed no owner (`None`).
                 Some(Content::Free) | None => {}
             }
         }

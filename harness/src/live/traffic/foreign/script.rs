@@ -20,6 +20,8 @@ use crate::live::traffic::Traffic;
 use crate::live::traffic::meaning::tokenless_operation;
 
 /// A key that vanishes this shortly before its computed expiry may still have expired.
+///
+/// It is the same margin that the checks of a run allow for the delay of a client's pipe.
 const EXPIRY_TOLERANCE: Duration = PIPE;
 
 impl Traffic<'_> {
@@ -40,6 +42,7 @@ impl Traffic<'_> {
 
         let suspect = self.last_command_of_sole_client(node, resource, &removal)?;
         let LoggedCommand { client, seen: sent_at, ref command, .. } = *suspect;
+        // The module `plain` reports a bare `DEL` or `PEXPIRE`.
         let is_plain_command = tokenless_operation(command).is_some();
         if client == owner || is_plain_command || !is_releasing(client, sent_at, record) {
             return None;
@@ -56,21 +59,24 @@ impl Traffic<'_> {
 
     /// Returns the time between two polls in which this key vanished, unless it may have expired.
     fn removal_before_expiry(&self, sighting: &Sighting) -> Option<RangeInclusive<Duration>> {
+        let Sighting { node, key, at: polled_at, .. } = *sighting;
         let Seen::Value { remaining, .. } = sighting.seen else { return None };
-        let next = self.sightings.iter().find(|next| {
-            next.node == sighting.node && next.key == sighting.key && next.at > sighting.at
-        })?;
+        let next = self
+            .sightings
+            .iter()
+            .find(|next| next.node == node && next.key == key && next.at > polled_at)?;
         let has_vanished = next.seen == Seen::Nobody;
         if !has_vanished {
             return None;
         }
 
         let Sighting { since: last_present_at, until: gone_at, .. } = *next;
-        let expiry = remaining.map(|left| sighting.at + left);
+        let expiry = remaining.map(|left| polled_at + left);
         let may_have_expired = expiry.is_some_and(|expiry| expiry <= gone_at + EXPIRY_TOLERANCE);
         if may_have_expired { None } else { Some(last_present_at..=gone_at) }
     }
 
+    /// Whether a fault of this node overlaps `time`. The record lists faults in the plan's order.
     fn had_fault(&self, node: usize, time: &RangeInclusive<Duration>, record: &Record) -> bool {
         let mut faults = self.plan.faults.iter().zip(&record.faults);
         faults.any(|(planned, actual)| {

@@ -3,6 +3,10 @@
 //!
 //! A timeline links these three events by the request's number. The model has no such numbers, so
 //! the narrator assigns them, and recognizes a request by its client, node and operation.
+//!
+//! In the model, a `Message` is a request until its node has executed it, and then also carries the
+//! reply. In the timeline, `What` is an event, and its field `message` is the request's number.
+//! `Asked` and `Answered` are the kinds of requests and replies.
 
 use redlatch_core::{Op, Reply};
 
@@ -12,17 +16,22 @@ use crate::model::client::{Delivery, Message};
 use crate::model::space::ClientEntry;
 use crate::system::{ModelClient, ModelNode, Request as _};
 
-/// A number that no request has, for an event whose request is not found.
+/// A number that no request has, for an event without a matching entry in the log. An example is an
+/// error that a client receives before the node has executed the request.
 const UNLINKED: u32 = u32::MAX;
 
-/// A request that a client has sent, with its number in the history.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct SentRequest {
+/// The requests that the story has mentioned so far. A request's number is its index.
+#[derive(Debug)]
+pub(super) struct RequestLog {
+    entries: Vec<(RequestKey, Status)>,
+}
+
+/// The fields by which a request is recognized. All copies of a request have the same key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct RequestKey {
     client: u8,
     node: u8,
     op: Op,
-    number: u32,
-    status: Status,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,9 +40,40 @@ enum Status {
     Executed,
 }
 
-impl SentRequest {
-    fn matches(&self, client: u8, message: &Message) -> bool {
-        self.client == client && self.node == message.node && self.op == message.op
+impl RequestKey {
+    const fn new(client: u8, message: &Message) -> Self {
+        Self { client, node: message.node, op: message.op }
+    }
+}
+
+impl RequestLog {
+    pub(super) const fn new() -> Self {
+        Self { entries: Vec::new() }
+    }
+
+    /// Adds a pending request, and returns its number.
+    fn add(&mut self, key: RequestKey) -> u32 {
+        let number = self.entries.len() as u32;
+        self.entries.push((key, Status::Pending));
+        number
+    }
+
+    /// Returns the number of the request's first copy that has this status.
+    fn find(&self, key: RequestKey, status: Status) -> Option<u32> {
+        let index = self.entries.iter().position(|entry| *entry == (key, status))?;
+        Some(index as u32)
+    }
+
+    /// Marks the request's pending copy as executed, and returns its number.
+    fn mark_executed(&mut self, key: RequestKey) -> Option<u32> {
+        let number = self.find(key, Status::Pending)?;
+        self.entries[number as usize] = (key, Status::Executed);
+        Some(number)
+    }
+
+    /// Returns how often the request was sent.
+    fn count_copies(&self, key: RequestKey) -> u8 {
+        self.entries.iter().filter(|(other, _)| *other == key).count() as u8
     }
 }
 
@@ -45,79 +85,93 @@ impl<Client: ModelClient, Node: ModelNode> Narrator<'_, Client, Node> {
         before: &ClientEntry<Client>,
         after: &ClientEntry<Client>,
     ) {
-        let mut old: Vec<&Message> = before.state.requests().map(|(_, message)| message).collect();
+        let mut old_keys: Vec<RequestKey> =
+            before.state.requests().map(|(_, message)| RequestKey::new(client, message)).collect();
+
         for (_, message) in after.state.requests() {
-            let is_same = |old: &&Message| old.node == message.node && old.op == message.op;
-            match old.iter().position(is_same) {
-                Some(index) => {
-                    old.swap_remove(index);
-                }
-                None => self.describe_sent(client, message),
+            // Each old request matches only once, so a further copy of it counts as new.
+            let is_old = remove_one(&mut old_keys, RequestKey::new(client, message));
+            if !is_old {
+                self.describe_sent(client, message);
             }
         }
     }
 
+    /// Describes how a client sends a request, unless a copy of it is pending in the story.
     fn describe_sent(&mut self, client: u8, message: &Message) {
-        // Do not report a request again while it is still pending.
-        let is_same = |sent: &&SentRequest| sent.matches(client, message);
-        if self.sent.iter().filter(is_same).any(|sent| sent.status == Status::Pending) {
+        let key = RequestKey::new(client, message);
+        // Two pending copies could not be told apart when the node executes one of them.
+        if self.request_log.find(key, Status::Pending).is_some() {
             return;
         }
 
-        let number = self.sent.len() as u32;
-        let copy = self.sent.iter().filter(is_same).count() as u8;
-        let Message { node, op, .. } = *message;
-        self.sent.push(SentRequest { client, node, op, number, status: Status::Pending });
+        let earlier_copies = self.request_log.count_copies(key);
+        let number = self.request_log.add(key);
 
+        let node = message.node;
         let asked = message.request().asked();
-        let token = message.request().token();
-        let sent = What::Sent { message: number, node, asked, token: TokenName::of(&token), copy };
-        let again = if copy > 0 { " again" } else { "" };
+        let token = TokenName::of(&message.request().token());
+        let event = What::Sent { message: number, node, asked, token, copy: earlier_copies };
+        let again = if earlier_copies > 0 { " again" } else { "" };
         let clause = format_args!("sends {} to n{node}{again}", command_name(asked));
-        self.record(Process::Client(client), sent, clause);
+        self.record(Process::Client(client), event, clause);
     }
 
-    pub(super) fn describe_execution(
+    /// Describes the delivery of a request. `reply` is the node's answer if the request arrives.
+    pub(super) fn describe_delivery(
         &mut self,
         client: u8,
         message: &Message,
         delivery: Delivery,
         reply: &Reply,
     ) {
-        let number = self.request_number(client, message, Status::Pending);
+        match delivery {
+            Delivery::Once => self.describe_execution(client, message, reply, ""),
+            Delivery::ReplyTwice => self.describe_execution(client, message, reply, ", twice"),
+            Delivery::RequestTwice => {
+                self.describe_execution(client, message, reply, "");
+                // The original is no longer pending, so the duplicate appears as "sends ... again".
+                self.describe_sent(client, message);
+            }
+            Delivery::ErrorWhilePending => self.describe_error(client, message),
+        }
+    }
+
+    /// Describes how a node executes a request. `suffix` is appended to the text.
+    fn describe_execution(&mut self, client: u8, message: &Message, reply: &Reply, suffix: &str) {
+        let key = RequestKey::new(client, message);
+        let number = self.request_log.mark_executed(key).unwrap_or(UNLINKED);
         let asked = message.request().asked();
-        let command = command_name(asked);
-
-        if delivery == Delivery::ErrorWhilePending {
-            let unknown = What::Answer { message: number, answered: Answered::Unknown };
-            let clause = format_args!("gets an error for its {command} to n{}", message.node);
-            self.record(Process::Client(client), unknown, clause);
-            return;
-        }
-
-        if let Some(sent) = self.sent.iter_mut().find(|sent| sent.number == number) {
-            sent.status = Status::Executed;
-        }
-
         let (answered, fence) = answer_of(reply);
-        let executed = What::Executed { message: number, asked, answered, fence };
-        let twice = if delivery == Delivery::ReplyTwice { ", twice" } else { "" };
+
+        let command = command_name(asked);
         let token = token_name(&message.request().token());
         let answer = answer_text(answered, fence);
         self.record(
             Process::Node(message.node),
-            executed,
-            format_args!("runs {command} of {token} and answers {answer}{twice}"),
+            What::Executed { message: number, asked, answered, fence },
+            format_args!("runs {command} of {token} and answers {answer}{suffix}"),
         );
-
-        if delivery == Delivery::RequestTwice {
-            self.describe_sent(client, message);
-        }
     }
 
+    /// Describes how a client gets an error for a request that has not reached its node yet.
+    fn describe_error(&mut self, client: u8, message: &Message) {
+        let key = RequestKey::new(client, message);
+        let number = self.request_log.find(key, Status::Pending).unwrap_or(UNLINKED);
+
+        let command = command_name(message.request().asked());
+        self.record(
+            Process::Client(client),
+            What::Answer { message: number, answered: Answered::Unknown },
+            format_args!("gets an error for its {command} to n{}", message.node),
+        );
+    }
+
+    /// Describes how a client receives the reply in `message`.
     pub(super) fn describe_reply(&mut self, client: u8, message: &Message) {
         let Some(reply) = &message.reply else { return };
-        let number = self.request_number(client, message, Status::Executed);
+        let key = RequestKey::new(client, message);
+        let number = self.request_log.find(key, Status::Executed).unwrap_or(UNLINKED);
         let (answered, fence) = answer_of(reply);
 
         let node = message.node;
@@ -129,13 +183,13 @@ impl<Client: ModelClient, Node: ModelNode> Narrator<'_, Client, Node> {
             format_args!("gets the reply of n{node} to {command}: {answer}"),
         );
     }
+}
 
-    /// Returns the history's number for the request that `message` is, or replies to.
-    fn request_number(&self, client: u8, message: &Message, status: Status) -> u32 {
-        let is_wanted =
-            |sent: &&SentRequest| sent.matches(client, message) && sent.status == status;
-        self.sent.iter().find(is_wanted).map_or(UNLINKED, |sent| sent.number)
-    }
+/// Removes one occurrence of `key`, and returns whether there was any.
+fn remove_one(keys: &mut Vec<RequestKey>, key: RequestKey) -> bool {
+    let Some(index) = keys.iter().position(|other| *other == key) else { return false };
+    keys.swap_remove(index);
+    true
 }
 
 const fn command_name(asked: Asked) -> &'static str {
@@ -148,6 +202,7 @@ const fn command_name(asked: Asked) -> &'static str {
     }
 }
 
+/// Returns the words that follow "answers". `fence` is 0 if the reply has no fencing token.
 fn answer_text(answered: Answered, fence: u64) -> String {
     let answer = match answered {
         Answered::Accepted => "accepted",

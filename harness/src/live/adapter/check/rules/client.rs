@@ -54,6 +54,7 @@ impl Client {
             // The attempt may have left keys.
             tokio::time::sleep(ttl + SHORT_WAIT).await;
         }
+        // Only the failure of the last attempt breaks the rule.
         self.acquire(resource, ttl).await
     }
 

@@ -3,6 +3,10 @@
 //! Each `test_` method tests one rule of `docs/adapters.md` for `adapter check`. It drives the lock
 //! library through its *adapter*, a child process. An error has two texts: what was seen, and
 //! advice for the adapter's author.
+//!
+//! `client.release(…)` and the like fail the test if the library refuses. `client.adapter` sends
+//! the same requests, but leaves their `outcome` to the test. `client.hello` is the adapter's
+//! description of itself, with its abilities and the names of its keys.
 
 use std::time::{Duration, Instant};
 
@@ -83,8 +87,8 @@ impl Checker<'_> {
         Ok(Outcome::Passed)
     }
 
-    /// Checks that a former holder cannot extend or release the next holder's lock. That would be a
-    /// bug in the library, not the adapter, so it is a note here and a failure in `live`.
+    /// A former holder cannot extend or release the next holder's lock, because the library first
+    /// compares the *token*, the holder's unique value in the key.
     pub(super) async fn test_stale_holder(&mut self) -> RuleResult {
         let mut former = self.start_client().await?;
         let mut next = self.start_client().await?;
@@ -121,6 +125,7 @@ impl Checker<'_> {
     ) -> RuleResult {
         let key = former.hello.key_of(&stale.resource);
         let grant = next.acquire(&stale.resource, LONG_TTL).await?;
+        // `check` may rely on the client's clock, so it need not notice deleted keys.
         if stale.has_expired && former.hello.can(Ability::Check) {
             former.check_expired(&stale.handle).await?;
         }
@@ -147,6 +152,9 @@ impl Checker<'_> {
     }
 
     /// Counts the keys that still have the ttl of the new holder, which is above `stale_ttl`.
+    ///
+    /// The new holder has asked for `LONG_TTL`. An extension by the former holder would either cut
+    /// that to `stale_ttl` or add to it.
     fn count_intact(&self, key: &str, stale_ttl: Duration) -> Result<usize, RuleError> {
         let is_intact = |key: &KeyState| match *key {
             KeyState::ExpiresIn(ttl) => stale_ttl < ttl && ttl <= LONG_TTL,
@@ -167,7 +175,9 @@ impl Checker<'_> {
         let max_wait = self.short_ttl + self.reply_timeout;
         match tokio::time::timeout(max_wait, client.adapter.lost()).await {
             Ok(Some(loss)) if loss.handle == grant.handle => {
-                let late = loss.read.saturating_duration_since(granted_at + grant.valid);
+                let valid_until = granted_at + grant.valid;
+                let reported_at = loss.read;
+                let late = reported_at.saturating_duration_since(valid_until);
                 if late <= SHORT_WAIT {
                     return Ok(Outcome::Passed);
                 }

@@ -31,6 +31,7 @@ impl Checker<'_> {
 
     /// A client whose nodes are all unreachable grants no lock.
     pub(super) async fn test_unreachable_nodes(&mut self) -> RuleResult {
+        // Nothing listens on a port that is only reserved.
         let ports: Result<Vec<_>, _> = self.servers.iter().map(|_| Port::reserve()).collect();
         let ports = ports.map_err(|error| {
             adapter_mistake(format!("no free port on this machine: {error}"), "free some")
@@ -61,6 +62,7 @@ impl Checker<'_> {
             ));
         };
 
+        // Any failure is safe, but the first two kinds name a wrong cause.
         Ok(match failure.kind {
             FailureKind::Contended | FailureKind::Lost => {
                 Outcome::Note(format!("it is said to be {}: {}", failure.kind.name(), failure.text))
@@ -99,6 +101,7 @@ impl Checker<'_> {
         let request =
             client.adapter.acquire(&resource, self.short_ttl, Duration::ZERO, WATCH_PAUSED);
         match request.await {
+            // The request has timed out, as it should while the client is stopped.
             Err(AdapterError::Hung { .. }) => {}
             Err(error) => return Err(error.into()),
             Ok(_) => {
@@ -110,6 +113,7 @@ impl Checker<'_> {
         }
 
         client.adapter.resume().map_err(not_stopped)?;
+        // Now the client has to answer the acquire that timed out above.
         client.adapter.overdue(self.reply_timeout).await?;
         Ok(Outcome::Passed)
     }

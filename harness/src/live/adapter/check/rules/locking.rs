@@ -3,6 +3,10 @@
 //! Each method tests one rule of `docs/adapters.md` for `adapter check`. It drives the lock library
 //! through its *adapter*, a child process, and compares the replies with the keys on the nodes. An
 //! error has two texts: what was seen, and advice for the adapter's author.
+//!
+//! `client.acquire(…)` and the like fail the test if the library refuses. `client.adapter` sends
+//! the same requests, but leaves their `outcome` to the test. `client.hello` is the adapter's
+//! description of itself, with its abilities and the names of its keys.
 
 use std::time::{Duration, Instant};
 
@@ -20,8 +24,8 @@ use crate::live::adapter::{Ability, FailureKind, Handle};
 const MAX_WAIT: Duration = Duration::from_secs(5);
 /// How many grants in a row have their fences compared.
 const FENCED_GRANTS: usize = 3;
-/// How much later a key has to expire to count as extended. A real extension gains `SHORT_WAIT`,
-/// and asking for a quarter of that leaves room for imprecise readings.
+/// How much later a key has to expire to count as extended. The test lets the lock age for
+/// `SHORT_WAIT`, which an extension regains. A quarter of that leaves room for imprecise readings.
 const MIN_EXTENSION_GAIN: Duration = SHORT_WAIT.checked_div(4).expect("the divisor is not zero");
 
 impl Checker<'_> {
@@ -53,8 +57,8 @@ impl Checker<'_> {
         let resource = fresh_resource();
         let key = client.hello.key_of(&resource);
 
-        // A ttl with a fraction of a second exposes a client that rounds it up. For a client that
-        // has asked for whole seconds, `short_ttl` has no fraction.
+        // A ttl such as 120 s - 0.5 s exposes a client that rounds up to whole seconds. If the
+        // client has declared that it needs whole seconds, `short_ttl` has no fraction.
         let ttl = LONG_TTL - self.short_ttl;
         let grant = client.acquire(&resource, ttl).await?;
         let seen = self.nodes.read(&key)?;
@@ -89,7 +93,7 @@ impl Checker<'_> {
         let answer =
             other.adapter.acquire(&resource, LONG_TTL, Duration::ZERO, self.reply_timeout).await?;
         let Err(failure) = answer.outcome else {
-            // The effect of releasing either lock is now undefined.
+            // Neither lock is released, because the effect of that is now undefined.
             return Err(client_bug(
                 TWO_HOLDERS,
                 "the lock was granted to a second client while the first one held it",
@@ -186,7 +190,7 @@ impl Checker<'_> {
         }
     }
 
-    /// An extension moves the expiry of the keys on a majority.
+    /// An extension moves the expiry of the keys on a majority, and fails without a majority.
     pub(super) async fn test_extend(&mut self) -> RuleResult {
         self.require(Ability::Extend, "extend")?;
         let mut client = self.start_client().await?;
@@ -277,6 +281,7 @@ fn count_extended(before: &[KeyState], after: &[KeyState], elapsed: Duration) ->
     extended
 }
 
+/// Creates the error for an extension that reported success, but prolonged no key.
 fn extension_without_effect(keys: &[KeyState]) -> RuleError {
     if has_key(keys) {
         client_bug(

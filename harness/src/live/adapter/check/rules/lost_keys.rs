@@ -63,7 +63,8 @@ impl Checker<'_> {
 
         let uses_declared_key = self.is_on_majority(&key)?;
         client.adapter.release(&expired.handle, self.reply_timeout).await?;
-        if !uses_declared_key || self.is_on_majority(&key)? {
+        let has_deleted_next_lock = uses_declared_key && !self.is_on_majority(&key)?;
+        if !has_deleted_next_lock {
             client.adapter.release(&next.handle, self.reply_timeout).await?;
             return Ok(Outcome::Passed);
         }
@@ -135,6 +136,7 @@ async fn acquire_renewed_or_skip(
     resource: &str,
     ttl: Duration,
 ) -> Result<(), RuleError> {
+    // The lock is free, but a wait lets the client retry if its first attempt times out.
     let wait = ttl;
     let answer =
         client.adapter.acquire_renewed(resource, ttl, wait, wait + client.reply_timeout).await;
@@ -143,6 +145,7 @@ async fn acquire_renewed_or_skip(
     let Err(failure) = answer.outcome else { return Ok(()) };
 
     let why = format!("`acquire_renewed` failed: {}", failure.text);
+    // The protocol has adapters reject an operation that they do not know with the kind `other`.
     let is_unknown_op = failure.kind == FailureKind::Other;
     if is_unknown_op { Err(RuleError::Unsupported(why)) } else { Err(RuleError::Skipped(why)) }
 }

@@ -15,7 +15,7 @@ use super::outcome::{
     HELD_AFTER_END, LEFT_BEHIND, NO_PROGRESS, NOT_ON_MAJORITY, Outcome, RuleError, RuleResult,
 };
 use super::{Checker, LONG_TTL, MEDIUM_TTL, SHORT_WAIT, check_ttl, count_lasting, fresh_resource};
-use crate::live::adapter::{Ability, FailureKind};
+use crate::live::adapter::{Ability, Answer, FailureKind};
 
 /// How long a waiter keeps waiting after it should have got the lock.
 const EXTRA_WAIT: Duration = Duration::from_secs(2);
@@ -49,11 +49,11 @@ impl Checker<'_> {
             sleep(ttl + SHORT_WAIT).await;
             holder.release(&held.handle).await
         };
-        let (waited, released) = tokio::join!(waiting, releasing);
+        let (acquired, released) = tokio::join!(waiting, releasing);
         released?;
 
-        let waited = waited?;
-        let grant = match waited.outcome {
+        let Answer { outcome, read: granted_at, .. } = acquired?;
+        let grant = match outcome {
             Ok(grant) => grant,
             Err(failure) => return Ok(Outcome::Note(format!("it was not granted: {failure}"))),
         };
@@ -64,14 +64,15 @@ impl Checker<'_> {
             return Ok(Outcome::SuspectedBug(HELD_AFTER_END, seen.to_owned()));
         }
 
-        let is_covered = self.keys_cover_validity(&key, grant.valid, waited.read)?;
+        let is_covered = self.keys_cover_validity(&key, grant.valid, granted_at)?;
         if uses_declared_key && !is_covered {
             let seen = "its keys end long before its validity. Give each attempt the whole ttl, \
                         and count the validity from the attempt that succeeded";
             return Ok(Outcome::LibraryBug(NOT_ON_MAJORITY, seen.to_owned()));
         }
 
-        // The adapter may have computed the validity, so ask the library too.
+        // The adapter may have computed the validity itself. An extension shows whether the library
+        // also regards the lock as valid.
         if waiter.hello.can(Ability::Extend) {
             let extended = waiter.adapter.extend(&grant.handle, ttl, self.reply_timeout).await?;
             if let Err(failure) = extended.outcome {
@@ -115,6 +116,7 @@ impl Checker<'_> {
         holder.acquire_short(&resource, ttl).await?;
         holder.adapter.kill();
 
+        // The times below hold only if the lock expires when it should.
         let keys = self.nodes.read(&holder.hello.key_of(&resource))?;
         if check_ttl(&keys, ttl).is_err() {
             return Err(RuleError::Skipped("the holder's keys outlive their ttl".to_owned()));

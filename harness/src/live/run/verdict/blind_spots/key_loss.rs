@@ -16,11 +16,13 @@ use crate::plan::{FaultKind, Target};
 
 /// Says why the run is inconclusive, if the key was lost only after the hold had ended.
 pub(super) fn came_too_late(run: &FinishedRun<'_>) -> Option<String> {
+    // `Memory` means that a node loses all its data, and `Keys` that keys vanish before their ttl.
     let loses_key = matches!(run.scenario.breaks, Breaks::Memory | Breaks::Keys);
     if !loses_key {
         return None;
     }
 
+    // Earlier faults of a plan only prepare the loss, so take the last one on node 0.
     let mut faults = run.plan.faults.iter().zip(&run.record.faults);
     let (fault, injected) =
         faults.rfind(|(fault, _)| fault.target == Target::Node(0) && may_be_late(run, fault))?;
@@ -32,8 +34,8 @@ pub(super) fn came_too_late(run: &FinishedRun<'_>) -> Option<String> {
     Some(format!("the hold of c0 ended before the fault took effect ({fault})"))
 }
 
-/// A failover always takes a while. Other faults follow the grant at once, unless the machine was
-/// too busy to run the harness.
+/// Whether `fault` can have taken effect long after the grant. A failover always takes a while.
+/// Other faults follow the grant at once, unless the machine was too busy to run the harness.
 fn may_be_late(run: &FinishedRun<'_>, fault: &Fault) -> bool {
     let has_stalled = run.context.longest_stall() > run.scale.of(REPORT_DELAY);
     fault.kind == FaultKind::Failover || (has_stalled && fault.when == Cue::Granted)

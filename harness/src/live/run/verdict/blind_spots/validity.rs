@@ -69,6 +69,7 @@ impl Measurements {
     }
 }
 
+/// Whether the client released the lock only when its lease had ended, or was about to.
 fn was_held_until_expiry(hold: &Hold, ttl: Duration) -> bool {
     let Some(released_at) = hold.given_up else { return false };
     let expiry = hold.max_until();
@@ -98,7 +99,7 @@ fn critical_spans(
     [attempt_start..last_call.end, earliest_expiry..recorded_expiry]
 }
 
-/// A run whose times are stretched by `scale` tolerates stalls that are longer by the same factor.
+/// Whether `span` overlaps a stall that is long enough to matter at this `scale`.
 fn overlaps_long_stall(span: &Range<Duration>, stalls: &[Range<Duration>], scale: Scale) -> bool {
     stalls
         .iter()
