@@ -314,8 +314,10 @@ impl Faults {
 
     /// Waits for the injecting thread, and fails with the first error that it has recorded.
     async fn join(self) -> Result<InjectionResult, RunError> {
-        // If the thread has panicked, there are no records.
-        let ended = self.ended.await.unwrap_or_default();
+        let Ok(ended) = self.ended.await else {
+            return Err(RunError::Plan("the thread that injects the faults has panicked".into()));
+        };
+
         match ended.records.iter().find_map(|record| record.trouble.clone()) {
             Some(problem) => Err(RunError::Plan(problem)),
             None => Ok(ended),
