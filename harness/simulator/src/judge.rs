@@ -33,7 +33,7 @@ pub struct Broken {
     pub story: String,
 }
 
-/// One lock over time: who holds it, and which fencing tokens were granted.
+/// One exclusive lock over time: who holds it, and which fencing tokens were granted.
 ///
 /// Times may be counted from any origin. Old grants are discarded, so memory use does not grow with
 /// the length of a run.
@@ -121,21 +121,25 @@ impl Lock {
         let mut broken = Vec::new();
 
         if let Some(fence) = fence {
-            // Grants can be recorded out of order, by up to `delay`. Dating this one later keeps it
-            // from counting as earlier than a grant that really preceded it. A `Lock` is exclusive,
-            // so it has no shared grants.
-            let grant = Grant { at: now + self.tolerance.delay, client, fence, is_shared: false };
+            // A grant that really came first may be recorded up to `delay` after this one. So this
+            // one only counts against other grants once that time has passed.
+            let at = now + self.tolerance.delay;
+            let grant = Grant { at, client, fence, is_shared: false };
             broken.extend(self.judge_fence(now, &grant, is_lease_valid));
             self.fences.insert(grant);
         }
 
-        // This acquire is over, and only pending ones need older fences.
         self.end_acquire(client);
-        let oldest_pending = self.pending.iter().map(|acquire| acquire.began).min();
-        self.fences.forget_before(oldest_pending.unwrap_or(now));
+        self.forget_old_fences(now);
 
         broken.extend(self.hold(now, client, fence, lease));
         broken
+    }
+
+    /// Forgets the fences that no pending or future acquire will be compared with.
+    fn forget_old_fences(&mut self, now: Duration) {
+        let oldest_pending = self.pending.iter().map(|acquire| acquire.began).min();
+        self.fences.forget_before(oldest_pending.unwrap_or(now));
     }
 
     /// Returns the first rule that the fence of `grant` breaks.

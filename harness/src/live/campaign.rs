@@ -6,13 +6,6 @@
 //! A busy machine can *stall*: it does not schedule our threads for a while, and a correct client
 //! then seems slow. So each run measures its longest stall. If that can explain the result, the run
 //! is repeated at twice the *scale*, which is the factor on the ttl and all other times of a plan.
-//!
-//! | result of an attempt | next attempt |
-//! | --- | --- |
-//! | passed, or has a violation that no stall explains | none |
-//! | inconclusive, and the machine stalled | at twice the scale, up to 16 times the first |
-//! | a timeout in the harness or a client's start | at twice the scale, up to 4 times the first |
-//! | otherwise inconclusive, but clients got locks | once more at the same scale |
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -107,110 +100,103 @@ pub fn campaign_at(
 /// Runs a job, and repeats it if a slow machine or unlucky timing may have caused the result.
 ///
 /// Returns the scale and the result of the last attempt.
-pub(super) fn run_until_conclusive(job: &Job, scale: Scale) -> (Scale, Result<Run, RunError>) {
-    let mut retries =
-        Retries { plan: &job.plan, scale, doublings: 0, has_retried_unchanged: false };
+pub(super) fn run_until_conclusive(job: &Job, mut scale: Scale) -> (Scale, Result<Run, RunError>) {
+    let mut retries = Retries { doublings: 0, may_repeat_unchanged: true };
 
     loop {
-        match run_at(&job.setup, &job.plan, retries.scale) {
+        let (next, result) = match run_at(&job.setup, &job.plan, scale) {
             Ok((mut run, stall)) => {
-                excuse_violations(&mut run, stall, retries.scale);
-                if !retries.prepare_retry(&run, stall) {
-                    return (retries.scale, Ok(run));
-                }
+                excuse_violations(&mut run, stall, scale);
+                (retries.after_run(&run, stall, scale), Ok(run))
             }
-            Err(error) if is_timeout(&error) && retries.doublings < MAX_DOUBLINGS_FOR_TIMEOUT => {
-                retries.double_scale(&error.to_string());
+            Err(error) => (retries.after_error(&error), Err(error)),
+        };
+
+        match next {
+            Next::Finish => return (scale, result),
+            Next::RepeatUnchanged => retries.may_repeat_unchanged = false,
+            Next::RepeatDoubled { why } => {
+                announce_doubling(&job.plan, &why);
+                scale = scale.doubled();
+                retries.doublings += 1;
             }
-            Err(error) => return (retries.scale, Err(error)),
         }
     }
 }
 
-/// Tracks how one plan has been retried so far.
-struct Retries<'a> {
-    plan: &'a Plan,
-    /// The scale of the current attempt.
-    scale: Scale,
-    doublings: u32,
-    /// Whether the plan has had its one retry at the same scale.
-    has_retried_unchanged: bool,
+/// What follows an attempt.
+enum Next {
+    Finish,
+    /// Timing varies on real machines, so the fault may hit the right moment next time.
+    RepeatUnchanged,
+    /// The machine was too slow for this scale.
+    RepeatDoubled {
+        why: String,
+    },
 }
 
-impl Retries<'_> {
-    /// Returns whether to repeat `run`, and doubles the scale if the machine was too busy for it.
-    ///
-    /// `excuse_violations` must have run first, because any remaining violation is final.
-    fn prepare_retry(&mut self, run: &Run, stall: Duration) -> bool {
-        let Some(reason) = &run.unknown else { return false };
-        let cause = Cause::from_reason(reason);
-        if !run.violations.is_empty() || cause == Cause::KeyMissing {
-            return false;
+/// The retries that one plan has used so far.
+struct Retries {
+    doublings: u32,
+    /// Each plan gets one retry at the same scale.
+    may_repeat_unchanged: bool,
+}
+
+impl Retries {
+    /// Decides whether to repeat a run that was carried out. Only inconclusive runs are repeated.
+    fn after_run(&self, run: &Run, stall: Duration, scale: Scale) -> Next {
+        let Some(reason) = inconclusive_reason(run) else { return Next::Finish };
+        // The fault targets a key that this client does not have. No retry can change that.
+        if reason == NO_KEY {
+            return Next::Finish;
         }
 
         // A short stall can make a fault miss its moment. Only a long one can prevent all grants.
-        let made_progress = run.judgement.counts.grants > 0 && cause != Cause::NoLockDuringFault;
-        let max_stall = self.scale.of(if made_progress { SHORT_STALL } else { LONG_STALL });
-        let was_too_busy = cause == Cause::MachineTooBusy || stall > max_stall;
+        let was_starved = run.judgement.counts.grants == 0 || reason.starts_with(NO_LOCK);
+        let stall_limit = if was_starved { LONG_STALL } else { SHORT_STALL };
+        let was_too_busy = reason.starts_with(TOO_BUSY) || stall > scale.of(stall_limit);
         if was_too_busy && self.doublings < MAX_DOUBLINGS {
-            self.double_scale(reason);
-            return true;
+            return Next::RepeatDoubled { why: reason.to_owned() };
         }
 
-        // Timing varies on real machines, so another run may hit the right moment.
-        if made_progress && !self.has_retried_unchanged {
-            self.has_retried_unchanged = true;
-            return true;
+        // Luckier timing does not help a client that gets no lock.
+        if was_starved {
+            return Next::Finish;
         }
-        false
+        if self.may_repeat_unchanged { Next::RepeatUnchanged } else { Next::Finish }
     }
 
-    fn double_scale(&mut self, why: &str) {
-        let Plan { scenario, seed, .. } = self.plan;
-        show_progress(&format!("{scenario}, seed {seed:#x}, runs again with doubled times: {why}"));
-
-        self.scale = self.scale.doubled();
-        self.doublings += 1;
-    }
-}
-
-/// Why a run was inconclusive.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Cause {
-    /// The fault targets a key that this client does not have. No retry can change that.
-    KeyMissing,
-    /// The fault waited in vain for a client to get a lock.
-    NoLockDuringFault,
-    /// The judge or `excuse_violations` has already blamed a stall.
-    MachineTooBusy,
-    Other,
-}
-
-impl Cause {
-    /// Parses `Run::unknown`, which the public API defines as text.
-    fn from_reason(reason: &str) -> Self {
-        if reason == NO_KEY {
-            Self::KeyMissing
-        } else if reason.starts_with(NO_LOCK) {
-            Self::NoLockDuringFault
-        } else if reason.starts_with(TOO_BUSY) {
-            Self::MachineTooBusy
+    /// Decides whether to repeat a run that could not be carried out.
+    fn after_error(&self, error: &RunError) -> Next {
+        if is_timeout(error) && self.doublings < MAX_DOUBLINGS_FOR_TIMEOUT {
+            Next::RepeatDoubled { why: error.to_string() }
         } else {
-            Self::Other
+            Next::Finish
         }
     }
+}
+
+/// Says why the run proves nothing. A violation is conclusive, however little else was tested.
+fn inconclusive_reason(run: &Run) -> Option<&str> {
+    if run.violations.is_empty() { run.unknown.as_deref() } else { None }
+}
+
+fn announce_doubling(plan: &Plan, why: &str) {
+    let Plan { scenario, seed, .. } = plan;
+    show_progress(&format!("{scenario}, seed {seed:#x}, runs again with doubled times: {why}"));
 }
 
 /// Makes a failed run inconclusive if the stall can explain all of its violations.
 fn excuse_violations(run: &mut Run, stall: Duration, scale: Scale) {
     let Some(first_violation) = run.violations.first() else { return };
-    if !run.violations.iter().all(|violation| stall_may_explain(stall, scale, violation)) {
-        return;
+    if run.violations.iter().all(|violation| stall_may_explain(stall, scale, violation)) {
+        let headline = first_violation.headline();
+        make_inconclusive(run, format!("{TOO_BUSY} to blame the client for `{headline}`"));
     }
+}
 
-    let headline = first_violation.headline();
-    let why = format!("{TOO_BUSY} to blame the client for `{headline}`");
-
+/// Replaces the violations of a run with the reason why it proves nothing.
+fn make_inconclusive(run: &mut Run, why: String) {
     // The report has its own copy of the verdict. Without a violation, `proven` is its headline.
     run.case.violation = None;
     run.case.proven = Some(format!("Unknown: {why}."));

@@ -82,7 +82,7 @@ impl Cues {
         }
     }
 
-    /// If the plan targets client 0, reserves the first resource for it, and cues its next acquire.
+    /// Reserves the first resource for client 0. Workers ignore that unless the plan targets it.
     pub(super) fn begin_fault_phase(&self) {
         self.has_fault_phase_begun.store(true, Ordering::Relaxed);
     }

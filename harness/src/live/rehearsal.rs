@@ -283,7 +283,7 @@ struct InjectionResult {
     records: Vec<FaultRecord>,
     /// How many connections and commands the proxy of node 0 had seen when the faults ended.
     /// `during` uses the number to check that the work began in time.
-    first_link_uses: u64,
+    first_link_uses_at_end: u64,
 }
 
 impl Faults {
@@ -303,11 +303,11 @@ impl Faults {
         thread::Builder::new().name("faults".into()).spawn(move || {
             let context = Arc::new(context);
             let records = runtime.block_on(inject::inject_all(&context));
-            let first_link_uses = context.network.links().next().map_or(0, Link::uses);
+            let first_link_uses_at_end = context.network.links().next().map_or(0, Link::uses);
             // Drop the nodes first. If this thread had the last reference, the test could exit
             // before they have stopped.
             drop(context);
-            drop(done.send(InjectionResult { records, first_link_uses }));
+            drop(done.send(InjectionResult { records, first_link_uses_at_end }));
         })?;
         Ok(Self { ended })
     }

@@ -197,21 +197,19 @@ pub fn run_at(setup: &Setup, plan: &Plan, scale: Scale) -> Result<(Run, Duration
         elapsed: origin.elapsed(),
     };
     let run = finished.into_verdict();
-    let stall = relevant_stall(&run, &context);
-    Ok((run, stall))
+    let stall = context.suspect_stall().filter(|stall| may_explain(*stall, &run, &context));
+    Ok((run, stall.unwrap_or_default()))
 }
 
-/// Returns the longest stall that may explain the run's result, or zero if none can.
-///
-/// A short stall cannot explain a *lasting* bug, such as a loss that is not reported for seconds.
-fn relevant_stall(run: &Run, context: &Context) -> Duration {
-    let stall = context.longest_stall();
-
+/// Whether `stall` may explain the run's result. It takes a long one if all violations are
+/// *lasting* bugs, such as a loss that is not reported for seconds.
+fn may_explain(stall: Duration, run: &Run, context: &Context) -> bool {
     // Each lasting bug is among the violations, so equal counts mean that there are no others.
     let lasting_count = context.adapter_bugs.lasting;
-    let are_all_lasting = lasting_count > 0 && lasting_count == run.violations.len();
-
-    if are_all_lasting && stall <= MAX_SHORT_STALL { Duration::ZERO } else { stall }
+    if lasting_count > 0 && lasting_count == run.violations.len() {
+        return stall > MAX_SHORT_STALL;
+    }
+    true
 }
 
 /// Carries `plan` out in the simulator, with a lock that claims these abilities, and judges it as

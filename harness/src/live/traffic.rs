@@ -81,7 +81,7 @@ impl<'a> Traffic<'a> {
         };
 
         // `token_uses` and `key_kind` are placeholders so far. The second depends on the first.
-        traffic.index_tokens(acquires);
+        traffic.token_uses = traffic.find_token_uses(acquires);
         traffic.key_kind = traffic.classify_keys();
         traffic
     }

@@ -3,13 +3,7 @@
 //! The client under test is a child process (`Adapter`). A `Worker` plays the application that uses
 //! it, and records each call for the judge. Faults pause or kill the client through an `Order`.
 //!
-//! Some faults have to hit a client at a certain step, for example just after a grant. They target
-//! client 0, which then locks only the first resource, and signals its steps through `Cues`. Other
-//! clients that lock this resource are its *rivals*.
-//!
-//! Client 0 gets the first resource to itself in two cases. If it is *targeted*, that resource is
-//! *reserved* from the start of the faults until its acquire has ended. And before an *outage*,
-//! which cuts all clients off from most nodes, it *excludes* its rivals for one whole hold.
+//! A worker alternates between a rest and a *turn*, in which it locks one resource once.
 
 mod calls;
 mod control;
@@ -18,6 +12,7 @@ mod hold;
 mod hold_plan;
 mod orders;
 mod output;
+mod turn;
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -30,14 +25,12 @@ use self::output::FailedCall;
 pub(super) use self::output::{Operation, Output};
 use super::adapter::{Ability, Adapter, Handle, Hello};
 use super::cues::Cues;
-use super::plan::{First, Plan};
+use super::plan::Plan;
 use super::record::{Recorder, client_of};
 use super::scale::Scale;
 use crate::history::What;
 use crate::judge::Resource;
 
-/// The resource that client 0 locks when a fault targets it.
-const FIRST_RESOURCE: usize = 0;
 /// Spreads the seeds of plans apart, so that the workers of neighbouring seeds differ.
 const SEED_STRIDE: u64 = 31;
 
@@ -112,8 +105,6 @@ pub(super) struct Worker {
     acquire_count: u32,
     is_killed: bool,
     has_had_lock: bool,
-    /// Whether an outage of the nodes is to begin as soon as the current acquire is granted.
-    is_awaited_by_outage: bool,
     output: Output,
 }
 
@@ -147,7 +138,6 @@ impl Worker {
             acquire_count: 0,
             is_killed: false,
             has_had_lock: false,
-            is_awaited_by_outage: false,
             output: Output::default(),
         }
     }
@@ -155,15 +145,12 @@ impl Worker {
     /// Runs the workload until the run stops, or the client dies or hangs.
     pub(super) async fn run(mut self) -> Self {
         while !self.shared.lifecycle.is_stopped() {
-            if self.run_iteration().await.is_err() || self.rest().await.is_err() {
+            if self.take_turn().await.is_err() || self.rest().await.is_err() {
                 break;
             }
         }
 
-        // Free the first resource, or the other clients would keep avoiding it.
-        if self.is_targeted_client() {
-            self.shared.cues.end_reservation();
-        }
+        self.give_up_reservation();
         // Close the channel and drop its orders, so that no fault waits for a stopped worker.
         let (_, closed_channel) = mpsc::channel(1);
         self.orders = closed_channel;
@@ -190,17 +177,6 @@ impl Worker {
         }
     }
 
-    /// Whether the plan gives client 0 a special behavior, so that faults can target its steps.
-    fn has_targeted_client(&self) -> bool {
-        let role_of_client_0 = self.shared.plan.work.first;
-        role_of_client_0 != First::Alike
-    }
-
-    /// Whether this worker drives the client that faults target.
-    fn is_targeted_client(&self) -> bool {
-        self.client == 0 && self.has_targeted_client()
-    }
-
     fn ttl(&self) -> Duration {
         self.shared.plan.ttl()
     }
@@ -223,82 +199,11 @@ impl Worker {
         self.shared.recorder.note(at, client_of(self.client), what);
     }
 
-    /// Chooses a resource, and locks it once.
-    async fn run_iteration(&mut self) -> Result<(), Stopped> {
-        self.is_awaited_by_outage = self.client == 0 && self.shared.outage_start.is_waiting();
-        if self.is_awaited_by_outage {
-            return self.work_without_rivals().await;
-        }
-
-        let cues = Arc::clone(&self.shared.cues);
-        let resource = self.choose_resource(&cues);
-        let is_rival = resource == FIRST_RESOURCE && !self.is_targeted_client();
-        if is_rival {
-            // Register, so that client 0 can wait until this client has left.
-            cues.rivals.join_during(self.work_on(resource)).await
-        } else {
-            self.work_on(resource).await
-        }
-    }
-
-    /// Takes the lock whose extension an outage will test, and keeps rivals away from it.
-    ///
-    /// If a rival took some nodes, even a faulty extension would fail, and so look correct. A
-    /// rival's retries would also hide when the keys expire, since the harness trusts its polls of
-    /// a key only between commands.
-    async fn work_without_rivals(&mut self) -> Result<(), Stopped> {
-        let cues = Arc::clone(&self.shared.cues);
-        cues.rivals.exclude_during(self.work_on(FIRST_RESOURCE)).await
-    }
-
     /// Waits for a random time between two locks.
     async fn rest(&mut self) -> Result<(), Stopped> {
         let length = self.random_duration(self.shared.plan.work.rest_ms);
         let no_lease = None;
         self.idle_until(Instant::now() + length, no_lease).await?;
         Ok(())
-    }
-
-    /// Chooses at random, but leaves the first resource to client 0 while a fault needs that.
-    fn choose_resource(&mut self, cues: &Cues) -> usize {
-        if self.is_targeted_client() {
-            return FIRST_RESOURCE;
-        }
-
-        let count = self.shared.resources.len();
-        // `Cues` reserves the resource in every run, but only a targeted client uses and frees it.
-        let is_reserved = self.has_targeted_client() && cues.is_reserved();
-        let must_avoid_first = is_reserved || cues.rivals.are_excluded();
-        if must_avoid_first && count > 1 {
-            // Choose among the other resources.
-            return 1 + self.rng.usize(..count - 1);
-        }
-        self.rng.usize(..count)
-    }
-
-    /// Acquires the lock of a resource, works under it, and releases it.
-    async fn work_on(&mut self, resource: usize) -> Result<(), Stopped> {
-        // An acquire is *cued* if faults wait for its start and its result.
-        let is_cued = self.is_targeted_client() && self.shared.cues.is_reserved();
-        if is_cued {
-            self.shared.cues.announce_acquire().await;
-        }
-
-        let wait = Duration::from_millis(self.shared.plan.shape.wait_ms.into());
-        let granted = self.acquire(resource, wait).await;
-        if is_cued {
-            match granted {
-                Ok(Some(_)) => self.shared.cues.announce_grant(),
-                Ok(None) | Err(Stopped) => self.shared.cues.announce_failure(),
-            }
-        }
-
-        let Some(lease) = granted? else { return Ok(()) };
-        // The warm-up lasts until each client has had a lock.
-        if !self.has_had_lock {
-            self.has_had_lock = true;
-            self.shared.lifecycle.count_first_grant();
-        }
-        self.hold(resource, lease, is_cued).await
     }
 }

@@ -38,8 +38,8 @@ pub(crate) struct Supervisor {
     program: ProgramFlags,
     limits: Limits,
     terminal: Terminal,
-    /// Whether the command is that of `lead`. If it fails, the processes that it leaves are
-    /// stopped.
+    /// Whether the command is that of `lead`. By default, its failure stops its workers, but not
+    /// its daemons.
     is_service: bool,
     signals: Signals,
     /// Receives SIGCHLD.

@@ -6,13 +6,14 @@
 //! Many of these bugs break the invariant `Witness`: a majority of nodes must keep a holder's key.
 //! `models` describes the small worlds in which the model checker looks for them.
 
+use super::NodeBug;
 use super::models::{
     ALL_REDUCTIONS, FENCES_AT_ONE, FENCES_AT_ZERO, KEEP_ALL_REQUESTS, NO_NODE_SYMMETRY,
     ONE_NODE_AHEAD, ONE_NODE_FAR_AHEAD, crashing, distinct_nodes, extending, fencing, one_client,
     one_client_acquiring_twice, retrying, reviving, two_clients,
 };
-use super::registry::{Entry, FaultySystem, Place, SYNCHRONOUS, bug, unique};
-use super::{NodeBug, Planted};
+use super::registry::Place::Model;
+use super::registry::{Entry, SYNCHRONOUS_SIMULATION, bug};
 use crate::check::Invariant;
 use crate::model::{Bounds, FOR_GOOD};
 
@@ -91,95 +92,124 @@ pub enum LockBug {
     NeverWakes,
 }
 
-/// Each row has an id, a description, the faulty system, the invariant that must find the bug, and
-/// where to look: in a small model, or in the simulator. No other invariant finds a `unique` bug.
-#[rustfmt::skip]
-pub(super) const BUGS: &[Entry] = {
-    use Invariant::*;
-    use LockBug as L;
-    use Place::*;
-    &[
-        bug("M01", "no margin for drift", lock(L::NoDriftMargin), Witness, Model(two_clients)),
-        bug("M02", "validity counts from the reply",
-            lock(L::ValidFromReply), Witness, Model(two_clients)),
-        bug("M03", "a late majority is a grant",
-            lock(L::LateMajority), Witness, Model(two_clients)),
-        bug("M04", "half of the nodes are enough",
-            lock(L::HalfIsEnough), Witness, Model(distinct_nodes)),
-        bug("M07", "a retry has the same token", lock(L::SameToken), Witness, Model(retrying)),
-        bug("M08", "a reply is matched by its node only",
-            lock(L::AnyReply), Witness,
-            Model(|| Bounds { reductions: NO_NODE_SYMMETRY, ..retrying() })),
-        bug("M09", "a yes that arrives twice counts twice",
-            lock(L::DuplicateYes), Witness,
-            Model(|| Bounds { replies_twice: 1, ..distinct_nodes() })),
-        bug("M10", "believed until the release is confirmed",
-            lock(L::HeldInRelease), Witness, Model(two_clients)),
-        bug("M13", "an extension counts from its reply",
-            lock(L::ExtendedFromReply), Witness, Model(|| extending(1))),
-        bug("M14", "one node's extension counts for all",
-            lock(L::OneExtendsAll), Witness, Model(|| extending(1))),
-        bug("M16", "a shorter extension shortens the key",
-            lock_and_node(L::ShortFirstExtension, NodeBug::ExtendShortens), Witness,
-            Model(|| extending(1))),
-        bug("M17", "the reply to one extension counts for the next",
-            lock(L::AnyExtension), Witness, Model(|| extending(2))),
-        bug("M18", "the largest number is the fence, unsealed",
-            lock(L::LargestFence), FenceOrder,
-            Model(|| fencing(NO_NODE_SYMMETRY, ONE_NODE_FAR_AHEAD))),
-        bug("M19", "the smallest number is the fence",
-            lock(L::SmallestFence), FenceUnique,
-            Model(|| fencing(NO_NODE_SYMMETRY, ONE_NODE_AHEAD))),
-        bug("M21", "a seal counts whatever number is answered",
-            lock(L::AnySeal), FenceUnique,
-            Model(|| Bounds { requests_twice: 1, ..fencing(NO_NODE_SYMMETRY, FENCES_AT_ZERO) })),
-        bug("M21b", "the same, and latecomers are sealed too",
-            lock(L::AnySealOfLatecomers), FenceUnique,
-            Model(|| fencing(NO_NODE_SYMMETRY, FENCES_AT_ZERO))),
-        bug("M24", "every call has the same token",
-            lock(L::SameToken), FenceUnique,
-            Model(one_client_acquiring_twice)),
-        unique("M25", "extend re-creates keys and revives",
-            lock_and_node(L::Revived, NodeBug::ExtendCreates), HoldOrder,
-            Model(|| Bounds {
-                nodes: 2, validity_ticks: 1, reductions: KEEP_ALL_REQUESTS, ..reviving()
-            })),
-        bug("M26", "a lapsed lease is revived", lock(L::Revived), HoldOrder, Model(reviving)),
-        bug("L1", "a failed attempt is not undone",
-            lock(L::NoUndo), NoGhost, Model(|| one_client(Invariant::NoGhost))),
-        bug("L3", "an attempt ends only when a majority says yes",
-            lock(L::NoRefusals), Termination, Model(|| one_client(Invariant::Termination))),
-        bug("L4", "all retries wait equally long", lock(L::NoJitter), Progress, SYNCHRONOUS),
-        bug("L5", "one node after the other, without a deadline",
-            lock(L::OneByOne), Termination, Model(|| one_client(Invariant::Termination))),
-        bug("Q1", "a notification counts as a yes", lock(L::NotifiedIsYes), Witness, SYNCHRONOUS),
-        bug("Q6", "notifications begin one attempt after the other",
-            lock(L::EndlessNotifications), Api, SYNCHRONOUS),
-        unique("X1", "a node that does not vote counts as a yes",
-            lock(L::QuarantineIsYes), Mutex,
-            Model(|| Bounds { quarantine_ticks: FOR_GOOD, ..crashing() })),
-        unique("X4", "the lock tells a longer validity than it relies on",
-            lock(L::LongerLease), LeaseSound, SYNCHRONOUS),
-        unique("X5", "a failed attempt is not undone at one node",
-            lock(L::NoUndoAtOneNode), NoGhost, SYNCHRONOUS),
-        unique("X6", "the end of a release is reported too late",
-            lock(L::LateRelease), Termination, SYNCHRONOUS),
-        unique("X7", "half of the validity is given away",
-            lock(L::HalfValidity), NoFalseLoss, SYNCHRONOUS),
-        unique("X8", "the lock says that it holds what it releases",
-            lock(L::HeldInRelease), Api, SYNCHRONOUS),
-        bug("X12", "a lock that its nodes reject still counts as held",
-            lock(L::RejectionIsSilence), Api, SYNCHRONOUS),
-        unique("X10", "neighbouring fences are swapped",
-            lock(L::SwappedFences), FenceOrder, Model(|| fencing(ALL_REDUCTIONS, FENCES_AT_ONE))),
-    ]
-};
+pub(super) const BUGS: &[Entry] = &[
+    bug("M01", "no margin for drift")
+        .in_lock(LockBug::NoDriftMargin)
+        .found_by(Invariant::Witness, Model(two_clients)),
+    bug("M02", "validity counts from the reply")
+        .in_lock(LockBug::ValidFromReply)
+        .found_by(Invariant::Witness, Model(two_clients)),
+    bug("M03", "a late majority is a grant")
+        .in_lock(LockBug::LateMajority)
+        .found_by(Invariant::Witness, Model(two_clients)),
+    bug("M04", "half of the nodes are enough")
+        .in_lock(LockBug::HalfIsEnough)
+        .found_by(Invariant::Witness, Model(distinct_nodes)),
+    bug("M07", "a retry has the same token")
+        .in_lock(LockBug::SameToken)
+        .found_by(Invariant::Witness, Model(retrying)),
+    bug("M08", "a reply is matched by its node only")
+        .in_lock(LockBug::AnyReply)
+        .found_by(Invariant::Witness, Model(retrying_on_distinct_nodes)),
+    bug("M09", "a yes that arrives twice counts twice")
+        .in_lock(LockBug::DuplicateYes)
+        .found_by(Invariant::Witness, Model(duplicating_a_reply)),
+    bug("M10", "believed until the release is confirmed")
+        .in_lock(LockBug::HeldInRelease)
+        .found_by(Invariant::Witness, Model(two_clients)),
+    bug("M13", "an extension counts from its reply")
+        .in_lock(LockBug::ExtendedFromReply)
+        .found_by(Invariant::Witness, Model(|| extending(1))),
+    bug("M14", "one node's extension counts for all")
+        .in_lock(LockBug::OneExtendsAll)
+        .found_by(Invariant::Witness, Model(|| extending(1))),
+    bug("M16", "a shorter extension shortens the key")
+        .in_lock_and_nodes(LockBug::ShortFirstExtension, NodeBug::ExtendShortens)
+        .found_by(Invariant::Witness, Model(|| extending(1))),
+    bug("M17", "the reply to one extension counts for the next")
+        .in_lock(LockBug::AnyExtension)
+        .found_by(Invariant::Witness, Model(|| extending(2))),
+    bug("M18", "the largest number is the fence, unsealed")
+        .in_lock(LockBug::LargestFence)
+        .found_by(Invariant::FenceOrder, Model(|| fencing(NO_NODE_SYMMETRY, ONE_NODE_FAR_AHEAD))),
+    bug("M19", "the smallest number is the fence")
+        .in_lock(LockBug::SmallestFence)
+        .found_by(Invariant::FenceUnique, Model(|| fencing(NO_NODE_SYMMETRY, ONE_NODE_AHEAD))),
+    bug("M21", "a seal counts whatever number is answered")
+        .in_lock(LockBug::AnySeal)
+        .found_by(Invariant::FenceUnique, Model(fencing_with_duplicate_request)),
+    bug("M21b", "the same, and latecomers are sealed too")
+        .in_lock(LockBug::AnySealOfLatecomers)
+        .found_by(Invariant::FenceUnique, Model(|| fencing(NO_NODE_SYMMETRY, FENCES_AT_ZERO))),
+    bug("M24", "every call has the same token")
+        .in_lock(LockBug::SameToken)
+        .found_by(Invariant::FenceUnique, Model(one_client_acquiring_twice)),
+    bug("M25", "extend re-creates keys and revives")
+        .in_lock_and_nodes(LockBug::Revived, NodeBug::ExtendCreates)
+        .found_only_by(Invariant::HoldOrder, Model(reviving_on_faulty_nodes)),
+    bug("M26", "a lapsed lease is revived")
+        .in_lock(LockBug::Revived)
+        .found_by(Invariant::HoldOrder, Model(reviving)),
+    bug("L1", "a failed attempt is not undone")
+        .in_lock(LockBug::NoUndo)
+        .found_by(Invariant::NoGhost, Model(|| one_client(Invariant::NoGhost))),
+    bug("L3", "an attempt ends only when a majority says yes")
+        .in_lock(LockBug::NoRefusals)
+        .found_by(Invariant::Termination, Model(|| one_client(Invariant::Termination))),
+    bug("L4", "all retries wait equally long")
+        .in_lock(LockBug::NoJitter)
+        .found_by(Invariant::Progress, SYNCHRONOUS_SIMULATION),
+    bug("L5", "one node after the other, without a deadline")
+        .in_lock(LockBug::OneByOne)
+        .found_by(Invariant::Termination, Model(|| one_client(Invariant::Termination))),
+    bug("Q1", "a notification counts as a yes")
+        .in_lock(LockBug::NotifiedIsYes)
+        .found_by(Invariant::Witness, SYNCHRONOUS_SIMULATION),
+    bug("Q6", "notifications begin one attempt after the other")
+        .in_lock(LockBug::EndlessNotifications)
+        .found_by(Invariant::Api, SYNCHRONOUS_SIMULATION),
+    bug("X1", "a node that does not vote counts as a yes")
+        .in_lock(LockBug::QuarantineIsYes)
+        .found_only_by(Invariant::Mutex, Model(quarantined_for_good)),
+    bug("X4", "the lock tells a longer validity than it relies on")
+        .in_lock(LockBug::LongerLease)
+        .found_only_by(Invariant::LeaseSound, SYNCHRONOUS_SIMULATION),
+    bug("X5", "a failed attempt is not undone at one node")
+        .in_lock(LockBug::NoUndoAtOneNode)
+        .found_only_by(Invariant::NoGhost, SYNCHRONOUS_SIMULATION),
+    bug("X6", "the end of a release is reported too late")
+        .in_lock(LockBug::LateRelease)
+        .found_only_by(Invariant::Termination, SYNCHRONOUS_SIMULATION),
+    bug("X7", "half of the validity is given away")
+        .in_lock(LockBug::HalfValidity)
+        .found_only_by(Invariant::NoFalseLoss, SYNCHRONOUS_SIMULATION),
+    bug("X8", "the lock says that it holds what it releases")
+        .in_lock(LockBug::HeldInRelease)
+        .found_only_by(Invariant::Api, SYNCHRONOUS_SIMULATION),
+    bug("X12", "a lock that its nodes reject still counts as held")
+        .in_lock(LockBug::RejectionIsSilence)
+        .found_by(Invariant::Api, SYNCHRONOUS_SIMULATION),
+    bug("X10", "neighbouring fences are swapped")
+        .in_lock(LockBug::SwappedFences)
+        .found_only_by(Invariant::FenceOrder, Model(|| fencing(ALL_REDUCTIONS, FENCES_AT_ONE))),
+];
 
-const fn lock(bug: LockBug) -> FaultySystem {
-    FaultySystem::Exclusive(Planted::lock(bug))
+fn retrying_on_distinct_nodes() -> Bounds {
+    Bounds { reductions: NO_NODE_SYMMETRY, ..retrying() }
 }
 
-/// Plants a bug in the lock together with one in the nodes.
-const fn lock_and_node(lock: LockBug, node: NodeBug) -> FaultySystem {
-    FaultySystem::Exclusive(Planted { node, ..Planted::lock(lock) })
+fn duplicating_a_reply() -> Bounds {
+    Bounds { replies_twice: 1, ..distinct_nodes() }
+}
+
+fn fencing_with_duplicate_request() -> Bounds {
+    Bounds { requests_twice: 1, ..fencing(NO_NODE_SYMMETRY, FENCES_AT_ZERO) }
+}
+
+fn reviving_on_faulty_nodes() -> Bounds {
+    Bounds { nodes: 2, validity_ticks: 1, reductions: KEEP_ALL_REQUESTS, ..reviving() }
+}
+
+fn quarantined_for_good() -> Bounds {
+    Bounds { quarantine_ticks: FOR_GOOD, ..crashing() }
 }

@@ -4,11 +4,11 @@
 //! nodes to one fence. A *reservation* is a key that a node keeps for the next waiter.
 //! `models` describes the small worlds in which the model checker looks for the bugs.
 
-use super::Planted;
 use super::models::{
     FENCES_AT_ZERO, KEEP_ALL_REQUESTS, faulty_nodes, fencing, one_client, queueing,
 };
-use super::registry::{Entry, FaultySystem, Place, SYNCHRONOUS, bug, unique};
+use super::registry::Place::Model;
+use super::registry::{Entry, SYNCHRONOUS_SIMULATION, bug};
 use crate::check::Invariant;
 use crate::model::Bounds;
 
@@ -56,47 +56,56 @@ pub enum NodeBug {
     ReservesWhatIsHeld,
 }
 
-/// Each row has an id, a description, the faulty system, the invariant that must find the bug, and
-/// where to look: in a small model, or in the simulator. No other invariant finds a `unique` bug.
-#[rustfmt::skip]
-pub(super) const BUGS: &[Entry] = {
-    use Invariant::*;
-    use NodeBug as N;
-    use Place::*;
-    &[
-        bug("M05", "acquire overwrites", node(N::AcquireOverwrites), Witness, Model(faulty_nodes)),
-        unique("M06", "release does not compare",
-            node(N::ReleaseDoesNotCompare), Witness, Model(faulty_nodes)),
-        bug("M15", "extend does not compare",
-            node(N::ExtendDoesNotCompare), Witness,
-            Model(|| Bounds { extensions: 1, ..faulty_nodes() })),
-        unique("M20", "seal does not compare",
-            node(N::SealDoesNotCompare), FenceUnique,
-            Model(|| fencing(KEEP_ALL_REQUESTS, FENCES_AT_ZERO))),
-        bug("M23", "a new owner does not raise the number",
-            node(N::AcquireDoesNotRaise), FenceUnique,
-            Model(|| fencing(KEEP_ALL_REQUESTS, FENCES_AT_ZERO))),
-        bug("L2", "acquire rejects the owner of the key",
-            node(N::AcquireRejectsOwner), Progress,
-            Model(|| Bounds { requests_twice: 1, ..one_client(Invariant::Progress) })),
-        bug("Q2", "a client is told that it has the key that is reserved for it",
-            node(N::ReservationIsYes), Witness, Model(queueing)),
-        bug("Q3", "a client that joins the queue deletes the key",
-            node(N::QueueingDeletes), Witness, SYNCHRONOUS),
-        bug("Q4", "the reservation of a key never expires",
-            node(N::ReservationForever), NoGhost, SYNCHRONOUS),
-        bug("Q5", "the fence is not raised when a reserved key is taken",
-            node(N::ReservationDoesNotRaise), FenceUnique,
-            Model(|| Bounds { queues: true, ..fencing(KEEP_ALL_REQUESTS, FENCES_AT_ZERO) })),
-        bug("Q7", "a release reserves a key that another client holds",
-            node(N::ReservesWhatIsHeld), Witness, Model(queueing)),
-        unique("X2", "the fence number is written when the key goes",
-            node(N::FenceIsWrittenLate), FenceWitness, SYNCHRONOUS),
-        unique("X9", "acquire rejects the owner of the key, for a while",
-            node(N::AcquireRejectsOwner), Progress, SYNCHRONOUS),
-    ]
-};
+pub(super) const BUGS: &[Entry] = &[
+    bug("M05", "acquire overwrites")
+        .in_nodes(NodeBug::AcquireOverwrites)
+        .found_by(Invariant::Witness, Model(faulty_nodes)),
+    bug("M06", "release does not compare")
+        .in_nodes(NodeBug::ReleaseDoesNotCompare)
+        .found_only_by(Invariant::Witness, Model(faulty_nodes)),
+    bug("M15", "extend does not compare")
+        .in_nodes(NodeBug::ExtendDoesNotCompare)
+        .found_by(Invariant::Witness, Model(|| Bounds { extensions: 1, ..faulty_nodes() })),
+    bug("M20", "seal does not compare")
+        .in_nodes(NodeBug::SealDoesNotCompare)
+        .found_only_by(Invariant::FenceUnique, Model(fencing_on_faulty_nodes)),
+    bug("M23", "a new owner does not raise the number")
+        .in_nodes(NodeBug::AcquireDoesNotRaise)
+        .found_by(Invariant::FenceUnique, Model(fencing_on_faulty_nodes)),
+    bug("L2", "acquire rejects the owner of the key")
+        .in_nodes(NodeBug::AcquireRejectsOwner)
+        .found_by(Invariant::Progress, Model(one_client_with_duplicate_request)),
+    bug("Q2", "a client is told that it has the key that is reserved for it")
+        .in_nodes(NodeBug::ReservationIsYes)
+        .found_by(Invariant::Witness, Model(queueing)),
+    bug("Q3", "a client that joins the queue deletes the key")
+        .in_nodes(NodeBug::QueueingDeletes)
+        .found_by(Invariant::Witness, SYNCHRONOUS_SIMULATION),
+    bug("Q4", "the reservation of a key never expires")
+        .in_nodes(NodeBug::ReservationForever)
+        .found_by(Invariant::NoGhost, SYNCHRONOUS_SIMULATION),
+    bug("Q5", "the fence is not raised when a reserved key is taken")
+        .in_nodes(NodeBug::ReservationDoesNotRaise)
+        .found_by(Invariant::FenceUnique, Model(fencing_with_queues)),
+    bug("Q7", "a release reserves a key that another client holds")
+        .in_nodes(NodeBug::ReservesWhatIsHeld)
+        .found_by(Invariant::Witness, Model(queueing)),
+    bug("X2", "the fence number is written when the key goes")
+        .in_nodes(NodeBug::FenceIsWrittenLate)
+        .found_only_by(Invariant::FenceWitness, SYNCHRONOUS_SIMULATION),
+    bug("X9", "acquire rejects the owner of the key, for a while")
+        .in_nodes(NodeBug::AcquireRejectsOwner)
+        .found_only_by(Invariant::Progress, SYNCHRONOUS_SIMULATION),
+];
 
-const fn node(bug: NodeBug) -> FaultySystem {
-    FaultySystem::Exclusive(Planted::node(bug))
+fn one_client_with_duplicate_request() -> Bounds {
+    Bounds { requests_twice: 1, ..one_client(Invariant::Progress) }
+}
+
+fn fencing_on_faulty_nodes() -> Bounds {
+    fencing(KEEP_ALL_REQUESTS, FENCES_AT_ZERO)
+}
+
+fn fencing_with_queues() -> Bounds {
+    Bounds { queues: true, ..fencing_on_faulty_nodes() }
 }

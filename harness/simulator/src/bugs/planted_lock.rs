@@ -4,19 +4,26 @@
 //! what goes in and comes out, so that it acts as if it had the bug. For example, to accept half of
 //! the nodes as a majority, it passes one node's reply to the lock twice, as if from two nodes.
 //!
-//! [`LockBug`] describes each bug. Each submodule distorts one kind of input or output.
+//! [`LockBug`] describes each bug. `config`, `time`, `commands`, `replies` and `events` each
+//! distort one kind of input or output. Bugs that take more than a few lines are implemented in
+//! `votes`, `fences`, `extensions` and `acquire_queue`.
 
+mod acquire_queue;
 mod commands;
 mod config;
 mod events;
+mod extensions;
+mod fences;
 mod replies;
 mod round;
 mod time;
+mod votes;
 
 use std::hash::{Hash, Hasher};
 
 use redlatch_core::{Config, Instant, Lease, Token};
 
+use self::acquire_queue::AcquireQueue;
 use self::config::distort_config;
 use self::round::Round;
 use super::LockBug;
@@ -30,13 +37,15 @@ pub struct PlantedLock {
     bug: LockBug,
     /// The correct lock.
     client: CoreClient,
-    /// The latest commands that went to all nodes at once, for bugs that forge replies to them.
-    round: Round,
     /// The kind of the latest command; `None` if the lock has sent none since its latest event.
     latest_command: Option<Asked>,
 
-    /// `OneByOne`: the acquires without an answer. Only the first of them has been sent.
-    acquire_queue: Round,
+    /// Bugs that forge replies to acquires: the commands of the latest attempt.
+    latest_attempt: Round,
+    /// Bugs that forge replies to extensions: the commands of the latest extension.
+    latest_extension: Round,
+    /// `OneByOne`: the acquires that it sends one at a time.
+    acquire_queue: AcquireQueue,
     /// `ShortFirstExtension`: the commands whose ttl it has halved.
     first_extension: Round,
     /// `SameToken`: the token of the first attempt, which replaces all later ones.
@@ -56,9 +65,10 @@ impl PlantedLock {
         Self {
             bug,
             client: CoreClient::new(distort_config(bug, *config)),
-            round: Round::EMPTY,
             latest_command: None,
-            acquire_queue: Round::EMPTY,
+            latest_attempt: Round::EMPTY,
+            latest_extension: Round::EMPTY,
+            acquire_queue: AcquireQueue::EMPTY,
             first_extension: Round::EMPTY,
             first_token: None,
             granted_token: None,
@@ -124,17 +134,11 @@ impl Client for PlantedLock {
     type Request = CoreRequest;
 
     fn input(&mut self, now: Instant, input: Input<CoreRequest>, out: &mut Outbox<CoreRequest>) {
-        let previous_head = self.acquire_queue.commands.first().copied();
+        // Only `OneByOne` uses the queue. It sends each acquire when that becomes the head.
+        let in_flight = self.acquire_queue.head();
         self.handle_input(now, input);
         self.send_commands(now, out);
-
-        // Only `OneByOne` queues acquires. It sends each when it reaches the head of the queue.
-        if let Some(head) = self.acquire_queue.commands.first()
-            && previous_head != Some(*head)
-        {
-            out.command(head);
-        }
-
+        self.acquire_queue.send_head_if_new(in_flight, out);
         self.report_events(now, out);
     }
 
@@ -152,16 +156,17 @@ impl Client for PlantedLock {
     }
 }
 
-// The model checker compares locks by their hashed fields. A lock has only one bug, so it uses at
-// most one of the three rounds, of the two tokens and of the two times. Only that one is hashed.
+// The model checker compares locks by their hashed fields. A lock has only one bug, which uses at
+// most one round, one token and one time. The others stay empty, and are left out.
 impl Hash for PlantedLock {
     fn hash<H: Hasher>(&self, state: &mut H) {
         // Without `..`, a new field cannot be forgotten here.
         let Self {
             bug,
             client,
-            round,
             latest_command,
+            latest_attempt,
+            latest_extension,
             acquire_queue,
             first_extension,
             first_token,
@@ -171,18 +176,13 @@ impl Hash for PlantedLock {
             overstates_until,
         } = self;
 
-        bug.hash(state);
-        client.hash(state);
-        if *bug == LockBug::OneByOne {
-            acquire_queue.hash(state);
-        } else if *bug == LockBug::ShortFirstExtension {
-            first_extension.hash(state);
-        } else {
-            round.hash(state);
-        }
-        latest_command.hash(state);
-        first_token.or(*granted_token).hash(state);
-        lingering_lease.hash(state);
-        clock_stopped_at.or(*overstates_until).hash(state);
+        let rounds = [latest_attempt, latest_extension, acquire_queue.as_round(), first_extension];
+        let empty = Round::EMPTY;
+        let used_round = rounds.into_iter().find(|round| **round != empty).unwrap_or(&empty);
+        let used_token = first_token.or(*granted_token);
+        let used_time = clock_stopped_at.or(*overstates_until);
+
+        (bug, client, used_round, latest_command, used_token, lingering_lease, used_time)
+            .hash(state);
     }
 }

@@ -4,10 +4,11 @@
 //! model checker tries every interleaving within small [`Bounds`], and the simulator runs random
 //! plans of faults. The neighbouring files list the bugs, with one `Entry` for each.
 
-use super::Planted;
+use super::{LockBug, NodeBug, Planted};
 use crate::check::Invariant;
 use crate::model::Bounds;
 use crate::plan::Profile;
+use crate::system::Environment;
 use crate::system::session::SessionBug;
 use crate::system::shared::SharedBug;
 
@@ -91,31 +92,59 @@ impl Entry {
     }
 }
 
-/// Describes a bug that `found_by` finds, and that other invariants may find too.
-pub(super) const fn bug(
-    id: &'static str,
-    description: &'static str,
-    system: FaultySystem,
-    found_by: Invariant,
-    place: Place,
-) -> Entry {
-    Entry { id, description, system, found_by, seen: Seen::Often, place }
+/// Begins an entry. Its system is correct until one of the `in_` methods plants a bug in it.
+pub(super) const fn bug(id: &'static str, description: &'static str) -> EntryBuilder {
+    EntryBuilder { id, description, system: FaultySystem::Exclusive(Planted::NONE) }
 }
 
-/// Describes a bug that `found_by` finds, and that all other invariants must miss in `place`.
-pub(super) const fn unique(
+/// An entry that does not say yet how its bug is found.
+#[derive(Clone, Copy)]
+pub(super) struct EntryBuilder {
     id: &'static str,
     description: &'static str,
     system: FaultySystem,
-    found_by: Invariant,
-    place: Place,
-) -> Entry {
-    Entry { id, description, system, found_by, seen: Seen::Once, place }
+}
+
+impl EntryBuilder {
+    pub(super) const fn in_lock(self, bug: LockBug) -> Self {
+        Self { system: FaultySystem::Exclusive(Planted::lock(bug)), ..self }
+    }
+
+    pub(super) const fn in_nodes(self, bug: NodeBug) -> Self {
+        Self { system: FaultySystem::Exclusive(Planted::node(bug)), ..self }
+    }
+
+    pub(super) const fn in_lock_and_nodes(self, lock: LockBug, node: NodeBug) -> Self {
+        Self { system: FaultySystem::Exclusive(Planted { lock, node, ..Planted::NONE }), ..self }
+    }
+
+    pub(super) const fn in_environment(self, environment: Environment) -> Self {
+        Self { system: FaultySystem::Exclusive(Planted { environment, ..Planted::NONE }), ..self }
+    }
+
+    pub(super) const fn in_shared_lock(self, bug: SharedBug) -> Self {
+        Self { system: FaultySystem::Shared(bug), ..self }
+    }
+
+    pub(super) const fn in_session(self, bug: SessionBug) -> Self {
+        Self { system: FaultySystem::Session(bug), ..self }
+    }
+
+    /// Requires that `invariant` finds the bug in `place`. Other invariants may find it too.
+    pub(super) const fn found_by(self, invariant: Invariant, place: Place) -> Entry {
+        let Self { id, description, system } = self;
+        Entry { id, description, system, found_by: invariant, seen: Seen::Often, place }
+    }
+
+    /// Requires that `invariant` finds the bug in `place`, and that all others miss it there.
+    pub(super) const fn found_only_by(self, invariant: Invariant, place: Place) -> Entry {
+        Entry { seen: Seen::Once, ..self.found_by(invariant, place) }
+    }
 }
 
 /// The number of plans in which the simulator looks for a bug.
 const SEEDS: u64 = 5_000;
 /// Plans in which all assumptions hold, so that every invariant is checked.
-pub(super) const SYNCHRONOUS: Place = Place::Simulator(Profile::Synchronous, SEEDS);
+pub(super) const SYNCHRONOUS_SIMULATION: Place = Place::Simulator(Profile::Synchronous, SEEDS);
 /// Plans that break the assumptions about clocks and keys, so that only fences protect a resource.
-pub(super) const ASYNCHRONOUS: Place = Place::Simulator(Profile::Asynchronous, SEEDS);
+pub(super) const ASYNCHRONOUS_SIMULATION: Place = Place::Simulator(Profile::Asynchronous, SEEDS);

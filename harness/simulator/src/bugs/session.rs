@@ -3,32 +3,33 @@
 //! A session is the layer around the lock that cleans up after an acquire, and explains its errors.
 //! `system::session` implements the bugs. Exactly one invariant finds each of them.
 
-use super::registry::{Entry, FaultySystem, SYNCHRONOUS, unique};
+use super::registry::{Entry, SYNCHRONOUS_SIMULATION, bug};
 use crate::check::Invariant;
 use crate::system::session::SessionBug;
 
-/// Each row has an id, a description, the faulty system, the invariant that must find the bug, and
-/// where to look. `SYNCHRONOUS` is the simulator, with faults that the lock must tolerate.
-#[rustfmt::skip]
-pub(super) const BUGS: &[Entry] = {
-    use FaultySystem::Session;
-    use Invariant::*;
-    &[
-        unique("S1", "a session does not wait for late replies",
-            Session(SessionBug::EndsWhenIdle), NoGhost, SYNCHRONOUS),
-        unique("S2", "answers to an earlier question explain an event",
-            Session(SessionBug::EarlierAnswers), Api, SYNCHRONOUS),
-        unique("S3", "an extension revives a lease whose end was seen",
-            Session(SessionBug::Revived), Api, SYNCHRONOUS),
-        unique("S4", "a plurality says who holds a lock",
-            Session(SessionBug::Plurality), Api, SYNCHRONOUS),
-        unique("S5", "an acquire is given up when one node denies access",
-            Session(SessionBug::OneDenial), Api, SYNCHRONOUS),
-        unique("S6", "an acquire goes on when most nodes deny access",
-            Session(SessionBug::NoDenial), Termination, SYNCHRONOUS),
-        unique("S7", "releases are repeated whatever they cost",
-            Session(SessionBug::CostlyReleases), Termination, SYNCHRONOUS),
-        unique("S8", "a release that fails is not repeated",
-            Session(SessionBug::OneRelease), NoGhost, SYNCHRONOUS),
-    ]
-};
+pub(super) const BUGS: &[Entry] = &[
+    bug("S1", "a session does not wait for late replies")
+        .in_session(SessionBug::EndsWhenIdle)
+        .found_only_by(Invariant::NoGhost, SYNCHRONOUS_SIMULATION),
+    bug("S2", "answers to an earlier question explain an event")
+        .in_session(SessionBug::EarlierAnswers)
+        .found_only_by(Invariant::Api, SYNCHRONOUS_SIMULATION),
+    bug("S3", "an extension revives a lease whose end was seen")
+        .in_session(SessionBug::Revived)
+        .found_only_by(Invariant::Api, SYNCHRONOUS_SIMULATION),
+    bug("S4", "a plurality says who holds a lock")
+        .in_session(SessionBug::Plurality)
+        .found_only_by(Invariant::Api, SYNCHRONOUS_SIMULATION),
+    bug("S5", "an acquire is given up when one node denies access")
+        .in_session(SessionBug::OneDenial)
+        .found_only_by(Invariant::Api, SYNCHRONOUS_SIMULATION),
+    bug("S6", "an acquire goes on when most nodes deny access")
+        .in_session(SessionBug::NoDenial)
+        .found_only_by(Invariant::Termination, SYNCHRONOUS_SIMULATION),
+    bug("S7", "releases are repeated whatever they cost")
+        .in_session(SessionBug::CostlyReleases)
+        .found_only_by(Invariant::Termination, SYNCHRONOUS_SIMULATION),
+    bug("S8", "a release that fails is not repeated")
+        .in_session(SessionBug::OneRelease)
+        .found_only_by(Invariant::NoGhost, SYNCHRONOUS_SIMULATION),
+];

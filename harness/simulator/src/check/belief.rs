@@ -13,9 +13,9 @@
 
 use std::time::Duration;
 
-use redlatch_core::{Lease, Token};
+use redlatch_core::{Fence, Lease, Token};
 
-use crate::check::{Belief, Checker, Invariant, Nodes, Situation, fence_of, format_ms};
+use crate::check::{Belief, Checker, Invariant, Nodes, Situation, format_ms};
 use crate::clock::TrueTime;
 use crate::history::TokenName;
 use crate::judge::{Backing, Overlap, describe_backers, is_backed, judge_backers, judge_exclusion};
@@ -27,6 +27,16 @@ enum Reason {
     GrantOrExtension,
     /// The lease became shorter, or a node or a clock changed.
     Change,
+}
+
+/// For how long a majority backs a lease, if the nodes get no further commands.
+enum Forecast {
+    /// Until the lease ends.
+    Lasts,
+    /// Until this future time, at which the lease is still valid.
+    EndsEarly(TrueTime),
+    /// Not even now.
+    Gone,
 }
 
 impl Checker {
@@ -44,7 +54,8 @@ impl Checker {
         self.check_grant(nodes, client, now, lease);
 
         let valid_until = lease.valid_until.as_nanos();
-        let belief = Belief { token: lease.token, fence: fence_of(lease), valid_until, ends };
+        let fence = lease.fence.map(Fence::get);
+        let belief = Belief { token: lease.token, fence, valid_until, ends };
         self.clients[client].belief = Some(belief);
 
         self.check_backing(nodes, client, now, Reason::GrantOrExtension)
@@ -121,31 +132,30 @@ impl Checker {
         let keys =
             LeaseKeys { nodes, node_count: view.limits.nodes, resource, token: belief.token };
 
-        // Without new commands the backing only shrinks, so the last moment decides.
-        let last_moment = belief.ends - 1;
-        if keys.is_backed_by_majority(last_moment) {
-            return None;
+        match (keys.forecast(now, belief.ends), reason) {
+            (Forecast::Lasts, _) => None,
+            // A rival could take the lock right now (I1).
+            (Forecast::Gone, _) => {
+                let broken = judge_backers(resource, client, &keys.backing_by_node(now));
+                self.report(now, client, broken);
+                None
+            }
+            // The client may still give the lease up in time.
+            (Forecast::EndsEarly(at), Reason::Change) => Some(at),
+            // The lease is too long from the start (I8).
+            (Forecast::EndsEarly(at), Reason::GrantOrExtension) => {
+                self.violate(Invariant::LeaseSound, now, Some(client), || {
+                    let missing = describe_backers(&keys.backing_by_node(at));
+                    let name = TokenName::of(&belief.token);
+                    let ends = format_ms(belief.ends);
+                    let at = format_ms(at);
+                    format!(
+                        "c{client} was promised {name} until {ends}, but from {at} on {missing}"
+                    )
+                });
+                Some(at)
+            }
         }
-
-        // The backing ends before the lease does. If it has ended already, that violates I1.
-        if let Some(broken) = judge_backers(resource, client, &keys.backing_by_node(now)) {
-            self.report(now, client, [broken]);
-            return None;
-        }
-
-        // The backing ends in the future. A lease that was just granted or extended is then too
-        // long (I8). After any other change, the client may still give the lease up in time.
-        let backing_ends = first_time(now, last_moment, |at| !keys.is_backed_by_majority(at));
-        if reason == Reason::GrantOrExtension {
-            self.violate(Invariant::LeaseSound, now, Some(client), || {
-                let missing = describe_backers(&keys.backing_by_node(backing_ends));
-                let name = TokenName::of(&belief.token);
-                let ends = format_ms(belief.ends);
-                let gone = format_ms(backing_ends);
-                format!("c{client} was promised {name} until {ends}, but from {gone} on {missing}")
-            });
-        }
-        Some(backing_ends)
     }
 
     /// Checks that a new lease overlaps no other client's, unless both are readers (I2).
@@ -184,6 +194,18 @@ struct LeaseKeys<'a, N> {
 }
 
 impl<N: Nodes> LeaseKeys<'_, N> {
+    fn forecast(&self, now: TrueTime, lease_ends: TrueTime) -> Forecast {
+        // Without new commands the backing only shrinks, so the last moment decides.
+        let last_moment = lease_ends - 1;
+        if self.is_backed_by_majority(last_moment) {
+            Forecast::Lasts
+        } else if self.is_backed_by_majority(now) {
+            Forecast::EndsEarly(first_time(now, last_moment, |at| !self.is_backed_by_majority(at)))
+        } else {
+            Forecast::Gone
+        }
+    }
+
     fn is_backed_by(&self, node: usize, at: TrueTime) -> bool {
         // A withheld node may not vote, as after a restart.
         self.nodes.has(node, self.resource, at, &self.token) || self.nodes.is_withheld(node, at)

@@ -14,7 +14,7 @@
 
 use redlatch_core::Lease;
 
-use crate::check::limits::{CONNECT_ALLOWANCE, ROUNDING_SLACK};
+use crate::check::limits::{CONNECT_ALLOWANCE, Limits, ROUNDING_SLACK};
 use crate::check::operation::Operation;
 use crate::check::{Checker, ClientView, Invariant, format_ms};
 use crate::clock::{SECOND, TrueTime};
@@ -55,60 +55,49 @@ impl ClientView {
             // A lease that was seen to expire and a cancelled acquire have to end at once, without
             // a timer. `observe_state` has separate checks for them.
             Operation::None | Operation::SeenOver | Operation::Cancelled => return None,
-            Operation::Acquiring { began, due, .. } => {
-                let end_of_wait = began.saturating_add(self.limits.wait);
-                if self.limits.must_connect {
-                    self.connecting_acquire_deadline(client_time, end_of_wait)
-                } else {
-                    self.acquire_deadline(due, end_of_wait) + ROUNDING_SLACK
-                }
+            Operation::Acquiring { began, .. } if self.limits.must_connect => {
+                self.estimate_acquire_deadline(client_time, began)
             }
-            // A holder that reports no lease is overdue already.
-            Operation::Held { .. } => lease.map_or(0, |lease| lease.valid_until.as_nanos()),
+            Operation::Acquiring { began, due, .. } => match self.next_poll_due(began) {
+                // A poller makes no attempt until its turn, so it may sleep until its next poll.
+                Some(poll_due) => due.max(poll_due) + ROUNDING_SLACK,
+                None => due + ROUNDING_SLACK,
+            },
+            Operation::Held { .. } => match lease {
+                Some(lease) => lease.valid_until.as_nanos(),
+                // A holder without a lease has no time left.
+                None => client_time,
+            },
             Operation::Releasing { due, .. } => due + ROUNDING_SLACK,
         };
         Some(deadline)
     }
 
-    /// Returns the deadline of an acquire whose current attempt or pause ends at `due`.
-    ///
-    /// A poller makes no attempt until its turn, so it may sleep beyond `due`. But it has to wake
-    /// before its position expires, and when the application stops waiting:
-    ///
-    /// ```text
-    /// polled_at      due               deadline         end_of_wait
-    /// |--------------|-----------------|----------------|
-    /// |<----- POSITION_LIFETIME ------>|
-    /// ```
-    fn acquire_deadline(&self, due: u64, end_of_wait: u64) -> u64 {
-        let Some(polled_at) = self.attempt.polled_at else { return due };
-
-        let next_poll = end_of_wait.min(polled_at + POSITION_LIFETIME);
-        due.max(next_poll)
+    /// Returns by when a poller has to wake, in an acquire that `began` then; `None` if the client
+    /// is no poller.
+    fn next_poll_due(&self, began: u64) -> Option<u64> {
+        let position_expires = self.attempt.polled_at? + POSITION_LIFETIME;
+        let application_gives_up = began.saturating_add(self.limits.max_wait);
+        Some(position_expires.min(application_gives_up))
     }
 
-    /// Returns the deadline of an acquire that may have to connect.
-    ///
-    /// An attempt without a connection sends nothing, so the checker has to assume that one begins
-    /// right now. The earlier of two limits applies:
-    ///
-    /// ```text
-    /// client_time |-- attempt and pause (max_delay) --| next_attempt
-    /// end_of_wait |-- one last attempt (ttl) --| end_of_last_attempt
-    /// ```
-    fn connecting_acquire_deadline(&self, client_time: u64, end_of_wait: u64) -> u64 {
-        let end_of_last_attempt = end_of_wait.saturating_add(self.limits.ttl + ROUNDING_SLACK);
+    /// Returns the latest possible deadline of a client that may have to connect. The exact one is
+    /// unknown, because an attempt without a connection sends nothing that the checker could see.
+    fn estimate_acquire_deadline(&self, client_time: u64, began: u64) -> u64 {
+        let Limits { max_delay, max_wait, ttl, tries_once, .. } = self.limits;
 
-        let mut max_delay = self.limits.max_delay;
+        // At worst, the client begins its longest sleep right now.
         let is_poller = self.attempt.polled_at.is_some();
-        if is_poller {
-            max_delay = max_delay.max(POSITION_LIFETIME);
-        }
-        let next_attempt = client_time + max_delay;
+        let longest_sleep = if is_poller { max_delay.max(POSITION_LIFETIME) } else { max_delay };
+        let sleep_ends = client_time + longest_sleep;
 
-        // A client that may not retry gets extra time, so that a slow connect does not fail it.
-        let connect_allowance = if self.limits.tries_once { CONNECT_ALLOWANCE } else { 0 };
-        end_of_last_attempt.min(next_attempt) + connect_allowance
+        // But the whole acquire may only take the application's wait, and one last attempt.
+        let longest_acquire = max_wait.saturating_add(ttl + ROUNDING_SLACK);
+        let acquire_ends = began.saturating_add(longest_acquire);
+
+        // A client with a single attempt gets extra time, so that a slow connect does not fail it.
+        let extra_time = if tries_once { CONNECT_ALLOWANCE } else { 0 };
+        sleep_ends.min(acquire_ends) + extra_time
     }
 }
 

@@ -20,6 +20,12 @@ pub(crate) struct Sighting {
     pub(crate) remaining_ms: Option<u64>,
 }
 
+impl Sighting {
+    fn lasts_at_least(&self, millis: u64) -> bool {
+        self.remaining_ms.is_none_or(|remaining_ms| remaining_ms >= millis)
+    }
+}
+
 impl Checker {
     /// Checks that the votes `reported` for `event` are those that the lock counted. Call it before
     /// `observe_event`, because it needs to know whether the client was already between attempts.
@@ -69,7 +75,7 @@ impl Checker {
 
         // An acquire that ends between two attempts has the tally of the last attempt. Slow nodes
         // may have answered since.
-        if view.backoff.is_waiting {
+        if view.backoff.is_pausing() {
             let decided = tally.accepted.union(tally.rejected);
             let undecided = NodeSet::first(MAX_NODES).minus(decided);
             changed = changed.union(undecided);
@@ -118,36 +124,29 @@ impl Checker {
 
 /// Whether `verdict` follows from `sightings`, which has `None` for a node that did not answer.
 fn is_verdict_correct(verdict: Agreement, sightings: &[Option<Sighting>], majority: usize) -> bool {
+    let answers = || sightings.iter().flatten();
+
     match verdict {
         // A majority has no key.
-        Agreement::Free => with_owner(sightings, None).count() >= majority,
+        Agreement::Free => answers().filter(|answer| answer.owner.is_none()).count() >= majority,
 
         // A majority has the same key as `node`, for at least the reported time.
         Agreement::Held { remaining, node } => {
             let Some(Sighting { owner: Some(owner), .. }) = sightings[node.index()] else {
                 return false;
             };
-            // `None` means that a key never expires, both in the verdict and in a sighting.
+            // A verdict without a time claims that the lock never expires.
             let reported_ms = remaining.map_or(u64::MAX, |left| left.as_millis() as u64);
-            let lasting_keys = with_owner(sightings, Some(owner))
-                .filter(|key| key.remaining_ms.is_none_or(|left_ms| left_ms >= reported_ms));
-            lasting_keys.count() >= majority
+            let same_owner = answers().filter(|answer| answer.owner == Some(owner));
+            same_owner.filter(|answer| answer.lasts_at_least(reported_ms)).count() >= majority
         }
 
-        // No answer has a majority.
-        Agreement::Undecided => {
-            let mut answers = sightings.iter().flatten();
-            answers.all(|answer| with_owner(sightings, answer.owner).count() < majority)
-        }
+        // Each answer is that of a minority.
+        Agreement::Undecided => answers().all(|answer| {
+            let same_owner = answers().filter(|other| other.owner == answer.owner);
+            same_owner.count() < majority
+        }),
     }
-}
-
-/// Returns the sightings of `owner`'s key; for `None`, those of nodes without a key.
-fn with_owner(
-    sightings: &[Option<Sighting>],
-    owner: Option<Token>,
-) -> impl Iterator<Item = &Sighting> {
-    sightings.iter().flatten().filter(move |sighting| sighting.owner == owner)
 }
 
 /// Whether the reported votes are those that counted, except on the `ignored` nodes.

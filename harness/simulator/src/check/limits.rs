@@ -39,7 +39,7 @@ pub(super) struct Limits {
     /// The application's limit, plus the attempts that the lock does not count towards it.
     pub(super) max_attempts: u32,
     /// How long an acquire may retry; `u64::MAX` for no limit.
-    pub(super) wait: u64,
+    pub(super) max_wait: u64,
     /// Whether the application has asked for one attempt.
     pub(super) tries_once: bool,
     pub(super) node_timeout: u64,
@@ -76,7 +76,7 @@ impl Limits {
             min_delay: nanos(shape.retries.delay_min_ms),
             max_delay,
             max_attempts: shape.retries.max_attempts.saturating_add(Retry::FREE_ATTEMPTS.into()),
-            wait: shape.retries.wait_ms.map_or(u64::MAX, nanos),
+            max_wait: shape.retries.wait_ms.map_or(u64::MAX, nanos),
             tries_once: shape.retries.max_attempts == 1 || shape.retries.wait_ms == Some(0),
             node_timeout,
             max_release_time: node_timeout * RELEASE_TIMEOUTS + connect_allowance,

@@ -12,12 +12,14 @@
 //! is a number that grows with each grant. *Readers* are clients that share a lock.
 
 mod attempt;
+mod backoff;
 mod belief;
 mod cleanup;
 mod coverage;
 mod deadline;
 mod explanation;
 mod fences;
+mod late_acceptance;
 mod limits;
 mod observe;
 mod operation;
@@ -29,18 +31,21 @@ mod stored_fences;
 
 use std::fmt;
 
-use redlatch_core::{Lease, NodeSet, Token};
+use redlatch_core::{NodeSet, Token};
 
 pub use crate::invariant::{Assumption, Invariant, Invariants};
 pub use coverage::{Coverage, Situation};
 
-use crate::clock::{MICROSECOND, TrueTime};
+use crate::clock::TrueTime;
 use crate::judge::{Broken, Fences, Grant};
 use crate::plan::{Plan, ResourceMode};
-use attempt::{Attempt, Backoff};
+use attempt::Attempt;
+use backoff::Backoff;
 pub(crate) use belief::first_time;
 use cleanup::Cleanup;
 pub(crate) use explanation::Sighting;
+use fences::FenceGuarantee;
+use late_acceptance::LateAcceptances;
 use limits::Limits;
 pub(crate) use observe::{Answer, Handled};
 use operation::Operation;
@@ -90,8 +95,7 @@ impl fmt::Display for Violation {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Belief {
     pub(crate) token: Token,
-    /// The fencing token; 0 for none.
-    pub(crate) fence: u64,
+    fence: Option<u64>,
     /// The end of the lease, in nanoseconds on the client's clock.
     pub(crate) valid_until: u64,
     /// The end of the lease in true time, unless a fault changes the client's clock.
@@ -113,6 +117,7 @@ struct ClientView {
     attempt: Attempt,
     backoff: Backoff,
     cleanup: Cleanup,
+    late_acceptances: LateAcceptances,
     session: SessionView,
     /// Whether the current input is a notification.
     is_handling_notification: bool,
@@ -139,12 +144,7 @@ pub struct Checker {
     fences: Vec<Fences>,
     /// For each resource, the largest fence that it has accepted from a writer.
     highest_accepted: Vec<Option<AcceptedFence>>,
-    /// Whether each fence must exceed all earlier ones. It need not if a node can lose its fence
-    /// number and vote again soon.
-    are_fences_ordered: bool,
-    /// From when a node that has gone back to older data may vote, so that the fences of readers
-    /// can be out of order; `None` if that never happens.
-    stale_votes_from: Option<TrueTime>,
+    fence_guarantee: FenceGuarantee,
     /// For each resource, whether readers that overlap must have the same fence.
     expects_equal_reader_fences: Vec<bool>,
     /// The latest time that any node's clock has shown, in Unix milliseconds.
@@ -173,10 +173,7 @@ impl Checker {
             clients: (0..plan.shape.clients.into()).map(new_view).collect(),
             fences: (0..resources).map(Fences::new).collect(),
             highest_accepted: vec![None; resources],
-            are_fences_ordered: plan.keeps_fences(),
-            stale_votes_from: plan
-                .first_unguarded_rollback_us()
-                .map(|us| us.saturating_mul(MICROSECOND)),
+            fence_guarantee: FenceGuarantee::of(plan),
             expects_equal_reader_fences: vec![can_readers_agree; resources],
             latest_node_clock_ms: 0,
             coverage: Coverage::default(),
@@ -228,11 +225,6 @@ impl Checker {
             self.violation = Some(Violation { invariant, time, client, story: story() });
         }
     }
-}
-
-/// Returns the fencing token of `lease`; 0 for none.
-fn fence_of(lease: &Lease) -> u64 {
-    lease.fence.map_or(0, redlatch_core::Fence::get)
 }
 
 /// Formats nanoseconds as milliseconds with three decimals.

@@ -14,7 +14,7 @@
 
 use redlatch_core::{Lease, NodeId, NodeSet, Token};
 
-use crate::check::attempt::Backoff;
+use crate::check::backoff::Backoff;
 use crate::check::operation::Operation;
 use crate::check::{Checker, Nodes, Situation};
 use crate::clock::TrueTime;
@@ -45,7 +45,7 @@ pub(crate) enum Handled {
     /// A node has answered a request.
     Answer {
         answer: Answer,
-        /// Whether the answer reached the lock. It does not if its connection or session has ended.
+        /// Whether the lock took the answer. It does not if the connection or session has ended.
         is_taken: bool,
     },
     /// The application has seen its lease expire.
@@ -100,6 +100,7 @@ impl Checker {
         view.belief = None;
         view.attempt.token = None;
         view.cleanup.forget_keys();
+        view.late_acceptances.forget_pending();
     }
 
     /// Records an input that the lock has handled. Call it before observing the resulting requests
@@ -114,13 +115,12 @@ impl Checker {
                 view.operation = Operation::SeenOver;
                 view.belief = None;
             }
-            Handled::Answer { answer, is_taken: has_reached_lock } => {
-                // Even an answer that never reaches the lock shows what the node has done: it has
-                // not accepted the current attempt, or it has accepted an abandoned one.
-                view.note_missing_acceptance(client_time, answer);
-                view.cleanup.note_late_acceptance(client_time, answer, &view.limits);
-                if *has_reached_lock {
-                    self.note_delivered_answer(client, answer);
+            Handled::Answer { answer, is_taken } => {
+                // Even an answer that the lock does not take shows what the node has done.
+                view.attempt.note_answer(client_time, answer);
+                view.late_acceptances.note_answer(client_time, answer, &view.limits);
+                if *is_taken {
+                    self.note_taken_answer(client, answer);
                 }
             }
             Handled::Notification | Handled::Input => {}
@@ -129,9 +129,9 @@ impl Checker {
 
     /// Records what the lock learns from an answer: that a key is gone, or that access is denied.
     /// Also notes the node, because the events of this input may not have counted its vote yet.
-    fn note_delivered_answer(&mut self, client: usize, answer: &Answer) {
+    fn note_taken_answer(&mut self, client: usize, answer: &Answer) {
         let view = &mut self.clients[client];
-        view.cleanup.note_confirmed_release(answer);
+        view.cleanup.note_answer(answer);
 
         let is_of_latest_acquire = TokenName::of(&answer.token).acquire == view.latest_acquire;
         if is_of_latest_acquire && let Some(node) = NodeId::new(answer.node) {
@@ -176,11 +176,11 @@ impl Checker {
         node: usize,
         token: &Token,
     ) {
-        let cleanup = &mut self.clients[client].cleanup;
-        cleanup.note_release(token);
+        let late_acceptances = &mut self.clients[client].late_acceptances;
+        late_acceptances.give_up(token);
 
         // A client has to undo a late acceptance even if it has used up its budget.
-        if cleanup.resolve_late_acceptance(node, token) {
+        if late_acceptances.resolve(node, token) {
             self.cover(Situation::LateAcceptance);
         } else {
             self.charge_to_budget(client, now, token);

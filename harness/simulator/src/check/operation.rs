@@ -78,7 +78,11 @@ impl Checker {
                 Some(Operation::Held { granted: client_time })
             }
             (Event::Retrying { cause, .. }, Operation::Acquiring { began, attempts, .. }) => {
-                self.note_retry(client, client_time, cause);
+                self.cover(Situation::Retried);
+                if let Cause::Contended { .. } = cause {
+                    self.cover(Situation::Contended);
+                }
+                self.clients[client].backoff.begin_pause(client_time, cause, limits.min_delay);
                 let due = client_time + limits.max_delay;
                 Some(Operation::Acquiring { began, attempts, due })
             }

@@ -9,7 +9,7 @@
 use redlatch_core::Loss;
 
 use crate::check::limits::ROUNDING_SLACK;
-use crate::check::{Answer, Checker, Invariant, Situation, format_ms};
+use crate::check::{Answer, Checker, ClientView, Invariant, Situation, format_ms};
 use crate::clock::TrueTime;
 use crate::history::{Answered, Asked};
 use crate::plan::MAX_NODES;
@@ -17,10 +17,16 @@ use crate::plan::MAX_NODES;
 /// The nodes' promises for one token.
 #[derive(Debug, Default)]
 pub(super) struct Promises {
-    /// Until when each node has promised to keep the key; 0 for no promise.
-    kept_until: [u64; MAX_NODES],
-    /// When each node last reported that the key is gone; 0 for never.
-    withdrawn_at: [u64; MAX_NODES],
+    by_node: [Promise; MAX_NODES],
+}
+
+/// What one node has said about the key.
+#[derive(Clone, Copy, Debug, Default)]
+struct Promise {
+    /// Until when the node keeps the key, if it has a standing promise.
+    kept_until: Option<u64>,
+    /// When the node last reported that the key is gone.
+    withdrawn_at: Option<u64>,
 }
 
 impl Checker {
@@ -38,14 +44,15 @@ impl Checker {
             return;
         }
 
+        let promise = &mut view.attempt.promises.by_node[answer.node];
         match (answer.asked, answer.answered) {
             (Asked::Acquire | Asked::Extend, Answered::Accepted) => {
-                view.attempt.promises.add(answer.node, answer.sent, view.limits.validity);
+                promise.renew(answer.sent, view.limits.validity);
             }
             // A node rejects these if the key is gone. A seal only raises the fence, so accepting
             // one promises nothing.
             (Asked::Seal | Asked::Extend, Answered::Rejected) => {
-                view.attempt.promises.withdraw(answer.node, client_time);
+                promise.withdraw(client_time);
                 self.check_rejected_holder(client, now, client_time, answer.node);
             }
             _ => {}
@@ -60,9 +67,12 @@ impl Checker {
         client_time: u64,
         node: usize,
     ) {
+        let view = &self.clients[client];
+        let time_left = view.attempt.promises.time_left(view.limits.majority, client_time);
+
         // The reply's events came first, so a client that has reported the loss has no belief.
-        let is_holder = self.clients[client].belief.is_some();
-        if is_holder && self.majority_promised_until(client) <= client_time {
+        let is_holder = view.belief.is_some();
+        if is_holder && time_left == 0 {
             self.violate(Invariant::Api, now, Some(client), || {
                 format!(
                     "c{client} still holds the lock, though n{node} was the last of a majority \
@@ -81,68 +91,82 @@ impl Checker {
         granted_at: u64,
         loss: Loss,
     ) {
-        let limits = self.clients[client].limits;
-        let belief = self.clients[client].belief.take();
-
-        let mut promised_until = self.majority_promised_until(client);
-        if limits.must_connect {
-            // Such a client counts from before it connects, which is earlier than the checker sees
-            // its requests. So its lease may end before the promises do.
-            let valid_until = belief.map_or(0, |belief| belief.valid_until);
-            promised_until = promised_until.min(valid_until);
-        }
-
-        if loss == Loss::Expired {
-            self.cover(Situation::Expired);
-        }
+        let view = &mut self.clients[client];
+        let time_left = view.guaranteed_time_left(client_time);
+        let max_hold = view.limits.max_hold;
+        view.belief = None;
 
         let objection = match loss {
-            Loss::Expired if client_time + ROUNDING_SLACK < promised_until => {
-                "a majority's promises stand for longer"
+            Loss::Expired => {
+                self.cover(Situation::Expired);
+                let is_early = time_left > ROUNDING_SLACK;
+                is_early.then_some("a majority's promises stand for longer")
             }
-            Loss::MaxHold if client_time - granted_at + ROUNDING_SLACK < limits.max_hold => {
-                "it was not held for the longest time"
+            Loss::MaxHold => {
+                let held_for = client_time - granted_at;
+                let is_early = held_for + ROUNDING_SLACK < max_hold;
+                is_early.then_some("it was not held for the longest time")
             }
-            // A loss by rejection is never too early: nodes have withdrawn their promises.
-            Loss::Expired | Loss::MaxHold | Loss::Rejected => return,
+            // This is never too early: nodes have withdrawn their promises.
+            Loss::Rejected => None,
         };
 
-        self.violate(Invariant::NoFalseLoss, now, Some(client), || {
-            let left = format_ms(promised_until.saturating_sub(client_time));
-            format!("c{client} reports that its lock is lost, but {objection} ({left})")
-        });
+        if let Some(objection) = objection {
+            self.violate(Invariant::NoFalseLoss, now, Some(client), || {
+                let time_left = format_ms(time_left);
+                format!("c{client} reports that its lock is lost, but {objection} ({time_left})")
+            });
+        }
     }
+}
 
-    /// Returns until when a majority of nodes has promised to keep the client's key. If three
-    /// nodes have promised it until 90, 70 and 40, then two of them keep it until 70.
-    fn majority_promised_until(&self, client: usize) -> u64 {
-        let view = &self.clients[client];
-        let mut latest_first = view.attempt.promises.kept_until;
-        latest_first.sort_unstable_by(|a, b| b.cmp(a));
-        latest_first[view.limits.majority - 1]
+impl ClientView {
+    /// Returns for how much longer the client's lease has to last.
+    fn guaranteed_time_left(&self, client_time: u64) -> u64 {
+        let promised = self.attempt.promises.time_left(self.limits.majority, client_time);
+        if self.limits.must_connect {
+            // Such a client counts from before it connects, which is earlier than the checker sees
+            // its requests. So its lease may end before the promises do.
+            let Some(belief) = self.belief else { return 0 };
+            promised.min(belief.valid_until.saturating_sub(client_time))
+        } else {
+            promised
+        }
     }
 }
 
 impl Promises {
-    pub(super) const fn has_promised(&self, node: usize) -> bool {
-        self.kept_until[node] > 0
+    /// Returns for how much longer a majority keeps the key. If three nodes keep it for 90, 70 and
+    /// 40 ms, then two of them keep it for 70 ms.
+    fn time_left(&self, majority: usize, client_time: u64) -> u64 {
+        let mut longest_first = self.by_node.map(|promise| promise.time_left(client_time));
+        longest_first.sort_unstable_by(|a, b| b.cmp(a));
+        longest_first[majority - 1]
     }
 
-    pub(super) const fn has_withdrawn(&self, node: usize) -> bool {
-        self.withdrawn_at[node] > 0
+    /// Whether `node` has lost the key: it has said so, or it lacks a key that it accepted.
+    pub(super) const fn has_lost_key(&self, node: usize, has_key_now: bool) -> bool {
+        let promise = self.by_node[node];
+        promise.withdrawn_at.is_some() || (promise.kept_until.is_some() && !has_key_now)
+    }
+}
+
+impl Promise {
+    fn time_left(self, client_time: u64) -> u64 {
+        self.kept_until.map_or(0, |until| until.saturating_sub(client_time))
     }
 
     /// Records an acceptance, which counts from when its request was sent.
-    fn add(&mut self, node: usize, sent_at: u64, validity: u64) {
+    fn renew(&mut self, sent_at: u64, validity: u64) {
         // Replies can overtake each other, so the key may have gone after this request ran.
-        if sent_at < self.withdrawn_at[node] {
+        if self.withdrawn_at.is_some_and(|withdrawn_at| sent_at < withdrawn_at) {
             return;
         }
-        self.kept_until[node] = self.kept_until[node].max(sent_at + validity);
+        self.kept_until = self.kept_until.max(Some(sent_at + validity));
     }
 
-    const fn withdraw(&mut self, node: usize, client_time: u64) {
-        self.kept_until[node] = 0;
-        self.withdrawn_at[node] = client_time;
+    const fn withdraw(&mut self, client_time: u64) {
+        self.kept_until = None;
+        self.withdrawn_at = Some(client_time);
     }
 }

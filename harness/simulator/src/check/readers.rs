@@ -15,16 +15,16 @@
 //! A reader that seals without some node may miss that fence, so this check then ends for its
 //! resource. `client_time` is in nanoseconds on the client's clock.
 
+use std::cmp::Ordering;
+
 use redlatch_core::Token;
 
+use crate::check::attempt::Attempt;
 use crate::check::limits::Limits;
 use crate::check::operation::Operation;
 use crate::check::{Answer, Checker, ClientView, Invariant, Nodes};
 use crate::clock::TrueTime;
 use crate::history::{Answered, Asked};
-
-/// A reader waits for all nodes during the first half of its attempt's time.
-const ALL_NODES_WAIT_DIVISOR: u64 = 2;
 
 impl Checker {
     /// Records that the client sends a seal. If a reader has stopped waiting for all nodes by then,
@@ -54,23 +54,24 @@ impl Checker {
 
         for (other, view) in self.clients.iter().enumerate() {
             // A belief is the lease on which a client relies. The new reader has none yet.
-            let Some(belief) = view.valid_belief(resource, now) else { continue };
-            if !belief.token.is_shared() || belief.fence == fence {
-                continue;
-            }
+            let belief = view.valid_belief(resource, now);
+            let Some(reader) = belief.filter(|belief| belief.token.is_shared()) else { continue };
+            // Fences begin at 1, so a missing one is smaller than all.
+            let theirs = reader.fence.unwrap_or(0);
 
-            // On a node where the other reader's key has expired, a writer's failed attempt can
-            // raise the fence number. That reader's fence may then be left on a minority, from
-            // which no later reader can learn it.
-            if fence > belief.fence && has_lost_a_key(view, &belief.token, nodes, now) {
-                continue;
+            let is_allowed = match fence.cmp(&theirs) {
+                Ordering::Equal => true,
+                Ordering::Less => false,
+                // Where the other reader has lost its key, a writer's failed attempt can raise the
+                // node's fence. Too few nodes may then be left to tell the new reader the old one.
+                Ordering::Greater => view.has_lost_a_key(&reader.token, nodes, now),
+            };
+            if !is_allowed {
+                self.violate(Invariant::HoldOrder, now, Some(client), || {
+                    format!("c{client} reads with fence {fence} while c{other} reads with {theirs}")
+                });
+                return;
             }
-
-            self.violate(Invariant::HoldOrder, now, Some(client), || {
-                let theirs = belief.fence;
-                format!("c{client} reads with fence {fence} while c{other} reads with {theirs}")
-            });
-            return;
         }
     }
 }
@@ -78,33 +79,31 @@ impl Checker {
 impl ClientView {
     /// Returns until when an attempt that begins at `client_time` waits for all nodes.
     pub(super) fn end_of_wait_for_all_nodes(&self, client_time: u64) -> u64 {
-        let Limits { node_timeout, validity, wait, .. } = self.limits;
+        let Limits { node_timeout, validity, max_wait, .. } = self.limits;
 
         // A request can leave after its acquire has ended. No grant follows, so any start will do.
         let began = if let Operation::Acquiring { began, .. } = self.operation { began } else { 0 };
-        let until_acquire_ends = began.saturating_add(wait).saturating_sub(client_time);
+        let until_acquire_ends = began.saturating_add(max_wait).saturating_sub(client_time);
 
         let time_for_attempt = node_timeout.min(validity).min(until_acquire_ends);
-        client_time + time_for_attempt / ALL_NODES_WAIT_DIVISOR
+        client_time + time_for_attempt / 2
     }
 
-    /// Ends the wait for all nodes if `answer` shows that one of them has not accepted the attempt.
-    pub(super) fn note_missing_acceptance(&mut self, client_time: u64, answer: &Answer) {
-        let attempt = &mut self.attempt;
-        let is_of_attempt = answer.asked == Asked::Acquire && attempt.token == Some(answer.token);
-        if is_of_attempt && answer.answered != Answered::Accepted {
-            attempt.awaits_all_nodes_until = client_time;
-        }
+    /// Whether any node has lost the key of this client's `token`.
+    fn has_lost_a_key(&self, token: &Token, nodes: &impl Nodes, now: TrueTime) -> bool {
+        (0..nodes.count()).any(|node| {
+            let has_key_now = nodes.has(node, self.resource, now, token);
+            self.attempt.promises.has_lost_key(node, has_key_now)
+        })
     }
 }
 
-/// Whether a node that has accepted `token` does not have it any more.
-fn has_lost_a_key(view: &ClientView, token: &Token, nodes: &impl Nodes, now: TrueTime) -> bool {
-    // A node has *promised* if it accepted the token, and *withdrawn* if it later rejected it.
-    let promises = &view.attempt.promises;
-    (0..nodes.count()).any(|node| {
-        let is_lost_unnoticed =
-            promises.has_promised(node) && !nodes.has(node, view.resource, now, token);
-        promises.has_withdrawn(node) || is_lost_unnoticed
-    })
+impl Attempt {
+    /// Ends the wait for all nodes if `answer` shows that one of them has not accepted the attempt.
+    pub(super) fn note_answer(&mut self, client_time: u64, answer: &Answer) {
+        let is_of_this_attempt = answer.asked == Asked::Acquire && self.token == Some(answer.token);
+        if is_of_this_attempt && answer.answered != Answered::Accepted {
+            self.awaits_all_nodes_until = client_time;
+        }
+    }
 }

@@ -4,26 +4,26 @@
 //! seen, and is a *witness* of all fences up to that. If a holder has a majority of witnesses, the
 //! next holder's majority includes one of them, and so leads to a larger fence.
 
-use redlatch_core::Lease;
+use redlatch_core::Token;
 
 use crate::check::limits::Limits;
-use crate::check::{Checker, ClientView, Invariant, Nodes, fence_of};
+use crate::check::{Checker, ClientView, Invariant, Nodes};
 use crate::clock::TrueTime;
 use crate::history::TokenName;
 
 impl Checker {
-    /// Checks that a majority of nodes has a number as large as the fence of `lease` (I6).
+    /// Checks that a majority of nodes has a number as large as a newly granted `fence` (I6).
     pub(super) fn check_fence_is_stored(
         &mut self,
         nodes: &impl Nodes,
         client: usize,
         now: TrueTime,
-        lease: &Lease,
+        token: &Token,
+        fence: u64,
     ) {
         let view = &self.clients[client];
         let Limits { nodes: count, majority, .. } = view.limits;
-        let token = TokenName::of(&lease.token);
-        let fence = fence_of(lease);
+        let token = TokenName::of(token);
 
         let witnesses = count_witnesses(view, fence, nodes);
         if witnesses < majority {
@@ -41,7 +41,7 @@ impl Checker {
         for client in 0..self.clients.len() {
             let view = &self.clients[client];
             let Some(belief) = view.valid_belief(resource, now) else { continue };
-            let fence = belief.fence;
+            let Some(fence) = belief.fence else { continue };
 
             if count_witnesses(view, fence, nodes) < view.limits.majority {
                 self.violate(Invariant::FenceWitness, now, Some(client), || {

@@ -3,10 +3,13 @@
 //! The simulator expects a state machine that takes inputs and reports [`Event`]s, but the client
 //! has async methods and a [`Guard`]. `Application` starts a call for each input, polls it, and
 //! reports its result as an event.
+//!
+//! The checker also needs what those results lack: each retry, and the moment and the cause of a
+//! failure. `observe` takes these from the events of the state machine inside the client.
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use redlatch::{Error, Guard, Options, Redlatch};
@@ -59,6 +62,45 @@ enum State {
     },
 }
 
+/// The result of a call that has finished.
+enum Outcome {
+    Acquired(Arc<Guard>),
+    AcquireFailed { is_failure_reported: bool },
+    Lost(Loss),
+    ExtensionEnded(Result<(), Error>),
+    ReleaseEnded { result: Result<(), Error>, lease: Lease },
+}
+
+impl State {
+    /// Polls the calls that are pending in this state.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Outcome> {
+        match self {
+            Self::Idle => Poll::Pending,
+            Self::Acquiring { call, is_failure_reported } => {
+                let outcome = match ready!(call.as_mut().poll(cx)) {
+                    Ok(guard) => Outcome::Acquired(Arc::new(guard)),
+                    Err(_) => Outcome::AcquireFailed { is_failure_reported: *is_failure_reported },
+                };
+                Poll::Ready(outcome)
+            }
+            Self::Holding { lost, extension, .. } => {
+                if let Poll::Ready(loss) = lost.as_mut().poll(cx) {
+                    return Poll::Ready(Outcome::Lost(loss));
+                }
+
+                let Some(call) = extension else { return Poll::Pending };
+                let result = ready!(call.as_mut().poll(cx));
+                *extension = None;
+                Poll::Ready(Outcome::ExtensionEnded(result))
+            }
+            Self::Releasing { call, lease } => {
+                let result = ready!(call.as_mut().poll(cx));
+                Poll::Ready(Outcome::ReleaseEnded { result, lease: *lease })
+            }
+        }
+    }
+}
+
 impl Application {
     pub(super) fn new(bug: Option<Bug>, validity: Duration) -> Self {
         Self { bug, validity, ..Self::default() }
@@ -79,7 +121,7 @@ impl Application {
     /// Releases the lock, or cancels the acquire.
     pub(super) fn release(&mut self, now: Instant, style: ReleaseStyle, out: &mut Outbox<Command>) {
         let lease = self.lease(now);
-        match std::mem::take(&mut self.state) {
+        match std::mem::replace(&mut self.state, State::Idle) {
             State::Acquiring { call, is_failure_reported } => {
                 // Dropping the future cancels the acquire.
                 if self.bug == Some(Bug::ForgottenRelease) {
@@ -93,21 +135,19 @@ impl Application {
                 }
             }
             State::Holding { guard, lost, extension } => {
-                // A pending extension has the only other reference, so `into_inner` succeeds.
                 drop(lost);
                 drop(extension);
-                let guard = Arc::into_inner(guard);
+                let guard = Arc::into_inner(guard).expect("only the extension shared the guard");
 
-                match (style, guard, lease) {
-                    (ReleaseStyle::Explicit, Some(guard), Some(lease)) => {
-                        self.state = State::Releasing { call: Box::pin(guard.release()), lease };
-                    }
+                if style == ReleaseStyle::Explicit
+                    && let Some(lease) = lease
+                {
+                    self.state = State::Releasing { call: Box::pin(guard.release()), lease };
+                } else {
                     // The style is `DropGuard`, or the lease has expired. The client releases in
                     // the background, so the application is done at once.
-                    (_, guard, _) => {
-                        drop(guard);
-                        out.tell(Event::Released(Released::Confirmed));
-                    }
+                    drop(guard);
+                    out.tell(Event::Released(Released::Confirmed));
                 }
             }
             unchanged @ (State::Idle | State::Releasing { .. }) => self.state = unchanged,
@@ -127,91 +167,47 @@ impl Application {
             self.observe(event, now, servers, out);
         }
 
-        let lease = self.lease(now);
-        match self.state {
-            State::Idle => false,
-            State::Acquiring { .. } => self.poll_acquire(cx, now, out),
-            State::Holding { .. } => {
-                self.poll_loss(cx, now, lease, out) || self.poll_extension(cx, lease, out)
-            }
-            State::Releasing { .. } => self.poll_release(cx, now, out),
-        }
-    }
-
-    /// Reports the grant or the failure if the acquire has finished, and returns whether it has.
-    fn poll_acquire(
-        &mut self,
-        cx: &mut Context<'_>,
-        now: Instant,
-        out: &mut Outbox<Command>,
-    ) -> bool {
-        let State::Acquiring { call, is_failure_reported } = &mut self.state else { return false };
-        let Poll::Ready(result) = call.as_mut().poll(cx) else { return false };
-
-        match result {
-            Ok(guard) => self.hold(guard, now, out),
-            Err(_) => {
-                // Usually `observe` has reported the failure already, with its real cause.
-                if !*is_failure_reported {
-                    out.tell(Event::Failed { cause: Cause::NoQuorum, tally: NO_TALLY });
-                }
-                self.state = State::Idle;
-            }
-        }
-        true
-    }
-
-    /// Reports the loss if the lock is lost, and returns whether it is.
-    fn poll_loss(
-        &mut self,
-        cx: &mut Context<'_>,
-        now: Instant,
-        lease: Option<Lease>,
-        out: &mut Outbox<Command>,
-    ) -> bool {
-        let State::Holding { lost, .. } = &mut self.state else { return false };
-        let Poll::Ready(loss) = lost.as_mut().poll(cx) else { return false };
-
-        if let Some(lease) = lease.or_else(|| self.expired_lease(now)) {
-            out.tell(Event::Lost { lease, loss });
-        }
-        self.state = State::Idle;
-        true
-    }
-
-    /// Reports the result if an extension has finished, and returns whether one has.
-    fn poll_extension(
-        &mut self,
-        cx: &mut Context<'_>,
-        lease: Option<Lease>,
-        out: &mut Outbox<Command>,
-    ) -> bool {
-        let State::Holding { extension, .. } = &mut self.state else { return false };
-        let Some(call) = extension else { return false };
-        let Poll::Ready(result) = call.as_mut().poll(cx) else { return false };
-        *extension = None;
-
-        if let Some(lease) = lease
-            && let Some(event) = extension_event(&result, lease)
-        {
+        let held_lease = self.lease(now);
+        let Poll::Ready(outcome) = self.state.poll(cx) else { return false };
+        if let Some(event) = self.finish_call(outcome, now, held_lease) {
             out.tell(event);
         }
         true
     }
 
-    /// Reports the result if the release has finished, and returns whether it has.
-    fn poll_release(
+    /// Moves to the state that follows `outcome`, and returns the event to report, if any.
+    /// `held_lease` is what the guard reported just before.
+    fn finish_call(
         &mut self,
-        cx: &mut Context<'_>,
+        outcome: Outcome,
         now: Instant,
-        out: &mut Outbox<Command>,
-    ) -> bool {
-        let State::Releasing { call, lease } = &mut self.state else { return false };
-        let Poll::Ready(result) = call.as_mut().poll(cx) else { return false };
-
-        out.tell(release_event(&result, *lease, now));
-        self.state = State::Idle;
-        true
+        held_lease: Option<Lease>,
+    ) -> Option<Event> {
+        match outcome {
+            Outcome::Acquired(guard) => {
+                let lost = Box::pin(guard.lost());
+                self.state = State::Holding { guard, lost, extension: None };
+                self.lease(now).map(Event::Granted)
+            }
+            Outcome::AcquireFailed { is_failure_reported } => {
+                self.state = State::Idle;
+                // Usually `observe` has reported the failure already, with its real cause.
+                if is_failure_reported {
+                    return None;
+                }
+                Some(Event::Failed { cause: Cause::NoQuorum, tally: NO_TALLY })
+            }
+            Outcome::Lost(loss) => {
+                self.state = State::Idle;
+                let lease = held_lease.or_else(|| self.expired_lease(now))?;
+                Some(Event::Lost { lease, loss })
+            }
+            Outcome::ExtensionEnded(result) => extension_event(&result, held_lease?),
+            Outcome::ReleaseEnded { result, lease } => {
+                self.state = State::Idle;
+                Some(release_event(&result, lease, now))
+            }
+        }
     }
 
     /// Handles an event of the client's state machine, which a real application would not see.
@@ -246,16 +242,6 @@ impl Application {
         }
     }
 
-    /// Keeps the guard of a new lock, and reports the grant.
-    fn hold(&mut self, guard: Guard, now: Instant, out: &mut Outbox<Command>) {
-        let lost = Box::pin(guard.lost());
-        self.state = State::Holding { guard: Arc::new(guard), lost, extension: None };
-
-        if let Some(lease) = self.lease(now) {
-            out.tell(Event::Granted(lease));
-        }
-    }
-
     /// Returns the lease according to the guard; `None` if the lock is not held, or has expired.
     pub(super) fn lease(&self, now: Instant) -> Option<Lease> {
         let State::Holding { guard, .. } = &self.state else { return None };
@@ -284,7 +270,7 @@ const fn extension_event(result: &Result<(), Error>, lease: Lease) -> Option<Eve
     match result {
         Ok(()) => Some(Event::Extended(lease)),
         Err(Error::AtRisk { .. }) => Some(Event::AtRisk { lease, tally: NO_TALLY }),
-        // The lock is lost, which `poll_loss` reports.
+        // The lock is lost, which is reported when `Guard::lost` finishes.
         Err(_) => None,
     }
 }

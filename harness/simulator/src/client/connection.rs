@@ -1,21 +1,25 @@
 //! One connection between the real Rust client and a simulated Redis server.
 //!
-//! `Connection` splits the client's bytes into commands, numbers them, and passes them to the
-//! simulator. Redis answers in order, so each command waits in a queue for the simulator's reply.
+//! `Connection` splits the client's bytes into commands, and passes them to the simulator. Each
+//! waits in a `Pipeline` for the simulator's *reply*, which is then encoded as an *answer*: the
+//! bytes that Redis would send.
 //!
 //! A *batch* is one script call that carries several commands. Its members travel one by one here,
 //! so other commands can run between them, unlike on a real node.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
+use redlatch_core::names::ALONE;
 use redlatch_core::wire::batch;
 use redlatch_core::{Instant, Reply, Token};
 use redlatch_node::{Value, resp};
 
+use super::answer_bugs::AnswerBugs;
 use super::command::{Command, Kind};
 use super::decoding::{Decoded, ScriptCache, decode};
+use super::encoding::{encode_in_batch, encode_reply};
 use super::machine::ServerEnd;
+use super::pipeline::{Pending, Pipeline};
 use super::tokens::Tokens;
 use crate::system::Outbox;
 
@@ -29,31 +33,18 @@ const NARROW_BYTES: usize = 100;
 
 /// The server's side of a connection.
 pub(super) struct Connection {
-    /// Counts the client's connections, from 1. `Command::number` counts within a connection.
+    /// Counts the client's connections, from 1.
     pub(super) number: u32,
     pub(super) node: usize,
     pub(super) socket: ServerEnd,
     /// Bytes that are not a complete command yet.
     input: Vec<u8>,
-    /// One entry for each unanswered command, oldest first.
-    pending: VecDeque<Pending>,
-    /// The sequence number of the oldest command in `pending`.
-    oldest_pending: u32,
+    pub(super) pipeline: Pipeline,
     pub(super) is_subscribed: bool,
     used_at: Instant,
     scripts: ScriptCache,
     /// The answers so far to the commands of a batch.
-    pub(super) batch_answers: Vec<Value>,
-}
-
-/// A command that waits for the simulator's reply.
-pub(super) enum Pending {
-    /// A command that acts on the lock. Its answer follows from the reply.
-    Lock,
-    /// Any other command. The reply only decides when the client gets this answer.
-    Other { answer: Vec<u8> },
-    /// A member of a batch. The client gets all answers together, after the last one.
-    InBatch { is_last: bool },
+    batch_answers: Vec<Value>,
 }
 
 impl Connection {
@@ -68,8 +59,7 @@ impl Connection {
             node,
             socket,
             input: Vec::new(),
-            pending: VecDeque::new(),
-            oldest_pending: 0,
+            pipeline: Pipeline::default(),
             is_subscribed: false,
             used_at: now,
             scripts: if has_no_scripts { ScriptCache::Empty } else { ScriptCache::Loaded },
@@ -81,40 +71,6 @@ impl Connection {
     pub(super) fn has_timed_out(&self, now: Instant) -> bool {
         let idle = now.saturating_duration_since(self.used_at);
         !self.is_subscribed && idle >= MAX_IDLE
-    }
-
-    pub(super) const fn has_answered(&self, command: &Command) -> bool {
-        command.number < self.oldest_pending
-    }
-
-    pub(super) fn take_oldest_pending(&mut self) -> Option<Pending> {
-        let pending = self.pending.pop_front()?;
-        self.oldest_pending += 1;
-        Some(pending)
-    }
-
-    /// Whether the client sees the connection close, instead of getting this reply.
-    pub(super) fn is_broken_by(&self, command: &Command, reply: &Reply) -> bool {
-        // A connection cannot skip the answer to an earlier command.
-        if command.number > self.oldest_pending {
-            return true;
-        }
-        if *reply != Reply::Unknown {
-            return false;
-        }
-
-        // The command has failed, which normally means that the server has died or restarted. To
-        // test errors too, half of the lock commands outside of batches get an error instead.
-        let is_in_batch = matches!(self.pending.front(), Some(Pending::InBatch { .. }));
-        let is_single_script = matches!(command.kind, Kind::Lock(_)) && !is_in_batch;
-        let answers_with_error = is_single_script && command.number.is_multiple_of(2);
-        !answers_with_error
-    }
-
-    /// Sends an answer to the client, and notes if it confirms a subscription.
-    pub(super) fn send_answer(&mut self, answer: &[u8]) {
-        self.socket.send(answer);
-        self.is_subscribed |= confirms_subscription(answer);
     }
 
     /// Moves the client's bytes to `input`. Returns whether the socket's buffer was full.
@@ -149,18 +105,39 @@ impl Connection {
             self.scripts = ScriptCache::Loaded;
         }
 
-        let members = self.batch_members(args);
-        if members.is_empty() {
-            let decoded = decode(args, self.node, self.scripts);
-            let kind = translate(&decoded, tokens);
-            let pending = match decoded {
-                Decoded::Lock(_) => Pending::Lock,
-                Decoded::Other { answer } => Pending::Other { answer },
-            };
-            self.send_to_node(kind, pending, out);
-            return;
+        match self.split_batch(args) {
+            Some(members) => self.forward_batch(&members, tokens, out),
+            None => self.forward_single(args, tokens, out),
         }
+    }
 
+    /// If `args` is a batch that the node can run, returns the arguments of each of its members.
+    fn split_batch<'a>(&self, args: &'a [&'a [u8]]) -> Option<Vec<Vec<&'a [u8]>>> {
+        // A node without the script answers the whole call with one `NOSCRIPT`.
+        if self.scripts == ScriptCache::Empty {
+            return None;
+        }
+        let members: Vec<Vec<_>> =
+            batch::split(args)?.map(|member| member.alone().collect()).collect();
+        if members.is_empty() { None } else { Some(members) }
+    }
+
+    fn forward_single(&mut self, args: &[&[u8]], tokens: &mut Tokens, out: &mut Outbox<Command>) {
+        let decoded = decode(args, self.node, self.scripts);
+        let kind = translate(&decoded, tokens);
+        let pending = match decoded {
+            Decoded::Lock(_) => Pending::Lock,
+            Decoded::Other { answer } => Pending::Other { answer },
+        };
+        self.send_to_node(kind, pending, out);
+    }
+
+    fn forward_batch(
+        &mut self,
+        members: &[Vec<&[u8]>],
+        tokens: &mut Tokens,
+        out: &mut Outbox<Command>,
+    ) {
         for (index, member) in members.iter().enumerate() {
             let decoded = decode(member, self.node, self.scripts);
             let kind = translate(&decoded, tokens);
@@ -169,21 +146,55 @@ impl Connection {
         }
     }
 
-    /// Returns the arguments that each member of a batch would have alone. The list is empty if
-    /// `args` is no batch, or if the node lacks the script, so that the whole call gets `NOSCRIPT`.
-    fn batch_members<'a>(&self, args: &'a [&'a [u8]]) -> Vec<Vec<&'a [u8]>> {
-        if self.scripts == ScriptCache::Empty {
-            return Vec::new();
-        }
-        let Some(members) = batch::split(args) else { return Vec::new() };
-        members.map(|member| member.alone().collect()).collect()
+    /// Queues a command for its reply, and hands it to the simulator's network.
+    fn send_to_node(&mut self, kind: Kind, pending: Pending, out: &mut Outbox<Command>) {
+        let sequence_number = self.pipeline.push(pending);
+        out.send(self.node, Command::new(self.number, sequence_number, kind));
     }
 
-    /// Numbers a command, queues it for its reply, and hands it to the simulator's network.
-    fn send_to_node(&mut self, kind: Kind, pending: Pending, out: &mut Outbox<Command>) {
-        let sequence_number = self.oldest_pending + self.pending.len() as u32;
-        self.pending.push_back(pending);
-        out.send(self.node, Command::new(self.number, sequence_number, kind));
+    /// Answers `command`, which must be the oldest in the pipeline. Returns whether the answer
+    /// conveys `reply` to the client.
+    pub(super) fn answer(
+        &mut self,
+        command: &Command,
+        reply: &Reply,
+        bugs: &mut AnswerBugs,
+    ) -> bool {
+        let Some(pending) = self.pipeline.pop() else { return false };
+
+        match pending {
+            Pending::Lock => {
+                let Kind::Lock(op) = command.kind else { return false };
+                let answer = bugs.distort_answer(&op, encode_reply(command, &op, reply));
+                self.send_answer(&answer);
+                true
+            }
+            Pending::Other { answer } => {
+                self.send_answer(&answer);
+                true
+            }
+            Pending::InBatch { is_last } => {
+                let answer = encode_in_batch(command, reply);
+                let fits_in_batch = answer.is_some();
+                // `ALONE` tells the client to send the command again, outside of a batch.
+                self.batch_answers.push(answer.unwrap_or(Value::Int(ALONE)));
+                if is_last {
+                    self.send_batch_answers(bugs);
+                }
+                fits_in_batch
+            }
+        }
+    }
+
+    fn send_answer(&mut self, answer: &[u8]) {
+        self.socket.send(answer);
+        self.is_subscribed |= confirms_subscription(answer);
+    }
+
+    fn send_batch_answers(&mut self, bugs: &AnswerBugs) {
+        let mut answers = std::mem::take(&mut self.batch_answers);
+        bugs.distort_batch(&mut answers);
+        self.socket.send(&Value::Array(answers).encode());
     }
 }
 

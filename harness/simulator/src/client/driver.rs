@@ -33,6 +33,8 @@ pub struct NativeClient {
     pub(super) servers: Servers,
     /// The application's lease after the latest input.
     lease: Option<Lease>,
+    /// Whether the simulator's latest reply reached the client.
+    got_reply: bool,
     options: Options,
 }
 
@@ -48,8 +50,21 @@ impl NativeClient {
             process: Some(process),
             servers: Servers::new(config.quorum().majority(), bug),
             lease: None,
+            got_reply: false,
             options: options_of(config),
         }
+    }
+
+    /// Handles `input`, and all that follows from it at the same instant.
+    fn step(&mut self, input: Input<Command>, process: &mut Process, out: &mut Outbox<Command>) {
+        let since_origin = self.now.saturating_duration_since(Instant::ZERO);
+        let wall = since_origin + Duration::from_micros(self.wall_ahead_us);
+        self.machine.set_time(self.now, wall);
+        self.servers.close_idle(self.now);
+
+        self.deliver_input(input, process, out);
+        self.run_until_idle(process, out);
+        self.lease = process.application.lease(self.now);
     }
 
     /// Sets the wall clock from an acquire. The simulator does not pass that clock itself, but the
@@ -78,10 +93,10 @@ impl NativeClient {
     }
 
     /// Runs the process and forwards its commands, until no full socket holds it up.
-    fn run_until_idle(&mut self, now: Instant, process: &mut Process, out: &mut Outbox<Command>) {
+    fn run_until_idle(&mut self, process: &mut Process, out: &mut Outbox<Command>) {
         loop {
-            process.run(now, &self.machine, &self.servers, out);
-            let can_send_more = self.servers.receive(now, &self.machine, out);
+            process.run(self.now, &self.machine, &self.servers, out);
+            let can_send_more = self.servers.receive(self.now, &self.machine, out);
             if !can_send_more {
                 return;
             }
@@ -91,7 +106,6 @@ impl NativeClient {
     /// Turns `input` into a call of the application, or into bytes on a connection.
     fn deliver_input(
         &mut self,
-        now: Instant,
         input: Input<Command>,
         process: &mut Process,
         out: &mut Outbox<Command>,
@@ -117,9 +131,11 @@ impl NativeClient {
             Input::Extend => process.application.extend(),
             Input::Release => {
                 let nonce = self.servers.tokens.latest().unwrap_or_default();
-                process.application.release(now, variation::release_style(&nonce), out);
+                process.application.release(self.now, variation::release_style(&nonce), out);
             }
-            Input::Reply { request, reply, .. } => self.servers.answer(&request, &reply),
+            Input::Reply { request, reply, .. } => {
+                self.got_reply = self.servers.answer(&request, &reply);
+            }
             Input::Notification { node, nonce } => self.servers.notify(node, &nonce),
             // Setting the machine's time has already woken the timers that are due.
             Input::Timeout => {}
@@ -150,22 +166,13 @@ impl Client for NativeClient {
 
     fn input(&mut self, now: Instant, input: Input<Command>, out: &mut Outbox<Command>) {
         self.now = self.now.max(now);
-        let now = self.now;
         self.adjust_wall_clock(&input);
 
         // Inside `enter`, the client uses the machine's clocks and sockets. The closure borrows all
         // of `self`, so it needs the process and a handle to the machine separately.
         let Some(mut process) = self.process.take() else { return };
         let machine = self.machine.clone();
-        machine.enter(|| {
-            let since_origin = now.saturating_duration_since(Instant::ZERO);
-            machine.set_time(now, since_origin + Duration::from_micros(self.wall_ahead_us));
-            self.servers.close_idle(now);
-
-            self.deliver_input(now, input, &mut process, out);
-            self.run_until_idle(now, &mut process, out);
-            self.lease = process.application.lease(now);
-        });
+        machine.enter(|| self.step(input, &mut process, out));
         self.process = Some(process);
     }
 
@@ -182,7 +189,7 @@ impl Client for NativeClient {
     }
 
     fn got_reply(&self) -> bool {
-        self.servers.was_reply_delivered
+        self.got_reply
     }
 
     fn is_quiet(&self) -> bool {

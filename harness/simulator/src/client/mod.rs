@@ -15,6 +15,7 @@
 //! # Ok::<(), redlatch_simulator::sim::Failure>(())
 //! ```
 
+mod answer_bugs;
 mod application;
 mod batching;
 mod command;
@@ -24,6 +25,7 @@ mod driver;
 mod encoding;
 mod machine;
 mod node;
+mod pipeline;
 mod process;
 mod servers;
 mod tokens;
@@ -103,7 +105,7 @@ impl System for ShiftedBatches {
 
     fn client(&self, config: &Config) -> NativeClient {
         let mut client = Native::default().client(config);
-        client.servers.shifts_batches = true;
+        client.servers.bugs.shifts_batches = true;
         client
     }
 

@@ -3,18 +3,16 @@
 //! The client writes the Redis protocol to simulated sockets. `Servers` accepts its connections,
 //! and passes each command to the simulator, which decides when a node runs it. The simulator's
 //! *reply* is then encoded as an *answer*: the bytes that Redis would send.
-//!
-//! A *batch* is one script call that carries several commands, and gets one array of answers.
 
-use redlatch_core::names::ALONE;
-use redlatch_core::{Instant, Op, Reply};
+use redlatch_core::{Instant, NodeId, NodeSet, Reply};
 use redlatch_node::{Nonce, Value, reservation};
 
 use super::Bug;
-use super::command::{Command, Kind};
-use super::connection::{Connection, Pending};
-use super::encoding::{encode_in_batch, encode_reply};
+use super::answer_bugs::AnswerBugs;
+use super::command::Command;
+use super::connection::Connection;
 use super::machine::Machine;
+use super::pipeline::Reaction;
 use super::tokens::Tokens;
 use crate::system::Outbox;
 
@@ -27,23 +25,17 @@ const NONCE_DIGITS: usize = 32;
 #[derive(Default)]
 pub(super) struct Servers {
     /// How many nodes are a majority.
-    majority: u32,
-    bug: Option<Bug>,
-    /// The latest answer to an acquire, for [`Bug::SwappedAnswers`].
-    latest_acquire_answer: Option<Vec<u8>>,
-    /// A planted bug: each command of a batch gets the answer to the one before it.
-    pub(super) shifts_batches: bool,
+    majority: usize,
+    pub(super) bugs: AnswerBugs,
     connections: Vec<Connection>,
     /// How many connections have been opened.
     opened_count: u32,
-    /// Whether the simulator's latest reply was passed on to the client.
-    pub(super) was_reply_delivered: bool,
     pub(super) tokens: Tokens,
 }
 
 impl Servers {
     pub(super) fn new(majority: usize, bug: Option<Bug>) -> Self {
-        Self { majority: majority as u32, bug, ..Self::default() }
+        Self { majority, bugs: AnswerBugs::new(bug), ..Self::default() }
     }
 
     /// Closes connections that the client has not used for a while.
@@ -74,86 +66,31 @@ impl Servers {
         was_any_full
     }
 
-    /// Passes a node's reply to the client, or closes the connection if the node has failed or an
-    /// earlier reply is missing.
-    pub(super) fn answer(&mut self, command: &Command, reply: &Reply) {
-        self.was_reply_delivered = false;
+    /// Handles a node's reply, and returns whether it reaches the client.
+    pub(super) fn answer(&mut self, command: &Command, reply: &Reply) -> bool {
         let index =
             self.connections.iter().position(|connection| connection.number == command.connection);
-        let Some(index) = index else { return };
-        let connection = &self.connections[index];
-
-        // A proxy has repeated the command, but the client expects only one answer.
-        if connection.has_answered(command) {
-            return;
-        }
-        if connection.is_broken_by(command, reply) {
-            self.connections.remove(index);
-            return;
-        }
-
-        // The two checks have ruled out earlier and later commands, so this is the oldest pending.
-        self.answer_oldest_pending(index, command, reply);
-    }
-
-    /// Answers `command`, which is next in line on the connection at `index`.
-    fn answer_oldest_pending(&mut self, index: usize, command: &Command, reply: &Reply) {
+        // The connection may have been closed since the command was sent.
+        let Some(index) = index else { return false };
         let connection = &mut self.connections[index];
-        let Some(pending) = connection.take_oldest_pending() else { return };
 
-        match pending {
-            Pending::Lock => {
-                let Kind::Lock(op) = command.kind else { return };
-                let answer = self.apply_bug(&op, encode_reply(command, &op, reply));
-                self.connections[index].send_answer(&answer);
-                self.was_reply_delivered = true;
-            }
-            Pending::Other { answer } => {
-                connection.send_answer(&answer);
-                self.was_reply_delivered = true;
-            }
-            Pending::InBatch { is_last } => {
-                // `ALONE` tells the client to send the command again, outside of a batch.
-                let answer = encode_in_batch(command, reply);
-                self.was_reply_delivered = answer.is_some();
-                connection.batch_answers.push(answer.unwrap_or(Value::Int(ALONE)));
-                if is_last {
-                    self.send_batch_answers(index);
-                }
+        match connection.pipeline.reaction_to(command, reply) {
+            Reaction::Answer => connection.answer(command, reply, &mut self.bugs),
+            Reaction::Ignore => false,
+            Reaction::CloseConnection => {
+                self.connections.remove(index);
+                false
             }
         }
-    }
-
-    /// Returns `answer`, unless the planted bug swaps it for that of the previous acquire.
-    fn apply_bug(&mut self, op: &Op, answer: Vec<u8>) -> Vec<u8> {
-        if self.bug != Some(Bug::SwappedAnswers) || !matches!(op, Op::Acquire { .. }) {
-            return answer;
-        }
-
-        let previous = self.latest_acquire_answer.replace(answer.clone());
-        previous.unwrap_or(answer)
-    }
-
-    /// Sends the collected answers of a batch as one array, on the connection at `index`.
-    fn send_batch_answers(&mut self, index: usize) {
-        let connection = &mut self.connections[index];
-        let mut answers = std::mem::take(&mut connection.batch_answers);
-        if self.shifts_batches {
-            answers.rotate_right(1);
-        }
-        connection.socket.send(&Value::Array(answers).encode());
     }
 
     /// Whether the client knows that a majority of nodes will notify it.
     pub(super) fn is_subscribed(&self) -> bool {
         // A node counts once, even if it has several connections.
-        let mut node_bits = 0_u8;
-        for connection in &self.connections {
-            if connection.is_subscribed {
-                node_bits |= 1 << connection.node;
-            }
-        }
-        node_bits.count_ones() >= self.majority
+        let subscribed = self.connections.iter().filter(|connection| connection.is_subscribed);
+        let nodes: NodeSet =
+            subscribed.filter_map(|connection| NodeId::new(connection.node)).collect();
+        nodes.len() >= self.majority
     }
 
     /// Publishes a node's notification on the client's subscribed connections to that node.

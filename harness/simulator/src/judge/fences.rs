@@ -3,6 +3,7 @@
 //! A *fence* is a number that grows with each grant of a lock. Simulated and real runs both judge
 //! each new grant against the earlier ones in `Fences`, and then insert it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Broken;
@@ -23,53 +24,51 @@ pub(crate) struct Grant {
 #[derive(Debug)]
 pub(crate) struct Fences {
     resource: usize,
-    /// The grants to writers, sorted by fence.
-    writers: Vec<Grant>,
-    /// The first reader of each fence, sorted by fence.
-    readers: Vec<Grant>,
-    /// The grants whose fence was larger than all before it, in order of time. Of the fences
-    /// 3, 5, 4 and 7, these are 3, 5 and 7.
-    peaks: Vec<Grant>,
+    /// The first writer that was granted each fence.
+    writers: BTreeMap<u64, Grant>,
+    /// The first reader that was granted each fence.
+    readers: BTreeMap<u64, Grant>,
+    /// Answers `largest_before` without a scan of all grants.
+    largest: RunningMax,
 }
 
 impl Fences {
     pub(crate) const fn new(resource: usize) -> Self {
-        Self { resource, writers: Vec::new(), readers: Vec::new(), peaks: Vec::new() }
+        Self {
+            resource,
+            writers: BTreeMap::new(),
+            readers: BTreeMap::new(),
+            largest: RunningMax { steps: Vec::new() },
+        }
     }
 
-    /// Records `grant`. If its fence is in the list already, the first grant stays.
     pub(crate) fn insert(&mut self, grant: Grant) {
         let grants = if grant.is_shared { &mut self.readers } else { &mut self.writers };
-        if let Err(index) = search(grants, grant.fence) {
-            grants.insert(index, grant);
-        }
-
-        if self.peaks.last().is_none_or(|peak| peak.fence < grant.fence) {
-            self.peaks.push(grant);
-        }
+        grants.entry(grant.fence).or_insert(grant);
+        self.largest.update(grant);
     }
 
     /// Returns the grant with the largest fence among those before `time`.
     pub(crate) fn largest_before(&self, time: Duration) -> Option<Grant> {
-        let earlier = self.peaks.partition_point(|peak| peak.at < time);
-        self.peaks[..earlier].last().copied()
+        self.largest.before(time)
     }
 
-    /// Keeps only the largest fence from before `time`. A repeat of a smaller one is still caught,
-    /// as out of order.
+    /// Forgets the grants before `time`, except the largest. A repeat of a forgotten fence is still
+    /// caught, as out of order.
     pub(super) fn forget_before(&mut self, time: Duration) {
         let Some(largest) = self.largest_before(time) else { return };
-        for grants in [&mut self.writers, &mut self.readers, &mut self.peaks] {
-            grants.retain(|grant| grant.at >= time || grant.fence >= largest.fence);
-        }
+        let is_obsolete = |grant: &Grant| grant.at < time && grant.fence < largest.fence;
+
+        self.writers.retain(|_, grant| !is_obsolete(grant));
+        self.readers.retain(|_, grant| !is_obsolete(grant));
+        self.largest.steps.retain(|grant| !is_obsolete(grant));
     }
 
     /// Checks that the fence was not granted before, unless both grants went to readers (I3).
     pub(crate) fn judge_unique(&self, new: &Grant) -> Option<Broken> {
-        let mut earlier = grant_with_fence(&self.writers, new.fence);
-        if earlier.is_none() && !new.is_shared {
-            earlier = grant_with_fence(&self.readers, new.fence);
-        }
+        let writer = self.writers.get(&new.fence);
+        let reader = self.readers.get(&new.fence);
+        let earlier = if new.is_shared { writer } else { writer.or(reader) };
 
         earlier.map(|earlier| self.violation(Invariant::FenceUnique, new, earlier, "already"))
     }
@@ -96,7 +95,7 @@ impl Fences {
     /// (`is_shared`) are the writers, and those of a writer are all clients.
     pub(crate) fn largest_rival(&self, is_shared: bool, cutoff: Duration) -> Option<Grant> {
         if is_shared {
-            self.writers.iter().rfind(|writer| writer.at < cutoff).copied()
+            self.writers.values().rfind(|writer| writer.at < cutoff).copied()
         } else {
             self.largest_before(cutoff)
         }
@@ -104,7 +103,7 @@ impl Fences {
 
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
-        self.writers.len().max(self.peaks.len())
+        self.writers.len().max(self.largest.steps.len())
     }
 
     /// Describes a conflict of two grants. `when` ends the sentence, and says when `old` happened.
@@ -125,12 +124,22 @@ impl Grant {
     }
 }
 
-fn grant_with_fence(grants: &[Grant], fence: u64) -> Option<&Grant> {
-    let index = search(grants, fence).ok()?;
-    Some(&grants[index])
+/// The largest fence over time.
+#[derive(Debug)]
+struct RunningMax {
+    /// The grants that raised it, oldest first. Of the fences 3, 5, 4 and 7, these are 3, 5 and 7.
+    steps: Vec<Grant>,
 }
 
-/// Returns the index of `fence` in the sorted `grants`, or else the index at which to insert it.
-fn search(grants: &[Grant], fence: u64) -> Result<usize, usize> {
-    grants.binary_search_by_key(&fence, |grant| grant.fence)
+impl RunningMax {
+    fn update(&mut self, grant: Grant) {
+        if self.steps.last().is_none_or(|last| grant.fence > last.fence) {
+            self.steps.push(grant);
+        }
+    }
+
+    fn before(&self, time: Duration) -> Option<Grant> {
+        let earlier = self.steps.partition_point(|step| step.at < time);
+        self.steps[..earlier].last().copied()
+    }
 }

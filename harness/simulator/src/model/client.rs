@@ -89,7 +89,7 @@ pub(crate) struct Message {
     pub(crate) op: Op,
     /// The id for the reply; `None` if the client does not wait for it.
     pub(crate) id: Option<CommandId>,
-    /// The reply, once the node has carried out the request.
+    /// The reply, once the node has carried out the request. Only a message with an id gets one.
     pub(crate) reply: Option<Reply>,
 }
 
@@ -101,12 +101,6 @@ impl Message {
     /// Returns the client's input for `reply`.
     fn reply_input(&self, reply: Reply) -> Input<CoreRequest> {
         Input::Reply { node: self.node.into(), request: self.request(), reply }
-    }
-
-    /// Whether the client expects no reply to this message, and joins no queue with it. A client
-    /// joins a queue by a release that carries a position.
-    const fn is_one_way(&self) -> bool {
-        self.id.is_none() && !matches!(self.op, Op::Release { position: Some(_), .. })
     }
 }
 
@@ -161,13 +155,7 @@ impl MessageSet {
         self.0 >> index == 0
     }
 
-    /// Counts the members that are less than `index`.
-    const fn count_below(self, index: usize) -> usize {
-        let lower_bits = (1 << index) - 1;
-        (self.0 & lower_bits).count_ones() as usize
-    }
-
-    pub(crate) fn indices(self) -> impl Iterator<Item = usize> {
+    pub(crate) fn indices(self) -> impl DoubleEndedIterator<Item = usize> {
         (0..u32::BITS as usize).filter(move |&index| self.contains(index))
     }
 }
@@ -179,7 +167,7 @@ pub(crate) struct Effects {
     /// The situations that occurred, such as a retry.
     pub(crate) coverage: Coverage,
     /// Whether there was a command or an event.
-    is_visible: bool,
+    has_output: bool,
 }
 
 impl<Client: ModelClient> Setup<Client> {
@@ -285,7 +273,7 @@ impl<Client: ModelClient> ClientState<Client> {
     fn handle_input(&mut self, input: Input<CoreRequest>) -> Effects {
         let mut out = Outbox::new();
         self.lock.input(Instant::from_nanos(self.now), input, &mut out);
-        let mut effects = Effects { is_visible: !out.is_empty(), ..Effects::default() };
+        let mut effects = Effects { has_output: !out.is_empty(), ..Effects::default() };
 
         for (node, CoreRequest { id, op, .. }) in out.requests {
             match op {
@@ -351,10 +339,12 @@ impl<Client: ModelClient> ClientState<Client> {
     ) -> Self {
         let mut next = self.clone();
         let message = next.messages[index];
-        let stays_pending =
-            matches!(delivery, Delivery::RequestTwice | Delivery::ErrorWhilePending);
-        if !stays_pending {
-            next.messages.remove(index);
+        match delivery {
+            Delivery::Once | Delivery::ReplyTwice => {
+                next.messages.remove(index);
+            }
+            // The request stays pending.
+            Delivery::RequestTwice | Delivery::ErrorWhilePending => {}
         }
 
         let expects_reply = message.id.is_some();

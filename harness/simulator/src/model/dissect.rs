@@ -6,12 +6,10 @@
 //! So the [`Dissector`] is a `Hasher` that recognizes fields by their shape. It records one list of
 //! numbers for each node, and one list of *scalars* for everything else:
 //!
-//! | field | recognized as | recorded |
-//! | --- | --- | --- |
-//! | an instant | a number in a reserved range | relative to now |
-//! | a set of nodes | the only 16-bit number | one bit in each node's list |
-//! | a *table* of nodes | an array of 16 wider numbers | one entry in each node's list |
-//! | a nonce | an array of 16 bytes | with its client renamed |
+//! - A number in the range of the clock is an instant. It is recorded relative to now.
+//! - A `u16` is a set of nodes. Each node's list gets that node's bit.
+//! - An array of 16 bytes is a nonce. It is recorded with its client renamed.
+//! - An array of 16 wider numbers is a *table* of nodes. Each node's list gets that node's entry.
 //!
 //! A method of the core could not replace this, because `ModelClient` promises that a wrapper with
 //! additional fields only needs `Hash`. The tests of this module fail if the dissector misreads a
@@ -53,10 +51,28 @@ impl TimeFrame {
 
         // Now maps to `epoch`, so that a relative instant never equals a counter. An instant 3
         // ahead becomes `epoch + 3`, and one 3 ago `epoch - 3`.
-        let age = self.now.saturating_sub(number).min(self.max_age);
-        let time_ahead = number.saturating_sub(self.now);
-        self.epoch + time_ahead - age
+        if number >= self.now {
+            self.epoch + (number - self.now)
+        } else {
+            let age = self.now - number;
+            self.epoch - age.min(self.max_age)
+        }
     }
+}
+
+/// What the next write is, given the previous ones.
+///
+/// `Hash` writes the length of an array, and then its entries: in one piece if they are plain
+/// integers, and else one by one.
+#[derive(Clone, Copy, Debug)]
+enum Expected {
+    AnyField,
+    /// The previous write was the length 16.
+    TableOrNonce,
+    /// A table is arriving one entry at a time, and that of `node` is next.
+    TableEntry {
+        node: usize,
+    },
 }
 
 /// A hasher that records the fields of a value in canonical form.
@@ -67,8 +83,7 @@ pub(crate) struct Dissector {
     client_names: [u8; MAX_CLIENTS],
     /// Whether to skip single bytes, which are node ids.
     skips_node_ids: bool,
-    /// The number of entries that remain in the current table; 0 outside a table.
-    table_entries_left: usize,
+    expected: Expected,
     pub(crate) scalars: Vec<u64>,
     pub(crate) nodes: [Vec<u64>; MAX_NODES],
 }
@@ -79,7 +94,7 @@ impl Dissector {
             frame,
             client_names,
             skips_node_ids: false,
-            table_entries_left: 0,
+            expected: Expected::AnyField,
             scalars: Vec::with_capacity(64),
             nodes: Default::default(),
         }
@@ -98,14 +113,24 @@ impl Dissector {
         dissector.scalars
     }
 
-    /// Records the next entry of the current table in the list of its node.
-    fn push_table_entry(&mut self, entry: u64) {
-        let node = TABLE_LEN - self.table_entries_left;
-        self.table_entries_left -= 1;
+    /// Records a table that arrives in one piece.
+    fn push_table(&mut self, bytes: &[u8]) {
+        let entries = bytes.chunks_exact(bytes.len() / TABLE_LEN);
+        for (list, entry) in self.nodes.iter_mut().zip(entries) {
+            list.push(self.frame.relative(little_endian(entry)));
+        }
+    }
+
+    /// Records one entry of a table, and expects that of the next node.
+    fn push_table_entry(&mut self, node: usize, entry: u64) {
         // Entries beyond the model's `MAX_NODES` are empty, and are skipped.
         if let Some(list) = self.nodes.get_mut(node) {
             list.push(entry);
         }
+
+        let is_last = node == TABLE_LEN - 1;
+        self.expected =
+            if is_last { Expected::AnyField } else { Expected::TableEntry { node: node + 1 } };
     }
 
     /// Records a nonce, with the new name of its client.
@@ -122,13 +147,11 @@ impl Dissector {
 
     fn push_scalar(&mut self, word: u64) {
         // If a table holds anything but `u64`s, the rest of it is recorded as scalars.
-        self.table_entries_left = 0;
+        self.expected = Expected::AnyField;
         self.scalars.push(word);
     }
 }
 
-// An array of 16 arrives as `write_usize(16)`, followed by its entries: in one `write` if they are
-// plain integers, and else one by one. `table_entries_left` carries that context between the calls.
 impl Hasher for Dissector {
     fn finish(&self) -> u64 {
         digest(&self.scalars)
@@ -136,21 +159,18 @@ impl Hasher for Dissector {
 
     /// Records an array of integers, which `Hash` writes in one piece after its length.
     fn write(&mut self, bytes: &[u8]) {
-        let follows_table_len = self.table_entries_left == TABLE_LEN;
-        self.table_entries_left = 0;
-
-        if follows_table_len && bytes.len() == NONCE_BYTES {
-            self.push_nonce(bytes);
-        } else if follows_table_len && bytes.len().is_multiple_of(TABLE_LEN) {
-            let entries = bytes.chunks_exact(bytes.len() / TABLE_LEN);
-            for (list, entry) in self.nodes.iter_mut().zip(entries) {
-                list.push(self.frame.relative(little_endian(entry)));
+        match self.expected {
+            Expected::TableOrNonce if bytes.len() == NONCE_BYTES => self.push_nonce(bytes),
+            Expected::TableOrNonce if bytes.len().is_multiple_of(TABLE_LEN) => {
+                self.push_table(bytes)
             }
-        } else {
-            for word in bytes.chunks(WORD_BYTES) {
-                self.scalars.push(self.frame.relative(little_endian(word)));
+            Expected::AnyField | Expected::TableOrNonce | Expected::TableEntry { .. } => {
+                for word in bytes.chunks(WORD_BYTES) {
+                    self.scalars.push(self.frame.relative(little_endian(word)));
+                }
             }
         }
+        self.expected = Expected::AnyField;
     }
 
     fn write_u8(&mut self, number: u8) {
@@ -161,7 +181,7 @@ impl Hasher for Dissector {
 
     /// Records a set of nodes.
     fn write_u16(&mut self, set: u16) {
-        self.table_entries_left = 0;
+        self.expected = Expected::AnyField;
         for (node, list) in self.nodes.iter_mut().enumerate() {
             list.push((set >> node & 1).into());
         }
@@ -174,10 +194,10 @@ impl Hasher for Dissector {
     /// Records a scalar, or the next entry if a table is being written.
     fn write_u64(&mut self, number: u64) {
         let number = self.frame.relative(number);
-        if self.table_entries_left == 0 {
-            self.scalars.push(number);
-        } else {
-            self.push_table_entry(number);
+        match self.expected {
+            Expected::AnyField => self.push_scalar(number),
+            Expected::TableOrNonce => self.push_table_entry(0, number),
+            Expected::TableEntry { node } => self.push_table_entry(node, number),
         }
     }
 
@@ -188,7 +208,7 @@ impl Hasher for Dissector {
 
     /// Records the length of an array, which may announce a table or a nonce.
     fn write_usize(&mut self, len: usize) {
-        self.table_entries_left = if len == TABLE_LEN { TABLE_LEN } else { 0 };
+        self.expected = if len == TABLE_LEN { Expected::TableOrNonce } else { Expected::AnyField };
         self.scalars.push(len as u64);
     }
 }

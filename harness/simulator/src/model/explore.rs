@@ -264,41 +264,45 @@ impl Worker {
                 return;
             }
 
-            for HashedState { fingerprint, state } in level[start..].iter().take(CHUNK_SIZE) {
-                self.expand_state(space, visited, *fingerprint, state);
+            for from in level[start..].iter().take(CHUNK_SIZE) {
+                self.expand_state(space, visited, from);
             }
         }
     }
 
-    /// Checks the successors of `state`, whose fingerprint is `from`, and keeps the new ones.
+    /// Checks the successors of `from`, and keeps the new ones.
     fn expand_state<Client: ModelClient, Node: ModelNode>(
         &mut self,
         space: &Space<Client, Node>,
         visited: &Visited,
-        from: u64,
-        state: &State,
+        from: &HashedState,
     ) {
-        let Self { cache, successors, next_level, transitions, violating_step } = self;
-        space.successors(state, cache, |_step, next, violated| {
-            let fingerprint = space.fingerprint(&next);
-            successors.push(Successor { fingerprint, state: next, violated });
+        space.successors(&from.state, &mut self.cache, |_step, state, violated| {
+            let fingerprint = space.fingerprint(&state);
+            self.successors.push(Successor { fingerprint, state, violated });
         });
-        *transitions += successors.len() as u64;
+        self.transitions += self.successors.len() as u64;
 
-        for Successor { fingerprint: to, state: next, mut violated } in successors.drain(..) {
-            // Comparing with `from` only saves a lookup, for steps that change nothing.
-            let is_new = to != from && visited.insert(to, from);
-            if is_new && violated.is_none() {
-                violated = space.check_state(&next);
-            }
+        for to in self.successors.drain(..) {
+            // The comparison only saves a lookup, for steps that change nothing.
+            let is_new = to.fingerprint != from.fingerprint
+                && visited.insert(to.fingerprint, from.fingerprint);
+            let violated = match to.violated {
+                // The step itself is wrong, wherever it leads.
+                Some(invariant) => Some(invariant),
+                None if is_new => space.check_state(&to.state),
+                // The search has dealt with this state before.
+                None => continue,
+            };
 
             if let Some(invariant) = violated {
                 // Keep the violation that sorts first, whichever was discovered first.
-                let candidate = ViolatingStep { invariant, from, to };
-                *violating_step =
-                    Some(violating_step.map_or(candidate, |earlier| earlier.min(candidate)));
-            } else if is_new {
-                next_level.push(HashedState { fingerprint: to, state: next });
+                let step = ViolatingStep { invariant, from: from.fingerprint, to: to.fingerprint };
+                if self.violating_step.is_none_or(|kept| step < kept) {
+                    self.violating_step = Some(step);
+                }
+            } else {
+                self.next_level.push(HashedState { fingerprint: to.fingerprint, state: to.state });
             }
         }
     }

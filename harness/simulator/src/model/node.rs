@@ -43,6 +43,15 @@ impl Subscriber {
         [Self::Absent, Self::AtTurn(1), Self::AtTurn(2), Self::AtTurn(3)];
 }
 
+/// How far a node's key is in its life.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum KeyStatus {
+    Absent,
+    /// Every clock within its bounds still keeps the key.
+    Guaranteed,
+    MayExpire,
+}
+
 /// The state of a node. Its wall clock advances until the key may expire, and then stops. The key
 /// stays until a step of the model removes it, which covers arbitrarily slow clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,24 +139,28 @@ impl<Node: ModelNode> NodeState<Node> {
         }
     }
 
-    /// Whether the key may expire now. A reservation may expire at any time.
-    fn may_expire(&self) -> bool {
-        let is_reserved = self.owner().is_some_and(|owner| is_reservation(&owner));
+    fn key_status(&self) -> KeyStatus {
         // The worst clock uses up the whole margin for drift. Redis keeps a key through its last
         // millisecond, hence the 1.
         let fastest_clock = self.clock + MARGIN_MS + 1;
-        is_reserved || self.cell.owner(fastest_clock).is_none()
+        match self.owner() {
+            None => KeyStatus::Absent,
+            // No lease relies on a reservation, so it may expire at any time.
+            Some(owner) if is_reservation(&owner) => KeyStatus::MayExpire,
+            Some(_) if self.cell.owner(fastest_clock).is_some() => KeyStatus::Guaranteed,
+            Some(_) => KeyStatus::MayExpire,
+        }
     }
 
     /// Returns the node one tick later.
     pub(crate) fn tick(&self) -> Self {
         let mut next = *self;
-        let is_quarantined_forever = self.quarantine == FOR_GOOD;
-        if !is_quarantined_forever {
-            next.quarantine = self.quarantine.saturating_sub(1);
-        }
+        next.quarantine = match self.quarantine {
+            FOR_GOOD => FOR_GOOD,
+            ticks => ticks.saturating_sub(1),
+        };
         // The clock stops short of the key's expiry, so that only `expired` lets it expire.
-        if self.owner().is_some() && !self.may_expire() {
+        if self.key_status() == KeyStatus::Guaranteed {
             next.clock += TICK_MS;
         }
         next
@@ -156,14 +169,15 @@ impl<Node: ModelNode> NodeState<Node> {
     /// Returns the node without its key, if the key may expire now. In an untimed model it always
     /// may.
     pub(crate) fn expired(&self, is_timed: bool) -> Option<Self> {
-        let can_expire = self.owner().is_some() && (!is_timed || self.may_expire());
-        if !can_expire {
-            return None;
+        match self.key_status() {
+            KeyStatus::Absent => None,
+            KeyStatus::Guaranteed if is_timed => None,
+            KeyStatus::Guaranteed | KeyStatus::MayExpire => {
+                let mut next = *self;
+                next.cell.drop_key();
+                Some(next)
+            }
         }
-
-        let mut next = *self;
-        next.cell.drop_key();
-        Some(next)
     }
 
     /// The node after a crash.

@@ -7,12 +7,14 @@
 //! A [`Step`] leads from one state to the next. One kind of step is an [`Action`], which a client
 //! takes by itself.
 //!
-//! `successors` enumerates the steps from a state, `invariants` checks them, and `fingerprint`
-//! decides which states count as equal.
+//! `successors` enumerates the steps from a state, and `cache` remembers their results. The checks
+//! are in `invariants` and `fences`. `fingerprint` decides which states count as equal.
 //!
 //! An entry is identified by its *canonical form*: its fields as lists of numbers, with times
 //! relative to now. A *digest* is a hash of such a list. A *fence* is a grant's fencing token.
 
+mod cache;
+mod fences;
 mod fingerprint;
 mod invariants;
 mod successors;
@@ -21,9 +23,10 @@ use std::sync::OnceLock;
 
 use redlatch_core::{NodeSet, Op, Reply, Token};
 
+pub(crate) use self::cache::Cache;
+use self::fences::GrantedFences;
 use self::fingerprint::{IDENTITY, MAX_PERMUTATIONS, Permutation, client_permutations};
-pub(crate) use self::successors::Cache;
-use super::bounds::{Bounds, BoundsError, MAX_CLIENTS, MAX_GRANTS, MAX_NODES, Time};
+use super::bounds::{Bounds, BoundsError, MAX_CLIENTS, MAX_NODES, Time};
 use super::client::{Action, ClientState, Delivery, Effects, Setup, nonce};
 use super::dissect::{Dissector, digest};
 use super::interner::Interner;
@@ -64,10 +67,7 @@ pub(crate) struct State {
     /// For each client, the number that its fence must exceed, given the grants before its
     /// `acquire`.
     fence_floors: [u32; MAX_CLIENTS],
-    /// The fences granted to writers, largest first. Unused slots are 0.
-    writer_fences: [u32; MAX_GRANTS],
-    /// The latest fence granted to each reader, or 0.
-    reader_fences: [u32; MAX_CLIENTS],
+    granted_fences: GrantedFences,
     faults_left: FaultsLeft,
 }
 
@@ -83,11 +83,7 @@ struct FaultsLeft {
 
 impl State {
     pub(crate) fn largest_fence(&self) -> u32 {
-        self.reader_fences.into_iter().fold(self.largest_writer_fence(), u32::max)
-    }
-
-    const fn largest_writer_fence(&self) -> u32 {
-        self.writer_fences[0]
+        self.granted_fences.largest()
     }
 }
 

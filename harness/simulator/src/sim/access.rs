@@ -4,6 +4,9 @@
 //! `Access` takes up to four trips, each a `Step`. The resource may reject a read or a write whose
 //! fence (fencing token) is older than one that it has seen.
 //!
+//! Applications are usually *careful*, and check their lock between the read and the write. In some
+//! plans they are *careless*: they pause after the read, and then write without a check.
+//!
 //! `note` adds an event to the run's history, and the *checker* checks the invariants.
 
 use redlatch_core::Token;
@@ -15,12 +18,10 @@ use crate::judge;
 use crate::sim::world::{Due, World};
 use crate::system::{Client, System};
 
-/// One in this many trips stalls, as after a GC pause or in a stuck proxy.
-const STALL_ONE_IN: u64 = 16;
+/// Each kind of `Mishap` strikes one in this many trips.
+const MISHAP_ONE_IN: u64 = 16;
 /// The longest stall, in ttls. It lets a write arrive long after its lease has ended.
 const MAX_STALL_TTLS: u64 = 2;
-/// One in this many writes is sent without checking the lock again, as some applications do.
-const UNCHECKED_WRITE_ONE_IN: u64 = 8;
 
 /// A read of the resource, and the write that follows it.
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +43,26 @@ enum Step {
     ReadAnswer { accepted: bool, value: u64 },
     Write { value_read: u64 },
     WriteAnswer,
+}
+
+/// What can go wrong on a trip even for a careful application.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mishap {
+    /// The trip stalls, as in a GC pause or a stuck proxy. A write that follows it is unchecked.
+    Stall,
+    /// The trip is on time, but a write that follows it is unchecked.
+    SkippedCheck,
+}
+
+impl Access {
+    const fn mishap(&self) -> Option<Mishap> {
+        let [.., for_mishap] = self.random.split();
+        match for_mishap.below(MISHAP_ONE_IN) {
+            0 => Some(Mishap::Stall),
+            1 => Some(Mishap::SkippedCheck),
+            _ => None,
+        }
+    }
 }
 
 impl<S: System> World<'_, S> {
@@ -71,58 +92,67 @@ impl<S: System> World<'_, S> {
     }
 
     /// Schedules the arrival of the current step, which is never lost.
-    fn send_access(&mut self, access: Access) {
-        let random = access.random.remix();
-        let [for_latency, for_stall_time, _, for_mishap] = random.split();
-        let mut delay = for_latency.around(self.settings.latency);
+    fn send_access(&mut self, mut access: Access) {
+        access.random = access.random.remix();
+        let [for_latency, for_stall_time, ..] = access.random.split();
 
-        if self.settings.work.careless {
-            // A *careless* application pauses after each read, and writes without checking its
-            // lock. Delaying the answer simulates that pause.
-            let process = &self.clients[usize::from(access.client)];
-            let answers_read = matches!(access.step, Step::ReadAnswer { .. });
-            if answers_read && let Some(interval) = process.worker.step_interval() {
-                // Half of the interval, so that the pause ends before the worker acts again.
-                delay += interval / 2;
-            }
-        } else if for_mishap.one_in(STALL_ONE_IN) {
-            delay += for_stall_time.below(MAX_STALL_TTLS * self.settings.ttl);
-        }
-
-        self.schedule.add(self.now() + delay, Due::Access(Access { random, ..access }));
+        let latency = for_latency.around(self.settings.latency);
+        let extra_delay = if self.settings.work.careless {
+            self.careless_pause(&access)
+        } else if access.mishap() == Some(Mishap::Stall) {
+            for_stall_time.below(MAX_STALL_TTLS * self.settings.ttl)
+        } else {
+            0
+        };
+        self.schedule.add(self.now() + latency + extra_delay, Due::Access(access));
     }
 
-    /// Handles the end of a trip. An answer waits for a paused client, and is lost if the client
-    /// has crashed. A read or write takes effect whatever has happened to its sender.
+    /// Returns the delay that simulates a careless application's pause after its read.
+    fn careless_pause(&self, access: &Access) -> u64 {
+        let worker = &self.clients[usize::from(access.client)].worker;
+        match access.step {
+            // Half of the time between two actions of a holder, to end before the next one.
+            Step::ReadAnswer { .. } => worker.step_interval().map_or(0, |interval| interval / 2),
+            Step::Read | Step::Write { .. } | Step::WriteAnswer => 0,
+        }
+    }
+
+    /// Handles the end of a trip. A read or write takes effect whatever has happened to its sender.
     pub(super) fn access_arrives(&mut self, access: Access) {
+        match access.step {
+            Step::Read => self.serve_read(access),
+            Step::Write { value_read } => self.serve_write(access, value_read),
+            Step::ReadAnswer { .. } | Step::WriteAnswer => self.access_answer_arrives(access),
+        }
+    }
+
+    /// Goes on to the write, or ends the access. An answer waits for a paused client, and is lost
+    /// on a crashed one.
+    fn access_answer_arrives(&mut self, access: Access) {
         let client = usize::from(access.client);
-        let paused_until = self.clients[client].paused_until;
-        let is_answer = matches!(access.step, Step::ReadAnswer { .. } | Step::WriteAnswer);
-        if is_answer && paused_until > self.now() {
-            self.schedule.add(paused_until, Due::Access(access));
+        let process = &self.clients[client];
+        if process.paused_until > self.now() {
+            self.schedule.add(process.paused_until, Due::Access(access));
             return;
         }
 
         self.events += 1;
-        if is_answer && !self.clients[client].is_alive(access.incarnation) {
+        if !process.is_alive(access.incarnation) {
             return;
         }
 
-        match access.step {
-            Step::Read => self.serve_read(access),
-            Step::ReadAnswer { accepted: true, value } if self.decides_to_write(&access) => {
-                self.send_access(Access { step: Step::Write { value_read: value }, ..access });
-            }
-            Step::Write { value_read } => self.serve_write(access, value_read),
-            // The access ends after a write, or after a read that no write follows.
-            Step::ReadAnswer { .. } | Step::WriteAnswer => {
-                self.clients[client].worker.is_accessing = false;
-            }
+        if let Step::ReadAnswer { accepted: true, value } = access.step
+            && self.decides_to_write(&access)
+        {
+            self.send_access(Access { step: Step::Write { value_read: value }, ..access });
+        } else {
+            self.clients[client].worker.is_accessing = false;
         }
     }
 
     /// Lets the resource accept or reject a read, and sends its answer.
     fn serve_read(&mut self, access: Access) {
+        self.events += 1;
         let Access { client, token, fence, .. } = access;
         let resource = self.checker.resource_of(client.into());
         let checked_fence = self.fence_to_check(&access);
@@ -158,11 +188,7 @@ impl<S: System> World<'_, S> {
             return false;
         }
 
-        // `send_access` used the same part to decide on a stall. A draw that hits 1 in 16 also hits
-        // 1 in 8, so a stalled answer always skips the check.
-        let [.., for_mishap] = access.random.split();
-        let skips_check = self.settings.work.careless || for_mishap.one_in(UNCHECKED_WRITE_ONE_IN);
-
+        let skips_check = self.settings.work.careless || access.mishap().is_some();
         let process = &self.clients[usize::from(access.client)];
         let reading = process.clock.read(self.now());
         let is_held = process.lock.lease().is_some_and(|lease| {
@@ -173,6 +199,7 @@ impl<S: System> World<'_, S> {
 
     /// Lets the resource accept or reject a write, and sends its answer.
     fn serve_write(&mut self, access: Access, value_read: u64) {
+        self.events += 1;
         let Access { client, token, fence, .. } = access;
         let resource = self.checker.resource_of(client.into());
         let checked_fence = self.fence_to_check(&access);

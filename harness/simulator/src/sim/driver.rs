@@ -1,7 +1,7 @@
 //! The driver, which connects a client's lock to the simulated world.
 //!
-//! The lock under test is a state machine without I/O. `drive` gives it one input, sends the
-//! requests that it produces, and passes its events to the simulated application in `worker`.
+//! The lock under test is a state machine without I/O. `call_lock` gives it one input. Then
+//! `handle_lock_output` sends its requests, and passes its events to the application in `worker`.
 //! The checker sees all of it, including the client's *belief*: the lease that it thinks it holds.
 //!
 //! A *reading* is a time on the client's own clock, which may drift from true time.
@@ -11,7 +11,7 @@
 use redlatch_core::{Event, Instant, Lease};
 
 use crate::check::{Handled, Situation};
-use crate::history::{Asked, Process, TokenName, What};
+use crate::history::{Asked, TokenName, What};
 use crate::sim::world::World;
 use crate::system::{Client, Input, Outbox, Request, System};
 
@@ -19,34 +19,38 @@ impl<S: System> World<'_, S> {
     /// Passes one input to the client's lock, and handles the resulting requests and events.
     pub(super) fn pass_to_lock(&mut self, client: usize, input: Input<S::Request>) {
         let is_notification = matches!(input, Input::Notification { .. });
-        self.drive(client, |lock, now, out| {
-            lock.input(now, input, out);
-            if is_notification { Handled::Notification } else { Handled::Input }
-        });
+        let handled = if is_notification { Handled::Notification } else { Handled::Input };
+
+        self.call_lock(client, |lock, now, out| lock.input(now, input, out));
+        self.handle_lock_output(client, &handled);
     }
 
-    /// Calls `pass_input` on the client's lock, sends the resulting requests, handles the events,
-    /// and reports all of it to the checker. `pass_input` returns the kind of its input.
-    pub(super) fn drive(
+    /// Runs `call` with the client's lock, the time on its clock, and an empty outbox. The caller
+    /// must follow up with `handle_lock_output`.
+    pub(super) fn call_lock<T>(
         &mut self,
         client: usize,
-        pass_input: impl FnOnce(&mut S::Client, Instant, &mut Outbox<S::Request>) -> Handled,
-    ) {
+        call: impl FnOnce(&mut S::Client, Instant, &mut Outbox<S::Request>) -> T,
+    ) -> T {
         let now = self.now();
-        // Take the reusable buffer out of `self`, which the calls below borrow mutably.
-        let mut out = std::mem::replace(&mut self.outbox, Outbox::new());
-        out.clear();
-
         let process = &mut self.clients[client];
-        // If the clock was set back, the lock sees that. The checker gets the highest reading.
         let reading = process.clock.read(now);
+        // The checker goes by `latest_reading`, which does not fall when the clock is set back.
         process.latest_reading = process.latest_reading.max(reading);
-        let latest_reading = process.latest_reading;
-        let input_kind = pass_input(&mut process.lock, Instant::from_nanos(reading), &mut out);
-        let lease = process.lock.lease();
 
-        self.record_notification_coverage(client, &input_kind, &out);
-        self.checker.observe_input(client, latest_reading, &input_kind);
+        self.outbox.clear();
+        call(&mut process.lock, Instant::from_nanos(reading), &mut self.outbox)
+    }
+
+    /// Acts on what the lock has put into the outbox. `handled` describes the input that caused it.
+    pub(super) fn handle_lock_output(&mut self, client: usize, handled: &Handled) {
+        // Take the reusable buffer out of `self`, which the calls below borrow mutably.
+        let out = std::mem::replace(&mut self.outbox, Outbox::new());
+        let latest_reading = self.clients[client].latest_reading;
+        let lease = self.clients[client].lock.lease();
+
+        self.record_notification_coverage(client, handled, &out);
+        self.checker.observe_input(client, latest_reading, handled);
         self.send_requests(client, &out, lease.as_ref());
         self.handle_events(client, &out.events);
         if let Some(lease) = &lease {
@@ -83,18 +87,21 @@ impl<S: System> World<'_, S> {
     fn record_notification_coverage(
         &mut self,
         client: usize,
-        input_kind: &Handled,
+        handled: &Handled,
         out: &Outbox<S::Request>,
     ) {
-        let is_notification = matches!(input_kind, Handled::Notification);
         let mut requests = out.requests.iter().map(|(_, request)| request);
+        let new_attempt = requests.find(|request| request.asked() == Asked::Acquire);
 
-        if let Some(attempt) = requests.find(|request| request.asked() == Asked::Acquire) {
-            // The worker compares this token with that of its next grant.
-            self.clients[client].notified_attempt =
-                if is_notification { Some(attempt.token()) } else { None };
-        } else if is_notification {
-            self.checker.cover(Situation::NotifiedInVain);
+        let process = &mut self.clients[client];
+        match (handled, new_attempt) {
+            (Handled::Notification, Some(attempt)) => {
+                process.notified_attempt = Some(attempt.token());
+            }
+            (Handled::Notification, None) => self.checker.cover(Situation::NotifiedInVain),
+            // An attempt with another cause has replaced the notified one.
+            (_, Some(_)) => process.notified_attempt = None,
+            (_, None) => {}
         }
     }
 
@@ -139,31 +146,33 @@ impl<S: System> World<'_, S> {
 
     /// Tells the checker about a lease that is new, or whose end has moved.
     fn update_belief(&mut self, client: usize, lease: &Lease, events: &[Event]) {
+        if let Some(belief) = self.checker.belief(client) {
+            if belief.valid_until != lease.valid_until.as_nanos() {
+                self.move_belief_end(client, lease);
+            }
+        } else if events.iter().any(|event| matches!(event, Event::Granted(_))) {
+            // Only a grant begins a belief: that is how the application learns of a lease.
+            self.begin_belief(client, lease);
+        }
+    }
+
+    fn begin_belief(&mut self, client: usize, lease: &Lease) {
+        let now = self.now();
+        let true_end = self.clients[client].clock.when(lease.valid_until.as_nanos());
+
+        let recheck_at = self.checker.observe_grant(&self.cluster, client, now, lease, true_end);
+        self.schedule_recheck(client, recheck_at);
+    }
+
+    fn move_belief_end(&mut self, client: usize, lease: &Lease) {
         let now = self.now();
         let valid_until = lease.valid_until.as_nanos();
-        let is_granted = events.iter().any(|event| matches!(event, Event::Granted(_)));
-        let clock = &self.clients[client].clock;
+        let true_end = self.clients[client].clock.when(valid_until);
+        let token = TokenName::of(&lease.token);
+        self.note_client(client, What::Extended { token, until: true_end });
 
-        // A lease is *backed* while enough nodes would refuse other clients. The checker returns
-        // when that backing will end, and has to look at the lease again then.
-        let backing_ends = match self.checker.belief(client) {
-            None if is_granted => self.checker.observe_grant(
-                &self.cluster,
-                client,
-                now,
-                lease,
-                clock.when(valid_until),
-            ),
-            Some(belief) if belief.valid_until != valid_until => {
-                let until = clock.when(valid_until);
-                let token = TokenName::of(&lease.token);
-                let process = Process::Client(client as u8);
-                self.history.note(now, process, What::Extended { token, until });
-                self.checker.update_lease_end(&self.cluster, client, now, valid_until, until)
-            }
-            // The end has not moved, or the application does not rely on this lease.
-            Some(_) | None => None,
-        };
-        self.schedule_recheck(client, backing_ends);
+        let recheck_at =
+            self.checker.update_lease_end(&self.cluster, client, now, valid_until, true_end);
+        self.schedule_recheck(client, recheck_at);
     }
 }

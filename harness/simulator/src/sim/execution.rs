@@ -8,10 +8,10 @@
 //! cell's *owner* is the token in its lock key.
 
 use redlatch_core::{Reply, Token};
-use redlatch_node::{Nonce, Notified, is_reservation, reservation};
+use redlatch_node::{Guard, Nonce, Notified, is_reservation, reservation};
 
 use crate::check::Situation;
-use crate::dice::{RandomBits, RandomPart};
+use crate::dice::RandomBits;
 use crate::history::{Asked, TokenName, What};
 use crate::sim::node::ScriptRun;
 use crate::sim::process::SimClient;
@@ -20,6 +20,20 @@ use crate::system::{Node, Request, System};
 
 /// On a lossy network, one in this many scripts finds that a waiter has lost its subscription.
 const LOST_SUBSCRIPTION_ONE_IN: u64 = 16;
+
+/// A node's state before a script, to tell what the script has changed.
+struct Snapshot<N> {
+    cell: N,
+    owner: Option<Token>,
+    guard: Guard,
+}
+
+/// The random faults of one script.
+#[derive(Clone, Copy)]
+struct Mishaps {
+    run: ScriptRun,
+    is_subscription_lost: bool,
+}
 
 impl<S: System> World<'_, S> {
     /// Runs `request`, and checks what it has changed.
@@ -35,77 +49,47 @@ impl<S: System> World<'_, S> {
     ) -> Reply {
         let now = self.now();
         let resource = self.checker.resource_of(client);
-        let token = request.token();
-        let asked = request.asked();
-        self.cover_overtaking_release(client, node, asked, token);
+        self.cover_overtaking_release(client, node, request.asked(), request.token());
+        self.cluster.nodes[node].sync_to_disk_if_due(now);
 
-        let server = &mut self.cluster.nodes[node];
-        server.sync_to_disk_if_due(now);
-        let wall = server.wall(now);
-        let before = server.data.cells[resource];
-        let guard_before = server.data.guard;
-        let owner_before = before.owner(wall);
+        let before = self.snapshot(node, resource);
+        let is_repeated_acquire =
+            request.asked() == Asked::Acquire && before.owner == Some(request.token());
 
-        let reply = self.run_script(node, resource, request, random);
+        let mishaps = self.draw_mishaps(node, random);
+        let reply = self.run_script(node, resource, request, mishaps);
 
-        let is_acquired = asked == Asked::Acquire && matches!(reply, Reply::Accepted { .. });
-        // A repeated acquire has found the key that its first copy set.
-        if is_acquired && owner_before == Some(token) {
+        self.record_script_outcome(node, mishaps.run, &reply);
+        if is_repeated_acquire && matches!(reply, Reply::Accepted { .. }) {
             self.checker.cover(Situation::OwnToken);
         }
         if self.settings.queues {
-            self.track_reservation(node, resource, owner_before);
+            self.track_reservation(node, resource, &before);
         }
-
-        self.check_cell_change(node, resource, &before, owner_before);
-
-        // The restart *guard* changes when it notices that the node may have lost keys. It then
-        // begins a *quarantine*, in which the node does not vote.
-        let has_quarantine_begun = self.cluster.nodes[node].data.guard != guard_before;
-        if has_quarantine_begun {
-            // Holders are safe from this node only until it votes again, and that time is now
-            // known.
-            self.recheck_all_holders();
-        }
+        self.check_cell_change(node, resource, &before);
+        self.check_guard_change(node, &before);
         reply
     }
 
-    /// Remembers the key's reservation, to notice at the next request if it has expired unused.
-    fn track_reservation(&mut self, node: usize, resource: usize, owner_before: Option<Token>) {
-        let now = self.now();
-        let server = &mut self.cluster.nodes[node];
-        if server.reserved[resource].is_some() && owner_before.is_none() {
-            self.checker.cover(Situation::ReservationExpired);
-        }
-
-        let owner = server.data.cells[resource].owner(server.wall(now));
-        server.reserved[resource] = owner.filter(is_reservation);
+    fn snapshot(&self, node: usize, resource: usize) -> Snapshot<S::Node> {
+        let server = &self.cluster.nodes[node];
+        let cell = server.data.cells[resource];
+        Snapshot { cell, owner: cell.owner(server.wall(self.now())), guard: server.data.guard }
     }
 
-    /// Records a cell that a script has changed, and checks the invariants that depend on it.
-    fn check_cell_change(
-        &mut self,
-        node: usize,
-        resource: usize,
-        before: &S::Node,
-        owner_before: Option<Token>,
-    ) {
-        let now = self.now();
-        let after = &self.cluster.nodes[node].data.cells[resource];
-        if before == after {
-            return;
-        }
-        let has_fence_fallen = after.fence() < before.fence();
+    fn draw_mishaps(&self, node: usize, random: RandomBits) -> Mishaps {
+        let [_, for_abort, for_abort_point, for_subscription] = random.split();
+        let aborts = for_abort.chance(self.cluster.nodes[node].script_abort_permille);
+        let abort = if for_abort_point.one_in(2) {
+            ScriptRun::AbortsAtStart
+        } else {
+            ScriptRun::AbortsHalfWay
+        };
+        let is_lossy = self.settings.network.loss_permille > 0;
 
-        self.note_cell(node, resource);
-        if has_fence_fallen {
-            self.checker.check_fence_fall(&self.cluster, resource, now);
-        }
-
-        // A holder can lose its majority only if an existing key is deleted or shortened. A
-        // quarantined node is rechecked when its quarantine ends.
-        if owner_before.is_some() {
-            self.recheck_holders(resource);
+        Mishaps {
+            run: if aborts { abort } else { ScriptRun::Completes },
+            is_subscription_lost: is_lossy && for_subscription.one_in(LOST_SUBSCRIPTION_ONE_IN),
         }
     }
 
@@ -115,21 +99,18 @@ impl<S: System> World<'_, S> {
         node: usize,
         resource: usize,
         request: &mut S::Request,
-        random: RandomBits,
+        mishaps: Mishaps,
     ) -> Reply {
-        let [_, for_abort, for_abort_point, for_subscription] = random.split();
-        let is_subscription_lost = self.settings.network.loss_permille > 0
-            && for_subscription.one_in(LOST_SUBSCRIPTION_ONE_IN);
-
         // The script calls `notify` to publish, and learns whether the waiter still listens.
         let clients = &self.clients;
         let mut notified = None;
         let mut notify = |nonce: &Nonce| match find_waiter(clients, nonce) {
-            Some(waiter) if !is_subscription_lost => {
+            None => Notified::NoListener,
+            Some(_) if mishaps.is_subscription_lost => Notified::NoListener,
+            Some(waiter) => {
                 notified = Some((waiter, *nonce));
                 Notified::Delivered
             }
-            Some(_) | None => Notified::NoListener,
         };
 
         let now = self.now();
@@ -140,9 +121,8 @@ impl<S: System> World<'_, S> {
             *request = request.with_correct_proposal(wall);
         }
 
-        let script = draw_script(for_abort, for_abort_point, server.script_abort_permille);
         let quarantine = self.settings.quarantine_ms;
-        let reply = server.execute(now, resource, request, quarantine, script, &mut notify);
+        let reply = server.execute(now, resource, request, quarantine, mishaps.run, &mut notify);
         // `Unknown` is the error of an aborted script, which returns no hints.
         if reply != Reply::Unknown {
             server.data.cells[resource].add_hints(wall, request);
@@ -152,14 +132,54 @@ impl<S: System> World<'_, S> {
             self.checker.cover(Situation::Reserved);
             self.notify(node, waiter, nonce);
         }
-
-        self.record_script_outcome(node, script, &reply);
         reply
     }
 
+    /// Remembers the key's reservation, to notice at the next request if it has expired unused.
+    fn track_reservation(&mut self, node: usize, resource: usize, before: &Snapshot<S::Node>) {
+        let now = self.now();
+        let server = &mut self.cluster.nodes[node];
+        if server.reserved[resource].is_some() && before.owner.is_none() {
+            self.checker.cover(Situation::ReservationExpired);
+        }
+
+        let owner = server.data.cells[resource].owner(server.wall(now));
+        server.reserved[resource] = owner.filter(is_reservation);
+    }
+
+    /// Records a cell that a script has changed, and checks the invariants that depend on it.
+    fn check_cell_change(&mut self, node: usize, resource: usize, before: &Snapshot<S::Node>) {
+        let now = self.now();
+        let after = &self.cluster.nodes[node].data.cells[resource];
+        if before.cell == *after {
+            return;
+        }
+        let has_fence_fallen = after.fence() < before.cell.fence();
+
+        self.note_cell(node, resource);
+        if has_fence_fallen {
+            self.checker.check_fence_fall(&self.cluster, resource, now);
+        }
+
+        // A holder can lose its majority only if an existing key is deleted or shortened. A
+        // quarantined node is rechecked when its quarantine ends.
+        if before.owner.is_some() {
+            self.recheck_holders(resource);
+        }
+    }
+
+    /// The restart guard changes when it begins a *quarantine*, in which a node that may have lost
+    /// keys does not vote. Holders are safe from that node only until the quarantine ends.
+    fn check_guard_change(&mut self, node: usize, before: &Snapshot<S::Node>) {
+        let has_quarantine_begun = self.cluster.nodes[node].data.guard != before.guard;
+        if has_quarantine_begun {
+            self.recheck_all_holders();
+        }
+    }
+
     /// Records a script that has aborted, or has found its node in quarantine after a restart.
-    fn record_script_outcome(&mut self, node: usize, script: ScriptRun, reply: &Reply) {
-        if script != ScriptRun::Completes {
+    fn record_script_outcome(&mut self, node: usize, run: ScriptRun, reply: &Reply) {
+        if run != ScriptRun::Completes {
             self.checker.cover(Situation::HalfScript);
         }
         if matches!(reply, Reply::Quarantined { .. }) {
@@ -210,19 +230,4 @@ fn find_waiter<L>(clients: &[SimClient<L>], nonce: &Nonce) -> Option<usize> {
 
     let has_crashed = client.is_down() || name.acquire <= client.acquires_before_restart;
     if has_crashed { None } else { Some(waiter) }
-}
-
-/// Draws how far a script runs. Half of those that abort have written something.
-const fn draw_script(
-    for_abort: RandomPart,
-    for_abort_point: RandomPart,
-    abort_permille: u16,
-) -> ScriptRun {
-    if !for_abort.chance(abort_permille) {
-        ScriptRun::Completes
-    } else if for_abort_point.one_in(2) {
-        ScriptRun::AbortsAtStart
-    } else {
-        ScriptRun::AbortsHalfWay
-    }
 }

@@ -88,10 +88,10 @@ impl<S: System> World<'_, S> {
     }
 
     /// Whether a request of this kind, or its reply, is in transit.
-    fn is_in_transit(&self, kind: Asked) -> bool {
+    fn is_in_transit(&self, asked: Asked) -> bool {
         self.schedule
             .pending()
-            .any(|due| matches!(due, Due::Message(message) if message.kind == kind))
+            .any(|due| matches!(due, Due::Message(message) if message.asked == asked))
     }
 
     /// Applies a fault to one of its nodes. A pause ends by itself, at `paused_until`.
@@ -99,19 +99,19 @@ impl<S: System> World<'_, S> {
     fn begin_node_fault(&mut self, node: usize, fault: &Fault) {
         let now = self.now();
         let ends = end_of(fault, self.settings.horizon);
-        let process = &mut self.cluster.nodes[node];
-        let old_cells = process.data.cells;
+        let server = &mut self.cluster.nodes[node];
+        let old_cells = server.data.cells;
 
         match fault.kind {
             FaultKind::Crash { keep } => {
-                process.crash(now, keep);
+                server.crash(now, keep);
                 self.checker.cover(Situation::NodeCrashed);
                 self.note_node(node, What::Crashed);
                 self.check_data_change(node, old_cells);
             }
-            FaultKind::Pause => process.paused_until = process.paused_until.max(ends),
+            FaultKind::Pause => server.paused_until = server.paused_until.max(ends),
             FaultKind::Suspend => {
-                process.paused_until = process.paused_until.max(ends);
+                server.paused_until = server.paused_until.max(ends);
                 // A suspension is a pause that also stops the clock.
                 self.update_node_clock(node);
             }
@@ -121,17 +121,17 @@ impl<S: System> World<'_, S> {
                 self.check_data_change(node, old_cells);
             }
             FaultKind::Evict => {
-                process.evict();
+                server.evict();
                 self.check_data_change(node, old_cells);
             }
             FaultKind::Flush => {
-                process.flush();
+                server.flush();
                 self.check_data_change(node, old_cells);
             }
             // The replica falls behind from now on, and takes over when the fault ends.
-            FaultKind::Failover => process.stop_replication(),
-            FaultKind::HalfScripts { permille } => process.script_abort_permille = permille,
-            FaultKind::Refuse => process.active_denials += 1,
+            FaultKind::Failover => server.stop_replication(),
+            FaultKind::HalfScripts { permille } => server.script_abort_permille = permille,
+            FaultKind::Refuse => server.active_denials += 1,
             _ => {}
         }
     }
@@ -139,23 +139,23 @@ impl<S: System> World<'_, S> {
     /// Ends a fault on one of its nodes. The fault must already be marked as inactive.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults leave nothing to undo")]
     fn end_node_fault(&mut self, node: usize, kind: FaultKind) {
-        let process = &mut self.cluster.nodes[node];
+        let server = &mut self.cluster.nodes[node];
         match kind {
             FaultKind::Crash { .. } => {
-                process.active_crashes = process.active_crashes.saturating_sub(1);
+                server.active_crashes = server.active_crashes.saturating_sub(1);
                 self.note_node(node, What::Restarted);
             }
             FaultKind::Suspend | FaultKind::Rate { .. } | FaultKind::Freeze => {
                 self.update_node_clock(node);
             }
             FaultKind::Failover => {
-                let old_cells = process.data.cells;
-                process.promote_replica();
+                let old_cells = server.data.cells;
+                server.promote_replica();
                 self.note_node(node, What::Restarted);
                 self.check_data_change(node, old_cells);
             }
-            FaultKind::HalfScripts { .. } => process.script_abort_permille = 0,
-            FaultKind::Refuse => process.active_denials = process.active_denials.saturating_sub(1),
+            FaultKind::HalfScripts { .. } => server.script_abort_permille = 0,
+            FaultKind::Refuse => server.active_denials = server.active_denials.saturating_sub(1),
             _ => {}
         }
     }
@@ -183,6 +183,8 @@ impl<S: System> World<'_, S> {
             FaultKind::Crash { .. } => self.crash_client(client),
             FaultKind::Pause | FaultKind::Suspend => {
                 self.pause_client(client, end_of(fault, self.settings.horizon));
+                // A suspension stops the clock. A plain pause leaves it running.
+                self.update_client_clock(client);
             }
             FaultKind::Jump { by_us } => {
                 self.clients[client].clock.jump(now, by_us.saturating_mul(1_000));
@@ -235,9 +237,6 @@ impl<S: System> World<'_, S> {
         if outlasts_lease {
             self.checker.cover(Situation::HolderPaused);
         }
-
-        // If the fault is a suspension, this stops the clock. A plain pause leaves it running.
-        self.update_client_clock(client);
     }
 
     /// Returns when the client's lease ends; `None` if it does not hold the lock now.
@@ -248,9 +247,10 @@ impl<S: System> World<'_, S> {
 
     /// Records that a fault may have changed a node's data, and rechecks all holders.
     fn check_data_change(&mut self, node: usize, old_cells: [S::Node; MAX_RESOURCES]) {
+        let now = self.now();
+        let wall = self.cluster.nodes[node].wall(now);
+
         for (resource, before) in old_cells.iter().enumerate().take(self.settings.resources) {
-            let now = self.now();
-            let wall = self.cluster.nodes[node].wall(now);
             let after = &self.cluster.nodes[node].data.cells[resource];
 
             let owner = before.owner(wall);
@@ -283,11 +283,11 @@ impl<S: System> World<'_, S> {
     fn update_node_clock(&mut self, node: usize) {
         let now = self.now();
         let faulty_ppm = self.active_drift_ppm(|target| target.is_node(node));
-        let process = &mut self.cluster.nodes[node];
-        let ppm = faulty_ppm.unwrap_or(process.ppm);
-        process.clock.set_rate(now, ppm);
+        let server = &mut self.cluster.nodes[node];
+        let ppm = faulty_ppm.unwrap_or(server.ppm);
+        server.clock.set_rate(now, ppm);
 
-        let reading = clock_reading(&process.clock, now, ppm);
+        let reading = clock_reading(&server.clock, now, ppm);
         self.note_node(node, reading);
         self.recheck_all_holders();
     }

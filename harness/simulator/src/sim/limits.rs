@@ -19,18 +19,18 @@ use crate::system::{Environment, System};
 const RESERVATION: u64 = RESERVATION_MS * MILLISECOND;
 /// How long clients may take to connect again when all faults are over, in nanoseconds.
 const RECONNECT_TIME: u64 = 3 * SECOND;
-/// The maximum number of crashed clients' waiters in one queue.
+/// The maximum number of crashed clients' waiters in one queue. Each wastes one reservation.
 const MAX_CRASHED_WAITERS: u64 = 8;
 /// A queued waiter's longest retry delay, as a multiple of the configured maximum.
 const QUEUED_DELAY_FACTOR: u64 = 5;
 /// How many retries a client gets after all faults have ended.
 const RECOVERY_RETRIES: u64 = 60;
 /// The safety factor on the time that keys and messages need to disappear.
-const RECOVERY_MARGIN: u64 = 4;
+const LEFTOVER_MARGIN: u64 = 4;
 /// Keeps the longest retry delay from overflowing.
 const MAX_DOUBLINGS: u32 = 16;
 /// For how many ttls keys may remain after the faults, as late requests can still set them.
-const SETTLING_TTLS: u64 = 4;
+const LEFTOVER_KEY_TTLS: u64 = 4;
 /// The commands that one attempt may send to each node: acquire, seal (which raises the node's
 /// fence number) and release.
 const COMMANDS_PER_ATTEMPT: u32 = 3;
@@ -62,16 +62,28 @@ impl Limits {
         let environment = system.environment();
         let ttl = ms_to_nanos(shape.ttl_ms);
         let reservation = if shape.queues { RESERVATION } else { 0 };
-        let lockout = max_lockout(shape, system)?;
-
+        // A node that may have lost keys does not vote for a while.
+        let quarantine = ms_to_nanos(shape.restart_guard_ms.unwrap_or(0));
+        // A writer that has given up still keeps readers out for a while.
+        let writer_claim = if has_readers(shape, system)? { WANTED_MS * MILLISECOND } else { 0 };
         let lingering_delay: u64 = plan.faults.iter().map(lingering_delay_of).sum();
-        let latency = u64::from(shape.network.latency_us) * MICROSECOND;
-        let slow_trip = latency + ms_to_nanos(shape.network.tail_ms);
-        let settling_time = SETTLING_TTLS * ttl + lockout + lingering_delay + slow_trip;
+
+        // The clients connect again, wait for all that the faults have left behind, and retry.
+        let connecting = if environment.has_connections { RECONNECT_TIME } else { 0 };
+        let leftovers = LEFTOVER_KEY_TTLS * ttl
+            + quarantine
+            + writer_claim
+            + lingering_delay
+            + slow_trip_time(shape);
+        let wasted_reservations = MAX_CRASHED_WAITERS * reservation;
+        let retrying = RECOVERY_RETRIES * max_retry_time(shape);
 
         Ok(Self {
-            recovery_timeout: recovery_timeout(shape, environment, settling_time),
-            max_blocked_time: ttl + reservation + lockout,
+            recovery_timeout: connecting
+                + LEFTOVER_MARGIN * leftovers
+                + wasted_reservations
+                + retrying,
+            max_blocked_time: ttl + reservation + quarantine + writer_claim,
             lingering_delay,
             can_break_ties: can_break_ties(shape, waiting.budget),
             may_starve: may_starve(plan, environment, waiting),
@@ -79,31 +91,21 @@ impl Limits {
     }
 }
 
-/// Returns for how long a node may refuse a lock whose key is free.
-fn max_lockout(shape: &Shape, system: &impl System) -> Result<u64, PlanError> {
-    // A restarted node does not vote for a while.
-    let quarantine = ms_to_nanos(shape.restart_guard_ms.unwrap_or(0));
-
-    // A writer that has given up still keeps readers out for `WANTED_MS`. Systems with readers
-    // always make client 1 a reader, so it is enough to look at that client.
-    let has_readers = system.configure(1, shape.config()?).is_shared();
-    let reader_lockout = if has_readers { WANTED_MS * MILLISECOND } else { 0 };
-
-    Ok(quarantine + reader_lockout)
+/// A system with readers always makes client 1 a reader, so it is enough to look at that client.
+fn has_readers(shape: &Shape, system: &impl System) -> Result<bool, PlanError> {
+    Ok(system.configure(1, shape.config()?).is_shared())
 }
 
-/// Returns the timeout for recovery, if old keys and messages last for `settling_time`.
-fn recovery_timeout(shape: &Shape, environment: Environment, settling_time: u64) -> u64 {
-    let connecting = if environment.has_connections { RECONNECT_TIME } else { 0 };
-    // Each crashed waiter wastes one reservation.
-    let reserved = if shape.queues { MAX_CRASHED_WAITERS * RESERVATION } else { 0 };
+/// Returns how long one of the network's few very slow messages takes.
+fn slow_trip_time(shape: &Shape) -> u64 {
+    u64::from(shape.network.latency_us) * MICROSECOND + ms_to_nanos(shape.network.tail_ms)
+}
 
+/// Returns the time for an attempt to time out, and for the lock and its application to pause.
+fn max_retry_time(shape: &Shape) -> u64 {
     let delay_factor = if shape.queues { QUEUED_DELAY_FACTOR } else { 1 };
-    let pause =
-        ms_to_nanos(shape.retries.delay_max_ms) * delay_factor + ms_to_nanos(shape.work.think_ms);
-    let retry = pause + ms_to_nanos(shape.node_timeout_ms);
-
-    connecting + reserved + RECOVERY_MARGIN * settling_time + RECOVERY_RETRIES * retry
+    let retry_delay = ms_to_nanos(shape.retries.delay_max_ms) * delay_factor;
+    ms_to_nanos(shape.node_timeout_ms) + retry_delay + ms_to_nanos(shape.work.think_ms)
 }
 
 /// Returns the longest delay that `fault` can still cause after it has ended, in nanoseconds.
@@ -120,40 +122,47 @@ fn lingering_delay_of(fault: &Fault) -> u64 {
 
 /// Whether a client of a correct lock may never get its turn while others keep acquiring.
 fn may_starve(plan: &Plan, environment: Environment, waiting: &Waiting) -> bool {
-    // The simulator assigns queue positions, except to clients with connections and in runs with
-    // pollers. A client that chooses its own position by a wrong clock may always be last.
-    let chooses_positions = environment.has_connections || waiting.has_pollers();
-    let has_wrong_clocks = !clocks_agree(plan) || medians_diverge(plan);
-    if chooses_positions && has_wrong_clocks {
+    // Pollers that save commands take their turns late, which can outlast a few attempts.
+    let turns_are_late = waiting.has_pollers() && waiting.budget.is_some();
+    turns_are_late || !are_positions_fair(plan, environment, waiting)
+}
+
+/// Whether all clients get their queue positions from about the same clock. Otherwise, one of them
+/// may always be last.
+fn are_positions_fair(plan: &Plan, environment: Environment, waiting: &Waiting) -> bool {
+    let clients_choose_positions = environment.has_connections || waiting.has_pollers();
+    if !clients_choose_positions {
+        // The simulator assigns them.
         return true;
     }
 
-    // Pollers that save commands take their turns late, which can outlast a few attempts.
-    waiting.has_pollers() && waiting.budget.is_some()
-}
-
-/// A client takes its queue position from the median of its nodes' clocks. Returns whether clients
-/// with different nodes can see medians that drift apart beyond the lock's allowance.
-fn medians_diverge(plan: &Plan) -> bool {
-    !plan.has_one_node_list() && plan.shape.clocks.rate_ppm > plan.shape.drift_ppm
+    // Each client goes by the median of its own nodes' clocks.
+    let is_drift_allowed = plan.shape.clocks.rate_ppm <= plan.shape.drift_ppm;
+    let medians_agree = plan.has_one_node_list() || is_drift_allowed;
+    clocks_agree(plan) && medians_agree
 }
 
 /// Whether clients that have split the votes can separate: their random retry delays must be able
-/// to differ by several round trips before the attempts run out.
-///
-/// The longest delay doubles with each retry. From a minimum of 2 ms, three retries reach 16 ms,
-/// which is a spread of 14 ms.
-fn can_break_ties(shape: &Shape, max_commands: Option<u32>) -> bool {
-    let Retries { max_attempts, wait_ms, delay_min_ms, delay_max_ms } = shape.retries;
+/// to differ by several round trips before they give up.
+fn can_break_ties(shape: &Shape, budget: Option<u32>) -> bool {
+    let spread = delay_spread(shape, max_retries(shape, budget));
+    let round_trip = 2 * u64::from(shape.network.latency_us) * MICROSECOND;
+    let waits_long_enough = shape.retries.wait_ms.is_none_or(|wait| wait >= shape.ttl_ms);
+    spread >= TIE_BREAK_ROUND_TRIPS * round_trip && waits_long_enough
+}
+
+/// Returns how often an acquire can retry before its attempts or its budget run out.
+fn max_retries(shape: &Shape, budget: Option<u32>) -> u32 {
     let attempt_cost = COMMANDS_PER_ATTEMPT * u32::from(shape.nodes);
-    let affordable_attempts = max_commands.unwrap_or(u32::MAX) / attempt_cost;
-    let retries = max_attempts.min(affordable_attempts).saturating_sub(1);
+    let affordable_attempts = budget.unwrap_or(u32::MAX) / attempt_cost;
+    shape.retries.max_attempts.min(affordable_attempts).saturating_sub(1)
+}
 
-    let doublings = retries.min(MAX_DOUBLINGS);
-    let longest_delay_ms = (u64::from(delay_min_ms) << doublings).min(delay_max_ms.into());
-    let spread_us = longest_delay_ms.saturating_sub(delay_min_ms.into()) * 1_000;
-
-    let round_trip_us = 2 * u64::from(shape.network.latency_us);
-    let waits_long_enough = wait_ms.is_none_or(|wait| wait >= shape.ttl_ms);
-    spread_us >= TIE_BREAK_ROUND_TRIPS * round_trip_us && waits_long_enough
+/// Returns by how much two retry delays can differ. The longest delay doubles with each retry: from
+/// a minimum of 2 ms, three retries reach 16 ms, which is a spread of 14 ms.
+fn delay_spread(shape: &Shape, retries: u32) -> u64 {
+    let Retries { delay_min_ms, delay_max_ms, .. } = shape.retries;
+    let doubled_ms = u64::from(delay_min_ms) << retries.min(MAX_DOUBLINGS);
+    let longest_ms = doubled_ms.min(delay_max_ms.into());
+    longest_ms.saturating_sub(delay_min_ms.into()) * MILLISECOND
 }

@@ -126,11 +126,11 @@ impl<S: System> World<'_, S> {
         let choices = TripChoices::new(random);
         let mut delay = choices.latency.around(settings.latency) + impairment.extra_delay;
 
-        // As with TCP, a connection turns a loss into a delay.
-        let retransmits = settings.environment.has_connections;
+        // Without connections, a lost message is gone. With them, it is resent, as by TCP.
+        let is_loss_final = !settings.environment.has_connections;
         let loss_permille = settings.network.loss_permille.max(impairment.loss_permille);
         if choices.is_lost.chance(loss_permille) {
-            if !retransmits {
+            if is_loss_final {
                 return None;
             }
             delay += settings.round_trip() + choices.retransmit_delay.below(settings.ttl);
@@ -146,7 +146,7 @@ impl<S: System> World<'_, S> {
             Trip::ToClient => impairment.replies_cut_until,
         };
         if cut_until > self.now() {
-            if choices.is_lost_in_cut.one_in(2) && !retransmits {
+            if choices.is_lost_in_cut.one_in(2) && is_loss_final {
                 return None;
             }
             delay += cut_until - self.now();
@@ -165,7 +165,8 @@ impl<S: System> World<'_, S> {
     pub(super) fn is_duplicated(&self, client: usize, node: usize, identity: Identity) -> bool {
         let fault_permille = self.links[client][node].impairment.duplicate_permille;
         let permille = fault_permille.max(self.settings.network.duplicate_permille);
-        if self.stage != Stage::Chaos || permille == 0 {
+        let may_duplicate = self.stage == Stage::Chaos && permille > 0;
+        if !may_duplicate {
             return false;
         }
 
@@ -178,9 +179,12 @@ impl<S: System> World<'_, S> {
 
     /// Whether messages can overtake each other on this link. Within a connection they never do.
     pub(super) fn may_reorder(&self, client: usize, node: usize) -> bool {
-        if self.stage != Stage::Chaos || self.settings.environment.has_connections {
+        if self.settings.environment.has_connections {
             return false;
         }
-        !self.settings.network.ordered || self.links[client][node].impairment.max_jitter > 0
+
+        let has_jitter = self.links[client][node].impairment.max_jitter > 0;
+        let is_unordered = !self.settings.network.ordered;
+        self.stage == Stage::Chaos && (has_jitter || is_unordered)
     }
 }

@@ -1,6 +1,6 @@
-//! Carries requests from simulated clients to nodes, and the replies back.
+//! Carries requests from simulated clients to nodes, and the responses back.
 //!
-//! A request goes through `send_request`, `request_arrives` and `reply_arrives`, with a call of
+//! A request goes through `send_request`, `request_arrives` and `response_arrives`, with a call of
 //! `transmit` for each of its two trips. `link` decides how long a trip takes, and whether the
 //! message is lost. Each step is noted in the run's history.
 //!
@@ -16,12 +16,13 @@ use crate::sim::stage::Stage;
 use crate::sim::world::{Due, World};
 use crate::system::{Client, Input, Request, System};
 
-/// A request, or the reply to it.
+/// A request on its round trip from a client to a node and back.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Message<R> {
     request: R,
-    /// The node's reply; `None` while the request travels to the node.
-    reply: Option<Reply>,
+    pub(super) asked: Asked,
+    /// The node's response, once there is one.
+    response: Option<Response>,
     /// The message's number in the history.
     number: u32,
     /// The source of the message's random choices, such as its delay.
@@ -30,42 +31,65 @@ pub(super) struct Message<R> {
     node: u8,
     /// 0 for the original, and 1 for its duplicate.
     copy: u8,
-    pub(super) kind: Asked,
+    duplicated_by: Option<Duplicator>,
     /// The sender's number of crashes so far, so that a restarted client does not get the reply.
     incarnation: u16,
     /// The time of sending, on the client's clock.
-    sent_at: u64,
-    /// Whether the request was duplicated. Both copies have this flag.
-    is_duplicated: bool,
-    /// Whether the reply is lost on purpose, to imitate a proxy that then repeats the request.
-    loses_reply: bool,
-    /// Whether the reply is an error, because the node denies access.
-    is_denied: bool,
+    sent: u64,
 }
 
 impl<R> Message<R> {
     const fn trip(&self) -> Trip {
-        if self.reply.is_some() { Trip::ToClient } else { Trip::ToNode }
+        if self.response.is_some() { Trip::ToClient } else { Trip::ToNode }
+    }
+
+    fn is_lost_by_proxy(&self) -> bool {
+        let is_first_response = self.trip() == Trip::ToClient && self.copy == 0;
+        is_first_response && self.duplicated_by == Some(Duplicator::Proxy)
+    }
+}
+
+/// What makes a request arrive twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Duplicator {
+    /// The network, at random.
+    Network,
+    /// A proxy that loses the first response to every request, and therefore repeats the request.
+    Proxy,
+}
+
+/// What a node sends back.
+#[derive(Clone, Copy, Debug)]
+enum Response {
+    Reply(Reply),
+    AccessDenied,
+}
+
+impl Response {
+    /// In the lock's protocol, every error is `Reply::Unknown`.
+    const fn to_reply(self) -> Reply {
+        match self {
+            Self::Reply(reply) => reply,
+            Self::AccessDenied => Reply::Unknown,
+        }
     }
 }
 
 impl<S: System> World<'_, S> {
     /// Sends a request, which the network may duplicate.
     pub(super) fn send_request(&mut self, client: usize, node: usize, request: &S::Request) {
-        let kind = request.asked();
+        let asked = request.asked();
         let token = TokenName::of(&request.token());
         let sender = &mut self.clients[client];
         let incarnation = sender.incarnation;
-        let sent_at = sender.latest_reading;
+        let sent = sender.latest_reading;
 
-        let ordinal = &mut sender.request_counts[node][kind as usize];
-        let identity = Identity::of_request(client, node, kind, *ordinal, token);
+        let ordinal = &mut sender.request_counts[node][asked as usize];
+        let identity = Identity::of_request(client, node, asked, *ordinal, token);
         *ordinal = ordinal.wrapping_add(1);
 
-        // One stage of a run imitates a proxy that loses each first reply, and repeats the request.
-        let is_repeated_by_proxy = self.stage.is_repeated_by_proxy();
-        let is_duplicated = is_repeated_by_proxy || self.is_duplicated(client, node, identity);
-        let copies = if is_duplicated { 2 } else { 1 };
+        let duplicated_by = self.duplicator(client, node, identity);
+        let copies = if duplicated_by.is_some() { 2 } else { 1 };
         for copy in 0..copies {
             if copy > 0 {
                 self.checker.cover(Situation::Duplicated);
@@ -73,42 +97,50 @@ impl<S: System> World<'_, S> {
 
             let number = self.next_message;
             self.next_message += 1;
-            let event = What::Sent { message: number, node: node as u8, asked: kind, token, copy };
+            let event = What::Sent { message: number, node: node as u8, asked, token, copy };
             self.note_client(client, event);
 
             self.transmit(&Message {
                 request: *request,
-                reply: None,
+                asked,
+                response: None,
                 number,
                 identity,
                 client: client as u8,
                 node: node as u8,
                 copy,
-                kind,
+                duplicated_by,
                 incarnation,
-                sent_at,
-                is_duplicated,
-                loses_reply: is_repeated_by_proxy && copy == 0,
-                is_denied: false,
+                sent,
             });
         }
     }
 
-    /// Schedules the arrival of a request or a reply, or drops it.
+    fn duplicator(&self, client: usize, node: usize, identity: Identity) -> Option<Duplicator> {
+        if self.stage.is_repeated_by_proxy() {
+            Some(Duplicator::Proxy)
+        } else if self.is_duplicated(client, node, identity) {
+            Some(Duplicator::Network)
+        } else {
+            None
+        }
+    }
+
+    /// Schedules the end of the message's current trip, or drops the message.
     fn transmit(&mut self, message: &Message<S::Request>) {
         if let Some(delay) = self.message_delay(message) {
             self.schedule.add(self.now() + delay, Due::Message(*message));
             return;
         }
 
-        let dropped = What::Dropped { message: message.number, answer: message.reply.is_some() };
+        let dropped = What::Dropped { message: message.number, answer: message.response.is_some() };
         match message.trip() {
             Trip::ToNode => self.note_client(message.client.into(), dropped),
             Trip::ToClient => self.note_node(message.node.into(), dropped),
         }
     }
 
-    /// Returns how long a request or a reply takes to arrive, or `None` if it is lost.
+    /// Returns how long the current trip takes, or `None` if the message is lost.
     fn message_delay(&mut self, message: &Message<S::Request>) -> Option<u64> {
         let client = usize::from(message.client);
         let node = usize::from(message.node);
@@ -120,7 +152,7 @@ impl<S: System> World<'_, S> {
         if self.stage == Stage::Lockstep {
             return Some(delay);
         }
-        if trip == Trip::ToClient && message.loses_reply {
+        if message.is_lost_by_proxy() {
             return None;
         }
         if self.may_reorder(client, node) {
@@ -133,15 +165,15 @@ impl<S: System> World<'_, S> {
         Some(arrival - now)
     }
 
-    /// Handles the end of a trip. A request becomes its own reply, so `message` is mutable.
+    /// Handles the end of a trip.
     pub(super) fn message_arrives(&mut self, message: &mut Message<S::Request>) {
-        match message.reply {
-            Some(reply) => self.reply_arrives(message, reply),
+        match message.response {
+            Some(response) => self.response_arrives(message, response),
             None => self.request_arrives(message),
         }
     }
 
-    /// Runs a request if the node is able to, and sends the reply back.
+    /// Adds the node's response to the message, and sends it back. It waits for a paused node.
     fn request_arrives(&mut self, message: &mut Message<S::Request>) {
         let node = usize::from(message.node);
         let server = &self.cluster.nodes[node];
@@ -151,32 +183,39 @@ impl<S: System> World<'_, S> {
         }
         self.events += 1;
 
-        let random = message.identity.execution_bits(self.settings.seed);
-        // A node that is down refuses half of the connections, and ignores the others.
-        let is_ignored = server.is_down() && random.as_u64().is_multiple_of(2);
-        if server.hung || is_ignored {
-            self.note_node(node, What::Dropped { message: message.number, answer: false });
+        let Message { number, asked, .. } = *message;
+        let Some(response) = self.respond(node, message) else {
+            self.note_node(node, What::Dropped { message: number, answer: false });
             return;
-        }
-
-        message.is_denied = !server.is_down() && server.denies_access();
-        // A refused connection and a denial both reach the client as an error, `Reply::Unknown`.
-        let reply = if server.is_down() || message.is_denied {
-            Reply::Unknown
-        } else {
-            self.execute(message.client.into(), node, &mut message.request, random)
         };
 
-        let Message { number, kind, .. } = *message;
-        let (answered, fence) = answer_of(&reply);
-        self.note_node(node, What::Executed { message: number, asked: kind, answered, fence });
-
-        message.reply = Some(reply);
+        let (answered, fence) = answer_of(&response.to_reply());
+        self.note_node(node, What::Executed { message: number, asked, answered, fence });
+        message.response = Some(response);
         self.transmit(message);
     }
 
-    /// Delivers a reply. It waits for a paused client, and is lost on a crashed one.
-    fn reply_arrives(&mut self, message: &Message<S::Request>, reply: Reply) {
+    /// Runs the request if the node is healthy. Returns `None` if the node stays silent.
+    fn respond(&mut self, node: usize, message: &mut Message<S::Request>) -> Option<Response> {
+        let server = &self.cluster.nodes[node];
+        let random = message.identity.execution_bits(self.settings.seed);
+
+        if server.hung {
+            None
+        } else if server.is_down() {
+            // Half of the connections time out. The others are refused, which is an error.
+            let times_out = random.as_u64().is_multiple_of(2);
+            if times_out { None } else { Some(Response::Reply(Reply::Unknown)) }
+        } else if server.denies_access() {
+            Some(Response::AccessDenied)
+        } else {
+            let reply = self.execute(message.client.into(), node, &mut message.request, random);
+            Some(Response::Reply(reply))
+        }
+    }
+
+    /// Delivers a response. It waits for a paused client, and is lost on a crashed one.
+    fn response_arrives(&mut self, message: &Message<S::Request>, response: Response) {
         let client = usize::from(message.client);
         let receiver = &self.clients[client];
         let is_alive = receiver.is_alive(message.incarnation);
@@ -187,53 +226,48 @@ impl<S: System> World<'_, S> {
 
         self.events += 1;
         if is_alive {
-            self.deliver_reply(client, message, reply);
+            self.deliver(client, message, response);
         }
     }
 
-    /// Passes a reply to the client's lock, and to the checker.
-    fn deliver_reply(&mut self, client: usize, message: &Message<S::Request>, reply: Reply) {
-        let Message { request, kind, sent_at, is_denied, .. } = *message;
+    /// Passes a response to the client's lock, and describes it to the checker as an `Answer`.
+    fn deliver(&mut self, client: usize, message: &Message<S::Request>, response: Response) {
+        let Message { request, asked, sent, .. } = *message;
         let node = usize::from(message.node);
         let token = request.token();
-        let (answered, _) = answer_of(&reply);
+        let is_duplicated = message.duplicated_by.is_some();
+        let (answered, _) = answer_of(&response.to_reply());
         self.note_client(client, What::Answer { message: message.number, answered });
 
-        // The checker's view of the reply.
-        let mut answer = Answer {
-            node,
-            token,
-            asked: kind,
-            answered,
-            sent: sent_at,
-            is_duplicated: message.is_duplicated,
-            is_denied,
-        };
-
-        // `drive` runs the closure at once, and then handles the lock's output.
-        let mut reached_lock = false;
-        self.drive(client, |lock, now, out| {
-            if is_denied {
-                // The checker counts a denial only if the lock tells it from other errors.
-                answer.is_denied = lock.handle_denial(now, node, request, out);
-            } else {
+        let is_denied = self.call_lock(client, |lock, now, out| match response {
+            // The lock returns whether it recognizes the denial, as opposed to just any error.
+            Response::AccessDenied => lock.handle_denial(now, node, request, out),
+            Response::Reply(reply) => {
                 lock.input(now, Input::Reply { node, request, reply }, out);
+                false
             }
-            // The client discards a reply if it has closed the connection meanwhile.
-            reached_lock = lock.got_reply();
-            Handled::Answer { answer, is_taken: reached_lock }
         });
+        // A client takes a response unless it has closed the connection meanwhile.
+        let is_taken = self.clients[client].lock.got_reply();
 
-        let reading = self.clients[client].latest_reading;
-        if reached_lock {
-            // `drive` has reported the answer before its effects. This check has to follow them.
-            self.checker.observe_reply(client, self.now(), reading, &answer);
-        }
-
-        let client_ttl = self.settings.config(client).ttl().as_duration().as_nanos() as u64;
-        let was_awaited = reached_lock && reading < sent_at + client_ttl;
-        if !was_awaited {
+        let answer = Answer { node, token, asked, answered, sent, is_duplicated, is_denied };
+        self.handle_lock_output(client, &Handled::Answer { answer, is_taken });
+        if is_taken {
+            self.check_taken_answer(client, &answer);
+        } else {
             self.excuse_unknown_key(client, &answer);
+        }
+    }
+
+    /// Checks an answer after the lock has reacted to it.
+    fn check_taken_answer(&mut self, client: usize, answer: &Answer) {
+        let reading = self.clients[client].latest_reading;
+        self.checker.observe_reply(client, self.now(), reading, answer);
+
+        let ttl = self.settings.config(client).ttl().as_duration().as_nanos() as u64;
+        let has_stopped_waiting = reading >= answer.sent + ttl;
+        if has_stopped_waiting {
+            self.excuse_unknown_key(client, answer);
         }
     }
 

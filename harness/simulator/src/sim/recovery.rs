@@ -1,28 +1,12 @@
 //! Leads a run through the *recovery*, the stages after all faults have ended.
 //!
-//! While faults are active, a lock only has to be safe. Afterwards it must also work again. Each
-//! `Stage` has a goal and a time limit: `advance_stage` moves on when the goal is reached, and
-//! `handle_stage_deadline` acts if the time is up first.
-//!
-//! | stage | goal | if the time is up |
-//! | --- | --- | --- |
-//! | `Chaos` | none: faults are injected | next stage |
-//! | `Contend` | each client gets the lock | `ContendStarved`, or a violation |
-//! | `Drain` | all clients become idle | violation |
-//! | `Settle` | none: all keys expire | `SettleQueues`, or next stage |
-//! | `Lone` | one client gets the lock and releases it | `LoneRelease`, or a violation |
-//! | `Hung` | one client gets the lock while some nodes hang | violation |
-//! | `Lockstep` | clients that acquire together break their tie | violation |
-//! | `FinalDrain` | all clients become idle | violation |
-//!
-//! Three stages give the previous one more time. In `ContendStarved`, only clients that have not
-//! had the lock still acquire. `SettleQueues` waits until queue entries have expired too, and
-//! `LoneRelease` until the release has finished.
+//! While faults are active, a lock only has to be safe. Afterwards it must also work again. Most
+//! stages have a goal (`is_goal_reached`), and the run fails if their time is up first
+//! (`handle_stage_deadline`). The others just let their time pass. `finish_stage` has their order.
 
 use crate::check::{Invariant, Situation};
 use crate::history::{Process, What};
 use crate::plan::MAX_CLIENTS;
-use crate::sim::cleanup::Keys;
 use crate::sim::stage::{LOCKSTEP_ATTEMPTS, Stage};
 use crate::sim::world::{Due, World};
 use crate::system::{Client, System};
@@ -47,43 +31,42 @@ impl Progress {
 impl<S: System> World<'_, S> {
     /// Enters the next stage if the current one has reached its goal.
     pub(super) fn advance_stage(&mut self) {
+        if self.is_goal_reached() {
+            self.finish_stage();
+        }
+    }
+
+    fn is_goal_reached(&self) -> bool {
         match self.stage {
+            // All clients want the lock, and each must get it.
             Stage::Contend | Stage::ContendStarved => {
-                if self.progress.granted_clients() == self.clients.len() {
-                    self.enter_stage(Stage::Drain);
-                }
+                self.progress.granted_clients() == self.clients.len()
             }
-            Stage::Drain => {
-                if self.is_quiet() {
-                    let why = "although every client that was granted the lock after the faults \
-                               has released it";
-                    self.check_keys_are_gone(Keys::SinceRecovery, why);
-                    self.begin_settle();
-                }
-            }
-            Stage::Lone | Stage::LoneRelease => {
-                if self.is_any_client_granted() && self.is_quiet() {
-                    self.check_keys_are_gone(Keys::All, "though it was released");
-                    self.begin_hung();
-                }
-            }
-            Stage::Hung => {
-                if self.is_any_client_granted() {
-                    self.end_hung();
-                }
-            }
-            Stage::Lockstep => {
-                if self.is_each_resource_granted() {
-                    self.enter_stage(Stage::FinalDrain);
-                }
-            }
-            Stage::FinalDrain => {
-                if self.is_quiet() {
-                    self.check_keys_are_gone(Keys::All, "though it was released");
-                    self.stage = Stage::Done;
-                }
-            }
-            Stage::Chaos | Stage::Settle | Stage::SettleQueues | Stage::Done => {}
+            // No client acquires any more, and all must become idle.
+            Stage::Drain | Stage::FinalDrain => self.is_quiet(),
+            // A single client must get the lock, and release it.
+            Stage::Lone | Stage::LoneRelease => self.is_any_client_granted() && self.is_quiet(),
+            // A single client must get the lock while some nodes hang.
+            Stage::Hung => self.is_any_client_granted(),
+            // Clients that acquire together must break their tie.
+            Stage::Lockstep => self.is_each_resource_granted(),
+            Stage::Chaos | Stage::Settle | Stage::SettleQueues | Stage::Done => false,
+        }
+    }
+
+    /// Moves on from a stage that the run has passed. The arms are in the order of the stages.
+    fn finish_stage(&mut self) {
+        self.check_cleanup();
+        match self.stage {
+            Stage::Chaos => self.begin_recovery(),
+            Stage::Contend | Stage::ContendStarved => self.enter_stage(Stage::Drain),
+            Stage::Drain => self.begin_settle(),
+            Stage::Settle if self.settings.queues => self.continue_as(Stage::SettleQueues),
+            Stage::Settle | Stage::SettleQueues => self.begin_lone(),
+            Stage::Lone | Stage::LoneRelease => self.begin_hung(),
+            Stage::Hung => self.end_hung(),
+            Stage::Lockstep => self.enter_stage(Stage::FinalDrain),
+            Stage::FinalDrain | Stage::Done => self.stage = Stage::Done,
         }
     }
 
@@ -94,15 +77,19 @@ impl<S: System> World<'_, S> {
         }
 
         match stage {
-            Stage::Chaos => self.begin_recovery(),
+            // These only let time pass: for the faults, or for keys and queues to expire.
+            Stage::Chaos | Stage::Settle | Stage::SettleQueues => self.finish_stage(),
+
+            // The plan lets winners starve the others, so those get more time, on their own.
             Stage::Contend if self.settings.limits.may_starve && self.is_any_client_granted() => {
                 self.continue_as(Stage::ContendStarved);
             }
+            // The grant came in time. The release gets more time.
+            Stage::Lone if self.is_any_client_granted() => self.continue_as(Stage::LoneRelease),
+
             Stage::Contend | Stage::ContendStarved => self.fail_progress(
                 "the lock is not granted to each client, long after all faults are over",
             ),
-            Stage::Settle | Stage::SettleQueues => self.end_settle(),
-            Stage::Lone if self.is_any_client_granted() => self.continue_as(Stage::LoneRelease),
             Stage::Lone => self.fail_progress("a free lock is not granted in time"),
             Stage::Hung => self.fail_progress(
                 "a free lock is not granted in time while a minority of nodes hangs",
@@ -156,17 +143,6 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Checks that all keys have expired. Then waits for the queues, if that is still to do.
-    fn end_settle(&mut self) {
-        self.check_keys_are_gone(Keys::All, "though no client wants the lock for more than a ttl");
-
-        if self.stage == Stage::Settle && self.settings.queues {
-            self.continue_as(Stage::SettleQueues);
-        } else {
-            self.begin_lone();
-        }
-    }
-
     /// Lets one client acquire, which the seed selects.
     fn begin_lone(&mut self) {
         self.enter_stage(Stage::Lone);
@@ -204,10 +180,11 @@ impl<S: System> World<'_, S> {
         let shortest = list_len(0).min(list_len(1));
         let minority = (shortest - 1) / 2;
 
+        // Take consecutive nodes, and wrap around after the last.
         let node_count = self.cluster.nodes.len();
-        for (node, server) in self.cluster.nodes.iter_mut().enumerate() {
-            let rotated_index = (node + seed % node_count) % node_count;
-            server.hung = rotated_index < minority;
+        let first = node_count - seed % node_count;
+        for node in first..first + minority {
+            self.cluster.nodes[node % node_count].hung = true;
         }
     }
 

@@ -77,16 +77,20 @@ impl<S: System> World<'_, S> {
         // A process that wakes up late may do its own work before it looks at the timers of its
         // lock. Alternate between the two orders.
         let works_first = process.acquires.is_multiple_of(2);
-        if works_first && process.worker.next_step_at <= now {
-            self.step_worker(client);
+        if works_first {
+            self.step_worker_if_due(client);
         }
         if self.clients[client].timer.lock_timeout.true_time <= now {
             self.pass_to_lock(client, Input::Timeout);
         }
-        // A step reschedules the worker, so this does not repeat the step above.
-        if self.clients[client].worker.next_step_at <= now {
+        // Even if the worker went first, another step may have become due by now.
+        self.step_worker_if_due(client);
+        self.set_timer(client);
+    }
+
+    fn step_worker_if_due(&mut self, client: usize) {
+        if self.clients[client].worker.next_step_at <= self.now() {
             self.step_worker(client);
         }
-        self.set_timer(client);
     }
 }

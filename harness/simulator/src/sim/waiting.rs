@@ -2,35 +2,39 @@
 //!
 //! A queued client either *listens* for a node's notification, or *polls* the nodes. A client that
 //! does not listen may also have a *budget* of commands per acquire, as over HTTP. Plans have no
-//! fields for these choices, so consecutive seeds go through a table of variants.
+//! fields for these choices, so consecutive seeds take turns among a few `Variant`s.
 
 use crate::dice::mix;
 use crate::plan::{FaultKind, Plan};
 
-const VARIANT_COUNT: usize = 4;
-const VARIANTS_WITH_QUEUES: [Variant; VARIANT_COUNT] = [
-    Variant { has_pollers: false, has_budget: false },
-    Variant { has_pollers: false, has_budget: false },
-    Variant { has_pollers: true, has_budget: false },
-    Variant { has_pollers: true, has_budget: true },
-];
-const VARIANTS_WITHOUT_QUEUES: [Variant; VARIANT_COUNT] = [
-    Variant { has_pollers: false, has_budget: false },
-    Variant { has_pollers: false, has_budget: false },
-    Variant { has_pollers: false, has_budget: true },
-    Variant { has_pollers: false, has_budget: true },
-];
-/// One in this many runs with pollers has no listener.
-const ALL_POLL_ONE_IN: u64 = 8;
+/// The variants repeat after this many seeds.
+const SEEDS_PER_CYCLE: u64 = 4;
+/// In the last of every so many cycles, runs with pollers have no listener.
+const CYCLES_PER_ALL_POLL: u64 = 8;
 /// The maximum number of commands per acquire, for clients that have a budget.
 const COMMAND_BUDGET: u32 = 40;
 /// The largest skew or jump with which wall clocks still count as agreeing.
 const MAX_CLOCK_ERROR_MS: u32 = 1_000;
 
+/// What a run adds to the lock's default way of waiting.
 #[derive(Clone, Copy)]
-struct Variant {
-    has_pollers: bool,
-    has_budget: bool,
+enum Variant {
+    Nothing,
+    Budget,
+    Pollers,
+    PollersAndBudget,
+}
+
+impl Variant {
+    const fn of(plan: &Plan) -> Self {
+        match plan.seed % SEEDS_PER_CYCLE {
+            0 | 1 => Self::Nothing,
+            2 if plan.shape.queues => Self::Pollers,
+            3 if plan.shape.queues => Self::PollersAndBudget,
+            // Without a queue, there is nothing to poll.
+            _ => Self::Budget,
+        }
+    }
 }
 
 /// How a queued client learns that its turn has come.
@@ -43,7 +47,7 @@ pub(super) enum WaitMode {
 /// How the clients of one run wait.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Waiting {
-    /// One bit for each client that polls; `None` if this run leaves clients at their default.
+    /// In a run with pollers, one bit for each client: set if it polls, clear if it listens.
     poller_mask: Option<u64>,
     /// The budget of the clients that do not listen.
     pub(super) budget: Option<u32>,
@@ -51,15 +55,12 @@ pub(super) struct Waiting {
 
 impl Waiting {
     pub(super) fn new(plan: &Plan) -> Self {
-        let variants =
-            if plan.shape.queues { VARIANTS_WITH_QUEUES } else { VARIANTS_WITHOUT_QUEUES };
-        let variant = variants[plan.seed as usize % VARIANT_COUNT];
-
-        // With wrong clocks, a poller could starve even if the lock is correct.
-        let has_pollers = variant.has_pollers && clocks_agree(plan);
-        Self {
-            poller_mask: if has_pollers { Some(draw_poller_mask(plan.seed)) } else { None },
-            budget: if variant.has_budget { Some(COMMAND_BUDGET) } else { None },
+        let budget = Some(COMMAND_BUDGET);
+        match Variant::of(plan) {
+            Variant::Nothing => Self { poller_mask: None, budget: None },
+            Variant::Budget => Self { poller_mask: None, budget },
+            Variant::Pollers => Self { poller_mask: draw_poller_mask(plan), budget: None },
+            Variant::PollersAndBudget => Self { poller_mask: draw_poller_mask(plan), budget },
         }
     }
 
@@ -68,7 +69,7 @@ impl Waiting {
         self.poller_mask.is_some()
     }
 
-    /// Returns how the client waits; `None` if this run leaves clients at their default.
+    /// Returns the mode to set on the client's lock. Only runs with pollers set one.
     pub(super) fn mode_of(&self, client: usize) -> Option<WaitMode> {
         let polls = self.poller_mask? & (1 << client) != 0;
         Some(if polls { WaitMode::Poll } else { WaitMode::Listen })
@@ -84,12 +85,15 @@ impl Waiting {
 }
 
 /// Selects a random set of clients, and sometimes all of them.
-const fn draw_poller_mask(seed: u64) -> u64 {
-    // The remainder of this division has selected the variant.
-    let rest_of_seed = seed / VARIANT_COUNT as u64;
-    // The 1 selects the last run of each group, instead of the first.
-    let all_poll = (rest_of_seed + 1).is_multiple_of(ALL_POLL_ONE_IN);
-    if all_poll { u64::MAX } else { mix(seed) }
+fn draw_poller_mask(plan: &Plan) -> Option<u64> {
+    // With wrong clocks, a poller could starve even if the lock is correct.
+    if !clocks_agree(plan) {
+        return None;
+    }
+
+    let cycle = plan.seed / SEEDS_PER_CYCLE;
+    let all_poll = cycle % CYCLES_PER_ALL_POLL == CYCLES_PER_ALL_POLL - 1;
+    Some(if all_poll { u64::MAX } else { mix(plan.seed) })
 }
 
 /// Whether wall clocks differ by seconds at most. If they differ by more, so do the positions that

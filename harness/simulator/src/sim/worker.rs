@@ -46,7 +46,17 @@ impl Worker {
 
     /// Returns the time between two steps, if the worker holds the lock.
     pub(super) const fn step_interval(&self) -> Option<u64> {
-        if let Activity::Holding(hold) = &self.activity { Some(hold.step_interval) } else { None }
+        if let Activity::Holding(hold) = &self.activity {
+            Some(hold.job.step_interval)
+        } else {
+            None
+        }
+    }
+
+    /// Holds the lock for one more step interval.
+    const fn keep_holding(&mut self, hold: Hold, now: TrueTime) {
+        self.activity = Activity::Holding(hold);
+        self.next_step_at = now + hold.job.step_interval;
     }
 }
 
@@ -56,24 +66,42 @@ enum Activity {
     Resting,
     /// The worker waits for its lock to become idle, and then acquires.
     AwaitingIdleLock,
+    /// The worker waits for a grant. It has a step scheduled only if it intends to cancel.
     Acquiring,
     Holding(Hold),
 }
 
-/// The work that a worker does under one lock.
+/// A lock that a worker holds, and its progress under it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Hold {
     token: Token,
     fence: u64,
-    steps: u8,
+    job: Job,
     steps_done: u8,
-    /// The time between two steps, in nanoseconds.
+    /// The end of the lease on the client's clock, if the worker saw one at its previous step.
+    previous_deadline: Option<u64>,
+}
+
+/// What a worker intends to do under one lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Job {
+    steps: u8,
+    /// The time before each step and before the ending, in nanoseconds.
     step_interval: u64,
-    /// Whether the worker lets the lock expire, instead of releasing it.
-    lets_lock_expire: bool,
-    /// The end of the lease on the client's clock, as the worker knew it at its last step. It is
-    /// `NEVER` before the first step.
-    known_until: u64,
+    ending: Ending,
+}
+
+impl Job {
+    const fn only_release(step_interval: u64) -> Self {
+        Self { steps: 0, step_interval, ending: Ending::Release }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Ending {
+    Release,
+    /// The worker does nothing more until the lock reports its loss.
+    LetExpire,
 }
 
 impl<S: System> World<'_, S> {
@@ -102,6 +130,12 @@ impl<S: System> World<'_, S> {
         RandomBits::new(self.settings.seed, topic::WORK | client as u64, acquire.into())
     }
 
+    /// Returns the random bits for one step under the worker's current lock.
+    fn bits_of_step(&self, client: usize, step: u8) -> RandomBits {
+        let index = u64::from(self.clients[client].acquires) << u8::BITS | u64::from(step);
+        RandomBits::new(self.settings.seed, topic::ACCESS | client as u64, index)
+    }
+
     /// Makes a resting worker acquire now.
     pub(super) fn acquire_now(&mut self, client: usize) {
         let now = self.now();
@@ -126,9 +160,7 @@ impl<S: System> World<'_, S> {
         let now = self.now();
         let worker = &mut self.clients[client].worker;
         if let Activity::Holding(hold) = &mut worker.activity {
-            // With no work left, the next step is the release.
-            hold.steps_done = hold.steps;
-            hold.lets_lock_expire = false;
+            hold.job = Job::only_release(hold.job.step_interval);
             worker.next_step_at = now;
         }
         self.set_timer(client);
@@ -141,39 +173,38 @@ impl<S: System> World<'_, S> {
 
         match worker.activity {
             Activity::Resting | Activity::AwaitingIdleLock => self.acquire(client),
-            // A step that is due during an acquire cancels it.
-            Activity::Acquiring => self.release(client),
-            Activity::Holding(hold) if hold.steps_done < hold.steps => self.use_lock(client, hold),
-            // The worker does nothing more until the lock reports its loss.
-            Activity::Holding(hold) if hold.lets_lock_expire => {}
-            Activity::Holding(_) => self.release(client),
+            Activity::Acquiring => self.release_or_cancel(client),
+            Activity::Holding(hold) if hold.steps_done < hold.job.steps => {
+                self.use_lock(client, hold);
+            }
+            Activity::Holding(hold) => match hold.job.ending {
+                Ending::Release => self.release_or_cancel(client),
+                Ending::LetExpire => {}
+            },
         }
     }
 
     /// Checks the lease, and then may extend it or access the resource.
-    fn use_lock(&mut self, client: usize, hold: Hold) {
+    fn use_lock(&mut self, client: usize, mut hold: Hold) {
         let now = self.now();
-        let process = &mut self.clients[client];
-        let step_id = u64::from(process.acquires) << 8 | u64::from(hold.steps_done);
-        let random = RandomBits::new(self.settings.seed, topic::ACCESS | client as u64, step_id);
+        let random = self.bits_of_step(client, hold.steps_done);
         let [for_extend, for_access, for_stale_deadline, _] = random.split();
 
-        // If the lock has no lease, there is no deadline to check.
-        let until = process.lock.lease().map_or(NEVER, |lease| lease.valid_until.as_nanos());
-        let steps_done = hold.steps_done + 1;
-        process.worker.activity =
-            Activity::Holding(Hold { steps_done, known_until: until, ..hold });
-        process.worker.next_step_at = now + hold.step_interval;
-
+        let process = &mut self.clients[client];
+        let current_deadline = process.lock.lease().map(|lease| lease.valid_until.as_nanos());
         // An application may miss an extension, and give up a lease that the lock still holds.
-        let uses_stale_deadline = for_stale_deadline.one_in(STALE_DEADLINE_ONE_IN);
-        let deadline = if uses_stale_deadline { hold.known_until } else { until };
-        if process.clock.read(now) >= deadline {
-            self.report_lease_end(client);
-            return;
-        }
+        let is_stale = for_stale_deadline.one_in(STALE_DEADLINE_ONE_IN);
+        let deadline = if is_stale { hold.previous_deadline } else { current_deadline };
+        let has_lease_ended = process.clock.read(now) >= deadline.unwrap_or(NEVER);
 
-        if for_extend.chance(self.settings.work.extend_permille) {
+        // Plan the next step first, because the lock's events may replace it with a rest.
+        hold.steps_done += 1;
+        hold.previous_deadline = current_deadline;
+        process.worker.keep_holding(hold, now);
+
+        if has_lease_ended {
+            self.report_lease_end(client);
+        } else if for_extend.chance(self.settings.work.extend_permille) {
             self.note_client(client, What::Extend);
             self.pass_to_lock(client, Input::Extend);
         } else if for_access.chance(self.settings.work.access_permille) {
@@ -216,13 +247,11 @@ impl<S: System> World<'_, S> {
     fn maybe_schedule_cancellation(&mut self, client: usize) {
         let settings = &self.settings;
         let [.., for_cancel, for_delay] = self.bits_of_latest_acquire(client).split();
-        if self.stage != Stage::Chaos || !for_cancel.chance(settings.work.cancel_permille) {
-            return;
+        if self.stage == Stage::Chaos && for_cancel.chance(settings.work.cancel_permille) {
+            let max_delay =
+                CANCEL_ROUND_TRIPS * settings.round_trip() + settings.ttl / CANCEL_TTL_DIVISOR;
+            self.clients[client].worker.next_step_at = self.now() + for_delay.below(max_delay);
         }
-
-        let max_delay =
-            CANCEL_ROUND_TRIPS * settings.round_trip() + settings.ttl / CANCEL_TTL_DIVISOR;
-        self.clients[client].worker.next_step_at = self.now() + for_delay.below(max_delay);
     }
 
     /// Returns the fence that the client proposes, which is the time on its wall clock.
@@ -244,8 +273,8 @@ impl<S: System> World<'_, S> {
         Some(QueuePosition::since_millis(self.cluster.median_wall(self.now())))
     }
 
-    /// Gives the lock up, or cancels the acquire.
-    fn release(&mut self, client: usize) {
+    /// Gives the lock up, or cancels the acquire. Both are the same input to the lock.
+    fn release_or_cancel(&mut self, client: usize) {
         self.note_client(client, What::Release);
         let reading = self.clients[client].read_clock(self.schedule.now());
         self.checker.release(client, reading);
@@ -257,11 +286,10 @@ impl<S: System> World<'_, S> {
 
     /// Tells the lock that its lease has ended by the worker's clock.
     fn report_lease_end(&mut self, client: usize) {
-        self.drive(client, |lock, now, out| {
-            // Some locks then end the lease for good. For the others, this is an ordinary timeout.
-            let has_ended_lease = lock.lose(now, out);
-            if has_ended_lease { Handled::LeaseExpired } else { Handled::Input }
-        });
+        // Some locks then end the lease for good. For the others, this is an ordinary timeout.
+        let has_ended_lease = self.call_lock(client, |lock, now, out| lock.lose(now, out));
+        let handled = if has_ended_lease { Handled::LeaseExpired } else { Handled::Input };
+        self.handle_lock_output(client, &handled);
     }
 
     /// Lets the worker react to an event of its lock.
@@ -310,32 +338,29 @@ impl<S: System> World<'_, S> {
 
     /// Decides what the worker does under its new lock, and schedules the first step.
     fn begin_hold(&mut self, client: usize, token: Token, fence: u64) {
-        let now = self.now();
-        let settings = &self.settings;
-
-        let (steps, step_interval, lets_lock_expire) = if self.stage == Stage::Chaos {
-            let random = self.bits_of_latest_acquire(client).remix();
-            let [for_steps, for_hold_time, for_expiry, _] = random.split();
-            let steps = for_steps.below(MAX_STEPS);
-            // One more interval passes between the last step and the release.
-            let interval = for_hold_time.below(settings.max_hold_time) / (steps + 1);
-            (steps as u8, interval, for_expiry.chance(settings.work.lapse_permille))
+        let job = if self.stage == Stage::Chaos {
+            self.draw_job(client)
         } else {
-            // Once the faults are over, a worker does no work, and releases after a brief interval.
-            (0, settings.latency.min(settings.ttl / BRIEF_HOLDS_PER_TTL), false)
-        };
-        let hold = Hold {
-            token,
-            fence,
-            steps,
-            steps_done: 0,
-            step_interval,
-            lets_lock_expire,
-            known_until: NEVER,
+            Job::only_release(self.settings.latency.min(self.settings.ttl / BRIEF_HOLDS_PER_TTL))
         };
 
-        let process = &mut self.clients[client];
-        process.worker.activity = Activity::Holding(hold);
-        process.worker.next_step_at = now + hold.step_interval;
+        let now = self.now();
+        let hold = Hold { token, fence, job, steps_done: 0, previous_deadline: None };
+        self.clients[client].worker.keep_holding(hold, now);
+    }
+
+    fn draw_job(&self, client: usize) -> Job {
+        let random = self.bits_of_latest_acquire(client).remix();
+        let [for_steps, for_hold_time, for_expiry, _] = random.split();
+        let steps = for_steps.below(MAX_STEPS);
+        let hold_time = for_hold_time.below(self.settings.max_hold_time);
+        let lapses = for_expiry.chance(self.settings.work.lapse_permille);
+
+        Job {
+            steps: steps as u8,
+            // One more interval passes between the last step and the ending.
+            step_interval: hold_time / (steps + 1),
+            ending: if lapses { Ending::LetExpire } else { Ending::Release },
+        }
     }
 }

@@ -2,15 +2,17 @@
 //!
 //! A [`Session`] is the state machine of one acquire, from its first attempt until its last key is
 //! released. A *driver* does the I/O for it, and [`SessionClient`] plays that part here. A session
-//! may still be cleaning up when the next one starts, so the driver routes each input to the right
-//! one. Each session is wrapped in a `PlantedSession`, which can add a bug for the harness to find.
+//! may still be cleaning up when the next one starts, so a client can have several. The driver
+//! delivers each input to the session that it concerns, the *recipient*, and then collects outputs.
+//!
+//! Each session is wrapped in a `PlantedSession`, which can add a bug for the harness to find.
 
 mod planted;
 
 use redlatch_core::wire::KeyState;
 use redlatch_core::{
-    Agreement, CommandId, Config, Event, Instant, Lease, NodeId, NodeList, Quorum, Reply, Session,
-    Tally,
+    Agreement, CommandId, Config, Event, Instant, Lease, NodeId, NodeList, Proposal, QueuePosition,
+    Quorum, Reply, Session, Tally,
 };
 use redlatch_node::{Cell, Nonce};
 
@@ -77,16 +79,6 @@ enum WaitMode {
     Polling,
 }
 
-/// One call of the simulator, which the driver passes to a session.
-#[derive(Clone, Copy)]
-enum Call {
-    Input(Input<CoreRequest>),
-    /// A node has denied access to this request.
-    Denial(CoreRequest),
-    /// The application has seen the end of its lease.
-    LeaseEnded,
-}
-
 /// A session, and what its driver keeps for it.
 #[derive(Debug)]
 struct ActiveSession {
@@ -116,125 +108,83 @@ impl SessionClient {
         }
     }
 
-    /// Passes `call` to the session that it concerns, and wakes the others whose timers are due.
-    fn drive(&mut self, now: Instant, call: Call, out: &mut Outbox<CoreRequest>) {
+    fn advance_clock(&mut self, now: Instant) {
         self.now = self.now.max(now);
-        let target = self.route(call);
-
-        let mut has_any_finished = false;
-        for index in 0..self.sessions.len() {
-            let active = &mut self.sessions[index];
-            if target == Some(index) {
-                self.handle_call(index, call);
-            } else if active.wake_at.is_some_and(|at| at <= self.now) {
-                active.session.handle_timeout(self.now);
-            } else {
-                continue;
-            }
-
-            self.drain_outputs(index, out);
-            has_any_finished |= self.sessions[index].session.has_finished();
-        }
-
-        if has_any_finished {
-            self.sessions.retain(|active| !active.session.has_finished());
-        }
     }
 
-    /// Returns the index of the session that handles `call`; `None` for a timeout, or if no session
-    /// waits for the call. An acquire gets a new session, and a reply marks its command answered.
-    fn route(&mut self, call: Call) -> Option<usize> {
-        match call {
-            Call::Input(Input::Acquire { nonce, .. }) => {
-                self.start_session(nonce);
-                self.latest_index()
-            }
-            Call::Input(Input::Extend | Input::Release) | Call::LeaseEnded => self.latest_index(),
-            Call::Input(Input::Reply { request, .. }) | Call::Denial(request) => {
-                let sender = self.take_pending(&request);
-                self.got_reply = sender.is_some();
-                sender
-            }
-            Call::Input(Input::Notification { nonce, .. }) => {
-                self.sessions.iter().position(|active| active.nonce == nonce)
-            }
-            Call::Input(Input::Timeout) => None,
-        }
-    }
-
-    /// Adds the session for a new acquire. `handle_input` then starts its first attempt.
-    fn start_session(&mut self, nonce: Nonce) {
-        let mut session = PlantedSession::new(Session::new(self.config), self.bug);
-        session.set_max_commands(self.max_commands);
-        self.sessions.push(ActiveSession::new(nonce, session));
-        self.is_busy = true;
-    }
-
-    /// Returns the index of the session that the application uses. Older ones only clean up.
-    fn latest_index(&self) -> Option<usize> {
-        self.sessions.len().checked_sub(1)
-    }
-
-    /// Marks `request` as answered, and returns the index of the session that waits for it, if any.
-    fn take_pending(&mut self, request: &CoreRequest) -> Option<usize> {
-        let id = request.id?;
-        self.sessions.iter_mut().position(|active| active.remove_pending(id))
-    }
-
-    fn handle_call(&mut self, index: usize, call: Call) {
-        let active = &mut self.sessions[index];
-        match call {
-            Call::Input(input) => self.handle_input(index, input),
-            Call::Denial(request) => {
-                if let Some(id) = request.id {
-                    active.session.handle_denial(self.now, id);
-                }
-            }
-            Call::LeaseEnded => active.session.handle_end_of_lease(self.now),
-        }
-    }
-
-    fn handle_input(&mut self, index: usize, input: Input<CoreRequest>) {
-        let now = self.now;
-        let session = &mut self.sessions[index].session;
-
-        // These calls fail only if the lease has just expired, which is also reported as an event.
+    /// Passes `input` to the session that it concerns. Like all `deliver` methods, it returns the
+    /// index of the recipient, if there is one.
+    fn deliver(&mut self, input: Input<CoreRequest>) -> Option<usize> {
         match input {
             Input::Acquire { nonce, proposal, position } => {
-                if self.wait_mode == WaitMode::AssignedPosition {
-                    session.set_queue_position(position);
-                    session.acquire(now, nonce, proposal).unwrap_or(());
-                } else {
-                    // With a node list, the session chooses its own position.
-                    session.acquire_on(now, &self.node_list, nonce, proposal).unwrap_or(());
-                }
-
-                if self.wait_mode == WaitMode::Listening {
-                    // Subscriptions are not simulated, so they all succeed at once.
-                    let all_nodes = session.config().quorum().nodes();
-                    session.handle_listening(now, all_nodes);
-                }
+                Some(self.start_session(nonce, proposal, position))
             }
-            Input::Extend => session.extend(now).unwrap_or(()),
-            Input::Release => session.release(now).unwrap_or(()),
-            Input::Reply { request, reply, .. } => self.handle_reply(index, &request, reply),
-            Input::Notification { node, .. } => {
-                if let Some(node) = NodeId::new(node) {
-                    session.handle_notification(now, node);
-                }
+            // These two fail only if the lease has just expired, which an event reports too.
+            Input::Extend => {
+                self.deliver_to_latest(|session, now| session.extend(now).unwrap_or(()))
             }
-            // `drive` handles the timers of all sessions.
-            Input::Timeout => {}
+            Input::Release => {
+                self.deliver_to_latest(|session, now| session.release(now).unwrap_or(()))
+            }
+            Input::Reply { request, reply, .. } => {
+                let recipient = self.deliver_reply(&request, reply);
+                self.got_reply = recipient.is_some();
+                recipient
+            }
+            Input::Notification { node, nonce } => self.deliver_notification(node, nonce),
+            // `run_sessions` checks the timers after every input.
+            Input::Timeout => None,
         }
     }
 
-    /// Passes a reply to a session: with its hints, as an error, or as it is.
-    fn handle_reply(&mut self, index: usize, request: &CoreRequest, reply: Reply) {
-        let Some(id) = request.id else { return };
+    /// Starts an acquire in a new session, and returns its index.
+    fn start_session(
+        &mut self,
+        nonce: Nonce,
+        proposal: Option<Proposal>,
+        position: Option<QueuePosition>,
+    ) -> usize {
+        let mut session = PlantedSession::new(Session::new(self.config), self.bug);
+        session.set_max_commands(self.max_commands);
+
+        // A new session is idle, so it cannot refuse the acquire.
+        match self.wait_mode {
+            WaitMode::AssignedPosition => {
+                session.set_queue_position(position);
+                session.acquire(self.now, nonce, proposal).unwrap_or(());
+            }
+            WaitMode::Polling => {
+                session.acquire_on(self.now, &self.node_list, nonce, proposal).unwrap_or(());
+            }
+            WaitMode::Listening => {
+                session.acquire_on(self.now, &self.node_list, nonce, proposal).unwrap_or(());
+                // Subscriptions are not simulated, so they all succeed at once.
+                session.handle_listening(self.now, self.config.quorum().nodes());
+            }
+        }
+
+        self.is_busy = true;
+        self.sessions.push(ActiveSession::new(nonce, session));
+        self.sessions.len() - 1
+    }
+
+    /// Makes a call of the application. It uses the latest session; older ones only clean up.
+    fn deliver_to_latest(
+        &mut self,
+        call: impl FnOnce(&mut PlantedSession, Instant),
+    ) -> Option<usize> {
+        let index = self.sessions.len().checked_sub(1)?;
+        call(&mut self.sessions[index].session, self.now);
+        Some(index)
+    }
+
+    fn deliver_reply(&mut self, request: &CoreRequest, reply: Reply) -> Option<usize> {
+        let id = request.id?;
+        let index = self.take_pending(id)?;
         let session = &mut self.sessions[index].session;
 
         // Hints are what a node adds to its reply: its clock, and the client's place in the queue.
-        let uses_hints = self.wait_mode != WaitMode::AssignedPosition;
+        let uses_hints = matches!(self.wait_mode, WaitMode::Listening | WaitMode::Polling);
         if uses_hints && let Some(hints) = request.hints {
             session.handle_answer(self.now, &mut self.node_list, id, reply, hints);
         } else if reply == Reply::Unknown {
@@ -242,6 +192,42 @@ impl SessionClient {
         } else {
             session.handle_reply(self.now, id, reply);
         }
+        Some(index)
+    }
+
+    fn deliver_denial(&mut self, request: &CoreRequest) -> Option<usize> {
+        let id = request.id?;
+        let index = self.take_pending(id)?;
+        self.sessions[index].session.handle_denial(self.now, id);
+        Some(index)
+    }
+
+    fn deliver_notification(&mut self, node: usize, nonce: Nonce) -> Option<usize> {
+        let index = self.sessions.iter().position(|active| active.nonce == nonce)?;
+        if let Some(node) = NodeId::new(node) {
+            self.sessions[index].session.handle_notification(self.now, node);
+        }
+        Some(index)
+    }
+
+    /// Marks a command as answered, and returns the index of the session that waits for it, if any.
+    fn take_pending(&mut self, id: CommandId) -> Option<usize> {
+        self.sessions.iter_mut().position(|active| active.remove_pending(id))
+    }
+
+    /// Collects the outputs of an input's recipient, and of other sessions whose timers are due.
+    fn run_sessions(&mut self, recipient: Option<usize>, out: &mut Outbox<CoreRequest>) {
+        for index in 0..self.sessions.len() {
+            let is_due = self.sessions[index].wake_at.is_some_and(|at| at <= self.now);
+            if recipient == Some(index) {
+                // The input has told it the time, so it needs no timeout.
+                self.drain_outputs(index, out);
+            } else if is_due {
+                self.sessions[index].session.handle_timeout(self.now);
+                self.drain_outputs(index, out);
+            }
+        }
+        self.sessions.retain(|active| !active.session.has_finished());
     }
 
     /// Sends a session's commands, reports its events, and sets its timer.
@@ -301,7 +287,9 @@ impl Client for SessionClient {
     type Request = CoreRequest;
 
     fn input(&mut self, now: Instant, input: Input<CoreRequest>, out: &mut Outbox<CoreRequest>) {
-        self.drive(now, Call::Input(input), out);
+        self.advance_clock(now);
+        let recipient = self.deliver(input);
+        self.run_sessions(recipient, out);
     }
 
     fn handle_denial(
@@ -311,12 +299,17 @@ impl Client for SessionClient {
         request: CoreRequest,
         out: &mut Outbox<CoreRequest>,
     ) -> bool {
-        self.drive(now, Call::Denial(request), out);
+        self.advance_clock(now);
+        let recipient = self.deliver_denial(&request);
+        self.got_reply = recipient.is_some();
+        self.run_sessions(recipient, out);
         true
     }
 
     fn lose(&mut self, now: Instant, out: &mut Outbox<CoreRequest>) -> bool {
-        self.drive(now, Call::LeaseEnded, out);
+        self.advance_clock(now);
+        let recipient = self.deliver_to_latest(PlantedSession::handle_end_of_lease);
+        self.run_sessions(recipient, out);
         true
     }
 

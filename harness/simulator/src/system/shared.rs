@@ -70,13 +70,6 @@ pub(crate) enum SharedBug {
     PollDeletes,
 }
 
-impl SharedBug {
-    /// Whether the bug applies to `request`. All but `PollDeletes` apply to those of readers.
-    fn affects(self, request: &CoreRequest) -> bool {
-        if self == Self::PollDeletes { request.is_poll() } else { request.token().is_shared() }
-    }
-}
-
 /// One node's data for one resource, including its readers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(not(all_promised), doc(hidden))]
@@ -98,6 +91,26 @@ impl SharedCell {
         self.readers.apply(&mut self.cell, now, op, notify)
     }
 
+    /// Whether `bug` acts on `request`.
+    fn is_triggered(&self, bug: SharedBug, now: WallMillis, request: &CoreRequest) -> bool {
+        let is_from_reader = request.token().is_shared();
+        let has_readers = self.is_held_by_readers(now);
+        let is_acquire = matches!(request.op, Op::Acquire { .. });
+        let is_release = matches!(request.op, Op::Release { .. });
+        let wants_fence = matches!(request.op, Op::Acquire { proposal: Some(_), .. });
+
+        match bug {
+            SharedBug::JoinsWriter => is_from_reader && !has_readers,
+            SharedBug::FirstReleaseFrees => is_from_reader && has_readers && is_release,
+            SharedBug::FirstReaderSetsExpiry => is_from_reader && has_readers && is_acquire,
+            SharedBug::EachReaderRaises => is_from_reader && has_readers && wants_fence,
+            SharedBug::FenceOfItsOwn => is_from_reader,
+            // There has to be an earlier fence to reuse.
+            SharedBug::FenceOfWriter => is_from_reader && wants_fence && self.cell.fence > 0,
+            SharedBug::PollDeletes => request.is_poll(),
+        }
+    }
+
     /// Runs the correct script, and lets `bug` change the data before or after it.
     fn run_with_bug(
         &mut self,
@@ -106,44 +119,41 @@ impl SharedCell {
         op: &Op,
         notify: Notify<'_>,
     ) -> Reply {
-        let had_readers = self.is_held_by_readers(now);
-        let key_before = self.cell.key;
-        let fence_before = self.cell.fence;
-
-        // These bugs mislead the script. An acquire with a `proposal` asks for a fence.
-        match (bug, op) {
-            (SharedBug::PollDeletes, _) => self.cell.key = None,
-            (SharedBug::JoinsWriter, _) if !had_readers => self.cell.key = None,
-            (SharedBug::EachReaderRaises, Op::Acquire { proposal: Some(_), .. }) if had_readers => {
-                self.cell.fence += 1;
-            }
-            _ => {}
-        }
-
-        let mut reply = self.run_script(now, op, notify);
-
-        // These bugs overwrite its result.
-        match (bug, op, &mut reply) {
-            (SharedBug::FirstReleaseFrees, Op::Release { .. }, _) if had_readers => {
+        match bug {
+            SharedBug::JoinsWriter | SharedBug::PollDeletes => {
                 self.cell.key = None;
+                self.run_script(now, op, notify)
             }
-            (SharedBug::FirstReaderSetsExpiry, Op::Acquire { .. }, _) if had_readers => {
+            SharedBug::FirstReleaseFrees => {
+                let reply = self.run_script(now, op, notify);
+                self.cell.key = None;
+                reply
+            }
+            SharedBug::FirstReaderSetsExpiry => {
+                let key_before = self.cell.key;
+                let reply = self.run_script(now, op, notify);
                 self.cell.key = key_before;
+                reply
             }
-            (SharedBug::FenceOfItsOwn, _, Reply::Accepted { fence }) if fence.is_some() => {
-                *fence = Fence::new(1);
+            SharedBug::EachReaderRaises => {
+                self.cell.fence += 1;
+                self.run_script(now, op, notify)
             }
-            (
-                SharedBug::FenceOfWriter,
-                Op::Acquire { proposal: Some(_), .. },
-                Reply::Accepted { fence },
-            ) if fence_before > 0 => {
-                self.cell.fence = fence_before;
-                *fence = Fence::new(fence_before);
+            SharedBug::FenceOfItsOwn => {
+                let reply = self.run_script(now, op, notify);
+                let has_fence = matches!(reply, Reply::Accepted { fence: Some(_) });
+                if has_fence { Reply::Accepted { fence: Fence::new(1) } } else { reply }
             }
-            _ => {}
+            SharedBug::FenceOfWriter => {
+                let fence_before = self.cell.fence;
+                let mut reply = self.run_script(now, op, notify);
+                if let Reply::Accepted { fence } = &mut reply {
+                    self.cell.fence = fence_before;
+                    *fence = Fence::new(fence_before);
+                }
+                reply
+            }
         }
-        reply
     }
 
     /// Empties the list of readers after their key has been deleted.
@@ -165,7 +175,9 @@ impl Node for SharedCell {
 
     fn apply(&mut self, now: WallMillis, request: &CoreRequest, notify: Notify<'_>) -> Reply {
         match self.bug {
-            Some(bug) if bug.affects(request) => self.run_with_bug(bug, now, &request.op, notify),
+            Some(bug) if self.is_triggered(bug, now, request) => {
+                self.run_with_bug(bug, now, &request.op, notify)
+            }
             Some(_) | None => self.run_script(now, &request.op, notify),
         }
     }

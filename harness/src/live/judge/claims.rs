@@ -21,8 +21,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::grant::Grant;
-use super::{SHORTEST as TIME_RESOLUTION, ScaledRecord};
-use crate::live::record::{Acquire, Hold};
+use super::{SHORTEST, ScaledRecord};
+use crate::live::record::{Acquire, Hold, Kept};
 
 /// An interval in which a client certainly relied on a lock.
 #[derive(Clone, Debug)]
@@ -47,11 +47,12 @@ pub(super) fn all_claims<'a>(record: &'a ScaledRecord<'_>) -> Vec<Claim<'a>> {
     let mut claims = Vec::new();
     for (acquire, hold) in record.holds() {
         let lock = HeldLock { record, acquire, hold };
-        let full_claims = lock.claims_until_expiry();
-        let relied_until = lock.early_end(&full_claims).unwrap_or(Duration::MAX);
+        let abandoned_at = lock.abandoned_at();
 
-        for mut claim in full_claims {
-            claim.during.end = claim.during.end.min(relied_until);
+        for mut claim in lock.join_leases() {
+            if let Some(abandoned_at) = abandoned_at {
+                claim.during.end = claim.during.end.min(abandoned_at);
+            }
             if !claim.during.is_empty() {
                 claims.push(claim);
             }
@@ -68,111 +69,104 @@ struct HeldLock<'a> {
 }
 
 impl<'a> HeldLock<'a> {
-    /// Returns the claims as if the client had kept the lock until it expired.
-    fn claims_until_expiry(&self) -> Vec<Claim<'a>> {
+    /// Returns the grant of the acquire, followed by those of the successful extensions.
+    fn grants(&self) -> Vec<Grant> {
+        let mut grants = vec![Grant::of_acquire(self.acquire, self.hold)];
+        grants.extend(self.hold.extensions.iter().filter_map(Grant::of_extension));
+        grants
+    }
+
+    /// Joins the leases into claims, as if the client had kept the lock until it expired.
+    fn join_leases(&self) -> Vec<Claim<'a>> {
         let Self { record, acquire, hold } = *self;
-        let grant = Grant::of_acquire(acquire, hold);
+        let grants = self.grants();
+        // A gap of this length may be nothing but the delay of an extension's report.
+        let max_gap = record.report_delay();
 
-        let mut claims = Vec::new();
-        let mut current = self.claim(grant.certain_lease(record, acquire.client), Origin::Acquire);
-        // The end of the lease as reported. `current` ends sooner, at the last certain moment.
-        let mut reported_expiry = grant.valid_until;
-
-        for extension in hold.extensions.iter().filter_map(Grant::of_extension) {
-            let lease = extension.certain_lease(record, acquire.client);
-            // A shorter gap may be nothing but the delay of the extension's report.
-            let has_gap = lease.start > current.during.end + record.report_delay();
-            if has_gap {
-                claims.push(current);
-                current = self.claim(lease, self.classify_extension(extension, reported_expiry));
+        let mut claims: Vec<Claim<'a>> = Vec::new();
+        for (index, grant) in grants.iter().enumerate() {
+            let lease = grant.certain_lease(record, acquire.client);
+            if let Some(claim) = claims.last_mut()
+                && lease.start <= claim.during.end + max_gap
+            {
+                claim.during.end = claim.during.end.max(lease.end);
             } else {
-                current.during.end = current.during.end.max(lease.end);
+                let origin = self.classify(*grant, &grants[..index]);
+                claims.push(Claim { acquire, fence: hold.fence, during: lease, origin });
             }
-
-            reported_expiry = reported_expiry.max(extension.valid_until);
         }
-
-        claims.push(current);
         claims
     }
 
-    const fn claim(&self, during: Range<Duration>, origin: Origin) -> Claim<'a> {
-        Claim { acquire: self.acquire, fence: self.hold.fence, during, origin }
-    }
+    /// Classifies a grant that begins a claim.
+    fn classify(&self, grant: Grant, earlier_grants: &[Grant]) -> Origin {
+        let previous_expiry = earlier_grants.iter().map(|earlier| earlier.valid_until).max();
+        let decided_at = grant.earliest_decision(self.record, self.acquire.client);
 
-    /// Decides whether an extension came too late for a lease that ended at `expiry` at the latest.
-    fn classify_extension(&self, extension: Grant, expiry: Duration) -> Origin {
-        let decided_at = extension.earliest_decision(self.record, self.acquire.client);
-        let may_be_in_time = decided_at <= expiry + self.record.report_delay();
-
-        // If the keys outlasted the lease, no other client can have had the lock in between.
-        let since_grant = self.hold.at..extension.reported_at;
-        if may_be_in_time || self.has_majority_kept_key(&since_grant) {
-            Origin::Extension
-        } else {
-            Origin::LateExtension
+        match previous_expiry {
+            None => Origin::Acquire,
+            // The previous lease may still have been valid.
+            Some(expiry) if decided_at <= expiry + self.record.report_delay() => Origin::Extension,
+            // The keys outlasted that lease, so no other client can have had the lock in between.
+            Some(_) if self.has_majority_kept_key(grant.reported_at) => Origin::Extension,
+            Some(_) => Origin::LateExtension,
         }
     }
 
-    fn has_majority_kept_key(&self, span: &Range<Duration>) -> bool {
-        let keepers = (0..self.record.nodes).filter(|node| self.has_node_kept_key(*node, span));
+    fn has_majority_kept_key(&self, until: Duration) -> bool {
+        let keepers = (0..self.record.nodes).filter(|node| self.has_node_kept_key(*node, until));
         keepers.count() >= self.record.majority()
     }
 
-    /// Whether `node` was seen with this lock's key, and in no other state during `span`. The
-    /// observations have holes, which count in the client's favour.
-    fn has_node_kept_key(&self, node: usize, span: &Range<Duration>) -> bool {
-        let Self { record, acquire, .. } = *self;
+    /// Whether `node` got this lock's key, and had it whenever it was observed between the first
+    /// grant and `until`.
+    fn has_node_kept_key(&self, node: usize, until: Duration) -> bool {
+        let Self { record, acquire, hold } = *self;
+        let observed = || record.key_states(node).filter(|kept| kept.resource == acquire.resource);
+        let is_own_key = |kept: &Kept| kept.is_key_of(acquire);
 
-        let mut had_key = false;
-        for state in record.key_states(node).filter(|state| state.resource == acquire.resource) {
-            let is_in_span = span.start < state.during.end && state.during.start < span.end;
-            if state.is_key_of(acquire) {
-                had_key = true;
-            } else if is_in_span {
-                return false;
-            }
+        let mut observed_meanwhile =
+            observed().filter(|kept| hold.at < kept.during.end && kept.during.start < until);
+        observed().any(is_own_key) && observed_meanwhile.all(is_own_key)
+    }
+
+    /// Returns when the client may first have stopped relying on the lock, apart from its expiry.
+    fn abandoned_at(&self) -> Option<Duration> {
+        let mut ends: Vec<Duration> = Vec::new();
+        ends.extend(self.hold.given_up);
+        ends.extend(self.record.killed(self.acquire.client));
+
+        if let Some(reported_at) = self.hold.lost {
+            ends.push(self.loss_report_sent_at(reported_at));
+            // If an extension revealed the loss, the client may have known at any point of it.
+            ends.extend(self.start_of_failed_extension(reported_at));
         }
-        had_key
+        ends.into_iter().min()
     }
 
-    /// Returns when the client stopped relying on the lock, if it released it, lost it or died.
-    fn early_end(&self, claims: &[Claim<'_>]) -> Option<Duration> {
-        let release_started_at = self.hold.given_up;
-        let lost_at = self.loss_noticed_at(claims);
-        let killed_at = self.record.killed(self.acquire.client);
+    /// Estimates when the client sent the report of a loss that the harness read at `reported_at`.
+    fn loss_report_sent_at(&self, reported_at: Duration) -> Duration {
+        let earliest = reported_at.saturating_sub(self.record.report_delay());
+        let suspension = self.record.suspended_time(self.acquire.client, earliest..reported_at);
 
-        [release_started_at, lost_at, killed_at].into_iter().flatten().min()
-    }
-
-    /// Returns the earliest time at which the client may have noticed the loss that it reported.
-    fn loss_noticed_at(&self, claims: &[Claim<'_>]) -> Option<Duration> {
-        let reported_at = self.hold.lost?;
-        let noticed_at = self.backdate_loss_report(reported_at, claims);
-
-        // The client may have noticed the loss at any point of an extension that failed.
-        for extension in &self.hold.extensions {
-            let call = extension.asked..=extension.at + self.record.report_delay();
-            if !extension.has_succeeded() && call.contains(&reported_at) {
-                return Some(noticed_at.min(extension.asked));
-            }
-        }
-        Some(noticed_at)
-    }
-
-    /// Returns when the client may have sent the report that the harness read at `reported_at`.
-    fn backdate_loss_report(&self, reported_at: Duration, claims: &[Claim<'_>]) -> Duration {
-        let earliest_sent_at = reported_at.saturating_sub(self.record.report_delay());
-        let in_transit = earliest_sent_at..reported_at;
-        let is_prompt = self.record.suspended_time(self.acquire.client, in_transit).is_zero();
-        let is_normal_expiry =
-            claims.iter().all(|claim| claim.during.end <= reported_at + TIME_RESOLUTION);
-
-        // Backdating such a report would cut off the last milliseconds of the claim. Only those
-        // reveal a client that relies on its lock for longer than the keys exist.
-        if is_normal_expiry && is_prompt {
+        // An undisturbed report of a normal expiry is taken at face value. Dating it back would
+        // cut off the end of the lease, which is where a client shows that it outlasts its keys.
+        if suspension.is_zero() && self.has_expired_by(reported_at + SHORTEST) {
             return reported_at;
         }
-        earliest_sent_at
+        earliest
+    }
+
+    /// Whether the certain parts of all leases had ended by `time`.
+    fn has_expired_by(&self, time: Duration) -> bool {
+        let Self { record, acquire, .. } = *self;
+        self.grants().iter().all(|grant| grant.certain_lease(record, acquire.client).end <= time)
+    }
+
+    /// Returns the start of a failed extension that was running at `time`, or had only just ended.
+    fn start_of_failed_extension(&self, time: Duration) -> Option<Duration> {
+        let delay = self.record.report_delay();
+        let mut failed = self.hold.extensions.iter().filter(|call| !call.has_succeeded());
+        failed.find(|call| call.asked <= time && time <= call.at + delay).map(|call| call.asked)
     }
 }

@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use super::grant::Grant;
-use super::{Finding, LOSS_LATE as GRACE_PERIOD, Problem, ScaledRecord, ms};
+use super::{Finding, LOSS_LATE, Problem, ScaledRecord, ms};
 use crate::check::Invariant;
 use crate::live::adapter::Ability;
 use crate::live::record::{Acquire, End, Hold};
@@ -30,11 +30,10 @@ pub(super) enum LossReport {
 pub(super) fn find_wrong_report(record: &ScaledRecord<'_>, acquire: &Acquire) -> Option<Finding> {
     let End::Granted(hold) = &acquire.end else { return None };
 
-    match classify_report(record, acquire.client, hold) {
-        LossReport::LateOrMissing => Some(late_report(record, acquire, hold)),
-        // A report that was not late may still have come too early.
-        LossReport::NotRequired | LossReport::InTime => find_false_report(record, acquire, hold),
+    if classify_report(record, acquire.client, hold) == LossReport::LateOrMissing {
+        return Some(late_report(record, acquire, hold));
     }
+    find_false_report(record, acquire, hold)
 }
 
 /// Decides whether `client` had to report the loss of this lock, and whether it did so in time.
@@ -45,51 +44,48 @@ pub(super) fn classify_report(record: &ScaledRecord<'_>, client: usize, hold: &H
 
     let expiry = hold.max_until();
     let deadline = report_deadline(record, client, expiry);
-    if has_ended_before(record, client, hold, deadline) {
-        // No report was due. One that came after the expiry still counts in the statistics.
-        return match hold.lost {
-            Some(reported_at) if reported_at > expiry => LossReport::InTime,
-            Some(_) | None => LossReport::NotRequired,
-        };
-    }
+    let is_required = is_still_holding(record, client, hold, deadline);
 
     match hold.lost {
-        Some(reported_at) if reported_at <= deadline => LossReport::InTime,
-        Some(_) | None => LossReport::LateOrMissing,
+        // The application went on using the lock, so it had to be told by the deadline.
+        Some(reported_at) if is_required && reported_at <= deadline => LossReport::InTime,
+        _ if is_required => LossReport::LateOrMissing,
+        // It had stopped by then, perhaps because of this report. So the client gets the credit.
+        Some(reported_at) if reported_at > expiry => LossReport::InTime,
+        _ => LossReport::NotRequired,
     }
+}
+
+/// Returns how long a running client may take to report a loss.
+fn grace_period(record: &ScaledRecord<'_>) -> Duration {
+    record.scale.of(LOSS_LATE)
 }
 
 /// Returns by when `client` has to report the loss of a lease that ends at `expiry`.
 fn report_deadline(record: &ScaledRecord<'_>, client: usize, expiry: Duration) -> Duration {
-    let grace_period = record.scale.of(GRACE_PERIOD);
     // The harness learned of the lease with a delay, so it may end sooner for the client.
     let earliest_expiry = expiry.saturating_sub(record.report_delay());
 
-    let mut deadline = expiry + grace_period;
+    let mut deadline = expiry + grace_period(record);
     deadline += record.stall_time(earliest_expiry..deadline);
 
     // A paused client can report the loss only after it resumes.
     for pause in record.pauses_of(client) {
         if pause.start <= deadline && earliest_expiry <= pause.end {
-            deadline = deadline.max(pause.end + grace_period);
+            deadline = deadline.max(pause.end + grace_period(record));
         }
     }
     deadline
 }
 
-/// Whether the hold ended before `deadline`: by a release, a hang, a kill, or the end of the run.
-fn has_ended_before(
-    record: &ScaledRecord<'_>,
-    client: usize,
-    hold: &Hold,
-    deadline: Duration,
-) -> bool {
+/// Whether the hold lasted until `time`. A release, a hang, a kill or the end of the run ends it.
+fn is_still_holding(record: &ScaledRecord<'_>, client: usize, hold: &Hold, time: Duration) -> bool {
     let hung_at = hold.hung.map(|(_operation, at)| at);
-    let release_started_at = hold.given_up;
-    let was_given_up = release_started_at.or(hung_at).is_some_and(|at| at < deadline);
-    let was_killed = record.killed(client).is_some_and(|at| at <= deadline);
+    let used_until = hold.given_up.or(hung_at);
 
-    was_given_up || was_killed || record.ended < deadline
+    let is_in_use = used_until.is_none_or(|until| time <= until);
+    let is_alive = record.killed(client).is_none_or(|killed_at| time < killed_at);
+    is_in_use && is_alive && time <= record.ended
 }
 
 /// Describes a loss that the client reported too late, or never.
@@ -104,7 +100,7 @@ fn late_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) -> Fin
     Finding {
         invariant: Invariant::Termination,
         problem: Problem::LossLate,
-        at: hold.lost.unwrap_or(expiry + record.scale.of(GRACE_PERIOD)),
+        at: hold.lost.unwrap_or(expiry + grace_period(record)),
         client: Some(client),
         story: format!("c{client} lost r{resource} at {}, and {report}", ms(expiry)),
     }

@@ -1,19 +1,17 @@
 //! The judge's rule for calls during an *outage*, in which no client can reach a majority of nodes.
 //!
-//! Calls have to time out then, instead of blocking until the nodes are back. A client breaks the
-//! rule if a call spans the *silence*, the part of the outage in which no majority's reply can be
-//! under way, and no other call ends in it. With a ttl of 500 ms:
+//! Calls have to time out then, instead of blocking until the nodes are back. Near either end of
+//! the outage, a call may still end because a majority replied. In the *silence* between, it can
+//! only end by giving up. So a client breaks the rule if a call was pending when the silence began,
+//! and no call ended in it.
 //!
 //! ```text
-//!                 0 ms     125 ms                 2,125 ms           2,375 ms
-//! outage          |--------|----------------------|------------------|
-//!                          replies_drained_at     timeout_deadline
-//! silence                  |=========================================|
-//! blocked call       |--------------------------------------------------|
+//! outage          |--------------------------------------|
+//! silence                  |===========================|
+//! blocked call       |--------------------------------------|
 //! ```
 //!
-//! An outage that ends before `timeout_deadline` proves nothing. The rule also allows for *stalls*,
-//! in which the machine was too busy to run the harness.
+//! The rule allows for *stalls*, in which the machine was too busy to run the harness.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -22,13 +20,14 @@ use super::{Finding, HANG_TOLERANCE, Problem, ScaledRecord, ms};
 use crate::check::Invariant;
 use crate::live::record::{Acquire, End};
 
-/// Finds a call that blocked throughout the outage. The outage has to last beyond the
-/// `timeout_deadline` even after its stalls are subtracted.
+/// Finds a call that blocked throughout an outage that was long enough for it to time out.
 pub(super) fn find_blocked_call(record: &ScaledRecord<'_>) -> Option<Finding> {
     let outage = record.outage.as_ref()?;
 
-    let stall_time = record.long_stall_time(outage.clone());
-    if outage.end.saturating_sub(stall_time) < timeout_deadline(record, outage) {
+    // The client's timers may not have run during a stall.
+    let length = outage.end.saturating_sub(outage.start);
+    let running_time = length.saturating_sub(record.long_stall_time(outage.clone()));
+    if running_time < min_outage_length(record) {
         return None;
     }
     find_call_spanning_silence(record, outage)
@@ -39,24 +38,24 @@ pub(super) fn find_blocked_call(record: &ScaledRecord<'_>) -> Option<Finding> {
 pub(super) fn suspect_blocked_call(record: &ScaledRecord<'_>) -> Option<Finding> {
     let outage = record.outage.as_ref()?;
 
-    // Earlier stalls may have delayed the start of the outage, but not its end.
-    let start_delay = record.long_stall_time(Duration::ZERO..outage.start);
-    if outage.end + start_delay < timeout_deadline(record, outage) {
+    // Earlier stalls may have shortened the outage, by delaying its start.
+    let lost_time = record.long_stall_time(Duration::ZERO..outage.start);
+    let intended_length = (lost_time + outage.end).saturating_sub(outage.start);
+    if intended_length < min_outage_length(record) {
         return None;
     }
     find_call_spanning_silence(record, outage)
 }
 
-/// Returns by when a call has ended if a majority answered it just before the outage.
-fn replies_drained_at(record: &ScaledRecord<'_>, outage: &Range<Duration>) -> Duration {
-    // Such a call may still wait one node timeout for the other nodes. This is usually longer.
-    let drain_time = record.ttl / 4;
-    outage.start + drain_time
+/// Returns how long an outage has to last, for a client with timeouts to give up in its silence.
+fn min_outage_length(record: &ScaledRecord<'_>) -> Duration {
+    drain_time(record) + record.scale.of(HANG_TOLERANCE)
 }
 
-/// Returns by when a client with timeouts has given up a call.
-fn timeout_deadline(record: &ScaledRecord<'_>, outage: &Range<Duration>) -> Duration {
-    replies_drained_at(record, outage) + record.scale.of(HANG_TOLERANCE)
+/// Returns how long a call may go on after a majority has answered it. It may wait for the other
+/// nodes until they time out, which usually takes less than this.
+fn drain_time(record: &ScaledRecord<'_>) -> Duration {
+    record.ttl / 4
 }
 
 /// Finds a call that lasted the whole silence, provided that no other call ended meanwhile.
@@ -64,18 +63,15 @@ fn find_call_spanning_silence(
     record: &ScaledRecord<'_>,
     outage: &Range<Duration>,
 ) -> Option<Finding> {
-    let silence = silence_within(record, outage);
+    let silence = silence_start(record, outage)..silence_end(record, outage);
     let calls = finished_calls(record);
 
-    // If any call ended, the client has timeouts, even if they are long. The last moment does not
-    // count, since the nodes are back a little before the harness records that.
-    let timeout_window = silence.start..silence.end.saturating_sub(record.report_delay());
-    if calls.iter().any(|call| timeout_window.contains(&call.ended)) {
+    let has_timeouts = calls.iter().any(|call| silence.contains(&call.ended));
+    if has_timeouts {
         return None;
     }
 
-    // No call ended, so one that was pending at the start has lasted to the end.
-    let blocked = calls.iter().find(|call| (call.started..=call.ended).contains(&silence.start))?;
+    let blocked = calls.iter().find(|call| call.was_pending_at(silence.start))?;
     let Call { client, operation, .. } = *blocked;
     Some(Finding {
         invariant: Invariant::Termination,
@@ -91,21 +87,24 @@ fn find_call_spanning_silence(
     })
 }
 
-/// Returns the part of the outage in which no call can have ended because a majority replied.
-fn silence_within(record: &ScaledRecord<'_>, outage: &Range<Duration>) -> Range<Duration> {
-    // After a stall, the harness reads results that date from before the outage.
-    let mut start = replies_drained_at(record, outage);
-    if let Some(stall) = stall_around(record, start) {
-        start = stall.end + record.report_delay();
+/// Returns by when the harness has read all results that date from before the outage.
+fn silence_start(record: &ScaledRecord<'_>, outage: &Range<Duration>) -> Duration {
+    let drained_at = outage.start + drain_time(record);
+    match stall_around(record, drained_at) {
+        // The results waited in the pipe until the harness ran again.
+        Some(stall) => stall.end + record.report_delay(),
+        None => drained_at,
     }
+}
 
-    // The nodes may have come back during a stall, long before the harness recorded it.
-    let mut end = outage.end;
-    if let Some(stall) = stall_around(record, end) {
-        end = stall.start;
-    }
-
-    start..end
+/// Returns when the nodes may have been back. That is a little before the harness recorded it.
+fn silence_end(record: &ScaledRecord<'_>, outage: &Range<Duration>) -> Duration {
+    let end = match stall_around(record, outage.end) {
+        // The harness may have been about to record it when the stall began.
+        Some(stall) => stall.start,
+        None => outage.end,
+    };
+    end.saturating_sub(record.report_delay())
 }
 
 /// Returns the stall that was in progress at `time`, or had only just ended.
@@ -120,6 +119,12 @@ struct Call {
     operation: &'static str,
     started: Duration,
     ended: Duration,
+}
+
+impl Call {
+    fn was_pending_at(&self, time: Duration) -> bool {
+        (self.started..=self.ended).contains(&time)
+    }
 }
 
 /// Lists the calls of all clients. Those that never returned are left to the rule in `liveness`.

@@ -14,8 +14,6 @@ use super::{Finding, Problem, ScaledRecord, ms};
 use crate::check::Invariant;
 use crate::live::record::{Acquire, Demand, End};
 
-/// The window is not judged if the machine stalled for more than its length divided by this: 5 %.
-const MAX_STALL_DIVISOR: u32 = 20;
 /// The number of failed extensions that a finding needs. Fewer may all time out by chance.
 const MIN_FAILED_EXTENSIONS: usize = 3;
 
@@ -23,14 +21,18 @@ const MIN_FAILED_EXTENSIONS: usize = 3;
 pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
     findings.extend(record.demands.iter().filter_map(find_failed_recovery));
 
-    let Some(window) = record.progress_window() else { return };
-    let max_stall_time = (window.end - window.start) / MAX_STALL_DIVISOR;
-    if record.long_stall_time(window.clone()) > max_stall_time {
-        return;
+    if let Some(window) = record.progress_window()
+        && ran_smoothly(record, window)
+    {
+        findings.extend(find_no_grant(record, window));
+        findings.extend(find_failing_extensions(record, window));
     }
+}
 
-    findings.extend(find_no_grant(record, window));
-    findings.extend(find_failing_extensions(record, window));
+/// Whether the machine stalled for at most a twentieth of `window`.
+fn ran_smoothly(record: &ScaledRecord<'_>, window: &Range<Duration>) -> bool {
+    let length = window.end - window.start;
+    record.long_stall_time(window.clone()) <= length / 20
 }
 
 /// Applies a looser form of `find_failing_extensions` after a stall: most extensions failed.
@@ -58,17 +60,18 @@ fn find_failed_recovery(demand: &Demand) -> Option<Finding> {
         return None;
     }
 
-    let Demand { client, resource, last: last_error, .. } = demand;
+    let Demand { client, resource, .. } = *demand;
     Some(Finding {
         invariant: Invariant::Progress,
         problem: Problem::Stuck,
         at: demand.due,
-        client: Some(*client),
+        client: Some(client),
         story: format!(
             "r{resource} was free and all nodes worked from {} on, but c{client} could not acquire \
-             it until {}: {last_error}",
+             it until {}: {}",
             ms(demand.asked),
-            ms(demand.due)
+            ms(demand.due),
+            demand.last
         ),
     })
 }
@@ -76,19 +79,19 @@ fn find_failed_recovery(demand: &Demand) -> Option<Finding> {
 /// Checks that some lock was granted in the window, if any acquire had the chance.
 fn find_no_grant(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<Finding> {
     let acquires = || record.acquires.iter().filter(|acquire| acquire.asked < window.end);
+    let outcomes: Vec<&End> = acquires()
+        .filter(|acquire| window.contains(&acquire.ended_at()))
+        .map(|acquire| &acquire.end)
+        .collect();
+
+    if outcomes.iter().any(|outcome| matches!(outcome, End::Granted(_))) {
+        return None;
+    }
     if !acquires().any(|acquire| could_have_succeeded(record, acquire, window)) {
         return None;
     }
 
-    let mut last_error = None;
-    for acquire in acquires().filter(|acquire| window.contains(&acquire.ended_at())) {
-        match &acquire.end {
-            End::Granted(_) => return None,
-            End::Rejected { text, .. } => last_error = Some(text),
-            End::Hung(_) | End::Killed(_) => {}
-        }
-    }
-
+    let last_error = outcomes.into_iter().rev().find_map(error_message);
     let error_suffix = last_error.map(|error| format!(": {error}")).unwrap_or_default();
     Some(Finding {
         invariant: Invariant::Progress,
@@ -101,6 +104,11 @@ fn find_no_grant(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<
             ms(window.end)
         ),
     })
+}
+
+fn error_message(outcome: &End) -> Option<&str> {
+    let End::Rejected { text, .. } = outcome else { return None };
+    Some(text)
 }
 
 /// Whether `acquire` ran while its lock was free, with at least a ttl of the window left.

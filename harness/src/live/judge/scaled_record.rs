@@ -6,7 +6,7 @@
 use std::ops::{Deref, Range};
 use std::time::Duration;
 
-use super::{MIN_STALL, PIPE as REPORT_DELAY};
+use super::{MIN_STALL, PIPE};
 use crate::live::record::Record;
 use crate::live::scale::Scale;
 
@@ -33,7 +33,7 @@ impl<'a> ScaledRecord<'a> {
 
     /// Returns how long a client's report may take to reach the harness.
     pub(super) fn report_delay(&self) -> Duration {
-        self.scale.of(REPORT_DELAY)
+        self.scale.of(PIPE)
     }
 
     /// Sums the stalls within `span`.

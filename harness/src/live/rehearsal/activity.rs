@@ -116,22 +116,26 @@ impl Activity {
     fn record(&mut self, node: usize, database: u32, command: &Command) {
         self.used_nodes[node] = true;
 
-        // `Roles` returns the command's key only if it is a lock, or a candidate for one.
-        let Some(name) = self.roles().record(command) else { return };
-        let is_lock = self.roles().locks.contains(&name);
+        let possible_lock = self.roles().record(command);
+        let Some(name) = possible_lock else { return };
         let key = Key { database, name };
 
-        // Mere candidates are watched too, because a lock that overwrites its key looks like a
-        // cache until its first release.
-        let limit = if is_lock { TIMELINE_LIMIT_FOR_LOCKS } else { TIMELINE_LIMIT_FOR_CANDIDATES };
-        if self.timeline_keys.len() < limit {
+        if self.roles().is_lock(&key.name) {
+            self.record_lock(key);
+        } else if self.timeline_keys.len() < TIMELINE_LIMIT_FOR_CANDIDATES {
+            // A lock that overwrites its key looks like a cache until its first release.
+            self.add_to_timeline(&key);
+        }
+    }
+
+    /// Makes `key` the latest lock, and shows it in the timeline if there is room.
+    fn record_lock(&mut self, key: Key) {
+        if self.timeline_keys.len() < TIMELINE_LIMIT_FOR_LOCKS {
             self.add_to_timeline(&key);
         }
 
-        if is_lock {
-            self.latest_locks.retain(|other| *other != key);
-            self.latest_locks.push_front(key);
-            self.latest_locks.truncate(MAX_LATEST_LOCKS);
-        }
+        self.latest_locks.retain(|other| *other != key);
+        self.latest_locks.push_front(key);
+        self.latest_locks.truncate(MAX_LATEST_LOCKS);
     }
 }

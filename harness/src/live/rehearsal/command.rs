@@ -163,18 +163,11 @@ impl FinishedRun<'_> {
         self.rounds.log.merge_replica_sightings(&mut sightings, self.cluster.nodes.len());
 
         // Redlatch may send the commands of several locks as one batch. This call splits them up.
-        let Log { commands, missed: unlogged_commands } = self.cluster.log().without_batches();
+        let log = self.cluster.log().without_batches();
         let majority = self.activity.majority();
-        let holders = Holders::infer(&keys, &sightings, &commands, majority, self.recorder.now());
-
-        // Two holders prove no bug once a fault may have destroyed a lock. An incomplete log may
-        // lack the command that deleted a lock, so it excuses them from the start.
-        let excused_since = if unlogged_commands > 0 {
-            Some(Duration::ZERO)
-        } else {
-            self.rounds.log.destructive_since
-        };
-        let overlap = holders.find_overlap(&keys, &commands, excused_since);
+        let holders =
+            Holders::infer(&keys, &sightings, &log.commands, majority, self.recorder.now());
+        let overlap = holders.find_overlap(&keys, &log.commands, self.overlaps_excused_since(&log));
 
         let case = self.report_case(holders, keys.len());
         let first_hit = self.rounds.log.hit_keys.first();
@@ -186,7 +179,7 @@ impl FinishedRun<'_> {
             time_since_first_fault: self.time_since_first_round(),
             keys,
             has_missed_likeliest_locks: self.has_missed_likeliest_locks(&roles),
-            locks: roles.locks.into_iter().collect(),
+            locks: roles.locks(),
             first_hit: first_hit
                 .map(|key| format!("The fault first struck while {key:?} was held.")),
             is_lock_bug: overlap.as_ref().is_some_and(|overlap| overlap.is_lock_bug),
@@ -194,6 +187,15 @@ impl FinishedRun<'_> {
             output: output.finish(),
             case,
         }
+    }
+
+    /// Returns from when two holders prove no bug, because something may have destroyed a lock.
+    fn overlaps_excused_since(&self, log: &Log) -> Option<Duration> {
+        // An incomplete log may lack the command that deleted a lock, at any time.
+        if log.missed > 0 {
+            return Some(Duration::ZERO);
+        }
+        self.rounds.log.destructive_since
     }
 
     /// Counts the rounds that took effect. Faults on nodes that the program never used have none.
@@ -214,8 +216,8 @@ impl FinishedRun<'_> {
     fn has_missed_likeliest_locks(&self, roles: &Roles) -> bool {
         let hit_keys = &self.rounds.log.hit_keys;
         // Evidence that a key is a lock is ordered by strength, and `None` is the weakest.
-        let strongest_hit = hit_keys.iter().filter_map(|key| roles.evidence.get(key)).max();
-        let strongest_overall = roles.evidence.values().max();
+        let strongest_hit = roles.strongest_evidence(hit_keys);
+        let strongest_overall = roles.strongest_evidence(&roles.locks());
         !hit_keys.is_empty() && strongest_hit < strongest_overall
     }
 

@@ -33,14 +33,31 @@ const NO_LOCK_REQUESTED: &str = "the run proved nothing, because the work asked 
     time. It has to take its servers from `urls()`, and lock within a second";
 const NO_COMMAND_HIT: &str = "the run proved nothing, because the fault met no command of a lock";
 
+/// Whether the faults have affected the work.
+enum Exposure<T> {
+    /// They have, so the work's output counts.
+    Hit(T),
+    /// They have not, for this reason.
+    Missed(&'static str),
+}
+
 /// Work that has run under faults.
 struct FinishedWork<T> {
     output: T,
     began: Duration,
-    /// Whether the faults ended before the work had connected or sent anything to the first node.
-    began_too_late: bool,
-    /// Whether there were faults, but none of them took effect.
-    were_faults_idle: bool,
+    /// Whether the work used the first node before the faults ended.
+    was_in_time: bool,
+    has_fault_fired: bool,
+}
+
+impl<T> FinishedWork<T> {
+    fn require_fired_fault(self) -> Exposure<T> {
+        if self.has_fault_fired {
+            Exposure::Hit(self.output)
+        } else {
+            Exposure::Missed(NO_COMMAND_HIT)
+        }
+    }
 }
 
 impl Rehearsal {
@@ -51,32 +68,57 @@ impl Rehearsal {
         seed: u64,
         work: impl Future<Output = T>,
     ) -> Result<T, RunError> {
-        let inconclusive = |why| RunError::Unknown(format!("{scenario}, seed {seed:#x}: {why}"));
-        let mut plan = self.plan(scenario, seed)?;
-        let keeps_granting_locks = run::scenario(scenario)?.adjusted_to(&plan).goes_on;
-
-        let finished = if plan.faults.iter().any(destroys_locks_at_once) {
-            reject_restart_from_disk(&plan)?;
-            let key = self.held_key()?.ok_or_else(|| inconclusive(NO_LOCK_HELD))?;
-            self.lengthen_clock_jumps(&mut plan, key)?;
-            self.leave_bare_majority(&plan, key)?;
-            self.run_work(plan, work).await?
+        let plan = self.plan(scenario, seed)?;
+        let exposure = if plan.faults.iter().any(destroys_locks_at_once) {
+            self.destroy_held_lock(plan, work).await?
         } else {
-            let finished = self.run_work(plan, work).await?;
-            // Demand a lock command only if the faults leave the nodes able to grant locks.
-            // Otherwise a correct client may not get beyond its handshake.
-            let lacks_lock_command =
-                keeps_granting_locks && !self.has_lock_command_since(finished.began);
-            if finished.began_too_late || lacks_lock_command {
-                return Err(inconclusive(NO_LOCK_REQUESTED));
-            }
-            finished
+            self.disturb_commands(scenario, plan, work).await?
         };
 
-        if finished.were_faults_idle {
-            return Err(inconclusive(NO_COMMAND_HIT));
+        match exposure {
+            Exposure::Hit(output) => Ok(output),
+            Exposure::Missed(why) => {
+                Err(RunError::Unknown(format!("{scenario}, seed {seed:#x}: {why}")))
+            }
         }
-        Ok(finished.output)
+    }
+
+    /// Aims the faults at the lock that the caller holds, and runs `work`.
+    async fn destroy_held_lock<T>(
+        &self,
+        mut plan: Plan,
+        work: impl Future<Output = T>,
+    ) -> Result<Exposure<T>, RunError> {
+        reject_restart_from_disk(&plan)?;
+        let Some(key) = self.held_key()? else { return Ok(Exposure::Missed(NO_LOCK_HELD)) };
+        self.lengthen_clock_jumps(&mut plan, key)?;
+        self.leave_bare_majority(&plan, key)?;
+
+        let finished = self.run_work(plan, work).await?;
+        Ok(finished.require_fired_fault())
+    }
+
+    /// Runs `work`, and checks that it has tried to lock while the faults lasted.
+    async fn disturb_commands<T>(
+        &self,
+        scenario: &str,
+        plan: Plan,
+        work: impl Future<Output = T>,
+    ) -> Result<Exposure<T>, RunError> {
+        let keeps_granting_locks = run::scenario(scenario)?.adjusted_to(&plan).goes_on;
+        let finished = self.run_work(plan, work).await?;
+
+        let has_tried_to_lock = if keeps_granting_locks {
+            self.has_lock_command_since(finished.began) && finished.was_in_time
+        } else {
+            // Under such faults, even a correct client may not get beyond its handshake.
+            finished.was_in_time
+        };
+        if has_tried_to_lock {
+            Ok(finished.require_fired_fault())
+        } else {
+            Ok(Exposure::Missed(NO_LOCK_REQUESTED))
+        }
     }
 
     /// Begins the faults, runs `work`, and waits until the faults have ended.
@@ -97,14 +139,13 @@ impl Rehearsal {
         let output = work.await;
         let injection = running_faults.join().await?;
 
-        let uses_when_faults_ended = injection.first_link_uses;
-        // A scenario without faults, such as `calm`, has nothing to miss.
-        let has_faults = !faults.is_empty();
+        // A scenario without faults, such as `calm`, has nothing to miss, and passes both checks.
+        let is_calm = faults.is_empty();
         Ok(FinishedWork {
             output,
             began,
-            began_too_late: has_faults && uses_when_faults_ended <= uses_before,
-            were_faults_idle: has_faults && !inject::has_fired(&faults, &injection.records),
+            was_in_time: is_calm || injection.first_link_uses_at_end > uses_before,
+            has_fault_fired: is_calm || inject::has_fired(&faults, &injection.records),
         })
     }
 

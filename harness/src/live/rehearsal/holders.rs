@@ -44,10 +44,37 @@ pub(super) struct Overlap {
     pub(super) is_lock_bug: bool,
 }
 
+/// What explains that two workers held a lock at once.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    Fault,
+    RemovalOnPurpose,
+    LockBug,
+}
+
+impl Overlap {
+    fn new(key: &str, earlier: &Hold<'_>, later: &Hold<'_>, cause: Cause) -> Self {
+        let explanation = match cause {
+            Cause::Fault => "The fault may have destroyed the lock",
+            Cause::RemovalOnPurpose => "The tests may have removed the lock on purpose",
+            Cause::LockBug => "Only the lock's own commands touched it",
+        };
+        let description = format!(
+            "Two holders: c{} got {key:?} at {} ms, before c{} had released it. {explanation}.",
+            later.worker,
+            later.time.start.as_millis(),
+            earlier.worker
+        );
+        Self { description, is_lock_bug: cause == Cause::LockBug }
+    }
+}
+
 /// The time for which a worker held a lock.
 struct Hold<'a> {
     worker: usize,
     time: Range<Duration>,
+    /// When the hold would have ended without a release.
+    expiry: Duration,
     token: Token<'a>,
 }
 
@@ -64,7 +91,7 @@ struct Worker {
 impl<'a> Holders<'a> {
     /// Infers the holders of `keys` in a run that lasted until `run_end`.
     ///
-    /// A *resource* is an index into `keys`, as is the field `key` of a sighting.
+    /// The field `key` of a sighting is an index into `keys`.
     pub(super) fn infer(
         keys: &[String],
         sightings: &'a [Sighting],
@@ -75,9 +102,19 @@ impl<'a> Holders<'a> {
         let mut holders = Self::default();
         let mut names = HashMap::new();
         for token in tokens::collect(keys, sightings, log) {
-            let resource_and_value = (token.stored.resource, token.stored.value);
-            let name = holders.assign_to_worker(token, majority, run_end);
-            names.insert(resource_and_value, name);
+            let worker = holders.idle_worker(token.connection(), token.first_seen());
+            // Even a token that never held the lock needs a name, for the events of its keys.
+            let name = holders.next_token_name(worker);
+            names.insert((token.stored.key_index, token.stored.value), name);
+
+            // A lock without a ttl can last until the end of the run.
+            let expiry = token.majority_expiry(majority).unwrap_or(run_end);
+            if let Some(time) = token.hold_time(majority, expiry) {
+                let hold = Hold { worker, time, expiry, token };
+                holders.add_hold_events(&hold, name);
+                holders.workers[worker].busy_until = hold.time.end;
+                holders.holds.push(hold);
+            }
         }
 
         holders.add_key_events(sightings, &names);
@@ -103,31 +140,26 @@ impl<'a> Holders<'a> {
             let Some(earlier) = self.holds.iter().find(|hold| hold.conflicts_with(later)) else {
                 continue;
             };
-            let key = &keys[later.token.stored.resource];
+            let key = &keys[later.token.stored.key_index];
             let at = later.time.start;
-            let facts = format!(
-                "Two holders: c{} got {key:?} at {} ms, before c{} had released it.",
-                later.worker,
-                at.as_millis(),
-                earlier.worker
-            );
-
-            let excuse = if excused_since.is_some_and(|since| since <= at) {
-                "The fault may have destroyed the lock"
+            let cause = if excused_since.is_some_and(|since| since <= at) {
+                Cause::Fault
             } else if earlier.token.may_be_revoked(key, log, at) {
-                "The tests may have removed the lock on purpose"
+                Cause::RemovalOnPurpose
             } else {
-                let description = format!("{facts} Only the lock's own commands touched it.");
-                return Some(Overlap { description, is_lock_bug: true });
+                Cause::LockBug
             };
 
-            let description = format!("{facts} {excuse}.");
-            first_excused.get_or_insert(Overlap { description, is_lock_bug: false });
+            let overlap = Overlap::new(key, earlier, later, cause);
+            if overlap.is_lock_bug {
+                return Some(overlap);
+            }
+            first_excused.get_or_insert(overlap);
         }
         first_excused
     }
 
-    /// Adds an event for each change of a key. `names` has the tokens by resource and value.
+    /// Adds an event for each change of a key. `names` has the tokens by key index and value.
     fn add_key_events(
         &mut self,
         sightings: &[Sighting],
@@ -151,39 +183,28 @@ impl<'a> Holders<'a> {
         }
     }
 
-    /// Counts a token as the next acquire of a worker, and records the hold if there was one.
-    /// Returns the name of the token.
-    fn assign_to_worker(
-        &mut self,
-        token: Token<'a>,
-        majority: usize,
-        run_end: Duration,
-    ) -> TokenName {
-        // The report shows the acquire from when the first node had the token.
-        let requested_at = token.first_seen();
-        let worker = self.idle_worker(token.connection(), requested_at);
+    /// Adds the acquire, the grant and, unless the lock has expired, the release.
+    fn add_hold_events(&mut self, hold: &Hold<'_>, name: TokenName) {
+        let client = client_of(hold.worker);
+        let resource = history_index(hold.token.stored.key_index);
+
+        let acquire = What::Acquire { resource, acquire: name.acquire };
+        self.add_event(hold.token.first_seen(), client, acquire);
+
+        let granted = What::Granted { token: name, fence: NO_FENCE, until: nanos(hold.expiry) };
+        self.add_event(hold.time.start, client, granted);
+
+        if hold.time.end < hold.expiry {
+            self.add_event(hold.time.end, client, What::Release);
+        }
+    }
+
+    /// Counts another acquire of a worker, and returns the name for its token.
+    fn next_token_name(&mut self, worker: usize) -> TokenName {
         self.workers[worker].acquires += 1;
         let acquire = self.workers[worker].acquires;
         // Retries cannot be told from new acquires, so each token counts as a first attempt.
-        let name = TokenName { client: history_index(worker), acquire, attempt: 1 };
-
-        // A lock without a ttl can last until the end of the run.
-        let expiry = token.majority_expiry(majority).unwrap_or(run_end);
-        // A token that never held the lock still needs its name, for the events of its keys.
-        let Some(time) = token.hold_time(majority, expiry) else { return name };
-
-        let client = client_of(worker);
-        let resource = history_index(token.stored.resource);
-        self.add_event(requested_at, client, What::Acquire { resource, acquire });
-        let granted = What::Granted { token: name, fence: NO_FENCE, until: nanos(expiry) };
-        self.add_event(time.start, client, granted);
-        if time.end < expiry {
-            self.add_event(time.end, client, What::Release);
-        }
-
-        self.workers[worker].busy_until = time.end;
-        self.holds.push(Hold { worker, time, token });
-        name
+        TokenName { client: history_index(worker), acquire, attempt: 1 }
     }
 
     /// Returns the index of a worker that holds no lock at that time. It prefers a worker with this
@@ -219,7 +240,7 @@ impl Hold<'_> {
     /// They do not if the later value includes this token, as with readers that share a lock. For
     /// the same reason, a hold never conflicts with itself.
     fn conflicts_with(&self, later: &Self) -> bool {
-        self.token.stored.resource == later.token.stored.resource
+        self.token.stored.key_index == later.token.stored.key_index
             && self.time.contains(&later.time.start)
             && !later.token.includes(&self.token)
     }

@@ -3,14 +3,15 @@
 //! `redlatch-harness rehearse` aims its faults at the locks of a program that it knows nothing
 //! about. The module `guess` gives each command a *role*, such as taking or removing a key, and
 //! finds its *tokens*, the unique values by which holders identify themselves. This module follows
-//! the commands for each key. A key counts as a lock if
+//! the commands for each key:
 //!
-//! - a command sets it only if it is free, as `SET NX` does, or
-//! - one operation stores a token in it, and another removes it with the same token.
+//! - A key that is set only if it is free, as by `SET NX`, is *presumed* to be a lock.
+//! - A removal or an extension *confirms* that, whereas an increment reveals a counter.
+//! - A key that is set in any other way is a lock only once it has been removed with its token.
 //!
 //! A fault has to hit even the first acquire, so all this is decided before the node has answered.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 
 use super::guess::{Arguments, Role, Scripts, is_redlatch_record, is_script, is_token, operation};
 use crate::live::inject::is_reading;
@@ -18,6 +19,15 @@ use crate::live::proxy::Command;
 
 /// The maximum number of remembered tokens, which bounds memory if a test suite fills a cache.
 const MAX_TOKENS: usize = 200_000;
+
+/// What a key is taken for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Class {
+    Unknown,
+    Counter,
+    PresumedLock,
+    ConfirmedLock(Evidence),
+}
 
 /// A sign that a key is a lock, and not a cache that `SET NX` fills. The weaker one comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,11 +43,8 @@ pub(super) enum Evidence {
 pub(super) struct Roles {
     /// Patterns for the keys of locks. If there are any, they replace the automatic detection.
     patterns: Vec<String>,
-    pub(super) locks: BTreeSet<String>,
-    /// The strongest evidence for each lock that has any.
-    pub(super) evidence: HashMap<String, Evidence>,
-    /// The keys that have turned out to be counters. They never count as locks again.
-    counters: HashSet<String>,
+    /// The class of each key. `Unknown` is not stored, because a cache may have any number of keys.
+    classes: BTreeMap<String, Class>,
     scripts: Scripts,
     /// For each pair of key and token, the `Write::operation` that first sent it.
     first_operations: HashMap<(String, Vec<u8>), String>,
@@ -76,84 +83,94 @@ impl Roles {
         // Redlatch's scripts also name the keys of its bookkeeping, which are not locks.
         arguments.keys.retain(|key| !is_redlatch_record(key));
         if self.patterns.is_empty() {
-            self.detect_lock(command, &arguments)
+            let write = self.parse_write(command, &arguments)?;
+            self.record_write(write)
         } else {
             self.record_matching_keys(arguments.keys)
         }
     }
 
-    /// Classifies the key of a write by its use. Returns it if it is a lock, or may be one.
-    fn detect_lock(&mut self, command: &Command, arguments: &Arguments<'_>) -> Option<String> {
-        let Arguments { keys, values } = arguments;
-
-        // A script may have several keys. Usually, the lock is the first.
-        let known_lock = keys.iter().find(|key| self.locks.contains(*key));
-        let key = known_lock.or(keys.first())?.clone();
-        let role = Role::of(command, &self.scripts);
-
-        // A rate limiter may create its counter with `SET NX`, which has looked like a lock. Undo
-        // that guess, unless the key has also been released or extended like a lock.
-        if role == Role::Counts && !self.evidence.contains_key(&key) {
-            self.locks.remove(&key);
-            self.counters.insert(key.clone());
-        }
-        if self.counters.contains(&key) {
-            return None;
-        }
-
-        let tokens = values.iter().filter(|value| is_token(value)).cloned().collect();
-        let write = Write {
-            key,
-            role,
-            operation: operation(command),
-            is_script: is_script(command),
-            tokens,
-        };
-        self.record_write(&write);
-
-        let may_be_lock = write.may_store_token() || self.locks.contains(&write.key);
-        if may_be_lock { Some(write.key) } else { None }
-    }
-
     /// Records the keys that match a pattern as locks, and returns the first of them.
     fn record_matching_keys(&mut self, mut keys: Vec<String>) -> Option<String> {
         keys.retain(|key| self.patterns.iter().any(|pattern| matches_pattern(pattern, key)));
-        self.locks.extend(keys.clone());
+        for key in &keys {
+            self.classes.insert(key.clone(), Class::PresumedLock);
+        }
         keys.into_iter().next()
     }
 
-    /// Updates what is known about the key, and remembers the tokens that a release may repeat.
-    fn record_write(&mut self, write: &Write) {
-        let evidence = self.evidence_from(write);
-        if let Some(evidence) = evidence {
-            let strongest = self.evidence.entry(write.key.clone()).or_insert(evidence);
-            *strongest = evidence.max(*strongest);
-        }
-        if evidence.is_some() || write.role == Role::Takes {
-            self.locks.insert(write.key.clone());
+    /// Returns `None` for a command without keys.
+    fn parse_write(&self, command: &Command, arguments: &Arguments<'_>) -> Option<Write> {
+        let Arguments { keys, values } = arguments;
+
+        // A script may have several keys. Usually, the lock is the first.
+        let known_lock = keys.iter().find(|key| self.is_lock(key));
+        Some(Write {
+            key: known_lock.or(keys.first())?.clone(),
+            role: Role::of(command, &self.scripts),
+            operation: operation(command),
+            is_script: is_script(command),
+            tokens: values.iter().filter(|value| is_token(value)).cloned().collect(),
+        })
+    }
+
+    /// Updates the class of the written key. Returns the key if it is a lock, or may become one.
+    fn record_write(&mut self, write: Write) -> Option<String> {
+        let class = self.class_after(&write);
+        if class != Class::Unknown {
+            self.classes.insert(write.key.clone(), class);
         }
 
+        let may_be_lock = match class {
+            Class::Counter => false,
+            Class::Unknown => write.may_store_token(),
+            Class::PresumedLock | Class::ConfirmedLock(_) => true,
+        };
+        if !may_be_lock {
+            return None;
+        }
+        self.remember_tokens(&write);
+        Some(write.key)
+    }
+
+    /// Returns the class that a key has after this write.
+    fn class_after(&self, write: &Write) -> Class {
+        use Class::{ConfirmedLock, Counter, PresumedLock, Unknown};
+
+        match (self.class(&write.key), write.role) {
+            // A rate limiter may create its counter with `SET NX`, so a presumption can be wrong.
+            (Unknown | PresumedLock, Role::Counts) | (Counter, _) => Counter,
+            // Only a holder has a reason to come back with its token.
+            _ if self.is_release(write) || self.is_extension(write) => {
+                ConfirmedLock(Evidence::TokenSentAgain)
+            }
+            (Unknown, Role::Takes) => PresumedLock,
+            // Simple locks are released with a plain `DEL`.
+            (PresumedLock, Role::Removes) => ConfirmedLock(Evidence::Removed),
+            (unchanged, _) => unchanged,
+        }
+    }
+
+    /// Whether a write looks like the removal of a key with its token.
+    fn is_release(&self, write: &Write) -> bool {
+        // A script whose text was never sent may do anything.
+        let is_unknown_script = write.is_script && !self.scripts.is_known(&write.operation);
+        (write.role == Role::Removes || is_unknown_script) && self.repeats_token(write)
+    }
+
+    /// Whether a script repeats the token of a lock. A plain write may just store the same data.
+    fn is_extension(&self, write: &Write) -> bool {
+        write.is_script && self.is_lock(&write.key) && self.repeats_token(write)
+    }
+
+    /// Remembers the tokens that a write may store, to recognize them in a release or an extension.
+    fn remember_tokens(&mut self, write: &Write) {
         if write.may_store_token() && self.first_operations.len() < MAX_TOKENS {
             for token in &write.tokens {
                 let entry = self.first_operations.entry((write.key.clone(), token.clone()));
                 entry.or_insert_with(|| write.operation.clone());
             }
         }
-    }
-
-    /// Returns the evidence that a write gives, if it looks like a release or an extension.
-    fn evidence_from(&self, write: &Write) -> Option<Evidence> {
-        let is_lock = self.locks.contains(&write.key);
-        let removes = write.role == Role::Removes;
-        if !self.repeats_token(write) {
-            return if is_lock && removes { Some(Evidence::Removed) } else { None };
-        }
-
-        // The token is repeated. A plain write that does so may just store the same data again.
-        let may_extend = write.is_script && is_lock;
-        // A script whose text was never sent may do anything.
-        let may_remove = write.is_script && !self.scripts.is_known(&write.operation);
-        if removes || may_remove || may_extend { Some(Evidence::TokenSentAgain) } else { None }
     }
 
     /// Whether a write has a token that another operation has sent for its key. The same operation
@@ -165,11 +182,33 @@ impl Roles {
         })
     }
 
+    fn class(&self, key: &str) -> Class {
+        self.classes.get(key).copied().unwrap_or(Class::Unknown)
+    }
+
+    pub(super) fn is_lock(&self, key: &str) -> bool {
+        matches!(self.class(key), Class::PresumedLock | Class::ConfirmedLock(_))
+    }
+
+    /// Returns the keys of all locks, sorted.
+    pub(super) fn locks(&self) -> Vec<String> {
+        self.classes.keys().filter(|key| self.is_lock(key)).cloned().collect()
+    }
+
+    /// Returns the strongest evidence for any of these keys, or `None` if none is a confirmed lock.
+    pub(super) fn strongest_evidence(&self, keys: &[String]) -> Option<Evidence> {
+        let evidence = keys.iter().filter_map(|key| match self.class(key) {
+            Class::ConfirmedLock(evidence) => Some(evidence),
+            Class::Unknown | Class::Counter | Class::PresumedLock => None,
+        });
+        evidence.max()
+    }
+
     /// Whether a command acquires, extends or releases a lock. A script that checks a lock before
     /// it changes other data does not.
     pub(super) fn is_lock_command(&self, command: &Command) -> bool {
         let keys = Arguments::of(command).keys;
-        let lock_count = keys.iter().filter(|key| self.locks.contains(*key)).count();
+        let lock_count = keys.iter().filter(|key| self.is_lock(key)).count();
         if lock_count == 0 {
             return false;
         }

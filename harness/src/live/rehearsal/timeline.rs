@@ -3,6 +3,7 @@
 //! The keys of the user's program are not known in advance. `Activity` collects them from its
 //! commands, so the list grows during the run. A *sighting* is a poll that found a key changed.
 
+use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,7 +13,7 @@ use tokio::sync::watch;
 use super::activity::Activity;
 use super::roles::Roles;
 use crate::live::node::Node;
-use crate::live::observe::{Guard, Sighting, Watch as Poller};
+use crate::live::observe::{self, Guard, Sighting};
 
 /// Polls the keys of the timeline on all servers, and records each change as a `Sighting`.
 pub(super) struct KeyObserver<'a> {
@@ -22,7 +23,7 @@ pub(super) struct KeyObserver<'a> {
     activity: &'a watch::Sender<Activity>,
     /// The polled keys. A sighting names its key by an index into this list.
     names: Vec<String>,
-    poller: Option<Poller>,
+    poller: Option<observe::Watch>,
     /// The results of earlier pollers.
     sightings: Vec<Sighting>,
 }
@@ -49,8 +50,13 @@ impl<'a> KeyObserver<'a> {
         let databases: Vec<_> = keys.iter().map(|key| key.database).collect();
         self.names = keys.into_iter().map(|key| key.name).collect();
         // `Guard::Off` reads the keys even of a node that Redlatch bars from voting.
-        let poller =
-            Poller::start_in(self.servers, &databases, &self.names, self.origin, Guard::Off)?;
+        let poller = observe::Watch::start_in(
+            self.servers,
+            &databases,
+            &self.names,
+            self.origin,
+            Guard::Off,
+        )?;
         if let Some(previous) = self.poller.replace(poller) {
             self.sightings.extend(previous.stop());
         }
@@ -63,14 +69,21 @@ impl<'a> KeyObserver<'a> {
             self.sightings.extend(poller.stop());
         }
 
-        let is_lock = |name: &String| roles.locks.contains(name);
-        self.sightings.retain(|sighting| is_lock(&self.names[sighting.key]));
-        // Only locks remain in `names`, so a key's new index is the number of locks before it.
-        for sighting in &mut self.sightings {
-            sighting.key = self.names[..sighting.key].iter().filter(|name| is_lock(name)).count();
+        let mut locks = Vec::new();
+        let mut new_indexes = HashMap::new();
+        for (old_index, name) in self.names.into_iter().enumerate() {
+            if roles.is_lock(&name) {
+                new_indexes.insert(old_index, locks.len());
+                locks.push(name);
+            }
         }
 
-        self.names.retain(is_lock);
-        (self.names, self.sightings)
+        let mut lock_sightings = Vec::new();
+        for sighting in self.sightings {
+            if let Some(&new_index) = new_indexes.get(&sighting.key) {
+                lock_sightings.push(Sighting { key: new_index, ..sighting });
+            }
+        }
+        (locks, lock_sightings)
     }
 }

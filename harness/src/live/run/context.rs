@@ -32,7 +32,7 @@ pub(super) struct Context {
     pub(super) warm_up_error: Option<String>,
     /// Whether the proxies saw more commands than their log can hold.
     pub(super) is_log_truncated: bool,
-    /// Findings of the rules of `adapter check`.
+    /// The bugs that fixed sequences of calls (*adapter rules*) revealed after the workload.
     pub(super) adapter_bugs: Bugs,
     /// When the machine was too busy to run the harness or its proxies.
     pub(super) stalls: Vec<Range<Duration>>,
@@ -70,12 +70,12 @@ impl Context {
         notes
     }
 
-    /// Returns the longest stall that may have decided the run. That is zero if a client has
-    /// crashed, because a stall cannot cause a crash.
-    pub(super) fn longest_stall(&self) -> Duration {
+    /// Returns the longest stall, if a stall may have decided the run.
+    pub(super) fn suspect_stall(&self) -> Option<Duration> {
+        // A client's crash decides the run, and no stall can cause one.
         if self.outputs.iter().any(|output| output.crashed_at.is_some()) {
-            return Duration::ZERO;
+            return None;
         }
-        self.stalls.iter().map(|stall| stall.end - stall.start).max().unwrap_or_default()
+        self.stalls.iter().map(|stall| stall.end - stall.start).max()
     }
 }

@@ -13,9 +13,7 @@ use crate::check::{Invariants, Nodes};
 use crate::history::TokenName;
 use crate::live::adapter::Ability;
 use crate::live::plan::{Cue, Fault, Plan};
-use crate::live::record::{
-    Acquire, Content, Demand, End, FaultRecord, Kept as KeyState, Record, nanos,
-};
+use crate::live::record::{Acquire, Content, Demand, End, FaultRecord, Kept, Record, nanos};
 use crate::live::scale::Scale;
 use crate::live::scenario::Scenario;
 use crate::plan::PlanError;
@@ -33,6 +31,7 @@ pub(super) fn play(
     plan: &Plan,
     scale: Scale,
 ) -> Result<Record, PlanError> {
+    // The simulator has its own format for plans.
     let sim_plan = plan.simulated(system, abilities)?;
     let resources = usize::from(sim_plan.shape.resources);
 
@@ -42,16 +41,8 @@ pub(super) fn play(
 
     // Disable the simulator's checks, which would end the run before the judge sees a violation.
     let mut world = World::new(system, &sim_plan, Invariants::NONE)?;
-    let mut key_logs = KeyLog::for_all_keys(plan.shape.nodes.into(), resources);
-    while world.now() < nanos(ended) && world.step() {
-        // Poll until the next step, since keys also expire in between. Without one, poll nothing.
-        let next_step = world.next_step().unwrap_or(world.now()).min(nanos(ended));
-        for at_ns in (world.now()..next_step).step_by(POLL_INTERVAL_NS) {
-            for log in &mut key_logs {
-                log.poll(world.nodes(), at_ns);
-            }
-        }
-    }
+    let key_logs = KeyLog::for_all_keys(plan.shape.nodes.into(), resources);
+    let key_states = run_and_poll(&mut world, key_logs, nanos(ended));
 
     // The simulator stops before its horizon only if it reaches its limit of events.
     if world.now() < nanos(healed_at) {
@@ -63,14 +54,30 @@ pub(super) fn play(
     let mut record =
         Record::read(scenario, plan, abilities, events, faults, Duration::ZERO..healed_at);
     add_majority_times(&mut record);
-    for (index, fault) in plan.faults.iter().enumerate() {
-        record.faults[index].evidence = describe_effect(&record, fault, &record.faults[index]);
-    }
+    add_fault_evidence(&mut record, plan);
 
     let demands = recovery_demands(&record, resources, healed_at..ended);
-    let key_states = key_logs.into_iter().flat_map(|log| log.states).collect();
     // Simulated clients have no error messages to judge, so leave out the outage.
     Ok(Record { kept: key_states, demands, ended, outage: None, ..record })
+}
+
+/// Runs the simulation until `end_ns`, and returns what the nodes kept under each key over time.
+fn run_and_poll<S: System>(
+    world: &mut World<'_, S>,
+    mut key_logs: Vec<KeyLog>,
+    end_ns: u64,
+) -> Vec<Kept> {
+    while world.now() < end_ns && world.step() {
+        let Some(next_step) = world.next_step() else { continue };
+
+        // Keys also expire between two steps.
+        for at_ns in (world.now()..next_step.min(end_ns)).step_by(POLL_INTERVAL_NS) {
+            for log in &mut key_logs {
+                log.poll(world.nodes(), at_ns);
+            }
+        }
+    }
+    key_logs.into_iter().flat_map(|log| log.states).collect()
 }
 
 /// Requires each surviving client to get its lock again during `recovery`, after the faults.
@@ -116,7 +123,7 @@ fn add_majority_times(record: &mut Record) {
 struct KeyLog {
     node: usize,
     resource: usize,
-    states: Vec<KeyState>,
+    states: Vec<Kept>,
 }
 
 impl KeyLog {
@@ -141,7 +148,7 @@ impl KeyLog {
         {
             previous.during.end = now;
         } else {
-            self.states.push(KeyState { node, resource, during: now..now, content });
+            self.states.push(Kept { node, resource, during: now..now, content });
         }
     }
 
@@ -176,7 +183,15 @@ fn is_unchanged(previous: Content, current: Content) -> bool {
     }
 }
 
-/// Names the first acquire that a fault affected, as evidence that the fault tested something.
+/// Notes the effect of each fault, as evidence that it has tested something.
+fn add_fault_evidence(record: &mut Record, plan: &Plan) {
+    for (index, fault) in plan.faults.iter().enumerate() {
+        let effect = describe_effect(record, fault, &record.faults[index]);
+        record.faults[index].evidence = effect;
+    }
+}
+
+/// Names the first acquire that a fault affected.
 fn describe_effect(record: &Record, fault: &Fault, times: &FaultRecord) -> Option<String> {
     let began = times.began?;
     let ended = times.ended?;

@@ -24,7 +24,7 @@ use tokio::task::spawn_blocking;
 use super::context::Context;
 use super::{POLL_INTERVAL, RunError, Setup, nodes};
 use crate::live::adapter::Hello;
-use crate::live::judge::CLEAN_UP as MAX_KEY_REMOVAL_TIME;
+use crate::live::judge::CLEAN_UP;
 use crate::live::network::Network;
 use crate::live::node::Node;
 use crate::live::plan::Plan;
@@ -107,8 +107,9 @@ impl<'a> Stage<'a> {
 
     /// Waits until the keys are gone from all nodes, or should long have expired.
     async fn wait_until_free(&self, keys: Vec<String>) {
-        // Wait twice as long as a key may stay, so that the judge sees one that stays too long.
-        let max_wait = self.plan.ttl() * 2 + self.scale.of(MAX_KEY_REMOVAL_TIME * 2);
+        // A key may stay for its ttl, and for the time that a client has to clean up. Wait twice as
+        // long, so that the judge sees one that stays too long.
+        let max_wait = self.plan.ttl() * 2 + self.scale.of(CLEAN_UP * 2);
         let deadline = Instant::now() + max_wait;
         let nodes = self.nodes.clone();
 

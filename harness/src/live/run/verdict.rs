@@ -1,41 +1,32 @@
 //! The last step of a run: turns its record into a result and a report.
 //!
-//! The judge lists everything that went wrong as *findings*. A finding is a *violation* if the
-//! client claims to prevent it under this scenario's faults, and otherwise a *warning*. For
-//! example, two holders after a node has lost its data count only against a client that claims a
-//! restart guard. A run can also be *inconclusive*, which `coverage` decides.
+//! Everything that went wrong is a *finding*. Most findings come from the workload, in which
+//! clients contend for locks under faults. The scenario `calm` then also makes fixed sequences of
+//! calls on healthy nodes, which can reveal further bugs.
+//!
+//! Each finding gets a `Grade`, which decides whether it is a *violation* that fails the run, a
+//! *warning*, or neither. Apart from that, `coverage` decides whether the run has tested enough.
 
 mod blind_spots;
 mod coverage;
 mod explain;
+mod report;
 
 use std::time::Duration;
 
-use self::coverage::why_inconclusive;
-use self::explain::{remedy, with_circumstances};
+pub(in crate::live) use self::blind_spots::TOO_BUSY;
+pub(in crate::live) use self::coverage::{FAULT_MISSED, NO_KEY, NO_LOCK};
+use self::explain::{with_circumstances, with_circumstances_and_remedy};
+pub(in crate::live) use self::report::history;
 use super::Run;
 use super::context::Context;
-use crate::check::{Invariant, Violation};
-use crate::history::{Event, History};
-use crate::live::adapter::{Ability, Hello};
+use crate::check::Invariant;
+use crate::live::adapter::Hello;
 use crate::live::judge::{Finding, Judgement, Problem, judge_at};
 use crate::live::plan::Plan;
-use crate::live::record::{Record, nanos};
+use crate::live::record::Record;
 use crate::live::scale::Scale;
 use crate::live::scenario::Scenario;
-use crate::report::{Case, Fault, Shape};
-
-// Reasons for an inconclusive run, with which `Run::unknown` can begin. Callers look for them to
-// decide whether to repeat the run.
-
-/// The machine stalled, so the run needs longer times.
-pub(in crate::live) const TOO_BUSY: &str = "the machine was too busy";
-/// A fault waited in vain for client 0 to get a lock.
-pub(in crate::live) const NO_LOCK: &str = "c0 got no lock during the fault";
-/// A fault affected no client.
-pub(in crate::live) const FAULT_MISSED: &str = "the fault did not happen in time";
-/// A fault targets the lock's key, but the harness found no such key on the nodes.
-pub(in crate::live) const NO_KEY: &str = "this fault needs the lock's key";
 
 /// A run that has ended, and has yet to be judged.
 pub(super) struct FinishedRun<'a> {
@@ -52,51 +43,57 @@ pub(super) struct FinishedRun<'a> {
     pub(super) elapsed: Duration,
 }
 
-/// The findings that are reported, by whether they fail the run.
-#[derive(Default)]
-struct ReportedFindings {
-    violations: Vec<Finding>,
-    warnings: Vec<Finding>,
+/// How far the client is to blame for a finding.
+#[derive(Clone, Copy)]
+enum Grade {
+    /// The client claims to prevent this under the scenario's faults.
+    BrokenPromise,
+    /// The client makes no such claim. For example, it has no restart guard, and there were two
+    /// holders after a node had lost its data.
+    Weakness,
+    /// The scenario's faults are bound to cause this, so it is not worth reporting.
+    Expected,
+    /// A fixed sequence of calls went wrong, with no fault to excuse it.
+    CertainBug,
+    /// Like `CertainBug`, but a correct client could look the same.
+    DoubtfulBug,
 }
 
 impl FinishedRun<'_> {
     /// Judges the run, and builds its report.
     pub(super) fn into_verdict(self) -> Run {
-        // `judgement` keeps all findings. `reported` has explained copies of those that users see.
-        let mut judgement = self.judge();
-        let mut reported = self.classify(&judgement.findings);
+        let workload = self.judge_workload();
+        let mut graded = self.grade_workload(workload.findings);
+        graded.extend(self.grade_call_sequences());
 
-        // The rules of `adapter check` ran without faults, so no scenario excuses their findings.
-        let unconditional = self.adapter_findings();
-        judgement.findings.extend_from_slice(&unconditional.violations);
-        judgement.findings.extend_from_slice(&unconditional.warnings);
-        reported.violations.extend(unconditional.violations);
-        reported.warnings.extend(unconditional.warnings);
-
-        let inconclusive_reason = why_inconclusive(&self, &judgement);
-        let report = self.report(reported.main_finding(), inconclusive_reason.as_deref());
-
-        Run {
-            plan: self.original_plan.clone(),
-            hello: self.hello,
-            judgement,
-            violations: reported.violations,
-            warnings: reported.warnings,
-            unknown: inconclusive_reason,
-            case: report,
+        let mut violations = Vec::new();
+        let mut warnings = Vec::new();
+        for (grade, finding) in &graded {
+            match grade {
+                Grade::BrokenPromise => violations.push(with_circumstances(finding, &self)),
+                Grade::Weakness => warnings.push(with_circumstances_and_remedy(finding, &self)),
+                Grade::Expected => {}
+                // These bugs come with their own explanation.
+                Grade::CertainBug => violations.push(finding.clone()),
+                Grade::DoubtfulBug => warnings.push(finding.clone()),
+            }
         }
+
+        let findings = graded.into_iter().map(|(_, finding)| finding).collect();
+        self.into_run(Judgement { findings, counts: workload.counts }, violations, warnings)
     }
 
     /// Collects the findings in the record, in the clients' commands and in their output.
-    fn judge(&self) -> Judgement {
-        let Judgement { findings: in_record, counts } = judge_at(self.record, self.scale);
+    fn judge_workload(&self) -> Judgement {
+        let mut recorded = judge_at(self.record, self.scale);
+        recorded.findings.retain(|finding| self.context.can_judge(finding));
 
         // Crashes and unsafe commands come first, because they cause the other findings.
         let mut findings = self.client_crashes();
         findings.extend_from_slice(&self.context.unsafe_commands);
-        findings.extend(in_record.into_iter().filter(|finding| self.context.can_judge(finding)));
+        findings.extend(recorded.findings);
 
-        Judgement { findings, counts }
+        Judgement { findings, counts: recorded.counts }
     }
 
     /// Returns a finding for each client whose process died, other than through a fault.
@@ -124,127 +121,66 @@ impl FinishedRun<'_> {
         crashes
     }
 
-    /// Sorts findings into violations and warnings, and adds an explanation to each.
-    fn classify(&self, findings: &[Finding]) -> ReportedFindings {
-        let abilities = &self.record.caps;
-        let mut reported = ReportedFindings::default();
-
+    /// Grades findings by what the client claims to prevent in this scenario.
+    fn grade_workload(&self, findings: Vec<Finding>) -> Vec<(Grade, Finding)> {
+        let mut graded = Vec::new();
         for finding in findings {
-            let is_worth_reporting = self.scenario.is_told(finding, abilities);
-            if !is_worth_reporting {
-                continue;
-            }
-
-            let mut explained = with_circumstances(finding, self);
-            if self.scenario.is_broken_promise(finding, abilities) {
-                reported.violations.push(explained);
+            let grade = if self.is_expected(&finding) {
+                Grade::Expected
+            } else if self.is_broken_promise(&finding) {
+                Grade::BrokenPromise
             } else {
-                if let Some(advice) = remedy(self.scenario, finding) {
-                    explained.story = format!("{}. {advice}", explained.story);
-                }
-                reported.warnings.push(explained);
-            }
+                Grade::Weakness
+            };
+            graded.push((grade, finding));
         }
-        reported
+        graded
     }
 
-    /// Converts the bugs that the rules of `adapter check` found after the workload had ended.
-    fn adapter_findings(&self) -> ReportedFindings {
+    /// Returns the bugs that the fixed sequences of calls revealed, after the workload had ended.
+    fn grade_call_sequences(&self) -> Vec<(Grade, Finding)> {
         let at = self.record.ended;
         let to_finding =
             |((invariant, problem), story)| Finding { invariant, problem, at, client: None, story };
 
-        // A bug is *doubtful* if a correct client could look the same.
-        let bugs = &self.context.adapter_bugs;
-        ReportedFindings {
-            violations: bugs.certain.iter().cloned().map(to_finding).collect(),
-            warnings: bugs.doubtful.iter().cloned().map(to_finding).collect(),
+        let mut graded = Vec::new();
+        for bug in &self.context.adapter_bugs.certain {
+            graded.push((Grade::CertainBug, to_finding(bug.clone())));
+        }
+        for bug in &self.context.adapter_bugs.doubtful {
+            graded.push((Grade::DoubtfulBug, to_finding(bug.clone())));
+        }
+        graded
+    }
+
+    /// Whether the scenario causes `finding` on purpose, and so does not tell the user about it.
+    fn is_expected(&self, finding: &Finding) -> bool {
+        !self.scenario.is_told(finding, &self.record.caps)
+    }
+
+    /// Whether the capabilities that the client claims should have prevented `finding`.
+    fn is_broken_promise(&self, finding: &Finding) -> bool {
+        self.scenario.is_broken_promise(finding, &self.record.caps)
+    }
+
+    /// Completes the result with its report, and with the reason why it is inconclusive, if it is.
+    fn into_run(
+        self,
+        judgement: Judgement,
+        violations: Vec<Finding>,
+        warnings: Vec<Finding>,
+    ) -> Run {
+        let inconclusive_reason = coverage::why_inconclusive(&self, &judgement);
+        let gravest_findings = if violations.is_empty() { &warnings } else { &violations };
+
+        Run {
+            case: report::build(&self, gravest_findings, inconclusive_reason.as_deref()),
+            unknown: inconclusive_reason,
+            plan: self.original_plan.clone(),
+            hello: self.hello,
+            judgement,
+            violations,
+            warnings,
         }
     }
-
-    /// Builds the report, whose timeline illustrates `main_finding`.
-    fn report(&self, main_finding: Option<&Finding>, inconclusive_reason: Option<&str>) -> Case {
-        let mut remarks = Vec::new();
-        if main_finding.is_none()
-            && let Some(reason) = inconclusive_reason
-        {
-            remarks.push(format!("Unknown: {reason}."));
-        }
-        remarks.extend(self.context.skipped_checks());
-
-        let mut events = self.context.traffic_events.clone();
-        events.extend(&self.record.events);
-        // Events long after a finding do not help to explain it.
-        let timeline_end = main_finding.map(|finding| finding.at + self.record.ttl);
-
-        Case {
-            tier: "live".to_owned(),
-            title: format!("{}: {}", self.plan.scenario, self.hello.name),
-            seed: Some(self.plan.seed),
-            elapsed: self.elapsed,
-            shape: self.report_shape(),
-            plan: Some(self.original_plan.to_json_pretty()),
-            history: history(events, timeline_end),
-            violation: main_finding.map(|finding| Violation {
-                invariant: finding.invariant,
-                time: nanos(finding.at),
-                client: finding.client,
-                story: finding.story.clone(),
-            }),
-            // Despite its name, this field takes any remarks on the result.
-            proven: one_per_line(&remarks),
-            ..Case::default()
-        }
-    }
-
-    /// Describes the sizes and the faults of the run for its report.
-    fn report_shape(&self) -> Shape {
-        let Plan { shape, faults, .. } = self.plan;
-        let faults = faults
-            .iter()
-            .map(|fault| Fault::new(fault.target, fault.kind, shape.clients, shape.nodes));
-
-        Shape {
-            nodes: self.record.nodes,
-            clients: self.record.clients,
-            resources: shape.resources.into(),
-            majority: self.record.majority(),
-            // Whether the client claims a restart guard.
-            guarded: self.record.can(Ability::Guard),
-            faults: faults.collect(),
-        }
-    }
-}
-
-impl ReportedFindings {
-    /// Chooses the finding that the report's timeline shows.
-    fn main_finding(&self) -> Option<&Finding> {
-        let gravest = if self.violations.is_empty() { &self.warnings } else { &self.violations };
-
-        // Two holders make a clearer picture than the loss of keys that led to them.
-        let two_holders = gravest.iter().find(|finding| finding.invariant == Invariant::Mutex);
-        two_holders.or(gravest.first())
-    }
-}
-
-/// Joins remarks so that each takes exactly one line. Returns `None` if there are none.
-fn one_per_line(remarks: &[String]) -> Option<String> {
-    if remarks.is_empty() {
-        return None;
-    }
-
-    let lines: Vec<_> = remarks.iter().map(|remark| remark.replace('\n', " ")).collect();
-    Some(lines.join("\n"))
-}
-
-/// Sorts `events` into a history, and leaves out those after `until`.
-pub(in crate::live) fn history(mut events: Vec<Event>, until: Option<Duration>) -> History {
-    let until = until.map_or(u64::MAX, nanos);
-    events.sort_by_key(|event| event.time);
-
-    let mut history = History::recording();
-    for event in events.iter().take_while(|event| event.time <= until) {
-        history.note(event.time, event.process, event.what);
-    }
-    history
 }

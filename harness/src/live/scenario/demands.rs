@@ -20,11 +20,14 @@ impl Scenario {
         let clients = usize::from(plan.shape.clients);
         // One such client is enough, because the judge only demands that some lock is granted.
         let is_majority_reachable = (0..clients).any(|client| reaches_majority(client, plan));
-        let must_grant_locks = self.goes_on && is_majority_reachable && !may_block_progress(plan);
-
-        let may_expire_early = self.breaks_assumption(Breaks::Keys, plan);
-        let may_lose_data = self.breaks_assumption(Breaks::Memory, plan);
         let has_wrong_clock = plan.faults.iter().any(is_wrong_clock);
+        // Even with a majority in reach, correct clients may get no lock for a while.
+        let may_stall = has_wrong_clock || may_wait_beyond_ttl(plan) || may_run_out_of_votes(plan);
+        let can_grant_locks = is_majority_reachable && !may_stall;
+
+        let may_expire_early =
+            self.breaks == Breaks::Keys || plan.faults.iter().any(ends_keys_early);
+        let may_lose_data = self.breaks == Breaks::Memory || plan.faults.iter().any(erases_data);
 
         // `Keys` takes precedence: a restart guard makes up for lost data, but not for lost keys.
         let breaks = if may_expire_early {
@@ -36,19 +39,13 @@ impl Scenario {
         };
 
         Self {
-            goes_on: must_grant_locks,
+            goes_on: self.goes_on && can_grant_locks,
             // Fencing tokens can survive either kind of fault, but not both at once.
             breaks_fences: may_lose_data && (may_expire_early || has_wrong_clock),
             is_outage: self.is_outage && !is_majority_reachable,
             breaks,
             ..*self
         }
-    }
-
-    /// Whether this scenario or a fault of `plan` breaks an assumption that locks rely on.
-    fn breaks_assumption(&self, assumption: Breaks, plan: &Plan) -> bool {
-        self.breaks == assumption
-            || plan.faults.iter().any(|fault| broken_assumption(fault) == assumption)
     }
 }
 
@@ -66,23 +63,26 @@ fn is_link_blocked(client: usize, node: usize, plan: &Plan) -> bool {
         .any(|fault| fault.target.is_link(client, node) && may_block_votes(fault, plan))
 }
 
-/// Whether correct clients may get no lock for a while, although they reach a majority of nodes.
-fn may_block_progress(plan: &Plan) -> bool {
-    // A fault of a node affects all clients. A fault of a client or its link affects only one.
-    let blocking = plan.faults.iter().filter(|fault| may_block_votes(fault, plan));
-    let (node_faults, client_faults): (Vec<&Fault>, Vec<_>) =
-        blocking.partition(|fault| matches!(fault.target, Target::Node(_) | Target::All));
+/// Whether a client with a fixed timeout may wait for a silent node until its lock has expired.
+fn may_wait_beyond_ttl(plan: &Plan) -> bool {
+    let has_silent_node = plan.faults.iter().any(|fault| {
+        hits_all_clients(fault) && matches!(fault.kind, FaultKind::Pause | FaultKind::Cut { .. })
+    });
+    has_silent_node && plan.shape.ttl_ms < HUNG_TTL_MS
+}
 
-    // A client with a fixed timeout may wait for a silent node until a short lock has expired.
-    let has_silent_node = node_faults
-        .iter()
-        .any(|fault| matches!(fault.kind, FaultKind::Pause | FaultKind::Cut { .. }));
-    let timeout_may_exceed_ttl = has_silent_node && plan.shape.ttl_ms < HUNG_TTL_MS;
+/// Whether failed nodes may take the spare votes, while keys that one client cannot release block
+/// the rest.
+fn may_run_out_of_votes(plan: &Plan) -> bool {
+    let blocking_faults = || plan.faults.iter().filter(|fault| may_block_votes(fault, plan));
+    let has_failed_node = blocking_faults().any(hits_all_clients);
+    let has_failed_client = blocking_faults().any(|fault| !hits_all_clients(fault));
+    has_failed_node && has_failed_client
+}
 
-    // The keys that one client cannot release may block the last available votes.
-    let may_lack_votes = !node_faults.is_empty() && !client_faults.is_empty();
-
-    timeout_may_exceed_ttl || may_lack_votes || plan.faults.iter().any(is_wrong_clock)
+/// A fault of a node affects all clients. A fault of a client or its link affects only one.
+const fn hits_all_clients(fault: &Fault) -> bool {
+    matches!(fault.target, Target::Node(_) | Target::All)
 }
 
 /// Whether `fault` makes a clock drift by more than clients allow for.
@@ -101,19 +101,27 @@ const fn may_block_votes(fault: &Fault, plan: &Plan) -> bool {
     }
 }
 
-/// Returns whether a fault ends keys before their lease (`Keys`), or erases data (`Memory`).
-const fn broken_assumption(fault: &Fault) -> Breaks {
-    match (fault.kind, fault.target) {
+/// Whether `fault` may end a key while its holder still relies on it.
+const fn ends_keys_early(fault: &Fault) -> bool {
+    if matches!(fault.target, Target::Client(_)) {
         // A slow clock on a client has the same effect as a fast clock on a node.
-        (FaultKind::Rate { ppm }, Target::Client(_)) if ppm < -MAX_DRIFT_PPM => Breaks::Keys,
-        // No other fault of a client affects the keys, not even a crash.
-        (_, Target::Client(_)) => Breaks::Nothing,
-        (FaultKind::Rate { ppm }, _) if ppm > MAX_DRIFT_PPM => Breaks::Keys,
-        (FaultKind::Jump { by_us: 1.. } | FaultKind::Evict, _) => Breaks::Keys,
-        (FaultKind::Crash { keep: Keep::All }, _) => Breaks::Nothing,
-        (FaultKind::Crash { .. } | FaultKind::Flush | FaultKind::Failover, _) => Breaks::Memory,
-        _ => Breaks::Nothing,
+        return matches!(fault.kind, FaultKind::Rate { ppm } if ppm < -MAX_DRIFT_PPM);
     }
+
+    let runs_fast = matches!(fault.kind, FaultKind::Rate { ppm } if ppm > MAX_DRIFT_PPM);
+    let jumps_ahead = matches!(fault.kind, FaultKind::Jump { by_us } if by_us > 0);
+    runs_fast || jumps_ahead || matches!(fault.kind, FaultKind::Evict)
+}
+
+/// Whether `fault` may make a node lose data.
+fn erases_data(fault: &Fault) -> bool {
+    // The crash of a client leaves the nodes as they are.
+    if matches!(fault.target, Target::Client(_)) {
+        return false;
+    }
+
+    let is_lossy_crash = matches!(fault.kind, FaultKind::Crash { keep } if keep != Keep::All);
+    is_lossy_crash || matches!(fault.kind, FaultKind::Flush | FaultKind::Failover)
 }
 
 #[cfg(test)]

@@ -19,10 +19,9 @@ use serde::{Deserialize, Serialize};
 
 use self::builder::FaultBuilder;
 use crate::check::{Invariant, Invariants};
-use crate::live::adapter::Ability as ClientAbility;
 use crate::live::judge::{Finding, Problem};
-use crate::live::node::Ability;
 use crate::live::plan::{Fault, First};
+use crate::live::{adapter, node};
 
 #[cfg(feature = "proptest")]
 pub(super) use faults::{DOUBLE_SPEED_PPM, DRIFT_PPM, HALF_SPEED_PPM};
@@ -56,7 +55,7 @@ pub struct Scenario {
     /// Which assumption of locks it breaks.
     pub breaks: Breaks,
     /// The abilities that it needs of nodes.
-    pub needs: &'static [Ability],
+    pub needs: &'static [node::Ability],
     nodes: NodeCount,
     /// Whether locks must still be granted during the fault, because a majority is healthy.
     pub goes_on: bool,
@@ -208,7 +207,7 @@ impl Scenario {
 
     /// Returns whether the scenario can run on this many nodes with these abilities.
     #[must_use]
-    pub fn is_possible(&self, abilities: &[Ability], nodes: u8) -> bool {
+    pub fn is_possible(&self, abilities: &[node::Ability], nodes: u8) -> bool {
         self.fits(nodes) && self.needs.iter().all(|ability| abilities.contains(ability))
     }
 
@@ -232,7 +231,7 @@ impl Scenario {
 
     /// Returns the guarantees that a client with these abilities has to keep.
     #[must_use]
-    pub fn promised(&self, abilities: &[ClientAbility]) -> Invariants {
+    pub fn promised(&self, abilities: &[adapter::Ability]) -> Invariants {
         // No fault excuses a client that stays stuck, hangs, or grants an expired lock (`Api`).
         let always = Invariants::NONE
             .with(Invariant::Progress)
@@ -249,7 +248,7 @@ impl Scenario {
         }
         match self.breaks {
             Breaks::Nothing => Invariants::ALL,
-            Breaks::Memory if abilities.contains(&ClientAbility::Guard) => Invariants::ALL,
+            Breaks::Memory if abilities.contains(&adapter::Ability::Guard) => Invariants::ALL,
             // A fencing token that the node has lost may be issued again.
             // `NoGhost` still applies: no key may be left behind.
             Breaks::Memory => always.with(Invariant::NoGhost),
@@ -259,11 +258,11 @@ impl Scenario {
 
     /// Returns whether `finding` violates a guarantee of a client with these abilities.
     #[must_use]
-    pub fn is_broken_promise(&self, finding: &Finding, abilities: &[ClientAbility]) -> bool {
+    pub fn is_broken_promise(&self, finding: &Finding, abilities: &[adapter::Ability]) -> bool {
         let is_promised = self.promised(abilities).contains(finding.invariant);
         match finding.problem {
             // A client may leave its keys to expire, unless it claims to clean up.
-            Problem::KeyLeft => is_promised && abilities.contains(&ClientAbility::Cleanup),
+            Problem::KeyLeft => is_promised && abilities.contains(&adapter::Ability::Cleanup),
             // No lock without a fence can prevent late writes, and an unclear error breaks nothing.
             Problem::ErrorUnclear | Problem::LateWrite => false,
             Problem::Violated
@@ -276,16 +275,20 @@ impl Scenario {
 
     /// Returns whether `finding` is worth reporting, as a violation or as a warning.
     #[must_use]
-    pub fn is_told(&self, finding: &Finding, abilities: &[ClientAbility]) -> bool {
-        let tests_only_fencing = self.breaks == Breaks::Keys && !self.breaks_fences;
-        if !tests_only_fencing || self.promised(abilities).contains(finding.invariant) {
+    pub fn is_told(&self, finding: &Finding, abilities: &[adapter::Ability]) -> bool {
+        if self.promised(abilities).contains(finding.invariant) {
             return true;
         }
 
-        // Keys expire early, so holders are bound to lose their majority (`Witness`) and to overlap
-        // (`Mutex`). That deserves a warning only if no fencing token protects the resource.
-        let is_overlap = matches!(finding.invariant, Invariant::Witness | Invariant::Mutex);
-        is_overlap && !abilities.contains(&ClientAbility::Fence)
+        match self.breaks {
+            // The client is excused, but its users should know the risk.
+            Breaks::Nothing | Breaks::Memory => true,
+            Breaks::Keys if self.breaks_fences => true,
+            // Keys expire early, but fencing tokens still protect the resource.
+            Breaks::Keys if abilities.contains(&adapter::Ability::Fence) => false,
+            // Nothing protects it, so warn of holders that lose their majority or overlap.
+            Breaks::Keys => matches!(finding.invariant, Invariant::Witness | Invariant::Mutex),
+        }
     }
 }
 

@@ -28,15 +28,6 @@ struct Call {
     valid_until: Option<Duration>,
 }
 
-/// The commands that one call has sent with one *token*, the value that it stores in the key.
-struct Attempt<'a> {
-    token: &'a [u8],
-    /// When the attempt's first command was sent.
-    sent: Duration,
-    /// When the first answer of each node was delivered.
-    answers: HashMap<usize, Duration>,
-}
-
 impl<'a> Traffic<'a> {
     /// Records when a majority had answered the grant and each extension, in their field `knew`.
     pub(in crate::live) fn record_majority_times(&self, acquire: &mut Acquire) {
@@ -67,48 +58,59 @@ impl<'a> Traffic<'a> {
     ///
     /// `None` means that the log does not narrow down the time of the claim.
     fn majority_answered_at(&self, call: &Call, majority: usize) -> Option<Duration> {
-        let attempt = self.last_attempt(call)?;
-        let mut answer_times: Vec<Duration> = attempt.answers.into_values().collect();
-        answer_times.sort_unstable();
-        let answered_at = *answer_times.get(majority - 1)?;
+        let attempt = self.last_attempt(call);
+        let answered_at = *answer_times(&attempt, call).get(majority - 1)?;
 
         // An adapter that counts from the start of the call may report zero validity after a slow
         // connect. If the keys are fresh, that must not look like the grant of an expired lock.
-        let claims_no_validity = call.valid_until.is_some_and(|until| until <= call.ended);
-        let are_keys_fresh = answered_at < attempt.sent + self.plan.ttl();
-        if claims_no_validity && are_keys_fresh {
+        let claims_zero_validity = call.valid_until.is_some_and(|until| until <= call.ended);
+        let earliest_key_expiry = attempt.first()?.seen + self.plan.ttl();
+        if claims_zero_validity && answered_at < earliest_key_expiry {
             return None;
         }
         Some(answered_at)
     }
 
-    /// Groups the commands of a call by token, since each attempt usually has its own, and returns
-    /// the last group.
-    fn last_attempt(&self, call: &Call) -> Option<Attempt<'a>> {
-        let mut attempts: Vec<Attempt<'a>> = Vec::new();
-        for logged in self.log {
-            let LoggedCommand { client, node, seen: sent, delivered, .. } = *logged;
-            let belongs_to_call = client == call.client
-                && (call.started..=call.ended).contains(&sent)
-                && self.is_for_resource(logged, call.resource);
-            if !belongs_to_call {
-                continue;
-            }
-
+    /// Returns the commands of a call's last attempt.
+    ///
+    /// Each new *token*, the value that the client stores in the key, begins an attempt.
+    fn last_attempt(&self, call: &Call) -> Vec<&'a LoggedCommand> {
+        let mut tokens = Vec::new();
+        let mut attempt = Vec::new();
+        for logged in self.log.iter().filter(|logged| self.belongs_to_call(logged, call)) {
             let Some(token) = self.token_in_command(&logged.command) else { continue };
-            let known = attempts.iter().position(|attempt| attempt.token == token);
-            let index = known.unwrap_or_else(|| {
-                attempts.push(Attempt { token, sent, answers: HashMap::new() });
-                attempts.len() - 1
-            });
-
-            // The claim cannot rest on an answer that reached the client after the call.
-            if let Some(delivered) = delivered
-                && delivered <= call.ended
-            {
-                attempts[index].answers.entry(node).or_insert(delivered);
+            if !tokens.contains(&token) {
+                tokens.push(token);
+                attempt.clear();
+            }
+            // Older tokens may still turn up, while the client cleans up after failed attempts.
+            if tokens.last() == Some(&token) {
+                attempt.push(logged);
             }
         }
-        attempts.pop()
+        attempt
     }
+
+    fn belongs_to_call(&self, logged: &LoggedCommand, call: &Call) -> bool {
+        logged.client == call.client
+            && (call.started..=call.ended).contains(&logged.seen)
+            && self.is_for_resource(logged, call.resource)
+    }
+}
+
+/// Returns when the first answer of each node reached the client, sorted by time.
+fn answer_times(attempt: &[&LoggedCommand], call: &Call) -> Vec<Duration> {
+    let mut first_by_node = HashMap::new();
+    for logged in attempt {
+        // The claim can only rest on answers that arrived during the call.
+        if let Some(delivered) = logged.delivered
+            && delivered <= call.ended
+        {
+            first_by_node.entry(logged.node).or_insert(delivered);
+        }
+    }
+
+    let mut times: Vec<Duration> = first_by_node.into_values().collect();
+    times.sort_unstable();
+    times
 }

@@ -8,11 +8,10 @@
 //!        seen     at    answered     delivered
 //! ```
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use super::Traffic;
-use super::meaning::{Request, classify_answer};
+use super::meaning::{Interpreter, Request, classify_answer};
 use crate::history::{Event, Process, What};
 use crate::live::proxy::{Fate, LoggedCommand};
 use crate::live::record::{Acquire, client_of, history_index, nanos};
@@ -25,14 +24,13 @@ impl Traffic<'_> {
     pub(super) fn command_events(&self, acquires: &[Acquire]) -> Vec<Event> {
         let used_nodes = self.used_nodes();
         let mut events = Vec::new();
-        // The meaning of a command depends on earlier commands, which `interpret` remembers here.
-        let mut last_operations = HashMap::new();
+        let mut interpreter = Interpreter::new(self, acquires);
 
         for (message, logged) in (0..).zip(self.log) {
             if logged.node >= used_nodes {
                 continue;
             }
-            if let Some(request) = self.interpret(logged, acquires, &mut last_operations) {
+            if let Some(request) = interpreter.interpret(logged) {
                 push_round_trip(&mut events, logged, message, request);
             }
         }
@@ -49,7 +47,6 @@ fn push_round_trip(
     message: u32,
     request: Request,
 ) {
-    let Request { operation: asked, token } = request;
     let client = client_of(logged.client);
     let node = Process::Node(history_index(logged.node));
     // The proxy itself sends a copy when a fault duplicates a command.
@@ -58,8 +55,8 @@ fn push_round_trip(
     let sent = What::Sent {
         message,
         node: history_index(logged.node),
-        asked,
-        token,
+        asked: request.operation,
+        token: request.token_name,
         copy: is_copy.into(),
     };
     events.push(event(logged.seen, client, sent));
@@ -74,7 +71,7 @@ fn push_round_trip(
     events.push(event(
         answered_at,
         node,
-        What::Executed { message, asked, answered, fence: NO_FENCE },
+        What::Executed { message, asked: request.operation, answered, fence: NO_FENCE },
     ));
 
     match logged.delivered {

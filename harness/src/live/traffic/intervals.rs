@@ -27,6 +27,12 @@ pub(super) struct KeyInterval<'a> {
     pub(super) sighting: &'a Sighting,
 }
 
+/// As which of the clients' nodes a server acted, and when.
+struct Role {
+    node: usize,
+    during: Range<Duration>,
+}
+
 impl<'a> Traffic<'a> {
     /// Returns the intervals in which the content of each key is certain.
     pub(in crate::live) fn certain_intervals(&self) -> Vec<Kept> {
@@ -63,40 +69,33 @@ impl<'a> Traffic<'a> {
     pub(super) fn key_intervals(&self) -> Vec<KeyInterval<'a>> {
         let mut intervals = Vec::new();
         for (index, sighting) in self.sightings.iter().enumerate() {
+            let Some(role) = self.role_of(sighting.node) else { continue };
             let mut later = self.sightings[index + 1..].iter();
             let next = later.find(|next| next.node == sighting.node && next.key == sighting.key);
             // From the reply of this poll to the last poll before the next change.
-            let during = sighting.until..next.map_or(Duration::MAX, |next| next.since);
-            intervals.extend(self.visible_to_clients(sighting, during));
+            let unchanged = sighting.until..next.map_or(Duration::MAX, |next| next.since);
+
+            let during = intersect(unchanged, role.during);
+            if !during.is_empty() {
+                intervals.push(KeyInterval { node: role.node, during, sighting });
+            }
         }
 
         intervals.sort_by_key(|interval| interval.during.start);
         intervals
     }
 
-    /// Returns the part of `during` in which the polled server was one of the clients' nodes.
-    ///
-    /// To the clients, node 0 is the primary until a failover, and the replica afterwards.
-    fn visible_to_clients(
-        &self,
-        sighting: &'a Sighting,
-        during: Range<Duration>,
-    ) -> Option<KeyInterval<'a>> {
-        let server = sighting.node;
-        // The only server after the nodes is the replica.
+    /// Returns the role of a polled server, or `None` for a replica that never took over.
+    fn role_of(&self, server: usize) -> Option<Role> {
+        // The only server after the nodes is the replica of node 0.
         let is_replica = server >= usize::from(self.plan.shape.nodes);
-
-        let (node, visible) = match self.failover_at {
-            Some(failover_at) if is_replica => (0, during.start.max(failover_at)..during.end),
-            Some(failover_at) if server == 0 => (0, during.start..during.end.min(failover_at)),
-            None if is_replica => return None,
-            Some(_) | None => (server, during),
-        };
-        if visible.is_empty() {
-            None
-        } else {
-            Some(KeyInterval { node, during: visible, sighting })
+        if is_replica {
+            let took_over_at = self.failover_at?;
+            return Some(Role { node: 0, during: took_over_at..Duration::MAX });
         }
+
+        let replaced_at = if server == 0 { self.failover_at } else { None };
+        Some(Role { node: server, during: Duration::ZERO..replaced_at.unwrap_or(Duration::MAX) })
     }
 
     /// Returns the gaps by node and resource, sorted by start.
@@ -137,6 +136,10 @@ impl<'a> Traffic<'a> {
 fn first_from(sorted_times: &[Duration], start: Duration) -> Option<Duration> {
     let index = sorted_times.partition_point(|time| *time < start);
     sorted_times.get(index).copied()
+}
+
+fn intersect(a: Range<Duration>, b: Range<Duration>) -> Range<Duration> {
+    a.start.max(b.start)..a.end.min(b.end)
 }
 
 /// Returns the parts of `interval` outside the `gaps`, which are sorted by start and may overlap.

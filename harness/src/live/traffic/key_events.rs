@@ -3,7 +3,7 @@
 //! For each node, the report shows who had the key of each lock, and when it was due to expire. The
 //! source is the *sightings*, the polls that found a key changed.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::time::Duration;
 
 use super::Traffic;
@@ -22,8 +22,7 @@ impl Traffic<'_> {
     pub(super) fn key_events(&self, run_end: Duration) -> Vec<Event> {
         let used_nodes = self.used_nodes();
         let mut events = Vec::new();
-        // The keys that have an owner, as node and resource.
-        let mut owned_keys = HashSet::new();
+        let mut owner_by_key = HashMap::new();
 
         for KeyInterval { node, during, sighting } in self.key_intervals() {
             if node >= used_nodes {
@@ -39,16 +38,10 @@ impl Traffic<'_> {
             }
 
             let owner = self.displayed_owner(content);
-            let key = (node, sighting.key);
-            let had_owner = owned_keys.contains(&key);
-            if owner.is_some() {
-                owned_keys.insert(key);
-            } else {
-                owned_keys.remove(&key);
-            }
+            let previous_owner = owner_by_key.insert((node, sighting.key), owner).flatten();
 
             // A key that stays free needs no event.
-            if owner.is_some() || had_owner {
+            if owner.is_some() || previous_owner.is_some() {
                 let resource = history_index(sighting.key);
                 let until = expiry_of(sighting).map_or(NO_EXPIRY, nanos);
                 events.push(event(during.start, process, What::Key { resource, owner, until }));

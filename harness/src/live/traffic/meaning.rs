@@ -12,57 +12,88 @@ use super::Traffic;
 use super::token_uses::TokenUse;
 use crate::history::{Answered, Asked, TokenName};
 use crate::live::proxy::{Answer, Command, Fate, LoggedCommand};
-use crate::live::record::{Acquire, End, Extension, Hold};
+use crate::live::record::{Acquire, End, Hold};
 
 /// The meaning of a command.
 #[derive(Clone, Copy)]
 pub(super) struct Request {
     pub(super) operation: Asked,
-    pub(super) token: TokenName,
+    pub(super) token_name: TokenName,
 }
 
 /// Identifies the commands that one acquire sends to one node with one token.
 #[derive(PartialEq, Eq, Hash)]
-pub(super) struct Exchange<'a> {
+struct Exchange<'a> {
     client: usize,
     node: usize,
     token: &'a [u8],
     acquire: u32,
 }
 
-impl<'a> Traffic<'a> {
-    /// Returns the meaning of a command, or `None` if it is no operation on a lock.
-    ///
-    /// `acquires` are the harness's requests for locks. Call this for each command in order, with
-    /// the same `last_operations`, in which it remembers the latest operation of each exchange.
-    pub(super) fn interpret(
-        &self,
+/// Interprets the commands of a run, which it has to be given in the order of the log.
+pub(super) struct Interpreter<'a> {
+    traffic: &'a Traffic<'a>,
+    /// The harness's requests for locks.
+    acquires: &'a [Acquire],
+    last_operations: HashMap<Exchange<'a>, Asked>,
+}
+
+impl<'a> Interpreter<'a> {
+    pub(super) fn new(traffic: &'a Traffic<'a>, acquires: &'a [Acquire]) -> Self {
+        Self { traffic, acquires, last_operations: HashMap::new() }
+    }
+
+    /// Returns the meaning of the next command, or `None` if it is no operation on a lock.
+    pub(super) fn interpret(&mut self, logged: &'a LoggedCommand) -> Option<Request> {
+        let resource = self.traffic.resource_of(&logged.command)?;
+        self.interpret_by_token(logged, resource).or_else(|| self.interpret_by_name(logged))
+    }
+
+    /// Interprets a command that carries the token of some acquire.
+    fn interpret_by_token(
+        &mut self,
         logged: &'a LoggedCommand,
-        acquires: &[Acquire],
-        last_operations: &mut HashMap<Exchange<'a>, Asked>,
+        resource: usize,
     ) -> Option<Request> {
-        let LoggedCommand { client, node, seen: sent_at, .. } = *logged;
-        let resource = self.resource_of(&logged.command)?;
-        let latest_acquire =
-            acquires.iter().rfind(|acquire| acquire.client == client && acquire.asked <= sent_at);
+        let token = self.traffic.token_in_command(&logged.command)?;
+        let usage = self.traffic.token_use_at(token, resource, logged.seen)?;
+        let exchange =
+            Exchange { client: logged.client, node: logged.node, token, acquire: usage.acquire };
 
-        if let Some(token) = self.token_in_command(&logged.command)
-            && let Some(usage) = self.token_use_at(token, resource, sent_at)
-        {
-            let exchange = Exchange { client, node, token, acquire: usage.acquire };
-            let operation = match last_operations.get(&exchange) {
-                None => Asked::Acquire,
-                // A fault has duplicated the previous command.
-                Some(previous) if logged.fate == Fate::Copied => *previous,
-                Some(_) => classify_later_command(logged, &usage, latest_acquire),
-            };
-            last_operations.insert(exchange, operation);
-            return Some(Request { operation, token: token_name(usage.client, usage.acquire) });
-        }
+        let operation = match self.last_operations.get(&exchange) {
+            None => Asked::Acquire,
+            // A fault has duplicated the previous command.
+            Some(previous) if logged.fate == Fate::Copied => *previous,
+            // The client retries with the same token.
+            Some(_) if is_set_nx(&logged.command) => Asked::Acquire,
+            Some(_) => self.operation_in_progress(logged, &usage),
+        };
+        self.last_operations.insert(exchange, operation);
+        Some(Request { operation, token_name: token_name(usage.client, usage.acquire) })
+    }
 
-        // A command without a token, such as `DEL`, belongs to the client's latest acquire.
+    /// Interprets a command without a token, such as `DEL`.
+    fn interpret_by_name(&self, logged: &LoggedCommand) -> Option<Request> {
         let operation = tokenless_operation(&logged.command)?;
-        Some(Request { operation, token: token_name(client, latest_acquire?.number) })
+        let acquire = self.current_acquire(logged)?;
+        Some(Request { operation, token_name: token_name(logged.client, acquire.number) })
+    }
+
+    /// Returns what the client was doing when it sent a token to the same node again.
+    fn operation_in_progress(&self, logged: &LoggedCommand, usage: &TokenUse) -> Asked {
+        match self.current_acquire(logged).map(|acquire| &acquire.end) {
+            Some(End::Granted(hold)) if is_extending(hold, logged.seen) => Asked::Extend,
+            Some(End::Granted(hold)) if is_sealing(hold, usage, logged.seen) => Asked::Seal,
+            // The client gives up its lock, or removes the keys of a failed attempt.
+            Some(_) | None => Asked::Release,
+        }
+    }
+
+    /// Returns the client's latest acquire at the time of a command.
+    fn current_acquire(&self, logged: &LoggedCommand) -> Option<&'a Acquire> {
+        self.acquires
+            .iter()
+            .rfind(|acquire| acquire.client == logged.client && acquire.asked <= logged.seen)
     }
 }
 
@@ -81,49 +112,24 @@ pub(super) fn tokenless_operation(command: &Command) -> Option<Asked> {
     }
 }
 
-/// Classifies a command whose token was sent before, by what its client was doing at the time.
-fn classify_later_command(
-    logged: &LoggedCommand,
-    usage: &TokenUse,
-    latest_acquire: Option<&Acquire>,
-) -> Asked {
-    // A client may retry its acquire with the same token.
-    let has_nx = logged.command.args().iter().any(|argument| argument.eq_ignore_ascii_case(b"NX"));
-    if logged.command.name() == "SET" && has_nx {
-        return Asked::Acquire;
-    }
-
-    // Without a grant, the client is removing the keys of a failed attempt.
-    let Some(Acquire { end: End::Granted(hold), .. }) = latest_acquire else {
-        return Asked::Release;
-    };
-
-    let sent_at = logged.seen;
-    if is_extending(hold, sent_at) {
-        Asked::Extend
-    } else if is_sealing(hold, usage, sent_at) {
-        Asked::Seal
-    } else {
-        Asked::Release
-    }
+fn is_set_nx(command: &Command) -> bool {
+    command.name() == "SET"
+        && command.args().iter().any(|argument| argument.eq_ignore_ascii_case(b"NX"))
 }
 
 /// Whether the harness was waiting for an extension of this lock at that time.
 fn is_extending(hold: &Hold, sent_at: Duration) -> bool {
-    hold.extensions.iter().any(|extension| {
-        let Extension { asked: started, at: ended, .. } = *extension;
-        (started..=ended).contains(&sent_at)
-    })
+    hold.extensions.iter().any(|extension| (extension.asked..=extension.at).contains(&sent_at))
 }
 
 /// Whether a command is a *seal*: the second step of an acquire, which stores the lock's *fence*, a
 /// number that grows with each grant.
 fn is_sealing(hold: &Hold, usage: &TokenUse, sent_at: Duration) -> bool {
-    let granted_at = hold.at;
+    let precedes_grant = sent_at < hold.at;
     // The cleanup of a failed attempt also precedes the grant. But only the token of the attempt
     // that succeeded appears in commands after the grant.
-    let is_granted_token = usage.last_run >= granted_at;
-    sent_at < granted_at && hold.fence.is_some() && is_granted_token
+    let is_granted_token = usage.last_run.is_some_and(|last_run| last_run >= hold.at);
+    hold.fence.is_some() && precedes_grant && is_granted_token
 }
 
 /// Classifies the answer to any script. Nil and 0 mean that it was rejected.

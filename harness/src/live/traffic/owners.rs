@@ -62,14 +62,12 @@ impl Traffic<'_> {
             }
         }
 
-        // If clients have set a key that no poll has seen, it has expired at once. The checks must
-        // find that bug, so such keys count as `Owned`, not as `Absent`.
-        if owned + anonymous == 0 && !self.has_set_any_key() {
-            Keys::Absent
-        } else if anonymous > owned {
-            Keys::Anonymous
-        } else {
-            Keys::Owned
+        match (owned, anonymous) {
+            // The keys expired before any poll saw them. The checks must stay on to find that bug.
+            (0, 0) if self.has_set_any_key() => Keys::Owned,
+            (0, 0) => Keys::Absent,
+            _ if anonymous > owned => Keys::Anonymous,
+            _ => Keys::Owned,
         }
     }
 
@@ -97,7 +95,8 @@ impl Traffic<'_> {
         if self.key_kind == Keys::Owned
             && let Some(TokenUse { client, acquire, last_run, .. }) = self.owner_of(sighting)
         {
-            return Some(Content::Key { client, acquire, last: last_run });
+            // If no command has reached a node, the start of the run stands in for the last one.
+            return Some(Content::Key { client, acquire, last: last_run.unwrap_or_default() });
         }
         if is_set_by_harness(value) {
             return Some(Content::Foreign);
@@ -109,9 +108,8 @@ impl Traffic<'_> {
 
     /// Returns the acquire that set this key, or `None` if its value does not identify one.
     fn owner_of(&self, sighting: &Sighting) -> Option<TokenUse> {
-        let Sighting { key: resource, until: read_at, .. } = *sighting;
         let token = self.token_in_value(sighting.seen.value()?)?;
-        let owner = self.token_use_at(token, resource, read_at)?;
+        let owner = self.token_use_at(token, sighting.key, sighting.until)?;
 
         // A small number in a command may as well be a ttl or a flag.
         let is_number = token.len() < MIN_TOKEN_BYTES && token.iter().all(u8::is_ascii_digit);

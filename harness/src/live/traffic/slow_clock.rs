@@ -7,10 +7,11 @@
 //! and another client may get it at 900 ms, which would look like two holders. So if a client
 //! reports a loss or sends a command between the two ends, its original claim is restored.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::Traffic;
-use crate::live::judge::PIPE as MAX_PIPE_DELAY;
+use crate::live::judge::PIPE;
 use crate::live::plan::{MIN_RATE_PPM, TRUE_SPEED_PPM};
 use crate::live::record::{Acquire, End, Hold};
 
@@ -27,11 +28,7 @@ impl Traffic<'_> {
         // A drift of -200,000 parts per million is a speed of 0.8. The stretching has used the same
         // lower limit.
         let speed = 1.0 + f64::from(drift_ppm.max(MIN_RATE_PPM)) / TRUE_SPEED_PPM;
-        let stretched_end = hold.max_until();
-
-        // The claims reach the harness through a pipe, which blurs both ends.
-        let earliest = unstretched_end(hold, speed).saturating_sub(MAX_PIPE_DELAY);
-        let between_ends = earliest..stretched_end + MAX_PIPE_DELAY;
+        let between_ends = between_ends(hold, speed);
 
         let has_reported_loss = hold.lost.is_some_and(|at| between_ends.contains(&at));
         let has_sent_command = self.log.iter().any(|logged| {
@@ -39,15 +36,24 @@ impl Traffic<'_> {
                 && between_ends.contains(&logged.seen)
                 && self.is_for_resource(logged, resource)
         });
-        if !has_reported_loss && !has_sent_command {
-            return;
+        if has_reported_loss || has_sent_command {
+            unstretch_claims(hold, speed);
         }
+    }
+}
 
-        // The grant and each successful extension is a claim, made `at` a time and valid `until`.
-        hold.until = unstretch(hold.at, hold.until, speed);
-        for extension in &mut hold.extensions {
-            extension.until = extension.until.map(|until| unstretch(extension.at, until, speed));
-        }
+/// Returns the time from the end of validity that the client claimed to the stretched end.
+fn between_ends(hold: &Hold, speed: f64) -> Range<Duration> {
+    let stretched_end = hold.max_until();
+    // The claims reach the harness through a pipe, whose delay blurs both ends by up to `PIPE`.
+    unstretched_end(hold, speed).saturating_sub(PIPE)..stretched_end + PIPE
+}
+
+/// Restores the claims of a lock: that of its grant, and that of each successful extension.
+fn unstretch_claims(hold: &mut Hold, speed: f64) {
+    hold.until = unstretch(hold.at, hold.until, speed);
+    for extension in &mut hold.extensions {
+        extension.until = extension.until.map(|until| unstretch(extension.at, until, speed));
     }
 }
 

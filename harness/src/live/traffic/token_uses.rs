@@ -1,90 +1,21 @@
 //! Works out which acquire of a `live` run was using a token at a given time.
 //!
-//! A *token* is the value that a client stores in the key of its lock. An *acquire* is one request
-//! of the harness for a lock, in which the client may try several tokens.
+//! An *acquire* is one request of the harness for a lock. A *token* is the value that the client
+//! stores in the lock's key. Most clients draw fresh tokens for each acquire, but some reuse one.
 //!
-//! A command usually belongs to its client's latest acquire. The exception is a late command of an
-//! earlier one, which has to be told from a client that uses one token for all its locks:
-//!
-//! ```text
-//! sent in acquire 1    sent in acquire 2    the second A is
-//! A                    B, A                 a late command of acquire 1, since 2 has a new token
-//! A                    A                    a use by acquire 2
-//! ```
+//! So a command with the token of an earlier acquire can mean two things. If the client's current
+//! acquire has a fresh token, the command is just late, and belongs to the earlier acquire.
+//! Otherwise the client is reusing the token, which now belongs to the current acquire.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use super::Traffic;
 use crate::live::proxy::LoggedCommand;
 use crate::live::record::Acquire;
 
-/// The use of a token by one acquire.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct TokenUse {
-    pub(super) client: usize,
-    /// The number of the acquire among those of its client.
-    pub(super) acquire: u32,
-    pub(super) resource: usize,
-    /// When the first command with this token was sent.
-    first_sent: Duration,
-    /// When a node had run the last command with this token.
-    pub(super) last_run: Duration,
-}
-
-/// The token in one command, attributed to its client's latest acquire of that resource.
-struct SentToken<'a> {
-    token: &'a [u8],
-    usage: TokenUse,
-}
-
 impl<'a> Traffic<'a> {
-    /// Records which acquires have used each token.
-    pub(super) fn index_tokens(&mut self, acquires: &[Acquire]) {
-        let sent: Vec<_> =
-            self.log.iter().filter_map(|logged| self.sent_token(logged, acquires)).collect();
-        let with_new_token = acquires_with_new_token(&sent);
-
-        for SentToken { token, usage } in sent {
-            let uses = self.token_uses.entry(token).or_default();
-            let previous = uses
-                .iter_mut()
-                .rfind(|other| other.client == usage.client && other.resource == usage.resource);
-            let Some(previous) = previous else {
-                uses.push(usage);
-                continue;
-            };
-
-            let has_new_token = with_new_token.contains(&(usage.client, usage.acquire));
-            let is_reused = previous.acquire != usage.acquire && !has_new_token;
-            if is_reused {
-                uses.push(usage);
-            } else {
-                // This command continues the previous use, in the same acquire or as a late one.
-                previous.last_run = previous.last_run.max(usage.last_run);
-            }
-        }
-    }
-
-    /// Describes a command as if it were the only use of its token. `index_tokens` merges the uses.
-    ///
-    /// Returns `None` for a command that has no token, or belongs to no acquire.
-    fn sent_token(&self, logged: &'a LoggedCommand, acquires: &[Acquire]) -> Option<SentToken<'a>> {
-        let LoggedCommand { client, seen: first_sent, at: forwarded, answered, .. } = *logged;
-        let resource = self.resource_of(&logged.command)?;
-        let token = self.token_in_command(&logged.command)?;
-
-        let latest = acquires.iter().rfind(|acquire| {
-            acquire.client == client && acquire.resource == resource && acquire.asked <= first_sent
-        })?;
-
-        // A command that never reached its node must not count as the last to run.
-        let last_run = answered.or(forwarded).unwrap_or(Duration::ZERO);
-        let usage = TokenUse { client, acquire: latest.number, resource, first_sent, last_run };
-        Some(SentToken { token, usage })
-    }
-
-    /// Returns the acquire that was using a token for this resource at that time.
+    /// Returns the latest use of a token for this resource that had begun at that time.
     pub(super) fn token_use_at(
         &self,
         token: &[u8],
@@ -94,15 +25,108 @@ impl<'a> Traffic<'a> {
         let uses = self.token_uses.get(token)?;
         uses.iter().rfind(|usage| usage.resource == resource && usage.first_sent <= at).copied()
     }
+
+    /// Returns the uses of each token, in order.
+    pub(super) fn find_token_uses(&self, acquires: &[Acquire]) -> HashMap<&'a [u8], Vec<TokenUse>> {
+        let commands: Vec<_> =
+            self.log.iter().filter_map(|logged| self.token_command(logged, acquires)).collect();
+        let acquires_with_fresh_token = acquires_with_fresh_token(&commands);
+
+        let mut uses_by_token: HashMap<_, Vec<TokenUse>> = HashMap::new();
+        for command in &commands {
+            let TokenCommand { token, client, resource, current_acquire, .. } = *command;
+            let uses = uses_by_token.entry(token).or_default();
+            let last_use =
+                uses.iter_mut().rfind(|usage| usage.client == client && usage.resource == resource);
+
+            match last_use {
+                // The current acquire sends its token again, for example to another node.
+                Some(usage) if usage.acquire == current_acquire => usage.include(command),
+                // The current acquire has moved on to another token, so this command is late.
+                Some(usage) if acquires_with_fresh_token.contains(&(client, current_acquire)) => {
+                    usage.include(command)
+                }
+                // The client reuses the token, or sends it for the first time.
+                Some(_) | None => uses.push(TokenUse::starting_with(command)),
+            }
+        }
+        uses_by_token
+    }
+
+    /// Returns `None` unless the command has a token, for a lock that its client was asked to get.
+    fn token_command(
+        &self,
+        logged: &'a LoggedCommand,
+        acquires: &[Acquire],
+    ) -> Option<TokenCommand<'a>> {
+        let client = logged.client;
+        let resource = self.resource_of(&logged.command)?;
+        let token = self.token_in_command(&logged.command)?;
+        let current = acquires.iter().rfind(|acquire| {
+            acquire.client == client && acquire.resource == resource && acquire.asked <= logged.seen
+        })?;
+
+        Some(TokenCommand {
+            token,
+            client,
+            resource,
+            current_acquire: current.number,
+            sent_at: logged.seen,
+            // Without an answer, the best estimate is when the proxy forwarded the command.
+            run_at: logged.answered.or(logged.at),
+        })
+    }
 }
 
-/// Returns the client and the number of each acquire that was the first to send some token.
-fn acquires_with_new_token(sent: &[SentToken<'_>]) -> HashSet<(usize, u32)> {
+/// A command that carries a token.
+struct TokenCommand<'a> {
+    token: &'a [u8],
+    client: usize,
+    resource: usize,
+    /// The number of the client's latest acquire of this resource, when the command was sent.
+    current_acquire: u32,
+    sent_at: Duration,
+    /// `None` if the command never reached its node.
+    run_at: Option<Duration>,
+}
+
+/// The use of a token by one acquire, over one or more commands.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TokenUse {
+    pub(super) client: usize,
+    /// The number of the acquire among those of its client.
+    pub(super) acquire: u32,
+    pub(super) resource: usize,
+    /// When the first command was sent.
+    first_sent: Duration,
+    /// When a node last ran one of the commands, if any has reached a node.
+    pub(super) last_run: Option<Duration>,
+}
+
+impl TokenUse {
+    const fn starting_with(command: &TokenCommand<'_>) -> Self {
+        Self {
+            client: command.client,
+            acquire: command.current_acquire,
+            resource: command.resource,
+            first_sent: command.sent_at,
+            last_run: command.run_at,
+        }
+    }
+
+    fn include(&mut self, command: &TokenCommand<'_>) {
+        self.last_run = self.last_run.max(command.run_at);
+    }
+}
+
+/// Returns the client and the number of each acquire that sent a token before anyone else did.
+fn acquires_with_fresh_token(commands: &[TokenCommand<'_>]) -> HashSet<(usize, u32)> {
     let mut known_tokens = HashSet::new();
     let mut acquires = HashSet::new();
-    for SentToken { token, usage } in sent {
-        if known_tokens.insert(*token) {
-            acquires.insert((usage.client, usage.acquire));
+    for command in commands {
+        let is_fresh = known_tokens.insert(command.token);
+        if is_fresh {
+            acquires.insert((command.client, command.current_acquire));
         }
     }
     acquires

@@ -37,16 +37,19 @@ impl Worker {
         let answer = self.adapter.acquire(name, ttl, wait, timeout).await;
 
         let (at, grant) = self.finish_call(Operation::Acquire, answer)?;
-        let Some(Grant { handle, valid: validity, fence }) = grant else {
+        let Some(Grant { handle, valid, fence }) = grant else {
             self.note(at, What::Failed);
             return Ok(None);
         };
 
         let token = self.token();
-        let until = at + self.to_real_time(validity);
+        let valid_until = at + self.to_real_time(valid);
         // Events use 0 for a missing fencing token.
-        self.note(at, What::Granted { token, fence: fence.unwrap_or(0), until: nanos(until) });
-        Ok(Some(Lease { handle, fence, granted_at: at, valid_until: until, is_lost: false }))
+        self.note(
+            at,
+            What::Granted { token, fence: fence.unwrap_or(0), until: nanos(valid_until) },
+        );
+        Ok(Some(Lease { handle, fence, granted_at: at, valid_until, is_lost: false }))
     }
 
     /// Sends one request to extend `lease`, and returns whether it has succeeded.
@@ -107,11 +110,10 @@ impl Worker {
         operation: Operation,
         answer: Result<Answer<T>, AdapterError>,
     ) -> Result<(Duration, Option<T>), Stopped> {
-        let Answer { read: received_at, outcome, .. } =
-            answer.map_err(|error| self.abandon(&error))?;
-        let at = self.to_run_time(received_at);
+        let answer = answer.map_err(|error| self.abandon(&error))?;
+        let at = self.to_run_time(answer.read);
 
-        match outcome {
+        match answer.outcome {
             Ok(value) => Ok((at, Some(value))),
             Err(failure) => {
                 self.output.failed_calls.push(FailedCall { at, operation, failure });
@@ -122,10 +124,14 @@ impl Worker {
 
     /// Records that the client has hung, crashed or violated the protocol, and stops using it.
     fn abandon(&mut self, error: &AdapterError) -> Stopped {
-        let is_hung = matches!(error, AdapterError::Hung { .. });
-        self.note(self.now(), if is_hung { What::Hung } else { What::Crashed });
+        if matches!(error, AdapterError::Hung { .. }) {
+            self.note(self.now(), What::Hung);
+            self.output.crashed_at = None;
+        } else {
+            self.note(self.now(), What::Crashed);
+            self.output.crashed_at = Some(self.now());
+        }
         self.output.fatal_error = Some(error.to_string());
-        self.output.crashed_at = if is_hung { None } else { Some(self.now()) };
 
         // An invalid line may be a fatal error that the runtime printed to stdout. Leave the
         // process alone, so that `into_output` can check whether it has exited.

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{FIRST_RESOURCE, Stopped, Worker};
+use super::turn::FIRST_RESOURCE;
+use super::{Stopped, Worker};
 use crate::live::record::Demand;
 
 /// The pause between two acquires of a lock that has to be granted.

@@ -8,6 +8,7 @@ use std::sync::PoisonError;
 
 use super::hold_plan::{HoldKind, HoldPlan};
 use super::orders::Wakeup;
+use super::turn::Awaited;
 use super::{Lease, Stopped, Worker};
 use crate::history::{Process, What};
 use crate::judge::Access;
@@ -15,15 +16,14 @@ use crate::live::record::history_index;
 
 impl Worker {
     /// Works under the lock: reads the resource, waits, writes it, and releases the lock.
-    /// `is_cued` says whether faults have waited for this acquire.
     pub(super) async fn hold(
         &mut self,
         resource: usize,
         mut lease: Lease,
-        is_cued: bool,
+        awaited: Awaited,
     ) -> Result<(), Stopped> {
         let value = self.read(resource, lease.fence);
-        let plan = self.plan_hold(&lease, is_cued);
+        let plan = self.plan_hold(&lease, awaited);
         let wakeup = self.wait_and_extend(&mut lease, &plan).await?;
 
         // Imitate a careful program, which checks its lease before it writes. A pause counts as
@@ -44,30 +44,26 @@ impl Worker {
         plan: &HoldPlan,
     ) -> Result<Wakeup, Stopped> {
         let start = self.shared.recorder.instant(lease.granted_at);
-        let Some(extend_after) = plan.extend_after else {
-            return self.idle_until(start + plan.length, Some(lease)).await;
-        };
+        let mut end = start + plan.length;
 
-        let wakeup = self.idle_until(start + extend_after, Some(lease)).await?;
-        if wakeup != Wakeup::Elapsed {
-            return Ok(wakeup);
+        if let Some(extend_after) = plan.extend_after {
+            let extend_at = start + extend_after;
+            let wakeup = self.idle_until(extend_at, Some(lease)).await?;
+            if wakeup != Wakeup::Elapsed {
+                return Ok(wakeup);
+            }
+
+            let is_extended = self.extend(lease).await?;
+            if is_extended && plan.kind.outlasts_lease() {
+                // The expiry has moved, and the end moves with it.
+                end = end.max(start + self.length_past_expiry(lease));
+            } else if !is_extended && plan.kind == HoldKind::UntilExpiry {
+                // Stop here. The client may go on trying, so the expiry to wait for is unknown.
+                end = extend_at;
+            }
         }
 
-        let is_extended = self.extend(lease).await?;
-        let length = match (plan.kind, is_extended) {
-            // The expiry has moved, and the hold has to outlast it.
-            (HoldKind::UntilExpiry | HoldKind::Careless, true) => {
-                plan.length.max(self.length_past_expiry(lease))
-            }
-            // The client may go on trying to extend, so the expiry to wait for is unknown.
-            // `extend_after` has already passed, so the hold ends at once.
-            (HoldKind::UntilExpiry, false) => extend_after,
-            // A careless holder ignores the failure. The other kinds end before the expiry anyway.
-            (HoldKind::Careless, false) | (HoldKind::Short | HoldKind::MostOfLease, _) => {
-                plan.length
-            }
-        };
-        self.idle_until(start + length, Some(lease)).await
+        self.idle_until(end, Some(lease)).await
     }
 
     /// Reads the resource. Returns `None` if it rejects the fence.

@@ -1,7 +1,7 @@
 //! Plants bugs in a correct lock by changing or withholding the commands that it sends to nodes.
 //!
-//! [`LockBug`] describes each bug. A *round* is the commands that go to all nodes at once. A bug
-//! that later forges replies records the round here, because it needs the ids of its commands.
+//! [`LockBug`] describes each bug. A bug that later forges replies records the commands here,
+//! because it needs their ids.
 
 use redlatch_core::{Command, Instant, NodeId, Op, Token, Ttl};
 
@@ -19,13 +19,13 @@ impl PlantedLock {
         mut command: Command,
     ) -> Option<Command> {
         self.note_command(now, command);
-        let id = command.id;
+        let node = command.id.node();
 
         match (self.bug, &mut command.op) {
             (LockBug::NeverReleases, Op::Release { .. }) => return None,
-            // `input` sends the queued command when the node before it has answered.
+            // The queue sends the command when the node before it has answered.
             (LockBug::OneByOne, Op::Acquire { .. }) => {
-                self.acquire_queue.record(command);
+                self.acquire_queue.push(command);
                 return None;
             }
 
@@ -33,13 +33,8 @@ impl PlantedLock {
             (LockBug::NoDriftMargin, Op::Acquire { ttl, .. } | Op::Extend { ttl, .. }) => {
                 *ttl = Ttl::new(self.config().validity()).unwrap_or(*ttl);
             }
-            // `first_extension` is empty until the first round of extensions, and then keeps it.
-            (LockBug::ShortFirstExtension, Op::Extend { ttl, .. })
-                if !self.first_extension.is_other_round(id) =>
-            {
-                let half_ttl_ms = u64::from(ttl.as_millis() / 2);
-                *ttl = Ttl::from_millis(half_ttl_ms).unwrap_or(*ttl);
-                self.first_extension.record(command);
+            (LockBug::ShortFirstExtension, Op::Extend { .. }) => {
+                self.halve_ttl_if_first_extension(&mut command);
             }
 
             (
@@ -52,15 +47,9 @@ impl PlantedLock {
                 let first_token = *self.first_token.get_or_insert(*token);
                 *token = first_token;
             }
-            // The node rejects the release of an unknown token, so the key stays, although the lock
-            // considers it gone.
-            (LockBug::NoUndo | LockBug::NoUndoAtOneNode, Op::Release { token, position })
-                if self.leaves_key_behind(id.node(), *token) =>
-            {
-                *token = Token::new(UNKNOWN_NONCE, 0);
-                // A release with a position would put the unknown client into the node's queue.
-                *position = None;
-            }
+
+            (LockBug::NoUndo, op) => self.spoil_undo(op),
+            (LockBug::NoUndoAtOneNode, op) if self.is_spare_node(node) => self.spoil_undo(op),
             _ => {}
         }
 
@@ -79,15 +68,12 @@ impl PlantedLock {
                 | LockBug::AnySealOfLatecomers
                 | LockBug::NotifiedIsYes,
                 Op::Acquire { .. },
-            ) => self.round.record(command),
+            ) => self.latest_attempt.record(command),
             (
                 LockBug::ExtendedFromReply | LockBug::OneExtendsAll | LockBug::AnyExtension,
                 Op::Extend { .. },
-            ) => self.round.record(command),
-            // A seal raises the nodes to one fence. The bug keeps that fence, whatever they answer.
-            (LockBug::AnySealOfLatecomers, Op::Seal { fence, .. }) => {
-                self.round.fence_to_grant = self.round.fence_to_grant.max(Some(fence));
-            }
+            ) => self.latest_extension.record(command),
+            (LockBug::AnySealOfLatecomers, Op::Seal { fence, .. }) => self.note_seal(fence),
             // Stop the lock's clock, so that no reply seems late.
             (LockBug::LateMajority, Op::Acquire { .. }) => {
                 self.clock_stopped_at.get_or_insert(now);
@@ -96,19 +82,22 @@ impl PlantedLock {
         }
     }
 
-    /// Whether `NoUndo` or `NoUndoAtOneNode` fails to release `token` on `node`.
-    fn leaves_key_behind(&self, node: NodeId, token: Token) -> bool {
-        // Both bugs affect only the keys of failed attempts.
-        let was_granted = self.granted_token == Some(token);
+    /// Makes `op` useless if it is an *undo*: the release of a key that a failed attempt has set.
+    fn spoil_undo(&self, op: &mut Op) {
+        let Op::Release { token, position } = op else { return };
+        let was_granted = self.granted_token == Some(*token);
         if was_granted {
-            return false;
-        }
-        if self.bug == LockBug::NoUndo {
-            return true;
+            return;
         }
 
-        // With only two nodes, one key that stays would block the lock.
-        let has_spare_node = self.config().quorum().nodes().len() > 2;
-        node.index() == 0 && has_spare_node
+        // The node rejects an unknown token, so the key stays, although the lock considers it gone.
+        *token = Token::new(UNKNOWN_NONCE, 0);
+        // A release with a position would put the unknown client into the node's queue.
+        *position = None;
+    }
+
+    /// Whether `node` is the first of three or more, so that the others are still a majority.
+    fn is_spare_node(&self, node: NodeId) -> bool {
+        node.index() == 0 && self.config().quorum().nodes().len() > 2
     }
 }

@@ -20,15 +20,16 @@ impl Round {
 
     /// Adds `command`. If it begins another round, the recorded one is forgotten.
     pub(super) fn record(&mut self, command: Command) {
-        if self.is_other_round(command.id) {
+        let begins_new_round = self.number().is_some_and(|number| number != command.id.round());
+        if begins_new_round {
             *self = Self::EMPTY;
         }
         self.commands.push(command);
     }
 
-    /// Whether a round is recorded, and `id` belongs to a different one.
-    pub(super) fn is_other_round(&self, id: CommandId) -> bool {
-        self.commands.first().is_some_and(|recorded| recorded.id.round() != id.round())
+    /// Returns the number that the lock has given to this round; `None` if it has no commands.
+    pub(super) fn number(&self) -> Option<u32> {
+        self.commands.first().map(|command| command.id.round())
     }
 
     pub(super) fn ids(&self) -> impl Iterator<Item = CommandId> {
@@ -42,6 +43,11 @@ impl Round {
     /// Returns the id of the command that was sent to `node`.
     pub(super) fn id_for(&self, node: NodeId) -> Option<CommandId> {
         self.ids().find(|id| id.node() == node)
+    }
+
+    /// Returns the ids of the commands that were sent to `nodes`.
+    pub(super) fn ids_for(&self, nodes: NodeSet) -> Vec<CommandId> {
+        self.ids().filter(|id| nodes.contains(id.node())).collect()
     }
 
     /// Returns the id of the first command that its node has not accepted.

@@ -36,7 +36,7 @@ impl PlantedLock {
             // An attempt never times out.
             (LockBug::LateMajority, _) if self.clock_stopped_at.is_some() => None,
             (LockBug::NoRefusals, _) if self.is_acquiring() => None,
-            (LockBug::OneByOne, _) if !self.acquire_queue.commands.is_empty() => None,
+            (LockBug::OneByOne, _) if self.acquire_queue.head().is_some() => None,
 
             // The lock sleeps through the end of its lease.
             (LockBug::Revived, Some(lease)) if timer == Some(lease.valid_until) => None,

@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Action, ClientState, Effects, MessageSet, Setup, Stage, nonce};
+use super::{Action, ClientState, Effects, Message, MessageSet, Setup, Stage, nonce};
 use crate::model::bounds::{TICK_NANOS, Time};
 use crate::model::node::{LISTENER_POSITION, POLLER_POSITION};
 use crate::system::{Input, ModelClient};
@@ -126,10 +126,11 @@ impl<Client: ModelClient> ClientState<Client> {
     /// Returns the deadline of the lock's timer, if that timer may fire now.
     fn ready_timer(&self, setup: &Setup<Client>) -> Option<u64> {
         let deadline = self.lock.wake_at()?.as_nanos();
-        match setup.time {
-            Time::Timed | Time::TimedLate if deadline > self.now => None,
-            Time::Timed | Time::TimedLate | Time::Untimed => Some(deadline),
-        }
+        let may_fire = match setup.time {
+            Time::Timed | Time::TimedLate => deadline <= self.now,
+            Time::Untimed => true,
+        };
+        may_fire.then_some(deadline)
     }
 
     /// Returns the client one tick later. Timers that are due fire, unless they may be late.
@@ -169,7 +170,7 @@ impl<Client: ModelClient> ClientState<Client> {
         }
 
         for index in pending {
-            results.push(self.receive_reply(index, MessageSet::EMPTY));
+            results.push(self.receive_batch(MessageSet::EMPTY, index));
         }
     }
 
@@ -180,44 +181,49 @@ impl<Client: ModelClient> ClientState<Client> {
     /// example, if a grant needs two of the acceptances A, B and C, then A alone is silent, and the
     /// batches that begin with it are "A, B" and "A, C".
     fn add_reply_batches(&self, pending: &[usize], results: &mut Vec<ActionResult<Client>>) {
-        // Each entry has the silent replies so far, and the client after it has received them.
-        let mut open_batches = VecDeque::from([(MessageSet::EMPTY, self.clone())]);
+        let mut silent_sets = VecDeque::from([MessageSet::EMPTY]);
 
-        while let Some((silent, client)) = open_batches.pop_front() {
-            for &index in pending {
-                if silent.contains(index) {
+        while let Some(silent) = silent_sets.pop_front() {
+            for &last in pending {
+                if silent.contains(last) {
                     continue;
                 }
 
-                let result = client.receive_reply(index, silent);
-                if result.effects.is_visible || !client.has_same_status(&result.next) {
+                let result = self.receive_batch(silent, last);
+                if self.has_visible_effect(&result) {
                     results.push(result);
-                } else if silent.are_all_below(index) {
-                    // Silent replies commute, so only the ascending order is explored.
-                    open_batches.push_back((silent.with(index), result.next));
+                } else if silent.are_all_below(last) {
+                    // `last` is silent too, so the batch goes on. The order of silent replies does
+                    // not matter, so each set is built only once, in ascending order.
+                    silent_sets.push_back(silent.with(last));
                 }
             }
         }
     }
 
-    /// Receives the last reply of a batch, on a client that has already received the `silent` ones.
-    /// All indices refer to `messages` as it was before the batch.
-    fn receive_reply(&self, index: usize, silent: MessageSet) -> ActionResult<Client> {
+    /// Receives the `silent` replies, and then the one at index `last`.
+    fn receive_batch(&self, silent: MessageSet, last: usize) -> ActionResult<Client> {
         let mut next = self.clone();
-        // Each received reply has left the list, and moved the later messages forward.
-        let current_index = index - silent.count_below(index);
-        let message = next.messages.remove(current_index);
+        for index in silent.with(last).indices().rev() {
+            next.messages.remove(index);
+        }
 
-        // Only a message with an id expects a reply.
-        let effects = match (message.id, message.reply) {
-            (Some(_), Some(reply)) => next.handle_input(message.reply_input(reply)),
-            (None, _) | (_, None) => Effects::default(),
-        };
-        ActionResult { action: Action::ReceiveReplies { silent, last: index as u8 }, next, effects }
+        for index in silent.indices() {
+            next.receive_reply(&self.messages[index]);
+        }
+        let effects = next.receive_reply(&self.messages[last]);
+        ActionResult { action: Action::ReceiveReplies { silent, last: last as u8 }, next, effects }
     }
 
-    /// Whether the application sees no difference between the two locks.
-    fn has_same_status(&self, other: &Self) -> bool {
-        self.lock.lease() == other.lock.lease() && self.lock.is_idle() == other.lock.is_idle()
+    fn receive_reply(&mut self, message: &Message) -> Effects {
+        let Some(reply) = message.reply else { return Effects::default() };
+        self.handle_input(message.reply_input(reply))
+    }
+
+    /// Whether a node or the application can tell that the action has happened.
+    fn has_visible_effect(&self, result: &ActionResult<Client>) -> bool {
+        result.effects.has_output
+            || result.next.lock.lease() != self.lock.lease()
+            || result.next.lock.is_idle() != self.lock.is_idle()
     }
 }

@@ -5,7 +5,7 @@
 //! Clients also appear inside the nodes, in tokens and queues, so the state is hashed under each
 //! permutation of the clients, and the least hash counts.
 
-use super::{FaultsLeft, Space, State};
+use super::{ClientEntry, FaultsLeft, Space, State};
 use crate::model::bounds::{Bounds, MAX_CLIENTS};
 use crate::model::dissect::{digest, mix};
 use crate::model::node::NodeState;
@@ -25,59 +25,35 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     pub(crate) fn fingerprint(&self, state: &State) -> u64 {
         let FaultsLeft { crashes, requests_twice, replies_twice, unknowns } = state.faults_left;
         let faults_left = u32::from_le_bytes([crashes, requests_twice, replies_twice, unknowns]);
-        let mut hash = mix(self.symmetric_hash(state), faults_left.into());
+        let hash = mix(self.symmetric_hash(state), faults_left.into());
 
-        // The fences granted to writers name no client. Unused slots are 0, and come last.
-        for &fence in state.writer_fences.iter().take_while(|fence| **fence > 0) {
-            hash = mix(hash, fence.into());
-        }
-        hash
+        // The fences granted to writers name no client, so no permutation changes them.
+        state.granted_fences.of_writers().map(u64::from).fold(hash, mix)
     }
 
-    /// Hashes the clients and nodes under each permutation, and returns the least hash.
-    ///
-    /// Each hash covers first the clients with their fences, in the order of the permutation, and
-    /// then the nodes. The *digests* in the entries are precomputed hashes of their parts.
+    /// Hashes the clients and nodes under each permutation, and returns the least hash. The
+    /// *digests* in their entries are precomputed hashes of their parts.
     fn symmetric_hash(&self, state: &State) -> u64 {
-        // This runs for every transition, so each entry is looked up only once.
-        let mut clients = [None; MAX_CLIENTS];
-        for (entry, &id) in clients.iter_mut().zip(&state.clients[..self.bounds.clients]) {
-            *entry = Some(self.client(id));
-        }
-        // Unused slots have id 0, which is a valid entry. They are cut off below.
+        // This runs for every transition, so each entry is looked up only once. Slots beyond the
+        // bounds hold a valid id, and are cut off below.
+        let clients = state.clients.map(|id| self.client(id));
         let nodes = state.nodes.map(|id| self.node(id));
 
         let mut least = u64::MAX;
         for (index, permutation) in self.permutations.iter().enumerate() {
+            let order = &permutation[..self.bounds.clients];
+
             let mut node_hashes = nodes.map(|node| node.digests[index]);
             let node_hashes = &mut node_hashes[..self.bounds.nodes];
-
-            let mut hash = 0;
-            for &client in &permutation[..self.bounds.clients] {
-                let Some(entry) = clients[usize::from(client)] else { continue };
-                // The *floor* is the number that the fence of the client's acquire must exceed.
-                let floor = state.fence_floors[usize::from(client)];
-                hash = mix(hash, entry.scalar_digest.wrapping_add(floor.into()));
-
-                // This is 0 unless the client has had a fence as a reader.
-                let reader_fence = state.reader_fences[usize::from(client)];
-                if reader_fence > 0 {
-                    hash = mix(hash, reader_fence.into());
-                }
-
-                // The client's fields and messages that concern a node go into that node's hash, so
-                // that they move with the node when the hashes are sorted.
-                for (node_hash, view) in node_hashes.iter_mut().zip(&entry.node_digests) {
-                    *node_hash = mix(*node_hash, *view);
-                }
+            for &client in order {
+                mix_into_nodes(node_hashes, clients[usize::from(client)]);
             }
-
             if self.bounds.reductions.nodes {
                 node_hashes.sort_unstable();
             }
-            for node_hash in node_hashes {
-                hash = mix(hash, *node_hash);
-            }
+
+            let clients_hash = hash_clients(state, &clients, order);
+            let hash = node_hashes.iter().copied().fold(clients_hash, mix);
             least = least.min(hash);
         }
         least
@@ -96,6 +72,32 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         }
         digests
     }
+}
+
+/// Mixes the client's fields and messages that concern a node into that node's hash, so that they
+/// move with the node when the hashes are sorted.
+fn mix_into_nodes<Client>(node_hashes: &mut [u64], client: &ClientEntry<Client>) {
+    for (hash, node_digest) in node_hashes.iter_mut().zip(&client.node_digests) {
+        *hash = mix(*hash, *node_digest);
+    }
+}
+
+/// Hashes the clients in `order`: their fields that concern no particular node, and what `state`
+/// remembers about their fences.
+fn hash_clients<Client>(
+    state: &State,
+    clients: &[&ClientEntry<Client>; MAX_CLIENTS],
+    order: &[u8],
+) -> u64 {
+    let mut hash = 0;
+    for client in order.iter().copied().map(usize::from) {
+        let fence_floor = u64::from(state.fence_floors[client]);
+        hash = mix(hash, clients[client].scalar_digest.wrapping_add(fence_floor));
+        if let Some(fence) = state.granted_fences.of_reader(client) {
+            hash = mix(hash, fence.into());
+        }
+    }
+    hash
 }
 
 /// Returns the permutations of clients under which states count as equal.

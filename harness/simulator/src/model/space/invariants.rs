@@ -1,117 +1,74 @@
 //! Checks the invariants in the states and steps of a model. [`Invariant`] defines each of them.
 //!
 //! A client *believes* in a lease until it ends by the client's clock. A node *backs* the lease if
-//! it would give the lock to no other client. The *floor* of an acquire is the number that its
-//! fence must exceed, given the grants before it began.
+//! it would give the lock to no other client.
 //!
-//! A *fence* is a grant's fencing token. A *reader* holds a shared lease, and a *writer* an
-//! exclusive one. Each `check_*` method returns the violated invariant, or `None` if all hold.
+//! A *writer* holds an exclusive lease. The rules for fencing tokens are in `fences`.
 
 use redlatch_core::{Lease, Token};
 
-use super::{Belief, Cache, ClientEntry, Space, State, fence_to_u32};
+use super::fences::NO_FENCE;
+use super::{Belief, ClientEntry, Space, State, fence_to_u32};
 use crate::check::{Invariant, Situation};
-use crate::model::bounds::MAX_GRANTS;
 use crate::model::client::{Effects, client_of};
 use crate::system::{ModelClient, ModelNode};
 
 impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     /// Whether the bounds ask for `invariant` to be checked.
-    fn is_enabled(&self, invariant: Invariant) -> bool {
+    pub(super) fn is_enabled(&self, invariant: Invariant) -> bool {
         self.bounds.invariants.contains(&invariant)
     }
 
-    /// Whether `invariant` is checked, and the model has the fences that it is about.
-    pub(super) fn checks_fences(&self, invariant: Invariant) -> bool {
-        self.bounds.fences.is_some() && self.is_enabled(invariant)
-    }
-
-    /// Returns the floor for an acquire that `client` begins in `state`.
-    pub(super) fn fence_floor(&self, state: &State, client: usize) -> u32 {
-        let largest = state.largest_fence();
-        if !self.is_reader[client] {
-            return largest;
-        }
-
-        // A reader may repeat the fence of another reader, but not that of a writer. If the largest
-        // fence is 7, the floor is 6 if only readers got it, and 7 if a writer did.
-        largest.saturating_sub(1).max(state.largest_writer_fence())
-    }
-
-    /// Checks what an input has made a client's lock do, and updates the coverage and the fences.
-    /// `state` already has the client as it is after that input.
-    pub(super) fn check_effects(
+    /// Updates the fences in `state` with the `effects` of an input to `client`, or fails with the
+    /// invariant that they violate. `state` already has the client as it is after that input.
+    pub(super) fn apply_effects(
         &self,
         state: &mut State,
         client: usize,
         effects: &Effects,
-        cache: &mut Cache,
-    ) -> Option<Invariant> {
-        cache.coverage = cache.coverage.union(effects.coverage);
-
+    ) -> Result<(), Invariant> {
         let is_rejected_alone =
             effects.coverage.contains(Situation::Contended) && self.bounds.clients == 1;
         if is_rejected_alone && self.is_enabled(Invariant::Progress) {
-            return Some(Invariant::Progress);
+            return Err(Invariant::Progress);
         }
 
-        // Clear the floor once the acquire is over, or it would keep equal states apart.
+        // The *floor* is the number that the acquire's fence must exceed. Clear it once the acquire
+        // is over, or it would keep equal states apart.
         let floor = state.fence_floors[client];
         if !self.client(state.clients[client]).state.is_acquiring() {
-            state.fence_floors[client] = 0;
+            state.fence_floors[client] = NO_FENCE;
         }
 
-        let lease = effects.granted?;
-        self.check_grant(state, client, &lease, floor)
+        match &effects.granted {
+            Some(lease) => self.apply_grant(state, client, lease, floor),
+            None => Ok(()),
+        }
     }
 
-    /// Checks that a majority backs a new lease, and that its fence is new and above `floor`.
-    /// Records a fence that passes.
-    fn check_grant(
+    /// Records the fence of a new lease. Fails unless a majority backs the lease, and its fence is
+    /// new and above `floor`.
+    fn apply_grant(
         &self,
         state: &mut State,
         client: usize,
         lease: &Lease,
         floor: u32,
-    ) -> Option<Invariant> {
+    ) -> Result<(), Invariant> {
         if self.is_enabled(Invariant::Witness) && !self.is_backed(state, &lease.token) {
-            return Some(Invariant::Witness);
+            return Err(Invariant::Witness);
         }
 
-        // A lease without a fence needs no further checks.
-        let fence = fence_to_u32(lease.fence?.get());
-        state.fence_floors[client] = 0;
+        let Some(fence) = lease.fence else { return Ok(()) };
+        let fence = fence_to_u32(fence.get());
+        // A grant uses up the floor, even if a faulty lock goes on acquiring.
+        state.fence_floors[client] = NO_FENCE;
 
-        // Only readers may have the same fence.
-        let is_shared = lease.token.is_shared();
-        let is_repeated = state.writer_fences.contains(&fence)
-            || (!is_shared && state.reader_fences.contains(&fence));
-        if self.checks_fences(Invariant::FenceUnique) && is_repeated {
-            return Some(Invariant::FenceUnique);
+        if let Some(violated) = self.check_fence(state, &lease.token, fence, floor) {
+            return Err(violated);
         }
-        if self.checks_fences(Invariant::FenceOrder) && fence <= floor {
-            return Some(Invariant::FenceOrder);
-        }
-
-        self.record_fence(state, client, fence, is_shared);
-        None
-    }
-
-    /// Records only the fences that later checks need. Keeping more would multiply the states.
-    fn record_fence(&self, state: &mut State, client: usize, fence: u32, is_shared: bool) {
-        if is_shared {
-            state.reader_fences[client] = fence;
-        } else if self.checks_fences(Invariant::FenceUnique) {
-            // Uniqueness needs all fences. They are sorted largest first, so the last slot is free
-            // (0), unless a client got more grants than it asked for.
-            state.writer_fences[MAX_GRANTS - 1] = fence;
-            state.writer_fences.sort_unstable_by(|a, b| b.cmp(a));
-        } else if self.checks_fences(Invariant::FenceOrder)
-            || self.checks_fences(Invariant::HoldOrder)
-        {
-            // The order needs only the largest fence.
-            state.writer_fences[0] = state.writer_fences[0].max(fence);
-        }
+        self.record_fence(state, client, &lease.token, fence);
+        Ok(())
     }
 
     fn is_backed(&self, state: &State, token: &Token) -> bool {
@@ -156,20 +113,6 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         has_writer && self.beliefs(state).count() > 1
     }
 
-    /// Whether another grant has overtaken the fence of a lease that is still held.
-    fn has_stale_fence(&self, state: &State, belief: Belief) -> bool {
-        let is_writer = !belief.token.is_shared();
-        if is_writer {
-            belief.fence < state.largest_fence()
-        } else if self.readers_share_fence {
-            // In a model without writers and faults, overlapping readers must have equal fences.
-            self.beliefs(state).any(|other| other.fence > belief.fence)
-        } else {
-            // Other readers may be ahead, but a reader's fence must exceed that of every writer.
-            belief.fence <= state.largest_writer_fence()
-        }
-    }
-
     /// Whether a node has the key of a client that has nothing under way.
     fn has_orphaned_key(&self, state: &State) -> bool {
         for &node_id in &state.nodes[..self.bounds.nodes] {
@@ -186,7 +129,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         state.clients[..self.bounds.clients].iter().map(|&id| self.client(id))
     }
 
-    fn beliefs(&self, state: &State) -> impl Iterator<Item = Belief> {
+    pub(super) fn beliefs(&self, state: &State) -> impl Iterator<Item = Belief> {
         self.client_entries(state).filter_map(|client| client.belief)
     }
 }

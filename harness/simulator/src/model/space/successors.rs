@@ -2,58 +2,20 @@
 //!
 //! `client` and `node` define what a single process does. This module combines the two, and
 //! adds the faults that the bounds still allow. Clients, nodes, operations and replies are
-//! interned, so they appear as ids here, and each thread caches the results of requests.
-//!
-//! An id resolves to an *entry*, whose `after_*` fields cache the ids of its successors. The
-//! *coverage* only records which situations the search has reached.
+//! interned, so they appear as ids here. The *coverage* only records which situations the search
+//! has reached.
 
 use redlatch_core::Reply;
-use rustc_hash::FxHashMap;
 
-use super::{
-    ClientEntry, ClientStateId, InternedAction, NodeEntry, NodeStateId, Request, Space, State, Step,
-};
-use crate::check::{Coverage, Invariant, Situation};
-use crate::model::client::{Action, ActionResult, Delivery, client_of};
+use super::cache::{AnswerKey, Cache, Execution, ExecutionKey};
+use super::{NodeEntry, Request, Space, State, Step};
+use crate::check::{Invariant, Situation};
+use crate::model::client::{Action, Delivery, client_of};
 use crate::model::node::Subscriber;
 use crate::system::{ModelClient, ModelNode};
 
 const DELIVERIES: [Delivery; 4] =
     [Delivery::Once, Delivery::RequestTwice, Delivery::ReplyTwice, Delivery::ErrorWhilePending];
-
-/// One thread's cache of the results of requests, and the situations that the thread has reached.
-#[derive(Debug, Default)]
-pub(crate) struct Cache {
-    executions: FxHashMap<ExecutionKey, Option<Execution>>,
-    /// The id of the client's next state.
-    answers: FxHashMap<AnswerKey, ClientStateId>,
-    pub(crate) coverage: Coverage,
-}
-
-/// Everything on which the execution of a request depends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct ExecutionKey {
-    node_state: NodeStateId,
-    op_id: u32,
-    subscriber: Subscriber,
-}
-
-/// The result of a request on its node.
-#[derive(Clone, Copy, Debug)]
-struct Execution {
-    subscriber: Subscriber,
-    next_node_state: NodeStateId,
-    reply_id: u32,
-}
-
-/// Everything on which a client's state depends once its request is answered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct AnswerKey {
-    client_state: ClientStateId,
-    message_index: u8,
-    reply_id: u32,
-    delivery: Delivery,
-}
 
 impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     /// Calls `visit` with each possible step, the next state, and the invariant that the step
@@ -64,17 +26,21 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         cache: &mut Cache,
         mut visit: impl FnMut(Step, State, Option<Invariant>),
     ) {
+        let mut prune_and_visit = |step: Step, next: State, violated: Option<Invariant>| {
+            visit(step, self.prune(next), violated);
+        };
+
         for client in 0..self.bounds.clients {
-            self.visit_client(state, client, cache, &mut visit);
+            self.visit_client(state, client, cache, &mut prune_and_visit);
         }
 
         for node in 0..self.bounds.nodes {
-            self.visit_node(state, node, cache, &mut visit);
+            self.visit_node(state, node, cache, &mut prune_and_visit);
         }
 
         if self.is_timed {
             let (next, violated) = self.after_tick(state, cache);
-            visit(Step::Tick, self.drop_useless_requests(next), violated);
+            prune_and_visit(Step::Tick, next, violated);
         }
     }
 
@@ -96,9 +62,10 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
                 next.fence_floors[client] = self.fence_floor(state, client);
             }
 
-            let violated = self.check_effects(&mut next, client, &taken.effects, cache);
+            cache.coverage = cache.coverage.union(taken.effects.coverage);
+            let violated = self.apply_effects(&mut next, client, &taken.effects).err();
             let step = Step::Action { client: client as u8, index: index as u16 };
-            visit(step, self.drop_useless_requests(next), violated);
+            visit(step, next, violated);
         }
 
         for request in &entry.requests {
@@ -116,43 +83,19 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     ) {
         let entry = self.node(state.nodes[node]);
 
-        let expire = || entry.state.expired(self.is_timed).map(|next| self.intern_node(next));
-        if let Some(expired) = *entry.after_expiry.get_or_init(expire) {
+        if let Some(expired) = self.node_after_expiry(entry) {
             let mut next = *state;
             next.nodes[node] = expired;
-            visit(Step::Expire { node: node as u8 }, self.drop_useless_requests(next), None);
+            visit(Step::Expire { node: node as u8 }, next, None);
         }
 
         if state.faults_left.crashes > 0 {
-            let keep = self.bounds.keep;
-            // An untimed model has no ticks, so a quarantine would never end.
-            let quarantine_ticks = if self.is_timed { self.bounds.quarantine_ticks } else { 0 };
-            let crash = || self.intern_node(entry.state.crashed(keep, quarantine_ticks));
-
             let mut next = *state;
             next.faults_left.crashes -= 1;
-            next.nodes[node] = *entry.after_crash.get_or_init(crash);
+            next.nodes[node] = self.node_after_crash(entry);
             cache.coverage.insert(Situation::NodeCrashed);
-            visit(Step::Crash { node: node as u8 }, self.drop_useless_requests(next), None);
+            visit(Step::Crash { node: node as u8 }, next, None);
         }
-    }
-
-    /// Returns the actions that a client can take, one for each distinct result.
-    pub(crate) fn actions<'a>(&'a self, entry: &'a ClientEntry<Client>) -> &'a [InternedAction] {
-        entry.actions.get_or_init(|| {
-            let mut actions: Vec<InternedAction> = Vec::new();
-            for ActionResult { action, next, effects } in entry.state.actions(&self.setup) {
-                let next = self.intern_client(next);
-
-                // Different orders of replies often have the same result.
-                let is_known =
-                    actions.iter().any(|known| known.next == next && known.effects == effects);
-                if !is_known {
-                    actions.push(InternedAction { action, next, effects });
-                }
-            }
-            actions.into()
-        })
     }
 
     /// Visits each way in which a node can carry out `request`.
@@ -202,13 +145,14 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
                 cache.coverage.insert(Situation::Duplicated);
             }
 
-            // With an error, the request stays in transit, and `execution` is not applied.
-            let has_reached_node = delivery != Delivery::ErrorWhilePending;
-            if has_reached_node {
-                next.nodes[usize::from(request.node)] = execution.next_node_state;
-            }
-
-            let reply_id = if has_reached_node { execution.reply_id } else { error_id };
+            let reply_id = match delivery {
+                Delivery::Once | Delivery::RequestTwice | Delivery::ReplyTwice => {
+                    next.nodes[usize::from(request.node)] = execution.next_node_state;
+                    execution.reply_id
+                }
+                // The request is still in transit, so the node stays as it is.
+                Delivery::ErrorWhilePending => error_id,
+            };
             let key = AnswerKey { client_state, message_index: request.index, reply_id, delivery };
             next.clients[client] = self.answer(key, cache);
 
@@ -218,32 +162,8 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
                 delivery,
                 subscriber: execution.subscriber,
             };
-            visit(step, self.drop_useless_requests(next), None);
+            visit(step, next, None);
         }
-    }
-
-    /// Executes a request. Returns `None` if it notifies too few waiters for `key.subscriber`.
-    fn execute(&self, key: ExecutionKey, cache: &mut Cache) -> Option<Execution> {
-        *cache.executions.entry(key).or_insert_with(|| {
-            let node = &self.node(key.node_state).state;
-            let (next, reply) = node.apply(self.ops.get(key.op_id), key.subscriber)?;
-            Some(Execution {
-                subscriber: key.subscriber,
-                next_node_state: self.intern_node(next),
-                reply_id: self.replies.intern(reply, || reply),
-            })
-        })
-    }
-
-    /// Puts a reply on its way to a client, and returns the id of the client's next state.
-    fn answer(&self, key: AnswerKey, cache: &mut Cache) -> ClientStateId {
-        *cache.answers.entry(key).or_insert_with(|| {
-            let reply = *self.replies.get(key.reply_id);
-            let client = &self.client(key.client_state).state;
-            let next =
-                client.with_reply(&self.setup, key.message_index.into(), reply, key.delivery);
-            self.intern_client(next)
-        })
     }
 
     /// Returns the state one tick later, and the first invariant that a timer violates, if any.
@@ -251,41 +171,33 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         let mut next = *state;
         for node in 0..self.bounds.nodes {
             let entry = self.node(state.nodes[node]);
-            next.nodes[node] =
-                *entry.after_tick.get_or_init(|| self.intern_node(entry.state.tick()));
+            next.nodes[node] = self.node_after_tick(entry);
         }
 
-        let mut violated = None;
+        let mut first_violated = None;
         for client in 0..self.bounds.clients {
-            let entry = self.client(state.clients[client]);
-            let (id, effects) = entry.after_tick.get_or_init(|| {
-                let (client_state, effects) = entry.state.tick(&self.setup);
-                (self.intern_client(client_state), effects)
-            });
+            let (id, effects) = self.client_after_tick(state.clients[client]);
             next.clients[client] = *id;
-            violated = violated.or(self.check_effects(&mut next, client, effects, cache));
+            cache.coverage = cache.coverage.union(effects.coverage);
+            let violated = self.apply_effects(&mut next, client, effects).err();
+            first_violated = first_violated.or(violated);
         }
 
-        (next, violated)
+        (next, first_violated)
     }
 
-    /// Drops requests that can no longer have an effect, so that they do not multiply the states.
+    /// Drops requests that can change neither their client nor their node, so that they do not
+    /// multiply the states. An example is a release that expects no reply, for a key that is gone.
     ///
-    /// The candidates are *one-way* requests, such as a release whose reply the client does not
-    /// need. `prunable_nodes` has their nodes, except those where an acquire may still set the key.
-    fn drop_useless_requests(&self, mut state: State) -> State {
+    /// `prunable_nodes` tells where a client can spare requests, so only the node is left to check.
+    fn prune(&self, mut state: State) -> State {
         for client in 0..self.bounds.clients {
             for node_id in self.client(state.clients[client]).prunable_nodes {
                 let node = node_id.index();
                 if may_change_node(client, self.node(state.nodes[node])) {
                     continue;
                 }
-
-                // Look the client up again, because an earlier iteration may have replaced it.
-                let entry = self.client(state.clients[client]);
-                state.clients[client] = *entry.after_pruning[node].get_or_init(|| {
-                    self.intern_client(entry.state.without_one_way_requests(&self.setup, node))
-                });
+                state.clients[client] = self.client_after_pruning(state.clients[client], node);
             }
         }
         state

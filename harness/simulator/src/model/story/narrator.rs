@@ -15,7 +15,7 @@ use redlatch_core::{Lease, Token};
 use redlatch_node::is_reservation;
 
 use self::requests::RequestLog;
-use super::STEP as TIME_PER_STEP;
+use super::STEP;
 use crate::clock::TrueTime;
 use crate::history::{History, Process, TokenName, What};
 use crate::model::bounds::TICK_MS;
@@ -26,7 +26,7 @@ use crate::system::{ModelClient, ModelNode};
 
 /// A time that no story reaches. An event has to say when its key, lease or quarantine ends, but in
 /// the model only a later step decides that.
-const AFTER_THE_STORY: TrueTime = TIME_PER_STEP * 1_000;
+const AFTER_THE_STORY: TrueTime = STEP * 1_000;
 /// The number of a model's only resource.
 const RESOURCE: u8 = 0;
 
@@ -65,7 +65,7 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
 
     /// Returns the position of the current step on the timeline. The model's ticks do not count.
     fn now(&self) -> TrueTime {
-        (self.steps.len() as u64 + 1) * TIME_PER_STEP
+        (self.steps.len() as u64 + 1) * STEP
     }
 
     /// Adds `event` to the timeline, and `clause` to the sentence, with `process` as its subject.
@@ -208,7 +208,11 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
                     What::Extended { token: TokenName::of(&new.token), until: AFTER_THE_STORY };
                 self.record(process, extended, format_args!("may keep the lock for longer"));
             }
-            (Some(old), None) if !is_release => {
+            // The lease goes on.
+            (Some(_), Some(_)) => {}
+            // `describe_action` has already reported the release.
+            (Some(_), None) if is_release => {}
+            (Some(old), None) => {
                 let lost = What::Lost { token: TokenName::of(&old.token) };
                 self.record(
                     process,
@@ -216,8 +220,6 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
                     format_args!("believes no longer that it holds the lock"),
                 );
             }
-            // The lease goes on, or `describe_action` has already reported its release.
-            (Some(_), _) => {}
             // The step may have granted a lease that has already expired.
             (None, None) => {
                 if let Some(lease) = taken.and_then(|taken| taken.effects.granted) {

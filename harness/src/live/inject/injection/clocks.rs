@@ -32,8 +32,8 @@ impl Injection<'_> {
             evidence.push(format!("n{node}'s clock was {offset_ms:+} ms off"));
         }
 
-        // Nothing needs injecting for a client: if the harness has started its process, it gave
-        // that process a clock with this rate.
+        // Nothing needs injecting for a client: it was asked at its start to let its clock drift.
+        // If it cannot, the harness imitates the drift in its leases.
         if self.context.controls_clients() {
             let percent = f64::from(ppm) / PPM_PER_PERCENT;
             for client in &self.clients {

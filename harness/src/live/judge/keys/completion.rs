@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::live::judge::ScaledRecord;
-use crate::live::record::{Acquire, End as Outcome};
+use crate::live::record::{Acquire, End};
 
 /// When and how a client was done with an acquire.
 #[derive(Clone, Copy)]
@@ -30,14 +30,14 @@ impl Completion {
     /// Returns the client's own report: that the acquire has failed, or the release has returned.
     fn reported(acquire: &Acquire) -> Option<Self> {
         match &acquire.end {
-            Outcome::Rejected { at, .. } => Some(Self { at: *at, could_clean_up: true }),
-            Outcome::Granted(hold) => {
+            End::Rejected { at, .. } => Some(Self { at: *at, could_clean_up: true }),
+            End::Granted(hold) => {
                 let (released_at, is_confirmed) = hold.released?;
                 // A client need not send a release for a lock that it knows to be lost.
                 let was_lost = hold.lost.is_some_and(|lost_at| lost_at <= released_at);
                 Some(Self { at: released_at, could_clean_up: is_confirmed && !was_lost })
             }
-            Outcome::Hung(_) | Outcome::Killed(_) => None,
+            End::Hung(_) | End::Killed(_) => None,
         }
     }
 }
@@ -45,7 +45,7 @@ impl Completion {
 /// Returns when an acquire without a report counts as complete: its lock, if any, has expired, and
 /// the harness has stopped waiting for any call that hangs.
 fn timed_out_at(acquire: &Acquire) -> Duration {
-    let Outcome::Granted(hold) = &acquire.end else { return acquire.ended_at() };
+    let End::Granted(hold) = &acquire.end else { return acquire.ended_at() };
 
     let lease_end = hold.max_until();
     match hold.hung {

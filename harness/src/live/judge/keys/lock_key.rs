@@ -14,26 +14,26 @@
 
 use std::time::Duration;
 
+use super::EXPIRY_TOLERANCE;
 use super::completion::Completion;
-use super::{EXPIRY_TOLERANCE, KeyState};
 use crate::check::Invariant;
-use crate::live::judge::{CLEAN_UP as CLEANUP_TIME, Finding, Problem, ScaledRecord, ms};
-use crate::live::record::Acquire;
+use crate::live::judge::{CLEAN_UP, Finding, Problem, ScaledRecord, ms};
+use crate::live::record::{Acquire, Kept};
 
 /// Checks that a lock's key expired in time, and that its client deleted it if it could.
 pub(super) fn judge(
     record: &ScaledRecord<'_>,
-    state: &KeyState,
+    kept: &Kept,
     last_command_at: Duration,
 ) -> Option<Finding> {
-    let acquire = record.acquires.iter().find(|acquire| state.is_key_of(acquire))?;
+    let acquire = record.acquires.iter().find(|acquire| kept.is_key_of(acquire))?;
     let key = LockKey {
         record,
         acquire,
         completion: Completion::of(record, acquire),
-        node: state.node,
-        first_seen_at: state.during.start,
-        last_seen_at: state.during.end,
+        node: kept.node,
+        first_seen_at: kept.during.start,
+        last_seen_at: kept.during.end,
         last_command_at,
     };
 
@@ -71,14 +71,16 @@ impl LockKey<'_> {
 
     /// Checks that the client deleted the key promptly, if it had to.
     fn find_missed_cleanup(&self) -> Option<Finding> {
+        if self.may_be_left_to_expire() {
+            return None;
+        }
+
         let deadline = self.cleanup_deadline();
         // The harness knows the times of a client only up to the delay of its reports.
-        let is_overdue = self.last_seen_at > deadline + self.record.report_delay();
-
-        if is_overdue && self.must_be_cleaned_up() {
-            return Some(self.finding(Problem::KeyLeft, deadline));
+        if self.last_seen_at <= deadline + self.record.report_delay() {
+            return None;
         }
-        None
+        Some(self.finding(Problem::KeyLeft, deadline))
     }
 
     /// Returns from when the key has no reason to exist: the client is done with it, no fault can
@@ -91,18 +93,18 @@ impl LockKey<'_> {
     fn cleanup_deadline(&self) -> Duration {
         // The client cannot delete the key before it exists, nor while its process does not run.
         let start = self.unused_since().max(self.first_seen_at);
-        let deadline = start + self.record.scale.of(CLEANUP_TIME);
+        let deadline = start + self.record.scale.of(CLEAN_UP);
         deadline + self.record.suspended_time(self.acquire.client, start..deadline)
     }
 
-    /// Whether the client is responsible for deleting the key.
-    fn must_be_cleaned_up(&self) -> bool {
+    /// Whether the client is excused from deleting the key.
+    fn may_be_left_to_expire(&self) -> bool {
         // A fault such as a restart with old data can bring back a key that the client did delete.
         let may_have_reappeared = self.record.restored.contains(&self.node);
         // A client need not watch for the effects of its delayed commands for more than a ttl.
         let appeared_after_ttl = self.first_seen_at > self.completion.at + self.record.ttl;
 
-        self.completion.could_clean_up && !may_have_reappeared && !appeared_after_ttl
+        may_have_reappeared || appeared_after_ttl || !self.completion.could_clean_up
     }
 
     /// Describes a key that the node still stored at the time `at`.
@@ -133,6 +135,6 @@ impl LockKey<'_> {
     fn was_set_after_cleanup(&self) -> bool {
         // Neither time is before the key was set, so the earlier one is the better estimate.
         let set_at = self.last_command_at.min(self.first_seen_at);
-        set_at > self.completion.at + self.record.scale.of(CLEANUP_TIME)
+        set_at > self.completion.at + self.record.scale.of(CLEAN_UP)
     }
 }

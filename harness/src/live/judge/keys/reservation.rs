@@ -1,27 +1,27 @@
 //! The judge's rule for a *reservation*: a key that keeps a released lock for the next waiter.
 //!
 //! No client has to delete a reservation, but it has to expire if the waiter does not take the
-//! lock. The rule sees it as a `KeyState`: an interval in which a node stored that key.
+//! lock. The rule sees it as a `Kept`: an interval in which a node stored that key.
 
 use std::time::Duration;
 
 use redlatch_node::RESERVATION_MS;
 
+use super::EXPIRY_TOLERANCE;
 use super::completion::Completion;
-use super::{EXPIRY_TOLERANCE, KeyState};
 use crate::check::Invariant;
 use crate::live::judge::{Finding, Problem, ScaledRecord, ms};
-use crate::live::record::Content;
+use crate::live::record::{Content, Kept};
 
 /// How long Redlatch reserves a key for a waiter. It is the same for any ttl of the lock.
 const RESERVATION_TTL: Duration = Duration::from_millis(RESERVATION_MS);
 
 /// Checks that a reservation for `client` expired in time, counted from the end of the faults at
 /// the earliest.
-pub(super) fn judge(record: &ScaledRecord<'_>, state: &KeyState, client: usize) -> Option<Finding> {
-    let start = state.during.start.max(record.faults_ended_at());
+pub(super) fn judge(record: &ScaledRecord<'_>, kept: &Kept, client: usize) -> Option<Finding> {
+    let start = kept.during.start.max(record.faults_ended_at());
     let deadline = start + max_lifetime(record) + record.scale.of(EXPIRY_TOLERANCE);
-    if state.during.end <= deadline {
+    if kept.during.end <= deadline {
         return None;
     }
 
@@ -32,10 +32,10 @@ pub(super) fn judge(record: &ScaledRecord<'_>, state: &KeyState, client: usize) 
         client: Some(client),
         story: format!(
             "n{} reserved r{} for c{client}, which was waiting, and still did at {}, since {}",
-            state.node,
-            state.resource,
+            kept.node,
+            kept.resource,
             ms(deadline),
-            ms(state.during.start)
+            ms(kept.during.start)
         ),
     })
 }
@@ -50,12 +50,8 @@ fn max_lifetime(record: &ScaledRecord<'_>) -> Duration {
 }
 
 /// Whether `next` may be a new reservation, although it looks the same as `previous`. The record
-/// names only the client of a reservation, and does not show the key between the two states.
-pub(super) fn may_be_renewed(
-    record: &ScaledRecord<'_>,
-    previous: &KeyState,
-    next: &KeyState,
-) -> bool {
+/// names only the client of a reservation, and does not show the key between the two.
+pub(super) fn may_be_renewed(record: &ScaledRecord<'_>, previous: &Kept, next: &Kept) -> bool {
     let Content::Reserved { client } = next.content else { return false };
 
     let gap = previous.during.end..next.during.start;

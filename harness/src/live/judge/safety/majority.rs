@@ -1,8 +1,8 @@
 //! The judge's rule that a majority of nodes protects a lock for as long as a client relies on it.
 //!
-//! A *claim* is an interval in which a client certainly relied on a lock. A node *backs* the claim
-//! while no other client can lock that node. A *gap* is an interval in which it certainly did not.
-//! A violation needs no second holder: it is enough that there could have been one.
+//! A *claim* is an interval in which a client certainly relied on a lock. Each node has one vote
+//! for that lock, and gives it to whoever sets the key. The node *backs* the claim, except during a
+//! *gap*: while its vote is known to be free, or given to someone else.
 //!
 //! ```text
 //! claim     |==========================|
@@ -11,17 +11,34 @@
 //! node 2
 //!                         ^ violation: only 1 of 3 nodes backs the claim
 //! ```
+//!
+//! A violation needs no second holder: it is enough that there could have been one.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::violation;
 use crate::judge::{Backing, Broken, judge_backers};
 use crate::live::judge::claims::Claim;
-use crate::live::judge::{Finding, SHORTEST as MIN_GAP, ScaledRecord, ms};
-use crate::live::record::{Acquire, Content, Kept as KeyState};
+use crate::live::judge::{Finding, SHORTEST, ScaledRecord, ms};
+use crate::live::record::{Acquire, Content, Kept};
 
 /// The time within which the polls of a node see a key that a command has set.
-const MAX_OBSERVER_DELAY: Duration = Duration::from_millis(50);
+const MAX_POLL_DELAY: Duration = Duration::from_millis(50);
+
+/// A part of a claim that one node did not back.
+struct Gap {
+    node: usize,
+    during: Range<Duration>,
+    /// `NoKey` or `OtherKey`, for the message.
+    reason: Backing,
+}
+
+impl Gap {
+    fn covers(&self, span: &Range<Duration>) -> bool {
+        self.during.start <= span.start && span.end <= self.during.end
+    }
+}
 
 /// Finds the first moment at which `claim` certainly lacked the backing of a majority.
 pub(super) fn find_missing_majority(
@@ -29,15 +46,21 @@ pub(super) fn find_missing_majority(
     claim: &Claim<'_>,
 ) -> Option<Finding> {
     let Acquire { client, resource, .. } = *claim.acquire;
-    let gaps = backing_gaps(record, claim);
+    let gaps = find_gaps(record, claim);
 
     // The majority can only be lost at a moment when a gap begins.
     let mut gap_starts: Vec<_> = gaps.iter().map(|gap| gap.during.start).collect();
     gap_starts.sort_unstable();
 
     for at in gap_starts {
-        let nodes: Vec<_> = (0..record.nodes).map(|node| backing_at(&gaps, node, at)).collect();
-        // `judge_backers` returns a violation unless a majority is `Backing::Backs`.
+        // It has to stay lost for this span. A shorter overlap of gaps may be a measuring error.
+        let span = at..at + SHORTEST;
+        let mut nodes = Vec::new();
+        for node in 0..record.nodes {
+            let gap = gaps.iter().find(|gap| gap.node == node && gap.covers(&span));
+            nodes.push(gap.map_or(Backing::Backs, |gap| gap.reason));
+        }
+
         if let Some(Broken { invariant, story }) = judge_backers(resource, client, &nodes) {
             let story = format!("at {}, {story}", ms(at));
             return Some(violation(at, client, Broken { invariant, story }));
@@ -46,44 +69,48 @@ pub(super) fn find_missing_majority(
     None
 }
 
-/// Returns the states of the lock's key that do not back `claim`, cut to the time of the claim.
-fn backing_gaps(record: &ScaledRecord<'_>, claim: &Claim<'_>) -> Vec<KeyState> {
+/// Returns the gaps of all nodes, from what they kept under the lock's key during `claim`.
+fn find_gaps(record: &ScaledRecord<'_>, claim: &Claim<'_>) -> Vec<Gap> {
     let mut gaps = Vec::new();
-    for state in record.kept.iter().filter(|state| state.resource == claim.acquire.resource) {
-        let start = state.during.start.max(claim.during.start);
-        let end = state.during.end.min(claim.during.end);
-        if start < end && !backs(record, state, claim.acquire.client) {
-            gaps.push(KeyState { during: start..end, ..*state });
+    for kept in record.kept.iter().filter(|kept| kept.resource == claim.acquire.resource) {
+        let start = kept.during.start.max(claim.during.start);
+        let end = kept.during.end.min(claim.during.end);
+        if start >= end {
+            continue;
+        }
+
+        let backing = classify(record, kept, claim.acquire.client);
+        if backing != Backing::Backs {
+            gaps.push(Gap { node: kept.node, during: start..end, reason: backing });
         }
     }
     gaps
 }
 
-/// Whether this state of a key prevents all clients other than `client` from locking the node.
-fn backs(record: &ScaledRecord<'_>, state: &KeyState, client: usize) -> bool {
-    match state.content {
-        // The holder's key is gone: the node is free, kept for a waiter, or used by another
-        // program.
-        Content::Free | Content::Reserved { .. } | Content::Foreign => false,
-        // The restart guard keeps the node from voting for any client.
-        Content::Withheld => true,
-        // Any key of this client keeps others out, whichever acquire set it.
-        Content::Key { client: owner, .. } if owner == client => true,
-        // Another client's key is harmless only if a fault has restored it, because then it blocks
-        // all clients. Such a key appears long after its last command.
-        Content::Key { last: last_command_at, .. } => {
-            let expected_by = last_command_at + record.scale.of(MAX_OBSERVER_DELAY);
-            record.restored.contains(&state.node) && expected_by < state.during.start
-        }
+/// Decides from a node's key whether the node backs `holder`.
+fn classify(record: &ScaledRecord<'_>, kept: &Kept, holder: usize) -> Backing {
+    match kept.content {
+        // The holder has the vote, whichever of its acquires set the key.
+        Content::Key { client, .. } if client == holder => Backing::Backs,
+        // Nobody can get the vote: the node grants no locks for a while after a restart.
+        Content::Withheld => Backing::Backs,
+        // Nobody can get the vote: the key blocks the node, but no client has won it by asking.
+        Content::Key { .. } if is_restored(record, kept) => Backing::Backs,
+        // The vote went to someone else: a rival, the next waiter, or another program.
+        Content::Key { .. } | Content::Reserved { .. } | Content::Foreign => Backing::OtherKey,
+        // Anyone can get the vote.
+        Content::Free => Backing::NoKey,
     }
 }
 
-/// Returns how `node` backs a claim at this time. A gap that is about to end does not count.
-fn backing_at(gaps: &[KeyState], node: usize, at: Duration) -> Backing {
-    let mut node_gaps = gaps.iter().filter(|gap| gap.node == node);
-    match node_gaps.find(|gap| gap.during.start <= at && at + MIN_GAP <= gap.during.end) {
-        None => Backing::Backs,
-        Some(gap) if gap.content == Content::Free => Backing::NoKey,
-        Some(_) => Backing::OtherKey,
-    }
+/// Whether this is an old key that a fault has brought back, as by a restart with stale data.
+///
+/// The record names only the nodes on which that can happen, not the keys. But a key that a client
+/// sets is seen right after its command, so one that appears much later has come from the fault.
+fn is_restored(record: &ScaledRecord<'_>, kept: &Kept) -> bool {
+    let Content::Key { last, .. } = kept.content else { return false };
+    let time_since_last_command = kept.during.start.saturating_sub(last);
+    let appeared_by_itself = time_since_last_command > record.scale.of(MAX_POLL_DELAY);
+
+    record.restored.contains(&kept.node) && appeared_by_itself
 }

@@ -1,22 +1,18 @@
 //! Checks mutual exclusion and fencing, by replaying the history of one lock in order of time.
 //!
-//! The rules are those of `LockChecker`, which the simulator uses too. This module feeds it with
-//! the record of a run. As a client's lease, it passes only the *claim*: the interval in which the
-//! client certainly relied on the lock, however late the harness read its reports.
-//!
-//! The checker takes no lock. Its methods `ask`, `grant`, `hold` and `give_up` only note what a
-//! client did, and `grant` and `hold` return the invariants that this breaks. The history needs no
-//! step for a release, because a claim ends there anyway.
+//! The rules are in `Lock`, a checker that is told what each client did, and returns the invariants
+//! that this breaks. As a client's lease, it gets only the *claim*: the interval in which the
+//! client certainly relied on the lock, however late the harness read its reports. A claim ends at
+//! the release, so the history needs no step for that.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use super::{LEASE_ENDED, violation};
 use crate::check::Invariant;
 use crate::history::{Event, Process, What};
-use crate::judge::{Access, Broken, Lease, Lock as LockChecker, Tolerance};
+use crate::judge::{Access, Broken, Lease, Lock, Tolerance};
 use crate::live::judge::claims::{Claim, Origin};
-use crate::live::judge::{Finding, Problem, SHORTEST as MIN_OVERLAP, ScaledRecord, ms};
+use crate::live::judge::{Finding, Problem, SHORTEST, ScaledRecord, ms};
 use crate::live::record::{Acquire, Hold, history_index};
 
 /// An event in the history of one lock.
@@ -37,8 +33,8 @@ pub(super) fn replay_lock(
     resource: usize,
     claims: &[Claim<'_>],
 ) -> Vec<Finding> {
-    let tolerance = Tolerance { delay: record.report_delay(), overlap: MIN_OVERLAP };
-    let mut checker = LockChecker::new(resource, tolerance);
+    let tolerance = Tolerance { delay: record.report_delay(), overlap: SHORTEST };
+    let mut checker = Lock::new(resource, tolerance);
     let mut findings = Vec::new();
 
     for (at, step) in lock_history(record, resource, claims) {
@@ -49,7 +45,8 @@ pub(super) fn replay_lock(
                 checker.ask(at, acquire.client);
             }
             Step::Granted(acquire, hold) => {
-                let lease = to_lease(initial_claim(claims, acquire));
+                // A very short hold has no claim, but its fence still has to be judged.
+                let lease = initial_claim(claims, acquire).map_or_else(expired_lease, to_lease);
                 for broken in checker.grant(at, acquire.client, hold.fence, lease) {
                     findings.push(violation(at, acquire.client, broken));
                 }
@@ -60,7 +57,7 @@ pub(super) fn replay_lock(
                 }
 
                 let client = claim.acquire.client;
-                let lease = to_lease(claim.during.clone());
+                let lease = to_lease(claim);
                 if let Some(broken) = checker.hold(at, client, claim.fence, lease) {
                     findings.push(violation(at, client, broken));
                 }
@@ -102,26 +99,26 @@ fn lock_history<'a>(
     steps
 }
 
-/// Returns the interval of the claim that began with the grant of `acquire`. A very short hold has
-/// no claim, and gets an empty interval, so that the checker still judges its fence.
-fn initial_claim(claims: &[Claim<'_>], acquire: &Acquire) -> Range<Duration> {
-    for claim in claims {
-        // Both references point into the same record, so the address identifies the acquire.
-        if claim.origin == Origin::Acquire && std::ptr::eq(claim.acquire, acquire) {
-            return claim.during.clone();
-        }
-    }
-    Range::default()
+/// Returns the claim that began with the grant of `acquire`.
+fn initial_claim<'a>(claims: &'a [Claim<'a>], acquire: &Acquire) -> Option<&'a Claim<'a>> {
+    // Both references point into the same record, so the address identifies the acquire.
+    let mut own_claims = claims.iter().filter(|claim| std::ptr::eq(claim.acquire, acquire));
+    own_claims.find(|claim| claim.origin == Origin::Acquire)
 }
 
 /// Converts a claim for the checker: a function that returns the validity left.
-fn to_lease(claim: Range<Duration>) -> Lease {
-    Box::new(move |now| if claim.contains(&now) { claim.end - now } else { Duration::ZERO })
+fn to_lease(claim: &Claim<'_>) -> Lease {
+    let during = claim.during.clone();
+    Box::new(move |now| if during.contains(&now) { during.end - now } else { Duration::ZERO })
+}
+
+fn expired_lease() -> Lease {
+    Box::new(|_now| Duration::ZERO)
 }
 
 /// Judges an access that the resource rejected, or that overwrote newer data.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other events are harmless")]
-fn judge_access(checker: &LockChecker, at: Duration, event: &Event) -> Option<Finding> {
+fn judge_access(checker: &Lock, at: Duration, event: &Event) -> Option<Finding> {
     let (client, fence, access) = match event.what {
         What::Read { client, fence, accepted: false, .. }
         | What::Written { client, fence, accepted: false, .. } => (client, fence, Access::Rejected),

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use super::round_log::RoundLog;
 use super::trigger::{Interception, Trigger};
-use super::victim::{HeldLock, VictimSearch};
+use super::victim::{Victim, VictimSearch};
 use super::{plans, program};
 use crate::live::inject::{self, FaultContext};
 use crate::live::node::Node;
@@ -94,8 +94,8 @@ impl<'a> Rounds<'a> {
 
     /// Intercepts the commands that trigger the faults, so that they cannot outrun the faults.
     pub(super) fn intercept_first_commands(&mut self) {
-        // Faults that wait for a holder need the commands to pass, or no lock would be granted.
-        if self.faults.is_empty() || self.needs_holder() {
+        // Faults that wait for a victim need the commands to pass, or no lock would be granted.
+        if self.faults.is_empty() || self.needs_victim() {
             return;
         }
 
@@ -104,7 +104,7 @@ impl<'a> Rounds<'a> {
     }
 
     /// Whether the faults only matter while the program holds a lock.
-    fn needs_holder(&self) -> bool {
+    fn needs_victim(&self) -> bool {
         self.faults
             .iter()
             .any(|fault| fault.when == Cue::Granted || fault.kind == FaultKind::Failover)
@@ -115,17 +115,21 @@ impl<'a> Rounds<'a> {
         &mut self,
         mut has_exited: watch::Receiver<bool>,
     ) -> Result<(), RunError> {
+        if self.faults.is_empty() {
+            return Ok(());
+        }
+
         let mut pause = Duration::ZERO;
         // A failover cannot be repeated, because there is only one replica.
-        while !self.faults.is_empty() && self.log.failover_at.is_none() {
-            let key = tokio::select! {
+        while self.log.failover_at.is_none() {
+            let victim = tokio::select! {
                 biased;
                 _ = has_exited.wait_for(|has_exited| *has_exited) => break,
-                key = self.wait_for_next_round(pause) => key,
+                victim = self.wait_for_next_round(pause) => victim,
             };
 
             let began = self.recorder.now();
-            self.inject_round(key).await?;
+            self.inject_round(victim).await?;
             let span = began..self.recorder.now();
 
             pause = self.next_pause(span.end - span.start, pause);
@@ -145,46 +149,56 @@ impl<'a> Rounds<'a> {
         MIN_PAUSE.max(PAUSE_FACTOR * round_length.max(previous_pause))
     }
 
-    /// Waits until the next round is due. Returns the key of a held lock, if the faults need one.
+    /// Waits until the next round is due. Returns the key of its victim, if the faults need one.
     async fn wait_for_next_round(&mut self, pause: Duration) -> Option<Key> {
         sleep(pause).await;
         self.trigger.wait(&self.activity).await;
 
-        if !self.needs_holder() {
+        if !self.needs_victim() {
             return None;
         }
-        let lock = self.wait_for_observed_lock().await;
-        self.lengthen_clock_jumps(lock.ttl.unwrap_or_default());
-        Some(lock.key)
+        let victim = self.wait_for_observed_victim().await;
+        self.lengthen_clock_jumps(victim.ttl.unwrap_or_default());
+        Some(victim.key)
     }
 
-    /// Waits for a held lock that the observer of keys has had time to see. Otherwise the report's
-    /// timeline would lack the very lock that the fault destroys.
-    async fn wait_for_observed_lock(&self) -> HeldLock {
+    /// Waits for a victim that the observer has had time to see. Otherwise the report's timeline
+    /// would lack the very lock that the fault destroys.
+    async fn wait_for_observed_victim(&self) -> Victim {
         // Before the first hit, even a key that is in the timeline may not have been polled yet.
-        // So the first search always waits for the observer once.
-        let mut is_observer_ready = !self.log.hit_keys.is_empty();
+        if self.log.hit_keys.is_empty() {
+            let victim = self.wait_for_victim().await;
+            self.add_to_timeline(&victim.key);
+            sleep(OBSERVER_DELAY).await;
+        }
+
+        // A lock may be released while the observer catches up, so each delay needs a new search.
         loop {
-            let Some(lock) = self.find_victim().await else {
-                sleep(SEARCH_INTERVAL).await;
-                continue;
-            };
-
-            // Adding a key to the timeline makes the observer poll it.
-            let is_new_key =
-                self.activity.send_if_modified(|activity| activity.add_to_timeline(&lock.key));
-            if is_observer_ready && !is_new_key {
-                return lock;
+            let victim = self.wait_for_victim().await;
+            let is_new_to_observer = self.add_to_timeline(&victim.key);
+            if !is_new_to_observer {
+                return victim;
             }
-
-            // The lock may be released meanwhile, so search again afterwards.
-            is_observer_ready = true;
             sleep(OBSERVER_DELAY).await;
         }
     }
 
+    /// Makes the observer poll a key. Returns `false` if it is listed already, or there is no room.
+    fn add_to_timeline(&self, key: &Key) -> bool {
+        self.activity.send_if_modified(|activity| activity.add_to_timeline(key))
+    }
+
+    async fn wait_for_victim(&self) -> Victim {
+        loop {
+            if let Some(victim) = self.find_victim().await {
+                return victim;
+            }
+            sleep(SEARCH_INTERVAL).await;
+        }
+    }
+
     /// Looks once for a held lock, and reduces it to a bare majority if the plan asks for that.
-    async fn find_victim(&self) -> Option<HeldLock> {
+    async fn find_victim(&self) -> Option<Victim> {
         let activity = self.activity.borrow().clone();
         let search = self.victim_search.clone();
         spawn_blocking(move || search.find_and_weaken(&activity)).await.ok().flatten()
@@ -200,19 +214,19 @@ impl<'a> Rounds<'a> {
         }
     }
 
-    /// Injects all faults once, and waits until they have ended. `key` is the lock to hit, if any.
-    async fn inject_round(&mut self, key: Option<Key>) -> Result<(), RunError> {
+    /// Injects all faults once, and waits until they have ended.
+    async fn inject_round(&mut self, victim: Option<Key>) -> Result<(), RunError> {
         if self.faults.iter().any(can_destroy_locks) {
             self.log.destructive_since.get_or_insert(self.recorder.now());
         }
 
-        if let Some(replica) = self.replica()
-            && let Some(key) = &key
+        if let Some(replica) = self.failover_replica()
+            && let Some(key) = &victim
         {
             self.promote_without_lock(replica, key)?;
         }
 
-        let injection = Arc::new(self.prepare_injection(key.as_ref()));
+        let injection = Arc::new(self.prepare_injection(victim.as_ref()));
         let (records, ()) = tokio::join!(
             inject::inject_all(&injection),
             self.interception.release_after_head_start()
@@ -225,13 +239,13 @@ impl<'a> Rounds<'a> {
 
         if inject::has_fired(&self.faults, &records) {
             self.log.effective_rounds += 1;
-            self.log.hit_keys.extend(key.map(|key| key.name));
+            self.log.hit_keys.extend(victim.map(|key| key.name));
         }
         Ok(())
     }
 
     /// Returns the replica of the first node. Only a plan with a failover has one.
-    fn replica(&self) -> Option<&'a Arc<dyn Node>> {
+    fn failover_replica(&self) -> Option<&'a Arc<dyn Node>> {
         self.servers.get(self.cluster.nodes.len())
     }
 
@@ -245,16 +259,16 @@ impl<'a> Rounds<'a> {
         Ok(())
     }
 
-    /// Aims the faults at the commands of locks, and at `key` if there is one.
-    fn prepare_injection(&self, key: Option<&Key>) -> FaultContext {
+    /// Aims the faults at the commands of locks, and at the victim if there is one.
+    fn prepare_injection(&self, victim: Option<&Key>) -> FaultContext {
         let Rehearsal { nodes, network, .. } = self.cluster;
-        let keys: Vec<_> = key.iter().map(|key| key.name.clone()).collect();
+        let keys: Vec<_> = victim.iter().map(|key| key.name.clone()).collect();
         let activity = self.activity.borrow().clone();
         FaultContext {
             filter: Some(Arc::new(move |command| activity.roles().is_lock_command(command))),
             // The program uses only `nodes`, but a failover also acts on the replica.
             nodes: self.servers.to_vec(),
-            database: key.map_or(0, |key| key.database),
+            database: victim.map_or(0, |key| key.database),
             recorder: Arc::clone(self.recorder),
             ..FaultContext::without_clients(self.faults.clone(), nodes, network, &keys, CLIENTS)
         }

@@ -1,4 +1,4 @@
-//! Chooses a lock that the user's program holds right now, so that a fault can destroy it.
+//! Chooses the *victim*: a lock that the user's program holds right now, for a fault to destroy.
 //!
 //! Such faults of `redlatch-harness rehearse` hit the first node. A holder that has its key on all
 //! five nodes would survive that. So the key is first deleted from two *spare nodes*, which leaves
@@ -23,7 +23,7 @@ const DELETE_IF_SAME: &str = "if redis.sha1hex(redis.call('DUMP', KEYS[1]) or ''
                               redis.call('DEL', KEYS[1]) end";
 
 /// A lock whose key is on a majority of the nodes.
-pub(super) struct HeldLock {
+pub(super) struct Victim {
     pub(super) key: Key,
     /// The time that the key has left on the first node. `None` if it never expires.
     pub(super) ttl: Option<Duration>,
@@ -40,77 +40,83 @@ struct StoredValue {
 pub(super) struct VictimSearch {
     nodes: Vec<Arc<dyn Node>>,
     spare_nodes: Vec<usize>,
-    /// Whether keys that never expire are ignored, because a clock jump does nothing to them.
-    needs_ttl: bool,
+    has_clock_jump: bool,
 }
 
 impl VictimSearch {
     pub(super) fn new(nodes: &[Arc<dyn Node>], plan: &Plan) -> Self {
         let spare_nodes = (0..nodes.len()).filter(|node| is_spare(*node, plan)).collect();
-        let needs_ttl =
+        let has_clock_jump =
             plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Jump { .. }));
-        Self { nodes: nodes.to_vec(), spare_nodes, needs_ttl }
+        Self { nodes: nodes.to_vec(), spare_nodes, has_clock_jump }
     }
 
-    /// Finds a held lock that the first node has, and deletes it from the spare nodes if the holder
-    /// can do without them. Blocks while it queries the nodes.
-    pub(super) fn find_and_weaken(&self, activity: &Activity) -> Option<HeldLock> {
-        let first_node = self.nodes.first()?;
-        for key in &activity.latest_locks {
-            // Locks are guessed from commands, and this key may have turned out to be a counter.
-            if !activity.roles().locks.contains(&key.name) {
-                continue;
-            }
+    /// Finds the latest lock that is held, and leaves it a bare majority. Blocks while it queries
+    /// the nodes.
+    pub(super) fn find_and_weaken(&self, activity: &Activity) -> Option<Victim> {
+        activity
+            .latest_locks
+            .iter()
+            // Locks are guessed from commands, and a key may have turned out to be a counter.
+            .filter(|key| activity.roles().is_lock(&key.name))
+            .find_map(|key| self.weaken_if_held(key, activity.majority()))
+    }
 
-            let Some(StoredValue { ttl, digest }) = self.read_key(first_node, key) else {
-                continue;
-            };
-            let values: Vec<_> = self.nodes.iter().map(|node| self.read_key(node, key)).collect();
-            let is_held = values.iter().flatten().count() >= activity.majority();
-            if !is_held {
-                continue;
-            }
+    /// Makes a victim of `key`, if both the first node and a majority have it.
+    fn weaken_if_held(&self, key: &Key, majority: usize) -> Option<Victim> {
+        let StoredValue { ttl, digest } = self.read_destructible(self.nodes.first()?, key)?;
 
-            // A holder that lacks one of the other nodes needs the spare nodes for its majority.
-            if self.is_on_all_but_spare_nodes(&values, &digest) {
-                let is_deleted = self.delete_from_spare_nodes(key, &digest);
-                if !is_deleted {
-                    continue;
-                }
-            }
-            return Some(HeldLock { key: key.clone(), ttl });
+        let values: Vec<_> =
+            self.nodes.iter().map(|node| self.read_destructible(node, key)).collect();
+        let nodes_with_key = values.iter().flatten().count();
+        if nodes_with_key < majority {
+            return None;
         }
-        None
+
+        // It is the fault that has to take the majority away, and not this preparation.
+        if self.can_do_without_spare_nodes(&values, &digest) {
+            self.delete_from_spare_nodes(key, &digest)?;
+        }
+        Some(Victim { key: key.clone(), ttl })
     }
 
-    /// Returns `None` if the node does not answer, or the key is missing or lacks a needed ttl.
-    fn read_key(&self, node: &Arc<dyn Node>, key: &Key) -> Option<StoredValue> {
-        let (ttl_ms, digest): (i64, String) =
-            node.query_in(key.database, &["EVAL", READ_TTL_AND_DIGEST, "1", &key.name]).ok()?;
-
-        let ttl = match ttl_ms {
-            0.. => Some(Duration::from_millis(ttl_ms.unsigned_abs())),
-            NO_TTL if !self.needs_ttl => None,
-            _ => return None,
-        };
-        Some(StoredValue { ttl, digest })
+    /// Returns the value of `key` on a node, if it has one that the faults can destroy.
+    fn read_destructible(&self, node: &Arc<dyn Node>, key: &Key) -> Option<StoredValue> {
+        let value = read_key(node, key)?;
+        // A clock jump does nothing to a key that never expires.
+        let is_immune = self.has_clock_jump && value.ttl.is_none();
+        if is_immune { None } else { Some(value) }
     }
 
     /// Whether each node, apart from the spare ones, has the value with this digest.
-    fn is_on_all_but_spare_nodes(&self, values: &[Option<StoredValue>], digest: &str) -> bool {
+    fn can_do_without_spare_nodes(&self, values: &[Option<StoredValue>], digest: &str) -> bool {
         values.iter().enumerate().all(|(node, value)| {
             let has_value = value.as_ref().is_some_and(|value| value.digest == digest);
             has_value || self.spare_nodes.contains(&node)
         })
     }
 
-    /// Deletes the value with this digest. Returns `false` if a node fails.
-    fn delete_from_spare_nodes(&self, key: &Key, digest: &str) -> bool {
+    /// Deletes the value with this digest. Returns `None` if a node fails.
+    fn delete_from_spare_nodes(&self, key: &Key, digest: &str) -> Option<()> {
         let delete = ["EVAL", DELETE_IF_SAME, "1", &key.name, digest];
-        self.spare_nodes
-            .iter()
-            .all(|node| self.nodes[*node].query_in::<()>(key.database, &delete).is_ok())
+        for node in &self.spare_nodes {
+            self.nodes[*node].query_in::<()>(key.database, &delete).ok()?;
+        }
+        Some(())
     }
+}
+
+/// Returns `None` if the key is missing, or the node does not answer.
+fn read_key(node: &Arc<dyn Node>, key: &Key) -> Option<StoredValue> {
+    let (ttl_ms, digest): (i64, String) =
+        node.query_in(key.database, &["EVAL", READ_TTL_AND_DIGEST, "1", &key.name]).ok()?;
+    if ttl_ms == NO_TTL {
+        return Some(StoredValue { ttl: None, digest });
+    }
+
+    // Any other negative reply means that the key is missing.
+    let ttl = Duration::from_millis(u64::try_from(ttl_ms).ok()?);
+    Some(StoredValue { ttl: Some(ttl), digest })
 }
 
 /// Whether the plan denies the holder the vote of this node.

@@ -46,18 +46,16 @@ impl Token<'_> {
 
         // Skip the name and the key or script. `operation` has compared scripts by their hash, so
         // that `EVAL text` matches `EVALSHA hash`.
-        let mut pairs = ours.args().iter().zip(other.args()).skip(2);
-        pairs.all(|(our_argument, other_argument)| {
-            let is_token = our_argument == self.argument;
-            let may_differ = is_token || !is_option(our_argument);
-            may_differ || our_argument == other_argument
-        })
+        let pairs = ours.args().iter().zip(other.args()).skip(2);
+        let mut options = pairs.filter(|(our_argument, _)| self.is_option(our_argument));
+        options.all(|(our_option, other_option)| our_option == other_option)
     }
-}
 
-/// Whether an argument looks like an option, such as `XX` or `1`, rather than a token or a time.
-fn is_option(argument: &[u8]) -> bool {
-    argument.len() <= 1 || argument.iter().all(u8::is_ascii_alphabetic)
+    /// Whether an argument is an option, such as `XX` or `1`, rather than this token or a time.
+    fn is_option(&self, argument: &[u8]) -> bool {
+        let looks_like_option = argument.len() <= 1 || argument.iter().all(u8::is_ascii_alphabetic);
+        looks_like_option && argument != self.argument
+    }
 }
 
 /// Whether a command may change `key`, even without naming it.

@@ -4,8 +4,13 @@
 //! changes of keys that polling has found, show when each node had it. The log of Redis commands
 //! shows who sent it, and when it was released.
 //!
-//! When in doubt, a lock counts as held for the shorter time, so that no correct program is blamed
-//! for two holders.
+//! A hold begins when a majority has the token. Its end has to be guessed, since a release can be
+//! any script. So that no correct program is blamed for two holders, the earliest of these counts:
+//!
+//! - The token expires.
+//! - The holder sends a command, during which the token vanishes from a node.
+//! - The holder sends its last command with the token. If none follows the grant, the first removal
+//!   from a node counts instead.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
@@ -55,7 +60,7 @@ pub(super) fn collect<'a>(
         };
 
         // A token may be the id of a job, which commands for other keys have too.
-        let key = &keys[stored.resource];
+        let key = &keys[stored.key_index];
         let mut commands = commands_by_argument.get(argument).cloned().unwrap_or_default();
         commands.retain(|logged| names_key(&logged.command, key));
 
@@ -101,37 +106,40 @@ impl Token<'_> {
             return None;
         }
 
-        // The earliest sign of an end counts.
-        let mut end = expiry;
-        if let Some(released_at) = self.end_by_last_command(granted_at) {
-            end = end.min(released_at);
-        }
-        if let Some(removed_at) = self.end_by_removal() {
-            end = end.min(removed_at);
-        }
+        let removing_command_at = self.removing_command_at();
+        let last_use_at = self.last_command_after(granted_at).or_else(|| self.first_removal_at());
+        let end = [Some(expiry), removing_command_at, last_use_at].into_iter().flatten().min()?;
 
         if granted_at < end { Some(granted_at..end) } else { None }
     }
 
-    /// Estimates the end of the hold as the time when the last command, the release, was sent.
+    /// Returns when the holder first sent a command during which the token vanished from a node.
     ///
-    /// If no release followed the grant, uses the last poll before a node first lost the token.
-    fn end_by_last_command(&self, granted_at: Duration) -> Option<Duration> {
-        if let Some(release) = self.guess_release()
-            && release.seen > granted_at
-        {
-            return Some(release.seen);
-        }
-        Some(self.stored.removals.first()?.between.start)
+    /// This finds a release that more commands follow, such as the script's text for a node that
+    /// has forgotten the script.
+    fn removing_command_at(&self) -> Option<Duration> {
+        let mut possible_releases =
+            self.commands.iter().filter(|logged| !self.is_acquire(&logged.command));
+        let removing = possible_releases.find(|logged| self.vanished_during(logged))?;
+        Some(removing.seen)
     }
 
-    /// Estimates the end of the hold from the first command during which a node lost the token.
-    ///
-    /// The real release need not be the last command. More can follow it, such as the script's text
-    /// for a node that has forgotten the script.
-    fn end_by_removal(&self) -> Option<Duration> {
-        let removing = self.commands.iter().find(|logged| self.may_be_removed_by(logged))?;
-        Some(removing.seen)
+    /// Returns when the holder sent its last command, provided that it followed the grant.
+    fn last_command_after(&self, granted_at: Duration) -> Option<Duration> {
+        let last = &self.commands.last()?.command;
+        if self.is_acquire(last) {
+            return None;
+        }
+
+        // A client sends a copy to each node, and may repeat it.
+        let first_copy =
+            self.commands.iter().find(|logged| logged.command.args() == last.args())?;
+        if first_copy.seen > granted_at { Some(first_copy.seen) } else { None }
+    }
+
+    /// Returns the earliest time at which the first removal from a node can have happened.
+    fn first_removal_at(&self) -> Option<Duration> {
+        self.stored.removals.first().map(|removal| removal.between.start)
     }
 
     /// Whether the program uses this value for several acquires: it appeared twice on some node.
@@ -146,22 +154,10 @@ impl Token<'_> {
         self.commands.first().is_some_and(|first| first.command.args() == command.args())
     }
 
-    /// Guesses that the last command is the release, and returns its first copy. A client sends it
-    /// to each node, and may repeat it.
-    fn guess_release(&self) -> Option<&LoggedCommand> {
-        let last = &self.commands.last()?.command;
-        if self.is_acquire(last) {
-            return None;
-        }
-        self.commands.iter().copied().find(|logged| logged.command.args() == last.args())
-    }
-
     /// Whether the token vanished from a node just when that node ran this command.
-    fn may_be_removed_by(&self, logged: &LoggedCommand) -> bool {
-        let mut removals =
-            self.stored.removals.iter().filter(|removal| removal.node == logged.node);
-        !self.is_acquire(&logged.command)
-            && removals.any(|removal| may_run_in(logged, &removal.between))
+    fn vanished_during(&self, logged: &LoggedCommand) -> bool {
+        let mut removals = self.stored.removals.iter();
+        removals.any(|removal| removal.node == logged.node && may_run_in(logged, &removal.between))
     }
 }
 

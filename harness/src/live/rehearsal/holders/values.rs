@@ -20,8 +20,7 @@ use crate::live::observe::{Seen, Sighting};
 /// One value of one key, on all nodes.
 #[derive(Default)]
 pub(super) struct StoredValue<'a> {
-    /// The index of the key.
-    pub(super) resource: usize,
+    pub(super) key_index: usize,
     /// The key's value. That of a hash is its fields and their values, separated by spaces.
     pub(super) value: &'a [u8],
     /// When nodes got the value, in order. It is never empty.
@@ -108,9 +107,9 @@ impl<'a> Replay<'a> {
     }
 
     /// Returns the index of a value.
-    fn find_or_add(&mut self, resource: usize, value: &'a [u8]) -> usize {
-        *self.index_by_key_and_value.entry((resource, value)).or_insert_with(|| {
-            self.values.push(StoredValue { resource, value, ..StoredValue::default() });
+    fn find_or_add(&mut self, key_index: usize, value: &'a [u8]) -> usize {
+        *self.index_by_key_and_value.entry((key_index, value)).or_insert_with(|| {
+            self.values.push(StoredValue { key_index, value, ..StoredValue::default() });
             self.values.len() - 1
         })
     }

@@ -3,8 +3,6 @@
 //! A `Trial` tests one holder that renews its lock in the background. A busy machine can make a
 //! correct client fail a trial, so a *series* repeats a failed one before it blames the client.
 //! A *certain* bug fails the run, and a *doubtful* one is only a warning.
-//!
-//! Each bug is listed as `((violated invariant, problem), description)`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +13,11 @@ use crate::live::adapter::check::Bugs;
 use crate::live::node::Node;
 use crate::live::problem::Problem;
 use crate::live::run::{RunError, Setup};
+
+/// How reports classify a holder that does not report its loss.
+const UNREPORTED_LOSS: (Invariant, Problem) = (Invariant::Termination, Problem::LossLate);
+/// How reports classify a holder that renews its lock after a release.
+const ENDLESS_RENEWAL: (Invariant, Problem) = (Invariant::NoGhost, Problem::KeyBeyondTtl);
 
 /// Runs three series at the same time: two in which the lock is lost, and one whose release fails.
 pub(in crate::live::run) async fn find_bugs(
@@ -39,7 +42,7 @@ pub(in crate::live::run) async fn find_bugs(
     match release_outcome {
         Ok(Outcome::Missed(symptom)) => {
             let story = format!("with renewal in the background, {symptom}");
-            bugs.certain.push(((Invariant::NoGhost, Problem::KeyBeyondTtl), story));
+            bugs.certain.push((ENDLESS_RENEWAL, story));
         }
         // The client is correct, or got no renewed lock, which `judge_losses` has dealt with.
         Ok(_) => {}
@@ -61,9 +64,6 @@ struct TrialSeries<'a> {
 }
 
 impl TrialSeries<'_> {
-    /// A repeated trial has a longer ttl, so that it outlasts a stall of the machine.
-    const RETRY_TTL_FACTOR: u32 = 2;
-
     /// Tests whether the holder reports `loss`. A failure counts only if a later attempt fails too.
     async fn test_loss(&self, loss: Loss) -> Result<Outcome, RunError> {
         let first = self.trial(1, self.ttl).inject_loss(loss).await;
@@ -71,27 +71,34 @@ impl TrialSeries<'_> {
             return first;
         }
 
-        let second = self.trial(2, self.ttl * Self::RETRY_TTL_FACTOR).inject_loss(loss).await;
-        let trials_disagree =
-            matches!(first, Ok(Outcome::Missed(_))) && matches!(second, Ok(Outcome::Correct));
-        if !trials_disagree {
-            return second;
+        let second = self.longer_trial().inject_loss(loss).await;
+        match (first, second) {
+            (Ok(Outcome::Missed(_)), Ok(Outcome::Correct)) => Ok(self.break_tie(loss).await),
+            (_, second) => second,
         }
+    }
 
-        // The longer ttl can hide a client that reports a loss only after a fixed timeout. So
-        // a third attempt, with the original ttl, decides.
-        let third = self.trial(3, self.ttl).inject_loss(loss).await;
-        if matches!(third, Ok(Outcome::Missed(_))) { third } else { second }
+    /// Decides on a holder that missed `loss`, but reported it with a longer ttl. It may report
+    /// losses only after a fixed timeout, and would then miss it again with the original ttl.
+    async fn break_tie(&self, loss: Loss) -> Outcome {
+        match self.trial(3, self.ttl).inject_loss(loss).await {
+            Ok(Outcome::Missed(symptom)) => Outcome::Missed(symptom),
+            Ok(_) | Err(_) => Outcome::Correct,
+        }
     }
 
     /// Tests whether renewal stops after a failed release. A second attempt overrides a bad result.
     async fn test_failed_release(&self) -> Result<Outcome, RunError> {
         let first = self.trial(1, self.ttl).fail_release().await;
-        if matches!(first, Ok(Outcome::Correct | Outcome::Unsupported(_) | Outcome::NotAcquired(_)))
-        {
-            return first;
+        match first {
+            Ok(Outcome::Correct | Outcome::Unsupported(_) | Outcome::NotAcquired(_)) => first,
+            Ok(_) | Err(_) => self.longer_trial().fail_release().await,
         }
-        self.trial(2, self.ttl * Self::RETRY_TTL_FACTOR).fail_release().await
+    }
+
+    /// Sets up the second attempt, whose ttl is longer so that it outlasts a stall of the machine.
+    fn longer_trial(&self) -> Trial<'_> {
+        self.trial(2, self.ttl * 2)
     }
 
     /// Sets up an attempt. It locks a new resource, because earlier keys may still exist.
@@ -101,32 +108,29 @@ impl TrialSeries<'_> {
     }
 }
 
-/// Turns the outcomes of the two named series into bugs. Some libraries cannot report losses at
-/// all, so a missed loss is a certain bug only if the client passed the other series.
+/// Turns the outcomes of the two named series into bugs.
 fn judge_losses(outcomes: [(&str, Result<Outcome, RunError>); 2]) -> Bugs {
     let can_report = outcomes.iter().any(|(_, outcome)| matches!(outcome, Ok(Outcome::Correct)));
 
     let mut bugs = Bugs::default();
     for (name, outcome) in outcomes {
-        let is_certain = can_report && matches!(outcome, Ok(Outcome::Missed(_)));
-        let symptom = match outcome {
-            Ok(Outcome::Correct | Outcome::Unsupported(_)) => continue,
-            Ok(Outcome::NotAcquired(why)) => {
-                bugs.skipped.push(format!("`scripted {name}` was skipped: {why}."));
-                continue;
-            }
-            Ok(Outcome::Missed(symptom) | Outcome::Violated(symptom)) => symptom,
-            Ok(Outcome::LostEarly) => LOST_EARLY.to_owned(),
-            Err(error) => {
-                bugs.skipped.push(format!("`scripted {name}` was skipped: {error}."));
-                continue;
-            }
+        let skip_note = |why: &str| format!("`scripted {name}` was skipped: {why}.");
+        let bug = |symptom: &str| {
+            let hint = format!("`scripted {name}` repeats this");
+            (UNREPORTED_LOSS, format!("with renewal in the background, {symptom} ({hint})"))
         };
 
-        let story =
-            format!("with renewal in the background, {symptom} (`scripted {name}` repeats this)");
-        let list = if is_certain { &mut bugs.certain } else { &mut bugs.doubtful };
-        list.push(((Invariant::Termination, Problem::LossLate), story));
+        match outcome {
+            Ok(Outcome::Correct | Outcome::Unsupported(_)) => {}
+            // Some libraries cannot report losses at all, but this one did in the other series.
+            Ok(Outcome::Missed(symptom)) if can_report => bugs.certain.push(bug(&symptom)),
+            Ok(Outcome::Missed(symptom) | Outcome::Violated(symptom)) => {
+                bugs.doubtful.push(bug(&symptom));
+            }
+            Ok(Outcome::LostEarly) => bugs.doubtful.push(bug(LOST_EARLY)),
+            Ok(Outcome::NotAcquired(why)) => bugs.skipped.push(skip_note(&why)),
+            Err(error) => bugs.skipped.push(skip_note(&error.to_string())),
+        }
     }
     bugs
 }

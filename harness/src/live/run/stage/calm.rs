@@ -36,7 +36,8 @@ impl Stage<'_> {
     ) -> Result<(), RunError> {
         // A plan file can add faults to any scenario.
         let is_setup_healthy = self.plan.faults.is_empty() && context.warm_up_error.is_none();
-        if !self.is_calm() || !is_setup_healthy {
+        let should_check = self.is_calm() && is_setup_healthy;
+        if !should_check {
             return Ok(());
         }
 

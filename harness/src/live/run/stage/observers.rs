@@ -11,7 +11,7 @@ use tokio::task::spawn_blocking;
 
 use super::Stage;
 use super::phases::{FaultPhase, FinishedWorkload};
-use crate::live::adapter::check::Bugs;
+use crate::history::Event;
 use crate::live::adapter::{Ability, Hello};
 use crate::live::observe::{Guard, Watch};
 use crate::live::record::{End, Record};
@@ -59,52 +59,60 @@ impl Stage<'_> {
         keys: &[String],
         hello: &Hello,
     ) -> (Record, Context) {
-        let Self { scenario, plan, recorder, .. } = self;
-        let Observers { watch, pulse, proxy_pulse } = observers;
-        let FinishedWorkload { workers, warm_up_error, fault_phase, demands } = workload;
-        let FaultPhase { faults, during } = fault_phase;
+        let events = self.recorder.events();
+        let harness_stalls = observers.pulse.stop();
+        let poll_times = observers.watch.looks();
+        let proxy_stalls = observers.proxy_pulse.stop();
 
-        let events = recorder.events();
-        // The judge excuses only stalls of the harness. The context gets those of the proxies too.
-        let harness_stalls = pulse.stop();
-        let poll_times = watch.looks();
-        let all_stalls = [proxy_pulse.stop(), harness_stalls.clone()].concat();
-
-        let mut record = Record::read(scenario, plan, &hello.abilities, events, faults, during);
-        record.stalls = harness_stalls;
-        record.demands = demands;
-        record.ended = recorder.now();
-
+        let mut record = Record {
+            // The judge excuses only the stalls of the harness.
+            stalls: harness_stalls.clone(),
+            demands: workload.demands,
+            ..self.read_calls(events, workload.fault_phase, hello)
+        };
         // Require no grants during the faults if a correct client may have had none: a failed
         // warm-up may be due to a busy machine, and a stretched delay may exceed a fixed timeout.
-        if warm_up_error.is_some() || self.has_stretched_delay() {
+        if workload.warm_up_error.is_some() || self.has_stretched_delay() {
             record.waive_progress();
         }
 
+        let watch = observers.watch;
         let key_changes = spawn_blocking(move || watch.stop()).await.unwrap_or_default();
         let polls = (&key_changes[..], &poll_times[..]);
         // A batch carries the commands of several locks. This splits each batch into those.
         let log = self.network.log().without_batches();
-
         // `Traffic` matches the polls with the commands, to learn which client owns each key.
         let traffic =
-            Traffic::new(plan, keys, polls, &log.commands, &record.acquires, &record.faults);
+            Traffic::new(&self.plan, keys, polls, &log.commands, &record.acquires, &record.faults);
         self.add_evidence(&mut record, &traffic);
 
-        let context = Context {
-            traffic_events: traffic.events(&record.acquires, record.ended),
-            foreign_writes: traffic.foreign_writes(&record),
-            outputs: workers.into_iter().map(Worker::into_output).collect(),
-            unsafe_commands: if self.is_calm() { traffic.mistakes() } else { Vec::new() },
-            keys: traffic.key_kind,
-            is_log_truncated: log.missed > 0,
-            // `add_calm_checks` fills this in later.
-            adapter_bugs: Bugs::default(),
-            warm_up_error,
-            stalls: all_stalls,
-        };
+        let mut context = self.describe_traffic(&record, &traffic);
+        context.outputs = workload.workers.into_iter().map(Worker::into_output).collect();
+        context.warm_up_error = workload.warm_up_error;
+        context.is_log_truncated = log.missed > 0;
+        context.stalls = [proxy_stalls, harness_stalls].concat();
+
         add_errors(&mut record, &context.outputs);
         (record, context)
+    }
+
+    /// Begins a record with the clients' calls and the faults. The run ends now.
+    fn read_calls(&self, events: Vec<Event>, fault_phase: FaultPhase, hello: &Hello) -> Record {
+        let FaultPhase { faults, during } = fault_phase;
+        let record =
+            Record::read(self.scenario, &self.plan, &hello.abilities, events, faults, during);
+        Record { ended: self.recorder.now(), ..record }
+    }
+
+    /// Begins a context with what the commands and the keys reveal.
+    fn describe_traffic(&self, record: &Record, traffic: &Traffic<'_>) -> Context {
+        Context {
+            traffic_events: traffic.events(&record.acquires, record.ended),
+            foreign_writes: traffic.foreign_writes(record),
+            unsafe_commands: if self.is_calm() { traffic.mistakes() } else { Vec::new() },
+            keys: traffic.key_kind,
+            ..Context::default()
+        }
     }
 
     /// Whether a link is slower than planned, because all times were stretched for a slow machine.
@@ -130,8 +138,8 @@ impl Stage<'_> {
         }
 
         for (fault, injected) in self.plan.faults.iter().zip(&mut record.faults) {
-            let has_injection_failed = injected.trouble.is_some();
-            if injected.evidence.is_none() && !has_injection_failed {
+            let was_injected = injected.trouble.is_none();
+            if was_injected && injected.evidence.is_none() {
                 injected.evidence = traffic.evidence(fault, injected);
             }
         }

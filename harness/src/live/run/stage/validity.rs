@@ -34,10 +34,14 @@ fn grants_under_faults(plan: &Plan) -> Range<Duration> {
     let all_in_effect = plan.faults.iter().map(affects_grants_from).max().unwrap_or_default();
     let start = all_in_effect + injection_time;
 
-    // A link has to be slow only until the grant, but a clock has to drift during the hold.
     let delays = plan.faults.iter().filter(|fault| matches!(fault.kind, FaultKind::Slow { .. }));
     let first_delay_end = delays.map(|fault| millis(fault.at_ms) + millis(fault.for_ms)).min();
-    start..first_delay_end.unwrap_or(start + plan.ttl())
+    match first_delay_end {
+        // A link has to be slow only until the grant.
+        Some(end) => start..end,
+        // A clock has to drift during the hold as well, so take only the early grants.
+        None => start..start + plan.ttl(),
+    }
 }
 
 /// Returns the time from which `fault` has affected each lock that is granted.

@@ -7,10 +7,13 @@
 mod key_loss;
 mod validity;
 
-use super::{FinishedRun, TOO_BUSY};
+use super::FinishedRun;
 use crate::live::judge::{Finding, Problem, excused_by_stalls};
 use crate::live::scenario::Focus;
 use crate::live::traffic::Keys;
+
+/// Begins each reason that blames a stall. Callers then repeat the run with longer times.
+pub(in crate::live) const TOO_BUSY: &str = "the machine was too busy";
 
 /// Says which check could not have failed in this run, if there is one.
 pub(super) fn find(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<String> {
@@ -39,8 +42,7 @@ pub(super) fn find(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<String
 /// Finds a violation that the judge would have reported, had the machine not stalled.
 fn excused_violation(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<String> {
     for excused in excused_by_stalls(run.record, run.scale, findings) {
-        let is_violation = run.scenario.is_broken_promise(&excused, &run.record.caps);
-        if is_violation && run.context.can_judge(&excused) {
+        if run.is_broken_promise(&excused) && run.context.can_judge(&excused) {
             return Some(format!("{TOO_BUSY} to rule out `{}`", excused.headline()));
         }
     }

@@ -8,8 +8,8 @@
 
 use std::time::Duration;
 
-use super::{FAULT_MISSED, FinishedRun, NO_KEY, NO_LOCK, blind_spots};
-use crate::live::judge::{Judgement, PIPE as REPORT_DELAY, Problem};
+use super::{FinishedRun, blind_spots};
+use crate::live::judge::{Judgement, PIPE, Problem};
 use crate::live::plan::{Cue, Fault};
 use crate::live::record::{Content, FaultRecord, Record};
 use crate::live::run::context::Context;
@@ -20,6 +20,11 @@ use crate::plan::{FaultKind, Target};
 
 /// A run with fewer grants than this is inconclusive.
 const MIN_GRANTS: usize = 6;
+
+// Why a fault has affected no client. Callers look for these texts to decide on another attempt.
+pub(in crate::live) const NO_LOCK: &str = "c0 got no lock during the fault";
+pub(in crate::live) const NO_KEY: &str = "this fault needs the lock's key";
+pub(in crate::live) const FAULT_MISSED: &str = "the fault did not happen in time";
 
 /// Says why the run is inconclusive, if it is. The most basic reason comes first.
 pub(super) fn why_inconclusive(run: &FinishedRun<'_>, judgement: &Judgement) -> Option<String> {
@@ -132,8 +137,9 @@ fn has_lock_survived_pause(record: &Record, resumed_at: Duration) -> bool {
 
     let nodes_with_key = record.count_nodes_with(|state| {
         let is_of_paused_client = matches!(state.content, Content::Key { client: 0, .. });
-        // Ignore a key that client 0 may have set anew, right after it resumed.
-        let was_set_before_resume = state.during.start + REPORT_DELAY < resumed_at;
+        // Ignore a key that client 0 may have set anew, right after it resumed. `PIPE` is the
+        // delay with which the harness hears from a client.
+        let was_set_before_resume = state.during.start + PIPE < resumed_at;
         let prevented_takeover = state.during.end + takeover_time > resumed_at;
         is_of_paused_client && was_set_before_resume && prevented_takeover
     });
@@ -149,7 +155,8 @@ fn unexplained_client_failure(context: &Context, judgement: &Judgement) -> Optio
             .findings
             .iter()
             .any(|finding| finding.problem == Problem::Hung && finding.client == Some(client));
-        if !has_hung && output.crashed_at.is_none() {
+        let is_explained = has_hung || output.crashed_at.is_some();
+        if !is_explained {
             return Some(format!("c{client} failed: {error}"));
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::FinishedRun;
 use crate::check::Invariant;
-use crate::live::judge::{Finding, PIPE as REPORT_DELAY, Problem};
+use crate::live::judge::{Finding, PIPE, Problem};
 use crate::live::plan::Plan;
 use crate::live::record::{Hold, Record};
 use crate::live::scenario::{Breaks, Scenario};
@@ -50,6 +50,15 @@ pub(super) fn with_circumstances(finding: &Finding, run: &FinishedRun<'_>) -> Fi
     Finding { story: sentences.join(". "), ..*finding }
 }
 
+/// Like `with_circumstances`, but also names the feature that would prevent `finding`, if any.
+pub(super) fn with_circumstances_and_remedy(finding: &Finding, run: &FinishedRun<'_>) -> Finding {
+    let mut explained = with_circumstances(finding, run);
+    if let Some(advice) = remedy(run.scenario, finding) {
+        explained.story = format!("{}. {advice}", explained.story);
+    }
+    explained
+}
+
 /// Blames a recent change to another client's key, or else a validity that is too long.
 fn likely_cause(finding: &Finding, run: &FinishedRun<'_>) -> Option<String> {
     let mut foreign_writes = run.context.foreign_writes.iter();
@@ -60,9 +69,9 @@ fn likely_cause(finding: &Finding, run: &FinishedRun<'_>) -> Option<String> {
 }
 
 /// Whether something that the harness noted at this time may have happened before a finding.
-/// A client's message takes up to `REPORT_DELAY` to reach the harness.
+/// A client's message takes up to `PIPE` to pass through its pipe to the harness.
 fn precedes(at: Duration, finding: &Finding) -> bool {
-    at <= finding.at + REPORT_DELAY
+    at <= finding.at + PIPE
 }
 
 /// Whether something happened so shortly before a finding that it may concern the same lock.
@@ -102,9 +111,10 @@ fn quote_error(finding: &Finding, outputs: &[Output]) -> Option<String> {
 
 /// Quotes the last line of standard error before a finding.
 fn quote_stderr(finding: &Finding, record: &Record, outputs: &[Output]) -> Option<String> {
-    for (client, output) in outputs.iter().enumerate() {
+    let concerned = outputs.iter().enumerate().filter(|(client, _)| concerns(finding, *client));
+    for (client, output) in concerned {
         // The finding for a crash already quotes the client's stderr.
-        if !concerns(finding, client) || output.crashed_at.is_some() {
+        if output.crashed_at.is_some() {
             continue;
         }
 
@@ -152,7 +162,7 @@ fn is_link_of_other_client(target: Target, finding: &Finding) -> bool {
 
 /// Returns advice for a finding that no plain Redlock client can avoid, because the scenario makes
 /// nodes lose their data or keys, or because the holder wrote too late.
-pub(super) const fn remedy(scenario: &Scenario, finding: &Finding) -> Option<&'static str> {
+const fn remedy(scenario: &Scenario, finding: &Finding) -> Option<&'static str> {
     match (finding.problem, scenario.breaks) {
         (Problem::Violated, Breaks::Memory) => Some("Only a restart guard prevents this"),
         (Problem::Violated, Breaks::Keys) | (Problem::LateWrite, _) => {

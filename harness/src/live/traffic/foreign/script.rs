@@ -41,39 +41,40 @@ impl Traffic<'_> {
         }
 
         let suspect = self.last_command_of_sole_client(node, resource, &removal)?;
-        let LoggedCommand { client, seen: sent_at, ref command, .. } = *suspect;
+        let client = suspect.client;
         // The module `plain` reports a bare `DEL` or `PEXPIRE`.
-        let is_plain_command = tokenless_operation(command).is_some();
-        if client == owner || is_plain_command || !is_releasing(client, sent_at, record) {
+        if tokenless_operation(&suspect.command).is_some() {
             return None;
         }
+        let is_foreign_release = client != owner && is_releasing(client, suspect.seen, record);
 
         let description = format!(
             "At {} ms, the release of c{client} ({}) deleted the key of c{owner} for r{resource} on \
              n{node}. It has to compare the token first",
-            sent_at.as_millis(),
-            command.name()
+            suspect.seen.as_millis(),
+            suspect.command.name()
         );
-        Some((sent_at, description))
+        is_foreign_release.then_some((suspect.seen, description))
     }
 
     /// Returns the time between two polls in which this key vanished, unless it may have expired.
     fn removal_before_expiry(&self, sighting: &Sighting) -> Option<RangeInclusive<Duration>> {
-        let Sighting { node, key, at: polled_at, .. } = *sighting;
+        let Sighting { node, key, .. } = *sighting;
         let Seen::Value { remaining, .. } = sighting.seen else { return None };
         let next = self
             .sightings
             .iter()
-            .find(|next| next.node == node && next.key == key && next.at > polled_at)?;
+            .find(|next| next.node == node && next.key == key && next.at > sighting.at)?;
         let has_vanished = next.seen == Seen::Nobody;
         if !has_vanished {
             return None;
         }
 
-        let Sighting { since: last_present_at, until: gone_at, .. } = *next;
-        let expiry = remaining.map(|left| polled_at + left);
-        let may_have_expired = expiry.is_some_and(|expiry| expiry <= gone_at + EXPIRY_TOLERANCE);
-        if may_have_expired { None } else { Some(last_present_at..=gone_at) }
+        // From the last poll that still found the key to the reply of the first that did not.
+        let removal = next.since..=next.until;
+        let expiry = remaining.map(|left| sighting.at + left);
+        let may_have_expired = expiry.is_some_and(|expiry| expiry <= next.until + EXPIRY_TOLERANCE);
+        if may_have_expired { None } else { Some(removal) }
     }
 
     /// Whether a fault of this node overlaps `time`. The record lists faults in the plan's order.
@@ -92,9 +93,9 @@ impl Traffic<'_> {
         time: &RangeInclusive<Duration>,
     ) -> Option<&LoggedCommand> {
         let mut commands = self.log.iter().filter(|logged| {
-            let LoggedCommand { at: forwarded, answered, .. } = **logged;
+            // The node ran the command between `at` and `answered`.
             logged.node == node
-                && overlaps(forwarded, answered, time)
+                && overlaps(logged.at, logged.answered, time)
                 && self.is_for_resource(logged, resource)
         });
         let last = commands.next_back()?;

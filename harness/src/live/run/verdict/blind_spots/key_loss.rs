@@ -3,11 +3,14 @@
 //! Some scenarios make node 0 lose the key of the first resource while client 0 holds its lock, for
 //! example through a restart or a failover. If the hold ends before the fault has taken effect,
 //! even a broken client looks correct, so the run is inconclusive.
+//!
+//! Either of two observations shows that the fault came in time: the holder reported the loss, or
+//! the harness got to see node 0 between the end of the fault and the end of the hold.
 
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::live::judge::{PIPE as REPORT_DELAY, SHORTEST as MIN_JUDGED_OVERLAP};
+use crate::live::judge::{PIPE, SHORTEST};
 use crate::live::plan::{Cue, Fault};
 use crate::live::record::{Hold, Record};
 use crate::live::run::verdict::FinishedRun;
@@ -22,10 +25,11 @@ pub(super) fn came_too_late(run: &FinishedRun<'_>) -> Option<String> {
         return None;
     }
 
-    // Earlier faults of a plan only prepare the loss, so take the last one on node 0.
-    let mut faults = run.plan.faults.iter().zip(&run.record.faults);
-    let (fault, injected) =
-        faults.rfind(|(fault, _)| fault.target == Target::Node(0) && may_be_late(run, fault))?;
+    let faults = run.plan.faults.iter().zip(&run.record.faults);
+    let mut possibly_late =
+        faults.filter(|(fault, _)| fault.target == Target::Node(0) && may_be_late(run, fault));
+    // If there are several, the earlier ones only prepare the loss.
+    let (fault, injected) = possibly_late.next_back()?;
 
     let fault_span = injected.began?..injected.ended?;
     if has_hit_holder(run.record, fault_span) {
@@ -34,42 +38,45 @@ pub(super) fn came_too_late(run: &FinishedRun<'_>) -> Option<String> {
     Some(format!("the hold of c0 ended before the fault took effect ({fault})"))
 }
 
-/// Whether `fault` can have taken effect long after the grant. A failover always takes a while.
-/// Other faults follow the grant at once, unless the machine was too busy to run the harness.
+/// Whether `fault` can have taken effect long after the grant.
 fn may_be_late(run: &FinishedRun<'_>, fault: &Fault) -> bool {
-    let has_stalled = run.context.longest_stall() > run.scale.of(REPORT_DELAY);
-    fault.kind == FaultKind::Failover || (has_stalled && fault.when == Cue::Granted)
+    // A failover always takes a while.
+    if fault.kind == FaultKind::Failover {
+        return true;
+    }
+
+    // Other faults that wait for a grant follow it at once, unless the machine stalls.
+    let usual_delay = run.scale.of(PIPE);
+    let has_stalled = run.context.suspect_stall().is_some_and(|stall| stall > usual_delay);
+    fault.when == Cue::Granted && has_stalled
 }
 
-/// Whether client 0 noticed the fault, or still held its lock when node 0 was observed after it.
+/// Whether the fault came in time for one of the locks that client 0 had got by its end.
 pub(super) fn has_hit_holder(record: &Record, fault: Range<Duration>) -> bool {
-    for (acquire, hold) in record.holds() {
-        let was_granted_after_fault = hold.at > fault.end;
-        if acquire.client != 0 || was_granted_after_fault {
-            continue;
-        }
+    let mut candidates =
+        record.holds().filter(|(acquire, hold)| acquire.client == 0 && hold.at <= fault.end);
 
+    candidates.any(|(_, hold)| {
         let rest_of_hold = fault.end..hold.held_until();
-        if has_noticed_fault(hold, fault.start) || was_key_observed(record, rest_of_hold) {
-            return true;
-        }
-    }
-    false
+        has_noticed_fault(hold, fault.start) || was_key_observed(record, rest_of_hold)
+    })
 }
 
 /// Whether the client reported a loss after the fault began, and too early for a normal expiry.
 fn has_noticed_fault(hold: &Hold, fault_start: Duration) -> bool {
     let Some(reported_at) = hold.lost else { return false };
-    let expiry = hold.until;
-    fault_start < reported_at && reported_at + REPORT_DELAY < expiry
+    // The grant spent up to `PIPE` in the client's pipe, so the recorded expiry may be that late.
+    let earliest_expiry = hold.until.saturating_sub(PIPE);
+    fault_start < reported_at && reported_at < earliest_expiry
 }
 
-/// Whether the harness knew the key's state on node 0 for long enough in `span` to judge it.
+/// Whether the harness knew the key's state on node 0 during `span`, at least for the `SHORTEST`
+/// interval that the judge considers.
 fn was_key_observed(record: &Record, span: Range<Duration>) -> bool {
     let mut states = record.key_states(0).filter(|state| state.resource == 0);
     states.any(|state| {
         let overlap_start = state.during.start.max(span.start);
         let overlap_end = state.during.end.min(span.end);
-        overlap_start + MIN_JUDGED_OVERLAP <= overlap_end
+        overlap_end.saturating_sub(overlap_start) >= SHORTEST
     })
 }

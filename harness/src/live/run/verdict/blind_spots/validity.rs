@@ -9,15 +9,16 @@
 //!       |== critical ==|----------------------------|=== critical ===|
 //! ```
 //!
-//! The harness reads a grant up to `REPORT_DELAY` after the client has reported it, so the lease
-//! may really end that much earlier than recorded.
+//! A grant takes up to `PIPE` to pass through the client's pipe to the harness, so the lease may
+//! really end that much earlier than recorded.
 
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::live::judge::{MIN_STALL, PIPE as REPORT_DELAY};
+use super::TOO_BUSY;
+use crate::live::judge::{MIN_STALL, PIPE};
 use crate::live::record::{Acquire, Hold, Record};
-use crate::live::run::verdict::{FinishedRun, TOO_BUSY};
+use crate::live::run::verdict::FinishedRun;
 use crate::live::scale::Scale;
 
 /// Says why the run is inconclusive, if stalls have spoiled its measurements.
@@ -36,37 +37,19 @@ pub(super) fn is_validity_unmeasurable(
     scale: Scale,
     stalls: &[Range<Duration>],
 ) -> bool {
-    let mut never_extended = Measurements::default();
-    let mut extended = Measurements::default();
+    let (never_extended, extended): (Vec<_>, Vec<_>) = record
+        .holds()
+        .filter(|(_, hold)| was_held_until_expiry(hold, record.ttl))
+        .partition(|(_, hold)| hold.extensions.is_empty());
 
-    for (acquire, hold) in record.holds() {
-        if !was_held_until_expiry(hold, record.ttl) {
-            continue;
-        }
-
-        let group = if hold.extensions.is_empty() { &mut never_extended } else { &mut extended };
+    let is_spoiled = |acquire: &Acquire, hold: &Hold| {
         let spans = critical_spans(acquire, hold, record.ttl, scale);
-        if spans.iter().any(|span| overlaps_long_stall(span, stalls, scale)) {
-            group.spoiled += 1;
-        } else {
-            group.exact += 1;
-        }
-    }
-
-    never_extended.are_all_spoiled() || extended.are_all_spoiled()
-}
-
-/// Counts leases by whether a stall has distorted their times.
-#[derive(Default)]
-struct Measurements {
-    exact: usize,
-    spoiled: usize,
-}
-
-impl Measurements {
-    const fn are_all_spoiled(&self) -> bool {
-        self.spoiled > 0 && self.exact == 0
-    }
+        spans.iter().any(|span| overlaps_long_stall(span, stalls, scale))
+    };
+    let are_all_spoiled = |locks: &[(&Acquire, &Hold)]| {
+        !locks.is_empty() && locks.iter().all(|&(acquire, hold)| is_spoiled(acquire, hold))
+    };
+    are_all_spoiled(&never_extended) || are_all_spoiled(&extended)
 }
 
 /// Whether the client released the lock only when its lease had ended, or was about to.
@@ -87,7 +70,7 @@ fn critical_spans(
     scale: Scale,
 ) -> [Range<Duration>; 2] {
     let recorded_expiry = hold.max_until();
-    let earliest_expiry = recorded_expiry.saturating_sub(scale.of(REPORT_DELAY));
+    let earliest_expiry = recorded_expiry.saturating_sub(scale.of(PIPE));
 
     let last_call = match hold.extensions.last() {
         Some(extension) => extension.asked..extension.at,

@@ -1,0 +1,133 @@
+//! One *turn* of a worker: it chooses a resource, acquires its lock, and holds it.
+//!
+//! Usually the resource is a random one. But two kinds of fault wait until client 0 locks the first
+//! resource. Its *rivals*, the other clients that want that resource, keep away meanwhile:
+//!
+//! - *Cued faults* hit a certain step, such as the grant, which client 0 announces through `Cues`.
+//!   The resource is reserved from the start of the fault phase until that acquire has ended.
+//! - An *outage* cuts all clients off from most nodes, to test an extension by client 0. The rivals
+//!   are excluded for that whole turn.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Lease, Stopped, Worker};
+use crate::live::plan::First;
+
+/// The resource that client 0 locks when faults wait for it.
+pub(super) const FIRST_RESOURCE: usize = 0;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    /// Client 0 takes the lock for which an outage waits.
+    BeforeOutage,
+    /// Client 0 takes the first resource, as it always does if the plan targets it.
+    Targeted,
+    /// The client has drawn this resource.
+    Random(usize),
+}
+
+/// The faults that have waited for a grant. For most grants there are none.
+#[derive(Clone, Copy)]
+pub(super) struct Awaited {
+    pub(super) by_cued_faults: bool,
+    pub(super) by_outage: bool,
+}
+
+impl Worker {
+    pub(super) async fn take_turn(&mut self) -> Result<(), Stopped> {
+        let cues = Arc::clone(&self.shared.cues);
+        let turn = self.choose_turn();
+        match turn {
+            // If a rival took some nodes, even a faulty extension would fail, and so look correct.
+            // A rival's retries would also hide when the keys expire, since the harness trusts its
+            // polls of a key only between commands.
+            Turn::BeforeOutage => cues.rivals.exclude_during(self.work(turn)).await,
+            // Register as a rival, so that client 0 can wait until this client has left.
+            Turn::Random(FIRST_RESOURCE) => cues.rivals.join_during(self.work(turn)).await,
+            Turn::Targeted | Turn::Random(_) => self.work(turn).await,
+        }
+    }
+
+    fn choose_turn(&mut self) -> Turn {
+        if self.client == 0 && self.shared.outage_start.is_waiting() {
+            Turn::BeforeOutage
+        } else if self.client == 0 && self.plan_targets_client_0() {
+            Turn::Targeted
+        } else {
+            Turn::Random(self.draw_resource())
+        }
+    }
+
+    /// Draws a resource, but leaves the first to client 0 while a fault needs that.
+    fn draw_resource(&mut self) -> usize {
+        let count = self.shared.resources.len();
+        let must_avoid_first =
+            self.is_reserved_for_cued_faults() || self.shared.cues.rivals.are_excluded();
+        if must_avoid_first && count > 1 {
+            1 + self.rng.usize(..count - 1)
+        } else {
+            self.rng.usize(..count)
+        }
+    }
+
+    /// Acquires the lock of the turn's resource, works under it, and releases it.
+    async fn work(&mut self, turn: Turn) -> Result<(), Stopped> {
+        let resource = match turn {
+            Turn::BeforeOutage | Turn::Targeted => FIRST_RESOURCE,
+            Turn::Random(resource) => resource,
+        };
+        let awaited = Awaited {
+            by_cued_faults: self.client == 0 && self.is_reserved_for_cued_faults(),
+            by_outage: turn == Turn::BeforeOutage,
+        };
+
+        let wait = Duration::from_millis(self.shared.plan.shape.wait_ms.into());
+        let granted = if awaited.by_cued_faults {
+            self.acquire_with_cues(resource, wait).await?
+        } else {
+            self.acquire(resource, wait).await?
+        };
+        let Some(lease) = granted else { return Ok(()) };
+
+        // The warm-up lasts until each client has had a lock.
+        if !self.has_had_lock {
+            self.has_had_lock = true;
+            self.shared.lifecycle.count_first_grant();
+        }
+        self.hold(resource, lease, awaited).await
+    }
+
+    /// Acquires, and announces the start and the result to the faults that wait for them.
+    async fn acquire_with_cues(
+        &mut self,
+        resource: usize,
+        wait: Duration,
+    ) -> Result<Option<Lease>, Stopped> {
+        self.shared.cues.announce_acquire().await;
+        let granted = self.acquire(resource, wait).await;
+        match granted {
+            Ok(Some(_)) => self.shared.cues.announce_grant(),
+            Ok(None) | Err(Stopped) => self.shared.cues.announce_failure(),
+        }
+        granted
+    }
+
+    /// Frees the first resource when client 0 stops, or the others would keep avoiding it.
+    pub(super) fn give_up_reservation(&self) {
+        if self.client == 0 && self.plan_targets_client_0() {
+            self.shared.cues.end_reservation();
+        }
+    }
+
+    /// Whether the first resource is reserved right now.
+    fn is_reserved_for_cued_faults(&self) -> bool {
+        // `Cues` reserves it in every run, even if no client will use and free it.
+        self.plan_targets_client_0() && self.shared.cues.is_reserved()
+    }
+
+    /// Whether the plan gives client 0 a special behavior, so that cued faults can hit it.
+    fn plan_targets_client_0(&self) -> bool {
+        self.shared.plan.work.first != First::Alike
+    }
+}
