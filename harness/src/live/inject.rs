@@ -157,8 +157,10 @@ pub(super) async fn inject_all(context: &Arc<FaultContext>) -> Vec<FaultRecord> 
 
     let mut records = Vec::new();
     for task in tasks {
-        // A task that has panicked gets the empty record of a fault that never began.
-        records.push(task.await.unwrap_or_default());
+        records.push(task.await.unwrap_or_else(|panic| FaultRecord {
+            trouble: Some(panic.to_string()),
+            ..FaultRecord::default()
+        }));
     }
     records
 }
