@@ -39,7 +39,7 @@ pub enum Seen {
     Often,
 }
 
-/// The cheapest search that finds a bug.
+/// The cheapest place in which a bug is found.
 #[derive(Clone, Copy, Debug)]
 pub enum Place {
     /// The exhaustive model, within these bounds.
@@ -59,7 +59,10 @@ impl Place {
     }
 }
 
-/// A row in a table of bugs: a [`PlantedBug`] whose system can be of any type.
+/// A row in a table of bugs.
+///
+/// It differs from [`PlantedBug`] only in `system`, which can also be a session or a reader-writer
+/// lock. The public field cannot change its type without breaking its users.
 #[derive(Clone, Copy)]
 pub(super) struct Entry {
     pub(super) id: &'static str,
@@ -93,6 +96,7 @@ impl Entry {
 }
 
 /// Begins an entry. Its system is correct until one of the `in_` methods plants a bug in it.
+/// Call at most one of them, because each replaces the whole system.
 pub(super) const fn bug(id: &'static str, description: &'static str) -> EntryBuilder {
     EntryBuilder { id, description, system: FaultySystem::Exclusive(Planted::NONE) }
 }

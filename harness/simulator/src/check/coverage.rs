@@ -129,6 +129,8 @@ impl fmt::Display for Situation {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Coverage(u32);
 
+const _: () = assert!(Situation::ALL.len() <= u32::BITS as usize, "each situation needs a bit");
+
 impl Coverage {
     /// No situation.
     #[cfg_attr(not(all_promised), doc(hidden))]

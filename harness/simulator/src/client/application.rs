@@ -137,10 +137,12 @@ impl Application {
             State::Holding { guard, lost, extension } => {
                 drop(lost);
                 drop(extension);
-                let guard = Arc::into_inner(guard).expect("only the extension shared the guard");
 
+                // Only the extension shared the guard, so `into_inner` succeeds.
+                let mut guard = Arc::into_inner(guard);
                 if style == ReleaseStyle::Explicit
                     && let Some(lease) = lease
+                    && let Some(guard) = guard.take()
                 {
                     self.state = State::Releasing { call: Box::pin(guard.release()), lease };
                 } else {

@@ -247,7 +247,7 @@ impl<S: System> World<'_, S> {
                 false
             }
         });
-        // A client takes a response unless it has closed the connection meanwhile.
+        // A client may discard a response, such as a duplicate, or one on a closed connection.
         let is_taken = self.clients[client].lock.got_reply();
 
         let answer = Answer { node, token, asked, answered, sent, is_duplicated, is_denied };

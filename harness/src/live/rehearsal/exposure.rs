@@ -7,6 +7,10 @@
 //!   which is checked before the work begins.
 //! - It disturbs commands for a while, as `node-hung` does. The work has to ask for a lock in that
 //!   time, which is checked afterwards.
+//!
+//! Some scenarios keep the lock off a few nodes, with the fault `OccupyKey`. That fault has to
+//! precede the acquire, and the user's code does not wait for it. So it is not injected here, and
+//! the held lock is deleted from those nodes instead.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -109,9 +113,9 @@ impl Rehearsal {
         let finished = self.run_work(plan, work).await?;
 
         let has_tried_to_lock = if keeps_granting_locks {
-            self.has_lock_command_since(finished.began) && finished.was_in_time
+            self.may_have_locked_since(finished.began) && finished.was_in_time
         } else {
-            // Under such faults, even a correct client may not get beyond its handshake.
+            // If the faults prevent all locks, a correct client may not get beyond its handshake.
             finished.was_in_time
         };
         if has_tried_to_lock {
@@ -127,8 +131,7 @@ impl Rehearsal {
         mut plan: Plan,
         work: impl Future<Output = T>,
     ) -> Result<FinishedWork<T>, RunError> {
-        // `OccupyKey` has to set a key before the client does, but the user's code does not wait
-        // for that. `leave_bare_majority` takes its place.
+        // `leave_bare_majority` takes the place of this fault.
         plan.faults.retain(|fault| fault.kind != FaultKind::OccupyKey);
         let faults = plan.faults.clone();
         let running_faults = self.carry_out(plan)?;
@@ -178,7 +181,7 @@ impl Rehearsal {
     }
 
     /// Deletes `key` from the nodes that the plan denies to the holder with `OccupyKey`. A lock on
-    /// five of five nodes would survive the fault of the first, but one on three does not.
+    /// five of five nodes would survive the fault of the first, but one on three of five does not.
     fn leave_bare_majority(&self, plan: &Plan, key: &str) -> Result<(), RunError> {
         for fault in &plan.faults {
             if fault.kind == FaultKind::OccupyKey
@@ -191,7 +194,7 @@ impl Rehearsal {
     }
 
     /// Whether the client may have used a lock since then. An incomplete log cannot rule that out.
-    fn has_lock_command_since(&self, since: Duration) -> bool {
+    fn may_have_locked_since(&self, since: Duration) -> bool {
         let log = self.log();
         let mut recent = log.commands.iter().filter(|logged| logged.seen >= since);
         log.missed > 0 || recent.any(|logged| !is_keyless(&logged.command))

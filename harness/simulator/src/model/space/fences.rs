@@ -19,7 +19,7 @@ pub(super) const NO_FENCE: u32 = 0;
 /// The fences that a state remembers. Unused slots hold `NO_FENCE`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct GrantedFences {
-    /// The fences of all writers, largest first.
+    /// The writers' fences that the checks need, largest first.
     writers: [u32; MAX_GRANTS],
     /// The latest fence of each reader.
     readers: [u32; MAX_CLIENTS],

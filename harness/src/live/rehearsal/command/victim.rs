@@ -51,8 +51,8 @@ impl VictimSearch {
         Self { nodes: nodes.to_vec(), spare_nodes, has_clock_jump }
     }
 
-    /// Finds the latest lock that is held, and leaves it a bare majority. Blocks while it queries
-    /// the nodes.
+    /// Finds the latest held lock that the first node has, and deletes it from the spare nodes if
+    /// the holder can do without them. Blocks while it queries the nodes.
     pub(super) fn find_and_weaken(&self, activity: &Activity) -> Option<Victim> {
         activity
             .latest_locks
