@@ -26,6 +26,7 @@ Clients have their default timeouts. On a faster or busier machine, results may 
 Where nodes hang, the ttl is 2 s, so that a client does not fail for being slow. All times grow for a client that counts in whole seconds, and if the machine stalls. When an extension fails, rslock deletes its keys before its caller learns of it.
 If the votes are split, node-redlock waits for a hung node without a timeout. That fails `node-hung`, whose outage is longer than a call may take, but not `two-hung`, whose outage is shorter.
 pottery waits for a hung node after every attempt that gets no majority. Both are [fast while no clients compete](bench.md#throughput-and-latency).
+node-redlock reports a lost lock only inside `using`, which `calm` tests.
 ";
 
 const HOW_TO_RUN: &str = "
