@@ -47,7 +47,7 @@ const PANELS: [Panel; 2] = [
         label: |rate| format!("{rate:.0}"),
     },
     Panel {
-        title: "Time for an uncontended lock while one of five servers hangs (shorter is better)",
+        title: "Uncontended lock and unlock while one of five servers hangs (shorter is better)",
         scenario: "hung1",
         figure: figures::p50,
         label: |micros| match micros / 1_000.0 {

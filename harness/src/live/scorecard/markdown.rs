@@ -22,7 +22,7 @@ const NOTES: &str = "
 – The failure does not affect this client, or is not possible with these nodes.
 
 A failure in one of these rows may not matter to you: many applications need less. \
-Clients have their default timeouts. On a faster or busier machine, results may differ.
+Redlatch gets the node timeout above, and the other clients keep their default timeouts. On a faster or busier machine, results may differ.
 Where nodes hang, the ttl is 2 s, so that a client does not fail for being slow. All times grow for a client that counts in whole seconds, and if the machine stalls. When an extension fails, rslock deletes its keys before its caller learns of it.
 If the votes are split, node-redlock waits for a hung node without a timeout. That fails `node-hung`, whose outage is longer than a call may take, but not `two-hung`, whose outage is shorter.
 pottery waits for a hung node after every attempt that gets no majority. Both are [fast while no clients compete](bench.md#throughput-and-latency).
