@@ -18,9 +18,10 @@ use proptest::strategy::{NewTree, Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
 use super::candidates::{FaultPool, Scope};
+use crate::live::adapter;
+use crate::live::node::Ability as NodeAbility;
 use crate::live::plan::{Fault, Plan, Work};
 use crate::live::scenario::{MIN_HOLD_MS, RANDOM, Scenario, Sizes};
-use crate::live::{adapter, node};
 use crate::plan::{Direction, FaultKind, Shrinker, Target};
 
 const FAULTS_PER_PLAN: RangeInclusive<usize> = 2..=4;
@@ -37,7 +38,7 @@ const MIN_CLIENTS: u8 = 2;
 pub fn plans(sizes: Sizes) -> Plans {
     // Assume a client without optional features, and nodes that support every fault.
     let scope = Scope::Claimed(Vec::new());
-    Plans { sizes, pool: FaultPool { scope, node_abilities: node::Ability::ALL.into() } }
+    Plans { sizes, pool: FaultPool { scope, node_abilities: NodeAbility::ALL.into() } }
 }
 
 /// A proptest strategy that generates plans. See [`plans()`].
@@ -66,7 +67,7 @@ impl Plans {
 
     /// Leaves out the faults that nodes with these abilities cannot have.
     #[must_use]
-    pub fn on(mut self, node_abilities: &[node::Ability]) -> Self {
+    pub fn on(mut self, node_abilities: &[NodeAbility]) -> Self {
         self.pool.node_abilities = node_abilities.into();
         self
     }
@@ -123,7 +124,7 @@ impl Plans {
         let pause = template.faults[0];
         let target = Target::Node(rng.u8(..template.shape.nodes));
 
-        let kind = if self.pool.nodes_can(node::Ability::Pause) {
+        let kind = if self.pool.nodes_can(NodeAbility::Pause) {
             pause.kind
         } else {
             // To the clients, a node whose traffic is held back looks like a paused one.

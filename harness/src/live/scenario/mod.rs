@@ -19,9 +19,10 @@ use serde::{Deserialize, Serialize};
 
 use self::builder::FaultBuilder;
 use crate::check::{Invariant, Invariants};
+use crate::live::adapter::Ability as Cap;
 use crate::live::judge::{Finding, Problem};
+use crate::live::node;
 use crate::live::plan::{Fault, First};
-use crate::live::{adapter, node};
 
 #[cfg(feature = "proptest")]
 pub(super) use faults::{DOUBLE_SPEED_PPM, DRIFT_PPM, HALF_SPEED_PPM};
@@ -231,7 +232,7 @@ impl Scenario {
 
     /// Returns the guarantees that a client with these abilities has to keep.
     #[must_use]
-    pub fn promised(&self, abilities: &[adapter::Ability]) -> Invariants {
+    pub fn promised(&self, abilities: &[Cap]) -> Invariants {
         // No fault excuses a client that stays stuck, hangs, or grants an expired lock (`Api`).
         let always = Invariants::NONE
             .with(Invariant::Progress)
@@ -248,7 +249,7 @@ impl Scenario {
         }
         match self.breaks {
             Breaks::Nothing => Invariants::ALL,
-            Breaks::Memory if abilities.contains(&adapter::Ability::Guard) => Invariants::ALL,
+            Breaks::Memory if abilities.contains(&Cap::Guard) => Invariants::ALL,
             // A fencing token that the node has lost may be issued again.
             // `NoGhost` still applies: no key may be left behind.
             Breaks::Memory => always.with(Invariant::NoGhost),
@@ -258,11 +259,11 @@ impl Scenario {
 
     /// Returns whether `finding` violates a guarantee of a client with these abilities.
     #[must_use]
-    pub fn is_broken_promise(&self, finding: &Finding, abilities: &[adapter::Ability]) -> bool {
+    pub fn is_broken_promise(&self, finding: &Finding, abilities: &[Cap]) -> bool {
         let is_promised = self.promised(abilities).contains(finding.invariant);
         match finding.problem {
             // A client may leave its keys to expire, unless it claims to clean up.
-            Problem::KeyLeft => is_promised && abilities.contains(&adapter::Ability::Cleanup),
+            Problem::KeyLeft => is_promised && abilities.contains(&Cap::Cleanup),
             // No lock without a fence can prevent late writes, and an unclear error breaks nothing.
             Problem::ErrorUnclear | Problem::LateWrite => false,
             Problem::Violated
@@ -275,7 +276,7 @@ impl Scenario {
 
     /// Returns whether `finding` is worth reporting, as a violation or as a warning.
     #[must_use]
-    pub fn is_told(&self, finding: &Finding, abilities: &[adapter::Ability]) -> bool {
+    pub fn is_told(&self, finding: &Finding, abilities: &[Cap]) -> bool {
         if self.promised(abilities).contains(finding.invariant) {
             return true;
         }
@@ -285,7 +286,7 @@ impl Scenario {
             Breaks::Nothing | Breaks::Memory => true,
             Breaks::Keys if self.breaks_fences => true,
             // Keys expire early, but fencing tokens still protect the resource.
-            Breaks::Keys if abilities.contains(&adapter::Ability::Fence) => false,
+            Breaks::Keys if abilities.contains(&Cap::Fence) => false,
             // Nothing protects it, so warn of holders that lose their majority or overlap.
             Breaks::Keys => matches!(finding.invariant, Invariant::Witness | Invariant::Mutex),
         }
