@@ -164,6 +164,8 @@ test("jobs share the requests that start them, and each that ends alone takes on
 
 test("once does not pause again if it is aborted while it reads the job", async (t) => {
     await redis.flushall();
+    // The client then sends the text of each script, which tells a read from an attempt.
+    await redis.script("FLUSH");
     const rival = await spawn().redlatch.acquire("job@1", MINUTE);
     const controller = new AbortController();
     const fetch = (url, init) => {
