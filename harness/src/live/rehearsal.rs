@@ -278,7 +278,7 @@ pub struct Faults {
 }
 
 /// The result of the thread that injects the faults.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct InjectionResult {
     records: Vec<FaultRecord>,
     /// How many connections and commands the proxy of node 0 had seen when the faults ended.

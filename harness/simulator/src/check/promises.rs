@@ -20,7 +20,7 @@ pub(super) struct Promises {
     by_node: [Promise; MAX_NODES],
 }
 
-/// What one node has said about the key.
+/// One node's statements about the key.
 #[derive(Clone, Copy, Debug, Default)]
 struct Promise {
     /// Until when the node keeps the key, if it has a standing promise.

@@ -29,7 +29,7 @@ pub(super) enum Pending {
     InBatch { is_last: bool },
 }
 
-/// What a server does with a reply of the simulator.
+/// A server's reaction to a reply of the simulator.
 pub(super) enum Reaction {
     Answer,
     Ignore,

@@ -60,7 +60,7 @@ impl TimeFrame {
     }
 }
 
-/// What the next write is, given the previous ones.
+/// The meaning of the next write, given the previous ones.
 ///
 /// `Hash` writes the length of an array, and then its entries: in one piece if they are plain
 /// integers, and else one by one.

@@ -45,7 +45,7 @@ enum Step {
     WriteAnswer,
 }
 
-/// What can go wrong on a trip even for a careful application.
+/// A failure on a trip that even a careful application cannot prevent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mishap {
     /// The trip stalls, as in a GC pause or a stuck proxy. A write that follows it is unchecked.

@@ -49,7 +49,7 @@ impl<R> Message<R> {
     }
 }
 
-/// What makes a request arrive twice.
+/// The cause of a duplicated request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Duplicator {
     /// The network, at random.
@@ -58,7 +58,7 @@ enum Duplicator {
     Proxy,
 }
 
-/// What a node sends back.
+/// A node's response to a request.
 #[derive(Clone, Copy, Debug)]
 enum Response {
     Reply(Reply),

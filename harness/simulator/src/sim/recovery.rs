@@ -14,7 +14,7 @@ use crate::system::{Client, System};
 const ENDLESS_TIE_MESSAGE: &str =
     "clients that began at the same time keep each other from the lock";
 
-/// What the clients have achieved in the current stage.
+/// The clients' progress in the current stage.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Progress {
     /// For each client, whether it was granted the lock.

@@ -39,7 +39,7 @@ pub(super) struct Settings {
     pub(super) work: plan::Work,
     pub(super) max_think_time: u64,
     pub(super) max_hold_time: u64,
-    /// What may be demanded of the lock after all faults have ended.
+    /// The limits that the lock must meet after all faults have ended.
     pub(super) limits: Limits,
 }
 

@@ -47,7 +47,7 @@ pub(super) fn classify_report(record: &ScaledRecord<'_>, client: usize, hold: &H
     let is_required = is_still_holding(record, client, hold, deadline);
 
     match hold.lost {
-        // The application went on using the lock, so it had to be told by the deadline.
+        // The application went on using the lock, so the report was due by the deadline.
         Some(reported_at) if is_required && reported_at <= deadline => LossReport::InTime,
         _ if is_required => LossReport::LateOrMissing,
         // It had stopped by then, perhaps because of this report. So the client gets the credit.

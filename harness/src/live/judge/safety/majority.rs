@@ -1,7 +1,7 @@
 //! The judge's rule that a majority of nodes protects a lock for as long as a client relies on it.
 //!
 //! A *claim* is an interval in which a client certainly relied on a lock. Each node has one vote
-//! for that lock, and gives it to whoever sets the key. The node *backs* the claim, except during a
+//! for that lock, and gives it to the key's owner. The node *backs* the claim, except during a
 //! *gap*: while its vote is known to be free, or given to someone else.
 //!
 //! ```text

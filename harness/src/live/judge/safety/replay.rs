@@ -1,7 +1,7 @@
 //! Checks mutual exclusion and fencing, by replaying the history of one lock in order of time.
 //!
-//! The rules are in `Lock`, a checker that is told what each client did, and returns the invariants
-//! that this breaks. As a client's lease, it gets only the *claim*: the interval in which the
+//! The rules are in `Lock`, a checker that gets the clients' actions, and returns the invariants
+//! that they break. As a client's lease, it gets only the *claim*: the interval in which the
 //! client certainly relied on the lock, however late the harness read its reports. A claim ends at
 //! the release, so the history needs no step for that.
 
