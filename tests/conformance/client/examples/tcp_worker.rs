@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use js_sys::{Promise, Reflect};
+use js_sys::{Date, Promise, Reflect};
 use redlatch_wasm::{Builder, Error, Options, Outcome, Redlatch, Task, Tcp};
 use wasm_bindgen::prelude::*;
 use wasm_bindgen_futures::{JsFuture, future_to_promise};
@@ -43,7 +43,7 @@ pub async fn run(input: JsValue) -> JsValue {
 async fn scenario(input: &Input) -> Result<JsValue, Error> {
     let redlatch = client(input)?;
     let name = &*text(input, "name");
-    let options = options(&get(input, "options"));
+    let options = options(duration(input, "ttl").unwrap_or(TTL), &get(input, "options"));
 
     match &*text(input, "scenario") {
         "once" => {
@@ -63,6 +63,15 @@ async fn scenario(input: &Input) -> Result<JsValue, Error> {
             guard.extend().await?;
             input.work().await;
             guard.release().await.map(|()| "done".into())
+        }
+        "computation" => {
+            let guard = redlatch.acquire(name, options).await?;
+            input.work().await;
+            compute(get(input, "computeFor").as_f64().unwrap_or_default());
+            match guard.check().await {
+                Err(Error::Lost { .. }) => Ok("lost".into()),
+                checked => checked.map(|_| "held".into()),
+            }
         }
         "turns" => {
             let turn = || redlatch.using(name, options.clone(), async |_| input.work().await);
@@ -90,6 +99,13 @@ async fn scenario(input: &Input) -> Result<JsValue, Error> {
     }
 }
 
+/// The deployed clock stands still at the next timer, but `new Date()` shows the real time.
+fn compute(ms: f64) {
+    drop(sleep(1));
+    let end = Date::new_0().get_time() + ms;
+    while Date::new_0().get_time() < end {}
+}
+
 fn client(input: &Input) -> Result<Redlatch, Error> {
     let new = builder(input)?.build()?;
     let Some(name) = get(input, "global").as_string() else { return Ok(new) };
@@ -113,8 +129,8 @@ fn keep_alive(work: Task) {
     }));
 }
 
-fn options(given: &JsValue) -> Options {
-    let mut options = Options::new(TTL);
+fn options(ttl: Duration, given: &JsValue) -> Options {
+    let mut options = Options::new(ttl);
     if let Some(wait) = duration(given, "wait") {
         options = options.wait(wait);
     }

@@ -9,6 +9,13 @@ const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 /** Lets the test do the work, which has ended when it answers. */
 const work = async ({ workUrl }) => (await fetch(workUrl)).text();
 
+/** The deployed clock stands still at the next timer, but `new Date()` shows the real time. */
+function compute(ms) {
+    sleep(1);
+    const start = new Date();
+    for (let now = start; now - start < ms; ) now = new Date();
+}
+
 const scenarios = {
     using: (redlatch, input) => redlatch.using(input.name, input.ttl ?? TTL, () => work(input)),
 
@@ -27,6 +34,13 @@ const scenarios = {
             await lock[step]();
         }
         return "done";
+    },
+
+    async computation(redlatch, input) {
+        const lock = await redlatch.acquire(input.name, TTL);
+        await work(input);
+        compute(input.computeFor);
+        return (await lock.check()) > 0 ? "held" : "lost";
     },
 
     async turns(redlatch, input) {
