@@ -17,6 +17,8 @@ unsafe extern "C" {
     safe fn argument(bytes: *const u8, length: usize);
     /// Begins a request, and returns at once. The host calls `reply` by the deadline.
     safe fn request(id: u64, node: usize, deadline_nanos: u64);
+    /// Asks the host to call `timeout` at this time. The host must round its delay up: after an
+    /// early call, the plug-in sets the same timer again, and can spin.
     safe fn set_timer(at_nanos: u64);
     safe fn fail(text: *const u8, length: usize);
 }

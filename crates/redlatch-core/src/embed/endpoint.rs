@@ -289,6 +289,9 @@ impl Endpoint {
     }
 
     /// Returns when to call [`handle_timeout`](Self::handle_timeout).
+    ///
+    /// If your timers take whole milliseconds, round the delay up. A timer that fires early finds
+    /// nothing due, and the loop spins: for ever, if only timers advance the clock, as in a Worker.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let locks = self.timers.first().map(|(at, _)| *at);

@@ -18,6 +18,9 @@ pub trait Runtime: 'static {
     /// A clock that is never set back. It may stand still while the machine is suspended.
     fn steady(&self) -> Duration;
     /// Completes after this time, or a little later.
+    ///
+    /// If your timers take whole milliseconds, round up. The clock of a deployed Worker advances
+    /// only by a timer's delay, so a client that wakes too early would spin for ever.
     fn sleep(&self, duration: Duration) -> Task;
     /// Runs a task in the background. It must not be polled before this returns.
     fn spawn(&self, task: Task);
