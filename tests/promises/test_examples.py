@@ -35,6 +35,8 @@ STUBS = "report.sh export.sh backup.sh scheduler report backup python3 sleep a b
 UNRUNNABLE = {
     "upstash(": "a handler for Workers or Next.js, with Upstash",
     "upstashFromEnv(": "a handler or a program, with Upstash",
+    "connect(env.REDIS_URL": "a handler for Workers",
+    'runtime = "edge"': "a handler for Next.js",
     "webdis(": "a page, with Webdis",
     "await write(report": "a part of a program",
     "await write(lock.fence).finally": "a part of a program",
