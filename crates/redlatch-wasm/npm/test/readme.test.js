@@ -163,6 +163,20 @@ const runs = {
             await close();
         }
     },
+    async durable(file) {
+        const bindings = { REDIS_URL: `redis://127.0.0.1:${proxies.config.redis[0]}` };
+        const durableObjects = { REPORTS: { className: "Report", useSQLite: true } };
+        const { url, close } = await startMiniflare(file, { bindings, durableObjects });
+        try {
+            // The object outlives its first request.
+            for (const request of ["first", "second"]) {
+                const answer = await (await fetch(url)).text();
+                assert.match(answer, /^fence \d+\n$/, `the ${request} answer is ${answer}`);
+            }
+        } finally {
+            await close();
+        }
+    },
     async page(file) {
         // With the policy that the README asks for, beside what lets an inline script run.
         const policy = { "content-security-policy": "script-src 'self' 'unsafe-inline' 'wasm-unsafe-eval'" };
