@@ -6,6 +6,7 @@ set shell := ["bash", "-euo", "pipefail", "-c", '. scripts/env.sh && eval "$0"']
 stages := "python3 -B scripts/run_stages.py " + quote(just_executable())
 # After `build-commands`, the scripts need not build this program again.
 with_glue := "export REDLATCH_GLUE=" + quote(justfile_directory() / "target/debug/redlatch-glue") + ";"
+with_newest_workerd := 'REDLATCH_WORKERD="$tools/workerd/node_modules/workerd"'
 npm := "crates/redlatch-wasm/npm"
 node_test := "node --test --test-reporter=./" + npm + "/test/lib/reporter.js"
 # The examples for WASI and for Workers share a folder, and so some dependencies of their macros.
@@ -339,4 +340,12 @@ test-sockets: build-edge
     target/debug/redlatch-glue "target/$wasm_target/debug/examples/tcp_worker.wasm" target/tcp-worker
     cp {{ npm }}/test/programs/tcp-worker.js target/tcp-worker
     REDLATCH_RUST_WORKER="$root/target/tcp-worker/tcp-worker.js" node {{ npm }}/scripts/test.js --prepared \
-        "--test-reporter=$root/{{ npm }}/test/lib/reporter.js" worker.test.js
+        "--test-reporter=$root/{{ npm }}/test/lib/reporter.js" worker.test.js deployed.test.js
+
+# Cloudflare updates its runtime almost daily. `test-sockets` has the same tests for edge Rust.
+[private]
+test-newest-workerd: pack
+    npm install --prefix "$tools/workerd" --ignore-scripts --no-audit --no-fund workerd@latest
+    npm ls --prefix "$tools/workerd"
+    {{ with_newest_workerd }} node {{ npm }}/scripts/test.js --prepared worker.test.js edge.test.js events.test.js
+    {{ with_newest_workerd }} "{{ just_executable() }}" test-sockets

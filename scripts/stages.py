@@ -161,6 +161,7 @@ REST = {
 SLOW_STAGES = {
     "test-edge-browser": "edge Rust in Chromium",
     "test-worker-rs": "edge Rust as a Worker in workerd",
+    "test-newest-workerd": "Workers in JavaScript and in Rust, in the newest workerd",
     "test-wasi": "edge Rust as a WASI component in wasmtime",
     "test-oldest": "the published crates with the oldest versions of their dependencies",
     "test-servers": "the native driver on each version of Redis, Valkey and Kvrocks",

@@ -1,11 +1,21 @@
 // A program for workers: bundled as their users bundle, and run by workerd itself or by miniflare.
 import { build } from "esbuild";
 import { copyFileSync, existsSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
+import { createRequire } from "node:module";
 import { join, resolve } from "node:path";
 import { folder, port, start, stop, until } from "./processes.js";
-import { packaged } from "./tools.js";
+
+const require = createRequire(import.meta.url);
 
 const compatibilityDate = "2026-04-01";
+
+/**
+ * On Cloudflare, the clock never passes the next timer. This older workerd has that rule too, but
+ * only for `performance.now`. It refuses a date after its own.
+ */
+const DEPLOYED = { workerd: "workerd-deployed", date: "2026-01-28", prelude: "Date.now = () => performance.now();" };
+/** `just test-newest-workerd` names the folder of another package. */
+const LOCAL = { workerd: process.env.REDLATCH_WORKERD ?? "workerd", date: compatibilityDate, prelude: "" };
 
 /** Loaded on demand, because `just test` does not install it. */
 async function newMiniflare(options) {
@@ -13,11 +23,11 @@ async function newMiniflare(options) {
     return new Miniflare(options);
 }
 
-async function bundle(program) {
+async function bundle(program, prelude = "") {
     const out = folder();
     await build({
         entryPoints: [program], outfile: join(out, "worker.js"), bundle: true, format: "esm", conditions: ["workerd"],
-        external: ["*.wasm", "cloudflare:*", "node:*"], logLevel: "error",
+        external: ["*.wasm", "cloudflare:*", "node:*"], banner: { js: prelude }, logLevel: "error",
     });
     // A program in Rust has its own module beside it.
     const own = join(program, "../core_bg.wasm");
@@ -26,8 +36,19 @@ async function bundle(program) {
 }
 
 /** By workerd alone; it may speak to this machine, and to itself as `env.SELF`. */
-export async function startWorkerd(program, compatibilityFlags = [], date = compatibilityDate, authorities = []) {
-    const out = await bundle(program);
+export function startWorkerd(program, compatibilityFlags, date = LOCAL.date, authorities = []) {
+    return serve(program, { ...LOCAL, compatibilityFlags, date, authorities });
+}
+
+/** The same, with the clock of a deployed Worker. `variables` are texts in its `env`. */
+export function startDeployed(program, { compatibilityFlags, authorities, variables } = {}) {
+    return serve(program, { ...DEPLOYED, compatibilityFlags, authorities, variables });
+}
+
+async function serve(program, { workerd, prelude, date, compatibilityFlags = [], authorities = [], variables = {} }) {
+    const out = await bundle(program, prelude);
+    const texts = Object.entries(variables).map(([name, text]) => `(name = "${name}", text = ${JSON.stringify(text)})`);
+    const bindings = ['(name = "SELF", service = "main")', ...texts];
     const httpPort = await port();
     writeFileSync(join(out, "config.capnp"), `using Workerd = import "/workerd/workerd.capnp";
 const config :Workerd.Config = (
@@ -39,14 +60,14 @@ const config :Workerd.Config = (
             ],
             compatibilityDate = "${date}",
             compatibilityFlags = ${JSON.stringify(compatibilityFlags)},
-            bindings = [(name = "SELF", service = "main")],
+            bindings = [${bindings.join(", ")}],
         )),
         (name = "internet", network = (allow = ["private", "public", "local"], tlsOptions = (trustedCertificates = ${JSON.stringify(authorities)}))),
     ],
     sockets = [(name = "http", address = "127.0.0.1:${httpPort}", http = (), service = "main")],
 );
 `);
-    const binary = packaged(`@cloudflare/workerd-${process.platform}-${process.arch === "x64" ? "64" : process.arch}`, "bin/workerd");
+    const binary = require(workerd).default;
     const process_ = start(binary, ["serve", join(out, "config.capnp")]);
     const url = `http://127.0.0.1:${httpPort}`;
     await until(`workerd answers (${process_.log})`, () => ask(url, { method: "POST", body: "" }).then(() => true));

@@ -1,0 +1,95 @@
+// A Worker with the clock that it has on Cloudflare: a timer drops the fraction of its delay, and
+// the clock never passes the next timer. `just test-sockets` runs the same tests with edge Rust.
+import assert from "node:assert/strict";
+import { describe, test } from "node:test";
+import { useServers } from "./lib/fleet.js";
+import { startNetwork } from "./lib/network.js";
+import { until } from "./lib/processes.js";
+import { close, listen } from "./lib/stub.js";
+import { ask, startDeployed, startWorkerd } from "./lib/worker.js";
+
+const PROGRAM = process.env.REDLATCH_RUST_WORKER ?? "programs/connect-worker.js";
+/** Only a hang takes as long. */
+const HANG_MS = 120_000;
+
+const [{ client: redis, port }] = await useServers(1);
+
+test("a late timer of 1.9 ms advances the deployed clock by 1 ms, and the local one by more", async (t) => {
+    async function afterTenTimers(start) {
+        const worker = await start("programs/clock-worker.js");
+        t.after(worker.close);
+        return (await ask(worker.url)).json();
+    }
+
+    const [deployed, local] = await Promise.all([startDeployed, startWorkerd].map(afterTenTimers));
+    assert.deepEqual(deployed, { wall: 10, steady: 10 });
+    assert.ok(local.wall > 10);
+});
+
+describe("with the deployed clock", { concurrency: true, timeout: HANG_MS }, () => {
+    test("a waiter keeps asking, and gets the lock when it is free", async (t) => {
+        const { network, lock } = await setUp(t);
+        await redis.set(t.name, "another holder");
+
+        async function free() {
+            await until("it has asked 20 times", () => network.routes[0]?.roundTrips > 20);
+            await redis.del(t.name);
+        }
+
+        const options = { retryDelay: [5, 50], nodeTimeout: HANG_MS };
+        const [result] = await Promise.all([lock({ options }), free()]);
+        assert.equal(result, "done");
+    });
+
+    test("a holder renews its lock", async (t) => {
+        const { lock } = await setUp(t);
+
+        async function awaitRenewal() {
+            const expiry = await redis.pexpiretime(t.name);
+            await until("it has renewed", async () => (await redis.pexpiretime(t.name)) > expiry);
+        }
+
+        assert.equal(await lock({ ttl: 10_000, options: { nodeTimeout: 4000 } }, awaitRenewal), "done");
+    });
+
+    for (const state of ["held", "lost"]) {
+        test(`after a computation that outlasts the node timeout, a check finds the lock ${state}`, async (t) => {
+            const { network, lock } = await setUp(t);
+
+            async function work() {
+                // A timeout that is over at once comes before the answer.
+                network.roundTrip = 100;
+                if (state === "lost") await redis.set(t.name, "another holder");
+            }
+
+            const input = { scenario: "computation", computeFor: 1200, options: { nodeTimeout: 1000 } };
+            assert.equal(await lock(input, work), state);
+        });
+    }
+});
+
+/** Starts a Worker for one test, so it delays no other. `lock` asks it, and does its `work`. */
+async function setUp(t) {
+    const [worker, network] = await Promise.all([startDeployed(PROGRAM), startNetwork(t, port)]);
+    t.after(worker.close);
+
+    async function lock(input, work = async () => {}) {
+        const failure = new AbortController();
+        const http = await listen((_, response) => work().then(() => response.end("done"), (error) => failure.abort(error)));
+        t.after(() => close(http));
+
+        const body = JSON.stringify({
+            scenario: "using",
+            name: t.name,
+            address: `redis://127.0.0.1:${network.port}`,
+            workUrl: `http://127.0.0.1:${http.address().port}`,
+            ...input,
+            options: { wait: HANG_MS, ...input.options },
+        });
+        const response = await ask(worker.url, { method: "POST", body, signal: failure.signal });
+        assert.ok(response.ok, worker.log());
+        return response.json();
+    }
+
+    return { network, lock };
+}
