@@ -7,10 +7,12 @@ import net from "node:net";
 import { describe, test } from "node:test";
 import { setTimeout as sleepInRealTime } from "node:timers/promises";
 import { Redis } from "ioredis";
-import { Redlatch, ioredis, isDone, once } from "redlatch";
+import { Redlatch, ioredis, isDone, once, upstash } from "redlatch";
 import { connect } from "redlatch/connect";
 import { startRedis } from "./lib/fleet.js";
+import { CUTS, startCutter } from "./lib/network.js";
 import { port, start, until } from "./lib/processes.js";
+import { startUpstash } from "./lib/stub.js";
 import { useVirtualTime } from "./lib/time.js";
 
 useVirtualTime();
@@ -119,6 +121,46 @@ describe("blips", { concurrency: true }, () => {
             assert.deepEqual([(await child.ended).code, await server.client.exists("job")], [0, 0]);
         });
     }
+
+    test("REST: each command outlasts a broken connection", async (t) => {
+        const server = await startRedis(await port());
+        const proxy = await startUpstash(server.port, "sesame");
+        t.after(() => proxy.close().then(server.close));
+
+        for (const [index, cut] of CUTS.entries()) {
+            for (const plain of [false, true]) {
+                const name = `cut-${index}-${plain}`;
+                const cutter = await startCutter(t, new URL(proxy.url).port, name, cut);
+                const address = `http://:sesame@${HOST}:${cutter.port}`;
+                const redlatch = await connect(address, { plain, nodeTimeout: 60_000 });
+
+                await redlatch.using(name, HOUR, { wait: 0 }, (_, lock) => lock.extend());
+                assert.deepEqual([cutter.cuts, await server.client.exists(name)], [3, 0], name);
+
+                await once(redlatch, name, 1, HOUR, () => {});
+                assert.ok(await isDone(redlatch, name, 1), name);
+            }
+        }
+    });
+
+    test("REST: a node that is down gets one repetition, and other failures none", async () => {
+        for (const [answer, repetitions] of [
+            [() => Promise.reject(new Error("Network connection lost.")), 1],
+            [() => Promise.reject(new Error("connect ECONNREFUSED")), 0],
+            [() => new Response("connection reset", { status: 502 }), 0],
+        ]) {
+            let requests = 0;
+            const fetch = async () => {
+                requests += 1;
+                return answer();
+            };
+            const node = upstash({ url: "https://redis.example", token: "sesame", fetch });
+            const redlatch = new Redlatch([node]);
+
+            for (let call = 0; call < 3; call += 1) await redlatch.inspect("down");
+            assert.equal(requests, 3 + repetitions);
+        }
+    });
 
     for (const [kind, client] of Object.entries(clients)) {
         for (const [blip, begin] of Object.entries(blips)) {

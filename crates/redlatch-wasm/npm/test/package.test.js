@@ -190,7 +190,7 @@ test("both forms of the module are the same", async () => {
 /** Alarms, in bytes with gzip: what there is, and about 5 % more. See CONTRIBUTING.md. */
 const bundles = [
     ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 70_000],
-    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 20_700],
+    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 22_300],
     ["all that there is", 'export * from "redlatch"', {}, 81_800],
     ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 72_000],
 ];
@@ -214,7 +214,7 @@ test("the README tells the size that a Worker gets, to within 5 %", async () => 
 test("what is not used is not in a bundle", async () => {
     assert.equal(await bundle('import { Redlatch } from "redlatch"; import Redlock from "redlatch/redlock"; console.log(1)', { external: ["events"] }), "console.log(1);\n");
     const part = await bundle('import { upstash } from "redlatch"; console.log(upstash)');
-    assert.ok(part.length < 8000 && !part.includes("WebAssembly"), `${part.length} bytes`);
+    assert.ok(part.length < 8700 && !part.includes("WebAssembly"), `${part.length} bytes`);
     for (const code of ['export { Redlatch } from "redlatch"', 'export { default } from "redlatch/redlock"']) {
         const worker = await bundle(code, { conditions: ["workerd"], external: ["*.wasm", "events"] });
         assert.ok(worker.includes('core.wasm"') && !worker.includes("DecompressionStream"), "workers import the module");

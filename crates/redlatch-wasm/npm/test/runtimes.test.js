@@ -3,9 +3,10 @@ import assert from "node:assert/strict";
 import { after, before, suite, test } from "node:test";
 import { openPage } from "./lib/browser.js";
 import { startFleet } from "./lib/fleet.js";
+import { CUTS, startCutter } from "./lib/network.js";
 import { run } from "./lib/processes.js";
 import { faultNames } from "./lib/stub.js";
-import { deno, otherNode } from "./lib/tools.js";
+import { bun, deno, otherNode } from "./lib/tools.js";
 import { ask, startMiniflare, startWorkerd } from "./lib/worker.js";
 
 const runtimes = {
@@ -86,3 +87,21 @@ for (const [runtime, play] of Object.entries(runtimes)) {
         });
     });
 }
+
+test("each `fetch` reports a broken connection in words that the package knows", async (t) => {
+    const fleet = await startFleet(["stub", "webdis"]);
+    t.after(fleet.close);
+
+    const resource = "cut-short";
+    const inDeno = [deno(), "run", "--allow-net", "--node-modules-dir=manual", "--no-lock", "--cached-only"];
+    for (const [runtime, ...args] of [[otherNode()], [bun()], inDeno]) {
+        for (const cut of CUTS) {
+            await Promise.all(fleet.nodes.map(async ({ access, redis }) => {
+                const cutter = await startCutter(t, new URL(access.url).port, resource, cut);
+                const config = JSON.stringify({ ...access, resource, url: `http://127.0.0.1:${cutter.port}` });
+                const { code, log } = await run(runtime, [...args, "programs/steps.js", config]);
+                assert.deepEqual([code, cutter.cuts, await redis.client.exists(resource)], [0, 3, 0], `${runtime}, ${cut}: ${log}`);
+            }));
+        }
+    }
+});

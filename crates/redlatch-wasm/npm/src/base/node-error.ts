@@ -20,6 +20,15 @@ export function sendError(error: unknown, mayHaveRun: boolean): SendError {
     return Object.defineProperty(new NodeError(message, code), "mayHaveRun", { value: mayHaveRun });
 }
 
+/** Returns a copy of an error, which says that the connection broke before the reply. */
+export function disconnection(error: unknown): SendError {
+    return Object.defineProperty(sendError(error, true), "isDisconnection", { value: true });
+}
+
+export function isDisconnection(error: unknown): boolean {
+    return Object(error).isDisconnection === true;
+}
+
 /** The maximum length of an error text. Proxies may return whole web pages. */
 const MAX_TEXT = 200;
 

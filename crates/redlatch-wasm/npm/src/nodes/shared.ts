@@ -49,7 +49,7 @@ export function afterRelease(again: Promise<Reply>): Promise<Reply> {
 /** Corrects the reply to a command that was sent twice, and so may have met its own effect. */
 export async function afterRepetition(
     send: (args: string[]) => Promise<Reply>,
-    [name, key = "", token]: readonly string[],
+    [name, key = "", token, ...flags]: readonly string[],
     isRelease: boolean | undefined,
     reply: Reply,
 ): Promise<Reply> {
@@ -57,7 +57,8 @@ export async function afterRepetition(
     if (key === BATCH) throw new NodeError("the connection was replaced");
     if (isRelease) return afterRelease(Promise.resolve(reply));
 
-    if (name !== "SET" || reply !== null) return reply;
+    const hasFoundKey = name === "SET" && flags.includes("NX") && reply === null;
+    if (!hasFoundKey) return reply;
     return (await send(["GET", key])) === token ? "OK" : null;
 }
 

@@ -15,6 +15,7 @@ import { encode, hex } from "../base/text.js";
 import { type Core, withOutput } from "../base/wasm.js";
 import { afterRelease } from "../nodes/shared.js";
 import { ask } from "./ask.js";
+import { withRepetition } from "./repeat.js";
 
 /** The first two arguments, by call and hash. Decoding a script for each command would be slow. */
 const heads: Record<string, string[]> = {};
@@ -26,6 +27,7 @@ export class ScriptCalls {
     retries = 0;
     readonly #core: Core;
     readonly #node: Node;
+    readonly #transport: Pick<Node, "send">;
     /** The way that has worked last. */
     #remembered: number;
     /**
@@ -39,6 +41,8 @@ export class ScriptCalls {
     constructor(core: Core, node: Node) {
         this.#core = core;
         this.#node = node;
+        // A long-lived connection repeats its own commands, in their order.
+        this.#transport = node.isHttp ? { send: withRepetition(node) } : node;
         this.#remembered = node.prefersHashes ? BY_HASH : BY_TEXT;
         this.#loaded = node.logsErrors ? new Set() : undefined;
     }
@@ -85,7 +89,7 @@ export class ScriptCalls {
     /** A node of the application may throw, or answer without a promise. */
     #send(args: string[], options: { signal: Signal }): Promise<Reply> {
         try {
-            return Promise.resolve(this.#node.send(args, options));
+            return Promise.resolve(this.#transport.send(args, options));
         } catch (error) {
             return Promise.reject(error);
         }
@@ -98,7 +102,7 @@ export class ScriptCalls {
         hashes[key] ??= await hashOf(header + this.#head(BY_TEXT, sha1)[1]);
 
         args[1] = hashes[key];
-        return this.#node.send(args, options);
+        return this.#transport.send(args, options);
     }
 
     #firstCall(sha1: string): number {

@@ -27,6 +27,43 @@ export async function startNetwork(test, port) {
     return network;
 }
 
+/** The ways in which `startCutter` breaks a connection. */
+export const CUTS = ["a reset before the command", "a close before the answer"];
+
+/**
+ * Forwards to `port`, and breaks the connection of every other command that has `name` in it, so
+ * that only repetitions get an answer. It spares `GET`, and a script's text after a refused hash.
+ */
+export async function startCutter(test, port, name, cut) {
+    const cutter = { cuts: 0 };
+    let isRepetition = false;
+
+    cutter.port = await serve(test, (client) => {
+        const server = net.connect({ port, host: "127.0.0.1", noDelay: true });
+        let hasName = false;
+        let isCut = false;
+
+        client.on("data", (bytes) => {
+            hasName = bytes.includes(name);
+            if (hasName && !/["\n]GET["\r]/.test(bytes)) {
+                isCut = !isRepetition;
+                isRepetition = isCut;
+                if (isCut) cutter.cuts += 1;
+            }
+            if (isCut && cut === CUTS[0]) client.resetAndDestroy();
+            else server.write(bytes);
+        });
+        server.on("data", (bytes) => {
+            if (isCut) return client.destroy();
+            if (hasName && /NOSCRIPT|403 Forbidden/.test(bytes)) isRepetition = true;
+            client.write(bytes);
+        });
+        client.on("close", () => server.destroy());
+        server.on("close", () => client.end()).on("error", () => {});
+    });
+    return cutter;
+}
+
 /** One connection through the network. */
 class Route {
     /** Whether the client's bytes wait, as they do in its kernel while packets are lost. */

@@ -1,0 +1,36 @@
+// Gives a command a second connection if its first one broke, because that may have been dead
+// before the command was sent. The lock's own retries need a timer, which never fires in a function
+// that is frozen after its response. `Peer` of edge Rust does the same.
+import { isDisconnection, sendError } from "../base/node-error.js";
+import type { Node, Reply, Signal } from "../base/node.js";
+import { afterRepetition } from "../nodes/shared.js";
+
+/** Returns a `send` that repeats a command once after a `disconnection`. */
+export function withRepetition(node: Node): Node["send"] {
+    // workerd reports a refused connection like a broken one. A node that is down must not double
+    // the requests of an invocation, so it has to answer before it gets another repetition.
+    let isDown = false;
+
+    return async (args, options: { signal: Signal; isRelease?: boolean }) => {
+        const send = async (command: string[]): Promise<Reply> => {
+            // A wrapper of the application may change its arguments.
+            const reply = await node.send(command.slice(), options);
+            isDown = false;
+            return reply;
+        };
+
+        try {
+            return await send(args);
+        } catch (error) {
+            const mayRepeat = isDisconnection(error) && !isDown && !options.signal.aborted;
+            if (!mayRepeat) throw error;
+        }
+
+        try {
+            return await afterRepetition(send, args, options.isRelease, await send(args));
+        } catch (error) {
+            isDown = isDisconnection(error);
+            throw sendError(error, true);
+        }
+    };
+}
