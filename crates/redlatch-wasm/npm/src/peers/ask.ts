@@ -15,11 +15,15 @@ export type Send = (
     isWanted?: () => boolean,
 ) => Promise<Reply>;
 
-/** Sends a command outside the lock protocol to one node. */
+/**
+ * Sends a command outside the lock protocol to one node. After one that `endsLock`, a Worker closes
+ * its connection as soon as after a release.
+ */
 export function ask(
     node: Pick<Node, "send">,
     args: string[],
     timeout = ASK_TIMEOUT,
+    { endsLock = false } = {},
 ): Promise<Reply> {
     const controller = new AbortController();
     return new Promise((resolve, reject) => {
@@ -28,9 +32,10 @@ export function ask(
             reject(timeoutError());
         });
 
-        // Only the package's own nodes read the timeout, so a transport that spreads gets none.
+        // Only the package's own nodes read these, so a transport that spreads gets none.
+        const hidden = { timeout: { value: timeout }, endsLock: { value: endsLock } };
         const options = { signal: controller.signal as Signal };
-        node.send(args, Object.defineProperty(options, "timeout", { value: timeout }))
+        node.send(args, Object.defineProperties(options, hidden))
             .then(resolve, reject)
             .finally(() => clearTimeout(timer));
     });

@@ -184,7 +184,7 @@ class Mark {
 
         // `NX`, because another client may have locked this node meanwhile.
         const command = ["SET", keyPrefix + resources[0], mark, "NX", "PX", `${ttl}`];
-        const reply = await ask(nodes[node] as Peer, command, this.#timeout).catch(ignore);
+        const reply = await this.#ask(nodes[node] as Peer, command).catch(ignore);
         if (reply) this.#stored |= 1 << node;
     }
 
@@ -242,7 +242,7 @@ class Mark {
         const { token } = this.#lock.hold;
         const key = context.keyPrefix + name;
         const run = (script: string): Promise<Reply> =>
-            ask(node, ["EVALSHA", script, "1", key, token, ttl], this.#timeout);
+            this.#ask(node, ["EVALSHA", script, "1", key, token, ttl]);
 
         try {
             return `${await run(MARK)}` === "1";
@@ -260,5 +260,9 @@ class Mark {
         // The winner's key may outlive `keep`, and an extension does not shorten it.
         if (isStored) await ask(node, ["PEXPIRE", key, ttl]).catch(ignore);
         return isStored;
+    }
+
+    #ask(node: Peer, command: string[]): Promise<Reply> {
+        return ask(node, command, this.#timeout, { endsLock: true });
     }
 }
