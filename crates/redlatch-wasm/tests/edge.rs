@@ -307,6 +307,26 @@ async fn a_login_is_the_base64_of_its_utf8() {
     }
 }
 
+#[wasm_bindgen_test]
+async fn a_node_that_is_down_gets_one_repetition_and_other_failures_none() {
+    for (answer, repetitions) in [
+        ("throw new Error('Network connection lost.')", 1),
+        ("throw new Error('fetch failed', { cause: { code: 'ECONNRESET' } })", 1),
+        ("throw new Error('fetch failed', { cause: new Error('Connection reset by peer') })", 1),
+        ("throw new Error('connect ECONNREFUSED')", 0),
+        ("return new Response('connection reset', { status: 502 })", 0),
+    ] {
+        let fetch = js(&format!("{{ count: 0, async fetch() {{ this.count++; {answer} }} }}"));
+        let node = Webdis::new("https://webdis.example").fetch(fetch.clone());
+        let redlatch = Redlatch::new([node]).unwrap();
+
+        for _ in 0..3 {
+            redlatch.inspect("down").await.unwrap();
+        }
+        assert_eq!(Reflect::get(&fetch.0, &"count".into()).unwrap(), 3 + repetitions, "{answer}");
+    }
+}
+
 /// These need the server that `edge.test.mjs` starts.
 mod real_webdis {
     use redlatch_wasm::Options;
@@ -342,6 +362,27 @@ mod real_webdis {
             lock.release().await.unwrap();
             let next = other.using(name, options(), async |lock| lock.fence()).await.unwrap();
             assert!(next.unwrap() > fence);
+        }
+    }
+
+    #[wasm_bindgen_test]
+    async fn each_command_outlasts_the_loss_of_its_answer() {
+        let fetch = js("{
+            async fetch(url, init) {
+                const response = await fetch(url, init);
+                if (!response.ok || init.body === this.lost) return response;
+
+                this.lost = init.body;
+                throw new Error('fetch failed', { cause: { code: 'UND_ERR_SOCKET' } });
+            }
+        }");
+        let node = node().login(setting("user"), setting("password")).fetch(fetch);
+        let redlatch = Redlatch::new([node]).unwrap();
+
+        for _ in 0..2 {
+            let lock = redlatch.try_acquire("cut", options()).await.unwrap();
+            lock.extend().await.unwrap();
+            lock.release().await.unwrap();
         }
     }
 

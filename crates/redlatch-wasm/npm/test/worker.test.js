@@ -7,7 +7,7 @@ import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "redlatch/connect";
 import { useServers } from "./lib/fleet.js";
-import { serve, startNetwork } from "./lib/network.js";
+import { CUTS, serve, startCutter, startNetwork } from "./lib/network.js";
 import { folder, port, until } from "./lib/processes.js";
 import { close, listen, startUpstash } from "./lib/stub.js";
 import { ask, startWorkerd } from "./lib/worker.js";
@@ -135,6 +135,65 @@ test("a release outlasts the response, and a connection that has died during the
     };
     assert.equal(await lock({ options: { releaseInBackground: true } }, cut), "done");
     await until("the lock is free", async () => (await server.database.exists(t.name)) === 0);
+});
+
+test("each command outlasts a broken connection, over TCP and REST", async (t) => {
+    const { lock } = await setUp(t);
+    const [redis] = await useServers(1);
+    const proxy = await startUpstash(redis.port, "sesame");
+    t.after(proxy.close);
+
+    const name = "cut-short";
+    for (const [prefix, target] of [
+        ["redis://", redis.port],
+        ["http://:sesame@", new URL(proxy.url).port],
+    ]) {
+        for (const cut of CUTS) {
+            for (const plain of [false, true]) {
+                const cutter = await startCutter(t, target, name, cut);
+                const address = `${prefix}${HOST}:${cutter.port}`;
+                const options = { wait: 0, plain };
+                const result = await lock({ scenario: "steps", name, address, options });
+                assert.deepEqual(
+                    [prefix, cut, plain, result, cutter.cuts, await redis.client.exists(name)],
+                    [prefix, cut, plain, "done", 4, 0],
+                );
+            }
+        }
+    }
+});
+
+test("a failover that has closed the connection during the work is reported", async (t) => {
+    const { lock } = await setUp(t);
+    const { port, routes } = await startNetwork(t, server.port);
+    const failOver = async () => {
+        await server.database.set(t.name, "another holder", "PX", 600_000);
+        routes[0].client.end();
+        await until("the Worker has noticed", () => routes[0].client.closed);
+    };
+    const address = `redis://:sesame@${HOST}:${port}/2`;
+    assert.match(await lock({ address }, failOver), /lost/);
+});
+
+test("a repeated mark does not hide a lost lock", async (t) => {
+    const { lock } = await setUp(t);
+    const name = "stolen-job";
+    const { port } = await startCutter(t, server.port, name, CUTS[0]);
+    const steal = () => server.database.set(`${name}@1`, "another holder", "PX", 600_000);
+    const address = `redis://:sesame@${HOST}:${port}/2`;
+    assert.match(await lock({ scenario: "once", name, address }, steal), /lost/);
+});
+
+test("the connection ends soon after a job, also a skipped one, unless a lock is held", async (t) => {
+    const [holder, winner, loser] = await Promise.all(times(3, () => setUp(t)));
+    const isClosed = ({ networks }) => networks[0].routes[0].client.readyState === "closed";
+    const closed = (side) => until("it is closed", () => isClosed(side));
+
+    // The holder has been idle for longest, so with equal limits its connection would end first.
+    const job = { scenario: "afterJob" };
+    const skip = () => loser.lock(job, () => Promise.all([winner, loser].map(closed)));
+    const work = () => winner.lock(job, skip).then(() => isClosed(holder));
+    assert.equal(await holder.lock({}, work), "false");
 });
 
 test("a connection that stalls is replaced, and its late acquire leaves no key", async (t) => {

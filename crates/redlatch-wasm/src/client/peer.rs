@@ -4,11 +4,11 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use redlatch_core::Instant;
 use redlatch_core::settings::{ASK_TIMEOUT, SCRIPT_RECHECK};
-use redlatch_core::wire::{ScriptCall, ScriptFailure};
-use redlatch_core::{Instant, Op};
+use redlatch_core::wire::{MARK, ScriptCall, ScriptFailure};
 
-use crate::nodes::{AnyNode, Node, NodeError, Value};
+use crate::nodes::{AnyNode, Node, NodeError, Purpose, Value};
 
 pub(super) struct Peer {
     pub(super) name: Arc<str>,
@@ -19,6 +19,10 @@ pub(super) struct Peer {
     script_call: Cell<ScriptCall>,
     /// When to ask whether the node has got the current scripts, if it lacks them.
     recheck_at: Cell<Option<Instant>>,
+    /// Whether even a repeated command has lost its connection since the node's last answer.
+    /// workerd reports a refused connection like a broken one, and a node that is down must not
+    /// double the requests of an invocation.
+    is_down: Cell<bool>,
 }
 
 impl Peer {
@@ -29,6 +33,7 @@ impl Peer {
             address: node.address().unwrap_or_default(),
             script_call: Cell::new(script_call),
             recheck_at: Cell::new(None),
+            is_down: Cell::new(false),
             node: Box::new(node),
         }
     }
@@ -44,8 +49,10 @@ impl Peer {
         self.recheck_at.set(Some(now.saturating_add(SCRIPT_RECHECK)));
         // Skip the first probe: the caller has just seen that the scripts are missing.
         if due.is_some()
-            && let Err(error) =
-                self.node.send(None, ScriptCall::PROBE.map(Vec::from).into(), ASK_TIMEOUT).await
+            && let Err(error) = self
+                .node
+                .send(Purpose::Other, ScriptCall::PROBE.map(Vec::from).into(), ASK_TIMEOUT)
+                .await
         {
             self.script_call.set(call.after_probe(error.to_string().as_bytes()));
         }
@@ -57,26 +64,75 @@ impl Peer {
         command: Vec<Vec<u8>>,
         timeout: Duration,
     ) -> Result<Value, NodeError> {
-        self.send_for(None, command, timeout).await
+        let is_mark = command.get(1).is_some_and(|it| it == MARK.sha1.as_bytes());
+        let purpose = if is_mark { Purpose::Mark } else { Purpose::Other };
+        self.send_for(purpose, command, timeout).await
     }
 
-    /// The same for a command that may be the `op` of a lock.
+    /// The same for a command whose purpose is known.
+    ///
+    /// A command gets a second connection if its first one broke, because that may have been dead
+    /// before the command was sent. The lock's own retries need a timer, which never fires in a
+    /// function that is frozen after its response. `peers/repeat.ts` of npm does the same.
     pub(super) async fn send_for(
         &self,
-        op: Option<&Op>,
+        purpose: Purpose,
         command: Vec<Vec<u8>>,
         timeout: Duration,
     ) -> Result<Value, NodeError> {
-        let sha1 = match &*command {
+        match self.run(purpose, &command, timeout).await {
+            Err(error) if error.is_disconnection() && !self.is_down.get() => {}
+            answer => return answer.inspect(|_| self.is_down.set(false)),
+        }
+
+        let answer = self.repeat(purpose, &command, timeout).await;
+        self.is_down.set(answer.as_ref().is_err_and(NodeError::is_disconnection));
+        answer
+    }
+
+    /// Sends a command again, and corrects its reply, because it may meet its own effect.
+    async fn repeat(
+        &self,
+        purpose: Purpose,
+        command: &[Vec<u8>],
+        timeout: Duration,
+    ) -> Result<Value, NodeError> {
+        let reply = self.run(purpose, command, timeout).await?;
+
+        // The lock would take a missing key for a loss.
+        let deleted = |count| Value::Array(vec![Value::Int(count)]);
+        if purpose == Purpose::Release && reply == deleted(0) {
+            return Ok(deleted(1));
+        }
+
+        // `SET NX` also rejects our own token.
+        let [name, key, token, flags @ ..] = command else { return Ok(reply) };
+        let is_set_nx = name == b"SET" && flags.iter().any(|it| it == b"NX");
+        if !is_set_nx || reply != Value::Nil {
+            return Ok(reply);
+        }
+
+        let holder = self.node.send(purpose, owned(&[b"GET", key]), timeout).await?;
+        let is_ours = matches!(holder, Value::Text(text) if text == *token);
+        Ok(if is_ours { Value::Text(b"OK".into()) } else { Value::Nil })
+    }
+
+    async fn run(
+        &self,
+        purpose: Purpose,
+        command: &[Vec<u8>],
+        timeout: Duration,
+    ) -> Result<Value, NodeError> {
+        let sha1 = match command {
             [name, sha1, ..] if name == b"EVALSHA" => sha1,
-            _ => return self.node.send(op, command, timeout).await,
+            _ => return self.node.send(purpose, command.to_vec(), timeout).await,
         };
 
         let mut call = self.script_call.get();
         loop {
             let head = call.head(sha1).into_iter().flatten().map(Vec::from);
             let args = head.chain(command[2..].iter().cloned()).collect();
-            let error = match self.node.send(op, args, timeout).await {
+            let error = match self.node.send(purpose, args, timeout).await {
                 Ok(value) => {
                     self.script_call.set(call.remembered());
                     return Ok(value);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use js_sys::{Date, Promise, Reflect};
-use redlatch_wasm::{Builder, Error, Options, Outcome, Redlatch, Task, Tcp};
+use redlatch_wasm::{Builder, Error, Options, Outcome, Redlatch, Task, Tcp, Upstash};
 use wasm_bindgen::prelude::*;
 use wasm_bindgen_futures::{JsFuture, future_to_promise};
 
@@ -53,6 +53,10 @@ async fn scenario(input: &Input) -> Result<JsValue, Error> {
                 Outcome::DoneElsewhere => "done".into(),
                 Outcome::RunningElsewhere => "running".into(),
             })
+        }
+        "afterJob" => {
+            redlatch.once(name, 1, options, async |_| Ok::<_, Error>(())).await?;
+            Ok(input.work().await)
         }
         "permit" => redlatch.semaphore(name, 2)?.using(options, async |_| input.work().await).await,
         "steps" => {
@@ -115,7 +119,13 @@ fn client(input: &Input) -> Result<Redlatch, Error> {
 fn builder(input: &Input) -> Result<Builder, Error> {
     let mut builder = Redlatch::builder().wait_until(keep_alive);
     for url in text(input, "address").split(',') {
-        builder = builder.node(Tcp::new(url)?);
+        builder = match url.strip_prefix("http://:").and_then(|rest| rest.split_once('@')) {
+            Some((token, host)) => builder.node(Upstash::new(format!("http://{host}"), token)),
+            None => builder.node(Tcp::new(url)?),
+        };
+    }
+    if get(&get(input, "options"), "plain").is_truthy() {
+        builder = builder.plain();
     }
 
     let is_in_background = get(&get(input, "options"), "releaseInBackground").is_truthy();

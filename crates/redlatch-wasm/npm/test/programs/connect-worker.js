@@ -24,6 +24,11 @@ const scenarios = {
         return outcome.state;
     },
 
+    async afterJob(redlatch, input) {
+        await once(redlatch, input.name, 1, TTL, () => {});
+        return work(input);
+    },
+
     permit: (redlatch, input) =>
         new Semaphore(redlatch, input.name, 2).using(TTL, () => work(input)),
 

@@ -38,7 +38,7 @@ pub(super) fn of_timeout(server: &Server, step: Step, timeout: Duration) -> Node
     if timeout < WORKER_HANDSHAKES {
         text = format!("{text}; {WORKER_SHORT_TIMEOUT}");
     }
-    NodeError { text, is_denied: false }
+    NodeError { text, is_denied: false, is_disconnection: false }
 }
 
 /// workerd does not say why a connection has failed.

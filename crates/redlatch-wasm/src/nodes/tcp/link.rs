@@ -18,19 +18,11 @@ use wasm_bindgen_futures::spawn_local;
 use super::advice::{self, Step};
 use super::socket::{Socket, within};
 use crate::invocation::steady;
-use crate::nodes::{NodeError, Value};
+use crate::nodes::{NodeError, Purpose, Value};
 
 /// The least time for all handshakes. They go on after a shorter timeout, for the next attempt.
 const HANDSHAKES: Duration = Duration::from_secs(6);
 const UNEXPECTED: &str = "unexpected answer; check that the port is that of Redis";
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
-    /// To acquire a lock, or to keep it.
-    Hold,
-    Release,
-    Other,
-}
 
 /// The commands that a link accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -125,11 +117,6 @@ impl Link {
         }
 
         self.socket.stay_open();
-        match purpose {
-            Purpose::Hold => self.idle_time.set(WORKER_HELD_IDLE),
-            Purpose::Release => self.idle_time.set(WORKER_IDLE),
-            Purpose::Other => {}
-        }
 
         // After a refused `SELECT`, a command would run in database 0.
         let bytes = encode(args);
@@ -155,6 +142,7 @@ impl Link {
             let awaits_release = purpose != Purpose::Release || self.has_acquirer();
             self.takes.set(if awaits_release { Takes::Releases } else { Takes::Nothing });
         }
+        self.choose_idle_time(purpose, None);
         self.close_when_idle();
         Err(advice::of_timeout(&self.server, self.step.get(), timeout))
     }
@@ -186,7 +174,9 @@ impl Link {
             let frame = self.next_frame().await?;
             self.note_reply(&frame);
             if let Some(command) = self.commands.borrow_mut().pop_front() {
-                let _gone = command.caller.send(value_of(frame));
+                let answer = value_of(frame);
+                self.choose_idle_time(command.purpose, Some(&answer));
+                let _gone = command.caller.send(answer);
             }
         }
 
@@ -253,6 +243,16 @@ impl Link {
         }
     }
 
+    /// Keeps the connection for longer if a renewal or a release is to follow this command.
+    fn choose_idle_time(&self, purpose: Purpose, answer: Option<&Result<Value, NodeError>>) {
+        match (purpose, answer) {
+            (Purpose::Release | Purpose::Mark, _) => self.idle_time.set(WORKER_IDLE),
+            (Purpose::Other, _) | (_, Some(Err(_))) => {}
+            (Purpose::Acquire, Some(Ok(reply))) if is_rejection(reply) => {}
+            (Purpose::Acquire | Purpose::Hold, _) => self.idle_time.set(WORKER_HELD_IDLE),
+        }
+    }
+
     fn has_acquirer(&self) -> bool {
         let is_acquirer = |it: &Command| it.purpose != Purpose::Release && !it.caller.is_canceled();
         self.commands.borrow().iter().any(is_acquirer)
@@ -274,6 +274,11 @@ impl Link {
 fn is_stale(error: &str) -> bool {
     let is_of_replica = Diagnosis::of(error.as_bytes()) == Some(Diagnosis::ReadOnly);
     is_of_replica || STALE_CONNECTION.iter().any(|code| error.starts_with(code))
+}
+
+fn is_rejection(reply: &Value) -> bool {
+    let Value::Array(items) = reply else { return *reply == Value::Nil };
+    items.first() == Some(&Value::Int(0))
 }
 
 fn value_of(frame: Frame) -> Result<Value, NodeError> {

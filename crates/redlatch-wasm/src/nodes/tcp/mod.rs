@@ -9,12 +9,11 @@ use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
-use redlatch_core::Op;
 use redlatch_core::embed::node::Server;
 use redlatch_types::{Error, InvalidInput};
 
-use self::link::{Link, Purpose};
-use super::{Answer, Node, NodeError, Value};
+use self::link::Link;
+use super::{Answer, Node, NodeError, Purpose, Value};
 use crate::invocation::{Hint, Invocation};
 
 /// An ordinary Redis, from a Cloudflare Worker.
@@ -63,16 +62,10 @@ impl Tcp {
 
         let invocation = Invocation::current(&self.previous);
         let link = self.link(&invocation, purpose)?;
-        let mut answer = link.send(purpose, &command, timeout).await;
-
-        // The connection may have died during the work, and the invocation is about to end.
-        if purpose == Purpose::Release && answer.is_err() && link.is_broken() {
-            let link = self.link(&invocation, purpose)?;
-            answer = link.send(purpose, &command, timeout).await.map(after_release);
-        }
+        let answer = link.send(purpose, &command, timeout).await;
 
         invocation.recall();
-        answer
+        answer.map_err(|error| NodeError { is_disconnection: link.is_broken(), ..error })
     }
 
     /// Returns the invocation's link to this server, or a new one in its place.
@@ -108,9 +101,7 @@ impl Node for Tcp {
         self.clone().exchange(Purpose::Other, command, timeout)
     }
 
-    fn send_for_lock(&self, op: &Op, command: Vec<Vec<u8>>, timeout: Duration) -> Answer {
-        let purpose =
-            if matches!(op, Op::Release { .. }) { Purpose::Release } else { Purpose::Hold };
+    fn send_for(&self, purpose: Purpose, command: Vec<Vec<u8>>, timeout: Duration) -> Answer {
         Box::pin(self.clone().exchange(purpose, command, timeout))
     }
 
@@ -148,10 +139,4 @@ impl Node for Tcp {
             )
         }))
     }
-}
-
-/// Corrects a release after one that may have run: its lock would take a missing key for a loss.
-fn after_release(reply: Value) -> Value {
-    let has_deleted = |count| Value::Array(vec![Value::Int(count)]);
-    if reply == has_deleted(0) { has_deleted(1) } else { reply }
 }
