@@ -169,5 +169,11 @@ pub(crate) async fn end_of_turn() {
 
 /// Reads the engine's steady clock, which in a Worker advances only between turns.
 pub(crate) fn steady() -> Duration {
-    Duration::from_secs_f64(performance_now() / 1e3)
+    reading(performance_now())
+}
+
+/// Converts the reading of a clock. In seconds, a float would round a Unix time, and a timer could
+/// fire a few nanoseconds before the end of a lease.
+pub(crate) fn reading(millis: f64) -> Duration {
+    Duration::from_micros((millis * 1e3) as u64)
 }

@@ -104,6 +104,18 @@ suite("the clock", () => {
         assert.ok((await rejection(lock.extend())) instanceof LostError);
     });
 
+    test("outside a Worker, setting both clocks back lengthens nothing", async () => {
+        const clock = time();
+        clock.pass(5000);
+        const lock = await new Redlatch(custom().nodes, { clock }).acquire(resource(), 10_000, patience);
+        const before = lock.remaining();
+
+        clock.pass(-5000);
+        assert.equal(lock.remaining(), before);
+        clock.pass(before);
+        assert.equal(lock.remaining(), 0);
+    });
+
     test("a wall clock that was set back lengthens nothing", async () => {
         const clock = time();
         const lock = await new Redlatch(custom().nodes, { clock }).acquire(resource(), 10_000, patience);

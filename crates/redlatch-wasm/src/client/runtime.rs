@@ -38,4 +38,10 @@ pub trait Runtime: 'static {
     fn mark_invocation(&self) -> Box<dyn Fn() -> bool> {
         Box::new(|| true)
     }
+    /// Whether the clocks behave as in a Cloudflare Worker: each invocation has its own time, which
+    /// stands still during a computation. The client's clock may then go back between invocations,
+    /// and [`check`](crate::Guard::check) waits longer. Default: `false`.
+    fn has_worker_clock(&self) -> bool {
+        false
+    }
 }

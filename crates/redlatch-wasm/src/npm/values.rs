@@ -14,10 +14,12 @@ use super::names::Shape;
 
 const NANOS_PER_MILLI: f64 = 1e6;
 
-/// To the nearest nanosecond. Saturates, and `NaN` is 0. One copy keeps the module small.
+/// To the nearest microsecond. Saturates, and `NaN` is 0. One copy keeps the module small.
 #[inline(never)]
 pub(super) fn duration(millis: f64) -> Duration {
-    Duration::from_nanos((millis * NANOS_PER_MILLI + 0.5) as u64)
+    // A float has a Unix time exactly in microseconds, but not in nanoseconds.
+    let micros = (millis * 1e3 + 0.5) as u64;
+    Duration::from_nanos(micros.saturating_mul(1_000))
 }
 
 #[inline(never)]

@@ -1,6 +1,8 @@
 // The entry to the Rust core, compiled to WebAssembly. Comments in this package call it "the
 // module". It makes the decisions of the lock protocol, and the TypeScript does the I/O.
+import type { TimeSource } from "./clock.js";
 import { type Core, load } from "./glue.js";
+import { hasIsolatedRequests } from "./runtime.js";
 import { decode } from "./text.js";
 
 export type { Core } from "./glue.js";
@@ -8,8 +10,8 @@ export type { Core } from "./glue.js";
 let Loaded: typeof Core | undefined;
 
 /** The driver in the wasm module, `src/npm` of the crate, once {@link instantiate} was called. */
-export function createCore(...args: ConstructorParameters<typeof Core>): Core {
-    return new (Loaded as typeof Core)(...args);
+export function createCore(clock: TimeSource, nodes: number): Core {
+    return new (Loaded as typeof Core)(clock, nodes, hasIsolatedRequests());
 }
 
 /** Takes the lists of strings that the module writes. @internal */

@@ -11,6 +11,7 @@ import {
 } from "../base/error.js";
 import type { Signal } from "../base/node.js";
 import type { LockOptions } from "../base/options.js";
+import { hasIsolatedRequests } from "../base/runtime.js";
 import type { Core } from "../base/wasm.js";
 import type { Peer } from "../peers/peer.js";
 import type { Context } from "../quorum/context.js";
@@ -30,8 +31,8 @@ export async function withCore<T>(
     use: (core: Core) => Promise<T>,
 ): Promise<T> {
     // The client may be of another copy of the package, which alone has loaded the module.
-    const core =
-        idleCores.pop() ?? new (clientCore.constructor as typeof Core)(clock, nodes.length);
+    const Loaded = clientCore.constructor as typeof Core;
+    const core = idleCores.pop() ?? new Loaded(clock, nodes.length, hasIsolatedRequests());
     try {
         return await use(core);
     } finally {
