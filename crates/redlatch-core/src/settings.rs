@@ -17,6 +17,8 @@ pub const REPLICA_PAUSE: Duration = Duration::from_secs(1);
 /// A timeout that ends this much too late shows that the clock had stood still, as that of a Worker
 /// does during computation.
 pub const LATE_TIMER: Duration = Duration::from_millis(50);
+/// The longest time for which an HTTP request of a Worker may compute, and its clock stand still.
+pub const MAX_COMPUTATION: Duration = Duration::from_secs(300);
 
 /// The requests of one call, if each command is an HTTP request. The free plan of Cloudflare
 /// Workers has 50 for each call of a Worker, and its work needs some, too.

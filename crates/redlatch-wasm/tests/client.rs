@@ -1,5 +1,6 @@
 //! The client for Rust, with nodes in memory, in simulated time: one thread, no JavaScript.
 
+mod deployed;
 mod endings;
 #[cfg(feature = "test-util")]
 mod fake;

@@ -170,6 +170,9 @@ impl Guard {
     /// Asks the nodes whether they still have the lock, and returns for how long it is held. If
     /// most of them do not, the lock is lost.
     ///
+    /// In a Worker, it waits for a hung majority as long as the lease lasts, up to five minutes.
+    /// After a computation there, the time that it returns can be too high.
+    ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
     /// # fn main() -> Done { run(async |redlatch| {

@@ -1,0 +1,79 @@
+//! The clock of a Worker, beside that of any other runtime.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use redlatch_wasm::{Redlatch, Runtime, Task};
+
+use crate::SECOND;
+use crate::world::{Fault, World};
+
+/// A runtime whose two clocks are behind those of its world by `lag`.
+struct Lagging {
+    world: World,
+    lag: Rc<Cell<Duration>>,
+    is_worker: bool,
+}
+
+impl Runtime for Lagging {
+    fn wall(&self) -> Duration {
+        self.world.wall().saturating_sub(self.lag.get())
+    }
+
+    fn steady(&self) -> Duration {
+        self.wall()
+    }
+
+    fn sleep(&self, duration: Duration) -> Task {
+        self.world.sleep(duration)
+    }
+
+    fn spawn(&self, task: Task) {
+        self.world.spawn(task);
+    }
+
+    fn random(&self, bytes: &mut [u8]) -> Result<(), String> {
+        self.world.random(bytes)
+    }
+
+    fn has_worker_clock(&self) -> bool {
+        self.is_worker
+    }
+}
+
+fn client(world: &World, is_worker: bool) -> (Redlatch, Rc<Cell<Duration>>) {
+    let lag = Rc::default();
+    let runtime = Lagging { world: world.clone(), lag: Rc::clone(&lag), is_worker };
+    (world.http_builder().runtime(runtime).build().expect("a client"), lag)
+}
+
+#[test]
+fn only_the_clock_of_a_worker_goes_back() {
+    for (is_worker, while_behind, afterwards) in [(true, 64, 59), (false, 59, 54)] {
+        let world = World::of(3);
+        let (redlatch, lag) = client(&world, is_worker);
+        let guard = world.run(redlatch.acquire("report", 60 * SECOND)).unwrap();
+
+        lag.set(5 * SECOND);
+        assert_eq!(guard.remaining().as_secs(), while_behind);
+
+        lag.set(Duration::ZERO);
+        assert_eq!(guard.remaining().as_secs(), afterwards);
+    }
+}
+
+#[test]
+fn only_in_a_worker_a_check_waits_for_a_hung_majority_until_its_lease_or_five_minutes_end() {
+    let rows = [(false, 60, 1, true), (true, 60, 59, false), (true, 3_600, 300, true)];
+    for (is_worker, ttl, seconds, is_held) in rows {
+        let world = World::of(3);
+        let (redlatch, _) = client(&world, is_worker);
+        let guard = world.run(redlatch.acquire("report", ttl * SECOND)).unwrap();
+        world.fault(0, Fault::Silent);
+        world.fault(1, Fault::Silent);
+
+        assert_eq!(world.run(guard.check()).is_ok(), is_held);
+        assert_eq!(world.now().as_secs(), seconds);
+    }
+}
