@@ -1,8 +1,10 @@
 // Clients of `connect` in one process share their connections.
 import assert from "node:assert/strict";
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { test } from "node:test";
+import { Semaphore, once } from "redlatch";
 import { connect } from "redlatch/connect";
-import { freed, useServers } from "./lib/fleet.js";
+import { useServers } from "./lib/fleet.js";
 import { useVirtualTime } from "./lib/time.js";
 import { serve, startNetwork } from "./lib/network.js";
 import { until } from "./lib/processes.js";
@@ -114,8 +116,26 @@ test("`close` leaves the calls and the subscription of another client, and the l
     await (await open()).using("job", HOUR, () => {});
 });
 
-test("`releaseInBackground` needs no `waitUntil` in a process", async (t) => {
+// The process may be frozen as soon as it has responded.
+test("without `waitUntil`, `releaseInBackground` waits, and reports no loss", async (t) => {
+    const warnings = t.mock.method(process, "emitWarning", () => {}).mock;
+    const released = t.mock.fn();
+    subscribe("redlatch:released", released);
+    t.after(() => unsubscribe("redlatch:released", released));
+
     const redlatch = await (await setUp(t)).open({ releaseInBackground: true });
-    assert.equal(await redlatch.using("later", HOUR, () => "done"), "done");
-    await freed([server], "later");
+    const calls = {
+        later: (work) => redlatch.using("later", HOUR, work),
+        "later#1": (work) => new Semaphore(redlatch, "later", 1).using(HOUR, work),
+        "later@1": (work) => once(redlatch, "later", 1, HOUR, work),
+    };
+    for (const [key, call] of Object.entries(calls)) {
+        released.mock.resetCalls();
+        assert.equal(await call(() => "done"), "done");
+        assert.equal(released.mock.callCount(), 1, key);
+
+        await server.client.call("DEL", key);
+        assert.equal(await call(() => server.client.call("SET", key, "other")), "OK");
+    }
+    assert.equal(warnings.callCount(), 1, "the job that was not marked");
 });

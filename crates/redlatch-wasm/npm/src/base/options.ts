@@ -92,7 +92,7 @@ export interface LockOptions {
     /**
      * Makes `using` and `once` resolve as soon as the work is done, and leaves the rest to
      * `waitUntil`. The lock is still taken for one round trip then, and a loss that only the
-     * release finds is not reported.
+     * release finds is not reported. Without `waitUntil`, a client of `connect` waits for the rest.
      */
     readonly releaseInBackground?: boolean;
 }
@@ -131,6 +131,11 @@ const CLIENT_OPTIONS: readonly (keyof ClientOptions)[] = [
     "clock",
     "recoverAfter",
 ];
+
+/** Whether a call asks for a release in the background, which nothing keeps alive. @internal */
+export function lacksWaitUntil(options: LockOptions): boolean {
+    return !!options.releaseInBackground && !options.waitUntil;
+}
 
 /** Checks the names of a client's options, and returns its defaults for locks. @internal */
 export function defaultsOf(options: ClientOptions): [name: string, value: unknown][] {

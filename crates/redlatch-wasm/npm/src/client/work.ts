@@ -4,7 +4,7 @@ import { ignore, onAbort } from "../base/abort.js";
 import { InvalidRequestError } from "../base/error.js";
 import { recall } from "../base/invocation.js";
 import type { Signal } from "../base/node.js";
-import type { JobOptions, LockOptions } from "../base/options.js";
+import { type JobOptions, type LockOptions, lacksWaitUntil } from "../base/options.js";
 import { keepAlive } from "../lock/lifetime.js";
 import type { Lock } from "../lock/lock.js";
 
@@ -37,8 +37,8 @@ export async function workAndRelease<T>(
         await awaitLastStep(lock.hold.release(), options);
     }
 
-    // The release may be what finds the loss.
-    if (lock.hold.loss) throw lock.hold.loss;
+    // The release may be what finds the loss. One that was meant for the background reports none.
+    if (lock.hold.loss && !lacksWaitUntil(options)) throw lock.hold.loss;
     return output;
 }
 
@@ -91,10 +91,12 @@ export async function runWork<T>(
 
 /**
  * Waits for the last step of a call, unless the caller has asked not to. Resolves to its error if
- * it has one. @internal
+ * it has one, and was not meant for the background. @internal
  */
 export function awaitLastStep(step: Promise<unknown>, options: LockOptions): Promise<unknown> {
     const done = step.then(ignore, (error: unknown) => error);
+    if (lacksWaitUntil(options)) return done.then(ignore);
+
     const isInBackground =
         options.releaseInBackground && keepAlive(options.waitUntil, done.then(ignore));
     return isInBackground ? Promise.resolve() : done;
