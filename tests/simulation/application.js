@@ -2,7 +2,7 @@
 // strikes only a minority, so every error is a finding.
 import { subscribe } from "node:diagnostics_channel";
 import { createNodes } from "./node.js";
-import { all, at, createInvocation, imitate, note, pick, random, sleep, world } from "./world.js";
+import { all, at, compute, createInvocation, imitate, note, pick, random, sleep, world } from "./world.js";
 
 const [TTL, SHORT_TTL, WAIT, KEEP, PERMITS] = [60_000, 4500, 25_000, 3_600_000, 2];
 /** Over HTTP, a call with the default wait makes so many requests at most. */
@@ -73,6 +73,8 @@ export function draw() {
         // A slow client needs few calls to be overloaded.
         cost: load === "burst" && isSocket ? 1.5 / nodes : 0.02,
         fault: { kind, nodes: pick(nodes, 1), from, to: from + pick(300, 1000) },
+        // In a Worker, another request computes for this long, again and again.
+        neighbour: pick(0, 50, 200),
     };
 }
 
@@ -96,6 +98,7 @@ export class Application {
     async run() {
         balances.clear();
         grants = 0;
+        if (this.#plan.runtime === "workerd") this.#startNeighbour();
         await this[this.#plan.load]();
         // Releases are repeated at growing intervals.
         await new Promise((wake) => at(Math.max(world.now, this.#plan.fault.to) + 5000, wake));
@@ -214,6 +217,17 @@ export class Application {
             transport === "socket" ? ioredis(node.connect()) : upstash({ url: `https://n${node.index}.test`, fetch: node.fetch, ...options })));
     }
 
+    /** Takes about a quarter of the isolate's time, so that the timers of all others are late. */
+    #startNeighbour() {
+        const ms = this.#plan.neighbour;
+        if (ms === 0) return;
+
+        at(world.now + random() * 6 * ms, () => {
+            compute(ms);
+            this.#startNeighbour();
+        });
+    }
+
     /** Runs `handler` after `ms`. In a worker, its invocation ends when `waitUntil` has no work. */
     #invoke(ms, handler) {
         const invocation = this.#plan.runtime === "node" ? null : createInvocation();
@@ -237,7 +251,10 @@ export class Application {
             if (world.invocation !== invocation) this.#find("work runs in another invocation");
             if (plan.wait === DEFAULT_WAIT && invocation?.requests > MAX_REQUESTS) this.#find("too many requests");
             this.#enter(resource, caller, lock);
+            const validUntil = lock?.validUntil;
             await (ms.then ? ms : sleep(ms));
+            // Both times are rounded, and so are the readings in them.
+            if (lock?.validUntil < validUntil - 2) this.#find("a lease shrinks faster than time passes");
             resource.holders.delete(caller);
             // A job that was asked to stop is not done, and neither is one that throws.
             const fails = plan.call === "once" && random() < 0.15;

@@ -66,7 +66,10 @@ export class Program {
         const { link, isTaken, ending, moment } = this.#case;
         imitate("node");
         if (isTaken) await this.#holdElsewhere();
-        if (link === "worker") imitate("workerd");
+        // These endings need a late timer to show the true time. In a deployed Worker, it hides the
+        // computation from the call, and only `check()` finds out: see deployed.test.js.
+        const runtime = ending.startsWith("computes") ? "local workerd" : "workerd";
+        if (link === "worker") imitate(runtime);
         const invocation = createInvocation();
         world.invocation = invocation;
         if (ending === "is stopped") setTimeout(() => this.#stop(), moment);

@@ -1,0 +1,122 @@
+// The clock of a deployed Worker, and what a lock promises under it.
+import assert from "node:assert/strict";
+import { createRequire } from "node:module";
+import { createNodes } from "./node.js";
+import { simulated } from "./simulated.js";
+import { at, compute, createInvocation, imitate, sleep, world } from "./world.js";
+
+const require = createRequire(new URL("../../target/npm/fresh/", import.meta.url));
+const { Redlatch, adopt, handOver, upstash } = require("redlatch");
+const SECOND = 1000;
+const MINUTE = 60 * SECOND;
+const HOUR = 60 * MINUTE;
+
+/** Enters an invocation, and returns a client of three nodes that are 80 ms away. */
+function setUp({ runtime = "workerd", batch = true } = {}) {
+    imitate(runtime);
+    world.invocation = createInvocation();
+
+    const fault = { kind: "hang", nodes: 0, from: 0, to: HOUR };
+    const nodes = createNodes({ nodes: 3, trip: 80, cost: 0, fault }).map(({ index, fetch }) =>
+        upstash({ url: `https://n${index}.test`, token: "secret", fetch, batch }),
+    );
+    return { client: new Redlatch(nodes), hang: (count) => Object.assign(fault, { nodes: count }) };
+}
+
+function inOtherInvocation(handler) {
+    return new Promise((resolve) => at(world.now, () => resolve(handler()), createInvocation()));
+}
+
+simulated("the clock drops fractions, stands still, and passes no timer", async () => {
+    setUp();
+    const start = Date.now();
+
+    await sleep(10.9);
+    compute(SECOND);
+    assert.equal(Date.now() - start, 10);
+
+    await sleep(5);
+    assert.equal(Date.now() - start, 15);
+    assert.equal((await inOtherInvocation(Date.now)) - start, 1010);
+});
+
+simulated("a global client keeps time while the clocks of its requests differ", async () => {
+    const { client } = setUp();
+    const lock = await client.acquire("report", MINUTE);
+    const { validUntil } = lock;
+
+    const neighbour = inOtherInvocation(async () => {
+        compute(5 * SECOND);
+        await inOtherInvocation(() => client.acquire("other", MINUTE));
+    });
+    await Promise.all([neighbour, sleep(10 * SECOND)]);
+
+    assert.ok(Math.abs(lock.validUntil - validUntil) <= 1, `${lock.validUntil - validUntil} ms`);
+});
+
+simulated("a lease that a lagging request adopts does not outlast its key", async () => {
+    const { client } = setUp();
+    const keyExpiresAt = Date.now() + 10 * SECOND;
+    const lease = handOver(await client.acquire("order", 10 * SECOND));
+
+    compute(5 * SECOND);
+    void inOtherInvocation(() => client.acquire("other", MINUTE));
+    await sleep(1);
+    await sleep(1);
+    const adopted = await adopt(client, lease);
+    assert.ok(adopted.remaining() > 0);
+
+    await sleep(keyExpiresAt - Date.now());
+    assert.equal(adopted.remaining(), 0);
+});
+
+const computations = [
+    { ttl: 10 * SECOND, ms: 4 * SECOND },
+    { ttl: 10 * SECOND, ms: 13 * SECOND },
+    { ttl: 4 * MINUTE, ms: 3 * MINUTE },
+    { ttl: 4 * MINUTE, ms: 5 * MINUTE },
+];
+for (const { ttl, ms } of computations) {
+    simulated(
+        `check() knows whether a lock of ${ttl} ms outlasts computing for ${ms} ms`,
+        async () => {
+            for (const renewUpTo of [undefined, HOUR]) {
+                const lock = await setUp().client.acquire("report", ttl, { renewUpTo });
+                compute(ms);
+
+                const since = world.now;
+                assert.equal((await lock.check()) > 0, ms < ttl);
+                assert.ok(world.now - since < SECOND);
+                world.invocation.hasEnded = true;
+            }
+        },
+    );
+}
+
+for (const batch of [true, false]) {
+    simulated(`ten checks beside a hung node leave no request open (batch: ${batch})`, async () => {
+        const { client, hang } = setUp({ batch });
+        const lock = await client.acquire("report", 10 * MINUTE, { nodeTimeout: 300 });
+        hang(1);
+
+        for (let count = 0; count < 10; count += 1) assert.ok((await lock.check()) > 9 * MINUTE);
+        await sleep(300);
+        assert.equal(world.invocation.open.size, 0);
+    });
+}
+
+const waits = [
+    { runtime: "node", ttl: MINUTE, seconds: 1, isHeld: true },
+    { runtime: "workerd", ttl: 10 * SECOND, seconds: 10, isHeld: false },
+    { runtime: "workerd", ttl: HOUR, seconds: 300, isHeld: true },
+];
+for (const { runtime, ttl, seconds, isHeld } of waits) {
+    simulated(`in ${runtime}, check() waits ${seconds} s for a hung majority`, async () => {
+        const { client, hang } = setUp({ runtime });
+        const lock = await client.acquire("report", ttl);
+        hang(2);
+
+        assert.equal((await lock.check()) > 0, isHeld);
+        assert.equal(Math.round(world.now / SECOND), seconds);
+    });
+}
