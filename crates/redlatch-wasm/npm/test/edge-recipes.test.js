@@ -72,7 +72,7 @@ const program = `
         async check({ request, env, redlatch }) {
             const lock = await redlatch.acquire(crypto.randomUUID(), 600_000);
             if ((await request.json()).isLost) await remove(env, lock.resources[0]);
-            ${codeAfter("**After a long computation")}
+            ${codeAfter("## After a long computation")}
             return new Response("written");
         },
         inlined: async ({ env }) => new InlinedRedlatch([upstashFromEnv(env)]).acquire("a", 30_000),
