@@ -70,7 +70,9 @@ const config :Workerd.Config = (
     const binary = require(workerd).default;
     const process_ = start(binary, ["serve", join(out, "config.capnp")]);
     const url = `http://127.0.0.1:${httpPort}`;
-    await until(`workerd answers (${process_.log})`, () => ask(url, { method: "POST", body: "" }).then(() => true));
+    const hasEnded = () => process_.exitCode !== null;
+    await until("workerd answers", () => hasEnded() || ask(url, { method: "POST", body: "" }));
+    if (hasEnded()) throw new Error(`workerd did not start: ${process_.log}`);
     return { url, pid: process_.pid, log: () => process_.log, close: () => stop(process_) };
 }
 
