@@ -308,6 +308,38 @@ async fn a_login_is_the_base64_of_its_utf8() {
 }
 
 #[wasm_bindgen_test]
+async fn ten_checks_beside_a_hung_node_leave_no_request_open() {
+    let _fetch = upstash_servers();
+    let node = |index| Upstash::new(format!("https://redis-{index}.example"), "token");
+    Reflect::set(&js_sys::global(), &"EdgeRuntime".into(), &"test".into()).unwrap();
+
+    for third in [node(3), node(3).without_batches()] {
+        let hung = js("{
+            signals: [],
+            get open() { return this.signals.filter((it) => !it.aborted).length; },
+            fetch(url, { signal }) {
+                this.signals.push(signal);
+                return new Promise((_, reject) => (signal.onabort = reject));
+            }
+        }");
+        let open = || Reflect::get(&hung.0, &"open".into()).unwrap();
+        let redlatch = Redlatch::new([node(1), node(2), third.fetch(hung.clone())]).unwrap();
+        let lock = redlatch.acquire("report", 600 * SECOND).await.unwrap();
+
+        for _ in 0..10 {
+            lock.check().await.unwrap();
+        }
+        assert_ne!(open(), 0);
+
+        let node_timeout = js("new Promise((resolve) => setTimeout(resolve, 1600))").0;
+        wasm_bindgen_futures::JsFuture::from(Promise::from(node_timeout)).await.unwrap();
+        assert_eq!(open(), 0);
+        lock.release().await.unwrap();
+    }
+    Reflect::delete_property(&js_sys::global(), &"EdgeRuntime".into()).unwrap();
+}
+
+#[wasm_bindgen_test]
 async fn a_node_that_is_down_gets_one_repetition_and_other_failures_none() {
     for (answer, repetitions) in [
         ("throw new Error('Network connection lost.')", 1),

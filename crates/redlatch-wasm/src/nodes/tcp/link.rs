@@ -16,8 +16,9 @@ use redlatch_core::wire::{Diagnosis, STALE_CONNECTION};
 use wasm_bindgen_futures::spawn_local;
 
 use super::advice::{self, Step};
-use super::socket::{Socket, within};
+use super::socket::Socket;
 use crate::invocation::steady;
+use crate::nodes::timer::{OnDrop, within};
 use crate::nodes::{NodeError, Purpose, Value};
 
 /// The least time for all handshakes. They go on after a shorter timeout, for the next attempt.
@@ -117,6 +118,7 @@ impl Link {
         }
 
         self.socket.stay_open();
+        let _cleanup = OnDrop(|| self.close_when_idle());
 
         // After a refused `SELECT`, a command would run in database 0.
         let bytes = encode(args);
@@ -143,7 +145,6 @@ impl Link {
             self.takes.set(if awaits_release { Takes::Releases } else { Takes::Nothing });
         }
         self.choose_idle_time(purpose, None);
-        self.close_when_idle();
         Err(advice::of_timeout(&self.server, self.step.get(), timeout))
     }
 

@@ -5,17 +5,15 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::panic::AssertUnwindSafe;
-use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
-use js_sys::{Array, Function, Object, Promise, Uint8Array};
+use js_sys::{Array, Object, Promise, Uint8Array};
 use redlatch_core::embed::resp::{Frame, Parser};
 use wasm_bindgen::prelude::*;
 use wasm_bindgen_futures::JsFuture;
 
-use crate::nodes::http::{failure, get, set};
+use crate::nodes::http::{failure, get, method, set};
+use crate::nodes::timer::{clear_timeout, start_timer};
 
 // The linker drops this import from a program that never connects.
 #[wasm_bindgen(module = "cloudflare:sockets")]
@@ -44,11 +42,6 @@ extern "C" {
     type Thenable;
     #[wasm_bindgen(method)]
     fn then(this: &Thenable, on_value: &JsValue, on_error: &JsValue);
-
-    #[wasm_bindgen(js_name = setTimeout)]
-    fn set_timeout(wake: &JsValue, ms: u32) -> JsValue;
-    #[wasm_bindgen(js_name = clearTimeout)]
-    fn clear_timeout(timer: &JsValue);
 }
 
 pub(super) struct Socket {
@@ -136,34 +129,6 @@ impl Socket {
     }
 }
 
-/// Returns `None` if `future` takes longer than this.
-pub(super) async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
-    // With `-Cpanic=unwind`, wasm-bindgen demands this of whatever a closure borrows.
-    let wake = AssertUnwindSafe(Cell::new(None));
-    let over = Promise::new(&mut |resolve, _| wake.set(Some(resolve)));
-    let wake = wake.take()?;
-    let timer = start_timer(&wake, timeout);
-
-    let Either::Left((output, _)) = select(pin!(future), JsFuture::from(over)).await else {
-        return None;
-    };
-
-    // The callbacks of a promise are freed only when it settles.
-    clear_timeout(&timer);
-    drop(wake.call0(&JsValue::NULL));
-    Some(output)
-}
-
-fn start_timer(wake: &Function, delay: Duration) -> JsValue {
-    let ms = i32::try_from(delay.as_millis()).unwrap_or(i32::MAX);
-    set_timeout(wake, ms.unsigned_abs())
-}
-
 async fn settled(promise: JsValue) -> Result<JsValue, String> {
     JsFuture::from(promise.unchecked_into::<Promise>()).await.map_err(|error| failure(&error))
-}
-
-/// Returns a method that is bound to its object.
-fn method(object: &JsValue, name: &str) -> Function {
-    get(object, name).unchecked_into::<Function>().bind0(object)
 }
