@@ -15,7 +15,7 @@ ROOT = Path(__file__).resolve().parents[1]
 COPY = ROOT / "target/oldest"
 PACKAGES = "-p redlatch -p redlatch-cli -p redlatch-wasm -p redlatch-tests"
 FEATURES = "--features redlatch-tests/rest,redlatch/test-util"
-TESTS = "--test native --test native_rest --test cli --test fake --test client"
+TESTS = "--test native --test native_slow --test cli --test fake --test client"
 WASM = "-p redlatch-wasm --target wasm32-unknown-unknown"
 COMMANDS = [
     f"test --no-fail-fast {PACKAGES} {FEATURES} {TESTS}",

@@ -1,5 +1,5 @@
 // Each short disturbance of one real server, at each moment of a call, followed by an exit.
-// tests/integration/native_rest/blips.rs has the same table for the Rust client.
+// tests/integration/native_slow/blips.rs has the same table for the Rust client.
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { once as event } from "node:events";

@@ -1,4 +1,4 @@
-// Sentinels that disagree, as in tests/integration/native_rest/sentinels.rs. They are stand-ins
+// Sentinels that disagree, as in tests/integration/native_slow/sentinels.rs. They are stand-ins
 // here, and real in tests/failovers.
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
