@@ -141,18 +141,16 @@ async fn the_recipes_run() {
 
 /// `just check-edge`, a stage of the gate, builds these examples for wasm.
 #[test]
-fn the_pages_on_workers_show_their_examples() {
+fn the_page_on_edge_rust_shows_its_examples() {
     let guide = include_str!("../../examples/worker-rs/examples/guide.rs");
-    assert_blocks(include_str!("../../docs/edge.md"), 4, guide);
     let quick_start = include_str!("../../examples/worker-rs/examples/quick_start.rs");
-    assert_blocks(include_str!("../../docs/quick-start-edge.md"), 1, quick_start);
+    assert_blocks(include_str!("../../docs/edge-rust.md"), 5, &[quick_start, guide].concat());
 }
 
 /// Clippy builds the example.
 #[test]
 fn the_quick_start_is_an_example() {
-    let (_, block) =
-        include_str!("../../docs/quick-start-rust.md").split_once("```rust\n").unwrap();
+    let (_, block) = include_str!("../../docs/quick-start.md").split_once("```rust\n").unwrap();
     let code = include_str!("../../crates/redlatch/examples/quick_start.rs");
     let (_, code) = code.split_once("\n\n").unwrap();
     assert_eq!(block.split_once("```").unwrap().0, code);

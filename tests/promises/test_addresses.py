@@ -188,7 +188,7 @@ class Addresses(unittest.TestCase):
         tested = {form.split(":")[0] for forms in ADDRESSES.values() for form, _ in forms}
         for release in set(RELEASES) - {PRERELEASE}:
             docs = checkout(release.name) / "docs"
-            pages = (docs / it for it in ("nodes.md", "addresses.md", "guide.md"))
+            pages = (docs / it for it in ("connections.md", "nodes.md", "addresses.md", "guide.md"))
             guide = next(it for it in pages if it.exists()).read_text()
             schemes = set(re.findall(r"`((?:redis|valkey|unix)[\w+]*)://", guide))
             self.assertTrue(schemes)

@@ -105,7 +105,8 @@ def javascript(tree):
         found += re.findall(r'(?s)<script type="module">(.*?)</', "".join(blocks(text, "html")))
         if page.name == "recipes.md":
             # The first block connects for all others. A recipe may open another connection.
-            start, *recipes = found
+            # An indented block is an excerpt of an example.
+            start, *recipes = (it for it in found if not it.startswith(" "))
             end = "for (const client of clients) await client.quit();" if "clients" in start else ""
             found = [f"{start}{recipe}{end}\nprocess.exit();\n" for recipe in recipes]
         yield from ((page, code) for code in found if 'from "redlatch' in code)

@@ -1,4 +1,4 @@
-//! The program of `docs/quick-start-rust.md`.
+//! The program of `docs/quick-start.md`.
 
 use redlatch::{Error, Redlatch};
 use std::io::{self, Write};

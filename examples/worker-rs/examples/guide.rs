@@ -1,4 +1,4 @@
-//! One Worker with all the Rust of docs/edge.md.
+//! One Worker with the recipes of docs/edge-rust.md.
 
 use std::cell::RefCell;
 use std::error::Error;

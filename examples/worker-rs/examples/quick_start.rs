@@ -1,4 +1,4 @@
-//! The Worker in Rust of docs/quick-start-edge.md.
+//! The first Worker of docs/edge-rust.md.
 
 use redlatch_wasm::{Redlatch, Tcp};
 use std::time::Duration;

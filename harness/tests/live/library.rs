@@ -9,7 +9,7 @@ use redlatch_harness::live::run::RunError;
 use redlatch_harness::live::scenario::{self, Pace, SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::scorecard::{self, Cell, Column, Scorecard};
 
-const DOCS: &str = include_str!("../../../docs/live.md");
+const DOCS: &str = include_str!("../../../docs/harness.md");
 
 #[test]
 fn the_guide_shows_the_tests_of_the_example() {
@@ -71,7 +71,7 @@ fn the_documentation_has_the_table_of_the_source() {
     let (_, after) = DOCS.split_once("<!-- scenarios -->\n").expect("the mark");
     let (table, _) = after.split_once("<!-- /scenarios -->").expect("the end mark");
     let current = scenario::table();
-    assert!(table == current, "the table in docs/live.md has to be:\n{current}");
+    assert!(table == current, "the table in docs/harness.md has to be:\n{current}");
 }
 
 #[tokio::test]

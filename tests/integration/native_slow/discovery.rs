@@ -553,7 +553,7 @@ async fn a_lock_outlives_a_failover_in_a_cluster_that_was_in_no_hurry() {
     assert!(guard.fence() > first);
 }
 
-/// `docs/nodes.md` warns of this: after such a failover, a second client gets the lock. Its
+/// `docs/failover.md` warns of this: after such a failover, a second client gets the lock. Its
 /// fence comes from a clock and is still larger, so a resource that checks fences stays safe.
 #[tokio::test]
 async fn a_replica_that_lagged_forgets_a_lock_and_grants_a_larger_fence() {

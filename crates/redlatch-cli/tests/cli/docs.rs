@@ -30,7 +30,7 @@ fn run(cluster: &Cluster, interpreter: &str, code: &str) -> Ended {
 #[test]
 fn the_examples_for_the_shell_write_the_report() {
     let pages = [
-        include_str!("../../../../docs/quick-start-shell.md"),
+        include_str!("../../../../docs/quick-start.md"),
         include_str!("../../../../docs/migrating.md"),
     ];
     let cluster = Cluster::start(3);

@@ -81,7 +81,8 @@ test("the recipe consumes a queue of the runtime", async (t) => {
 });
 
 test("the page shows the code of the recipe", () => {
-    const [, code] = readFileSync("../../../docs/webhooks.md", "utf8").split(/```(?:js)?\n/);
+    const [, section] = readFileSync("../../../docs/recipes.md", "utf8").split("## Webhooks");
+    const [, code] = section.split(/```(?:js)?\n/);
     assert.ok(readFileSync("example-worker/events.js", "utf8").includes(code), "copy it from examples/worker/events.js");
 });
 

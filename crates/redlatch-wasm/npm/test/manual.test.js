@@ -68,7 +68,8 @@ test("each example of the page on using a lock takes its lock, and frees it", as
 
 test("locks.js locks, and lets its process end", async () => {
     const use = 'await (await locks()).using("a", 600_000, () => console.log("held"));';
-    assert.equal(await node("manual-locks.js", blocks("frameworks", "js")[0] + use), "held\n");
+    const locks = blocks("node-services", "js").find((code) => code.includes("export const locks"));
+    assert.equal(await node("manual-locks.js", locks + use), "held\n");
 });
 
 test("two replicas of the NestJS module run one job, even if they shut down at once", async () => {
@@ -77,7 +78,7 @@ test("two replicas of the NestJS module run one job, even if they shut down at o
         let providers;
         const Injectable = () => () => {}, Cron = Injectable, ScheduleModule = { forRoot() {} };
         const Module = (module) => () => void (providers = module.providers);
-        ${blocks("frameworks", "ts")[0].replaceAll(/^import .*@nestjs.*/gm, "")}
+        ${blocks("node-services", "ts")[0].replaceAll(/^import .*@nestjs.*/gm, "")}
         for (const _replica of [1, 2]) {
             const reports = new Reports(await providers.at(-1).useFactory());
             reports.nightly();
@@ -89,7 +90,7 @@ test("two replicas of the NestJS module run one job, even if they shut down at o
 });
 
 test("with a restart guard, the cron line needs the flag that its page names", async () => {
-    const page = read("quick-start-shell");
+    const page = read("quick-start");
     const [, line] = /^0 3 .*\/(redlatch run .*) -- /m.exec(page);
     const [, guard, flag] = /With `(--restart-guard .*?)`, add `(.*?)`/.exec(page);
     await shell("redlatch declare-fresh");

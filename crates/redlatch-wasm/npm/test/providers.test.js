@@ -23,7 +23,7 @@ const patience = { nodeTimeout: 60_000, wait: 120_000 };
 const read = (page) => readFileSync(`../../../docs/${page}`, "utf8");
 const evaluate = (code) => new Function(`return ${code}`)();
 
-const [section] = read("nodes.md").match(/### Managed services[^]*?\n## /);
+const [section] = read("nodes.md").match(/### Managed services[^]*?(?=\n#|$)/);
 const [_head, _rule, ...rows] = section.match(/^\|.*/gm);
 const providers = rows.map((row) => ({
     name: row.split("|")[1].trim(),

@@ -10,7 +10,7 @@ import { freed, useServers } from "./lib/fleet.js";
 import { run, start, stop, until } from "./lib/processes.js";
 import { ask, startMiniflare } from "./lib/worker.js";
 
-const page = readFileSync("../../../docs/quick-start-edge.md", "utf8");
+const page = readFileSync("../../../docs/quick-start.md", "utf8");
 const [, program] = /^node (\S+) 6379 >> \.dev\.vars$/m.exec(page);
 
 const [server] = await useServers(1);

@@ -11,14 +11,17 @@ import { port, run, start, stop, until } from "./lib/processes.js";
 import { bun, deno } from "./lib/tools.js";
 import { startMiniflare, startWorkerd } from "./lib/worker.js";
 
-const readmes = ["node_modules/redlatch/README.md", "../../../README.md", "../../../docs/node-services.md", "../../../docs/testing.md", "../../../docs/edge.md", "../../../docs/migrating.md"].map((file) => readFileSync(file, "utf8")).join("\n");
+const readmes = ["node_modules/redlatch/README.md", "../../../README.md", "../../../docs/quick-start.md", "../../../docs/node-services.md", "../../../docs/testing.md", "../../../docs/edge.md", "../../../docs/migrating.md"].map((file) => readFileSync(file, "utf8")).join("\n");
 // The command's tests run the examples in Python and the shell.
 const examples = [...readmes.matchAll(/<!-- run: (?!python |sh )(\w+) -->\n```\w+\n([\s\S]*?)```/g)].map(([, kind, code]) => ({ kind, code }));
 const [, preamble, ...recipes] = readFileSync("../../../docs/recipes.md", "utf8").split("```js\n").map((rest) => rest.split("```")[0]);
 const end = "if (typeof db === 'object') await db.quit();\n";
-examples.push(...recipes.map((code) => ({ kind: "node", code: preamble + code + end })));
-/** The three statements of the README's first example. */
-const [importing, connecting, locking] = /```js\n([^]*?)```/.exec(readFileSync("../../../README.md", "utf8"))[1].split(/\n+/);
+// An indented block is an excerpt of the Worker that events.test.js runs.
+const programs = recipes.filter((code) => !code.startsWith(" "));
+examples.push(...programs.map((code) => ({ kind: "node", code: preamble + code + end })));
+const [, quickStart] = readFileSync("../../../docs/quick-start.md", "utf8").split("## Node.js\n");
+/** The three statements of the quick start for Node.js. */
+const [importing, connecting, locking] = /```js\n([^]*?)```/.exec(quickStart)[1].split(/\n+/);
 const hosts = ["a.example.com", "b.example.com", "c.example.com"];
 let proxies;
 let pages;
@@ -67,7 +70,8 @@ const sharedInNext = `
         return [await job(), await job(), await globalThis.shared.using(name, 60_000, again)].join();
     }`;
 const probing = 'import { probe } from "../probe.js"; export const dynamic = "force-dynamic";';
-const [, locks, route] = readFileSync("../../../docs/frameworks.md", "utf8").split("```js\n").map((rest) => rest.split("```")[0]);
+const [, frameworks] = readFileSync("../../../docs/node-services.md", "utf8").split("## Frameworks\n");
+const [, locks, route] = frameworks.split("```js\n").map((rest) => rest.split("```")[0]);
 
 /** It runs in the edge runtime. */
 const middleware = `
@@ -203,7 +207,7 @@ for (const [index, { kind, code }] of examples.entries()) {
     });
 }
 
-test("the README's first example runs in workerd, with its lock in a handler", async (t) => {
+test("the quick start for Node.js runs in workerd, with its lock in a handler", async (t) => {
     const handler = `export default { async fetch() { ${locking} return new Response("ran"); } };`;
     writeFileSync("readme-first.js", here(`${importing} ${connecting} ${handler}`));
     const { url, log, close } = await startWorkerd("readme-first.js");
@@ -214,7 +218,7 @@ test("the README's first example runs in workerd, with its lock in a handler", a
 });
 
 test("the example for vitest passes with the test double in place of its mock", async () => {
-    const [, fake, body] = /(const fake = .*)\n.*\n\}\);\n([^]*?)```/.exec(readFileSync("../../../docs/frameworks.md", "utf8"));
+    const [, fake, body] = /(const fake = .*)\n.*\n\}\);\n([^]*?)```/.exec(frameworks);
     mkdirSync("mocked/report", { recursive: true });
     writeFileSync("mocked/locks.js", `import { FakeRedlatch } from "redlatch/testing"; ${fake} export const locks = async () => fake;`);
     writeFileSync("mocked/report/route.js", route);
