@@ -164,9 +164,8 @@ start-nodes COUNT="5":
     @scripts/nodes.sh {{ COUNT }}
 
 # Start the example Worker in workerd, with three Redis servers, until Ctrl-C
-start-worker:
-    node {{ npm }}/scripts/build.js
-    npm ci --prefix examples/worker --ignore-scripts --no-audit --no-fund --silent
+start-worker: (setup "worker")
+    REDLATCH_QUICK=1 node {{ npm }}/scripts/build.js
     PATH="$PWD/target/servers/webdis:$PATH" node examples/worker/start.js
 
 # Start the example Worker in Rust in the same way

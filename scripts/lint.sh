@@ -21,7 +21,7 @@ if LC_ALL=C.UTF-8 git --no-pager grep -nP '^(?=.{101}) *(//[/!]?|/\*\*|\*|#|--) 
 fi
 # Fails if no job of the workflows runs a stage.
 python3 -B scripts/stages.py gate >/dev/null
-"$bin/shellcheck" --external-sources --source-path=SCRIPTDIR install.sh .ci/run scripts/*.sh
+"$bin/shellcheck" --external-sources --source-path=SCRIPTDIR install.sh .ci/run scripts/just scripts/*.sh
 schema() { "$bin/check-jsonschema" --quiet --builtin-schema "vendor.$1" "${@:2}"; }
 schema github-workflows .github/workflows/*.yml
 schema github-actions action.yml

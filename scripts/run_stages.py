@@ -202,7 +202,7 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
     results = run_all(Runner(just, wanted, test or None).run, wanted)
-    report(results, os.path.relpath(just) if Path(just).is_relative_to(ROOT) else "just", choice)
+    report(results, "scripts/just" if Path(just).is_relative_to(ROOT) else "just", choice)
     sys.exit(any(result.has_failed for result in results))
 
 

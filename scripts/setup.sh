@@ -1,13 +1,15 @@
 #!/usr/bin/env bash
 # Installs what the tests and checks need, or says exactly what is missing and how to get it.
-# With the argument `basic`, only what `just test` needs. With `no-runner`, all but the test runner
-# for wasm, which takes minutes to compile.
+# With the argument `basic`, only what `just test` needs, and with `worker`, what
+# `just start-worker` needs. With `no-runner`, all but the test runner for wasm, which takes minutes
+# to compile.
 # Exits 0 only when all is there; changes nothing, and takes a moment, when it already was.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 what=${1:-all}
-wants_all() { [ "$what" != basic ]; }
+wants_tests() { [ "$what" != worker ]; }
+wants_all() { wants_tests && [ "$what" != basic ]; }
 
 missing=0
 miss() { # miss WHAT WHY HOW
@@ -91,8 +93,10 @@ setup_packages() {
     local packages=""
     has redis-server || packages="$packages redis-server"
     has cc || packages="$packages gcc libc6-dev"
-    has_python || packages="$packages python3 python3-venv"
-    has_faketime || packages="$packages libfaketime"
+    if wants_tests; then
+        has_python || packages="$packages python3 python3-venv"
+        has_faketime || packages="$packages libfaketime"
+    fi
     if wants_all; then
         has_chromium || packages="$packages chromium"
         has chromedriver || packages="$packages chromium-driver"
@@ -113,12 +117,13 @@ setup_packages() {
         "$(hint redis-server redis redis)"
     has cc || miss "a C compiler" "it links, and builds the TLS library" \
         "$(hint 'gcc libc6-dev' gcc gcc)"
+    has_node || miss "Node.js $node_min or newer, with npm" "it builds and runs the npm package, and drives the browser" \
+        "see nodejs.org (Debian 12 has an older one)"
+    wants_tests || return 0
     has_python || miss "python3 with venv" "a lock of another language takes part in the tests" \
         "$(hint 'python3 python3-venv' python3 python)"
     has_faketime || miss libfaketime "the live harness gives each server a wall clock of its own" \
         "$(hint libfaketime libfaketime libfaketime)"
-    has_node || miss "Node.js $node_min or newer, with npm" "it builds and runs the npm package, and drives the browser" \
-        "see nodejs.org (Debian 12 has an older one)"
     wants_all || return 0
     has_chromium || miss Chromium "the tests open the timeline, and lock from a page" \
         "$(hint chromium chromium '--cask chromium') (or set CHROMIUM to one that is there)"
@@ -263,6 +268,13 @@ setup_newer_servers() {
         "the message above says why it could not be installed"
 }
 
+# The Webdis of Debian 12 is too old, so one on the PATH is the second choice.
+setup_worker() {
+    if has_node; then setup_npm_folder examples/worker; fi
+    scripts/newer-servers.sh webdis || has webdis ||
+        miss "Webdis 0.1.20 or newer" "it is the proxy before each server" "$(hint webdis webdis webdis)"
+}
+
 setup_rust
 setup_packages
 # The commands are built while the rest is downloaded. Those who need them report the errors.
@@ -270,11 +282,13 @@ if wants_all && has cargo && has cc; then
     scripts/commands.sh >/dev/null 2>&1 &
 fi
 if has cargo && has cc; then setup_target "$wasm_target" "the edge driver is built for it" can_build_wasm; fi
-if has_python; then
+if wants_tests && has_python; then
     setup_python python scripts/python.txt redlock "a lock of another language takes part in the tests"
 fi
-if has_node; then
-    setup_npm_folder "$npm_package"
+if has_node; then setup_npm_folder "$npm_package"; fi
+if ! wants_tests; then
+    setup_worker
+elif has_node; then
     setup_npm_folder "$npm_package/test" "$(if wants_all; then echo include; else echo omit; fi)"
 fi
 if wants_all; then

@@ -51,8 +51,7 @@ jobs:
       - run: rm -rf target/{adapters,just,npm,servers,tools}
       # Tests create namespaces for processes and networks, which Ubuntu forbids by default.
       - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
-      - run: python3 -m pip install --quiet --upgrade --target target/just -r scripts/just.txt
-      - run: target/just/bin/just test-job "$JOB"
+      - run: scripts/just test-job "$JOB"
         env:
           JOB: ${{ matrix.job }}
 

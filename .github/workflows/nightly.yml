@@ -46,14 +46,13 @@ jobs:
           fetch-depth: 0 # the tests build clients of earlier commits
       # The failovers have a network namespace of their own, which Ubuntu forbids by default.
       - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
-      - run: python3 -m pip install --quiet --upgrade --target target/just -r scripts/just.txt
       - name: Run the job with the date as its base seed
         env:
           JOB: ${{ matrix.job }}
           REDLATCH_BASE_SEED: ${{ needs.list.outputs.seed }}
         run: |
           echo "repeat it: REDLATCH_BASE_SEED=$REDLATCH_BASE_SEED just test-job $JOB"
-          target/just/bin/just test-job "$JOB"
+          scripts/just test-job "$JOB"
       # No seed repeats the fuzzer, or the timing of real servers.
       - if: failure()
         uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0

@@ -115,10 +115,24 @@ export async function startExample({ port = 0, ...options } = {}) {
     }
 }
 
+/**
+ * @param {string} url
+ * @param {number} number
+ */
+async function showCall(url, number) {
+    const response = await fetch(`${url}call`, { method: "POST", signal: AbortSignal.timeout(60_000) });
+    const { error, version, asked, answered } = await response.json();
+    console.log(`request ${number}: ${error ?? `has token ${version} after ${answered - asked} ms`}`);
+}
+
 if (import.meta.url === pathToFileURL(process.argv[1] ?? "").href) {
     const { url, close } = await startExample({ port: Number(process.env.PORT ?? 8787), log: console.log });
-    console.log(`open ${url}`);
     for (const signal of ["SIGINT", "SIGTERM"]) {
         process.once(signal, () => close().then(() => process.exit(0)));
     }
+
+    console.log("The Worker runs in workerd, and locks on three Redis servers, each behind Webdis.");
+    console.log("Six requests find a token expired. One takes the lock and refreshes it, and the others wait:");
+    await Promise.all([1, 2, 3, 4, 5, 6].map((number) => showCall(url, number)));
+    console.log(`Open ${url} to repeat that. Ctrl-C stops everything.`);
 }
