@@ -80,6 +80,7 @@ export const sections = [
 
 // Old addresses, and where they lead. An anchor that is not listed is kept if the new page has it.
 export const redirects = {
+    "adapters#the-adapters-that-come-with-the-harness": "adapters#a-complete-adapter",
     "addresses": "connections#addresses",
     "addresses#connections": "connections#reconnects",
     "addresses#sentinel-and-redis-cluster": "failover",
@@ -93,6 +94,7 @@ export const redirects = {
     "edge#without-javascript": "edge-rust#without-javascript",
     "endings": "using#exit",
     "faq": "how-it-works#is-redlock-safe",
+    "format#the-next-format": "upgrading",
     "frameworks": "node-services#frameworks",
     "guide": "nodes",
     "guide#addresses": "connections#addresses",
@@ -109,7 +111,7 @@ export const redirects = {
     "guide#test-your-application": "testing",
     "guide#ttl": "using#choose-a-ttl",
     "guide#waiting": "using#wait-and-cancel",
-    "harness#extend-the-harness": "verification#extend-the-harness",
+    "harness#extend-the-harness": "verification#planted-bugs",
     "harness#in-your-tests": "harness#in-rust-tests",
     "harness#planted-bugs": "verification#planted-bugs",
     "harness#the-simulator-and-the-model-checker": "verification#the-simulator-and-the-model-checker",
