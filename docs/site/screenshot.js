@@ -1,4 +1,4 @@
-// Takes docs/playground.png, the README's picture of the playground. Run `just build-site` first.
+// Takes docs/playground.png, the manual's picture of the playground. Run `just build-site` first.
 import { join } from "node:path";
 import { html, launch, serve } from "./browser.js";
 

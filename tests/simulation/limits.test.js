@@ -1,4 +1,4 @@
-// The promises of docs/limits.md, each in one fixed situation in virtual time.
+// The promises of docs/limits.md and docs/edge.md, each in one fixed situation in virtual time.
 import assert from "node:assert/strict";
 import { subscribe } from "node:diagnostics_channel";
 import { createRequire } from "node:module";
