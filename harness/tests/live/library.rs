@@ -132,6 +132,20 @@ fn the_scorecard_tells_what_was_seen_twice() {
 }
 
 #[test]
+fn the_scorecard_has_a_summary_and_joins_equal_rows() {
+    let cells = vec![Cell { runs: 2, ..Cell::default() }; 2];
+    let column =
+        |name: &str| Column { adapter: name.to_owned(), cells: cells.clone(), ..Column::default() };
+    let clients = vec![column("pottery"), column("rslock"), column("mine")];
+    let page = scorecard::markdown(&Scorecard { clients, ..Scorecard::default() });
+
+    let (summary, all) = page.split_once("## All scenarios").expect("the heading");
+    assert_eq!(summary.lines().filter(|line| line.starts_with('|')).count(), 7, "{summary}");
+    assert!(summary.contains("| One server crashes | ✅ | ✅ |\n"), "{summary}");
+    assert!(all.contains("| calm, node-down | ✅ | ✅ | ✅ |\n"), "{all}");
+}
+
+#[test]
 fn the_scorecard_shows_two_holders_of_a_client_that_passes_and_its_json_keeps_the_verdict() {
     let mut cell = Cell { runs: 2, ..Cell::default() };
     for _ in 0..2 {
