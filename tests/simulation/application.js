@@ -290,7 +290,7 @@ export class Application {
             if (waiter.since + trip < caller.since && ++waiter.overtaken > MAX_OVERTAKEN) this.#find("a waiter is passed over");
     }
 
-    /** Whether the client should have removed this key. The manual has both exceptions. */
+    /** Whether the client should have removed this key. See docs/limits.md and docs/edge.md. */
     #isLeft(node, token) {
         const { call, transport, nodes, fault } = this.#plan;
         if (!token || transport === "socket") return Boolean(token);
