@@ -12,7 +12,7 @@ const PROGRAM = process.env.REDLATCH_RUST_WORKER ?? "programs/connect-worker.js"
 /** Only a hang takes as long. */
 const HANG_MS = 120_000;
 
-const [{ client: redis, port }] = await useServers(1);
+const [{ client: redis, port }, ...others] = await useServers(3);
 
 test("a late timer of 1.9 ms advances the deployed clock by 1 ms, and the local one by more", async (t) => {
     async function afterTenTimers(start) {
@@ -66,6 +66,21 @@ describe("with the deployed clock", { concurrency: true, timeout: HANG_MS }, () 
             assert.equal(await lock(input, work), state);
         });
     }
+
+    // After a computation, those of an extension time out like these, but at once.
+    test("a check outlasts the handshakes that another command has begun", async (t) => {
+        const { network, lock } = await setUp(t);
+        network.isDown = true;
+
+        async function work() {
+            await until("the acquire has connected", () => network.routes.length > 0);
+            network.isDown = false;
+            for (const client of [redis, others[0].client]) await client.set(t.name, "another holder");
+        }
+
+        const address = [network, ...others].map((it) => `redis://127.0.0.1:${it.port}`).join();
+        assert.equal(await lock({ scenario: "computation", computeFor: 0, address }, work), "lost");
+    });
 });
 
 /** Starts a Worker for one test, so it delays no other. `lock` asks it, and does its `work`. */

@@ -55,6 +55,8 @@ pub(super) struct Link {
     failed_at: OnceCell<Duration>,
     /// How long it stays in use after that.
     pause: Duration,
+    /// The time that its handshakes had, if it was not enough.
+    timed_out_after: OnceCell<Duration>,
 }
 
 impl Link {
@@ -71,6 +73,7 @@ impl Link {
             error: OnceCell::new(),
             failed_at: OnceCell::new(),
             pause,
+            timed_out_after: OnceCell::new(),
         })
     }
 
@@ -81,6 +84,11 @@ impl Link {
     /// Whether it had a connection, which has ended.
     pub(super) fn is_broken(&self) -> bool {
         self.step.get() == Step::Answer && self.error.get().is_some()
+    }
+
+    /// Whether its handshakes timed out sooner than this check may, as after a computation.
+    pub(super) fn gave_up_before(&self, purpose: Purpose, timeout: Duration) -> bool {
+        purpose == Purpose::Other && self.timed_out_after.get().is_some_and(|it| *it < timeout)
     }
 
     /// Returns the pause of the link that replaces this one.
@@ -166,8 +174,11 @@ impl Link {
 
     async fn answer_commands(&self, patience: Duration) -> Result<(), NodeError> {
         if self.step.get() != Step::Answer {
-            let login = within(patience, self.log_in()).await;
-            login.ok_or_else(|| advice::of_timeout(&self.server, self.step.get(), patience))??;
+            let Some(login) = within(patience, self.log_in()).await else {
+                self.timed_out_after.get_or_init(|| patience);
+                return Err(advice::of_timeout(&self.server, self.step.get(), patience));
+            };
+            login?;
             self.write_held_back();
         }
 

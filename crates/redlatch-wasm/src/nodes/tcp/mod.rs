@@ -61,15 +61,21 @@ impl Tcp {
         crate::engine::check().map_err(|why| NodeError::new(why).denied())?;
 
         let invocation = Invocation::current(&self.previous);
-        let link = self.link(&invocation, purpose)?;
+        let link = self.link(&invocation, purpose, timeout)?;
         let answer = link.send(purpose, &command, timeout).await;
 
         invocation.recall();
-        answer.map_err(|error| NodeError { is_disconnection: link.is_broken(), ..error })
+        let is_disconnection = link.is_broken() || link.gave_up_before(purpose, timeout);
+        answer.map_err(|error| NodeError { is_disconnection, ..error })
     }
 
     /// Returns the invocation's link to this server, or a new one in its place.
-    fn link(&self, invocation: &Invocation, purpose: Purpose) -> Result<Rc<Link>, NodeError> {
+    fn link(
+        &self,
+        invocation: &Invocation,
+        purpose: Purpose,
+        timeout: Duration,
+    ) -> Result<Rc<Link>, NodeError> {
         let mut links = invocation.links.borrow_mut();
         let known = links.iter().enumerate().find_map(|(index, link)| {
             let link = link.clone().downcast::<Link>().ok()?;
@@ -78,7 +84,7 @@ impl Tcp {
 
         let mut pause = Duration::ZERO;
         if let Some((index, link)) = known {
-            if link.takes(purpose) {
+            if link.takes(purpose) && !link.gave_up_before(purpose, timeout) {
                 return Ok(link);
             }
             pause = link.next_pause();
