@@ -296,7 +296,7 @@ export class Application {
         if (!token || transport === "socket") return Boolean(token);
 
         // Only the answer to the acquire could have shown that it ran after its release.
-        const wasOvertaken = fault.kind === "lost answers" && node.missedTokens.has(token);
+        const wasOvertaken = fault.kind === "lost answers" && node.overtakenTokens.has(token);
         // A failed attempt at a permit releases only once, which an outage can swallow.
         const isOutage = fault.kind === "outage" && fault.nodes === nodes;
         const wasSwallowed = call === "semaphore" && isOutage && !this.#heldPermits.has(token);

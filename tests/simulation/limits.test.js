@@ -203,3 +203,15 @@ simulated("a waiter whose requests an outage has spent still takes a permit that
     const client = worker(nodesOf({ nodes: 5, fault: { kind: "outage", nodes: 5, from: 0, to: 1000 } }));
     assert.equal(await new Semaphore(client, "exports", 3).using(TTL, () => "ran"), "ran");
 });
+
+simulated("an acquire whose connection breaks after its release is not repeated", async () => {
+    const [node] = nodesOf({ nodes: 1, trip: 100, fault: { kind: "lost answers", nodes: 1, from: 0, to: HOUR } });
+    const caller = new AbortController();
+    const call = worker([node]).acquire("job", TTL, { signal: caller.signal });
+
+    await sleep(30);
+    caller.abort();
+    await assert.rejects(call);
+    await sleep(1000);
+    assert.deepEqual([...node.overtakenTokens], []);
+});

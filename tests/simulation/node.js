@@ -13,8 +13,9 @@ export function createNodes(plan) {
 }
 
 class Node {
-    /** The tokens for which a release or an extension has found no key. */
-    missedTokens = new Set();
+    /** The tokens whose acquire has run after their release or extension. */
+    overtakenTokens = new Set();
+    #followedTokens = new Set();
     #plan;
     /** The listener of each channel. */
     #channels = new Map();
@@ -39,7 +40,9 @@ class Node {
         bytes(text.length).latin1Write(text);
         const [reply, ...notified] = JSON.parse(bytes(model.execute(this.index, wallClock())).latin1Slice());
         note(() => `n${this.index} ${args.map((arg) => arg.replace(/^(.{6}).{20,}(.{12})$/s, "$1…$2")).join(" ")} → ${JSON.stringify(reply)}`);
-        if (reply?.length === 1 && reply[0] === 0) this.missedTokens.add(args[3 + Number(args[2])]);
+        const token = args[3 + Number(args[2])];
+        if (reply?.length === 1) this.#followedTokens.add(token);
+        else if (this.#followedTokens.has(token)) this.overtakenTokens.add(token);
         for (const nonce of notified) this.#channels.get(`redlatch:notify:${nonce.slice(0, 16)}`)(nonce);
         return reply;
     }

@@ -66,7 +66,7 @@ impl Peer {
     ) -> Result<Value, NodeError> {
         let is_mark = command.get(1).is_some_and(|it| it == MARK.sha1.as_bytes());
         let purpose = if is_mark { Purpose::Mark } else { Purpose::Other };
-        self.send_for(purpose, command, timeout).await
+        self.send_for(purpose, command, timeout, &|| true).await
     }
 
     /// The same for a command whose purpose is known.
@@ -79,9 +79,10 @@ impl Peer {
         purpose: Purpose,
         command: Vec<Vec<u8>>,
         timeout: Duration,
+        is_wanted: &dyn Fn() -> bool,
     ) -> Result<Value, NodeError> {
         match self.run(purpose, &command, timeout).await {
-            Err(error) if error.is_disconnection() && !self.is_down.get() => {}
+            Err(error) if error.is_disconnection() && !self.is_down.get() && is_wanted() => {}
             answer => return answer.inspect(|_| self.is_down.set(false)),
         }
 

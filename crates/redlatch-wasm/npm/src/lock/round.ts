@@ -52,6 +52,10 @@ class SendOptions {
         return this.#round.isRelease;
     }
 
+    get isUndone(): boolean {
+        return this.#round.isUndone;
+    }
+
     #signal(): Signal {
         return this.#round.signal;
     }
@@ -64,6 +68,8 @@ export class Round {
     readonly isRelease: boolean;
     /** How many nodes have answered a release by deleting the key. */
     hadKey = 0;
+    /** Whether a release has followed these commands. */
+    isUndone = false;
     readonly timeout: number;
     readonly #platform: Platform;
     #options: SendOptions | undefined;

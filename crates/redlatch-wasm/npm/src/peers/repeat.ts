@@ -11,7 +11,7 @@ export function withRepetition(node: Node): Node["send"] {
     // the requests of an invocation, so it has to answer before it gets another repetition.
     let isDown = false;
 
-    return async (args, options: { signal: Signal; isRelease?: boolean }) => {
+    return async (args, options: { signal: Signal; isRelease?: boolean; isUndone?: boolean }) => {
         const send = async (command: string[]): Promise<Reply> => {
             // A wrapper of the application may change its arguments.
             const reply = await node.send(command.slice(), options);
@@ -22,7 +22,9 @@ export function withRepetition(node: Node): Node["send"] {
         try {
             return await send(args);
         } catch (error) {
-            const mayRepeat = isDisconnection(error) && !isDown && !options.signal.aborted;
+            // An acquire that is repeated after its release would leave a key behind.
+            const isWanted = !options.isUndone && !options.signal.aborted;
+            const mayRepeat = isDisconnection(error) && !isDown && isWanted;
             if (!mayRepeat) throw error;
         }
 
