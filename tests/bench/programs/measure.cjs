@@ -5,7 +5,7 @@ const readline = require("node:readline");
 
 const TTL_MS = 60_000;
 const WORK_MS = 1;
-const WARM_UP_MS = 200;
+const WARM_UP_MS = 1_000; // longer than in Rust, because V8 optimises code only after it has run
 const PATIENCE_MS = 3_000;
 const TIMEOUT_MS = 200; // of a command, so that what a hung node owes does not pile up
 

@@ -44,9 +44,9 @@ impl Arena {
     /// Where they are in this scenario.
     pub fn urls(&self, scenario: &Scenario) -> Vec<String> {
         if scenario.is_far {
-            self.far.clone()
+            self.far[..scenario.nodes].to_vec()
         } else {
-            self.nodes.iter().map(|node| node.url()).collect()
+            self.nodes[..scenario.nodes].iter().map(|node| node.url()).collect()
         }
     }
 
@@ -106,7 +106,7 @@ impl Arena {
 
     /// Begins to look at the nodes that answer, without those that `scenario` has harmed.
     pub fn look(&self, scenario: &Scenario) -> Result<Look, String> {
-        let well = NODES - scenario.hung - scenario.down;
+        let well = scenario.nodes - scenario.hung - scenario.down;
         let nodes = self.nodes[..well].to_vec();
         for node in &nodes {
             ask::<()>(node, &["CONFIG", "RESETSTAT"])?;

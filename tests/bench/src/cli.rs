@@ -13,8 +13,8 @@ use crate::run::{self, Plan};
 use crate::scenario::Scenario;
 use crate::{chart, footprint, measure as child, report, subject};
 
-/// Measures the native driver against the raw floor and other clients, on five servers of this
-/// machine.
+/// Measures the native driver against the raw floor and other clients, on one or five servers of
+/// this machine.
 #[derive(Debug, Parser)]
 struct Arguments {
     #[command(subcommand)]
@@ -79,8 +79,8 @@ struct Measure {
     #[arg(long)]
     seconds: Option<f64>,
     /// Only these scenarios: one, many, far-one, far-many, hung1, hung2, down1, down2, held,
-    /// contention-8, contention-8-own, contention-8-hung1 and so on; the beginning of a name up to
-    /// a dash will do.
+    /// contention-8, contention-8-own, contention-8-hung1 and so on; on one server, single-one,
+    /// single-far-many and so on. The beginning of a name up to a dash will do.
     #[arg(long = "scenario", value_name = "NAME")]
     scenarios: Vec<String>,
     /// Only these subjects, such as ours-plain, ours-fenced, raw-2t or rslock.

@@ -49,6 +49,9 @@ impl Plan {
                 let usual = workers == 8 && clients == Clients::Shared && scenario.hung == 0;
                 is_driver || (usual && is_swift_peer)
             }
+            Shape::Pairs { .. } if scenario.nodes == 1 => {
+                matches!(subject, "ours-fenced" | "ours-fenced-here") || is_swift_peer
+            }
             Shape::Pairs { .. } if scenario.is_far => is_driver || is_swift_peer,
             Shape::Pairs { .. } => match (scenario.hung, scenario.down) {
                 (0, 0) => true,
@@ -96,7 +99,7 @@ pub fn run(plan: &Plan, mut tell: impl FnMut(&Record)) -> Result<Run, String> {
             for (name, launcher) in subjects {
                 let record = one(&arena, plan, round, scenario, name, launcher)?;
                 for phase in &record.phases {
-                    ours += phase.measured.cpu_us + phase.seen.cpu_us * 5.0;
+                    ours += phase.measured.cpu_us + phase.seen.cpu_us * scenario.nodes as f64;
                 }
                 tell(&record);
                 run.records.push(record);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The nodes of every scenario.
+/// The nodes of every scenario except those on a single node.
 pub const NODES: usize = 5;
 /// How many of them are a majority.
 pub const QUORUM: usize = 3;
@@ -20,12 +20,14 @@ pub const WORK: Duration = Duration::from_millis(1);
 pub const FAR: Duration = Duration::from_millis(1);
 
 /// One scenario. It is written `one`, `many`, `far-one`, `held`, `hung1`, `down2`, `contention-8`,
-/// `contention-8-own`, `contention-8-own-hung1` and so on.
+/// `contention-8-own`, `contention-8-own-hung1`, `single-far-one` and so on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Scenario {
     /// Who does what.
     pub shape: Shape,
+    /// How many nodes the client uses.
+    pub nodes: usize,
     /// How many nodes stand still.
     pub hung: usize,
     /// How many nodes refuse connections.
@@ -64,7 +66,7 @@ pub enum Clients {
 
 impl Scenario {
     const fn healthy(shape: Shape) -> Self {
-        Self { shape, hung: 0, down: 0, is_far: false }
+        Self { shape, nodes: NODES, hung: 0, down: 0, is_far: false }
     }
 
     /// All of them, in the order of the report.
@@ -73,6 +75,7 @@ impl Scenario {
         let one = Self::healthy(Shape::Pairs { workers: 1 });
         let mut all = vec![one, Self::healthy(Shape::Pairs { workers: 64 })];
         all.extend([all[0], all[1]].map(|near| Self { is_far: true, ..near }));
+        all.extend(all.clone().into_iter().map(|healthy| Self { nodes: 1, ..healthy }));
         all.extend([1, 2].map(|hung| Self { hung, ..one }));
         all.extend([1, 2].map(|down| Self { down, ..one }));
         all.push(Self::healthy(Shape::Held));
@@ -110,6 +113,9 @@ impl Scenario {
 
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.nodes == 1 {
+            f.write_str("single-")?;
+        }
         if self.is_far {
             f.write_str("far-")?;
         }

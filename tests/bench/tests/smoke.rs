@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use redlatch_bench::arena::Arena;
 use redlatch_bench::record::Run;
 
 #[test]
@@ -39,6 +40,14 @@ fn a_subject_is_measured_on_real_servers_and_leaves_nothing() {
     }
     let report = String::from_utf8(output.stdout).expect("text");
     assert!(report.contains("## One worker"), "{report}");
+}
+
+#[test]
+fn a_scenario_on_a_single_node_gives_the_client_one_url() {
+    let arena = Arena::start().expect("servers");
+    for (name, nodes) in [("single-one", 1), ("single-far-many", 1), ("one", 5), ("far-many", 5)] {
+        assert_eq!(arena.urls(&name.parse().expect("a scenario")).len(), nodes, "{name}");
+    }
 }
 
 #[test]

@@ -5,6 +5,8 @@ import Redlock from "redlock";
 import { startRedis } from "./lib/fleet.js";
 import { port } from "./lib/processes.js";
 
+const WARM_UP_LOCKS = 1500;
+
 const servers = await Promise.all([0, 1, 2].map(async () => startRedis(await port())));
 const ways = {
     acquire: async (client, name) => (await client.acquire([name], 10_000)).release(),
@@ -14,6 +16,14 @@ for (const nodes of [1, 3]) {
     const redis = servers.slice(0, nodes).map(({ client }) => client);
     const urls = servers.slice(0, nodes).map(({ port }) => `redis://127.0.0.1:${port}`);
     const clients = [await connect(urls), new Redlatch(redis.map((it) => ioredis(it))), new Redlock(redis)];
+
+    // Without a warm-up, the first row would measure code that V8 has not optimised yet.
+    for (const client of clients) {
+        for (const lock of Object.values(ways)) {
+            for (let count = 0; count < WARM_UP_LOCKS; count += 1) await lock(client, "warm-up");
+        }
+    }
+
     for (const [way, workers] of Object.keys(ways).flatMap((way) => [[way, 1], [way, 64]])) {
         const rates = clients.map(() => []);
         // The clients take short turns, so that all see the same machine.

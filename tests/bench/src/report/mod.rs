@@ -287,12 +287,13 @@ fn title(scenario: Scenario) -> String {
             format!("{workers} workers on one resource, {whose}")
         }
     };
-    let faults = match (scenario.hung, scenario.down) {
+    let nodes = match (scenario.hung, scenario.down) {
+        (0, 0) if scenario.nodes == 1 => ", on one server".to_owned(),
         (0, 0) => String::new(),
         (hung, 0) => format!(", {hung} of 5 nodes hung"),
         (_, down) => format!(", {down} of 5 nodes down"),
     };
-    format!("{what}{faults} (`{scenario}`)")
+    format!("{what}{nodes} (`{scenario}`)")
 }
 
 fn table(run: &Run, scenario: Scenario) -> Table {
