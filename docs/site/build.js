@@ -35,7 +35,7 @@ function publish(link) {
     const file = existsSync(join(root, link, "README.md")) ? join(link, "README.md") : link;
     if (pages.has(file)) return `/${pages.get(file)}`;
     if (!existsSync(join(root, file))) throw new Error(`${file} does not exist`);
-    if ([".svg", ".json"].includes(extname(file))) {
+    if ([".svg", ".png", ".json"].includes(extname(file))) {
         const name = basename(file);
         copyFileSync(join(root, file), join(staged, "public", name));
         return `/${name}`;
@@ -70,10 +70,9 @@ function between(text, start, end) {
 function startPage() {
     const readme = read("README.md");
     const [tagline, ...explanation] = between(readme, "# Redlatch\n", "\n## ").trim().split("\n\n");
-    const example = (language, label, from) =>
-        `\`\`\`${language} [${label}]${between(readme.slice(readme.indexOf(from)), `\`\`\`${language}`, "```")}\`\`\``;
+    const example = (language, label) =>
+        `\`\`\`${language} [${label}]${between(readme, `\`\`\`${language}`, "```")}\`\`\``;
     const picture = `![${between(readme, "\n![", "\n\n")}`;
-    const section = (heading) => `## ${heading}\n${between(`${readme}\n## `, `\n## ${heading}\n`, "\n## ")}`;
     return `---
 layout: page
 sidebar: false
@@ -91,16 +90,15 @@ ${explanation.join("\n\n")}
 
 <div class="actions">
 
-<span>Quick start:</span> [Rust](docs/quick-start-rust.md) [JavaScript](#try-it) [Shell](docs/quick-start-shell.md)
+<span>Quick start:</span> [Lock](docs/quick-start.md) [Embed](docs/embedding.md) [Harness](docs/harness.md)
 
 </div>
 </div>
 <div>
 
 ::: code-group
-${example("rust", "Rust", "# Redlatch")}
-${example("js", "JavaScript", "# Redlatch")}
-${example("sh", "Shell", "## Three ways to use it")}
+${example("rust", "Rust")}
+${example("js", "Edge worker")}
 :::
 
 ${picture}
@@ -115,7 +113,8 @@ same happens to Redlatch and to [a naive lock](docs/site/playground/src/naive.rs
 
 <Playground />
 
-${["Highlights", "Try it", "Install", "Three ways to use it", "Fencing tokens", "What is guaranteed"].map(section).join("\n\n").replace(picture, "")}
+## Run it
+${between(readme, "\n## Run it\n", "\n## Documentation\n").replace(picture, "")}
 
 </div>
 `;

@@ -78,7 +78,7 @@ test("old addresses lead to the sections that replace them", async () => {
         // The new page has these anchors.
         "guide#restart-guard": "nodes#restart-guard",
         "servers#managed-services": "nodes#managed-services",
-        "rehearse#in-rust-tests": "testing#in-rust-tests",
+        "rehearse#in-rust-tests": "harness#in-rust-tests",
         // It lacks this one.
         "migrating-from-flock#what-changes": "migrating#from-flock",
         // This section has not moved.

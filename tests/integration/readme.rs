@@ -66,6 +66,23 @@ async fn the_first_code_block_runs() {
     cluster.freed("lock:nightly-report").await;
 }
 
+#[test]
+fn the_loop_is_a_doctest_of_the_core() {
+    let (_, block) = include_str!("../../README.md").split_once("```rust\nloop").unwrap();
+    let (block, _) = block.split_once("```").unwrap();
+    let rustdoc = include_str!("../../crates/redlatch-core/src/lib.rs").replace("//! ", "");
+    assert!(rustdoc.contains(block), "copy the block into the core's first page");
+}
+
+#[test]
+fn the_table_of_pages_lists_every_page() {
+    let (_, table) = include_str!("../../README.md").split_once("## Documentation").unwrap();
+    for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs")).unwrap() {
+        let link = format!("(docs/{})", file.unwrap().file_name().display());
+        assert!(!link.ends_with(".md)") || table.contains(&link), "{link}");
+    }
+}
+
 #[tokio::test]
 async fn the_example_program_runs() {
     let cluster = Cluster::start(5);

@@ -94,7 +94,15 @@ fn a_client_that_is_wrong_is_told_with_a_picture_and_a_command_that_does_it_agai
 #[test]
 fn a_scenario_that_needs_a_fence_is_only_named_in_the_closing_lines() {
     let folder = TempDir::new().expect("a folder");
-    let args = ["live", "--smoke", "--faults", "client", "--", &python(), "-c", &example()];
+    fs::write(folder.path().join("my_lock.py"), example()).expect("a file");
+
+    // The README's command, for two of its scenarios.
+    let mut readme = include_str!("../../../README.md").lines();
+    let line = readme.find(|it| it.starts_with("redlatch-harness live")).expect("its command");
+    let (flags, program) = line.split_once(" -- python3 ").expect("a client in Python");
+    let python = python();
+    let rest = ["--faults", "client", "--", &python, program];
+    let args: Vec<_> = flags.split(' ').skip(1).chain(rest).collect();
     let text = text(&harness(folder.path(), &args));
 
     // The late write needs another writer during the pause, which a busy machine can delay.
