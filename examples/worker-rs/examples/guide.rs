@@ -2,38 +2,21 @@
 
 use std::cell::RefCell;
 use std::error::Error;
-use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{Response, StatusCode};
 use axum::{Router, routing};
-use redlatch_wasm::{Options, Outcome, Redlatch, Task, Tcp, Webdis};
+use redlatch_wasm::{Options, Outcome, Redlatch, Tcp, Webdis};
 use tower_service::Service as _;
-use worker::js_sys::Promise;
 use worker::send::SendWrapper;
-use worker::wasm_bindgen::{self, JsValue, prelude::wasm_bindgen};
-use worker::wasm_bindgen_futures::future_to_promise;
 use worker::{
     Context, Env, HttpRequest, MessageBatch, MessageExt as _, ScheduleContext, ScheduledEvent,
     console_error, console_log, event,
 };
 
 const DAY: Duration = Duration::from_secs(86_400);
-
-#[wasm_bindgen(module = "cloudflare:workers")]
-extern "C" {
-    #[wasm_bindgen(js_name = waitUntil)]
-    fn wait_until(work: Promise);
-}
-
-fn keep_alive(work: Task) {
-    wait_until(future_to_promise(AssertUnwindSafe(async {
-        work.await;
-        Ok(JsValue::UNDEFINED)
-    })));
-}
 
 thread_local!(static CLIENT: RefCell<Option<Redlatch>> = RefCell::default());
 
@@ -44,7 +27,7 @@ fn client(env: &Env) -> Result<Redlatch, Box<dyn Error>> {
 
     let node = Tcp::new(env.var("REDIS_URL")?.to_string())?;
     let builder = Redlatch::builder().node(node).key_prefix("lock:");
-    let redlatch = builder.wait_until(keep_alive).build()?;
+    let redlatch = builder.cloudflare_wait_until().build()?;
     CLIENT.set(Some(redlatch.clone()));
     Ok(redlatch)
 }

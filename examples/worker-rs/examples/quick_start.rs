@@ -1,22 +1,20 @@
 //! The first Worker of docs/edge-rust.md.
 
 use redlatch_wasm::{Redlatch, Tcp};
+use std::error::Error;
 use std::time::Duration;
-use worker::{Context, Env, Request, Response, Result, event};
+use worker::{Context, Env, Request, Response, event};
 
 #[event(fetch)]
-async fn fetch(_request: Request, env: Env, context: Context) -> Result<Response> {
-    let node = Tcp::new(env.var("REDIS_URL")?.to_string()).map_err(|error| error.to_string())?;
-    let builder = Redlatch::builder()
-        .node(node)
-        .key_prefix("lock:")
-        .wait_until(move |work| context.wait_until(work));
-    let redlatch = builder.build().map_err(|error| error.to_string())?;
+async fn fetch(_: Request, env: Env, _: Context) -> Result<Response, Box<dyn Error>> {
+    let node = Tcp::new(env.var("REDIS_URL")?.to_string())?;
+    let builder = Redlatch::builder().node(node).key_prefix("lock:");
+    let redlatch = builder.cloudflare_wait_until().build()?;
 
     let ttl = Duration::from_secs(30);
     match redlatch.using("nightly-report", ttl, async |lock| lock.fence()).await {
-        Ok(fence) => Response::ok(format!("fence {fence:?}")),
-        Err(error) if error.is_contended() => Response::error("busy", 409),
-        Err(error) => Response::error(error.to_string(), 503),
+        Ok(fence) => Ok(Response::ok(format!("fence {fence:?}"))?),
+        Err(error) if error.is_contended() => Ok(Response::error("busy", 409)?),
+        Err(error) => Err(error.into()),
     }
 }

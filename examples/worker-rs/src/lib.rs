@@ -16,7 +16,7 @@ use crate::store::Store;
 type Failure = Box<dyn std::error::Error>;
 
 #[event(fetch)]
-async fn fetch(request: Request, env: Env, context: Context) -> Result<Response> {
+async fn fetch(request: Request, env: Env, _: Context) -> Result<Response> {
     let databases = databases(&env)?;
     let store = Store(databases[0].clone());
     let redlatch = databases
@@ -24,7 +24,7 @@ async fn fetch(request: Request, env: Env, context: Context) -> Result<Response>
         .fold(Redlatch::builder(), Builder::node)
         .key_prefix("lock:")
         // The client may still have to release the lock on a slow node.
-        .wait_until(move |work| context.wait_until(work))
+        .cloudflare_wait_until()
         .build()
         .map_err(|error| error.to_string())?;
 
