@@ -151,7 +151,7 @@ scorecard: (harness "scorecard --runs 3 --more-servers target/servers/redis/redi
     --artefacts target/redlatch-harness/scorecard-one-server") \
     (harness "scorecard --from target/scorecard.json --one-server target/one-server.json --out docs/scorecard.md")
 
-# Measure the driver beside other clients: 15 minutes, or less with `--quick`; see docs/bench.md
+# Measure the driver beside other clients: 20 minutes, or less with `--quick`; see docs/bench.md
 bench *ARGS:
     cargo run --locked --quiet --release -p redlatch-bench -- {{ ARGS }}
 

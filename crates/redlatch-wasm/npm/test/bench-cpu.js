@@ -1,9 +1,10 @@
-// The CPU time of workerd for the locks of a new isolate: on one node beside @upstash/lock, and on
-// three over REST and TCP, both without TLS. Linux only.
+// The CPU time of workerd for the locks of a new isolate: on one node and on three, over REST and
+// TCP, beside @upstash/lock. All are without TLS. Linux only.
 //
 // It does not use miniflare, which starts further isolates afterwards. Each start makes V8 discard
 // the compiled wasm code of all others.
-import { readFileSync, writeFileSync } from "node:fs";
+import { build } from "esbuild";
+import { readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { startFleet } from "./lib/fleet.js";
 import { ask, startWorkerd } from "./lib/worker.js";
@@ -14,18 +15,26 @@ const fleet = await startFleet(["stub", "stub", "stub"]);
 const [{ url, token }] = fleet.config.nodes;
 const connecting = (addresses) => ['import { connect } from "redlatch/connect"',
     `await (await connect(${JSON.stringify(addresses)})).using(id, 30_000, () => {})`];
+const rest = fleet.config.nodes.map((node) => node.url.replace("//", `//:${node.token}@`));
+const tcp = fleet.config.redis.map((port) => `redis://127.0.0.1:${port}`);
 const programs = {
-    "three nodes, REST": connecting(fleet.config.nodes.map((node) => node.url.replace("//", `//:${node.token}@`))),
-    "three nodes, TCP": connecting(fleet.config.redis.map((port) => `redis://127.0.0.1:${port}`)),
-    "one node, REST": ['import { Redlatch, upstash } from "redlatch"',
-        "await new Redlatch([upstash({ url, token, insecure: true })], { waitUntil: (work) => ctx.waitUntil(work) }).using(id, 30_000, () => {})"],
+    "one node, REST": connecting(rest[0]),
+    "one node, TCP": connecting(tcp[0]),
+    "three nodes, REST": connecting(rest),
+    "three nodes, TCP": connecting(tcp),
     "@upstash/lock": ['import { Lock } from "@upstash/lock"; import { Redis } from "@upstash/redis/cloudflare"',
         "const lock = new Lock({ id, redis: new Redis({ url, token, enableTelemetry: false }) }); await lock.acquire(); await lock.release()"],
 };
 
 async function measure([imports, body]) {
-    writeFileSync("bench-worker.js", `${imports}; const [url, token] = ${JSON.stringify([url, token])};
-        export default { async fetch(request, env, ctx) { const id = new URL(request.url).search; if (id) { ${body} } return new Response(); } };`);
+    const contents = `${imports}; const [url, token] = ${JSON.stringify([url, token])};
+        export default { async fetch(request, env, ctx) { const id = new URL(request.url).search; if (id) { ${body} } return new Response(); } };`;
+    // As wrangler bundles: `keepNames` adds a call to each named function that is created.
+    await build({
+        stdin: { contents, resolveDir: "." }, outfile: "bench-worker.js", bundle: true, keepNames: true,
+        format: "esm", conditions: ["workerd"], external: ["*.wasm", "cloudflare:*", "node:*"], logLevel: "error",
+    });
+
     const worker = await startWorkerd("bench-worker.js");
     const cpu = () => sleep(30).then(() => readFileSync(`/proc/${worker.pid}/schedstat`, "utf8").split(" ")[0] / 1e6);
     const lock = async () => ((await ask(`${worker.url}?${Math.random()}`)).ok ? cpu() : Promise.reject(new Error(worker.log())));
@@ -39,8 +48,12 @@ async function measure([imports, body]) {
 const rows = {};
 for (let round = 0; round < ISOLATES; round += 1)
     for (const [name, program] of Object.entries(programs)) (rows[name] ??= []).push(await measure(program));
-const median = (numbers) => Number(numbers.toSorted((a, b) => a - b)[numbers.length >> 1].toFixed(1));
+const median = (numbers) => Number(numbers.toSorted((a, b) => a - b)[numbers.length >> 1].toFixed(2));
 const medians = (all) => Object.fromEntries(Object.keys(all[0]).map((key) => [key, median(all.map((row) => row[key]))]));
 console.log(`CPU time in ms. Medians of ${ISOLATES} isolates.`);
 console.table(Object.fromEntries(Object.entries(rows).map(([name, all]) => [name, medians(all)])));
+
+const ratios = (row, round) => Object.fromEntries(Object.entries(row).map(([key, ms]) => [key, ms / rows["@upstash/lock"][round][key]]));
+console.log("The same, divided by that of @upstash/lock in each round.");
+console.table(Object.fromEntries(Object.entries(rows).map(([name, all]) => [name, medians(all.map(ratios))])));
 process.exit(0);
