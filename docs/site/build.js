@@ -40,7 +40,7 @@ function publish(link) {
         copyFileSync(join(root, file), join(staged, "public", name));
         return `/${name}`;
     }
-    if (![".rs", ".js", ".py", ".toml", ".yml"].includes(extname(file))) throw new Error(`${file} is not on the website: add it to docs/site/pages.js`);
+    if (![".rs", ".js", ".ts", ".py", ".toml", ".yml"].includes(extname(file))) throw new Error(`${file} is not on the website: add it to docs/site/pages.js`);
     const name = `source/${file}.md`;
     write(name, `# ${basename(file)}\n\n\`${file}\`\n\n\`\`\`\`${extname(file).slice(1)}\n${read(file)}\`\`\`\`\n`);
     return `/${name}`;
