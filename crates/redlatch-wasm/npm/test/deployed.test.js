@@ -67,7 +67,8 @@ describe("with the deployed clock", { concurrency: true, timeout: HANG_MS }, () 
         });
     }
 
-    // After a computation, those of an extension time out like these, but at once.
+    // After a computation, those of an extension time out like these, but at once. Only with a
+    // database does the login have a timeout.
     test("a check outlasts the handshakes that another command has begun", async (t) => {
         const { network, lock } = await setUp(t);
         network.isDown = true;
@@ -78,7 +79,7 @@ describe("with the deployed clock", { concurrency: true, timeout: HANG_MS }, () 
             for (const client of [redis, others[0].client]) await client.set(t.name, "another holder");
         }
 
-        const address = [network, ...others].map((it) => `redis://127.0.0.1:${it.port}`).join();
+        const address = [`${network.port}/2`, ...others.map((it) => it.port)].map((it) => `redis://127.0.0.1:${it}`).join();
         assert.equal(await lock({ scenario: "computation", computeFor: 0, address }, work), "lost");
     });
 });

@@ -12,6 +12,7 @@ import {
 } from "../base/constants.js";
 import { NodeError } from "../base/error.js";
 import { nodeError } from "../base/node-error.js";
+import type { TcpBinding } from "./binding.js";
 import { CLUSTER, type Login } from "./url.js";
 
 /** The steps that make a connection ready for locks. */
@@ -30,7 +31,11 @@ export interface Access {
     readonly database: number;
     readonly hasSentinels: boolean;
     readonly isInWorker?: boolean;
+    readonly binding?: TcpBinding | undefined;
 }
+
+/** `tcp/advice.rs` of edge Rust has the same text. */
+const CHECK_BINDING = "check that the binding carries TCP to this host, and to a port without TLS";
 
 /** A server has refused the login. */
 export class LoginError extends NodeError {}
@@ -63,6 +68,8 @@ export function withKindOfServer(error: NodeError): NodeError {
 }
 
 function awaited(step: Step, access: Access): string {
+    if (access.binding && step !== "credentials") return `the ${step} (${CHECK_BINDING})`;
+
     switch (step) {
         case "sentinels":
             return `the sentinels (${otherScheme(access)})`;
@@ -111,6 +118,8 @@ function ofTransport(
     access: Access,
 ): string | undefined {
     const isClosed = code === "ECONNRESET" || code === "EPIPE";
+    if (access.binding) return isClosed || step === "connection" ? CHECK_BINDING : undefined;
+
     // workerd does not say why a connection has failed.
     if (access.isInWorker && step === "connection") {
         return access.tls ? `${WORKER_NETWORK}; ${WORKER_TLS}` : WORKER_NETWORK;

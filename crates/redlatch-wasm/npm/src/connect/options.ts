@@ -20,9 +20,19 @@ export interface ConnectOptions extends ClientOptions {
     readonly credentials?: ((node: string) => Credentials | Promise<Credentials>) | undefined;
     /** The token for an address with `https`. For several, write each as `https://:TOKEN@HOST`. */
     readonly token?: string | undefined;
+    /**
+     * A VPC or service binding of a Cloudflare Worker, which leads to a private server. `redis://`
+     * uses its `connect`, without TLS. A REST address uses its `fetch`, and may begin with `http`.
+     * A list has one item for each address, and `undefined` for a public one.
+     */
+    readonly binding?: Binding | readonly (Binding | undefined)[] | undefined;
     /** Set this to `false` behind a proxy that chooses the server by the prefix of a key. */
     readonly allowsBatches?: boolean;
 }
+
+/** A binding of a Cloudflare Worker, such as `env.VPC`. */
+export type Binding =
+    { connect(address: string): unknown } | { fetch(url: string, init: never): unknown };
 
 /** A login of Redis. */
 export interface Credentials {
@@ -61,8 +71,13 @@ export function settingsOf(address: Address, options: ConnectOptions): Settings 
 
 /** Returns a text that clients have in common if they may share connections. @internal */
 export function sharingKey(address: Address, options: ConnectOptions): string {
-    const { tls, credentials, nodeTimeout } = options;
-    return JSON.stringify([address, comparable({ ...tls }), comparable(credentials), nodeTimeout]);
+    const { tls, credentials, nodeTimeout, binding } = options;
+    const access = [
+        comparable({ ...tls }),
+        comparable(credentials),
+        binding && identityOf(binding),
+    ];
+    return JSON.stringify([address, access, nodeTimeout]);
 }
 
 function problemOf(addresses: readonly Address[], options: ConnectOptions): string | undefined {
@@ -103,7 +118,10 @@ function comparable(value: unknown): unknown {
 
     const object = value as object;
     if (object.constructor === Object) return { entries: Object.entries(object).map(comparable) };
+    return identityOf(object);
+}
 
+function identityOf(object: object): number | undefined {
     if (!identities.has(object)) identities.set(object, ++identityCount);
     return identities.get(object);
 }

@@ -51,7 +51,7 @@ export const CLUSTER =
     "`connect` cannot use a Redis Cluster; install ioredis, and use `new Redlatch([ioredis(new Cluster([{ host, port }], options))])`; docs/node-services.md has the options, also for TLS";
 
 /** Parses a list of addresses, or a text in which commas or spaces separate them. */
-export function parseAddresses(given: unknown): Address[] {
+export function parseAddresses(given: unknown, binding?: unknown): Address[] {
     if (!URL.canParse && "WebSocketPair" in globalThis) {
         throw new InvalidRequestError(
             "`connect` needs a compatibility date from 2022-10-31 on, or the flag `url_standard`",
@@ -77,7 +77,8 @@ export function parseAddresses(given: unknown): Address[] {
 
     return texts.map((text, index) => {
         try {
-            return parseAddress(text);
+            const own = Array.isArray(binding) ? binding[index] : binding;
+            return parseAddress(text, own !== undefined);
         } catch (error) {
             const isForDotNet = /,\s*(password|ssl|abortConnect)\s*=/i.test(text);
             const message = isForDotNet ? CONNECTION_STRING : (error as Error).message;
@@ -86,7 +87,7 @@ export function parseAddresses(given: unknown): Address[] {
     });
 }
 
-function parseAddress(text: string): Address {
+function parseAddress(text: string, hasBinding: boolean): Address {
     if (/^["']/.test(text)) {
         throw new Error(
             "there are quotation marks around it: leave them out, for example in the env file of a container",
@@ -117,7 +118,7 @@ function parseAddress(text: string): Address {
             return sentinels(partsOf(rest, "sentinels", true));
         case "http":
         case "https":
-            return restApi(text);
+            return restApi(text, hasBinding);
         case "redis+cluster":
         case "rediss+cluster":
             throw new Error(CLUSTER);
@@ -170,7 +171,7 @@ function server(parts: Parts): Address {
     };
 }
 
-function restApi(text: string): Address {
+function restApi(text: string, hasBinding: boolean): Address {
     if (!URL.canParse(text)) throw new Error(`it is no valid URL. If it has a token: ${ENCODE}`);
 
     const { protocol, username, password, hostname, origin, pathname, search, hash } = new URL(
@@ -183,7 +184,9 @@ function restApi(text: string): Address {
         );
     }
     if (search || hash) throw new Error("a REST API takes no parameters; pass the option `token`");
-    if (protocol === "http:" && !isLoopback(hostname)) {
+
+    const isPrivate = hasBinding || isLoopback(hostname);
+    if (protocol === "http:" && !isPrivate) {
         throw new Error("http:// would send the token in the clear; use https://");
     }
 
