@@ -16,6 +16,7 @@ export const sections = [
             { text: "Using a lock", file: "docs/using.md" },
             { text: "Edge workers", file: "docs/edge.md" },
             { text: "Edge workers in Rust", file: "docs/edge-rust.md" },
+            { text: "Self-test for a Worker", file: "examples/self-test/README.md", name: "self-test" },
             { text: "Node.js services", file: "docs/node-services.md" },
             { text: "The CLI as a service", file: "docs/services.md" },
             { text: "Recipes", file: "docs/recipes.md" },

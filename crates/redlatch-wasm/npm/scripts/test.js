@@ -37,7 +37,9 @@ function prepare() {
     rmSync(modules, { force: true });
     symlinkSync(join(here, "test/node_modules"), modules);
     cpSync(join(here, "test"), fresh, { recursive: true, filter: (path) => !path.includes("node_modules") && !/package(-lock)?\.json$/.test(path) });
-    cpSync(join(here, "../../../examples/worker"), join(fresh, "example-worker"), { recursive: true, filter: (path) => !path.includes("node_modules") });
+    for (const name of ["worker", "self-test"]) {
+        cpSync(join(here, "../../../examples", name), join(fresh, `example-${name}`), { recursive: true, filter: (path) => !/node_modules|\.dev\.vars/.test(path) });
+    }
     writeFileSync(join(fresh, "package.json"), JSON.stringify({ name: "fresh", private: true, type: "module", dependencies: { redlatch: `file:../${filename}` } }));
     run("npm", ["install", "--offline", "--no-audit", "--no-fund", "--silent"], { cwd: fresh });
 }
