@@ -107,6 +107,14 @@ test("bad arguments are refused with their remedy", async () => {
         ["https://:sesame@localhost", { credentials() {} }, /the option `token`/],
         ["https://:sesame@localhost", { tls }, /rediss/],
         ["http://:sesame@redis.invalid", {}, /in the clear/],
+        [
+            "http://:sesame@a.invalid,http://:sesame@b.invalid",
+            { binding: [{ fetch() {} }, undefined] },
+            /node 2: .*in the clear/,
+        ],
+        ["https://:sesame@redis.invalid", { binding: { connect() {} } }, /no method `fetch`/],
+        ["redis://redis.invalid", { binding: { connect() {} } }, /only in a Cloudflare Worker/],
+        ["redis://redis.invalid", { binding: [] }, /one item for each address/],
     ]) {
         const error = await rejection(connect(addresses, options));
         assert.ok(error instanceof InvalidRequestError, error);

@@ -93,6 +93,16 @@ async fn scenario(input: &Input) -> Result<JsValue, Error> {
             let runs = try_join_all((0..20).map(job)).await?;
             Ok(runs.into_iter().map(JsValue::from).collect::<js_sys::Array>().into())
         }
+        "twoBindings" => {
+            let node = Tcp::new(text(input, "address"))?.binding(get(input, "otherBinding"));
+            let other = Redlatch::builder().node(node).key_prefix("other:").build()?;
+            let inner = async |_| other.using(name, options.clone(), async |_| "done".into()).await;
+            redlatch.using(name, options.clone(), inner).await?
+        }
+        "denial" => {
+            let result = redlatch.using(name, options, async |_| {}).await;
+            Ok(result.is_err_and(|error| error.is_denied()).into())
+        }
         "twoClients" => {
             let other = builder(input)?.key_prefix("other:").build()?;
             let inner = async |_| other.using(name, options.clone(), async |_| {}).await;
@@ -118,10 +128,12 @@ fn client(input: &Input) -> Result<Redlatch, Error> {
 
 fn builder(input: &Input) -> Result<Builder, Error> {
     let mut builder = Redlatch::builder().wait_until(keep_alive);
-    for url in text(input, "address").split(',') {
+    for (index, url) in text(input, "address").split(',').enumerate() {
+        let binding = get(&get(input, "bindings"), &index.to_string());
         builder = match url.strip_prefix("http://:").and_then(|rest| rest.split_once('@')) {
             Some((token, host)) => builder.node(Upstash::new(format!("http://{host}"), token)),
-            None => builder.node(Tcp::new(url)?),
+            None if binding.is_undefined() => builder.node(Tcp::new(url)?),
+            None => builder.node(Tcp::new(url)?.binding(binding)),
         };
     }
     if get(&get(input, "options"), "plain").is_truthy() {

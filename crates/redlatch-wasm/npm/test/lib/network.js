@@ -102,6 +102,10 @@ class Route {
         this.#server.on("close", () => answer(() => client.end())).on("error", () => {});
     }
 
+    get hasServerClosed() {
+        return this.#server.closed;
+    }
+
     /** Delivers what has waited, unless a reset has discarded it. */
     resume() {
         this.isStalled = false;

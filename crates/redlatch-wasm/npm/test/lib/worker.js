@@ -35,9 +35,12 @@ async function bundle(program, prelude = "") {
     return out;
 }
 
-/** By workerd alone; it may speak to this machine, and to itself as `env.SELF`. */
-export function startWorkerd(program, compatibilityFlags, date = LOCAL.date, authorities = []) {
-    return serve(program, { ...LOCAL, compatibilityFlags, date, authorities });
+/**
+ * By workerd alone; it may speak to this machine, and to itself as `env.SELF`.
+ * Each of the `services` is a binding to one port here, as `{ NAME: ["tcp" or "http", port] }`.
+ */
+export function startWorkerd(program, compatibilityFlags, date = LOCAL.date, authorities = [], services = {}) {
+    return serve(program, { ...LOCAL, compatibilityFlags, date, authorities, services });
 }
 
 /** The same, with the clock of a deployed Worker. `variables` are texts in its `env`. */
@@ -45,10 +48,11 @@ export function startDeployed(program, { compatibilityFlags, authorities, variab
     return serve(program, { ...DEPLOYED, compatibilityFlags, authorities, variables });
 }
 
-async function serve(program, { workerd, prelude, date, compatibilityFlags = [], authorities = [], variables = {} }) {
+async function serve(program, { workerd, prelude, date, compatibilityFlags = [], authorities = [], variables = {}, services = {} }) {
     const out = await bundle(program, prelude);
     const texts = Object.entries(variables).map(([name, text]) => `(name = "${name}", text = ${JSON.stringify(text)})`);
-    const bindings = ['(name = "SELF", service = "main")', ...texts];
+    const bindings = ['(name = "SELF", service = "main")', ...texts, ...Object.keys(services).map((name) => `(name = "${name}", service = "${name}")`)];
+    const externals = Object.entries(services).map(([name, [kind, at]]) => `(name = "${name}", external = (address = "127.0.0.1:${at}", ${kind} = ())),`);
     const httpPort = await port();
     writeFileSync(join(out, "config.capnp"), `using Workerd = import "/workerd/workerd.capnp";
 const config :Workerd.Config = (
@@ -62,6 +66,7 @@ const config :Workerd.Config = (
             compatibilityFlags = ${JSON.stringify(compatibilityFlags)},
             bindings = [${bindings.join(", ")}],
         )),
+        ${externals.join("")}
         (name = "internet", network = (allow = ["private", "public", "local"], tlsOptions = (trustedCertificates = ${JSON.stringify(authorities)}))),
     ],
     sockets = [(name = "http", address = "127.0.0.1:${httpPort}", http = (), service = "main")],

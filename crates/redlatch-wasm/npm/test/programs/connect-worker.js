@@ -1,5 +1,6 @@
 // Runs the scenario that a request names, with a client of `connect`.
 import { connect as connectSocket } from "cloudflare:sockets";
+import { RpcStub } from "cloudflare:workers";
 import { Redlatch, Semaphore, once, resp, runOnce } from "redlatch";
 import { connect } from "redlatch/connect";
 
@@ -17,7 +18,8 @@ function compute(ms) {
 }
 
 const scenarios = {
-    using: (redlatch, input) => redlatch.using(input.name, input.ttl ?? TTL, () => work(input)),
+    using: (redlatch, input) =>
+        redlatch.using(input.name, input.ttl ?? TTL, input.call ?? {}, () => work(input)),
 
     async once(redlatch, input) {
         const outcome = await runOnce(redlatch, input.name, 1, TTL, input.call, () => work(input));
@@ -67,6 +69,17 @@ const scenarios = {
         return work(input);
     },
 
+    async twoBindings(redlatch, { address, name, options }, env) {
+        const other = await connect(address, {
+            ...options,
+            keyPrefix: "other:",
+            binding: env.SECOND,
+        });
+        return redlatch.using(name, TTL, () => other.using(name, TTL, () => "done"));
+    },
+
+    denial: (redlatch, input) => scenarios.using(redlatch, input).catch((error) => error.isDenied),
+
     async credentials(_, input) {
         const credentials = () => ({ password: input.passwords.shift() });
         return scenarios.using(
@@ -85,14 +98,30 @@ const scenarios = {
     },
 };
 
+/** Those of `env`, and some that only look like one. */
+function bindingsOf(env) {
+    return {
+        ...env,
+        promising: { connect: async (place) => env.FIRST.connect(place) },
+        noMethod: {},
+        noSocket: { connect: () => ({}) },
+        stub: new RpcStub({}),
+    };
+}
+
 export default {
-    async fetch(request) {
+    async fetch(request, env) {
         try {
             const input = await request.json();
+            if (input.binding) {
+                const find = (name) => bindingsOf(env)[name];
+                input.options.binding = input.binding.map?.(find) ?? find(input.binding);
+            }
+
             const redlatch =
                 globalClients.get(input.global) ?? (await connect(input.address, input.options));
             if (input.global) globalClients.set(input.global, redlatch);
-            return Response.json(await scenarios[input.scenario](redlatch, input));
+            return Response.json(await scenarios[input.scenario](redlatch, input, env));
         } catch (error) {
             return Response.json(`${error}`);
         }

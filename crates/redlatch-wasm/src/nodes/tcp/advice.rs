@@ -11,6 +11,10 @@ use redlatch_types::Vote;
 
 use crate::nodes::{NodeError, gateway};
 
+/// `connect/advice.ts` of the npm package has the same text.
+const CHECK_BINDING: &str =
+    "check that the binding carries TCP to this host, and to a port without TLS";
+
 /// The step that a connection has reached.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
@@ -19,12 +23,19 @@ pub(super) enum Step {
     Answer,
 }
 
-pub(super) fn of_timeout(server: &Server, step: Step, timeout: Duration) -> NodeError {
+pub(super) fn of_timeout(
+    server: &Server,
+    has_binding: bool,
+    step: Step,
+    timeout: Duration,
+) -> NodeError {
     let without_tls = match server.tls_parameter {
         Some(name) => format!("the parameter `{name}` {TURNS_TLS_ON}"),
         None => TRY_WITHOUT_TLS.to_owned(),
     };
     let awaited = match (step, server.node.needs_tls) {
+        (Step::Connection, _) if has_binding => format!("the connection ({CHECK_BINDING})"),
+        (Step::Login, _) if has_binding => format!("the login ({CHECK_BINDING})"),
         (Step::Connection, true) => {
             format!("the connection and TLS ({CHECK_NETWORK}; {without_tls})")
         }
@@ -42,8 +53,9 @@ pub(super) fn of_timeout(server: &Server, step: Step, timeout: Duration) -> Node
 }
 
 /// workerd does not say why a connection has failed.
-pub(super) fn of_socket(server: &Server, step: Step, text: &str) -> NodeError {
+pub(super) fn of_socket(server: &Server, has_binding: bool, step: Step, text: &str) -> NodeError {
     let advice: &[&str] = match (step, server.node.needs_tls) {
+        (Step::Connection | Step::Login, _) if has_binding => &[CHECK_BINDING],
         (Step::Connection, true) => &[WORKER_NETWORK, WORKER_TLS],
         (Step::Connection, false) => &[WORKER_NETWORK],
         (Step::Login, true) => &[WORKER_TLS],

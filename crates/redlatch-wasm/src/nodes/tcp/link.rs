@@ -13,6 +13,7 @@ use redlatch_core::connecting::{
 use redlatch_core::embed::node::Server;
 use redlatch_core::embed::resp::{Frame, Item, encode};
 use redlatch_core::wire::{Diagnosis, STALE_CONNECTION};
+use wasm_bindgen::JsValue;
 use wasm_bindgen_futures::spawn_local;
 
 use super::advice::{self, Step};
@@ -23,6 +24,7 @@ use crate::nodes::{NodeError, Purpose, Value};
 
 /// The least time for all handshakes. They go on after a shorter timeout, for the next attempt.
 const HANDSHAKES: Duration = Duration::from_secs(6);
+const SELECT: &[u8] = b"*2\r\n$6\r\nSELECT\r\n";
 const UNEXPECTED: &str = "unexpected answer; check that the port is that of Redis";
 
 /// The commands that a link accepts.
@@ -42,10 +44,18 @@ struct Command {
 
 pub(super) struct Link {
     server: Rc<Server>,
+    binding: Option<JsValue>,
     socket: Socket,
+    /// The step from which commands are written.
+    writes_from: Step,
     step: Cell<Step>,
     takes: Cell<Takes>,
-    /// The unanswered commands. While there are any, a task serves them.
+    /// Whether a task reads the replies that are due.
+    is_served: Cell<bool>,
+    has_sent_acquire: Cell<bool>,
+    /// The server's objection to a login that commands have followed.
+    refusal: OnceCell<NodeError>,
+    /// The unanswered commands.
     commands: RefCell<VecDeque<Command>>,
     replies: Cell<u64>,
     idle_time: Cell<Duration>,
@@ -60,13 +70,28 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn open(server: Rc<Server>, pause: Duration) -> Result<Self, NodeError> {
-        let socket = Socket::connect(&server.node.address, server.node.needs_tls);
+    pub(super) fn open(
+        server: Rc<Server>,
+        binding: Option<JsValue>,
+        pause: Duration,
+    ) -> Result<Self, NodeError> {
+        let socket = Socket::connect(&server.node.address, server.node.needs_tls, binding.as_ref())
+            .map_err(|text| {
+                advice::of_socket(&server, binding.is_some(), Step::Connection, &text)
+            })?;
+        // After a refused `SELECT`, a command would run in database 0.
+        let has_database = server.handshake().iter().any(|it| it.starts_with(SELECT));
+
         Ok(Self {
-            socket: socket.map_err(|text| advice::of_socket(&server, Step::Connection, &text))?,
             server,
+            binding,
+            socket,
+            writes_from: if has_database { Step::Answer } else { Step::Login },
             step: Cell::new(Step::Connection),
             takes: Cell::new(Takes::All),
+            is_served: Cell::new(false),
+            has_sent_acquire: Cell::new(false),
+            refusal: OnceCell::new(),
             commands: RefCell::default(),
             replies: Cell::new(0),
             idle_time: Cell::new(WORKER_IDLE),
@@ -77,13 +102,13 @@ impl Link {
         })
     }
 
-    pub(super) fn leads_to(&self, server: &Server) -> bool {
-        self.server.node == server.node
+    pub(super) fn leads_to(&self, server: &Server, binding: Option<&JsValue>) -> bool {
+        self.server.node == server.node && self.binding.as_ref() == binding
     }
 
-    /// Whether it had a connection, which has ended.
+    /// Whether its connection has ended, other than after a refusal of the login.
     pub(super) fn is_broken(&self) -> bool {
-        self.step.get() == Step::Answer && self.error.get().is_some()
+        self.is_writable() && self.error.get().is_some() && self.refusal.get().is_none()
     }
 
     /// Whether its handshakes timed out sooner than this check may, as after a computation.
@@ -102,10 +127,18 @@ impl Link {
             return false;
         }
 
+        let is_logged_in = self.step.get() == Step::Answer && self.refusal.get().is_none();
+        if self.failed_at.get().is_some() && !is_logged_in {
+            // An acquire may have run, so its release does not wait for the end of the pause.
+            let is_owed = purpose == Purpose::Release && self.has_sent_acquire.get();
+            let has_ended = self.error.get().is_some() || self.socket.is_spoilt();
+            return !(is_owed && has_ended);
+        }
+
         match self.takes.get() {
             Takes::All => !self.socket.is_spoilt(),
             Takes::Releases => purpose == Purpose::Release,
-            Takes::Nothing => self.error.get().is_some() && !self.is_broken(),
+            Takes::Nothing => false,
         }
     }
 
@@ -121,23 +154,24 @@ impl Link {
         args: &[Vec<u8>],
         timeout: Duration,
     ) -> Result<Value, NodeError> {
-        if let Some(error) = self.error.get() {
+        let refusal = self.refusal.get().filter(|_| purpose != Purpose::Release);
+        if let Some(error) = self.error.get().or(refusal) {
             return Err(error.clone());
         }
 
         self.socket.stay_open();
         let _cleanup = OnDrop(|| self.close_when_idle());
 
-        // After a refused `SELECT`, a command would run in database 0.
         let bytes = encode(args);
-        let is_ready = self.step.get() == Step::Answer;
+        let is_ready = self.is_writable();
         if is_ready {
+            self.note_sent(purpose);
             self.socket.write(&bytes);
         }
 
         let (caller, answer) = oneshot::channel();
         self.commands.borrow_mut().push_back(Command { bytes, purpose, caller });
-        if self.commands.borrow().len() == 1 {
+        if !self.is_served.replace(true) {
             spawn_local(self.clone().serve(timeout.max(HANDSHAKES)));
         }
 
@@ -153,14 +187,15 @@ impl Link {
             self.takes.set(if awaits_release { Takes::Releases } else { Takes::Nothing });
         }
         self.choose_idle_time(purpose, None);
-        Err(advice::of_timeout(&self.server, self.step.get(), timeout))
+        Err(self.timeout_error(timeout))
     }
 
     /// Runs until all commands have ended.
     async fn serve(self: Rc<Self>, patience: Duration) {
         if let Err(error) = self.answer_commands(patience).await {
-            self.error.get_or_init(|| error.clone());
-            if self.step.get() != Step::Answer {
+            let error = self.error.get_or_init(|| self.refusal.get().cloned().unwrap_or(error));
+            let is_retired = self.takes.get() == Takes::Nothing;
+            if self.step.get() != Step::Answer && !is_retired {
                 self.failed_at.get_or_init(steady);
             }
 
@@ -169,24 +204,34 @@ impl Link {
                 let _gone = command.caller.send(Err(error.clone()));
             }
         }
+        self.is_served.set(false);
         self.close_when_idle();
     }
 
     async fn answer_commands(&self, patience: Duration) -> Result<(), NodeError> {
-        if self.step.get() != Step::Answer {
-            let Some(login) = within(patience, self.log_in()).await else {
+        if self.step.get() == Step::Connection {
+            let Some(opened) = within(patience, self.make_writable()).await else {
                 self.timed_out_after.get_or_init(|| patience);
-                return Err(advice::of_timeout(&self.server, self.step.get(), patience));
+                return Err(self.timeout_error(patience));
             };
-            login?;
-            self.write_held_back();
+            opened?;
+        }
+
+        // This has no timeout, and goes on after a refusal, so that a release can follow its
+        // acquire: a server whose default user is open runs commands after a wrong password.
+        if self.step.get() == Step::Login {
+            if let Some(refusal) = self.read_refusal().await? {
+                self.refusal.get_or_init(|| refusal);
+                self.failed_at.get_or_init(steady);
+            }
+            self.step.set(Step::Answer);
         }
 
         while !self.commands.borrow().is_empty() {
             let frame = self.next_frame().await?;
             self.note_reply(&frame);
             if let Some(command) = self.commands.borrow_mut().pop_front() {
-                let answer = value_of(frame);
+                let answer = self.answer_of(command.purpose, frame);
                 self.choose_idle_time(command.purpose, Some(&answer));
                 let _gone = command.caller.send(answer);
             }
@@ -196,44 +241,78 @@ impl Link {
         Ok(())
     }
 
-    async fn log_in(&self) -> Result<(), NodeError> {
+    /// Connects, and writes the login and the commands that have waited.
+    async fn make_writable(&self) -> Result<(), NodeError> {
         self.socket.opened().await.map_err(|text| self.failure(&text))?;
         self.step.set(Step::Login);
 
-        let commands = self.server.handshake();
-        if commands.is_empty() {
-            return self.ping().await;
+        let mut login = self.server.handshake().concat();
+        if login.is_empty() {
+            // Its answer tells a missing password from other errors.
+            login = encode(&[b"PING".into()]);
+        }
+        if self.is_writable() {
+            self.write_held_back(login);
+            return Ok(());
         }
 
-        self.socket.write(&commands.concat());
-        for _ in commands {
-            let frame = self.next_frame().await?;
-            if let Frame::Error(text) = &frame {
-                return Err(advice::of_login(&self.server, text));
-            } else if frame != Frame::Ok {
-                return Err(NodeError::new(UNEXPECTED));
-            }
+        self.socket.write(&login);
+        if let Some(refusal) = self.read_refusal().await? {
+            return Err(refusal);
         }
+        self.step.set(Step::Answer);
+        self.write_held_back(Vec::new());
         Ok(())
     }
 
-    /// The kernel accepts connections even for a server that hangs, or that expects TLS.
-    async fn ping(&self) -> Result<(), NodeError> {
-        self.socket.write(&encode(&[b"PING".into()]));
-        let Frame::Error(text) = self.next_frame().await? else { return Ok(()) };
+    /// Reads the replies to the login, up to the first that refuses it.
+    async fn read_refusal(&self) -> Result<Option<NodeError>, NodeError> {
+        let commands = self.server.handshake();
+        if commands.is_empty() {
+            let Frame::Error(text) = self.next_frame().await? else { return Ok(None) };
+            let forbids_ping = text.starts_with("NOPERM") || text.contains("unknown command");
+            return Ok((!forbids_ping).then(|| advice::of_login(&self.server, &text)));
+        }
 
-        let is_forbidden = text.starts_with("NOPERM") || text.contains("unknown command");
-        if is_forbidden { Ok(()) } else { Err(advice::of_login(&self.server, &text)) }
+        for _ in commands {
+            let frame = self.next_frame().await?;
+            if let Frame::Error(text) = &frame {
+                return Ok(Some(advice::of_login(&self.server, text)));
+            } else if frame != Frame::Ok {
+                return Ok(Some(NodeError::new(UNEXPECTED)));
+            }
+        }
+        Ok(None)
     }
 
-    fn write_held_back(&self) {
-        self.step.set(Step::Answer);
-
+    /// Writes `bytes`, and with them the commands that have waited.
+    fn write_held_back(&self, mut bytes: Vec<u8>) {
         // Only a release is of use after its caller has given up.
         let mut commands = self.commands.borrow_mut();
         commands.retain(|it| it.purpose == Purpose::Release || !it.caller.is_canceled());
         for command in &*commands {
-            self.socket.write(&command.bytes);
+            self.note_sent(command.purpose);
+            bytes.extend(&command.bytes);
+        }
+        self.socket.write(&bytes);
+    }
+
+    fn is_writable(&self) -> bool {
+        [self.writes_from, Step::Answer].contains(&self.step.get())
+    }
+
+    fn note_sent(&self, purpose: Purpose) {
+        if purpose != Purpose::Release {
+            self.has_sent_acquire.set(true);
+        }
+    }
+
+    /// After a refused login, only a release may succeed, or learn that its script is missing.
+    fn answer_of(&self, purpose: Purpose, frame: Frame) -> Result<Value, NodeError> {
+        let has_failed = matches!(&frame, Frame::Error(text) if !text.starts_with("NOSCRIPT"));
+        match self.refusal.get() {
+            Some(refusal) if purpose != Purpose::Release || has_failed => Err(refusal.clone()),
+            _ => value_of(frame),
         }
     }
 
@@ -277,8 +356,12 @@ impl Link {
         }
     }
 
+    fn timeout_error(&self, timeout: Duration) -> NodeError {
+        advice::of_timeout(&self.server, self.binding.is_some(), self.step.get(), timeout)
+    }
+
     fn failure(&self, text: &str) -> NodeError {
-        advice::of_socket(&self.server, self.step.get(), text)
+        advice::of_socket(&self.server, self.binding.is_some(), self.step.get(), text)
     }
 }
 

@@ -11,20 +11,23 @@ use std::time::Duration;
 
 use redlatch_core::embed::node::Server;
 use redlatch_types::{Error, InvalidInput};
+use wasm_bindgen::JsValue;
 
 use self::link::Link;
+use super::http::get;
 use super::{Answer, Node, NodeError, Purpose, Value};
 use crate::invocation::{Hint, Invocation};
 
 /// An ordinary Redis, from a Cloudflare Worker.
 ///
 /// Each invocation opens one connection to it, at its first command. All clients with the same
-/// address share that. With TLS, the server needs a certificate of a public authority.
+/// address and binding share that. With TLS, the server needs a certificate of a public authority.
 ///
 /// A program that uses this type imports `cloudflare:sockets`, so it runs only in Workers.
 #[derive(Clone)]
 pub struct Tcp {
     server: Rc<Server>,
+    binding: Option<JsValue>,
     previous: Rc<Hint>,
 }
 
@@ -49,7 +52,17 @@ impl Tcp {
     /// [`Error::Invalid`] unless this is the address of one server on TCP.
     pub fn new(url: impl AsRef<str>) -> Result<Self, Error> {
         let server = Server::parse(url.as_ref()).map_err(InvalidInput::Options)?;
-        Ok(Self { server: Rc::new(server), previous: Rc::default() })
+        Ok(Self { server: Rc::new(server), binding: None, previous: Rc::default() })
+    }
+
+    /// Connects through a VPC or service binding, such as `env.service("VPC")?`, to reach a private
+    /// server.
+    ///
+    /// Building the client fails if the binding has no method `connect`, or if the address asks for
+    /// TLS, which bindings lack.
+    #[must_use]
+    pub fn binding(self, binding: impl AsRef<JsValue>) -> Self {
+        Self { binding: Some(binding.as_ref().clone()), ..self }
     }
 
     async fn exchange(
@@ -79,7 +92,7 @@ impl Tcp {
         let mut links = invocation.links.borrow_mut();
         let known = links.iter().enumerate().find_map(|(index, link)| {
             let link = link.clone().downcast::<Link>().ok()?;
-            link.leads_to(&self.server).then_some((index, link))
+            link.leads_to(&self.server, self.binding.as_ref()).then_some((index, link))
         });
 
         let mut pause = Duration::ZERO;
@@ -92,7 +105,7 @@ impl Tcp {
             links.swap_remove(index);
         }
 
-        let link = Rc::new(Link::open(self.server.clone(), pause)?);
+        let link = Rc::new(Link::open(self.server.clone(), self.binding.clone(), pause)?);
         links.push(link.clone());
         Ok(link)
     }
@@ -134,6 +147,13 @@ impl Node for Tcp {
 
     fn check_settings(&self) -> Result<Option<String>, &'static str> {
         let Server { node, is_insecure, has_unused_parts, .. } = &*self.server;
+        if self.binding.as_ref().is_some_and(|it| !get(it, "connect").is_function()) {
+            return Err("the binding has no method `connect`; pass a VPC or service binding");
+        }
+        // A binding that ignored the request for TLS would send the password in the clear.
+        if self.binding.is_some() && node.needs_tls {
+            return Err("a binding carries only plain TCP; use redis:// and a port without TLS");
+        }
         if *is_insecure {
             return Err("leave out `#insecure`: a Worker always checks certificates");
         }

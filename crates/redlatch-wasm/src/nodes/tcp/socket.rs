@@ -3,17 +3,19 @@
 //! When an invocation ends, its futures are never dropped. So an idle socket has none, which would
 //! leak with each request: JavaScript alone waits for its end, and closes it.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use js_sys::{Array, Object, Promise, Uint8Array};
+use js_sys::{Array, Function, Object, Promise, Reflect, Uint8Array};
 use redlatch_core::embed::resp::{Frame, Parser};
 use wasm_bindgen::prelude::*;
 use wasm_bindgen_futures::JsFuture;
 
 use crate::nodes::http::{failure, get, method, set};
 use crate::nodes::timer::{clear_timeout, start_timer};
+
+const NO_SOCKET: &str = "`connect` of the binding has returned no socket";
 
 // The linker drops this import from a program that never connects.
 #[wasm_bindgen(module = "cloudflare:sockets")]
@@ -25,10 +27,10 @@ extern "C" {
 #[wasm_bindgen]
 extern "C" {
     type Stream;
-    #[wasm_bindgen(method, js_name = getReader)]
-    fn reader(this: &Stream) -> Reader;
-    #[wasm_bindgen(method, js_name = getWriter)]
-    fn writer(this: &Stream) -> Writer;
+    #[wasm_bindgen(method, catch, js_name = getReader)]
+    fn reader(this: &Stream) -> Result<Reader, JsValue>;
+    #[wasm_bindgen(method, catch, js_name = getWriter)]
+    fn writer(this: &Stream) -> Result<Writer, JsValue>;
 
     type Reader;
     #[wasm_bindgen(method)]
@@ -45,9 +47,9 @@ extern "C" {
 }
 
 pub(super) struct Socket {
-    handle: JsValue,
-    reader: Reader,
-    writer: Writer,
+    /// Until it is open, this may be a promise of the socket.
+    handle: RefCell<JsValue>,
+    streams: OnceCell<(Reader, Writer)>,
     parser: RefCell<Parser>,
     frames: RefCell<VecDeque<Frame>>,
     /// A read that began while no reply was due, and the list into which its result goes.
@@ -57,15 +59,24 @@ pub(super) struct Socket {
 
 impl Socket {
     /// Begins to connect to `HOST:PORT`.
-    pub(super) fn connect(address: &str, needs_tls: bool) -> Result<Self, String> {
-        let options = Object::new();
-        set(&options, "secureTransport", &if needs_tls { "on" } else { "off" }.into());
-        let handle = connect(address, &options).map_err(|error| failure(&error))?;
+    pub(super) fn connect(
+        address: &str,
+        needs_tls: bool,
+        binding: Option<&JsValue>,
+    ) -> Result<Self, String> {
+        let handle = if let Some(binding) = binding {
+            let connect = get(binding, "connect").unchecked_into::<Function>();
+            // On the stub of a remote object, `call` would be a remote method too.
+            Reflect::apply(&connect, binding, &Array::of1(&address.into()))
+        } else {
+            let options = Object::new();
+            set(&options, "secureTransport", &if needs_tls { "on" } else { "off" }.into());
+            connect(address, &options)
+        };
 
         Ok(Self {
-            reader: get(&handle, "readable").unchecked_into::<Stream>().reader(),
-            writer: get(&handle, "writable").unchecked_into::<Stream>().writer(),
-            handle,
+            handle: handle.map_err(|error| failure(&error))?.into(),
+            streams: OnceCell::new(),
             parser: Parser::for_all_replies().into(),
             frames: RefCell::default(),
             idle_read: RefCell::default(),
@@ -75,22 +86,37 @@ impl Socket {
 
     /// Waits for the handshakes of TCP and TLS.
     pub(super) async fn opened(&self) -> Result<(), String> {
-        settled(get(&self.handle, "opened")).await.map(drop)
+        let handle = self.handle.take();
+        let handle = settled(handle).await?;
+
+        let stream = |name| get(&handle, name).unchecked_into::<Stream>();
+        let (readable, writable) = (stream("readable"), stream("writable"));
+        if !readable.is_object() {
+            return Err(NO_SOCKET.into());
+        }
+
+        let streams = readable.reader().ok().zip(writable.writer().ok()).ok_or(NO_SOCKET)?;
+        self.streams.get_or_init(|| streams);
+        self.handle.replace(handle.clone());
+        settled(get(&handle, "opened")).await.map(drop)
     }
 
     pub(super) fn write(&self, bytes: &[u8]) {
+        let Some((_, writer)) = self.streams.get() else { return };
+
         // If a connection cannot be written to, reading fails too, and reports the error.
         let ignore = method(&Array::new(), "push");
-        self.writer.write(&bytes.into()).then(&ignore, &ignore);
+        writer.write(&bytes.into()).then(&ignore, &ignore);
     }
 
     pub(super) async fn next_frame(&self) -> Result<Frame, String> {
+        let (reader, _) = self.streams.get().ok_or(NO_SOCKET)?;
         loop {
             if let Some(frame) = self.frames.borrow_mut().pop_front() {
                 return Ok(frame);
             }
 
-            let read = self.idle_read.take().map_or_else(|| self.reader.read(), |(read, _)| read);
+            let read = self.idle_read.take().map_or_else(|| reader.read(), |(read, _)| read);
             let chunk = get(&settled(read.into()).await?, "value");
             if chunk.is_undefined() {
                 return Err("the server has closed the connection".into());
@@ -104,9 +130,11 @@ impl Socket {
 
     /// Notes that no reply is due.
     pub(super) fn rest(&self) {
+        let Some((reader, _)) = self.streams.get() else { return };
+
         let results = Array::new();
         let note = method(&results, "push");
-        let read = self.reader.read();
+        let read = reader.read();
         read.then(&note, &note);
         self.idle_read.replace(Some((read, results)));
     }
@@ -119,7 +147,10 @@ impl Socket {
 
     pub(super) fn close_after(&self, delay: Duration) {
         self.stay_open();
-        self.close_timer.set(Some(start_timer(&method(&self.handle, "close"), delay)));
+        let handle = self.handle.borrow();
+        if self.streams.get().is_some() && get(&handle, "close").is_function() {
+            self.close_timer.set(Some(start_timer(&method(&handle, "close"), delay)));
+        }
     }
 
     pub(super) fn stay_open(&self) {
@@ -130,5 +161,5 @@ impl Socket {
 }
 
 async fn settled(promise: JsValue) -> Result<JsValue, String> {
-    JsFuture::from(promise.unchecked_into::<Promise>()).await.map_err(|error| failure(&error))
+    JsFuture::from(Promise::resolve(&promise)).await.map_err(|error| failure(&error))
 }
