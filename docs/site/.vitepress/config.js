@@ -21,7 +21,7 @@ export default {
         outline: { level: [2, 3] },
         sidebar,
         nav: [
-            { text: "Quick start", activeMatch: "/quick-start", items: sidebar[0].items },
+            { text: "Quick start", link: "/quick-start" },
             { text: "Recipes", link: "/recipes" },
             { text: "Nodes", link: "/nodes" },
             { text: "How it works", link: "/how-it-works" },

@@ -8,19 +8,13 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use js_sys::{Date, Promise, Reflect};
-use redlatch_wasm::{Builder, Error, Options, Outcome, Redlatch, Task, Tcp, Upstash};
+use redlatch_wasm::{Builder, Error, Options, Outcome, Redlatch, Tcp, Upstash};
 use wasm_bindgen::prelude::*;
-use wasm_bindgen_futures::{JsFuture, future_to_promise};
+use wasm_bindgen_futures::JsFuture;
 
 const TTL: Duration = Duration::from_secs(600);
 
 thread_local!(static GLOBAL_CLIENTS: RefCell<HashMap<String, Redlatch>> = RefCell::default());
-
-#[wasm_bindgen(module = "cloudflare:workers")]
-extern "C" {
-    #[wasm_bindgen(js_name = waitUntil)]
-    fn wait_until(work: Promise);
-}
 
 #[wasm_bindgen]
 extern "C" {
@@ -127,7 +121,7 @@ fn client(input: &Input) -> Result<Redlatch, Error> {
 }
 
 fn builder(input: &Input) -> Result<Builder, Error> {
-    let mut builder = Redlatch::builder().wait_until(keep_alive);
+    let mut builder = Redlatch::builder().cloudflare_wait_until();
     for (index, url) in text(input, "address").split(',').enumerate() {
         let binding = get(&get(input, "bindings"), &index.to_string());
         builder = match url.strip_prefix("http://:").and_then(|rest| rest.split_once('@')) {
@@ -142,13 +136,6 @@ fn builder(input: &Input) -> Result<Builder, Error> {
 
     let is_in_background = get(&get(input, "options"), "releaseInBackground").is_truthy();
     Ok(if is_in_background { builder.release_in_background() } else { builder })
-}
-
-fn keep_alive(work: Task) {
-    wait_until(future_to_promise(async {
-        work.await;
-        Ok(JsValue::UNDEFINED)
-    }));
 }
 
 fn options(ttl: Duration, given: &JsValue) -> Options {
