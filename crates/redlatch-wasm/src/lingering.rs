@@ -1,0 +1,68 @@
+//! Counts the locks that have only their cleanup left. All clients share the count, because an
+//! application may create a client for each request.
+
+use core::sync::atomic::Ordering::Relaxed;
+use core::sync::atomic::{AtomicU64, AtomicUsize};
+
+use crate::clock::Clock;
+
+/// In a Worker, the count begins anew this often. The locks of a cancelled request are never
+/// dropped, and would use up the cap for good.
+const WORKER_PERIOD_NANOS: u64 = 600 * 1_000_000_000;
+
+/// Counts one lock until it is dropped.
+pub(crate) struct Lingering {
+    period: u64,
+}
+
+impl Lingering {
+    /// Also returns how many other locks linger.
+    pub(crate) fn begin(clock: &Clock) -> (Self, usize) {
+        let now = clock.latest().as_nanos();
+        let period = if clock.is_of_worker { now / WORKER_PERIOD_NANOS } else { 0 };
+
+        let others = with_count(|count| {
+            if count.period.swap(period, Relaxed) != period {
+                count.locks.store(0, Relaxed);
+            }
+            count.locks.fetch_add(1, Relaxed)
+        });
+        (Self { period }, others)
+    }
+}
+
+impl Drop for Lingering {
+    fn drop(&mut self) {
+        with_count(|Count { period, locks }| {
+            if period.load(Relaxed) == self.period {
+                // A request whose clock lags can begin the same period a second time.
+                locks.store(locks.load(Relaxed).saturating_sub(1), Relaxed);
+            }
+        });
+    }
+}
+
+/// Only one thread uses it. It has atomics so that it can be a `static`.
+struct Count {
+    period: AtomicU64,
+    locks: AtomicUsize,
+}
+
+impl Count {
+    const fn new() -> Self {
+        Self { period: AtomicU64::new(0), locks: AtomicUsize::new(0) }
+    }
+}
+
+/// On the host, tests run in threads, and must not affect each other.
+#[cfg(feature = "client")]
+fn with_count<T>(access: impl FnOnce(&Count) -> T) -> T {
+    thread_local!(static COUNT: Count = const { Count::new() });
+    COUNT.with(access)
+}
+
+#[cfg(not(feature = "client"))]
+fn with_count<T>(access: impl FnOnce(&Count) -> T) -> T {
+    static COUNT: Count = Count::new();
+    access(&COUNT)
+}
