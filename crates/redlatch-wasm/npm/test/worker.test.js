@@ -296,6 +296,23 @@ function testLocks(site) {
 function testSettings(site) {
     const { server, worker } = site;
 
+    test("a release follows its acquire on a connection that another call has replaced", async (t) => {
+        const { lock } = await setUp(t, site);
+        const [{ client, port }] = await useServers(1);
+        await lock({ address: `redis://${HOST}:${port}` });
+
+        const network = await startNetwork(t, port);
+        const { routes } = network;
+        Object.defineProperty(network, "isDown", { get: () => routes.length === 0 });
+        const address = `redis://${HOST}:${network.port}`;
+        const options = { ...QUICK_RETRIES, nodeTimeout: 2000 };
+        assert.equal(await lock({ scenario: "beside", address, options }), "done");
+
+        routes[0].resume();
+        await until("the server has read it all", () => routes[0].hasServerClosed);
+        assert.equal(await client.exists(t.name), 0);
+    });
+
     onlyInJavaScript("`credentials` is asked again after a refusal", async (t) => {
         const { lock } = await setUp(t, site);
         const address = `redis://${HOST}:${server.port}/2`;

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join, try_join_all};
 use js_sys::{Date, Promise, Reflect};
 use redlatch_wasm::{Builder, Error, Options, Outcome, Redlatch, Tcp, Upstash};
 use wasm_bindgen::prelude::*;
@@ -92,6 +92,12 @@ async fn scenario(input: &Input) -> Result<JsValue, Error> {
             let other = Redlatch::builder().node(node).key_prefix("other:").build()?;
             let inner = async |_| other.using(name, options.clone(), async |_| "done".into()).await;
             redlatch.using(name, options.clone(), inner).await?
+        }
+        "beside" => {
+            let hasty = options.clone().node_timeout(Duration::from_millis(200));
+            let first = redlatch.using(name, options, async |_| {});
+            drop(join(first, redlatch.using("beside", hasty, async |_| {})).await);
+            Ok(input.work().await)
         }
         "denial" => {
             let result = redlatch.using(name, options, async |_| {}).await;

@@ -78,6 +78,15 @@ const scenarios = {
         return redlatch.using(name, TTL, () => other.using(name, TTL, () => "done"));
     },
 
+    /** The second call gives up on a connection while the first still waits on it. */
+    async beside(redlatch, input) {
+        await Promise.allSettled([
+            redlatch.using(input.name, TTL, () => {}),
+            redlatch.using("beside", TTL, { nodeTimeout: 200 }, () => {}),
+        ]);
+        return work(input);
+    },
+
     denial: (redlatch, input) => scenarios.using(redlatch, input).catch((error) => error.isDenied),
 
     async credentials(_, input) {

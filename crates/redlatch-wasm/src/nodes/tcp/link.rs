@@ -3,7 +3,7 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use futures_channel::oneshot;
@@ -53,6 +53,10 @@ pub(super) struct Link {
     /// Whether a task reads the replies that are due.
     is_served: Cell<bool>,
     has_sent_acquire: Cell<bool>,
+    /// The stalled links that it has replaced. Their acquires may still arrive.
+    stalled: Vec<Weak<Self>>,
+    /// Whether it is one of those, and so stays open for copies of releases.
+    awaits_copies: Cell<bool>,
     /// The server's objection to a login that commands have followed.
     refusal: OnceCell<NodeError>,
     /// The unanswered commands.
@@ -74,6 +78,7 @@ impl Link {
         server: Rc<Server>,
         binding: Option<JsValue>,
         pause: Duration,
+        stalled: Vec<Weak<Self>>,
     ) -> Result<Self, NodeError> {
         let socket = Socket::connect(&server.node.address, server.node.needs_tls, binding.as_ref())
             .map_err(|text| {
@@ -91,6 +96,8 @@ impl Link {
             takes: Cell::new(Takes::All),
             is_served: Cell::new(false),
             has_sent_acquire: Cell::new(false),
+            stalled,
+            awaits_copies: Cell::new(false),
             refusal: OnceCell::new(),
             commands: RefCell::default(),
             replies: Cell::new(0),
@@ -142,10 +149,27 @@ impl Link {
         }
     }
 
-    /// Closes the connection as soon as its commands have ended.
-    pub(super) fn retire(&self) {
-        self.takes.set(Takes::Nothing);
+    /// Closes the connection after its commands. Returns the stalled links for its successor.
+    pub(super) fn retire(self: &Rc<Self>) -> Vec<Weak<Self>> {
+        let mut stalled = self.stalled.clone();
+        stalled.retain(|link| link.strong_count() > 0);
+        if self.takes.replace(Takes::Nothing) == Takes::Releases {
+            self.awaits_copies.set(true);
+            stalled.push(Rc::downgrade(self));
+        }
+
         self.close_when_idle();
+        stalled
+    }
+
+    /// Writes a release behind the acquires of the stalled links.
+    pub(super) fn copy_release(&self, args: &[Vec<u8>]) {
+        for link in self.stalled.iter().filter_map(Weak::upgrade).filter(|it| it.is_served.get()) {
+            let (bytes, caller) = (encode(args), oneshot::channel().0);
+            link.socket.write(&bytes);
+            let command = Command { bytes, purpose: Purpose::Release, caller };
+            link.commands.borrow_mut().push_back(command);
+        }
     }
 
     pub(super) async fn send(
@@ -352,7 +376,8 @@ impl Link {
     fn close_when_idle(&self) {
         if self.commands.borrow().iter().all(|it| it.caller.is_canceled()) {
             let is_retired = self.takes.get() == Takes::Nothing;
-            self.socket.close_after(if is_retired { Duration::ZERO } else { self.idle_time.get() });
+            let retired_time = if self.awaits_copies.get() { WORKER_IDLE } else { Duration::ZERO };
+            self.socket.close_after(if is_retired { retired_time } else { self.idle_time.get() });
         }
     }
 

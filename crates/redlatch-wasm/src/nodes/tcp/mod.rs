@@ -77,6 +77,12 @@ impl Tcp {
         let link = self.link(&invocation, purpose, timeout)?;
         let answer = link.send(purpose, &command, timeout).await;
 
+        // Only now: a release that ran after its copy would report a lost lock.
+        let lacks_script = answer.as_ref().is_err_and(|it| it.text.starts_with("NOSCRIPT"));
+        if purpose == Purpose::Release && !lacks_script {
+            link.copy_release(&command);
+        }
+
         invocation.recall();
         let is_disconnection = link.is_broken() || link.gave_up_before(purpose, timeout);
         answer.map_err(|error| NodeError { is_disconnection, ..error })
@@ -96,16 +102,17 @@ impl Tcp {
         });
 
         let mut pause = Duration::ZERO;
+        let mut stalled = Vec::new();
         if let Some((index, link)) = known {
             if link.takes(purpose) && !link.gave_up_before(purpose, timeout) {
                 return Ok(link);
             }
             pause = link.next_pause();
-            link.retire();
+            stalled = link.retire();
             links.swap_remove(index);
         }
 
-        let link = Rc::new(Link::open(self.server.clone(), self.binding.clone(), pause)?);
+        let link = Rc::new(Link::open(self.server.clone(), self.binding.clone(), pause, stalled)?);
         links.push(link.clone());
         Ok(link)
     }
