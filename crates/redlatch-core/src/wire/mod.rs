@@ -5,21 +5,7 @@
 //! back the one value that the node answers. Nothing is allocated: names and script texts are
 //! borrowed, the rest is written into a buffer that the caller lends.
 //!
-//! ```
-//! use redlatch_core::wire::{Answer, Dialect, Form, Keys, Value, Wire};
-//! use redlatch_core::{Op, Reply, Token, Ttl};
-//!
-//! let wire = Wire::new(Keys::new(&[b"report"])?, Dialect::SCRIPTS)?;
-//! let (token, ttl) = (Token::new([7; 16], 1), Ttl::from_millis(30_000)?);
-//! let op = Op::Acquire { token, ttl, proposal: None };
-//! let mut buffer = [0; 256];
-//! let args = wire.encode(&op, Form::Sha1, &mut buffer)?;
-//! assert_eq!(args.as_slice()[0], b"EVALSHA");
-//!
-//! let answer = wire.decode(&op, &Value::Array(&[Value::Int(1), Value::Int(0)]));
-//! assert_eq!(answer, Answer::Reply(Reply::Accepted { fence: None }));
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
+//! The [example of `Session`](crate::Session#example) takes and releases a lock with a [`Wire`].
 
 mod args;
 mod assemble;
