@@ -74,7 +74,8 @@
 //! # Without an allocator
 //!
 //! A [`Session`] decides for one lock which commands to send to which node, and what the answers
-//! mean. [`wire`] encodes commands and decodes replies. A driver on these has more to get right:
+//! mean. [`wire`] encodes commands and decodes replies. [One example](Session#example) joins them.
+//! A driver on these has more to get right:
 //!
 //! - **Send a script's text if a node lacks it.** [`wire::ScriptCall`] says how.
 //! - **Keep driving after the outcome.** Report [`Event::Granted`] or [`Event::Failed`] at once,
@@ -106,6 +107,16 @@
 //!    digits. Name the nodes that have confirmed it to [`Session::handle_listening`].
 //! 3. Each message is a nonce in hexadecimal digits. Pass it to [`Session::handle_notification`] of
 //!    the lock that was acquired with it, with the node that it came from.
+//!
+//! ## Transient failures
+//!
+//! A driver that can reconnect lets a call outlast a restart or a dead connection (R21):
+//!
+//! - If a node has no connection, or its error [will pass](wire::is_passing), call
+//!   [`Session::handle_absence`] in place of `handle_failure`.
+//! - After `acquire` and `release`, call [`Session::note_cold`] for each node whose connection is
+//!   closed or has been idle.
+//! - If a command is a [reminder](Session::reminder), replace a silent connection to send it.
 //!
 //! ## Clients with other nodes
 //!
@@ -214,6 +225,6 @@ pub use recipes::once::Obstacle;
 pub use renewal::Renewal;
 pub use retry::Retry;
 pub use session::Session;
-pub use session::recovery::Reminder;
+pub use session::recovery::{Execution, Reminder};
 pub use session::responses::Response;
 pub use time::Instant;

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use redlatch_core::embed::{Action, Client, ConnectionId, Endpoint, LockId};
 use redlatch_core::wire::ACQUIRE;
-use redlatch_core::{Cause, Config, Event, Instant, Quorum, Renewal, Retry, Ttl};
+use redlatch_core::{Cause, Config, Event, Instant, Quorum, Released, Renewal, Retry, Ttl};
 
 const NOW: Instant = Instant::from_nanos(1);
 const WALL: Duration = Duration::from_secs(1_800_000_000);
@@ -476,6 +476,71 @@ fn only_the_first_waiter_asks_and_the_others_keep_their_wait() {
     endpoint.release(after(5), first);
     accept_all(&mut endpoint);
     assert!(matches!(endpoint.outcome(patient), Some(Ok(_))));
+}
+
+/// R21
+#[test]
+fn a_release_by_requests_outlasts_only_an_error_that_will_pass() {
+    for (error, will_pass) in [("LOADING", true), ("READONLY", true), ("refused", false)] {
+        let (mut endpoint, lock) = holding("report");
+        endpoint.release(NOW, lock);
+        while let Some(request) = endpoint.poll_request() {
+            endpoint.handle_error(NOW, request.id, error);
+        }
+        assert_eq!(endpoint.is_quiet(), !will_pass, "{error}");
+
+        endpoint.handle_timeout(after(50));
+        accept_all(&mut endpoint);
+        assert_eq!(endpoint.is_over(), will_pass, "{error}");
+    }
+}
+
+/// R21
+#[test]
+fn a_repeated_release_reports_a_loss_only_if_the_first_has_not_left() {
+    let (mut owner, lock) = holding("report");
+    let lease = owner.hand_over(NOW, lock, WALL).expect("it is held");
+
+    for (url, handshake) in [("a:1", ""), ("a:1/2", "+OK\r\n")] {
+        let mut endpoint = Endpoint::new(&[url]).expect("a node");
+        let lock = endpoint.adopt(NOW, &lease, config(1), [2; 16], WALL).expect("a lease");
+        endpoint.release(NOW, lock);
+        refuse(&mut endpoint, NOW);
+
+        endpoint.handle_timeout(after(50));
+        let Some(Action::Connect(id, _)) = endpoint.poll_action() else { panic!("no reminder") };
+        endpoint.handle_bytes(after(50), id, format!("{handshake}*1\r\n:0\r\n").as_bytes());
+        assert_eq!(endpoint.poll_event(), Some((lock, Event::Released(Released::Confirmed))));
+        assert_eq!(endpoint.was_lost_before_release(lock), !handshake.is_empty());
+    }
+}
+
+/// R21
+#[test]
+fn calls_that_fail_in_an_outage_do_not_push_out_the_release_of_a_lease() {
+    let (mut endpoint, lock) = holding("report");
+    endpoint.release(NOW, lock);
+    refuse(&mut endpoint, NOW);
+    refuse(&mut endpoint, after(500));
+
+    for call in 0..4_200_u128 {
+        let failed = endpoint.acquire(after(500), "a", config(3), call.to_be_bytes(), WALL);
+        refuse(&mut endpoint, after(500));
+        endpoint.release(after(500), failed.expect("a name"));
+    }
+    assert!(endpoint.is_quiet() && !endpoint.is_releasing(lock));
+
+    endpoint.handle_timeout(after(1_500));
+    assert!(from_fn(|| endpoint.poll_request()).any(|it| it.args.contains(&b"lock:report".into())));
+}
+
+fn refuse(endpoint: &mut Endpoint, now: Instant) {
+    endpoint.handle_timeout(now);
+    while let Some(action) = endpoint.poll_action() {
+        if let Action::Connect(id, _) = action {
+            endpoint.handle_closed(now, id, "refused");
+        }
+    }
 }
 
 proptest! {

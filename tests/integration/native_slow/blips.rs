@@ -1,13 +1,16 @@
 //! R21: short disturbances of one real server, in virtual time. `blips.test.js` of the npm package
 //! has the same table for `connect`, ioredis and the command.
 
-use std::io::Write;
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::{join, join_all};
 use redlatch::{Credentials, Error, Options, Redlatch};
+use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId};
 use redlatch_core::wire::{ACQUIRE, EXTEND, MARK, RELEASE, Script};
+use redlatch_core::{Config, Event, Instant, Released, Renewal, Retry, Ttl};
 use redlatch_tests::{
     Connections, Fault, FaultProxy, Match, Owner, RedisServer, Then, client_builder,
     in_virtual_time, new_client,
@@ -41,6 +44,12 @@ fn a_call_outlasts_each_blip_at_each_moment() {
                 let (is_clean, ()) = join(call, scene.disturb(blip, moment)).await;
                 assert!(matches!(is_clean, Ok(true)), "{blip:?}, moment {run}: {is_clean:?}");
             }
+
+            for (run, moment) in [ACQUIRE, EXTEND, RELEASE].into_iter().enumerate() {
+                let call = scene.call_endpoint(moment);
+                let (is_clean, ()) = join(call, scene.disturb(blip, moment)).await;
+                assert!(is_clean, "an endpoint, {blip:?}, moment {run}");
+            }
         });
     }
 }
@@ -62,6 +71,28 @@ fn a_lock_is_free_within_2_s_after_a_long_outage() {
             assert!(matches!(released, Err(Error::Unconfirmed { .. })));
             proxy.heal();
             sleep(ms(2_000)).await;
+            assert_eq!(server.owner_of("job"), Owner::Nobody, "{is_silent}");
+        });
+    }
+}
+
+#[test]
+fn an_endpoint_frees_its_lock_within_2_s_after_a_long_outage() {
+    for is_silent in [false, true] {
+        in_virtual_time(async {
+            let Scene { server, proxy } = &Scene::start();
+            let mut driver = Driver::new(proxy);
+            let lock = driver.acquire(driver.config(FOREVER)).await;
+            if is_silent {
+                proxy.inject(Match::any(), Fault::DropRequest(Then::Hang));
+            } else {
+                proxy.cut();
+            }
+
+            assert!(!driver.release(lock).await);
+            driver.run_for(ms(8_000)).await;
+            proxy.heal();
+            driver.run_for(ms(2_000)).await;
             assert_eq!(server.owner_of("job"), Owner::Nobody, "{is_silent}");
         });
     }
@@ -145,6 +176,14 @@ fn a_dead_connection_is_outlasted_with_a_short_node_timeout_and_with_a_long_one(
             forget_connections().await;
             guard.release().await.unwrap();
             assert_eq!(server.owner_of("job"), Owner::Nobody, "{node_timeout:?}");
+
+            let mut driver = Driver::new(proxy);
+            let config = driver.config(FOREVER).with_node_timeout(node_timeout).unwrap();
+            let first = driver.acquire(config).await;
+            forget_connections().await;
+            assert!(driver.release(first).await, "{node_timeout:?}");
+            forget_connections().await;
+            driver.acquire(config).await;
         });
     }
 }
@@ -204,6 +243,19 @@ impl Scene {
         Ok(self.server.owner_of("job") == Owner::Nobody)
     }
 
+    /// As `call`, for a program that exits when its endpoint is quiet.
+    async fn call_endpoint(&self, moment: Script) -> bool {
+        let ttl = ms(3_000);
+        let mut driver = Driver::new(&self.proxy);
+        let config = driver.config(ttl).with_renewal(Renewal::up_to(FOREVER));
+
+        let lock = driver.acquire(config.with_retry(Retry::within(ttl))).await;
+        if moment != ACQUIRE {
+            driver.run_for(if moment == EXTEND { ttl } else { IDLE }).await;
+        }
+        driver.release(lock).await && self.server.owner_of("job") == Owner::Nobody
+    }
+
     /// Lets the blip begin just before the next run of a script.
     async fn disturb(&self, blip: Blip, moment: Script) {
         let Self { server, proxy } = self;
@@ -244,5 +296,96 @@ impl Scene {
     fn block_until_loading(&self, is_loading: bool) {
         let info = || self.server.query::<String>(&["INFO", "persistence"]);
         while info().contains("\nloading:1") != is_loading {}
+    }
+}
+
+/// Drives an endpoint in virtual time, which the example drivers cannot read.
+struct Driver {
+    endpoint: Endpoint,
+    sockets: BTreeMap<ConnectionId, TcpStream>,
+    began: tokio::time::Instant,
+}
+
+impl Driver {
+    fn new(proxy: &FaultProxy) -> Self {
+        let endpoint = Endpoint::new(&[proxy.url()]).expect("a node").with_max_idle(FOREVER);
+        Self { endpoint, sockets: BTreeMap::new(), began: tokio::time::Instant::now() }
+    }
+
+    fn config(&self, ttl: Duration) -> Config {
+        let config = Config::new(self.endpoint.quorum(), Ttl::new(ttl).expect("a ttl"));
+        config.expect("a config").with_retry(Retry::never())
+    }
+
+    async fn acquire(&mut self, config: Config) -> LockId {
+        let random = fastrand::u128(..).to_be_bytes();
+        let wall = UNIX_EPOCH.elapsed().expect("a clock");
+        let lock = self.endpoint.acquire(self.now(), "job", config, random, wall).expect("a name");
+
+        self.run_until(|it| it.endpoint.outcome(lock).is_some()).await;
+        self.endpoint.outcome(lock).expect("an outcome").expect("a free lock");
+        lock
+    }
+
+    /// Runs until the endpoint is quiet. Returns whether the release was confirmed without a loss.
+    async fn release(&mut self, lock: LockId) -> bool {
+        self.endpoint.release(self.now(), lock);
+        self.run_until(|it| it.endpoint.is_quiet()).await;
+
+        let last = std::iter::from_fn(|| self.endpoint.poll_event()).last();
+        last == Some((lock, Event::Released(Released::Confirmed)))
+            && !self.endpoint.was_lost_before_release(lock)
+    }
+
+    async fn run_for(&mut self, time: Duration) {
+        let end = self.now().saturating_add(time);
+        self.run_until(|it| it.now() >= end).await;
+    }
+
+    async fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) {
+        while !is_done(self) {
+            while let Some(action) = self.endpoint.poll_action() {
+                let (Action::Connect(id, _) | Action::Send(id, _) | Action::Close(id)) = action;
+                if let Err(error) = self.carry_out(action) {
+                    self.endpoint.handle_closed(self.now(), id, &error.to_string());
+                }
+            }
+
+            sleep(ms(5)).await;
+            self.receive();
+            self.endpoint.handle_timeout(self.now());
+        }
+    }
+
+    fn carry_out(&mut self, action: Action) -> io::Result<()> {
+        match action {
+            Action::Connect(id, address) => {
+                let socket = TcpStream::connect(address)?;
+                socket.set_nodelay(true)?;
+                socket.set_nonblocking(true)?;
+                self.sockets.insert(id, socket);
+            }
+            Action::Send(id, bytes) => {
+                self.sockets.get(&id).ok_or(ErrorKind::NotConnected)?.write_all(&bytes)?;
+            }
+            Action::Close(id) => drop(self.sockets.remove(&id)),
+        }
+        Ok(())
+    }
+
+    fn receive(&mut self) {
+        let now = self.now();
+        let mut buffer = [0; 4_096];
+        for (id, socket) in &mut self.sockets {
+            match socket.read(&mut buffer) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                Ok(0) | Err(_) => self.endpoint.handle_closed(now, *id, "connection closed"),
+                Ok(length) => self.endpoint.handle_bytes(now, *id, &buffer[..length]),
+            }
+        }
+    }
+
+    fn now(&self) -> Instant {
+        Instant::from_duration(self.began.elapsed())
     }
 }

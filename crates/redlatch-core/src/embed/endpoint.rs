@@ -28,6 +28,8 @@ use crate::{
 const MAX_ENDED: usize = 4_096;
 /// For each lock. Events are optional, so a driver may never take them.
 const MAX_EVENTS: usize = 4;
+/// The time for a new connection and its first answer (R21).
+const OVERTIME: Duration = Duration::from_secs(1);
 
 /// Any number of locks with fencing tokens, on one connection for each node and with one timer.
 /// See [the module](super).
@@ -48,6 +50,8 @@ pub struct Endpoint {
     admission: Admission,
     /// Locks that only clean up.
     ended: BTreeSet<LockId>,
+    /// Those that had no more room in `ended`, but whose lease still blocked other clients.
+    stuck: BTreeSet<LockId>,
     timers: BTreeSet<(Instant, LockId)>,
     /// The latest locks whose release has found them gone, newest first.
     found_gone: VecDeque<LockId>,
@@ -117,7 +121,7 @@ impl Endpoint {
 
     /// Keeps an idle connection open for this long, instead of a second. A service needs that if a
     /// new connection takes much of the node timeout, as with TLS. Stay below the idle timeout of
-    /// any load balancer on the way: an attempt on a connection that it has dropped fails.
+    /// any load balancer on the way: a connection that it has dropped costs a node timeout.
     ///
     /// The endpoint [is over](Self::is_over) as much later, so exit when it
     /// [is quiet](Self::is_quiet).
@@ -209,7 +213,8 @@ impl Endpoint {
     /// Whether a release still waits for a majority to confirm it, or to time out.
     #[must_use]
     pub fn is_releasing(&self, lock: LockId) -> bool {
-        self.locks.get(&lock).is_some_and(|it| !it.is_owned) && !self.ended.contains(&lock)
+        let has_ended = self.ended.contains(&lock) || self.stuck.contains(&lock);
+        self.locks.get(&lock).is_some_and(|it| !it.is_owned) && !has_ended
     }
 
     /// Whether the release found that no majority had the lock any more, as
@@ -319,6 +324,9 @@ impl Endpoint {
 
     /// Whether all locks have ended, and each node has answered their releases or has been silent
     /// for a node timeout. A program should wait for this before it exits.
+    ///
+    /// If the release of a lease needs a node that refuses connections or cannot write for the
+    /// moment, that node gets a node timeout too (R21).
     #[must_use]
     pub fn is_quiet(&self) -> bool {
         self.requests.releases_awaited_until(self.now).is_none()
@@ -347,6 +355,7 @@ impl Endpoint {
             admission: Admission::new(),
             found_gone: VecDeque::new(),
             ended: BTreeSet::new(),
+            stuck: BTreeSet::new(),
             timers: BTreeSet::new(),
             events: VecDeque::new(),
             max_events: 0,
@@ -369,7 +378,10 @@ impl Endpoint {
     ) -> Option<Result<Lease, Error>> {
         self.owned(lock)?;
         self.cancel_call(lock);
-        let begun = self.input(now, lock, Session::release)?;
+        let cold = self.cold_nodes(now);
+        let begun = self.input(now, lock, |session, now| {
+            session.release(now).inspect(|()| note_cold(session, cold))
+        })?;
         let outcome = self.outcome(lock);
         // Only a lock that was still held ends later, with `Event::Released`.
         if begun.is_err() || !matches!(outcome, Some(Ok(_))) {
@@ -615,13 +627,20 @@ impl Endpoint {
         if let Some(&oldest) = self.ended.first()
             && self.ended.len() >= MAX_ENDED
         {
-            self.remove(oldest);
+            // R21: the calls that fail in an outage must not push out the releases of leases.
+            if self.locks.get(&oldest).is_some_and(|it| it.session.is_stuck()) {
+                self.ended.remove(&oldest);
+                self.stuck.insert(oldest);
+            } else {
+                self.remove(oldest);
+            }
         }
         self.ended.insert(lock);
     }
 
     fn remove(&mut self, lock: LockId) {
         self.ended.remove(&lock);
+        self.stuck.remove(&lock);
         if let Some(mut entry) = self.locks.remove(&lock) {
             self.set_timer(lock, &mut entry, None);
         }
@@ -636,6 +655,12 @@ impl Entry {
     /// Whether the lease has ended, but the application may still rely on it (R12).
     fn awaits_release(&self) -> bool {
         self.is_owned && matches!(self.outcome, Some(Ok(_))) && self.session.lease().is_none()
+    }
+}
+
+fn note_cold(session: &mut Session<Failure>, nodes: NodeSet) {
+    for node in nodes {
+        session.note_cold(node, OVERTIME);
     }
 }
 

@@ -45,6 +45,7 @@ pub(super) struct Pending {
     pub(super) timeout: Duration,
     /// For how long a late reply is useful.
     pub(super) late: Duration,
+    pub(super) is_reminder: bool,
 }
 
 impl Pending {
@@ -162,10 +163,15 @@ impl Requests {
         is_same && id.0 > node.newest_answered && node.has_backlog(now)
     }
 
-    /// Whether most nodes have neither failed nor missed a request since their latest answer.
+    /// Whether a node has neither failed nor missed a request since its latest answer.
+    pub(super) fn works(&self, now: Instant, node: NodeId) -> bool {
+        let node = &self.nodes[node.index()];
+        !node.has_failed && !node.has_overdue(now, 1)
+    }
+
     fn has_majority(&self, now: Instant) -> bool {
-        let works = |it: &&NodeRequests| !it.has_failed && !it.has_overdue(now, 1);
-        self.nodes.iter().filter(works).count() >= self.quorum.majority()
+        let working = self.quorum.nodes().iter().filter(|node| self.works(now, *node));
+        working.count() >= self.quorum.majority()
     }
 
     /// Whether a node owes so many answers that further requests would only pile up.

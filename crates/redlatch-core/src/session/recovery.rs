@@ -23,13 +23,24 @@ const BACKGROUND_PAUSE_NANOS: u64 = 1_000_000_000;
 /// The overtime for a node that returns just before its timeout.
 const RETURN_OVERTIME: Duration = Duration::from_secs(1);
 
-/// A repeated release on which a majority depends.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A repeated release on which a majority depends. See [`Session::reminder`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum Reminder {
-    /// The application waits for it.
+    /// The application waits for it, so reconnect without a pause.
     Awaited,
+    /// The application has its result, but the keys still block other clients.
     Background,
+}
+
+/// Whether a node may have run a command that has failed. See [`Session::handle_absence`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Execution {
+    /// The command was never written, or the node has answered each copy of it with an error.
+    NotRun,
+    /// The command may have reached the node. Choose this if in doubt: a wrong `NotRun` can make a
+    /// release [report a loss](Session::was_lost_before_release) because of its own deletion.
+    MayHaveRun,
 }
 
 /// The state of these rules for one acquire, or for the release of one lease.
@@ -106,9 +117,11 @@ impl Recovery {
 }
 
 impl<E> Session<E> {
-    /// Says that `node` may need up to this much time for a new connection. It holds for the
-    /// acquire or release that is under way.
-    #[doc(hidden)]
+    /// Notes that `node` may need a new connection, which can take up to `overtime` (R21).
+    ///
+    /// Call it after [`acquire`](Self::acquire) or [`release`](Self::release); it holds for that
+    /// call. If a release times out on such nodes, it gets the longest of their overtimes. So does
+    /// an acquire that does not wait, which then makes a second attempt if a majority answers.
     pub fn note_cold(&mut self, node: NodeId, overtime: Duration) {
         if let Overtime::Unused { length_nanos } = &mut self.recovery.overtime {
             *length_nanos = nanos(overtime).max(*length_nanos);
@@ -117,9 +130,11 @@ impl<E> Session<E> {
     }
 
     /// As [`handle_failure`](Self::handle_failure), for a node that has no connection, or whose
-    /// error [will pass](crate::wire::is_passing).
-    #[doc(hidden)]
-    pub fn handle_absence(&mut self, now: Instant, id: CommandId, error: E, may_have_run: bool) {
+    /// error [will pass](crate::wire::is_passing) (R21).
+    ///
+    /// If the session [is stuck](Self::is_stuck), its release does not fail before the node
+    /// timeout, and is repeated soon. Any other command fails as usual.
+    pub fn handle_absence(&mut self, now: Instant, id: CommandId, error: E, execution: Execution) {
         if !(self.is_stuck() && self.lock.is_releasing(&id)) {
             return self.handle_failure(now, id, error, false);
         }
@@ -130,10 +145,9 @@ impl<E> Session<E> {
         self.responses.begin(self.now);
         self.responses.note(&id, Response::Failed(error), false);
 
-        if may_have_run {
-            self.deletions.note(now, id.node, &Reply::Unknown);
-        } else {
-            self.deletions.withdraw(id.node);
+        match execution {
+            Execution::MayHaveRun => self.deletions.note(now, id.node, &Reply::Unknown),
+            Execution::NotRun => self.deletions.withdraw(id.node),
         }
 
         let mut at = now.plus_nanos(AWAITED_PAUSE_NANOS);
@@ -146,23 +160,30 @@ impl<E> Session<E> {
         self.settle(now);
     }
 
-    /// Whether a lease was released, but no majority is known to be free of it.
-    #[doc(hidden)]
+    /// Whether a lease was released, but no majority is known to be free of it. If the driver
+    /// drops such a session, other clients may have to wait for the ttl.
     #[must_use]
     pub fn is_stuck(&self) -> bool {
         self.recovery.released_at.is_some() && self.lock.blocks_majority()
     }
 
-    /// Says whether a new command is a reminder, which is worth a new connection.
-    #[doc(hidden)]
+    /// Says whether the command that [`poll_command`](Self::poll_command) has just returned is a
+    /// reminder (R21). That cannot help on a silent connection, so it is worth a new one.
     #[must_use]
-    pub fn reminder(&self, id: &CommandId) -> Option<Reminder> {
+    pub fn reminder(&self, id: CommandId) -> Option<Reminder> {
         let first_sent = match (self.recovery.released_at, self.recovery.overtime) {
             (Some(at), _) | (None, Overtime::Running { since: at, .. }) => at,
             (None, Overtime::Unused { .. } | Overtime::Over) => return None,
         };
         let kind = if self.is_awaited() { Reminder::Awaited } else { Reminder::Background };
         (id.sent > first_sent && self.lock.blocks_majority()).then_some(kind)
+    }
+
+    /// Plans a reminder for a node that is silent, while its commands may still be answered.
+    #[cfg(feature = "alloc")]
+    pub(crate) fn remind_later(&mut self, node: NodeId) {
+        let at = self.now.plus_nanos(BACKGROUND_PAUSE_NANOS);
+        self.recovery.remind(NodeSet::from_iter([node]), at);
     }
 
     /// Begins the overtime, if that can change this event. Returns whether it has.

@@ -4,7 +4,7 @@ use alloc::rc::Rc;
 
 use redlatch_core::recipes::once;
 use redlatch_core::wire::{self, Value};
-use redlatch_core::{Lease, Loss, NodeId, Proposal, Session, Token, Ttl};
+use redlatch_core::{Execution, Lease, Loss, NodeId, Proposal, Session, Token, Ttl};
 use wasm_bindgen::prelude::*;
 
 use super::host::{Client, Core};
@@ -150,7 +150,8 @@ impl Core {
     pub fn handle_absence(&self, lock: usize, id: u32, failure: JsValue, may_have_run: bool) {
         if let Some((driver, command)) = self.0.take(lock, id) {
             let now = self.0.now();
-            driver.session().handle_absence(now, command.id, failure, may_have_run);
+            let execution = if may_have_run { Execution::MayHaveRun } else { Execution::NotRun };
+            driver.session().handle_absence(now, command.id, failure, execution);
             driver.run();
         }
     }

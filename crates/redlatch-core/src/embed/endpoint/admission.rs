@@ -15,7 +15,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Endpoint, Entry};
+use super::{Endpoint, Entry, note_cold};
 use crate::embed::error::{Error, Failure, SILENT};
 use crate::embed::ids::LockId;
 use crate::embed::lines::Lines;
@@ -360,6 +360,7 @@ impl Endpoint {
     /// Begins the acquire, or gives the session the timer that it has been waiting for.
     fn use_slot(&mut self, lock: LockId) {
         let proposal = self.proposal();
+        let cold = self.cold_nodes(self.now);
         let Some(entry) = self.locks.get_mut(&lock) else { return self.admission.free_slot(lock) };
 
         if let Some(call) = entry.call.take() {
@@ -372,6 +373,7 @@ impl Endpoint {
             entry.session.retry_only_on_timeout();
             let _is_new = entry.session.acquire_on(self.now, &self.list, call.random, proposal);
             entry.session.set_waited(self.now.saturating_duration_since(call.arrived_at));
+            note_cold(&mut entry.session, cold);
         } else {
             entry.session.handle_timeout(self.now);
         }

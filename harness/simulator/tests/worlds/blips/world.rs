@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use redlatch_core::{
-    Command, CommandId, Config, Event, NodeList, Op, Quorum, Reply, Retry, Session, Ttl,
+    Command, CommandId, Config, Event, Execution, NodeList, Op, Quorum, Reply, Retry, Session, Ttl,
 };
 
 use crate::kernel::{Due, Input, Kernel, MS, Node, Output};
@@ -153,7 +153,8 @@ impl World {
             }
             Due::Own(Own::Failure { id, may_have_run }) => {
                 let ran = self.has(Bug::AlwaysRan) || (may_have_run && !self.has(Bug::NeverRan));
-                self.session.handle_absence(now, id, (), ran);
+                let execution = if ran { Execution::MayHaveRun } else { Execution::NotRun };
+                self.session.handle_absence(now, id, (), execution);
             }
         }
     }
@@ -249,7 +250,7 @@ impl World {
             }
             Blip::Refusal | Blip::Reset => self.fail(id, false),
             Blip::Dead if is_first => _ = self.execute(&command),
-            Blip::Dead if self.session.reminder(&id).is_none() => {}
+            Blip::Dead if self.session.reminder(id).is_none() => {}
             Blip::Dead if self.has(Bug::AssumesReleases) => {
                 let answer = Input::Answer(id, Reply::Accepted { fence: None }, Default::default());
                 self.transmit(id, left, Due::Input(answer));
