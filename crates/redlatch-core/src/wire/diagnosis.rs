@@ -101,6 +101,8 @@ const SIGNS: &[(&str, Diagnosis)] = {
         ("HTTP 403", Rights),
         ("DB index", Database),
         ("SELECT is not allowed", Database),
+        // Upstash.
+        ("Only 0th database", Database),
         // The npm package's words for any other error of `SELECT`.
         ("cannot select database", Database),
         ("ERR syntax error", OldServer),

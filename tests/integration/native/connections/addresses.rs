@@ -1,11 +1,14 @@
 //! The addresses of nodes, as people write them.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+
 use redlatch::{Error, InvalidInput, Problem, Severity};
 use redlatch_tests::{
     Cluster, Fault, FaultProxy, Match, RedisServer, Sentinels, Then, client_builder, new_client,
 };
 
-use crate::support::patient;
+use crate::support::{FOREVER, ends, patient};
 
 /// Other clients accept these forms too. The same name in two databases is two locks.
 #[tokio::test]
@@ -91,4 +94,23 @@ async fn a_server_that_hangs_up_at_once_may_be_a_proxy() {
     proxy.inject(Match::command("INFO"), Fault::DropRequest(Then::Reset));
     let error = new_client([proxy.url()]).try_acquire("job", patient()).await.expect_err("no INFO");
     assert!(error.to_string().contains("a proxy that lacks INFO"), "{error}");
+}
+
+#[tokio::test]
+async fn a_database_that_upstash_refuses_ends_the_wait() {
+    const REFUSAL: &[u8] = b"-ERR Only 0th database is supported! Selected DB: 1\r\n";
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = format!("redis://{}/1", listener.local_addr().expect("an address"));
+    std::thread::spawn(move || {
+        for stream in listener.incoming().map_while(Result::ok) {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            for _command in lines.filter(|line| line.starts_with('*')) {
+                let _closed = (&stream).write_all(REFUSAL);
+            }
+        }
+    });
+
+    let result = ends(new_client([url]).acquire("job", patient().wait(FOREVER))).await;
+    let error = result.expect_err("no such database");
+    assert!(error.to_string().contains("correct the number of the database"), "{error}");
 }
