@@ -79,6 +79,19 @@ impl Redlatch {
 ///     .build()?;
 /// # Ok::<(), redlatch::Error>(())
 /// ```
+///
+/// # Ways to add a node
+///
+/// Take the first that fits. **Prefer the address, even if you have a pool:** all locks share one
+/// connection to each node, and your other commands cannot delay a renewal on it.
+///
+/// | method | use it for | replaces a dead connection |
+/// | --- | --- | --- |
+/// | 1. [`node`](Self::node) | an address, with [`credentials`](Self::credentials) if they change | Redlatch |
+/// | 2. [`client`](Self::client) | settings that no address has, such as a client certificate | Redlatch |
+/// | 3. [`connector`](Self::connector) | connections that only your code can make | Redlatch, with your function |
+/// | 4. [`connection`](Self::connection) | an existing connection of redis-rs | your connection |
+/// | 5. [`transport`](Self::transport) | another Redis client, or a tunnel | your transport |
 #[must_use = "call `build` to create the client"]
 pub struct Builder {
     nodes: Vec<Result<Address, String>>,
@@ -107,7 +120,7 @@ impl Builder {
     /// | URL | node |
     /// | --- | --- |
     /// | `redis://HOST:PORT` | a server |
-    /// | `rediss://HOST:PORT` | a server with TLS (feature `tls`) |
+    /// | `rediss://HOST:PORT` | a server with TLS (see the [features](crate#features)) |
     /// | `redis+unix:///PATH` | a server on a Unix socket |
     /// | `redis+sentinel://HOST:PORT,HOST:PORT/NAME` | the primary that these sentinels call `NAME` |
     /// | `redis+cluster://HOST:PORT,HOST:PORT` | a Redis Cluster, as one node (feature `cluster`) |
@@ -171,8 +184,11 @@ impl Builder {
     }
 
     /// Adds a node with a function that connects to it. The client calls the function, on its own
-    /// thread, when it has no connection or the last one broke. Errors and logs name the node
-    /// `name`.
+    /// thread, when it has no connection or the last one broke or went silent. Errors and logs name
+    /// the node `name`.
+    ///
+    /// A timeout of the connection counts as silence. By default, redis-rs ends each command after
+    /// 500 ms, so raise its response timeout if your node timeout is longer.
     pub fn connector<C, F>(
         self,
         name: impl Into<Arc<str>>,

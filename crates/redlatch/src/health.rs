@@ -13,7 +13,9 @@ use crate::clock;
 use crate::diagnostic::{Diagnostic, Problem, Property};
 use crate::engine::{ClientDialect, LockContext, unexpected};
 use crate::node::run_script;
-use crate::node::{Connection, ListRegistry, Node, NodeError, NodeErrorKind, ServerInfo};
+use crate::node::{
+    Connection, ListRegistry, Node, NodeError, NodeErrorKind, ServerInfo, is_unanswered,
+};
 
 /// The time limit for checking one node, as a multiple of the timeout for one request.
 const MAX_TIMEOUTS: u32 = 10;
@@ -141,9 +143,10 @@ fn unreachable_problem(error: &NodeError) -> Problem {
         NodeErrorKind::Denied | NodeErrorKind::Forbidden => Problem::Denied { error: text },
         NodeErrorKind::NoScripts => Problem::ScriptsForbidden { error: text },
         NodeErrorKind::SameServer(other) => Problem::SameServer { other: other.clone() },
-        NodeErrorKind::Disconnected | NodeErrorKind::Replica | NodeErrorKind::Other => {
-            Problem::Unreachable { error: text }
-        }
+        NodeErrorKind::Disconnected
+        | NodeErrorKind::TimedOut
+        | NodeErrorKind::Replica
+        | NodeErrorKind::Other => Problem::Unreachable { error: text },
     }
 }
 
@@ -215,15 +218,21 @@ fn unverified(property: Property, command: &'static str, error: &NodeError) -> P
 
 async fn ask_all(node: &Arc<Node>, trial: &Trial) -> Result<Answers, NodeError> {
     let timeout = node.ask_timeout().saturating_mul(MAX_TIMEOUTS);
-    let deadline = clock::now().saturating_add(timeout);
-    let ask = |connection| Prober { node, connection }.ask_all(trial);
-    let answers = clock::timeout(timeout, node.ask(deadline, ask)).await;
-    answers.unwrap_or_else(|_| Err(node.timed_out()))
+    let attempt = || async {
+        let deadline = clock::now().saturating_add(timeout);
+        let ask = |connection| Prober { node, connection }.ask_all(trial);
+        let answers = clock::timeout(timeout, node.ask(deadline, ask)).await;
+        answers.unwrap_or_else(|_| Err(node.timed_out()))
+    };
+
+    // Only a connection from before the check can have died while it was idle.
+    let was_connected = node.generation().is_some();
+    if was_connected { node.retry_after_silence(attempt).await } else { attempt().await }
 }
 
 /// Asks one node on one connection.
 struct Prober<'a> {
-    node: &'a Node,
+    node: &'a Arc<Node>,
     connection: Connection,
 }
 
@@ -268,7 +277,7 @@ impl Prober<'_> {
         let answer = self.node.send(&self.connection, command);
         let answer = clock::timeout(self.node.ask_timeout(), answer).await;
         match answer.map_err(|_| self.node.timed_out())?.and_then(redis::Value::extract_error) {
-            Err(error) if error.is_unrecoverable_error() => Err(error.into()),
+            Err(error) if is_unanswered(&error) => Err(error.into()),
             answer => Ok(answer),
         }
     }
@@ -361,6 +370,10 @@ impl Prober<'_> {
             return Some(unreachable_problem(&error));
         }
         if let Err(error) = self.try_locks(trial, servers).await {
+            if error.kind == NodeErrorKind::TimedOut {
+                return Some(unreachable_problem(&error));
+            }
+
             let is_about_key = error.text.starts_with("NOPERM") && error.text.contains("key");
             let error = error.to_string();
             return Some(match is_about_key {
@@ -371,7 +384,12 @@ impl Prober<'_> {
         if !trial.has_restart_guard {
             return None;
         }
-        Some(Problem::NoRestartGuard { error: self.try_guard(trial).await.err()?.to_string() })
+
+        let error = self.try_guard(trial).await.err()?;
+        if error.kind == NodeErrorKind::TimedOut {
+            return Some(unreachable_problem(&error));
+        }
+        Some(Problem::NoRestartGuard { error: error.to_string() })
     }
 
     /// Finds whether a server of the node may answer before it has synced its append-only file.
@@ -381,7 +399,7 @@ impl Prober<'_> {
             clock::timeout(self.node.ask_timeout(), self.connection.send_to_each(command));
         match answers.await.map_err(|_| self.node.timed_out())? {
             Ok(answers) => Ok(answers.into_iter().find_map(sync_problem_of)),
-            Err(error) if error.is_unrecoverable_error() => Err(error.into()),
+            Err(error) if is_unanswered(&error) => Err(error.into()),
             Err(error) => Ok(Some(unknown_sync(&error.into()))),
         }
     }

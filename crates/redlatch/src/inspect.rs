@@ -88,7 +88,7 @@ pub(crate) async fn inspect_node(
 /// Returns the value of a lock's key, its time to live and its fence, as `inspect.lua` does.
 pub(crate) async fn read_key(
     context: &LockContext,
-    node: &Node,
+    node: &Arc<Node>,
     connection: &Connection,
     wants_fence: bool,
 ) -> Result<redis::Value, NodeError> {
@@ -135,7 +135,7 @@ async fn name_holder(
 /// Returns the key of a lock on one node, and the ids of the clients that wait for it there.
 async fn read_key_and_queue(
     context: &LockContext,
-    node: &Node,
+    node: &Arc<Node>,
     connection: Connection,
 ) -> Result<(Sighting, Vec<u64>), NodeError> {
     let wire = context.wire(context.dialect.with(connection.compare)).map_err(NodeError::new)?;
@@ -171,14 +171,9 @@ pub(crate) async fn ask<T, F: Future<Output = Result<T, NodeError>>>(
     ask: impl Fn(Connection) -> F,
 ) -> Result<T, NodeError> {
     let timeout = node.ask_timeout();
-    let attempt = || clock::timeout(timeout, node.ask(clock::now().saturating_add(timeout), &ask));
-    let begun = clock::now();
-    let mut answer = attempt().await;
-    if answer.is_err() {
-        node.note_silence();
-        if node.is_replaced_since(begun).await {
-            answer = attempt().await;
-        }
-    }
-    answer.unwrap_or_else(|_| Err(node.timed_out()))
+    let attempt = || async {
+        let answer = node.ask(clock::now().saturating_add(timeout), &ask);
+        clock::timeout(timeout, answer).await.unwrap_or_else(|_| Err(node.timed_out()))
+    };
+    node.retry_after_silence(attempt).await
 }

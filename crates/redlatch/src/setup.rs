@@ -19,7 +19,7 @@ pub(crate) async fn declare_fresh(nodes: Arc<[Arc<Node>]>, key_prefix: Arc<[u8]>
 
 /// Returns `false` if the node has been used before.
 async fn declare_node_fresh(
-    node: &Node,
+    node: &Arc<Node>,
     connection: Connection,
     key_prefix: &[u8],
 ) -> Result<bool, NodeError> {
@@ -48,7 +48,7 @@ async fn load_node_scripts(
 
 /// Sends all at once, or the round trips to a distant node would exceed the timeout.
 async fn send_all(
-    node: &Node,
+    node: &Arc<Node>,
     connection: Connection,
     commands: &[Arc<redis::Cmd>],
 ) -> Result<Connection, NodeError> {

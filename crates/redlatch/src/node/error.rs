@@ -19,6 +19,8 @@ pub(crate) struct NodeError {
 pub(crate) enum NodeErrorKind {
     /// The connection broke. The command may have been carried out.
     Disconnected,
+    /// No answer came within our timeout, or within that of the connection.
+    TimedOut,
     /// The node rejects the user or the password.
     Denied,
     /// The user may not run the command, or the server does not have it.
@@ -106,10 +108,16 @@ impl From<&redis::RedisError> for NodeError {
             Some("NOPERM") => NodeErrorKind::Forbidden,
             _ if text.contains("unknown command") => NodeErrorKind::Forbidden,
             _ if error.is_unrecoverable_error() => NodeErrorKind::Disconnected,
+            _ if error.is_timeout() => NodeErrorKind::TimedOut,
             _ => NodeErrorKind::Other,
         };
         Self { is_denied: is_denied(text.as_bytes()), ..Self::of_kind(kind, text.trim()) }
     }
+}
+
+/// Whether the connection has broken or timed out, so that the error is not the server's answer.
+pub(crate) fn is_unanswered(error: &redis::RedisError) -> bool {
+    error.is_unrecoverable_error() || error.is_timeout()
 }
 
 /// Whether a server rejects writes because it is a replica. Redis before 7.0 puts the error into

@@ -1,5 +1,6 @@
 //! Runs a script on a node that may not have it, as [`ScriptCall`] says.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
@@ -12,7 +13,7 @@ use crate::diagnostic::Problem;
 
 /// Runs the `EVALSHA` of a script, in whatever way the node allows.
 pub(crate) async fn run_script(
-    node: &Node,
+    node: &Arc<Node>,
     connection: &Connection,
     command: redis::Cmd,
 ) -> Result<redis::Value, NodeError> {

@@ -13,7 +13,7 @@ use futures_util::{FutureExt, StreamExt};
 use redlatch_core::Instant;
 use redlatch_types::Vote;
 
-use super::{Connection, Node, NodeError, Opened, State};
+use super::{Connection, Node, NodeError, NodeErrorKind, Opened, State};
 use crate::sync::lock;
 use crate::{clock, trace};
 
@@ -93,6 +93,21 @@ impl Node {
         if self.can_reconnect() {
             self.start_probe(is_first);
         }
+    }
+
+    /// Makes an attempt, and a second one if it times out on a connection that is then replaced.
+    pub(crate) async fn retry_after_silence<T, F: Future<Output = Result<T, NodeError>>>(
+        self: &Arc<Self>,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, NodeError> {
+        let begun = clock::now();
+        let error = match attempt().await {
+            Err(error) if error.kind == NodeErrorKind::TimedOut => error,
+            result => return result,
+        };
+
+        self.note_silence();
+        if self.is_replaced_since(begun).await { attempt().await } else { Err(error) }
     }
 
     /// Opens a second connection if `error` says that redis-rs cannot reach a server of a cluster.

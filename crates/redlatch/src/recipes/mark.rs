@@ -206,7 +206,7 @@ async fn store(
 }
 
 async fn store_plain(
-    node: &Node,
+    node: &Arc<Node>,
     connection: &Connection,
     name: &[u8],
     token: Token,

@@ -151,7 +151,7 @@ async fn replace(node: &Arc<Node>, keys: &[Arc<LockContext>], replacement: Repla
 }
 
 pub(crate) async fn replace_key(
-    node: &Node,
+    node: &Arc<Node>,
     connection: Connection,
     key: &LockContext,
     replacement: Replacement,
