@@ -146,6 +146,7 @@ pub(crate) fn choose_crypto_provider(address: &ConnectionAddr) -> Result<(), Str
         return Ok(());
     }
     Err("rustls has no crypto provider: call `install_default` on yours before you add the node, \
-         or enable the feature `tls` of the crate `redlatch`"
+         or enable the feature `tls` of the crate `redlatch`. If your redis-rs uses native-tls, \
+         enable neither `tls` nor `tls-no-provider`"
         .to_owned())
 }

@@ -28,7 +28,8 @@ const UNKNOWN_ISSUER: &str = "this machine does not know the authority of the se
     install the authority's own certificate, or name its file in SSL_CERT_FILE, and keep its line \
     breaks. If your provider publishes none, \
     the command cannot use this server, and a Rust program needs `#insecure` with the \
-    feature `tls-rustls-insecure` of redis-rs, which accepts any impostor";
+    feature `tls-rustls-insecure` of redis-rs, which accepts any impostor. If its redis-rs uses \
+    native-tls, add `redlatch` without default features instead";
 const OTHER_NAME: &str = "through a tunnel or by IP address, write the certificate's name as the host, \
     and map it to that IP address in /etc/hosts";
 const CLIENT_CERTIFICATE: &str = "if it demands a client certificate: the command cannot send one, and \
