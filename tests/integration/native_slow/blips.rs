@@ -245,7 +245,7 @@ impl Scene {
 
     /// As `call`, for a program that exits when its endpoint is quiet.
     async fn call_endpoint(&self, moment: Script) -> bool {
-        let ttl = ms(3_000);
+        let ttl = ms(6_000);
         let mut driver = Driver::new(&self.proxy);
         let config = driver.config(ttl).with_renewal(Renewal::up_to(FOREVER));
 
