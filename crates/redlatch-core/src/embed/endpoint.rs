@@ -24,8 +24,8 @@ use crate::{
     WrongPhase, settings,
 };
 
-/// The most locks that only clean up. Beyond that, the keys of the oldest are left to expire.
-const MAX_ENDED: usize = 4_096;
+/// How many locks that a release has found gone are remembered at least.
+const MIN_FOUND_GONE: usize = 4_096;
 /// For each lock. Events are optional, so a driver may never take them.
 const MAX_EVENTS: usize = 4;
 /// The time for a new connection and its first answer (R21).
@@ -50,8 +50,6 @@ pub struct Endpoint {
     admission: Admission,
     /// Locks that only clean up.
     ended: BTreeSet<LockId>,
-    /// Those that had no more room in `ended`, but whose lease still blocked other clients.
-    stuck: BTreeSet<LockId>,
     timers: BTreeSet<(Instant, LockId)>,
     /// The latest locks whose release has found them gone, newest first.
     found_gone: VecDeque<LockId>,
@@ -213,8 +211,7 @@ impl Endpoint {
     /// Whether a release still waits for a majority to confirm it, or to time out.
     #[must_use]
     pub fn is_releasing(&self, lock: LockId) -> bool {
-        let has_ended = self.ended.contains(&lock) || self.stuck.contains(&lock);
-        self.locks.get(&lock).is_some_and(|it| !it.is_owned) && !has_ended
+        self.locks.get(&lock).is_some_and(|it| !it.is_owned) && !self.ended.contains(&lock)
     }
 
     /// Whether the release found that no majority had the lock any more, as
@@ -248,7 +245,7 @@ impl Endpoint {
         let ttl = entry.session.config().ttl();
         let text = LeaseText::of(resources, ttl, &lease, self.now, unix_time).to_string();
 
-        self.end(lock);
+        self.ended.insert(lock);
         self.disown(lock);
         Ok(text)
     }
@@ -355,7 +352,6 @@ impl Endpoint {
             admission: Admission::new(),
             found_gone: VecDeque::new(),
             ended: BTreeSet::new(),
-            stuck: BTreeSet::new(),
             timers: BTreeSet::new(),
             events: VecDeque::new(),
             max_events: 0,
@@ -385,7 +381,7 @@ impl Endpoint {
         let outcome = self.outcome(lock);
         // Only a lock that was still held ends later, with `Event::Released`.
         if begun.is_err() || !matches!(outcome, Some(Ok(_))) {
-            self.end(lock);
+            self.ended.insert(lock);
         }
 
         // A lost lock gets no `Event::Released` that would wake the line.
@@ -536,6 +532,10 @@ impl Endpoint {
         let timer = self.admission.timeout_of(lock, &entry).or(entry.session.poll_timeout());
         self.set_timer(lock, &mut entry, timer.filter(|at| is_running && *at < Instant::MAX));
 
+        if self.ended.contains(&lock) {
+            entry.session.limit_lingering(self.ended.len() - 1);
+        }
+
         let is_over = !entry.is_owned && entry.session.is_over();
         self.locks.insert(lock, entry);
         if is_over {
@@ -560,11 +560,11 @@ impl Endpoint {
             Event::Retrying { cause, .. } => self.note_verdict(lock, entry, Some(cause)),
             Event::Released(_) => {
                 if entry.session.was_lost_before_release() {
-                    self.found_gone.truncate(self.max_events.max(MAX_ENDED));
+                    self.found_gone.truncate(self.max_events.max(MIN_FOUND_GONE));
                     self.found_gone.push_front(lock);
                 }
                 self.admission.wake_first(&entry.key);
-                self.end(lock);
+                self.ended.insert(lock);
             }
             Event::Extended(_) | Event::AtRisk { .. } | Event::Lost { .. } => {}
         }
@@ -622,25 +622,8 @@ impl Endpoint {
         self.drain(lock);
     }
 
-    /// Notes that a lock has only its cleanup left.
-    fn end(&mut self, lock: LockId) {
-        if let Some(&oldest) = self.ended.first()
-            && self.ended.len() >= MAX_ENDED
-        {
-            // R21: the calls that fail in an outage must not push out the releases of leases.
-            if self.locks.get(&oldest).is_some_and(|it| it.session.is_stuck()) {
-                self.ended.remove(&oldest);
-                self.stuck.insert(oldest);
-            } else {
-                self.remove(oldest);
-            }
-        }
-        self.ended.insert(lock);
-    }
-
     fn remove(&mut self, lock: LockId) {
         self.ended.remove(&lock);
-        self.stuck.remove(&lock);
         if let Some(mut entry) = self.locks.remove(&lock) {
             self.set_timer(lock, &mut entry, None);
         }

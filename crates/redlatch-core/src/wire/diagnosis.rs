@@ -196,7 +196,6 @@ pub fn is_denied(error: &[u8]) -> bool {
 
 /// Whether an error is that of a restart, a failover or a slow script. The node has not run the
 /// command, and may do so in a moment.
-#[doc(hidden)]
 #[must_use]
 pub fn is_passing(error: &[u8]) -> bool {
     use Diagnosis::{Busy, Cluster, Loading, NoReplicas, ReadOnly};

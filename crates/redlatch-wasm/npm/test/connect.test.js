@@ -332,15 +332,13 @@ test("a large value fails only the commands that read it", async (t) => {
     assert.equal(network.routes.length, 1);
 });
 
-test("at most 4,096 released locks wait for a node that is down", async (t) => {
-    const redlatch = await open(
-        t,
-        [{ port: await port() }, ...others].map((it) => url(it)),
-    );
+test("at most 4,096 released locks of all clients wait for a node that is down", async (t) => {
+    const urls = [{ port: await port() }, ...others].map((it) => url(it));
+    const clients = [await open(t, urls), await open(t, urls)];
     let lingering = 0;
     await Promise.all(
         Array.from({ length: 5000 }, async (_, at) => {
-            const lock = await redlatch.acquire(`n:${at}`, 20_000);
+            const lock = await clients[at % 2].acquire(`n:${at}`, 20_000);
             await lock.release();
             lingering += 1;
             lock.settled.then(() => (lingering -= 1));

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use redlatch_core::load::MAX_LINGERING;
 use redlatch_wasm::{Redlatch, Runtime, Task};
 
 use crate::SECOND;
@@ -76,4 +77,27 @@ fn only_in_a_worker_a_check_waits_for_a_hung_majority_until_its_lease_or_five_mi
         assert_eq!(world.run(guard.check()).is_ok(), is_held);
         assert_eq!(world.now().as_secs(), seconds);
     }
+}
+
+#[test]
+fn all_clients_share_the_cap_on_finished_locks_and_cancelled_requests_do_not_keep_it_full() {
+    /// Serves a request while a node is down, and returns whether its lock still has a timer.
+    fn lingers(arrival: Duration) -> bool {
+        let world = World::of(3);
+        world.pass(arrival);
+        world.fault(2, Fault::Down);
+
+        let (redlatch, _) = client(&world, true);
+        world.run(redlatch.using("report", 600 * SECOND, async |_| ())).expect("a lock");
+        world.pass(2 * SECOND);
+
+        let has_timer = world.timers() > 0;
+        // The platform cancels the request, and drops none of its tasks.
+        std::mem::forget(world);
+        has_timer
+    }
+
+    assert!((0..MAX_LINGERING).all(|_| lingers(Duration::ZERO)));
+    assert!(!lingers(Duration::ZERO));
+    assert!(lingers(600 * SECOND));
 }
