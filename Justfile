@@ -242,6 +242,7 @@ check-crates:
         cargo clippy --manifest-path "$crate/Cargo.toml" --no-default-features -- -D warnings; \
     done
     cargo clippy -p redlatch --no-default-features --features tls-no-provider -- -D warnings
+    cargo test --locked -p redlatch --lib --no-default-features --features redis/tokio-rustls-comp,cluster tls_is
     cargo install --quiet --debug --locked --version "$machete_version" --root "$tools" cargo-machete
     "$tools/bin/cargo-machete"
 

@@ -94,8 +94,9 @@
 //! - `tls` (default): `rediss://` URLs, with the certificates of the system. It enables the
 //!   provider `ring` of rustls, and installs it unless you have installed one. `redis://` needs no
 //!   feature. **If your redis-rs uses native-tls, set `default-features = false`**, and enable
-//!   neither this feature nor the next. They switch redis-rs to rustls without certificates, so your
-//!   own connections would fail. Without them, `rediss://` uses the TLS that you chose for redis-rs.
+//!   neither this feature nor the next. They switch redis-rs to rustls without certificates, so
+//!   your own connections would fail. Without them, `rediss://` uses the TLS that you chose for
+//!   redis-rs.
 //! - `tls-no-provider`: the same, but it neither enables nor installs a provider. Use it with
 //!   `default-features = false` if your program uses rustls with `aws-lc-rs`: beside `ring`, your
 //!   own `ClientConfig::builder()` would panic. Call `install_default` on your provider first.

@@ -933,3 +933,18 @@ async fn a_client_that_goes_while_it_connects_leaves_no_connection() {
     // Both a close and a reset are fine.
     let _ = ends(connection.read_to_end(&mut handshake)).await;
 }
+
+#[tokio::test]
+async fn a_dropped_client_on_the_callers_runtime_does_not_wait_for_a_node_that_is_down() {
+    let cluster = Cluster::start(3);
+    let before = connections(&cluster[0]);
+    let builder = client_builder().runtime(tokio::runtime::Handle::current());
+    let redlatch = builder.nodes(cluster.urls()).build().unwrap();
+    let guard = cluster.granted(redlatch.acquire("report", Duration::from_secs(86_400))).await;
+
+    cluster[2].kill();
+    guard.release().await.unwrap();
+    drop(redlatch);
+
+    eventually("its connections close", async || connections(&cluster[0]) <= before).await;
+}

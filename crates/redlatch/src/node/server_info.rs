@@ -252,7 +252,8 @@ async fn ask_section(channel: &dyn Channel, name: &str) -> Result<Section, NodeE
             Ok(Section::Texts(texts.collect()))
         }
         Ok(info) => Ok(Section::Texts(vec![(String::new(), text(info))])),
-        Err(error) if super::is_unanswered(&error) || error.code() == Some("NOAUTH") => {
+        // Not after a timeout: the application's cluster is of use while one shard hangs.
+        Err(error) if error.is_unrecoverable_error() || error.code() == Some("NOAUTH") => {
             Err(error.into())
         }
         Err(error) => Ok(Section::Missing(NodeError::from(error).to_string())),
