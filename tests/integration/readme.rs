@@ -26,7 +26,7 @@ async fn first_code_block() -> Result<(), Box<dyn std::error::Error>> {
 let redlatch = Redlatch::builder().node("redis://localhost").key_prefix("lock:").build()?;
 
 redlatch.using("nightly-report", Duration::from_secs(30), async |lock| {
-    write_report(lock.fence()).await
+    println!("fence {:?}", lock.fence());
 }).await?;
 
 Ok(())
@@ -48,10 +48,6 @@ impl Redlatch {
     }
 }
 
-async fn write_report(fence: Option<u64>) {
-    assert!(fence.is_some());
-}
-
 #[tokio::test]
 async fn the_first_code_block_runs() {
     let (_, block) = include_str!("../../README.md").split_once("```rust\n").unwrap();
@@ -63,6 +59,7 @@ async fn the_first_code_block_runs() {
     let cluster = Cluster::start(1);
     SERVER.set(cluster[0].url()).unwrap();
     first_code_block().await.unwrap();
+    assert!(cluster[0].query::<bool>(&["EXISTS", "redlatch:fence:{lock:nightly-report}"]));
     cluster.freed("lock:nightly-report").await;
 }
 
