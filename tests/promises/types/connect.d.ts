@@ -1,6 +1,6 @@
 import { type ConnectOptions } from "./connect/options.js";
 import { Redlatch } from "./index.js";
-export type { ConnectOptions, Credentials } from "./connect/options.js";
+export type { Binding, ConnectOptions, Credentials } from "./connect/options.js";
 export interface ConnectedRedlatch extends Redlatch {
     close(): Promise<void>;
 }
