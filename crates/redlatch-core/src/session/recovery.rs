@@ -36,7 +36,8 @@ pub enum Reminder {
 /// Whether a node may have run a command that has failed. See [`Session::handle_absence`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Execution {
-    /// The command was never written, or the node has answered each copy of it with an error.
+    /// The command was never written, or the node has answered each copy of it with an error that
+    /// [will pass](crate::wire::is_passing).
     NotRun,
     /// The command may have reached the node. Choose this if in doubt: a wrong `NotRun` can make a
     /// release [report a loss](Session::was_lost_before_release) because of its own deletion.
@@ -122,6 +123,9 @@ impl<E> Session<E> {
     /// Call it after [`acquire`](Self::acquire) or [`release`](Self::release); it holds for that
     /// call. If a release times out on such nodes, it gets the longest of their overtimes. So does
     /// an acquire that does not wait, which then makes a second attempt if a majority answers.
+    ///
+    /// A second suits most networks. The overtime ends early if these nodes fail again: it covers a
+    /// slow connection, not a longer outage. Leave out nodes that are known to be down.
     pub fn note_cold(&mut self, node: NodeId, overtime: Duration) {
         if let Overtime::Unused { length_nanos } = &mut self.recovery.overtime {
             *length_nanos = nanos(overtime).max(*length_nanos);
@@ -152,7 +156,9 @@ impl<E> Session<E> {
 
         let mut at = now.plus_nanos(AWAITED_PAUSE_NANOS);
         if !self.is_awaited() {
-            at = at.max(id.sent.plus_nanos(BACKGROUND_PAUSE_NANOS));
+            // Rounded, so that the reminders of many locks share one attempt to connect.
+            let due = id.sent.plus_nanos(BACKGROUND_PAUSE_NANOS).as_nanos();
+            at = at.max(Instant::from_nanos(due - due % AWAITED_PAUSE_NANOS));
         }
         self.recovery.remind(NodeSet::from_iter([id.node]), at);
         self.recovery.note(&id, &Reply::Unknown, true);
@@ -168,7 +174,8 @@ impl<E> Session<E> {
     }
 
     /// Says whether the command that [`poll_command`](Self::poll_command) has just returned is a
-    /// reminder (R21). That cannot help on a silent connection, so it is worth a new one.
+    /// reminder (R21). That cannot help on a silent connection, so it is worth a new one. Keep
+    /// reading the old one, because a late answer may show a key to release (R6).
     #[must_use]
     pub fn reminder(&self, id: CommandId) -> Option<Reminder> {
         let first_sent = match (self.recovery.released_at, self.recovery.overtime) {
