@@ -189,10 +189,10 @@ test("both forms of the module are the same", async () => {
 
 /** Alarms, in bytes with gzip: what there is, and about 5 % more. See CONTRIBUTING.md. */
 const bundles = [
-    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 70_000],
+    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 73_800],
     ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 22_300],
-    ["all that there is", 'export * from "redlatch"', {}, 81_800],
-    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 72_000],
+    ["all that there is", 'export * from "redlatch"', {}, 86_400],
+    ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 75_600],
 ];
 
 for (const [what, code, options, max] of bundles) {
