@@ -1,7 +1,6 @@
 // The bindings of a Cloudflare Worker, through which it reaches private servers.
 import { InvalidRequestError } from "../base/error.js";
 import type { FetchLike } from "../nodes/http.js";
-import type { ConnectOptions } from "./options.js";
 import type { Address } from "./url.js";
 
 export interface TcpBinding {
@@ -13,11 +12,11 @@ export interface RestBinding {
 }
 
 /** Returns the binding of each address. Throws if one cannot be used. */
-export function bindingsOf(
+export function bindingsOf<Binding>(
     addresses: readonly Address[],
-    { binding }: ConnectOptions,
+    binding: Binding,
     isInWorker = false,
-): readonly ConnectOptions["binding"][] {
+): readonly Binding[] {
     const bindings = Array.isArray(binding) ? binding : addresses.map(() => binding);
     if (bindings.length !== addresses.length) {
         throw new InvalidRequestError("a list in `binding` needs one item for each address");
