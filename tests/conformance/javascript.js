@@ -76,8 +76,15 @@ async function inJavaScript(npm, redlatch, { op, name, ttl, permits, outerShared
         case "revoke":
             return (await npm.revoke(redlatch, name, { now, foreign })) ? "revoked" : "free";
         default: {
-            const inspection = await redlatch.inspect(name);
+            const inspection = await inspectPatiently(redlatch, name);
             return ["done", "shared", "revoked"].find((flag) => inspection[flag]) ?? inspection.state;
         }
     }
+}
+
+/** `inspect` gives a node one second, whatever the node timeout. A Worker has no virtual time. */
+async function inspectPatiently(redlatch, name, seconds = 20) {
+    const inspection = await redlatch.inspect(name);
+    const hasTimedOut = ({ state, error }) => state === "unknown" && (!error || error.code === "ETIMEDOUT");
+    return seconds > 1 && inspection.nodes.some(hasTimedOut) ? inspectPatiently(redlatch, name, seconds - 1) : inspection;
 }
