@@ -15,7 +15,10 @@ const FAILURE = new Error("the job has failed");
 /** The locks that are held, and the permits that were granted, by the events of the package. */
 const balances = new Map();
 let grants = 0;
-subscribe("redlatch:acquired", () => (grants += 1));
+subscribe("redlatch:acquired", () => {
+    grants += 1;
+    if (world.invocation) world.invocation.hasGrant = true;
+});
 for (const [event, change] of [["acquired", 1], ["released", -1], ["lost", -1]])
     subscribe(`redlatch:${event}`, ({ resources }) => balances.set(`${resources}`, (balances.get(`${resources}`) ?? 0) + change));
 
@@ -262,6 +265,11 @@ export class Application {
             if (fails) throw FAILURE;
         };
         this.#waiters.add(caller);
+        // After a repeated acquire, the client checks its servers between the grant and the work. A
+        // call that is cancelled just then has had its one grant, and does no work.
+        signal?.addEventListener("abort", () => {
+            if (invocation?.hasGrant && this.#waiters.has(caller)) grants -= 1;
+        });
         try {
             const outcome = await calls[plan.call]({ api: this.#api, client, plan }, name, options, work);
             resource.isDone ||= outcome?.state === "ran";
