@@ -47,6 +47,29 @@ pub fn tls_parameter(key: &str, value: &str) -> Option<&'static str> {
     ["tls", "ssl"].into_iter().find(|it| key.eq_ignore_ascii_case(it) && !is_off)
 }
 
+/// The remedy if a connection through a Worker's binding fails.
+pub const CHECK_BINDING: &str =
+    "check that the binding carries TCP to this host, and to a port without TLS";
+
+/// The words with which `fetch` reports a broken connection. Browsers give no reason.
+pub const DISCONNECTION_WORDS: &[&str] = &[
+    // Node.js
+    "ECONNRESET",
+    "EPIPE",
+    "UND_ERR_SOCKET",
+    // Bun
+    "connection was closed",
+    // Deno
+    "Connection reset",
+    "connection reset",
+    "Broken pipe",
+    "connection closed",
+    "closed connection",
+    "reading a body from connection",
+    // workerd
+    "Network connection lost",
+];
+
 /// Whether a text that is no valid address is a [connection string](CONNECTION_STRING).
 #[must_use]
 pub fn is_connection_string(text: &str) -> bool {

@@ -1,5 +1,6 @@
 // Says what to do if a step of a new connection fails, as `node/handshake.rs` of the Rust driver.
 import {
+    CHECK_BINDING,
     CHECK_NAME,
     CHECK_NETWORK,
     OMIT_USER,
@@ -33,9 +34,6 @@ export interface Access {
     readonly isInWorker?: boolean;
     readonly binding?: TcpBinding | undefined;
 }
-
-/** `tcp/advice.rs` of edge Rust has the same text. */
-const CHECK_BINDING = "check that the binding carries TCP to this host, and to a port without TLS";
 
 /** A server has refused the login. */
 export class LoginError extends NodeError {}

@@ -3,17 +3,13 @@
 use std::time::Duration;
 
 use redlatch_core::connecting::{
-    CHECK_NETWORK, OMIT_USER, TRY_TLS, TRY_WITHOUT_TLS, TURNS_TLS_ON, WORKER_CLUSTER,
-    WORKER_HANDSHAKES, WORKER_NETWORK, WORKER_SHORT_TIMEOUT, WORKER_TLS,
+    CHECK_BINDING, CHECK_NETWORK, OMIT_USER, TRY_TLS, TRY_WITHOUT_TLS, TURNS_TLS_ON,
+    WORKER_CLUSTER, WORKER_HANDSHAKES, WORKER_NETWORK, WORKER_SHORT_TIMEOUT, WORKER_TLS,
 };
 use redlatch_core::embed::node::Server;
 use redlatch_types::Vote;
 
 use crate::nodes::{NodeError, gateway};
-
-/// `connect/advice.ts` of the npm package has the same text.
-const CHECK_BINDING: &str =
-    "check that the binding carries TCP to this host, and to a port without TLS";
 
 /// The step that a connection has reached.
 #[derive(Clone, Copy, PartialEq, Eq)]
