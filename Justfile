@@ -277,7 +277,8 @@ test-faults: (harness "stress --for 20s --seed 1 --clients 40") \
     (harness "scripted idle-connection-dropped --adapter wasm") \
     (harness "scripted readers -- target/debug/redlatch run --quiet --shared job --") \
     (harness "scripted orphans -- target/debug/redlatch run --quiet job --") \
-    (harness "scripted renewal-silent --adapter wasm")
+    (harness "scripted renewal-silent --adapter wasm") \
+    (accuracy "--sample")
 
 [private]
 test-driver SCENARIOS ADAPTER: (harness "live" SCENARIOS "--seed 1 --" ADAPTER) \

@@ -10,7 +10,7 @@ inputs:
   baseline:
     description: A file with the failures that your project accepts. See docs/harness.md
   args:
-    description: Arguments of `redlatch-harness live`, by default `--smoke --budget 5m`, or of `redlatch-harness rehearse`, where `--smoke` tests your code for a lost and an unavailable lock
+    description: Arguments of `redlatch-harness live`, by default `--smoke`, or of `redlatch-harness rehearse`, where `--smoke` tests your code for a lost and an unavailable lock
   extra-args:
     description: Further arguments, for example `--nodes 1`. Unlike `args`, they keep the defaults
 runs:

@@ -1,11 +1,19 @@
 #!/usr/bin/env bash
-# For the GitHub Action: installs Redis, and downloads or builds the harness, unless they are there.
+# For the GitHub Action: installs Redis and libfaketime, and downloads or builds the harness, unless
+# they are there.
 # With --cache-key, it only prints the folder of the harness and a key for its source and system.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 place=$RUNNER_TEMP/redlatch-action
 
 has() { command -v "$1" >/dev/null; }
+has_faketime() {
+    local file
+    for file in /usr/{lib,lib/*,lib64,local/lib}/faketime/libfaketime.so.1; do
+        if [ -e "$file" ]; then return; fi
+    done
+    false
+}
 manifest() { sed -n "s/^$1 = \"\(.*\)\"$/\1/p" Cargo.toml; }
 fail() {
     echo "::error::$1"
@@ -27,6 +35,9 @@ if [ "${1:-}" = --cache-key ]; then
 fi
 
 has redis-server || install_packages redis-server libfaketime
+# A job that has Redis but no root can still run the other scenarios.
+has_faketime || (install_packages libfaketime) >/dev/null ||
+    echo "::warning::this job cannot install libfaketime, so wrong clocks are not tested; add it to its image"
 if [ -x "$place/bin/redlatch-harness" ]; then exit; fi
 release=$(manifest repository)/releases/download/v$(manifest version)
 # The runner names the folder of an action after its reference. Only a tag has a release.

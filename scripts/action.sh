@@ -5,7 +5,7 @@ set -efuo pipefail # -f: a pattern in ARGS is for keys, not for files
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 
 if [ -n "${COMMAND:-}" ] && [ -z "${REHEARSE:-}" ]; then
-    mode=live command=$COMMAND ARGS=${ARGS:---smoke --budget 5m}
+    mode=live command=$COMMAND ARGS=${ARGS:---smoke}
 elif [ -n "${REHEARSE:-}" ] && [ -z "${COMMAND:-}" ]; then
     mode=rehearse command=$REHEARSE
 else

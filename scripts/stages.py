@@ -127,7 +127,7 @@ REST = {
         "the other test programs", "" if HAS_COMPILERS else "prepare", is_background=True
     ),
     "live": Stage("the harness with the native driver", "prepare", REAL_TIME),
-    "test-faults": Stage("the harness with all other drivers", "prepare build-tests", REAL_TIME),
+    "test-faults": Stage("the harness with all other clients", "prepare build-tests", REAL_TIME),
     "other-rust": Stage("all other tests in Rust", "prepare build-tests", REAL_TIME),
     "build-promises": making("the programs of earlier releases", "prepare", is_background=True),
     # These two hold the lock of the build folder, for which other calls of cargo would wait.

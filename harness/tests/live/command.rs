@@ -49,6 +49,16 @@ fn the_list_names_every_scenario() {
 }
 
 #[test]
+fn a_server_that_is_too_old_is_named_as_the_cause() {
+    let folder = TempDir::new().expect("a folder");
+    let old = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/servers/oldest/redis/redis-server");
+    let output = harness(folder.path(), &["live", "--scenario", "calm", "--server", old]);
+
+    assert_status(&output, 2);
+    assert!(text(&output).contains("needs Redis 7.0 or later"), "{}", text(&output));
+}
+
+#[test]
 fn the_help_lists_the_checks_of_redlatch_itself_apart() {
     let help = text(&harness(Path::new("."), &["--help"]));
     let (first, own) = help.split_once("Commands that check Redlatch").expect("two lists");

@@ -14,6 +14,8 @@ use crate::live::{PATIENCE, POLL_INTERVAL, workspace};
 
 /// How many lines of a server's output an error quotes.
 const MAX_QUOTED_LINES: usize = 15;
+const TOO_OLD: &str = "The harness needs Redis 7.0 or later, or Valkey. Name one with `--server`, \
+    or start this one yourself and use `--backend external`.";
 
 /// Starts a server that writes its output to `folder`, and returns when `probe` succeeds.
 ///
@@ -57,11 +59,17 @@ fn cannot_run(program: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("cannot run {program} ({error}); {advice}"))
 }
 
-/// Returns the end of a server's output, to quote in an error.
+/// Returns the end of a server's output, to quote in an error, with advice if it is too old.
 pub(super) fn last_lines(output: &[u8]) -> String {
     let output = String::from_utf8_lossy(output);
     let lines: Vec<_> = output.lines().collect();
-    lines[lines.len().saturating_sub(MAX_QUOTED_LINES)..].join("\n")
+    let quoted = lines[lines.len().saturating_sub(MAX_QUOTED_LINES)..].join("\n");
+
+    // Redis quotes the first line of its configuration that it does not know.
+    if quoted.contains(">>> 'appenddirname") {
+        return format!("{quoted}\n{TOO_OLD}");
+    }
+    quoted
 }
 
 pub(super) fn ping(url: &str) -> Result<String, String> {

@@ -99,6 +99,9 @@ impl Subject {
         }
 
         let verdict = self.verdict_of(plan);
+        if let Err(error) = &verdict {
+            show_error(&plan.scenario, error);
+        }
         // proptest does not say when it shrinks, but it begins right after the first failure.
         if matches!(verdict, Err(RunError::Violated(_))) {
             self.is_shrinking.store(true, Ordering::Relaxed);
@@ -148,6 +151,12 @@ impl Subject {
     pub fn check_all_scenarios(&self, seed: u64) -> Result<Vec<Run>, RunError> {
         self.check_scenarios_in_parallel(seed)
     }
+}
+
+/// Writes a cause to standard error at once, because the test may go on for minutes.
+fn show_error(scenario: &str, error: &RunError) {
+    let verdict = if matches!(error, RunError::Violated(_)) { "FAILED" } else { "unknown" };
+    show_progress(&format!("{scenario}: {verdict}\n  {}", error.to_string().trim_end()));
 }
 
 /// Runs `work` on a new thread. A run blocks on its own runtime, which tokio forbids on the thread

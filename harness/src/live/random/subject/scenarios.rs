@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{iter, panic, thread};
 
-use super::Subject;
+use super::{Subject, show_error};
 use crate::live::run::{Run, RunError};
 use crate::live::scenario::{SCENARIOS, Scenario};
 use crate::live::show_progress;
@@ -57,10 +57,9 @@ impl Subject {
 
 /// Writes a scenario's verdict to standard error.
 fn show_verdict(name: &str, verdict: &Result<Run, RunError>) {
-    let lines = match verdict {
+    let lines: Vec<_> = match verdict {
         Ok(run) => iter::once("passed".to_owned()).chain(remarks(run)).collect(),
-        Err(RunError::Violated(_)) => vec!["FAILED".to_owned()],
-        Err(_) => vec!["unknown".to_owned()],
+        Err(error) => return show_error(name, error),
     };
     show_progress(&format!("{name}: {}", lines.join("\n  ")));
 }
