@@ -38,6 +38,10 @@ impl Peer {
         }
     }
 
+    pub(super) fn explain_wait(&self, timeout: Duration) -> Option<String> {
+        self.node.explain_wait(timeout)
+    }
+
     /// Asks from time to time whether an operator has loaded the current scripts.
     pub(super) async fn recheck_scripts(&self, now: Instant) {
         let call = self.script_call.get();

@@ -19,12 +19,19 @@ pub(super) enum Step {
     Answer,
 }
 
-pub(super) fn of_timeout(
+pub(super) fn of_timeout(wait: Option<String>) -> NodeError {
+    let Some(wait) = wait else { return NodeError::new(Vote::TIMED_OUT) };
+    let text = format!("{}, {wait}", Vote::TIMED_OUT);
+    NodeError { text, is_denied: false, is_disconnection: false }
+}
+
+/// Names the handshake that has not ended, and its likely cause.
+pub(super) fn of_wait(
     server: &Server,
     has_binding: bool,
     step: Step,
     timeout: Duration,
-) -> NodeError {
+) -> Option<String> {
     let without_tls = match server.tls_parameter {
         Some(name) => format!("the parameter `{name}` {TURNS_TLS_ON}"),
         None => TRY_WITHOUT_TLS.to_owned(),
@@ -38,14 +45,14 @@ pub(super) fn of_timeout(
         (Step::Connection, false) => format!("the connection ({CHECK_NETWORK})"),
         (Step::Login, true) => "the login".to_owned(),
         (Step::Login, false) => format!("the login ({TRY_TLS})"),
-        (Step::Answer, _) => return NodeError::new(Vote::TIMED_OUT),
+        (Step::Answer, _) => return None,
     };
 
-    let mut text = format!("{}, waiting for {awaited}", Vote::TIMED_OUT);
+    let mut text = format!("waiting for {awaited}");
     if timeout < WORKER_HANDSHAKES {
         text = format!("{text}; {WORKER_SHORT_TIMEOUT}");
     }
-    NodeError { text, is_denied: false, is_disconnection: false }
+    Some(text)
 }
 
 /// workerd does not say why a connection has failed.

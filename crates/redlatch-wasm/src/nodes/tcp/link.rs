@@ -381,8 +381,12 @@ impl Link {
         }
     }
 
+    pub(super) fn explain_wait(&self, timeout: Duration) -> Option<String> {
+        advice::of_wait(&self.server, self.binding.is_some(), self.step.get(), timeout)
+    }
+
     fn timeout_error(&self, timeout: Duration) -> NodeError {
-        advice::of_timeout(&self.server, self.binding.is_some(), self.step.get(), timeout)
+        advice::of_timeout(self.explain_wait(timeout))
     }
 
     fn failure(&self, text: &str) -> NodeError {

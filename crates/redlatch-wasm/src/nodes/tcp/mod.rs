@@ -88,6 +88,14 @@ impl Tcp {
         answer.map_err(|error| NodeError { is_disconnection, ..error })
     }
 
+    /// Returns the invocation's link to this server, with its index.
+    fn known_link(&self, invocation: &Invocation) -> Option<(usize, Rc<Link>)> {
+        invocation.links.borrow().iter().enumerate().find_map(|(index, link)| {
+            let link = link.clone().downcast::<Link>().ok()?;
+            link.leads_to(&self.server, self.binding.as_ref()).then_some((index, link))
+        })
+    }
+
     /// Returns the invocation's link to this server, or a new one in its place.
     fn link(
         &self,
@@ -95,11 +103,8 @@ impl Tcp {
         purpose: Purpose,
         timeout: Duration,
     ) -> Result<Rc<Link>, NodeError> {
+        let known = self.known_link(invocation);
         let mut links = invocation.links.borrow_mut();
-        let known = links.iter().enumerate().find_map(|(index, link)| {
-            let link = link.clone().downcast::<Link>().ok()?;
-            link.leads_to(&self.server, self.binding.as_ref()).then_some((index, link))
-        });
 
         let mut pause = Duration::ZERO;
         let mut stalled = Vec::new();
@@ -129,6 +134,11 @@ impl Node for Tcp {
 
     fn send_for(&self, purpose: Purpose, command: Vec<Vec<u8>>, timeout: Duration) -> Answer {
         Box::pin(self.clone().exchange(purpose, command, timeout))
+    }
+
+    fn explain_wait(&self, timeout: Duration) -> Option<String> {
+        let (_, link) = self.known_link(&Invocation::current(&self.previous))?;
+        link.explain_wait(timeout)
     }
 
     fn name(&self) -> Option<String> {
