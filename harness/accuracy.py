@@ -77,6 +77,18 @@ TAKE_NUMBER = """token := node.eval(
             "if redis.call('EXISTS', KEYS[1]) == 1 then return 0 end "
             "local n = redis.call('INCR', 'count:' .. KEYS[1]) "
             "redis.call('SET', KEYS[1], n, 'PX', ARGV[1]) return n", 1, resource, ttl_ms)"""
+TRANSACTION = """def free(key, token):
+    with node.pipeline() as pipe:
+        pipe.watch(key)
+        if node.get(key) != token.encode():
+            return False
+        pipe.multi()
+        return pipe.unlink(key).execute()[0]
+
+def release("""
+SET_AGAIN = """left = node.eval(OWN + TTL, 1, *lock)
+    if left and "ttl_ms" in request:
+        left = request["ttl_ms"] if node.set(*lock, xx=True, px=request["ttl_ms"]) else 0"""
 THREADS = ("import time", "import threading, time")
 # Clients of one server are edits of the adapter of the docs.
 EDITS = {
@@ -125,6 +137,12 @@ EDITS = {
     "counter": [("node.set(resource, token, nx=True, px=ttl_ms)", TAKE_NUMBER)],
     "constant": [("uuid.uuid4().hex", "'1'")],
     "no-key": [('= request["resource"]', '= "elsewhere:" + request["resource"]')],
+    "hashed-key": [('= request["resource"]', '= request["resource"].encode().hex()')],
+    "database": [("socket_timeout=0.4", "socket_timeout=0.4, db=1")],
+    "watches": [("def release(", TRANSACTION), ("node.eval(RELEASE, 1, ", "free(")],
+    "no-watch": [("pipe.watch(key)", "pass")],
+    "get-del": [("pipe.unlink(key).execute()[0]", "node.getdel(key)")],
+    "set-xx": [('left = node.eval(script, 1, *lock, request.get("ttl_ms", 0))', SET_AGAIN)],
     "oversleeps": [("min(expiry, until", "(until")],
     "gives-up": [("\n        if node.set(", GIVE_UP)],
 }
@@ -168,6 +186,10 @@ BUGS: list[tuple[str, str, tuple[str, ...], str]] = [
     ("no-retry-on-noscript", "scripts-flushed", NO_LOCK, "leandromoreira/redlock-rb#27"),
     ("no-cleanup", "reply-lost", ("key left behind",), "mike-marcacci/node-redlock@6741cce"),
     ("one-server seconds blind-script", "calm", ("compare the token",), "as delete-any"),
+    ("one-server blind-script", "client-paused", ("deleted the key of",), "as delete-any"),
+    ("one-server watches no-watch", "calm", ("sent UNLINK",), "as get-then-delete"),
+    ("one-server watches get-del", "calm", ("sent GETDEL",), "as get-then-delete"),
+    ("one-server extends set-xx", "calm", ("sent SET",), "as extend-any"),
     ("one-server constant", "calm", ("the same token",), "as same-token"),
     ("one-server waits-for-ever", "node-hung", ("hangs",), "as no-timeout"),
     ("one-server dies", "node-down", ("crashes",), "simple-redis-mutex, on npm"),
@@ -214,9 +236,10 @@ DOUBTS |= {"--rule wake": None}
 # Without a style, the toy has no timer.
 STYLES = ["", "one-by-one", "leaves-key", "deletes-at-end", "slow-retries", "hash", "stamped"]
 STYLES += ["one-server", "one-server seconds", "one-server extends renews"]
-STYLES += ["one-token", "one-server starts-slowly", "one-server listens"]
+STYLES += ["one-token", "one-server starts-slowly", "one-server listens", "one-server watches"]
 # The keys of these have no known owner. The sample leaves them to the tests in `owners.rs`.
 ANONYMOUS = ["one-server extends counter", "one-server extends no-key"]
+ANONYMOUS += ["one-server extends renews database", "one-server extends renews hashed-key"]
 
 
 def client(traits: list[str]) -> list[str]:
