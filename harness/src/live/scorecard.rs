@@ -4,8 +4,8 @@
 //! scenario. `redlatch-harness scorecard` runs each cell several times, and counts its findings by
 //! *headline*: a short name such as "two holders". A finding is one of two things:
 //!
-//! - A *failure* lowers the client's *score*, the number of scenarios that it has passed.
-//! - A *remark* appears in the table, but does not lower the score.
+//! - A *failure* is a violation or a warning of `live`.
+//! - A *remark* is something that `live` accepts, such as two holders with fencing tokens.
 //!
 //! Either is *confirmed* once two runs have had it. A cell's text names only confirmed findings.
 
@@ -120,6 +120,11 @@ impl Column {
     fn name(&self) -> &str {
         if self.library.is_empty() { &self.adapter } else { &self.library }
     }
+
+    /// Finds a cell by name, because another version of the harness has other scenarios.
+    fn cell(&self, scenario: &Scenario) -> Option<&Cell> {
+        self.cells.iter().find(|cell| cell.scenario == scenario.name)
+    }
 }
 
 impl Cell {
@@ -171,9 +176,16 @@ impl Cell {
         format!("{symbol} {}", headlines.join("; ")).trim_end().to_owned()
     }
 
+    /// Returns whether the table marks this cell as passed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_passed(&self) -> bool {
+        matches!(self.status(), Status::Passed)
+    }
+
     /// Returns how the table marks this cell.
     ///
-    /// A harmful remark marks the cell as failed, although it does not lower the score. That way,
+    /// A harmful remark marks the cell as failed, although `live` accepts it. That way,
     /// two holders get the same symbol whether or not the client has fencing tokens.
     fn status(&self) -> Status {
         if self.confirmed_findings().any(Found::is_harmful) {

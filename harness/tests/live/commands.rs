@@ -35,6 +35,26 @@ fn assert_artefacts(folder: &Path) {
 }
 
 #[test]
+fn a_scorecard_of_an_older_version_keeps_its_rows() {
+    let folder = folder();
+    let file = "tests/live/scorecard-0.1.6.json";
+    for (name, row, count) in [
+        ("card.md", "| clock-jump ² | ❌ two holders; late write rejected |", 2),
+        ("card.md", "| client-paused | ✅ late write rejected |", 2),
+        ("card.html", "clock-jump ²</th><td class=failed", 1),
+        ("card.html", "calm</th><td class=none", 1),
+    ] {
+        let path = folder.path().join(name);
+        let output = run(&path, &format!("scorecard --from {file} --one-server {file}"));
+        // Two holders lower the score, also with fences.
+        assert!(text(&output).contains("passed 1 of 2"), "{}{}", text(&output), error(&output));
+
+        let page = fs::read_to_string(path).expect("the table");
+        assert_eq!(page.matches(row).count(), count, "{row}\n{page}");
+    }
+}
+
+#[test]
 fn few_seeds_prove_little_and_exit_with_2() {
     let folder = folder();
     let output = run(folder.path(), "sim --seeds 20");

@@ -110,7 +110,7 @@ fn each_scenario_draws_the_same_plan_from_the_same_seed_and_it_comes_back_from_j
 
 #[test]
 fn the_scorecard_tells_what_was_seen_twice() {
-    let mut cell = Cell { runs: 2, ..Cell::default() };
+    let mut cell = Cell { scenario: "calm".to_owned(), runs: 2, ..Cell::default() };
     assert_eq!(cell.text(), "✅");
     cell.add(Problem::KeyLeft, "a key was left");
     assert_eq!((cell.text().as_str(), cell.is_in_doubt()), ("✅", true));
@@ -133,7 +133,8 @@ fn the_scorecard_tells_what_was_seen_twice() {
 
 #[test]
 fn the_scorecard_has_a_summary_and_joins_equal_rows() {
-    let cells = vec![Cell { runs: 2, ..Cell::default() }; 2];
+    let cell = |name: &str| Cell { scenario: name.to_owned(), runs: 2, ..Cell::default() };
+    let cells = vec![cell("calm"), cell("node-down")];
     let column =
         |name: &str| Column { adapter: name.to_owned(), cells: cells.clone(), ..Column::default() };
     let clients = vec![column("pottery"), column("rslock"), column("mine")];
@@ -147,7 +148,7 @@ fn the_scorecard_has_a_summary_and_joins_equal_rows() {
 
 #[test]
 fn the_scorecard_shows_two_holders_of_a_client_that_passes_and_its_json_keeps_the_verdict() {
-    let mut cell = Cell { runs: 2, ..Cell::default() };
+    let mut cell = Cell { scenario: "calm".to_owned(), runs: 2, ..Cell::default() };
     for _ in 0..2 {
         cell.add_remark(scorecard::WRITE_REJECTED, "its fence was too low");
     }

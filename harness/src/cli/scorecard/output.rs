@@ -62,8 +62,7 @@ fn print_score(client: &Column) {
     let mut passed = 0;
     for cell in client.cells.iter().filter(|cell| cell.runs > 0) {
         tested += 1;
-        let confirmed_failures = cell.told().count();
-        if confirmed_failures == 0 {
+        if cell.has_passed() {
             passed += 1;
         }
     }

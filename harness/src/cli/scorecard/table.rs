@@ -1,7 +1,7 @@
 //! Executes the runs of a scorecard, and enters their results into its cells.
 //!
 //! A cell is one client in one scenario. It counts findings by *headline*, a short name such as
-//! "two holders". A *failure* counts against the client's score, while a *remark* is only shown.
+//! "two holders". A *failure* is a violation or a warning, while `live` accepts a *remark*.
 //! Each cell also links to the *timeline* of one run, a web page that shows what happened.
 
 use std::collections::{BTreeMap, HashMap};

@@ -51,7 +51,7 @@ fn write_header_row(card: &Scorecard, out: &mut String) {
 }
 
 fn write_scenario_rows(card: &Scorecard, out: &mut String) {
-    for (row, scenario) in SCENARIOS.iter().enumerate() {
+    for scenario in SCENARIOS {
         let _ = write!(
             out,
             "<tr><th title=\"{}\">{}{}</th>",
@@ -60,7 +60,7 @@ fn write_scenario_rows(card: &Scorecard, out: &mut String) {
             footnote(scenario)
         );
         for client in &card.clients {
-            match client.cells.get(row) {
+            match client.cell(scenario) {
                 Some(cell) => write_cell(cell, out),
                 None => out.push_str("<td class=none>–</td>"),
             }
