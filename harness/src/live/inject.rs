@@ -26,7 +26,7 @@ use super::plan::{Cue, Fault};
 use super::proxy::Command;
 use super::record::{FaultRecord, Recorder, client_of};
 use super::workload::Order;
-use crate::history::{Process, What};
+use crate::history::{Event, Process, What};
 use crate::plan::{FaultKind, Target};
 
 /// The value that `OccupyKey` writes into a lock's key, to imitate another program.
@@ -143,6 +143,19 @@ pub(super) fn has_fired(faults: &[Fault], records: &[FaultRecord]) -> bool {
     has_evidence || faults.iter().any(shows_only_in_command_log)
 }
 
+/// Returns for each jump in `events` whether it has moved a clock, and not only shifted expiries.
+pub(super) fn jumps(faults: &[Fault], events: &[Event]) -> impl Iterator<Item = bool> {
+    let ends = events.iter().filter(|event| {
+        let What::FaultEnded { fault } = event.what else { return false };
+        matches!(faults.get(usize::from(fault)), Some(Fault { kind: FaultKind::Jump { .. }, .. }))
+    });
+
+    ends.map(|end| {
+        let mut changes = events.iter().filter(|event| matches!(event.what, What::Clock { .. }));
+        changes.any(|change| change.time == end.time && change.process == end.process)
+    })
+}
+
 /// Whether only the command log shows the effect of this fault.
 fn shows_only_in_command_log(fault: &Fault) -> bool {
     matches!(fault.kind, FaultKind::Pause | FaultKind::Cut { .. } | FaultKind::Slow { .. })
@@ -183,7 +196,8 @@ async fn inject_when_due(context: Arc<FaultContext>, index: u16, fault: Fault) -
     // Lasting faults have announced themselves already. This covers instant and failed ones.
     injection.announce_in_effect();
     let ended = context.recorder.now();
-    record_events(&context.recorder, index, &fault, began, ended);
+    let has_moved_clocks = injection.has_moved_clocks.into_inner();
+    record_events(&context.recorder, index, &fault, began, ended, has_moved_clocks);
 
     let mut record =
         FaultRecord { began: Some(began), ended: Some(ended), ..FaultRecord::default() };
@@ -197,7 +211,14 @@ async fn inject_when_due(context: Arc<FaultContext>, index: u16, fault: Fault) -
 }
 
 /// Adds a fault to the history, along with the restart or the change of a clock that it caused.
-fn record_events(recorder: &Recorder, index: u16, fault: &Fault, began: Duration, ended: Duration) {
+fn record_events(
+    recorder: &Recorder,
+    index: u16,
+    fault: &Fault,
+    began: Duration,
+    ended: Duration,
+    has_moved_clocks: bool,
+) {
     let process = match fault.target {
         Target::Node(node) => Process::Node(node),
         // The history has no process for a link, so the fault is listed under its client.
@@ -220,7 +241,7 @@ fn record_events(recorder: &Recorder, index: u16, fault: &Fault, began: Duration
         let ahead_nanos = i64::try_from(gained_nanos).unwrap_or(0);
         recorder.note(began, process, What::Clock { ahead: 0, ppm });
         recorder.note(ended, process, What::Clock { ahead: ahead_nanos, ppm: 0 });
-    } else if let FaultKind::Jump { by_us } = fault.kind {
+    } else if has_moved_clocks && let FaultKind::Jump { by_us } = fault.kind {
         let ahead_nanos = i64::try_from(i128::from(by_us) * NANOS_PER_MICRO).unwrap_or(0);
         recorder.note(began, process, What::Clock { ahead: 0, ppm: 0 });
         recorder.note(ended, process, What::Clock { ahead: ahead_nanos, ppm: 0 });

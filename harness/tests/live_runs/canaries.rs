@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
+use redlatch_harness::check::Invariant;
 use redlatch_harness::live::adapter::AdapterCommand;
 use redlatch_harness::live::campaign::{Job, campaign};
 use redlatch_harness::live::judge::Problem;
@@ -53,6 +54,35 @@ fn slow_links_on_which_no_lock_is_granted_prove_nothing() {
     }
     let why = run_plan(adapter("native"), plan).unknown.expect("an unknown verdict");
     assert!(why.contains("no validity was tested"), "{why}");
+}
+
+#[test]
+fn one_server_that_loses_a_key_has_two_holders_and_a_jump_says_whether_it_was_real() {
+    let _alone = alone();
+    for (name, backend, real_jumps, is_imitated) in [
+        ("eviction", Processes::new(), 0, false),
+        ("clock-jump", Processes::new(), 1, false),
+        ("clock-jump", Processes::new().without_clocks(), 0, true),
+    ] {
+        let backend = Arc::new(backend);
+        let setup = Arc::new(Setup { backend, adapter: adapter("native"), prefix: name.into() });
+        let scenario = Scenario::named(name).expect("a scenario");
+        let run = (1..=MAX_RUNS).find_map(|seed| {
+            let plan = scenario.plan(seed, Sizes { nodes: 1, ..SIZES });
+            let mut last = None;
+            campaign(vec![Job { setup: Arc::clone(&setup), plan }], 1, None, |_, run| {
+                last = Some(run.expect("a run"));
+            });
+            last.filter(|run| run.unknown.is_none()).filter(|run| {
+                run.judgement.findings.iter().any(|it| it.invariant == Invariant::Mutex)
+            })
+        });
+
+        let run = run.expect(name);
+        assert_eq!(run.real_jumps(), real_jumps, "{name}");
+        let notes = run.case.proven.unwrap_or_default();
+        assert_eq!(notes.contains("only changed the ttls"), is_imitated, "{name}: {notes}");
+    }
 }
 
 #[test]

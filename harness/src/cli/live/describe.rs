@@ -4,7 +4,7 @@
 //! Warnings fail a run only with `--strict`.
 
 use redlatch_harness::live::count;
-use redlatch_harness::live::judge::{Counts, Finding};
+use redlatch_harness::live::judge::Finding;
 use redlatch_harness::live::run::Run;
 use redlatch_harness::live::scale::Scale;
 use redlatch_harness::report::{Case, CaseResult, Outcome};
@@ -42,13 +42,15 @@ pub(super) fn verdict(run: &Run, case: &Case, failures: &[&str]) -> CaseResult {
 }
 
 /// Describes what the clients did, as in "12 grants, 3 extensions".
-pub(super) fn activity(counts: Counts) -> String {
+pub(super) fn activity(run: &Run) -> String {
+    let counts = run.judgement.counts;
     let mut parts = vec![count(counts.grants, "grant")];
     for (number, noun) in [
         (counts.rejections, "rejection"),
         (counts.extensions, "extension"),
         (counts.losses_in_time, "loss report"),
         (counts.rejected_writes, "rejected late write"),
+        (run.real_jumps(), "real clock jump"),
     ] {
         if number > 0 {
             parts.push(count(number, noun));

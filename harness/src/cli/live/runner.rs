@@ -158,7 +158,7 @@ impl<'a> LiveRunner<'a> {
             result: describe::verdict(&run, &case, &failures),
             failures,
             findings: Entry::all_from_run(&run, self.args.strict),
-            counts: describe::activity(run.judgement.counts),
+            counts: describe::activity(&run),
             lines: self.detail_lines(&run, final_scale),
             // Only `rehearse` uses these two fields.
             overlap: None,

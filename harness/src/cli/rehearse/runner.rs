@@ -15,6 +15,7 @@ use redlatch_harness::live::count;
 use redlatch_harness::live::plan::Plan;
 use redlatch_harness::live::rehearsal::command::{self as rehearsal, Rehearsed, Task};
 use redlatch_harness::live::scenario::Scenario;
+use redlatch_harness::plan::FaultKind;
 use redlatch_harness::report::{Case, CaseResult};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
@@ -210,6 +211,9 @@ impl Description {
 fn announce(plan: &Plan) {
     let fault = Scenario::named(&plan.scenario).map_or("", |scenario| scenario.fault);
     say!("{:<8}{:<21} {fault}", "running", plan.scenario);
+    if plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Jump { .. })) {
+        say!("{:<8}The harness shortens the ttls of all keys. TIME does not change.", "");
+    }
     if rehearsal::wipes_data(plan) {
         say!("{:<8}{DATA_LOSS_WARNING}", "warning");
     }

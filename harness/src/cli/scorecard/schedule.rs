@@ -10,6 +10,7 @@ use redlatch_harness::live::node::Ability;
 use redlatch_harness::live::run::Setup;
 use redlatch_harness::live::scenario::{SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::scorecard::Scorecard;
+use redlatch_harness::plan::FaultKind;
 
 use super::{Args, Client, replay_command};
 use crate::cli::Error;
@@ -111,7 +112,13 @@ impl<'a> Schedule<'a> {
     }
 
     fn can_run(&self, server: &Server, scenario: &Scenario) -> bool {
-        scenario.is_possible(&server.abilities, self.sizes.nodes)
+        // A finding needs two runs, so a cell must not mix real jumps with imitated ones.
+        let plan = || scenario.plan(self.args.seed, self.sizes);
+        let has_jump = || plan().faults.iter().any(|it| matches!(it.kind, FaultKind::Jump { .. }));
+        let has_clock = |server: &Server| server.abilities.contains(&Ability::ClockShift);
+        let lacks_clock = has_clock(&self.servers[0]) && !has_clock(server);
+
+        scenario.is_possible(&server.abilities, self.sizes.nodes) && !(lacks_clock && has_jump())
     }
 
     /// Creates one run of a cell. It gets its own `Setup`, by which `table` recognises it later.

@@ -13,6 +13,7 @@ mod links;
 mod servers;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
@@ -46,6 +47,8 @@ pub(super) struct Injection<'a> {
     /// The targeted link, or all links of the targeted nodes and clients. A *link* is the proxy
     /// between one client and one node.
     link_ids: Vec<LinkId>,
+    /// Whether a jump has changed the `TIME` of its nodes, and not only the ttls of their keys.
+    pub(super) has_moved_clocks: AtomicBool,
 }
 
 impl<'a> Injection<'a> {
@@ -70,6 +73,7 @@ impl<'a> Injection<'a> {
             nodes: (0..context.nodes_in_use).filter(|node| target.is_node(*node)).collect(),
             clients: (0..context.clients).filter(|client| target.is_client(*client)).collect(),
             link_ids,
+            has_moved_clocks: AtomicBool::new(false),
         }
     }
 

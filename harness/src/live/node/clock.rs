@@ -103,7 +103,7 @@ pub(super) fn environment(preload: &str, file: &Path) -> [(&'static str, String)
 ///
 /// libc is listed right after libfaketime. Otherwise a server with the system's jemalloc hangs,
 /// because jemalloc reads the time during startup, before libfaketime is initialized.
-pub(super) fn preload() -> Option<String> {
+pub(in crate::live) fn preload() -> Option<String> {
     let mut folders = ["/usr/lib", "/usr/lib64", "/usr/local/lib"].map(PathBuf::from).to_vec();
     // Debian has a folder for each architecture, such as `/usr/lib/x86_64-linux-gnu`.
     if let Ok(entries) = fs::read_dir("/usr/lib") {

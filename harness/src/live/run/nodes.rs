@@ -19,11 +19,14 @@ pub(in crate::live) fn start(
 ) -> Result<Vec<Arc<dyn Node>>, RunError> {
     let is_failover = plan.has(FaultKind::Failover);
     let count = usize::from(plan.shape.nodes) + usize::from(is_failover);
-    let has_drift = plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Rate { .. }));
+    let needs_clocks = plan
+        .faults
+        .iter()
+        .any(|fault| matches!(fault.kind, FaultKind::Rate { .. } | FaultKind::Jump { .. }));
 
     // Adjustable clocks slow the nodes down, so use them only if a fault needs them.
     let nodes =
-        if has_drift { backend.start(count)? } else { backend.start_with_true_clocks(count)? };
+        if needs_clocks { backend.start(count)? } else { backend.start_with_true_clocks(count)? };
 
     keep_on_disk(&nodes, plan)?;
     if is_failover && let [first, .., replica] = nodes.as_slice() {

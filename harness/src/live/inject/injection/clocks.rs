@@ -1,12 +1,14 @@
-//! The fault that makes wall clocks run too fast or too slow, so that keys expire early or late.
+//! Makes clocks jump, or run too fast or too slow, so that keys expire early or late.
 //!
 //! A clock's *offset* is how far it is ahead of this machine's clock. Its *rate* is how much faster
 //! it runs, in parts per million (ppm). Both can be negative.
 
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use super::{Evidence, Injection};
-use crate::live::node::{Node, NodeError};
+use crate::live::node::{Ability, Node, NodeError};
+use crate::plan::FaultKind;
 
 const MILLION: i64 = 1_000_000;
 const NORMAL_RATE_PPM: i32 = 0;
@@ -42,6 +44,64 @@ impl Injection<'_> {
         }
         Ok(evidence)
     }
+
+    /// Sets the clocks ahead for the rest of the run, or else shifts the expiry of all keys. The
+    /// first key counts as dropped if it existed at that moment.
+    pub(super) async fn jump_clocks(&self, by_us: i64) -> Result<Evidence, NodeError> {
+        let database = self.context.database;
+        let by_ms = by_us / 1_000;
+
+        let mut evidence = Evidence::new();
+        let mut have_all_moved = !self.nodes.is_empty();
+        for &node in &self.nodes {
+            let key = self.context.first_key();
+            // The judge does not allow for fences from a clock that was set back.
+            let may_move = by_ms > 0 && self.may_move_clock(node);
+            let jump = self.on_node(node, move |server| {
+                let had_key: bool = server.query_in(database, &["EXISTS", &key])?;
+                let has_moved = may_move && advance_clock(server, by_ms)?;
+                if !has_moved {
+                    server.jump(by_ms)?;
+                }
+                Ok((had_key, has_moved))
+            });
+
+            let (had_key, has_moved) = jump.await?;
+            have_all_moved &= has_moved;
+            if had_key {
+                evidence.push(format!("n{node} dropped a key"));
+            }
+        }
+
+        self.has_moved_clocks.store(have_all_moved, Ordering::Relaxed);
+        Ok(evidence)
+    }
+
+    /// Whether this jump may set the clock of `node`.
+    fn may_move_clock(&self, node: usize) -> bool {
+        // A user's application goes on using its servers, and may compare their time with its own.
+        if !self.context.controls_clients() {
+            return false;
+        }
+
+        // Two faults would overwrite each other's setting. Only handwritten plans have that.
+        let clock_faults = self.context.faults.iter().filter(|fault| {
+            let sets_clock = matches!(fault.kind, FaultKind::Jump { .. } | FaultKind::Rate { .. });
+            sets_clock && fault.target.is_node(node)
+        });
+        clock_faults.count() == 1 && self.context.nodes[node].can(Ability::ClockShift)
+    }
+}
+
+/// Sets a node's clock ahead, and returns whether its `TIME` has followed. A statically linked
+/// server ignores libfaketime.
+fn advance_clock(server: &dyn Node, by_ms: i64) -> Result<bool, NodeError> {
+    let offset_ms = measure_offset_ms(server)?;
+    let before = server.clock()?;
+    server.set_clock(offset_ms + by_ms, NORMAL_RATE_PPM)?;
+
+    // Half is enough, because the measured offset can fall short by a round trip.
+    Ok(server.clock()? >= before + Duration::from_millis(by_ms.unsigned_abs()) / 2)
 }
 
 /// Sets the rate of a node's clock. Keeps and returns the offset that earlier faults have left.

@@ -8,10 +8,24 @@ use super::FinishedRun;
 use crate::check::{Invariant, Violation};
 use crate::history::{Event, History};
 use crate::live::adapter::Ability;
+use crate::live::inject::jumps;
 use crate::live::judge::Finding;
 use crate::live::plan::Plan;
 use crate::live::record::nanos;
+use crate::live::run::Run;
 use crate::report::{Case, Fault, Shape};
+
+const IMITATED_JUMP: &str = "A jump of TIME: the harness only changed the ttls. A real jump needs \
+    a server that it starts with libfaketime, goes forward, and is the only fault of that clock.";
+
+impl Run {
+    /// Returns how many jumps in the timeline have moved a server's `TIME`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn real_jumps(&self) -> usize {
+        jumps(&self.plan.faults, self.case.history.events()).filter(|is_real| *is_real).count()
+    }
+}
 
 /// Builds a report that illustrates one of `findings`, or else says why the run is inconclusive.
 pub(super) fn build(
@@ -30,6 +44,10 @@ pub(super) fn build(
         remarks.push(format!("Unknown: {reason}."));
     }
     remarks.extend(run.context.skipped_checks());
+    let has_imitated_jump = jumps(&run.plan.faults, &run.record.events).any(|is_real| !is_real);
+    if has_imitated_jump && !run.context.is_simulated() {
+        remarks.push(IMITATED_JUMP.to_owned());
+    }
 
     let mut events = run.context.traffic_events.clone();
     events.extend(&run.record.events);
