@@ -89,6 +89,18 @@ def release("""
 SET_AGAIN = """left = node.eval(OWN + TTL, 1, *lock)
     if left and "ttl_ms" in request:
         left = request["ttl_ms"] if node.set(*lock, xx=True, px=request["ttl_ms"]) else 0"""
+TAKE_OVER = """node.eval(
+            "local held = redis.call('GET', KEYS[1]) "
+            "if held and tonumber(held:match('%d+$')) > tonumber(ARGV[3]) then return 0 end "
+            "return redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])", 1, resource,
+            token := f"{token[:32]}-{time.time() * 1000 + ttl_ms:.0f}",
+            ttl_ms, time.time() * 1000)"""
+JOIN_SET = """node.eval(
+            "redis.call('ZREMRANGEBYSCORE', KEYS[1], 0, ARGV[3] - ARGV[2]) "
+            "if redis.call('EXISTS', KEYS[1]) == 1 then return 0 end "
+            "redis.call('ZADD', KEYS[1], ARGV[3], ARGV[1]) "
+            "return redis.call('PEXPIRE', KEYS[1], ARGV[2])",
+            1, resource, token, ttl_ms, time.time() * 1000)"""
 THREADS = ("import time", "import threading, time")
 # Clients of one server are edits of the adapter of the docs.
 EDITS = {
@@ -135,6 +147,12 @@ EDITS = {
         ("time.sleep(0.05)", LISTEN),
     ],
     "counter": [("node.set(resource, token, nx=True, px=ttl_ms)", TAKE_NUMBER)],
+    "takes-over": [("node.set(resource, token, nx=True, px=ttl_ms)", TAKE_OVER)],
+    "expires-at": [("px=ttl_ms", "pxat=int(time.time() * 1000) + ttl_ms")],
+    "sorted-set": [
+        ("redis.call('GET', KEYS[1]) == ARGV[1]", "redis.call('ZSCORE', KEYS[1], ARGV[1])"),
+        ("node.set(resource, token, nx=True, px=ttl_ms)", JOIN_SET),
+    ],
     "constant": [("uuid.uuid4().hex", "'1'")],
     "no-key": [('= request["resource"]', '= "elsewhere:" + request["resource"]')],
     "hashed-key": [('= request["resource"]', '= request["resource"].encode().hex()')],
@@ -221,6 +239,12 @@ BUGS: list[tuple[str, str, tuple[str, ...], str]] = [
     ("extend-expired", "partition-majority", EXPIRED, "as grant-expired"),
     ("majority-of-answers", "partition-majority", UNSAFE, "as majority-at-start"),
     ("one-token no-cleanup", "reply-lost", ("key left behind",), "as no-cleanup"),
+    ("takeover-by-wall-clock", "clock-skew", UNSAFE, "the old recipe with SETNX and GETSET"),
+    ("expiry-by-wall-clock", "clock-skew", UNSAFE, "as takeover-by-wall-clock"),
+    ("in-extension expiry-by-wall-clock", "clock-skew", UNSAFE, "as takeover-by-wall-clock"),
+    ("one-server takes-over", "clock-skew", UNSAFE, "as takeover-by-wall-clock"),
+    ("one-server expires-at", "clock-skew", UNSAFE, "as takeover-by-wall-clock"),
+    ("one-server sorted-set", "clock-skew", UNSAFE, "as takeover-by-wall-clock"),
     ("no-timeout", RANDOM, ("hangs",), "as above"),
 ]
 # The same for bugs that are only warnings, because a correct client can look the same.
@@ -236,7 +260,7 @@ DOUBTS |= {"--rule wake": None}
 # Without a style, the toy has no timer.
 STYLES = ["", "one-by-one", "leaves-key", "deletes-at-end", "slow-retries", "hash", "stamped"]
 STYLES += ["one-server", "one-server seconds", "one-server extends renews"]
-STYLES += ["one-token", "one-server starts-slowly", "one-server listens", "one-server watches"]
+STYLES += ["one-token", "dated", "one-server starts-slowly", "one-server listens", "one-server watches"]
 # The keys of these have no known owner. The sample leaves them to the tests in `owners.rs`.
 ANONYMOUS = ["one-server extends counter", "one-server extends no-key"]
 ANONYMOUS += ["one-server extends renews database", "one-server extends renews hashed-key"]

@@ -134,6 +134,9 @@ impl Redlock {
                 }
                 false => format!("toy-{}-{}", std::process::id(), self.count),
             };
+            let is_dated = self.traits.is(Style::Dated) || self.has(Bug::TakeoverByWallClock);
+            // No extension changes the token, so its deadline leaves room for several.
+            let token = if is_dated { format!("{token}-{}", wall_ms(ttl * 20)) } else { token };
             let lock = Lock { resource: resource.to_owned(), token };
             let begin = Instant::now();
             let replies = self.run(Step::Acquire, &lock, ttl);
@@ -321,9 +324,14 @@ impl Node {
             true => ("'NX', 'EX', ARGV[2]", "redis.call('EXPIRE', KEYS[1], ARGV[2])"),
             false => ("'NX', 'PX', ARGV[2]", "redis.call('PEXPIRE', KEYS[1], ARGV[2])"),
         };
-        let set_with =
-            |options| format!("return redis.call('SET', KEYS[1], {value}, {options}) and 1 or 0");
+        let now_ms = wall_ms(Duration::ZERO);
+        let set_with = |options: &str| {
+            format!("return redis.call('SET', KEYS[1], {value}, {options}) and 1 or 0")
+        };
         match step {
+            Step::Extend if self.has(Bug::ExpiryByWallClock) => format!(
+                "return {is_ours} and redis.call('PEXPIREAT', KEYS[1], {now_ms} + ARGV[2]) or 0"
+            ),
             Step::Extend => format!("return {is_ours} and {expire} or 0"),
             Step::Release | Step::Undo => {
                 format!("return {is_ours} and redis.call('DEL', KEYS[1]) or 0")
@@ -333,6 +341,14 @@ impl Node {
             ),
             Step::Acquire if self.has(Bug::Overwrite) => set_with("'PX', ARGV[2]"),
             Step::Acquire if self.has(Bug::NoTtl) => set_with("'NX'"),
+            Step::Acquire if self.has(Bug::ExpiryByWallClock) && !self.has(Bug::InExtension) => {
+                set_with(&format!("'NX', 'PXAT', {now_ms} + ARGV[2]"))
+            }
+            Step::Acquire if self.has(Bug::TakeoverByWallClock) => format!(
+                "local held = redis.call('GET', KEYS[1]) \
+                 if held and tonumber(held:match('%d+$')) > {now_ms} then return 0 end {}",
+                set_with("'PX', ARGV[2]")
+            ),
             // The second copy of this command deletes what the first one has set.
             Step::Acquire if self.has(Bug::Toggle) => {
                 format!(
@@ -360,6 +376,11 @@ impl Node {
         self.connection = Some(connection);
         Ok(reply)
     }
+}
+
+/// Returns what the wall clock will show `after` this time.
+fn wall_ms(after: Duration) -> u128 {
+    (Duration::from_nanos(now_ns()) + after).as_millis()
 }
 
 fn now_ns() -> u64 {

@@ -88,6 +88,11 @@ pub(crate) enum Bug {
     FailOpen,
     /// Renewal is never started.
     NoRenewal,
+    /// The key has a deadline by its holder's wall clock. A client whose own clock is past that
+    /// takes the lock over.
+    TakeoverByWallClock,
+    /// The key expires at a time that the client has read from its wall clock.
+    ExpiryByWallClock,
     /// Acquires are correct: the bugs of the majority and of the validity are only in extensions.
     InExtension,
 }
@@ -108,6 +113,8 @@ pub(crate) enum Style {
     Hash,
     /// The key has the time of the node after the token.
     Stamped,
+    /// The token has a deadline by the client's wall clock, on which nobody acts.
+    Dated,
     /// All locks of a process have one token, as a reentrant lock has for each thread.
     OneToken,
 }

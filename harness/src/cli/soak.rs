@@ -251,6 +251,10 @@ impl Totals {
         if proves_nothing {
             return;
         }
+        if let Some(why) = run.untested() {
+            say!("untested  {adapter}, {}: {why}", run.plan.scenario);
+            return;
+        }
 
         let check = self.totals_of(&scenario_check_name(adapter));
         check.runs += 1;

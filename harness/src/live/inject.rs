@@ -190,7 +190,9 @@ async fn inject_when_due(context: Arc<FaultContext>, index: u16, fault: Fault) -
     }
     sleep(Duration::from_millis(fault.at_ms.into())).await;
 
-    let began = context.recorder.now();
+    // A client has its false wall clock from its start.
+    let is_skew = matches!(fault.kind, FaultKind::WallSkew { .. });
+    let began = if is_skew { Duration::ZERO } else { context.recorder.now() };
     let injection = Injection::new(&context, index, fault);
     let result = injection.run().await;
     // Lasting faults have announced themselves already. This covers instant and failed ones.

@@ -180,6 +180,20 @@ impl Plan {
         self.clock_rates(|target| target.is_client(client)).next().unwrap_or(0)
     }
 
+    /// Whether the plan gives clients false wall clocks.
+    pub(super) fn has_skew(&self) -> bool {
+        self.faults.iter().any(|fault| matches!(fault.kind, FaultKind::WallSkew { .. }))
+    }
+
+    /// Returns how far this client's wall clock is ahead.
+    pub(super) fn client_skew_us(&self, client: usize) -> i64 {
+        let faults = self.faults.iter().filter(|fault| fault.target.is_client(client));
+        faults.fold(0, |sum, fault| {
+            let FaultKind::WallSkew { by_us } = fault.kind else { return sum };
+            sum.saturating_add(by_us)
+        })
+    }
+
     /// Returns the ppm of each `Rate` fault whose target satisfies `is_chosen`.
     fn clock_rates(&self, is_chosen: impl Fn(Target) -> bool) -> impl Iterator<Item = i32> {
         let chosen = self.faults.iter().filter(move |fault| is_chosen(fault.target));

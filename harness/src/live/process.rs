@@ -10,6 +10,7 @@
 use std::fs;
 use std::io;
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus};
 use std::sync::mpsc::{self, Sender, SyncSender};
 use std::sync::{Mutex, PoisonError};
@@ -163,6 +164,18 @@ impl Process {
     #[must_use]
     pub fn id(&self) -> u32 {
         self.child.id()
+    }
+
+    /// Returns the folder in `/proc` of each process of its group.
+    pub(super) fn group(&self) -> Vec<PathBuf> {
+        let id = self.id().to_string();
+        let is_member = |folder: &PathBuf| {
+            // After the name in parentheses come the state, the parent and the group.
+            let stat = fs::read_to_string(folder.join("stat")).unwrap_or_default();
+            stat.rsplit(')').next().and_then(|rest| rest.split_whitespace().nth(2)) == Some(&id)
+        };
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        entries.map(|entry| entry.path()).filter(is_member).collect()
     }
 
     /// Returns the exit status, or `None` if the process is still running.

@@ -256,8 +256,13 @@ fn draw_plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Pl
     Ok(plan)
 }
 
-/// Refuses faults that pause or kill the client, whose process the harness does not control.
+/// Refuses faults that stop the client or set its clock: the harness does not control it.
 fn reject_client_stops(plan: &Plan) -> Result<(), RunError> {
+    if plan.has_skew() {
+        let why = "a rehearsal does not set your client's clock: `redlatch-harness live` does";
+        return Err(RunError::Plan(why.to_owned()));
+    }
+
     let stops_client = |fault: &Fault| {
         matches!(
             (fault.target, fault.kind),

@@ -18,6 +18,7 @@ pub(super) mod nodes;
 mod pulse;
 pub(super) mod renewal;
 mod simulation;
+mod skew;
 mod stage;
 pub(super) mod verdict;
 
@@ -28,6 +29,7 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
 use self::context::Context;
+use self::skew::Skew;
 pub(super) use self::stage::MAX_START;
 use self::stage::{MAX_SLOW_START, Recording, Stage};
 use self::verdict::FinishedRun;
@@ -35,7 +37,7 @@ use super::adapter::{
     Ability, Adapter, AdapterCommand, AdapterError, Hello, Init, Limits, Options,
 };
 use super::judge::{Finding, Judgement};
-use super::node::{Backend, NodeError};
+use super::node::{Backend, NodeError, clock};
 use super::plan::{MAX_RUN, Plan};
 use super::scale::Scale;
 use super::scenario::{RANDOM, SCENARIOS, Scenario};
@@ -162,13 +164,24 @@ async fn start_patiently(
 /// [`RunError`] if it could not be carried out.
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn run(setup: &Setup, plan: &Plan) -> Result<Run, RunError> {
-    run_at(setup, plan, Scale::ONE).map(|(run, _)| run)
+    run_at(setup, plan, Scale::ONE).map(|(run, _)| run.settled())
 }
 
 /// Like `run`, but stretches all times by `scale`. Also returns the machine's longest stall, or
 /// zero if that is too short to explain the violations.
 #[doc(hidden)]
 pub fn run_at(setup: &Setup, plan: &Plan, scale: Scale) -> Result<(Run, Duration), RunError> {
+    let untested = |why: &str| Ok((skew::untested(setup, plan, why), Duration::ZERO));
+    if plan.has_skew() && clock::preload().is_none() {
+        return untested(skew::NO_LIBFAKETIME);
+    }
+    match play_and_judge(setup, plan, scale) {
+        Err(error) if plan.has_skew() && skew::may_cause(&error) => untested(&error.to_string()),
+        result => result,
+    }
+}
+
+fn play_and_judge(setup: &Setup, plan: &Plan, scale: Scale) -> Result<(Run, Duration), RunError> {
     let scenario = &scenario_of(plan)?;
     let origin = Instant::now();
     let max_run = scale.of(MAX_RUN);
@@ -197,6 +210,7 @@ pub fn run_at(setup: &Setup, plan: &Plan, scale: Scale) -> Result<(Run, Duration
         elapsed: origin.elapsed(),
     };
     let run = finished.into_verdict();
+    let run = if matches!(context.skew, Some(Skew::Unusable(_))) { run.settled() } else { run };
     let stall = context.suspect_stall().filter(|stall| may_explain(*stall, &run, &context));
     Ok((run, stall.unwrap_or_default()))
 }

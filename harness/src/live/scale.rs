@@ -133,6 +133,8 @@ impl Scale {
             FaultKind::Slow { by_us: self.stretch_delay(by_us, shape) }
         } else if let FaultKind::Jump { by_us } = fault.kind {
             FaultKind::Jump { by_us: self.stretch_signed(by_us) }
+        } else if let FaultKind::WallSkew { by_us } = fault.kind {
+            FaultKind::WallSkew { by_us: self.stretch_signed(by_us) }
         } else {
             fault.kind
         };

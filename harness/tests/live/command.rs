@@ -39,6 +39,37 @@ pub(crate) fn assert_status(output: &Output, status: i32) {
 }
 
 #[test]
+fn a_client_that_cannot_have_a_false_clock_is_untested_and_keeps_its_baseline() {
+    let check = |(before_start, on_release, why): (&str, &str, &str)| {
+        let folder = TempDir::new().expect("a folder");
+        fs::write(folder.path().join("known"), "clock-skew: two holders").expect("a baseline");
+        let release = "def release(request):";
+        let source = example().replace(release, &format!("{release}\n    {on_release}"));
+        let (start, python) = (format!("{before_start}\nexec \"$@\""), python());
+
+        let mut args = vec!["live", "--scenario=clock-skew", "--strict", "--baseline=known", "--"];
+        args.extend(["sh", "-c", &start, "sh", &python, "-c", &source]);
+        let output = harness(folder.path(), &args);
+
+        assert_status(&output, 0);
+        let text = text(&output);
+        assert!(text.contains("\nuntested  Wrong wall clocks") && text.contains(why), "{text}");
+        assert!(text.contains("0 passed, 1 skipped") && !text.contains("\ngone"), "{text}");
+    };
+    let clients = [
+        ("[ -z \"$FAKETIME\" ] || exit 7", "", "exit status: 7"),
+        ("unset LD_PRELOAD", "", "does not reach"),
+        ("", "sys.exit(8)", "exit status: 8"),
+        ("", "if count == 1: raise Failure('other', 'no timer')", "no timer"),
+    ];
+    std::thread::scope(|scope| {
+        for client in clients {
+            scope.spawn(move || check(client));
+        }
+    });
+}
+
+#[test]
 fn the_list_names_every_scenario() {
     let folder = TempDir::new().expect("a folder");
     let output = harness(folder.path(), &["live", "--list"]);

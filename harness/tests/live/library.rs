@@ -82,7 +82,7 @@ async fn faults_by_name_strike_and_are_over_in_the_end() {
     assert!(strikes.iter().all(|strike| strike.ended.is_some()), "{strikes:?}");
     assert!(cluster.play("no-such", 1).is_err());
     assert!(cluster.play("failover", 1).is_err(), "there is no server that follows");
-    for scenario in ["client-paused", "client-killed", "partition-at-start"] {
+    for scenario in ["client-paused", "client-killed", "clock-skew", "partition-at-start"] {
         assert!(cluster.play(scenario, 1).is_err(), "nothing would happen in {scenario}");
     }
 }

@@ -148,7 +148,8 @@ pub enum FaultKind {
     },
     /// The clock stands still; the process runs.
     Freeze,
-    /// A client's wall clock, which it proposes as a fence, is off.
+    /// A client's wall clock, which it proposes as a fence, is off. A real client has this clock
+    /// for the whole run.
     WallSkew {
         /// The offset in microseconds; negative if the clock is behind.
         by_us: i64,
@@ -251,7 +252,9 @@ impl FaultKind {
             | Self::Jump { .. }
             | Self::Evict
             | Self::Flush => &[Simulator, Embedded, Live],
-            Self::Duplicate { .. } | Self::Failover | Self::Refuse => &[Simulator, Live],
+            Self::Duplicate { .. } | Self::Failover | Self::Refuse | Self::WallSkew { .. } => {
+                &[Simulator, Live]
+            }
             Self::Suspend
             | Self::Split { .. }
             | Self::Bridge { .. }
@@ -259,7 +262,6 @@ impl FaultKind {
             | Self::Loss { .. }
             | Self::Reorder { .. }
             | Self::Freeze
-            | Self::WallSkew { .. }
             | Self::HalfScripts { .. } => &[Simulator],
             Self::ForgetScripts
             | Self::ReadOnly

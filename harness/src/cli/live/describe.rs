@@ -34,6 +34,8 @@ pub(super) fn verdict(run: &Run, case: &Case, failures: &[&str]) -> CaseResult {
         failure
     } else if let Some(why) = &run.unknown {
         CaseResult::Unknown { why: why.clone() }
+    } else if let Some(why) = run.untested() {
+        CaseResult::Skipped { why: why.to_owned() }
     } else if run.warnings.is_empty() {
         CaseResult::Valid
     } else {

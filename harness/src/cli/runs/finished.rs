@@ -72,6 +72,12 @@ impl FinishedRun {
         if is_unknown && !self.has_broken_setup { vec![UNKNOWN] } else { self.failures.clone() }
     }
 
+    /// Whether the run was skipped because nothing in it could be judged.
+    pub(super) fn is_untested(&self) -> bool {
+        let has_only_gaps = self.findings.iter().all(|it| it.kind.severity == Severity::Untested);
+        matches!(self.result, CaseResult::Skipped { .. }) && has_only_gaps
+    }
+
     /// Returns the run's findings, with accepted or unconfirmed failures marked as excused.
     pub(super) fn findings_to_report(&self) -> Vec<Entry> {
         let mut entries = self.findings.clone();

@@ -154,7 +154,7 @@ impl<'a> Reporter<'a> {
     fn tally_run(&mut self, run: &FinishedRun) {
         if run.has_broken_setup {
             self.results.has_broken_setup = true;
-        } else {
+        } else if !run.is_untested() {
             self.tally.add(&run.plan.scenario, &run.baseline_names());
         }
     }

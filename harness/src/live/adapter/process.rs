@@ -8,6 +8,7 @@ mod pipes;
 mod stderr;
 
 use std::io;
+use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::sync::mpsc::TrySendError;
 use std::time::{Duration, Instant};
@@ -18,6 +19,7 @@ use super::protocol::{
     Body, Failure, Fields, Flaw, Grant, Handle, Hello, Init, Limits, Op, Request, VERSION, to_ms,
 };
 use super::redact::redact;
+use crate::live::node::clock::forget_shared_memory;
 use crate::live::process::Process;
 
 /// The interval at which to check whether the process has exited.
@@ -158,6 +160,11 @@ impl Adapter {
 
         let pipes = Pipes::serve(process.child()).map_err(not_started)?;
         Ok(Self { process, pipes, request_count: 0, outstanding: None, limits: Limits::default() })
+    }
+
+    /// Returns the folders in `/proc` of the process and its children.
+    pub(in crate::live) fn processes(&self) -> Vec<PathBuf> {
+        self.process.group()
     }
 
     pub(in crate::live) fn is_running(&mut self) -> bool {
@@ -386,6 +393,14 @@ impl Adapter {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+}
+
+impl Drop for Adapter {
+    fn drop(&mut self) {
+        // A killed client with a false wall clock cannot remove the files of libfaketime.
+        self.process.kill();
+        forget_shared_memory(self.process.id());
     }
 }
 

@@ -96,6 +96,7 @@ impl<'a> Injection<'a> {
             FaultKind::Refuse => self.refuse_connections().await,
             FaultKind::Rate { ppm } => self.change_clock_rates(ppm).await,
             FaultKind::Jump { by_us } => self.jump_clocks(by_us).await,
+            FaultKind::WallSkew { .. } => Ok(self.keep_wall_clocks().await),
             FaultKind::Evict => self.evict().await,
             FaultKind::Flush => self.flush().await,
             FaultKind::Failover => self.fail_over().await,

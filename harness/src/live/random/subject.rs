@@ -30,9 +30,10 @@ const MAX_NODES: u8 = 9;
 
 /// A lock client, and the servers on which it is tested.
 ///
-/// Its checks pass only if a run has proved something. As in `redlatch-harness live`, they fit
-/// their ttls to the client, and repeat a run with longer times if the machine was too slow. Each
-/// run has new servers, and blocks for some seconds.
+/// Its checks pass only if a run has proved something, except that `clock-skew` may print
+/// `untested` and pass. As in `redlatch-harness live`, they fit their ttls to the client, and
+/// repeat a run with longer times if the machine was too slow. Each run has new servers, and blocks
+/// for some seconds.
 #[derive(Debug)]
 pub struct Subject {
     setup: Arc<Setup>,

@@ -6,6 +6,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use super::skew::Skew;
 use crate::history::Event;
 use crate::live::adapter::check::Bugs;
 use crate::live::judge::Finding;
@@ -36,6 +37,8 @@ pub(super) struct Context {
     pub(super) adapter_bugs: Bugs,
     /// When the machine was too busy to run the harness or its proxies.
     pub(super) stalls: Vec<Range<Duration>>,
+    /// How the clients fared with false wall clocks, if they had any.
+    pub(super) skew: Option<Skew>,
 }
 
 impl Context {
@@ -46,6 +49,9 @@ impl Context {
 
     /// Whether `finding` is reliable. Some findings need keys that show which client owns them.
     pub(super) fn can_judge(&self, finding: &Finding) -> bool {
+        if self.skew.as_ref().is_some_and(|skew| !skew.can_judge(finding)) {
+            return false;
+        }
         self.keys == Keys::Owned || !finding.needs_owner()
     }
 

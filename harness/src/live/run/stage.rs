@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 use tokio::task::spawn_blocking;
 
 use super::context::Context;
+use super::skew::{Skew, find_unreached};
 use super::{POLL_INTERVAL, RunError, Setup, nodes};
 use crate::live::adapter::Hello;
 use crate::live::judge::CLEAN_UP;
@@ -82,6 +83,7 @@ impl<'a> Stage<'a> {
     /// Starts the clients, and runs all phases.
     pub(super) async fn play(self) -> Result<Recording, RunError> {
         let (adapters, hello) = self.start_clients().await?;
+        let unreached = find_unreached(&self.plan, &adapters);
         // Each client names its Redis keys in its own way, which its `Hello` describes.
         let keys: Vec<String> = self.resource_names().map(|name| hello.key_of(&name)).collect();
 
@@ -93,6 +95,10 @@ impl<'a> Stage<'a> {
 
         let (record, mut context) = self.collect(observers, workload, &keys, &hello).await;
         self.add_calm_checks(&record, &mut context).await?;
+        if self.plan.has_skew() {
+            let observed = || Skew::of(&record, &context.outputs);
+            context.skew = Some(unreached.map_or_else(observed, Skew::Unusable));
+        }
         Ok(Recording { record, hello, context })
     }
 

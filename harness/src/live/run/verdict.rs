@@ -98,8 +98,8 @@ impl FinishedRun<'_> {
 
     /// Returns a finding for each client whose process died, other than through a fault.
     fn client_crashes(&self) -> Vec<Finding> {
-        // Unless all clients have had a lock, the setup may be at fault.
-        if self.context.warm_up_error.is_some() {
+        // Unless all clients have had a lock, the setup may be at fault. So may libfaketime.
+        if self.context.warm_up_error.is_some() || self.context.skew.is_some() {
             return Vec::new();
         }
 

@@ -185,6 +185,7 @@ mod tests {
             "its keys expire after the ttl" => {
                 hits_client_at(Cue::Granted) && promises(Invariant::NoGhost)
             }
+            "exclusion" => promises(Invariant::Mutex),
             "fencing"
             | "the resource rejects late writes"
             | "the resource rejects the late write by its fencing token" => {

@@ -97,7 +97,7 @@ pub enum Group {
     Network,
     /// Nodes restart or lose data.
     Data,
-    /// Clocks of nodes are wrong.
+    /// Clocks of nodes or clients are wrong.
     Clock,
     /// Clients are killed or paused.
     Client,
@@ -169,6 +169,8 @@ enum Timing {
     /// An acquire gives up after one attempt, long before any keys that it left expire. Clients
     /// also pause longer between acquires.
     ShortWait,
+    /// An acquire makes one attempt, because a false wall clock may break a client's timers.
+    NoWait,
     /// Locks live for so long that the drift of clocks can be measured.
     LongLocks,
     /// Locks outlive the restart of a node, also on a busy machine.

@@ -66,6 +66,7 @@ impl Scenario {
             Timing::SlowNodes => Shape { node_timeout_ms: node_timeout_ms * 2, ..usual },
             // This is at most one node timeout, so an attempt that times out is the last.
             Timing::ShortWait => Shape { wait_ms: ttl_ms / 8, ..usual },
+            Timing::NoWait => Shape { wait_ms: 0, ..usual },
             Timing::Restart => Shape { ttl_ms: ttl_ms.max(RESTART_TTL_MS), ..usual },
             // A node has to hang for longer than the wait, so a short wait shortens the run.
             Timing::HungNodes => {

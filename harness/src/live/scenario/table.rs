@@ -367,6 +367,19 @@ pub const SCENARIOS: &[Scenario] = &[
         ..CALM
     },
     Scenario {
+        name: "clock-skew",
+        canary: ("takeover-by-wall-clock", Problem::Violated),
+        group: Group::Clock,
+        fault: "one client's wall clock is behind and another's ahead, by far more than the ttl",
+        holds: "exclusion, and fencing",
+        notice: "two clients hold the lock at once if the clock of one host is wrong",
+        timing: Timing::NoWait,
+        targeted_client: Behavior::Slow,
+        goes_on: false,
+        draw_faults: faults::clock_skew,
+        ..CALM
+    },
+    Scenario {
         name: "client-paused",
         canary: ("own-fences", Problem::Violated),
         group: Group::Client,

@@ -9,6 +9,12 @@ use super::{Evidence, Injection};
 use crate::live::workload::Order;
 
 impl Injection<'_> {
+    /// Only waits, because the clients got their false wall clocks when they started.
+    pub(super) async fn keep_wall_clocks(&self) -> Evidence {
+        self.sustain().await;
+        self.clients.iter().map(|client| format!("c{client} had a false wall clock")).collect()
+    }
+
     /// Kills the clients. They are not restarted, so the fault ends at once.
     pub(super) async fn kill_clients(&self) -> Evidence {
         let mut evidence = Evidence::new();

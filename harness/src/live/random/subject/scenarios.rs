@@ -58,6 +58,8 @@ impl Subject {
 /// Writes a scenario's verdict to standard error.
 fn show_verdict(name: &str, verdict: &Result<Run, RunError>) {
     let lines: Vec<_> = match verdict {
+        // `verdict_of` has said so.
+        Ok(run) if run.untested().is_some() => return,
         Ok(run) => iter::once("passed".to_owned()).chain(remarks(run)).collect(),
         Err(error) => return show_error(name, error),
     };

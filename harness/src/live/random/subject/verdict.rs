@@ -17,6 +17,7 @@ use crate::live::plan::Plan;
 use crate::live::run::verdict::FAULT_MISSED;
 use crate::live::run::{Run, RunError, Setup};
 use crate::live::scale::Scale;
+use crate::live::show_progress;
 use crate::report::{self, Case};
 
 /// The maximum number of tries for a plan whose faults miss the client.
@@ -37,6 +38,9 @@ impl Subject {
         if let Some(why) = &run.unknown {
             let details = self.write_details(&run, scale, "unknown");
             return Err(RunError::Unknown(format!("{title} proved nothing: {why}\n{details}")));
+        }
+        if let Some(why) = run.untested() {
+            show_progress(&format!("{}: untested\n  {why}", plan.scenario));
         }
         Ok(run)
     }

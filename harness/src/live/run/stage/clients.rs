@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::Stage;
 use crate::live::adapter::{Adapter, CLIENT_RATE_VARIABLE, Hello, Init, Options};
 use crate::live::proxy::Connections;
-use crate::live::run::RunError;
+use crate::live::run::{RunError, skew};
 use crate::live::scenario::Focus;
 
 /// How long `spawn_clients_partitioned` waits for the clients before it heals the partition.
@@ -45,6 +45,10 @@ impl Stage<'_> {
                 // imitates the drift in the leases that it records. libfaketime is no alternative:
                 // under it, timed futex waits, such as those of Rust's `std`, never end.
                 command.environment.insert(CLIENT_RATE_VARIABLE.to_owned(), drift_ppm.to_string());
+            }
+            let skew_us = self.plan.client_skew_us(client);
+            if skew_us != 0 {
+                skew::shift_clock(&mut command, skew_us);
             }
 
             let init =

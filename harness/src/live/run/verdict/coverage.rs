@@ -13,6 +13,7 @@ use crate::live::judge::{Judgement, PIPE, Problem};
 use crate::live::plan::{Cue, Fault};
 use crate::live::record::{Content, FaultRecord, Record};
 use crate::live::run::context::Context;
+use crate::live::run::skew::Skew;
 use crate::live::scenario::Focus;
 use crate::live::traffic::Keys;
 use crate::live::workload::{Operation, Output};
@@ -28,7 +29,9 @@ pub(in crate::live) const FAULT_MISSED: &str = "the fault did not happen in time
 
 /// Says why the run is inconclusive, if it is. The most basic reason comes first.
 pub(super) fn why_inconclusive(run: &FinishedRun<'_>, judgement: &Judgement) -> Option<String> {
-    failed_warm_up(run.context)
+    let skew = run.context.skew.as_ref();
+    skew.and_then(Skew::trouble)
+        .or_else(|| failed_warm_up(run.context))
         .or_else(|| ineffective_fault(run))
         .or_else(|| unexplained_client_failure(run.context, judgement))
         .or_else(|| truncated_log(run.context))

@@ -1,0 +1,182 @@
+//! Runs in which the clients have different wall clocks, which libfaketime gives them.
+//!
+//! libfaketime does not reach some runtimes, and breaks the timers of others: Python's `time.sleep`
+//! may fail, for example. So errors, hangs and crashes prove nothing here. A run that shows neither
+//! a violation nor working clients is *untested*, which fails no job, unlike an inconclusive run.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Read};
+use std::path::Path;
+use std::{env, iter};
+
+use super::{Run, RunError, Setup};
+use crate::live::adapter::{Adapter, AdapterCommand, AdapterError, FailureKind, Hello};
+use crate::live::judge::{Finding, Judgement, Problem};
+use crate::live::node::clock;
+use crate::live::plan::Plan;
+use crate::live::record::Record;
+use crate::live::workload::Output;
+use crate::report::Case;
+
+pub(super) const NO_LIBFAKETIME: &str =
+    "this machine has no libfaketime (Debian: sudo apt-get install libfaketime)";
+
+/// The type and the name of the ELF note that has the build id of a Go program.
+const GO_NOTE: &[u8] = b"\x04\0\0\0Go\0\0";
+/// That note lies within this many bytes from the start of the program.
+const GO_NOTE_RANGE: u64 = 32 * 1_024;
+
+/// How the clients fared with their false clocks.
+pub(super) enum Skew {
+    Worked,
+    /// A call failed, which a busy machine may have caused.
+    Disturbed(String),
+    /// Another run would fare no better.
+    Unusable(String),
+}
+
+impl Skew {
+    /// Looks for crashes, hangs and errors of the clients.
+    pub(super) fn of(record: &Record, outputs: &[Output]) -> Self {
+        let mut skew = Self::Worked;
+        for (client, output) in outputs.iter().enumerate() {
+            let failed = |error: &str| format!("c{client} failed: {error}");
+            if let Some(error) = &output.fatal_error {
+                return Self::Unusable(failed(error));
+            }
+
+            // Until its first lock, a client may be connecting, or waiting for a restart guard.
+            let Some((_, first)) = record.holds().find(|(acquire, _)| acquire.client == client)
+            else {
+                let last_call = output.failed_calls.last();
+                let error = last_call.map_or("it got no lock", |call| &call.failure.text);
+                return Self::Unusable(failed(error));
+            };
+            for call in output.failed_calls.iter().filter(|call| call.at > first.at) {
+                match call.failure.kind {
+                    FailureKind::Contended | FailureKind::Lost => {}
+                    FailureKind::Unavailable | FailureKind::Timeout => {
+                        skew = Self::Disturbed(failed(&call.failure.text));
+                    }
+                    FailureKind::Other => return Self::Unusable(failed(&call.failure.text)),
+                }
+            }
+        }
+        skew
+    }
+
+    /// Says why the run cannot count as passed, if it cannot.
+    pub(super) fn trouble(&self) -> Option<String> {
+        match self {
+            Self::Worked => None,
+            Self::Disturbed(why) | Self::Unusable(why) => Some(why.clone()),
+        }
+    }
+
+    /// Whether the client is to blame for `finding`, even if libfaketime has broken its timers.
+    pub(super) const fn can_judge(&self, finding: &Finding) -> bool {
+        match finding.problem {
+            Problem::Violated => true,
+            Problem::LateWrite | Problem::KeyBeyondTtl => matches!(self, Self::Worked),
+            Problem::Hung
+            | Problem::Stuck
+            | Problem::KeyLeft
+            | Problem::LossLate
+            | Problem::ErrorUnclear => false,
+        }
+    }
+}
+
+impl Run {
+    /// Says why nothing was judged, if the clients could not be tested with false wall clocks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn untested(&self) -> Option<&str> {
+        // Any other run without grants and findings is inconclusive.
+        let is_untested = self.unknown.is_none() && self.judgement == Judgement::default();
+        self.case.proven.as_deref().filter(|_| is_untested)
+    }
+
+    /// Makes an inconclusive run with false wall clocks untested. Call it after the last attempt.
+    pub(in crate::live) fn settled(mut self) -> Self {
+        if self.plan.has_skew()
+            && let Some(why) = self.unknown.take()
+            && self.violations.is_empty()
+            && self.warnings.is_empty()
+        {
+            self.judgement = Judgement::default();
+            let why = why.replace('\n', " ");
+            self.case.proven = Some(format!("Wrong wall clocks of clients were not tested: {why}"));
+        }
+        self
+    }
+}
+
+/// Returns an untested run that has no record.
+pub(super) fn untested(setup: &Setup, plan: &Plan, why: &str) -> Run {
+    let name = setup.adapter.name.clone();
+    let case = Case {
+        tier: "live".to_owned(),
+        title: format!("{}: {name}", plan.scenario),
+        seed: Some(plan.seed),
+        plan: Some(plan.to_json_pretty()),
+        ..Case::default()
+    };
+    let run = Run {
+        plan: plan.clone(),
+        hello: Hello { name, abilities: Vec::new(), key: "{resource}".into() },
+        judgement: Judgement::default(),
+        violations: Vec::new(),
+        warnings: Vec::new(),
+        unknown: Some(why.to_owned()),
+        case,
+    };
+    run.settled()
+}
+
+/// Whether libfaketime may have caused `error`. It cannot explain a missing program or server.
+pub(super) fn may_cause(error: &RunError) -> bool {
+    matches!(error, RunError::Adapter(cause) if !matches!(cause, AdapterError::NotStarted { .. }))
+        || matches!(error, RunError::Io(cause) if cause.kind() == ErrorKind::TimedOut)
+}
+
+/// Makes the wall clock of a client `by_us` ahead.
+pub(super) fn shift_clock(command: &mut AdapterCommand, by_us: i64) {
+    let Some(preload) = clock::preload() else { return };
+    let own = command.environment.remove("LD_PRELOAD").or_else(|| env::var("LD_PRELOAD").ok());
+    let libraries: Vec<_> = own.into_iter().chain(iter::once(preload)).collect();
+
+    let variables = [
+        ("LD_PRELOAD", libraries.join(":")),
+        ("FAKETIME", format!("{:+.6}", by_us as f64 / 1e6)),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+        // With that fix, timed waits on the monotonic clock end at once.
+        ("FAKETIME_FORCE_MONOTONIC_FIX", "0".to_owned()),
+        // Parse the offset only once, because threads would race for it.
+        ("FAKETIME_CACHE_DURATION", "86400".to_owned()),
+        // Files keep their times, or build tools and caches would take them for changed.
+        ("NO_FAKE_STAT", "1".to_owned()),
+    ];
+    command.environment.extend(variables.map(|(name, value)| (name.to_owned(), value)));
+}
+
+/// Names a program that should have a false clock, but reads the true one.
+pub(super) fn find_unreached(plan: &Plan, adapters: &[Adapter]) -> Option<String> {
+    let (_, adapter) = (0..).zip(adapters).find(|(client, _)| plan.client_skew_us(*client) != 0)?;
+    let process = adapter.processes().into_iter().find(|process| has_true_clock(process))?;
+    let name = fs::read_to_string(process.join("comm")).ok()?;
+    Some(format!("libfaketime does not reach `{}`, as with Go and static programs", name.trim()))
+}
+
+/// `process` is a folder of `/proc`.
+fn has_true_clock(process: &Path) -> bool {
+    // A process that has ended has no maps.
+    let maps = fs::read_to_string(process.join("maps")).unwrap_or_default();
+    let lacks_library = !maps.is_empty() && !maps.contains("libfaketime");
+
+    // Go asks the kernel for the time, even if it has loaded the library.
+    let mut start = Vec::new();
+    let program = File::open(process.join("exe"));
+    drop(program.and_then(|file| file.take(GO_NOTE_RANGE).read_to_end(&mut start)));
+    lacks_library || start.windows(GO_NOTE.len()).any(|bytes| bytes == GO_NOTE)
+}
