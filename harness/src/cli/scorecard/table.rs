@@ -88,6 +88,11 @@ impl<'a> Table<'a> {
     fn record_run(&mut self, job: &Job, run: &Run, replay: &str) {
         let Some(position) = self.position(job) else { return };
         let column = &mut self.card.clients[position.column];
+        if let Some(reason) = run.untested() {
+            print_result(job, reason);
+            mark_inconclusive(&mut column.cells[position.row], reason);
+            return;
+        }
         update_client_details(column, run);
 
         let cell = &mut column.cells[position.row];
