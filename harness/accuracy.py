@@ -204,7 +204,6 @@ BUGS: list[tuple[str, str, tuple[str, ...], str]] = [
     ("no-retry-on-noscript", "scripts-flushed", NO_LOCK, "leandromoreira/redlock-rb#27"),
     ("no-cleanup", "reply-lost", ("key left behind",), "mike-marcacci/node-redlock@6741cce"),
     ("one-server seconds blind-script", "calm", ("compare the token",), "as delete-any"),
-    ("one-server blind-script", "client-paused", ("deleted the key of",), "as delete-any"),
     ("one-server watches no-watch", "calm", ("sent UNLINK",), "as get-then-delete"),
     ("one-server watches get-del", "calm", ("sent GETDEL",), "as get-then-delete"),
     ("one-server extends set-xx", "calm", ("sent SET",), "as extend-any"),
