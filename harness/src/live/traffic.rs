@@ -22,12 +22,14 @@ mod owners;
 mod slow_clock;
 mod token_uses;
 mod tokens;
+mod writes;
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 pub(super) use self::owners::Keys;
 use self::token_uses::TokenUse;
+use self::writes::Write;
 use super::observe::Sighting;
 use super::plan::Plan;
 use super::proxy::{Command, LoggedCommand};
@@ -90,6 +92,11 @@ impl<'a> Traffic<'a> {
     fn resource_of(&self, command: &Command) -> Option<usize> {
         let arguments = command.args().get(1..)?;
         self.keys.iter().position(|key| arguments.iter().any(|argument| argument == key.as_bytes()))
+    }
+
+    /// Classifies a command that changes the key of a lock without comparing its token.
+    fn tokenless_write(&self, command: &Command) -> Option<Write> {
+        self.keys.iter().find_map(|key| Write::of(command, key))
     }
 
     fn is_for_resource(&self, logged: &LoggedCommand, resource: usize) -> bool {

@@ -18,17 +18,15 @@ use crate::live::record::Record;
 type ForeignWrite = (Duration, String);
 
 impl Traffic<'_> {
-    /// Returns all changes that a client made to the key of another.
+    /// Returns all changes that a client made to the key of another, in order of time.
     pub(in crate::live) fn foreign_writes(&self, record: &Record) -> Vec<ForeignWrite> {
         let intervals = self.key_intervals();
 
-        let mut writes = Vec::new();
+        let mut writes = self.foreign_releases(record);
         for logged in self.log {
             writes.extend(self.foreign_plain_command(logged, &intervals));
         }
-        for interval in &intervals {
-            writes.extend(self.foreign_release_script(interval.sighting, record));
-        }
+        writes.sort_by_key(|(at, _)| *at);
         writes
     }
 }

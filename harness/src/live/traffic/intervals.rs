@@ -120,7 +120,7 @@ impl<'a> Traffic<'a> {
     }
 
     /// Returns the time of the first poll of `node` from `start` on.
-    fn next_poll(&self, node: usize, start: Duration) -> Option<Duration> {
+    pub(super) fn next_poll(&self, node: usize, start: Duration) -> Option<Duration> {
         let poll = self.poll_times.get(node).and_then(|times| first_from(times, start));
 
         // If node 0 died before its next poll, use the next poll of its replica.

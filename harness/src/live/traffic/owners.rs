@@ -4,6 +4,8 @@
 //! key, so its owner is the client that sent this token. Others store a counter or a constant. The
 //! harness detects that, and then skips the checks that need to know the owner.
 
+use std::collections::HashSet;
+
 use super::Traffic;
 use super::token_uses::TokenUse;
 use super::tokens::MIN_TOKEN_BYTES;
@@ -36,8 +38,8 @@ impl Keys {
             ),
             Self::Absent => Some(
                 "No node had the lock's key: if it has one, name it as `key` in the reply to \
-                 init. Not judged: tokens, ttls, keys left behind, a holder without a majority, \
-                 extensions, renewals, and false loss reports.",
+                 init, and use database 0. Not judged: tokens, ttls, keys left behind, a holder \
+                 without a majority, extensions, renewals, and false loss reports.",
             ),
         }
     }
@@ -71,10 +73,25 @@ impl Traffic<'_> {
         }
     }
 
-    /// Whether any client has sent `SET` for the key of a lock.
+    /// Whether any client has sent `SET` for the key of a lock in database 0, which the polls read.
     fn has_set_any_key(&self) -> bool {
-        let mut sets = self.log.iter().filter(|logged| logged.command.is("SET"));
-        sets.any(|set| self.keys.contains(&set.command.arg(1).into_owned()))
+        let mut in_other_database = HashSet::new();
+        for logged in self.log {
+            let connection = (logged.client, logged.node, logged.connection);
+            let argument = logged.command.arg(1);
+            let is_polled = !in_other_database.contains(&connection);
+            match &*logged.command.name() {
+                "SELECT" if argument == "0" => {
+                    in_other_database.remove(&connection);
+                }
+                "SELECT" => {
+                    in_other_database.insert(connection);
+                }
+                "SET" if is_polled && self.keys.iter().any(|key| *key == argument) => return true,
+                _ => {}
+            }
+        }
+        false
     }
 
     /// Interprets a sighting. Returns `None` if the node was unreachable or the owner is unknown.
@@ -136,6 +153,25 @@ mod tests {
     use crate::live::record::{Acquire, End};
     use crate::live::scenario::{Pace, Scenario, Sizes};
 
+    #[test]
+    fn a_key_that_no_poll_has_seen_is_judged_only_if_it_was_set_where_they_look() {
+        let names = ["k".to_owned()];
+        let sizes = Sizes { nodes: 1, clients: 2, pace: Pace::Quick };
+        let plan = Scenario::named("calm").expect("it is in the table").plan(1, sizes);
+
+        for (commands, keys) in [
+            ("SET k t NX", Keys::Owned),
+            ("SELECT 1,SELECT 0,SET k t NX", Keys::Owned),
+            ("select 1,SET k t NX", Keys::Absent),
+            ("SET prefix:k t NX", Keys::Absent),
+        ] {
+            let log: Vec<_> =
+                commands.split(',').map(|it| LoggedCommand::passed(Duration::ZERO, it)).collect();
+            let traffic = Traffic::new(&plan, &names, (&[], &[]), &log, &[], &[]);
+            assert_eq!(traffic.key_kind, keys, "{commands}");
+        }
+    }
+
     /// Two clients hold a lock in turn. `$` in their command stands for the value of their key.
     #[test]
     fn only_a_token_of_one_client_names_an_owner_and_only_a_shared_one_is_a_mistake() {
@@ -145,14 +181,14 @@ mod tests {
         let plan = Scenario::named("calm").expect("it is in the table").plan(1, sizes);
 
         for (command, values, keys, mistakes) in [
-            ("SET k $", &["the-first", "the-second"][..], Keys::Owned, 0),
-            ("SET k $", &["abc", "xyz"], Keys::Owned, 0),
+            ("SET k $ NX", &["the-first", "the-second"][..], Keys::Owned, 0),
+            ("SET k $ NX", &["abc", "xyz"], Keys::Owned, 0),
             ("EVAL script 1 k 500", &["1", "2"], Keys::Anonymous, 0),
             ("EVAL script 1 k 500", &["500", "501"], Keys::Anonymous, 0),
             ("EVAL script 1 k 500", &["1", "1"], Keys::Anonymous, 0),
             ("FCALL take 1 k 500", &["1", "1"], Keys::Anonymous, 0),
-            ("SET k $", &["1", "1"], Keys::Anonymous, 1),
-            ("SET k $", &["constant", "constant"], Keys::Anonymous, 1),
+            ("SET k $ NX", &["1", "1"], Keys::Anonymous, 1),
+            ("SET k $ NX", &["constant", "constant"], Keys::Anonymous, 1),
             ("PING", &[FOREIGN_VALUE], Keys::Absent, 0),
         ] {
             let mut acquires = Vec::new();

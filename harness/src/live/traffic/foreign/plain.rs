@@ -12,7 +12,7 @@ use crate::live::proxy::{Answer, LoggedCommand};
 use crate::live::record::Content;
 use crate::live::traffic::Traffic;
 use crate::live::traffic::intervals::KeyInterval;
-use crate::live::traffic::meaning::{classify_answer, tokenless_operation};
+use crate::live::traffic::meaning::classify_answer;
 
 /// A client whose token was seen in a key.
 struct Ownership {
@@ -30,9 +30,9 @@ impl Traffic<'_> {
         intervals: &[KeyInterval<'_>],
     ) -> Option<ForeignWrite> {
         let LoggedCommand { client, node, ref command, .. } = *logged;
-        // Both `DEL` and `PEXPIRE` reply with 1 if the key existed.
-        let has_changed_key = logged.answer == Some(Answer::Integer(1));
-        if tokenless_operation(command).is_none() || !has_changed_key {
+        // If the key existed, `DEL` and `PEXPIRE` reply with 1, and `GETDEL` with its value.
+        let has_changed_key = matches!(logged.answer, Some(Answer::Integer(1) | Answer::Text(_)));
+        if self.tokenless_write(command).is_none() || !has_changed_key {
             return None;
         }
 

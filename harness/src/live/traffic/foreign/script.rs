@@ -1,80 +1,145 @@
 //! Detects a release script that has deleted the key of another client in a `live` run.
 //!
-//! The reply of a script does not show what it did. So the harness starts from a *sighting*, a poll
-//! that found a key changed, and blames a client only if all of this is true:
+//! The reply of a script does not show what it did. So the harness starts from a key that is gone,
+//! and blames a client only if all of this is true:
 //!
 //! 1. The key vanished well before its expiry.
 //! 2. The node had no fault at the time.
-//! 3. Only this client sent commands for the key at the time.
-//! 4. It did not own the key, and had begun to release its own lock.
+//! 3. No command of its owner can have deleted it.
+//! 4. This client was releasing its own lock, with a command that can have deleted it.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::ForeignWrite;
+use crate::history::Answered;
 use crate::live::judge::PIPE;
 use crate::live::observe::{Seen, Sighting};
-use crate::live::proxy::LoggedCommand;
-use crate::live::record::{Acquire, Content, End, Record};
-use crate::live::traffic::Traffic;
-use crate::live::traffic::meaning::tokenless_operation;
+use crate::live::proxy::{Answer, LoggedCommand};
+use crate::live::record::{Acquire, Content, End, Hold, Record};
+use crate::live::traffic::meaning::classify_answer;
+use crate::live::traffic::writes::is_set_nx;
+use crate::live::traffic::{Keys, Traffic};
 
 /// A key that vanishes this shortly before its computed expiry may still have expired.
 ///
 /// It is the same margin that the checks of a run allow for the delay of a client's pipe.
 const EXPIRY_TOLERANCE: Duration = PIPE;
 
+/// The commands with which libraries look at a key.
+const READS: [&str; 6] = ["GET", "HGET", "EXISTS", "TTL", "PTTL", "WATCH"];
+
+/// A client's key that has vanished, or has been replaced.
+struct Removal {
+    node: usize,
+    resource: usize,
+    owner: usize,
+    /// From when the key still existed to when it was gone.
+    during: RangeInclusive<Duration>,
+    expiry: Option<Duration>,
+}
+
 impl Traffic<'_> {
-    /// Describes the release script of another client that deleted this key, if nothing else can
-    /// explain why the key disappeared.
-    pub(super) fn foreign_release_script(
-        &self,
-        sighting: &Sighting,
-        record: &Record,
-    ) -> Option<ForeignWrite> {
+    /// Describes each release that has deleted the key of another client.
+    pub(super) fn foreign_releases(&self, record: &Record) -> Vec<ForeignWrite> {
+        let seen = (0..self.sightings.len()).filter_map(|index| self.removal_of_seen_key(index));
+        let unseen = self.log.iter().filter_map(|logged| self.removal_of_unseen_key(logged));
+        seen.chain(unseen).filter_map(|removal| self.blame_release(&removal, record)).collect()
+    }
+
+    /// Returns the removal of the key in the sighting with this index, if that is its next change.
+    fn removal_of_seen_key(&self, index: usize) -> Option<Removal> {
+        let (sighting, later) = self.sightings[index..].split_first()?;
         let Sighting { node, key: resource, .. } = *sighting;
+        let Seen::Value { remaining, .. } = sighting.seen else { return None };
         let Content::Key { client: owner, .. } = self.content(sighting)? else { return None };
 
-        let removal = self.removal_before_expiry(sighting)?;
-        if self.had_fault(node, &removal, record) {
+        let mut changes = later.iter().filter(|next| next.node == node && next.key == resource);
+        let last_seen = changes.clone().next()?.since;
+        // On a busy machine, a healthy node can seem unreachable.
+        let next = changes.find(|next| next.seen != Seen::Unreachable)?;
+        if next.seen == Seen::Withheld || next.seen.value() == sighting.seen.value() {
             return None;
         }
 
-        let suspect = self.last_command_of_sole_client(node, resource, &removal)?;
-        let client = suspect.client;
-        // The module `plain` reports a bare `DEL` or `PEXPIRE`.
-        if tokenless_operation(&suspect.command).is_some() {
+        let expiry = remaining.map(|left| sighting.at + left);
+        Some(Removal { node, resource, owner, during: last_seen..=next.until, expiry })
+    }
+
+    /// Returns the removal of the key that this command has set, if no poll came in time to see it.
+    fn removal_of_unseen_key(&self, set: &LoggedCommand) -> Option<Removal> {
+        let token = set.command.args().get(2)?.as_slice();
+        let is_unseen = self.key_kind == Keys::Owned && !self.stored_values.contains(token);
+        if !is_unseen || !has_taken_free_key(set) {
             return None;
         }
-        let is_foreign_release = client != owner && is_releasing(client, suspect.seen, record);
 
+        Some(Removal {
+            node: set.node,
+            resource: self.resource_of(&set.command)?,
+            owner: set.client,
+            during: set.at?..=self.next_poll(set.node, set.answered?)?,
+            expiry: Some(set.at? + self.plan.ttl()),
+        })
+    }
+
+    /// Describes the release of another client, if nothing else can explain the removal.
+    fn blame_release(&self, removal: &Removal, record: &Record) -> Option<ForeignWrite> {
+        let Removal { node, resource, owner, ref during, expiry } = *removal;
+        let commands = self.log.iter().filter(|logged| {
+            logged.node == node
+                && overlaps(logged.at, self.finished_at(logged), during)
+                && self.is_for_resource(logged, resource)
+        });
+
+        let mut suspect = None;
+        let mut gone_at = *during.end();
+        for logged in commands {
+            // The key was free by now, so later commands do not matter.
+            if suspect.is_some() && logged.client != owner && has_taken_free_key(logged) {
+                gone_at = gone_at.min(logged.answered?);
+                break;
+            }
+            if !may_have_deleted(logged) {
+                continue;
+            }
+
+            let hold = latest_hold(logged, record);
+            let is_releasing = hold.and_then(|it| it.given_up).is_some_and(|at| at <= logged.seen);
+            // Without a hold, the owner may be cleaning up after a failed attempt.
+            if logged.client == owner && (is_releasing || hold.is_none()) {
+                return None;
+            }
+            if is_releasing {
+                suspect = Some(logged);
+            }
+        }
+
+        let may_have_expired = expiry.is_some_and(|expiry| expiry <= gone_at + EXPIRY_TOLERANCE);
+        if may_have_expired || self.had_fault(node, during, record) {
+            return None;
+        }
+
+        let LoggedCommand { client, seen, command, .. } = suspect?;
         let description = format!(
             "At {} ms, the release of c{client} ({}) deleted the key of c{owner} for r{resource} on \
              n{node}. It has to compare the token first",
-            suspect.seen.as_millis(),
-            suspect.command.name()
+            seen.as_millis(),
+            command.name()
         );
-        is_foreign_release.then_some((suspect.seen, description))
+        Some((*seen, description))
     }
 
-    /// Returns the time between two polls in which this key vanished, unless it may have expired.
-    fn removal_before_expiry(&self, sighting: &Sighting) -> Option<RangeInclusive<Duration>> {
-        let Sighting { node, key, .. } = *sighting;
-        let Seen::Value { remaining, .. } = sighting.seen else { return None };
-        let next = self
-            .sightings
-            .iter()
-            .find(|next| next.node == node && next.key == key && next.at > sighting.at)?;
-        let has_vanished = next.seen == Seen::Nobody;
-        if !has_vanished {
-            return None;
+    /// Returns by when the node had run a command. In a transaction, that takes until `EXEC`.
+    fn finished_at(&self, logged: &LoggedCommand) -> Option<Duration> {
+        if !is_queued(logged) {
+            return logged.answered;
         }
 
-        // From the last poll that still found the key to the reply of the first that did not.
-        let removal = next.since..=next.until;
-        let expiry = remaining.map(|left| sighting.at + left);
-        let may_have_expired = expiry.is_some_and(|expiry| expiry <= next.until + EXPIRY_TOLERANCE);
-        if may_have_expired { None } else { Some(removal) }
+        let connection = |it: &LoggedCommand| (it.client, it.node, it.connection);
+        let mut later = self.log.iter().skip_while(|it| it.seen < logged.seen);
+        let end = later.find(|it| connection(it) == connection(logged) && !is_queued(it));
+        end.unwrap_or(logged).answered
     }
 
     /// Whether a fault of this node overlaps `time`. The record lists faults in the plan's order.
@@ -84,31 +149,30 @@ impl Traffic<'_> {
             planned.target.is_node(node) && overlaps(actual.began, actual.ended, time)
         })
     }
-
-    /// Returns the last command for a key within `time`, if one client has sent all of them.
-    fn last_command_of_sole_client(
-        &self,
-        node: usize,
-        resource: usize,
-        time: &RangeInclusive<Duration>,
-    ) -> Option<&LoggedCommand> {
-        let mut commands = self.log.iter().filter(|logged| {
-            // The node ran the command between `at` and `answered`.
-            logged.node == node
-                && overlaps(logged.at, logged.answered, time)
-                && self.is_for_resource(logged, resource)
-        });
-        let last = commands.next_back()?;
-        if commands.all(|other| other.client == last.client) { Some(last) } else { None }
-    }
 }
 
-/// Whether the client had begun to release its latest lock at that time.
-fn is_releasing(client: usize, at: Duration, record: &Record) -> bool {
-    let latest =
-        record.acquires.iter().rfind(|acquire| acquire.client == client && acquire.asked <= at);
-    let Some(Acquire { end: End::Granted(hold), .. }) = latest else { return false };
-    hold.given_up.is_some_and(|release_start| release_start <= at)
+fn is_queued(logged: &LoggedCommand) -> bool {
+    matches!(&logged.answer, Some(Answer::Status(status)) if status == "QUEUED")
+}
+
+fn has_taken_free_key(logged: &LoggedCommand) -> bool {
+    let is_accepted = classify_answer(logged.answer.as_ref()) == Answered::Accepted;
+    is_accepted && !is_queued(logged) && is_set_nx(&logged.command)
+}
+
+fn may_have_deleted(logged: &LoggedCommand) -> bool {
+    // Nil is no refusal: it is also the reply of a script that returns nothing.
+    let is_refused = matches!(logged.answer, Some(Answer::Integer(0) | Answer::Error(_)));
+    let is_read = READS.iter().any(|name| logged.command.is(name));
+    !is_refused && !is_read && !is_set_nx(&logged.command)
+}
+
+/// Returns the hold of the sender's latest acquire, if that had been granted before the command.
+fn latest_hold<'a>(logged: &LoggedCommand, record: &'a Record) -> Option<&'a Hold> {
+    let mut acquires = record.acquires.iter();
+    let latest = acquires.rfind(|it| it.client == logged.client && it.asked <= logged.seen);
+    let Some(Acquire { end: End::Granted(hold), .. }) = latest else { return None };
+    (hold.at <= logged.seen).then_some(hold)
 }
 
 /// Whether an activity overlaps `time`. `None` means that it never started, or never ended.
@@ -118,4 +182,57 @@ fn overlaps(
     time: &RangeInclusive<Duration>,
 ) -> bool {
     start.is_some_and(|start| start <= *time.end()) && end.is_none_or(|end| end >= *time.start())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::live::scenario::{Pace, Scenario, Sizes};
+
+    /// c1 sets its key, c0 releases an old lock, and one more command comes before the next poll.
+    #[test]
+    fn a_blind_release_is_named_whatever_the_polls_have_missed() {
+        let ms = Duration::from_millis;
+        let keys = ["k".to_owned()];
+        let sizes = Sizes { nodes: 1, clients: 3, pace: Pace::Quick };
+        let plan = Scenario::named("calm").expect("it is in the table").plan(1, sizes);
+        let acquires = [0, 1].map(|client| {
+            let end = End::Granted(Hold { given_up: Some(ms(30)), ..Hold::default() });
+            Acquire { client, number: 1, resource: 0, asked: ms(0), end }
+        });
+        let record = Record { acquires: acquires.into(), ..Record::default() };
+
+        let key =
+            |token: &str, left| Seen::Value { value: token.into(), remaining: Some(ms(left)) };
+        let held = || key("token-c1", 400);
+        let take = "SETNX k token-c2";
+        for (reply, next, polls, named) in [
+            (1, (2, take, 0), vec![held(), Seen::Nobody], 1),
+            (1, (2, take, 1), vec![held(), key("token-c2", 400)], 1),
+            (1, (2, take, 0), vec![held(), Seen::Unreachable, Seen::Nobody], 1),
+            (1, (2, take, 0), vec![], 1),
+            (0, (2, take, 0), vec![held(), Seen::Nobody], 0),
+            (1, (2, take, 0), vec![held(), held()], 0),
+            (1, (2, take, 0), vec![key("token-c1", 15), Seen::Nobody], 0),
+            (1, (1, "EVAL free 1 k token-c1", 1), vec![held(), Seen::Nobody], 0),
+        ] {
+            let release = (0, "EVAL free 1 k token-c0", reply);
+            let commands = [(10, (1, "SET k token-c1 NX", 1)), (30, release), (31, next)];
+            let log = commands.map(|(at, (client, text, reply))| LoggedCommand {
+                client,
+                answer: Some(Answer::Integer(reply)),
+                ..LoggedCommand::passed(ms(at), text)
+            });
+            let mut sightings = Vec::new();
+            for (seen, since) in polls.into_iter().zip([0, 20, 40].map(ms)) {
+                let at = since + ms(20);
+                sightings.push(Sighting { node: 0, key: 0, at, until: at, since, seen });
+            }
+
+            let times = [vec![ms(40)]];
+            let traffic =
+                Traffic::new(&plan, &keys, (&sightings, &times), &log, &record.acquires, &[]);
+            assert_eq!(traffic.foreign_writes(&record).len(), named, "{next:?} {sightings:?}");
+        }
+    }
 }
