@@ -203,6 +203,12 @@ fn a_key_that_is_not_where_it_is_said_to_be_is_caught() {
 }
 
 #[test]
+fn a_key_that_no_adapter_can_declare_is_skipped() {
+    let database = ("socket_timeout=0.4", "socket_timeout=0.4, db=1");
+    assert_marked(("-", 0), "key", "another database", &[database]);
+}
+
+#[test]
 fn a_key_that_lives_too_long_is_caught() {
     assert_caught("key", "longer than ttl_ms", &[("px=ttl_ms", "px=2 * ttl_ms")]);
 }

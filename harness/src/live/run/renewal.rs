@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{MAX_START, RunError};
 use crate::live::PATIENCE;
-use crate::live::adapter::{Adapter, AdapterCommand, FailureKind, Handle, Init, Options};
+use crate::live::adapter::{Adapter, AdapterCommand, Handle, Init, Options};
 use crate::live::node::{Node, ask};
 use crate::live::proxy::Link;
 use crate::plan::Direction;
@@ -54,8 +54,6 @@ pub(in crate::live) enum Outcome {
     Missed(String),
     /// The holder misbehaved in another way.
     Violated(String),
-    /// The adapter has answered `acquire_renewed` as an op that it does not know.
-    Unsupported(String),
     /// `acquire_renewed` gave no usable lock, for this reason.
     NotAcquired(String),
     /// The holder did not keep its lock until the fault.
@@ -198,10 +196,7 @@ impl Trial<'_> {
 
         let handle = match answer.outcome {
             Ok(grant) => grant.handle,
-            // An adapter answers an op that it does not know with the kind `Other`.
-            Err(failure) if failure.kind == FailureKind::Other => {
-                return Ok(Acquisition::Failed(Outcome::Unsupported(failure.to_string())));
-            }
+            // An unknown op and an exception in the library have the same kind of failure.
             Err(failure) => {
                 return Ok(Acquisition::Failed(Outcome::NotAcquired(failure.to_string())));
             }

@@ -40,7 +40,7 @@ async fn run_trial(adapter: &AdapterCommand, loss: Loss) -> Result<Option<String
         Outcome::Correct => Ok(None),
         Outcome::Missed(violation) | Outcome::Violated(violation) => Ok(Some(violation)),
         Outcome::LostEarly => Err(RunError::Plan(LOST_EARLY.to_owned())),
-        Outcome::Unsupported(why) | Outcome::NotAcquired(why) => Err(RunError::Plan(format!(
+        Outcome::NotAcquired(why) => Err(RunError::Plan(format!(
             "c0 got no lock by the op `acquire_renewed`, on healthy nodes: {why}"
         ))),
     }

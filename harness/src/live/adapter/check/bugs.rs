@@ -21,6 +21,11 @@ pub(in crate::live) struct Bugs {
 }
 
 impl Bugs {
+    /// Notes that renewal went untested. It is a whole feature, so the note names it as such.
+    pub(in crate::live) fn skip_renewal(&mut self, why: &str) {
+        self.skipped.push(format!("Renewal in the background was skipped: {why}."));
+    }
+
     /// Adds the result of a test to the list in which it belongs. `rule` is the rule's text.
     pub(super) fn record(
         &mut self,
@@ -35,6 +40,10 @@ impl Bugs {
         }
 
         match result {
+            // No capability declares renewal, so an error looks the same as an unknown op.
+            Err(RuleError::Skipped(why) | RuleError::Unsupported(why)) if name == RENEWAL_RULE => {
+                self.skip_renewal(&why);
+            }
             Ok(Outcome::Passed | Outcome::Note(_)) | Err(RuleError::Unsupported(_)) => {}
             Ok(Outcome::LibraryBug(harm, seen))
             | Err(RuleError::Broken { harm: Some(harm), seen, .. }) => {
@@ -42,10 +51,6 @@ impl Bugs {
             }
             Ok(Outcome::SuspectedBug(harm, seen)) => {
                 self.doubtful.push((harm, describe_bug(name, rule, &seen)));
-            }
-            // Renewal is a whole feature that went untested, so the note names it as such.
-            Err(RuleError::Skipped(why)) if name == RENEWAL_RULE => {
-                self.skipped.push(format!("Renewal in the background was skipped: {why}."));
             }
             // A mistake of the adapter alone says nothing about the library.
             Err(RuleError::Skipped(why) | RuleError::Broken { harm: None, seen: why, .. }) => {

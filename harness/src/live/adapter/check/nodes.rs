@@ -72,6 +72,28 @@ impl Nodes {
         Ok(self.ask_all(&["PTTL", key])?.into_iter().map(state).collect())
     }
 
+    /// Whether some node has a key whose name contains `part`.
+    pub(super) fn has_key_with(&self, part: &str) -> Result<bool, NodeError> {
+        let pattern = format!("*{part}*");
+        for (index, url) in self.urls.iter().enumerate() {
+            let mut cursor = "0".to_owned();
+            loop {
+                // `KEYS` would block a server that has other data.
+                let scan = ["SCAN", &cursor, "MATCH", &pattern, "COUNT", "10000"];
+                let (next, keys): (String, Vec<Vec<u8>>) =
+                    ask(url.as_str(), &scan, PATIENCE).map_err(|error| (index, error))?;
+                if !keys.is_empty() {
+                    return Ok(true);
+                }
+                if next == "0" {
+                    break;
+                }
+                cursor = next;
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns the answer of each node, or the index and the error of the first that fails.
     fn ask_all<T: FromRedisValue>(&self, args: &[&str]) -> Result<Vec<T>, NodeError> {
         let mut answers = Vec::new();

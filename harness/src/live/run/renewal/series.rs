@@ -38,13 +38,27 @@ pub(in crate::live::run) async fn find_bugs(
         release.test_failed_release()
     );
 
+    // One note is enough for a client that never renews.
+    if let [
+        Ok(Outcome::NotAcquired(why)),
+        Ok(Outcome::NotAcquired(_)),
+        Ok(Outcome::NotAcquired(_)),
+    ] = [&taken_outcome, &silent_outcome, &release_outcome]
+    {
+        let mut bugs = Bugs::default();
+        bugs.skip_renewal(why);
+        return bugs;
+    }
+
     let mut bugs = judge_losses([(taken.name, taken_outcome), (silent.name, silent_outcome)]);
     match release_outcome {
         Ok(Outcome::Missed(symptom)) => {
             let story = format!("with renewal in the background, {symptom}");
             bugs.certain.push((ENDLESS_RENEWAL, story));
         }
-        // The client is correct, or got no renewed lock, which `judge_losses` has dealt with.
+        Ok(Outcome::NotAcquired(why)) => {
+            bugs.skipped.push(format!("A release that fails was skipped: {why}."));
+        }
         Ok(_) => {}
         Err(error) => bugs.skipped.push(format!("A release that fails was skipped: {error}.")),
     }
@@ -67,7 +81,7 @@ impl TrialSeries<'_> {
     /// Tests whether the holder reports `loss`. A failure counts only if a later attempt fails too.
     async fn test_loss(&self, loss: Loss) -> Result<Outcome, RunError> {
         let first = self.trial(1, self.ttl).inject_loss(loss).await;
-        if matches!(first, Ok(Outcome::Correct | Outcome::Unsupported(_))) {
+        if matches!(first, Ok(Outcome::Correct)) {
             return first;
         }
 
@@ -91,7 +105,7 @@ impl TrialSeries<'_> {
     async fn test_failed_release(&self) -> Result<Outcome, RunError> {
         let first = self.trial(1, self.ttl).fail_release().await;
         match first {
-            Ok(Outcome::Correct | Outcome::Unsupported(_) | Outcome::NotAcquired(_)) => first,
+            Ok(Outcome::Correct) => first,
             Ok(_) | Err(_) => self.longer_trial().fail_release().await,
         }
     }
@@ -121,7 +135,7 @@ fn judge_losses(outcomes: [(&str, Result<Outcome, RunError>); 2]) -> Bugs {
         };
 
         match outcome {
-            Ok(Outcome::Correct | Outcome::Unsupported(_)) => {}
+            Ok(Outcome::Correct) => {}
             // Some libraries cannot report losses at all, but this one did in the other series.
             Ok(Outcome::Missed(symptom)) if can_report => bugs.certain.push(bug(&symptom)),
             Ok(Outcome::Missed(symptom) | Outcome::Violated(symptom)) => {

@@ -62,9 +62,14 @@ impl Checker<'_> {
         let ttl = LONG_TTL - self.short_ttl;
         let grant = client.acquire(&resource, ttl).await?;
         let seen = self.nodes.read(&key)?;
+        let held = count_present(&seen);
+        let can_be_declared = held > 0 || self.nodes.has_key_with(&resource)?;
         client.release(&grant.handle).await?;
 
-        let held = count_present(&seen);
+        if !can_be_declared {
+            let why = "no node has the lock's key; it may be hashed, or in another database";
+            return Err(RuleError::Skipped(why.to_owned()));
+        }
         if held == 0 {
             return Err(adapter_mistake(
                 format!("no node has the key {key}"),
