@@ -36,7 +36,7 @@ The command runs once for each scenario, with the URLs of the nodes in REDLATCH_
 commas. Start with --smoke. Without it, --scenario and --faults, these are the scenarios in which \
 locks must still be granted, so your code for a lost or unavailable lock may never run.")]
 pub(crate) struct Args {
-    /// Runs the short set that tests your own code: no fault, a lock that vanishes, a long outage
+    /// Runs the short set that tests your own code: no fault, a lock that vanishes, long outages
     #[arg(long, conflicts_with_all = ["scenario", "faults"])]
     smoke: bool,
     /// Lets outages begin at your first lock and last this long; choose more than your calls wait
@@ -142,6 +142,8 @@ mod tests {
             ("--smoke --nodes=1 --ttl=9s", "partition-majority", 20, Some("lasted 15.0 s")),
             ("--smoke --outage=1m", "partition-majority", 20, Some("ended 20.0 s into it")),
             ("--smoke", "clock-jump", 20, Some("No second holder")),
+            ("--smoke", "partition-minority", 20, Some("lasted 15.0 s")),
+            ("--smoke --nodes=1", "partition-minority", 20, Some("lasted 15.0 s")),
             ("--smoke", "calm", 20, None),
             ("", "partition-majority", 20, Some("lasted 2.4 s")),
             ("", "partition-minority", 20, Some("has not tested")),
