@@ -29,7 +29,7 @@ const GO_NOTE_RANGE: u64 = 32 * 1_024;
 /// How the clients fared with their false clocks.
 pub(super) enum Skew {
     Worked,
-    /// A call failed, which a busy machine may have caused.
+    /// A client got no lock or often timed out, which a busy machine may have caused.
     Disturbed(String),
     /// Another run would fare no better.
     Unusable(String),
@@ -46,20 +46,25 @@ impl Skew {
             }
 
             // Until its first lock, a client may be connecting, or waiting for a restart guard.
-            let Some((_, first)) = record.holds().find(|(acquire, _)| acquire.client == client)
-            else {
+            let holds = || record.holds().filter(|(acquire, _)| acquire.client == client);
+            let Some((_, first)) = holds().next() else {
                 let last_call = output.failed_calls.last();
                 let error = last_call.map_or("it got no lock", |call| &call.failure.text);
-                return Self::Unusable(failed(error));
+                skew = Self::Disturbed(failed(error));
+                continue;
             };
+
+            let mut timeouts = Vec::new();
             for call in output.failed_calls.iter().filter(|call| call.at > first.at) {
                 match call.failure.kind {
                     FailureKind::Contended | FailureKind::Lost => {}
-                    FailureKind::Unavailable | FailureKind::Timeout => {
-                        skew = Self::Disturbed(failed(&call.failure.text));
-                    }
+                    FailureKind::Unavailable | FailureKind::Timeout => timeouts.push(call),
                     FailureKind::Other => return Self::Unusable(failed(&call.failure.text)),
                 }
+            }
+            // A busy machine causes a few, which do not keep a client from being tested.
+            if timeouts.len() >= holds().count() {
+                skew = Self::Disturbed(failed(&timeouts[0].failure.text));
             }
         }
         skew
