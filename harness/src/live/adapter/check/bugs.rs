@@ -66,3 +66,18 @@ fn describe_bug(name: &str, rule: &str, seen: &str) -> String {
     let how_to_repeat = format!("`adapter check --rule {name}` tries the library again");
     format!("the rule is that {rule} ({how_to_repeat}). Seen: {seen}")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_of_renewal_is_quoted_but_an_undeclared_capability_is_not() {
+        let mut bugs = Bugs::default();
+        for name in ["extend", RENEWAL_RULE] {
+            let error = RuleError::Unsupported("a typo".to_owned());
+            bugs.record(name, "", Err(error)).expect("it is not fatal");
+        }
+        assert_eq!(bugs.skipped, ["Renewal in the background was skipped: a typo."]);
+    }
+}
