@@ -12,8 +12,7 @@ use redlatch_harness::live::adapter::check::{self, Mark, Point as RuleResult};
 use redlatch_harness::live::adapter::{AdapterCommand, adapters, folder as default_folder, native};
 use redlatch_harness::live::node::{Backend, Processes};
 
-use super::command_line::CommandLine;
-use super::{Error, Verdict, quote};
+use super::{CommandLine, Error, Verdict, quote};
 
 /// How many servers `adapter check` starts without `--servers`.
 const DEFAULT_SERVERS: usize = 5;

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use redlatch_harness::live::judge::Finding;
+use redlatch_harness::live::judge::Harm;
 use redlatch_harness::live::scenario::SCENARIOS;
 
 /// The scenario name that all random plans share.
@@ -171,7 +171,7 @@ fn parse_line(line: &str) -> Result<Vec<Accepted>, String> {
         SCENARIOS.iter().map(|scenario| scenario.name).chain([RANDOM]).collect();
     let scenario = find_name("scenario", scenario, &scenario_names)?;
 
-    let headlines = Finding::headlines().into_iter().map(|(name, _)| name);
+    let headlines = Harm::ALL.iter().map(|harm| harm.headline());
     let failure_names: Vec<_> = headlines.chain([COMMAND_FAILS, COMMAND_HANGS, UNKNOWN]).collect();
     let mut entries = Vec::new();
     for text in failures.trim_end_matches(',').split(',') {

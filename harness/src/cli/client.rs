@@ -5,9 +5,8 @@
 
 use redlatch_harness::live::adapter::AdapterCommand;
 
-use super::Error;
 use super::adapter::{self, AdapterFolder};
-use super::command_line::CommandLine;
+use super::{CommandLine, Error};
 
 /// Which client is put to the test.
 #[derive(Clone, Debug, clap::Args)]

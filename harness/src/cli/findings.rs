@@ -1,26 +1,21 @@
 //! The closing lines of a report: each distinct finding once, the worst first.
 //!
-//! A *finding* is a problem that the judge saw in a run. It has a short *headline*, such as
-//! "hangs", and a *story* that says what happened. One bug usually shows in many runs, so findings
-//! of the same `Kind` share a line, with the first story as an example:
+//! One bug usually shows in many runs, so findings of the same `Kind` share a line, with the first
+//! story as an example:
 //!
 //! ```text
 //! failure   hangs, in: node-hung, two-hung
 //!           c0 hung
 //! ```
 
-pub(crate) mod text;
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use redlatch_harness::live::adapter::Ability;
-use redlatch_harness::live::judge::{Finding, Problem};
-use redlatch_harness::live::run::Run;
+use redlatch_harness::live::judge::{Cause, Found, Harm, Problem, Skipped};
+use redlatch_harness::live::run::{Judged, Rigor};
 use redlatch_harness::live::scenario::{Breaks, Scenario};
 
-use self::text::SkippedCheck;
-
-const KEY_LEFT_ADVICE: &str = "Such a key blocks others until it expires. To fail on this, claim \
+const KEY_LEFT_ADVICE: &str = "Such a key blocks others until it expires. To fail on this, declare \
                         `cleanup` in the adapter, or use --strict";
 
 /// The findings of all runs.
@@ -45,7 +40,7 @@ pub(crate) struct Kind {
     /// The finding's headline, or a sentence about a known limitation or a skipped check.
     pub(crate) title: String,
     /// Keeps different bugs with the same title apart. It is not printed.
-    cause: Option<String>,
+    cause: Option<Cause>,
 }
 
 /// How serious a finding is, ordered from worst to mildest.
@@ -89,24 +84,19 @@ impl Findings {
 impl Entry {
     /// Creates an entry that has only a title, and no story.
     pub(crate) fn new(severity: Severity, title: &str) -> Self {
-        let rank = Finding::headlines().iter().position(|(headline, _)| *headline == title);
-        // Other titles, such as those of skipped checks, sort last.
-        let rank = rank.unwrap_or(usize::MAX);
+        let rank = Harm::rank_of(title);
         Self { kind: Kind { severity, rank, title: title.to_owned(), cause: None }, story: None }
     }
 
     /// Returns the findings of a run, and the checks that it could not make.
-    ///
-    /// A run's *violations* are the findings that its client claims to prevent. All others are
-    /// *warnings*, which fail only with `--strict`.
-    pub(crate) fn all_from_run(run: &Run, is_strict: bool) -> Vec<Self> {
+    pub(crate) fn all_from_run(run: &Judged, rigor: Rigor) -> Vec<Self> {
         let mut entries = Vec::new();
-        for violation in &run.violations {
+        for violation in run.violations() {
             entries.push(Self::from_finding(Severity::Failure, violation));
         }
 
-        for warning in &run.warnings {
-            let entry = if is_strict {
+        for warning in run.warnings() {
+            let entry = if rigor == Rigor::Strict {
                 Self::from_finding(Severity::Failure, warning)
             } else if let Some(title) = known_limitation(run, warning) {
                 Self::new(Severity::Expected, title)
@@ -116,25 +106,22 @@ impl Entry {
             entries.push(entry);
         }
 
-        entries.extend(text::skipped_checks(run).map(Self::from_skipped_check));
+        for Skipped { title, reason } in run.skipped() {
+            entries.push(Self { story: reason, ..Self::new(Severity::Untested, &title) });
+        }
         entries
     }
 
-    fn from_finding(severity: Severity, finding: &Finding) -> Self {
-        let mut story = text::without_run_details(&finding.story).to_owned();
-        if severity == Severity::Warning && finding.problem == Problem::KeyLeft {
+    fn from_finding(severity: Severity, found: &Found) -> Self {
+        let mut story = found.summary();
+        if severity == Severity::Warning && found.harm() == Harm::KeyLeft {
             story = format!("{story}. {KEY_LEFT_ADVICE}");
         }
 
-        let mut entry = Self::new(severity, finding.headline());
-        entry.kind.cause = text::cause(finding);
+        let mut entry = Self::new(severity, found.harm().headline());
+        entry.kind.cause.clone_from(&found.cause);
         entry.story = Some(story);
         entry
-    }
-
-    fn from_skipped_check(check: SkippedCheck<'_>) -> Self {
-        let story = check.reason.map(str::to_owned);
-        Self { story, ..Self::new(Severity::Untested, check.title) }
     }
 }
 
@@ -159,12 +146,12 @@ impl Severity {
 /// lost its keys from voting.
 ///
 /// Returns `None` if the client's missing abilities do not explain the warning.
-fn known_limitation(run: &Run, finding: &Finding) -> Option<&'static str> {
+fn known_limitation(run: &Judged, found: &Found) -> Option<&'static str> {
     let scenario = Scenario::named(&run.plan.scenario)?;
     let nodes_lose_keys = scenario.breaks != Breaks::Nothing;
-    let breaks_safety = finding.problem == Problem::Violated;
+    let breaks_safety = found.finding.problem == Problem::Violated;
     let is_due_to_lost_keys = nodes_lose_keys && breaks_safety;
-    let is_late_write = finding.problem == Problem::LateWrite;
+    let is_late_write = found.harm() == Harm::LateWrite;
     if !is_due_to_lost_keys && !is_late_write {
         return None;
     }
@@ -186,30 +173,29 @@ fn known_limitation(run: &Run, finding: &Finding) -> Option<&'static str> {
 mod tests {
     use std::time::Duration;
 
-    use redlatch_harness::check::Invariant;
+    use redlatch_harness::live::judge::Finding;
 
     use super::*;
 
     #[test]
     fn each_distinct_finding_has_one_line_and_the_worst_is_first() {
-        use Invariant::{LeaseSound, Mutex, Termination};
-        use Problem::{Hung, LossLate, Violated};
+        use Harm::{Hang, LossLate, TwoHolders, UnsafeCommand};
         use Severity::{Failure, Warning};
 
+        let sent = |name: &str| Some(Cause::Command(name.to_owned()));
         let mut findings = Findings::default();
-        for (scenario, severity, problem, invariant, story) in [
-            ("calm", Warning, LossLate, Termination, "`scripted one`"),
-            ("calm", Warning, LossLate, Termination, "`scripted two`"),
-            ("two-hung", Failure, Hung, Termination, "c0 hung. Faults: n1"),
-            ("node-hung", Failure, Hung, Termination, "c1 hung"),
-            ("calm", Failure, Violated, LeaseSound, "c0 sent DEL"),
-            ("calm", Failure, Violated, LeaseSound, "c1 sent DEL"),
-            ("calm", Failure, Violated, LeaseSound, "c1 sent PEXPIRE"),
-            ("calm", Failure, Violated, Mutex, "both"),
+        for (scenario, severity, harm, cause, story) in [
+            ("calm", Warning, LossLate, Some(Cause::Rule("one")), "`scripted one`"),
+            ("calm", Warning, LossLate, Some(Cause::Rule("two")), "`scripted two`"),
+            ("two-hung", Failure, Hang, None, "c0 hung\nits output"),
+            ("node-hung", Failure, Hang, None, "c1 hung"),
+            ("calm", Failure, UnsafeCommand, sent("DEL"), "c0 sent DEL"),
+            ("calm", Failure, UnsafeCommand, sent("DEL"), "c1 sent DEL"),
+            ("calm", Failure, UnsafeCommand, sent("PEXPIRE"), "c1 sent PEXPIRE"),
+            ("calm", Failure, TwoHolders, None, "both"),
         ] {
-            let story = story.to_owned();
-            let finding = Finding { invariant, problem, at: Duration::ZERO, client: None, story };
-            findings.add(scenario, Entry::from_finding(severity, &finding));
+            let finding = Finding::new(harm, Duration::ZERO, None, story.to_owned());
+            findings.add(scenario, Entry::from_finding(severity, &Found::new(finding, cause)));
         }
 
         let expected = [

@@ -23,7 +23,6 @@ mod artefacts;
 mod baseline;
 mod bugs;
 mod client;
-mod command_line;
 mod findings;
 mod live;
 mod model;
@@ -40,7 +39,6 @@ mod sim;
 mod soak;
 mod stress;
 
-use std::ffi::OsStr;
 use std::fmt::{Display, Write as _};
 use std::fs;
 use std::io::{self, IsTerminal};
@@ -50,6 +48,7 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
+use redlatch_harness::live::command_line::{CommandLine, quote};
 use redlatch_harness::report::CaseResult;
 
 /// The time between two frames of a spinner.
@@ -232,12 +231,6 @@ pub(crate) fn check_writable(path: &Path) -> Result<(), Error> {
 /// Draws a seed that is short enough to be typed again.
 pub(crate) fn random_seed() -> u64 {
     fastrand::u64(..1 << 32)
-}
-
-/// Quotes an argument for a shell.
-pub(crate) fn quote(word: impl AsRef<OsStr>) -> String {
-    // Only a zero byte cannot be quoted, and no argument has one.
-    shlex::try_quote(&word.as_ref().to_string_lossy()).unwrap_or_default().into_owned()
 }
 
 /// Returns the current Git commit, with `-dirty` if files have changed. `None` outside a checkout.

@@ -13,8 +13,7 @@ use redlatch_harness::live::node::{self, Ability, Backend, External, Processes};
 use redlatch_harness::live::run::{self, RunError};
 use redlatch_harness::live::scenario::Pace;
 
-use super::command_line::CommandLine;
-use super::{Error, quote};
+use super::{CommandLine, Error, quote};
 
 /// Where nodes come from.
 #[derive(Clone, Debug, clap::Args)]

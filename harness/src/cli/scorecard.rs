@@ -14,16 +14,18 @@ use std::iter;
 use std::path::PathBuf;
 
 use redlatch_harness::live::adapter::{AdapterCommand, Limits};
-use redlatch_harness::live::scenario::{SCENARIOS, Scenario};
+use redlatch_harness::live::command_line::Source;
+use redlatch_harness::live::plan::Plan;
+use redlatch_harness::live::scale::Scale;
+use redlatch_harness::live::scenario::{SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::scorecard::{Cell, Column, Scorecard, from_json};
 use redlatch_harness::plan::parse_seed;
 
 use self::schedule::Schedule;
 use self::table::Table;
 use super::adapter::{self, AdapterFolder};
-use super::command_line::CommandLine;
 use super::nodes::Nodes;
-use super::{Error, Verdict, commit, heading, read};
+use super::{CommandLine, Error, Verdict, commit, heading, read};
 
 /// Adapters that are examples rather than libraries.
 const EXAMPLES: [&str; 2] = ["plain", "toy"];
@@ -69,6 +71,10 @@ pub(crate) struct Args {
 }
 
 impl Args {
+    fn sizes(&self) -> Sizes {
+        Sizes { nodes: self.nodes.count(), clients: self.clients, pace: self.nodes.pace() }
+    }
+
     /// Returns the nodes of `--server`, and then those of each of `--more-servers`.
     fn servers(&self) -> Vec<Nodes> {
         let more = self.more_servers.iter().map(|server| self.nodes.clone().with_server(server));
@@ -167,10 +173,8 @@ fn column_order(adapter: &AdapterCommand) -> u8 {
 }
 
 /// Returns the command that repeats one run.
-fn replay_command(args: &Args, nodes: &Nodes, scenario: &str, seed: u64, adapter: &str) -> String {
-    let mut command = CommandLine::new("live");
-    command.option("--scenario", scenario);
-    command.seed(seed);
+fn replay_command(args: &Args, nodes: &Nodes, plan: &Plan, scale: Scale, adapter: &str) -> String {
+    let mut command = CommandLine::replay(Source::Scenario(plan), scale);
     nodes.add_to(&mut command);
     command.option("--clients", args.clients);
     command.option("--adapter", adapter);
@@ -206,10 +210,11 @@ fn empty_column(args: &Args, adapter: &AdapterCommand) -> Column {
 
 /// Creates a cell without runs. It stays that way if the nodes do not support its scenario.
 fn empty_cell(args: &Args, adapter: &AdapterCommand, scenario: &Scenario) -> Cell {
+    let plan = scenario.plan(args.seed, args.sizes());
     Cell {
         scenario: scenario.name.to_owned(),
         unknown: Some("not possible with these nodes".to_owned()),
-        replay: replay_command(args, &args.nodes, scenario.name, args.seed, &adapter.name),
+        replay: replay_command(args, &args.nodes, &plan, Scale::ONE, &adapter.name),
         ..Cell::default()
     }
 }

@@ -11,19 +11,21 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use redlatch_harness::check::Coverage;
-use redlatch_harness::live::campaign::{Job, campaign as run_jobs};
-use redlatch_harness::live::judge::Finding;
+use redlatch_harness::live::campaign::{Job, campaign_at};
+use redlatch_harness::live::command_line::Source;
+use redlatch_harness::live::judge::Found;
 use redlatch_harness::live::node::Processes;
-use redlatch_harness::live::run::{Run, Setup};
+use redlatch_harness::live::run::{self, Judged, Rigor, Setup};
+use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::{Pace, SCENARIOS, Sizes};
 use redlatch_harness::live::stress::{Stress, stress};
 use redlatch_harness::plan::Profile;
-use redlatch_harness::report::{self, Case};
+use redlatch_harness::report;
 use redlatch_harness::sim::Campaign;
 
 use super::adapter::{self, AdapterFolder};
 use super::stress::clients_command;
-use super::{Error, Verdict, commit, heading, live, random_seed, write};
+use super::{CommandLine, Error, Verdict, commit, heading, live, random_seed, write};
 
 /// The approximate length of a round, which runs every check once.
 const ROUND: Duration = Duration::from_secs(900);
@@ -63,12 +65,12 @@ impl Subject {
         }
     }
 
-    /// Returns the arguments with which the harness repeats one simulated run.
-    fn replay_arguments(self, seed: u64, profile: Profile) -> String {
-        let arguments = format!("replay --seed {seed:#x} --profile {profile}");
+    /// Returns the command that repeats one simulated run.
+    fn replay_command(self, seed: u64, profile: Profile) -> String {
+        let command = format!("redlatch-harness replay --seed {seed:#x} --profile {profile}");
         match self {
-            Self::Protocol => arguments,
-            Self::NativeClient => format!("{arguments} --native"),
+            Self::Protocol => command,
+            Self::NativeClient => format!("{command} --native"),
         }
     }
 }
@@ -107,7 +109,10 @@ struct Failure {
 /// The sums over the runs of one check.
 #[derive(Default)]
 struct CheckTotals {
+    /// The conclusive runs.
     runs: u64,
+    /// Why the latest of the others proved nothing.
+    doubt: Option<String>,
     /// The real time spent on this check.
     wall_time: Duration,
     /// How long clients competed for locks, in simulated or in real time.
@@ -146,7 +151,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
             totals.simulate(profile, simulation_time, Subject::Protocol);
             totals.simulate(profile, simulation_time, Subject::NativeClient);
         }
-        totals.run_scenarios(&setups, Instant::now() + live_time);
+        totals.run_scenarios(args, &setups, Instant::now() + live_time);
         let stress_result = totals.run_stress_test(live_time);
 
         // The page shows this round even if the stress test could not run.
@@ -156,7 +161,10 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     }
 
     say!("{}", args.out.display());
-    Ok(if totals.failures.is_empty() { Verdict::Valid } else { Verdict::Violation })
+    for (check, why) in totals.unknown_checks() {
+        say!("unknown  {check}: {why}");
+    }
+    Ok(totals.verdict())
 }
 
 /// Returns the name of the check that runs the scenarios with this adapter.
@@ -193,6 +201,22 @@ fn shuffled_jobs(setups: &[Arc<Setup>]) -> Vec<Job> {
 }
 
 impl Totals {
+    fn verdict(&self) -> Verdict {
+        if !self.failures.is_empty() {
+            Verdict::Violation
+        } else if self.unknown_checks().next().is_some() {
+            Verdict::Unknown
+        } else {
+            Verdict::Valid
+        }
+    }
+
+    /// Returns the name of each check whose runs have all proved nothing, and the reason.
+    fn unknown_checks(&self) -> impl Iterator<Item = (&String, &String)> {
+        let without_runs = self.checks.iter().filter(|(_, check)| check.runs == 0);
+        without_runs.filter_map(|(name, check)| Some((name, check.doubt.as_ref()?)))
+    }
+
     /// Simulates consecutive seeds, from a random one, for the time `lasts`.
     fn simulate(&mut self, profile: Profile, lasts: Duration, subject: Subject) {
         let first_seed = fastrand::u64(..);
@@ -220,20 +244,24 @@ impl Totals {
         }
 
         for (seed, violation) in report.failures {
-            let replay = subject.replay_arguments(seed, profile);
-            self.record_failure(violation.to_string(), &replay);
+            let replay = subject.replay_command(seed, profile);
+            self.record_failure(violation.to_string(), replay);
         }
     }
 
     /// Runs scenarios in a random order until `end`.
-    fn run_scenarios(&mut self, setups: &[Arc<Setup>], end: Instant) {
+    fn run_scenarios(&mut self, args: &Args, setups: &[Arc<Setup>], end: Instant) {
         let start = Instant::now();
+        let scale = Scale::new(SIZES.pace, None);
         while Instant::now() < end {
-            run_jobs(shuffled_jobs(setups), PARALLELISM, Some(end), |job, result| {
+            campaign_at(shuffled_jobs(setups), PARALLELISM, Some(end), scale, |job, _, result| {
                 let adapter = &job.setup.adapter.name;
                 match result {
-                    Ok(run) => self.add_scenario_run(adapter, &run),
-                    Err(error) => say!("{adapter}, {}: {error}", job.plan.scenario),
+                    Ok(run) => self.add_scenario_run(args, adapter, &run),
+                    Err(error) => {
+                        say!("{adapter}, {}: {error}", job.plan.scenario);
+                        self.note_doubt(adapter, &error.to_string());
+                    }
                 }
             });
         }
@@ -246,40 +274,41 @@ impl Totals {
     }
 
     /// Adds a conclusive run to the totals of its client, and records its failure if it has one.
-    fn add_scenario_run(&mut self, adapter: &str, run: &Run) {
-        let proves_nothing = run.unknown.is_some() && run.violations.is_empty();
-        if proves_nothing {
-            return;
-        }
-        if let Some(why) = run.untested() {
-            say!("untested  {adapter}, {}: {why}", run.plan.scenario);
-            return;
+    fn add_scenario_run(&mut self, args: &Args, adapter: &str, run: &Judged) {
+        match run.verdict(Rigor::Declared) {
+            run::Verdict::Unknown(why) => return self.note_doubt(adapter, why),
+            run::Verdict::Untested(why) => {
+                say!("untested  {adapter}, {}: {why}", run.plan.scenario);
+                return;
+            }
+            run::Verdict::Failed(found) => self.record_scenario_failure(args, adapter, run, found),
+            run::Verdict::Passed | run::Verdict::Warned => {}
         }
 
         let check = self.totals_of(&scenario_check_name(adapter));
         check.runs += 1;
-        check.tested_seconds += run.case.elapsed.as_secs_f64();
-        check.grants += run.judgement.counts.grants as u64;
+        check.tested_seconds += run.elapsed.as_secs_f64();
+        check.grants += run.counts.grants as u64;
         for fault in &run.plan.faults {
             *check.faults.entry(fault.kind.name()).or_default() += 1;
         }
+    }
 
-        if let Some(finding) = run.violations.first() {
-            self.record_scenario_failure(adapter, run, finding);
-        }
+    fn note_doubt(&mut self, adapter: &str, why: &str) {
+        self.totals_of(&scenario_check_name(adapter)).doubt = Some(why.replace('\n', " "));
     }
 
     /// Writes the timeline of a failed run, and records its failure.
-    fn record_scenario_failure(&mut self, adapter: &str, run: &Run, finding: &Finding) {
-        let scenario = &run.plan.scenario;
-        let seed = run.plan.seed;
-        let replay = format!("live --scenario {scenario} --seed {seed:#x} --adapter {adapter}");
+    fn record_scenario_failure(&mut self, args: &Args, adapter: &str, run: &Judged, found: &Found) {
+        let mut replay = CommandLine::replay(Source::Scenario(&run.plan), run.scale);
+        args.adapter_folder.add_to(&mut replay);
+        replay.option("--adapter", adapter);
+        let case = run.case(replay.build());
 
         let folder = PathBuf::from("target/redlatch-harness").join(live::folder_name(run));
-        let case = Case { replay: format!("redlatch-harness {replay}"), ..run.case.clone() };
         // A timeline that cannot be written must not end hours of testing.
         drop(report::write(&folder, &case));
-        self.record_failure(format!("{}: {}", finding.headline(), finding.story), &replay);
+        self.record_failure(found.to_string(), case.replay);
     }
 
     /// Runs the stress test once, and adds it to the totals unless it was inconclusive.
@@ -308,8 +337,8 @@ impl Totals {
         let time = humantime::format_duration(Duration::from_secs(lasts.as_secs()));
         for finding in outcome.findings {
             let sizes = format!("--clients {} --resources {}", test.clients, test.resources);
-            let replay = format!("stress --seed {seed:#x} {sizes} --for '{time}'");
-            self.record_failure(format!("{}: {}", finding.what, finding.story), &replay);
+            let replay = format!("redlatch-harness stress --seed {seed:#x} {sizes} --for '{time}'");
+            self.record_failure(format!("{}: {}", finding.what, finding.story), replay);
         }
         Ok(())
     }
@@ -319,8 +348,7 @@ impl Totals {
     }
 
     /// Prints a failure, and keeps it for the report.
-    fn record_failure(&mut self, description: String, replay_arguments: &str) {
-        let replay = format!("redlatch-harness {replay_arguments}");
+    fn record_failure(&mut self, description: String, replay: String) {
         say!("FAILED  {description}\n        {replay}");
         self.failures.push(Failure { description, replay });
     }
@@ -337,5 +365,22 @@ impl Totals {
         };
         say!("{}", page::format_round(&round));
         self.rounds.push(round);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_is_unknown_until_one_of_its_runs_has_proved_something() {
+        let mut totals = Totals::default();
+        totals.note_doubt("mine", "it did not start");
+        let page = page::markdown(&totals, None);
+        assert_eq!(totals.verdict(), Verdict::Unknown);
+        assert!(page.contains("it did not start") && !page.contains("no failure"), "{page}");
+
+        totals.totals_of(&scenario_check_name("mine")).runs += 1;
+        assert_eq!(totals.verdict(), Verdict::Valid);
     }
 }

@@ -12,7 +12,6 @@
 
 mod claims;
 mod errors;
-mod finding;
 mod grant;
 mod keys;
 mod liveness;
@@ -24,10 +23,11 @@ mod scaled_record;
 
 use std::time::Duration;
 
-pub use self::finding::Finding;
 use self::losses::LossReport;
-use self::scaled_record::ScaledRecord;
-pub use super::problem::Problem;
+pub(super) use self::scaled_record::ScaledRecord;
+#[doc(hidden)]
+pub use super::finding::{Blame, Cause, Found, Harm, Skipped};
+pub use super::finding::{Finding, Problem};
 use super::record::{End, Record};
 use super::scale::Scale;
 use crate::history::What;
@@ -83,12 +83,11 @@ pub struct Counts {
 #[must_use]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn judge(record: &Record) -> Judgement {
-    judge_at(record, Scale::ONE)
+    judge_at(&ScaledRecord::new(record, Scale::ONE))
 }
 
-/// Like `judge`, for a run whose times were stretched by `scale`.
-pub(super) fn judge_at(record: &Record, scale: Scale) -> Judgement {
-    let record = &ScaledRecord::new(record, scale);
+/// Like `judge`, for a run whose times were stretched.
+pub(super) fn judge_at(record: &ScaledRecord<'_>) -> Judgement {
     let mut findings = safety::judge(record);
     keys::judge(record, &mut findings);
     liveness::judge(record, &mut findings);
@@ -97,21 +96,22 @@ pub(super) fn judge_at(record: &Record, scale: Scale) -> Judgement {
 }
 
 /// Returns the kinds of findings that a stall may have hidden, and that `found` lacks.
-pub(super) fn excused_by_stalls(record: &Record, scale: Scale, found: &[Finding]) -> Vec<Finding> {
+pub(super) fn excused_by_stalls(record: &ScaledRecord<'_>, found: &[Finding]) -> Vec<Finding> {
     if record.stalls.is_empty() {
         return Vec::new();
     }
 
     // Judge the run again, without the allowances that the rules make for stalls.
-    let without_stalls = Record { stalls: Vec::new(), ..record.clone() };
-    let mut suspected = judge_at(&without_stalls, scale).findings;
+    let without_stalls = Record { stalls: Vec::new(), ..Record::clone(record) };
+    let mut without_stalls = ScaledRecord::new(&without_stalls, record.scale);
+    without_stalls.knows_owners = record.knows_owners;
+    let mut suspected = judge_at(&without_stalls).findings;
 
     // A stall can also shorten or delay a fault, which ignoring the stall does not undo.
-    let with_stalls = &ScaledRecord::new(record, scale);
-    suspected.extend(outage::suspect_blocked_call(with_stalls));
-    suspected.extend(progress::suspect_failing_extensions(with_stalls));
+    suspected.extend(outage::suspect_blocked_call(record));
+    suspected.extend(progress::suspect_failing_extensions(record));
 
-    suspected.retain(|suspect| found.iter().all(|known| known.headline() != suspect.headline()));
+    suspected.retain(|suspect| found.iter().all(|known| known.harm() != suspect.harm()));
     suspected
 }
 

@@ -15,7 +15,10 @@
 pub mod adapter;
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub mod campaign;
+#[doc(hidden)]
+pub mod command_line;
 mod cues;
+mod finding;
 mod host;
 mod inject;
 pub mod judge;
@@ -26,7 +29,6 @@ pub mod node;
 pub mod observe;
 mod pace;
 pub mod plan;
-mod problem;
 pub mod process;
 pub mod proxy;
 #[cfg(feature = "proptest")]

@@ -5,22 +5,16 @@
 //! Scenario ──▶ Plan ────┤            ├──▶ Record ──judge──▶ Run
 //!                       └─ simulate ─┘
 //! ```
-//!
-//! A *scenario* names a fault, and draws a *plan* with exact times from a seed. The *record* holds
-//! what clients and nodes did under that plan. The client under test is a child process, called an
-//! *adapter*.
-//!
-//! In a *stall*, the machine is too busy to run the harness, which can make a correct client look
-//! late. Callers then repeat the run with a `Scale`, which stretches all times of the plan.
 
 mod context;
+pub(super) mod judged;
 pub(super) mod nodes;
 mod pulse;
 pub(super) mod renewal;
 mod simulation;
 mod skew;
 mod stage;
-pub(super) mod verdict;
+mod verdict;
 
 use std::fmt;
 use std::sync::Arc;
@@ -29,7 +23,8 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
 use self::context::Context;
-use self::skew::Skew;
+#[doc(hidden)]
+pub use self::judged::{Judged, Rigor, Verdict};
 pub(super) use self::stage::MAX_START;
 use self::stage::{MAX_SLOW_START, Recording, Stage};
 use self::verdict::FinishedRun;
@@ -47,8 +42,6 @@ use crate::system::System;
 
 /// The pause between two checks of a condition that a run waits for.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The longest stall that cannot explain a bug that has lasted for seconds.
-const MAX_SHORT_STALL: Duration = Duration::from_secs(1);
 
 /// The setup for running a plan.
 #[derive(Debug)]
@@ -164,14 +157,13 @@ async fn start_patiently(
 /// [`RunError`] if it could not be carried out.
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn run(setup: &Setup, plan: &Plan) -> Result<Run, RunError> {
-    run_at(setup, plan, Scale::ONE).map(|(run, _)| run.settled())
+    run_at(setup, plan, Scale::ONE).map(Judged::into_run)
 }
 
-/// Like `run`, but stretches all times by `scale`. Also returns the machine's longest stall, or
-/// zero if that is too short to explain the violations.
+/// Like `run`, but stretches all times by `scale`.
 #[doc(hidden)]
-pub fn run_at(setup: &Setup, plan: &Plan, scale: Scale) -> Result<(Run, Duration), RunError> {
-    let untested = |why: &str| Ok((skew::untested(setup, plan, why), Duration::ZERO));
+pub fn run_at(setup: &Setup, plan: &Plan, scale: Scale) -> Result<Judged, RunError> {
+    let untested = |why: &str| Ok(Judged::impossible(&setup.adapter.name, plan, scale, why));
     if plan.has_skew() && clock::preload().is_none() {
         return untested(skew::NO_LIBFAKETIME);
     }
@@ -181,7 +173,7 @@ pub fn run_at(setup: &Setup, plan: &Plan, scale: Scale) -> Result<(Run, Duration
     }
 }
 
-fn play_and_judge(setup: &Setup, plan: &Plan, scale: Scale) -> Result<(Run, Duration), RunError> {
+fn play_and_judge(setup: &Setup, plan: &Plan, scale: Scale) -> Result<Judged, RunError> {
     let scenario = &scenario_of(plan)?;
     let origin = Instant::now();
     let max_run = scale.of(MAX_RUN);
@@ -209,21 +201,7 @@ fn play_and_judge(setup: &Setup, plan: &Plan, scale: Scale) -> Result<(Run, Dura
         hello,
         elapsed: origin.elapsed(),
     };
-    let run = finished.into_verdict();
-    let run = if matches!(context.skew, Some(Skew::Unusable(_))) { run.settled() } else { run };
-    let stall = context.suspect_stall().filter(|stall| may_explain(*stall, &run, &context));
-    Ok((run, stall.unwrap_or_default()))
-}
-
-/// Whether `stall` may explain the run's result. It takes a long one if all violations are
-/// *lasting* bugs, such as a loss that is not reported for seconds.
-fn may_explain(stall: Duration, run: &Run, context: &Context) -> bool {
-    // Each lasting bug is among the violations, so equal counts mean that there are no others.
-    let lasting_count = context.adapter_bugs.lasting;
-    if lasting_count > 0 && lasting_count == run.violations.len() {
-        return stall > MAX_SHORT_STALL;
-    }
-    true
+    Ok(finished.judge())
 }
 
 /// Carries `plan` out in the simulator, with a lock that claims these abilities, and judges it as
@@ -233,7 +211,7 @@ fn may_explain(stall: Duration, run: &Run, context: &Context) -> bool {
 /// [`RunError`] if the plan has too many nodes or clients, or a fault that is not simulated.
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn simulate(system: &impl System, abilities: &[Ability], plan: &Plan) -> Result<Run, RunError> {
-    simulate_at(system, abilities, plan, Scale::ONE)
+    simulate_at(system, abilities, plan, Scale::ONE).map(Judged::into_run)
 }
 
 /// Like `simulate`, but stretches all times by `scale`.
@@ -243,7 +221,7 @@ pub fn simulate_at(
     abilities: &[Ability],
     plan: &Plan,
     scale: Scale,
-) -> Result<Run, RunError> {
+) -> Result<Judged, RunError> {
     let scenario = &scenario_of(plan)?;
     let origin = Instant::now();
     let scaled_plan = &scale.plan(plan);
@@ -263,7 +241,7 @@ pub fn simulate_at(
         hello,
         elapsed: origin.elapsed(),
     };
-    Ok(finished.into_verdict())
+    Ok(finished.judge())
 }
 
 /// Returns the scenario that `plan` names, with only the guarantees that its faults allow.

@@ -19,7 +19,7 @@ pub use self::markdown::markdown;
 #[doc(hidden)]
 pub use self::markdown::markdown_with;
 use super::adapter::Ability;
-use super::judge::{Finding, Problem};
+use super::judge::{Harm, Problem};
 use super::scenario::{Breaks, Scenario};
 
 /// How many runs must have a finding to confirm it. A single one may be due to a busy machine.
@@ -28,9 +28,6 @@ pub const MIN_SEEN: usize = 2;
 /// The headline of the only finding that is good news: a fencing token stopped a late write.
 #[doc(hidden)]
 pub const WRITE_REJECTED: &str = "late write rejected";
-
-const TWO_HOLDERS: &str = "two holders";
-const HOLDER_WITHOUT_MAJORITY: &str = "holder without a majority";
 
 /// The results of each client in each scenario.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -134,7 +131,7 @@ impl Cell {
         self.add_named(headline, story);
     }
 
-    /// Counts a failure with this [headline](Finding::headline).
+    /// Counts a failure with this headline.
     #[doc(hidden)]
     pub fn add_named(&mut self, headline: &str, story: &str) {
         self.record(Found::new(headline, story));
@@ -164,8 +161,8 @@ impl Cell {
             self.confirmed_findings().map(|finding| finding.problem.as_str()).collect();
 
         // Two holders cannot both have a majority, so the second headline would add nothing.
-        if headlines.contains(&TWO_HOLDERS) {
-            headlines.retain(|headline| *headline != HOLDER_WITHOUT_MAJORITY);
+        if headlines.contains(&Harm::TwoHolders.headline()) {
+            headlines.retain(|headline| *headline != Harm::NoMajority.headline());
         }
 
         let symbol = match self.status() {
@@ -214,13 +211,11 @@ impl Cell {
 impl Found {
     /// Creates a finding that one run has had. It is a failure unless `into_remark` follows.
     fn new(headline: &str, story: &str) -> Self {
-        // `headlines` lists the gravest first. A headline that it lacks sorts last.
-        let rank = Finding::headlines().iter().position(|(name, _meaning)| *name == headline);
         Self {
             problem: headline.to_owned(),
             seen: 1,
             story: story.to_owned(),
-            rank: rank.unwrap_or(usize::MAX),
+            rank: Harm::rank_of(headline),
             is_remark: false,
         }
     }

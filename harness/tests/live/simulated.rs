@@ -83,11 +83,11 @@ fn stretched_times_change_no_verdict() {
     let plans = SCENARIOS.iter().filter_map(|scenario| plans(scenario.name).next());
     for plan in plans.filter(|plan| !plan.has(FaultKind::ForgetScripts)) {
         assert_eq!(scale.plan(&plan).shape.ttl_ms, 4 * plan.shape.ttl_ms);
-        let run = simulate_at(&Sessions::default(), ALL, &plan, scale).unwrap();
+        let run = simulate_at(&Sessions::default(), ALL, &plan, scale).unwrap().into_run();
         assert_eq!((run.case.violation, run.unknown), (None, None), "{}", plan.scenario);
     }
     let system = Planted::node(NodeBug::ReleaseKeepsTheKey);
-    let is_found = |plan| !simulate_at(&system, ALL, &plan, scale).unwrap().violations.is_empty();
+    let is_found = |plan| simulate_at(&system, ALL, &plan, scale).unwrap().violations().count() > 0;
     assert!(plans_to_search("calm").any(is_found));
 }
 

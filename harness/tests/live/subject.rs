@@ -135,7 +135,8 @@ fn all_scenarios_that_apply_are_run_and_one_that_proves_nothing_does_not_pass() 
     let (impossible, untested) = left_out.split_at(5);
     assert_eq!(impossible, ["two-hung", "even-split", "clock-drift", "clock-fast", "clock-slow"]);
     assert_eq!(untested, ["clock-skew"]);
-    assert!(subject.check_scenario("clock-skew", 1).is_ok_and(|run| run.untested().is_some()));
+    let notes = subject.check_scenario("clock-skew", 1).expect("no error").case.proven;
+    assert!(notes.is_some_and(|notes| notes.contains("wall clocks of clients were not tested")));
 }
 
 /// Rust prints the error of a test with `Debug`.

@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use redlatch_harness::check::Invariant;
 use redlatch_harness::live::adapter::AdapterCommand;
-use redlatch_harness::live::campaign::{Job, campaign};
+use redlatch_harness::live::campaign::{Job, campaign, campaign_at};
 use redlatch_harness::live::judge::Problem;
 use redlatch_harness::live::node::{Backend, Processes};
 use redlatch_harness::live::plan::Plan;
 use redlatch_harness::live::run::{Run, Setup};
+use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::{Pace, SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::scripted::{
     different_lists, idle_connection_dropped, mixed_answers, orphans, readers, renewal_gone,
@@ -70,17 +71,18 @@ fn one_server_that_loses_a_key_has_two_holders_and_a_jump_says_whether_it_was_re
         let run = (1..=MAX_RUNS).find_map(|seed| {
             let plan = scenario.plan(seed, Sizes { nodes: 1, ..SIZES });
             let mut last = None;
-            campaign(vec![Job { setup: Arc::clone(&setup), plan }], 1, None, |_, run| {
+            let jobs = vec![Job { setup: Arc::clone(&setup), plan }];
+            campaign_at(jobs, 1, None, Scale::ONE, |_, _, run| {
                 last = Some(run.expect("a run"));
             });
-            last.filter(|run| run.unknown.is_none()).filter(|run| {
-                run.judgement.findings.iter().any(|it| it.invariant == Invariant::Mutex)
+            last.filter(|run| run.unknown().is_none()).filter(|run| {
+                run.findings.iter().any(|it| it.finding.invariant == Invariant::Mutex)
             })
         });
 
         let run = run.expect(name);
-        assert_eq!(run.real_jumps(), real_jumps, "{name}");
-        let notes = run.case.proven.unwrap_or_default();
+        assert_eq!(run.real_jumps, real_jumps, "{name}");
+        let notes = run.into_run().case.proven.unwrap_or_default();
         assert_eq!(notes.contains("only changed the ttls"), is_imitated, "{name}: {notes}");
     }
 }

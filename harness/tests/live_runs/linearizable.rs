@@ -167,10 +167,10 @@ fn histories_of_real_servers_are_linearizable() {
         prefix: "order".to_owned(),
     };
     let scenario = Scenario::named("restart-with-data").expect("a scenario");
-    let (run, stall) = run_at(&setup, &scenario.plan(1, SIZES), Scale::ONE).expect("a run");
+    let run = run_at(&setup, &scenario.plan(1, SIZES), Scale::ONE).expect("a run");
     // The harness reads a client's line this late at most.
-    let delay = (PIPE + stall).as_nanos().try_into().expect("less than centuries");
-    assert!(is_linearizable(&run.case.history, delay));
+    let delay = (PIPE + run.stall).as_nanos().try_into().expect("less than centuries");
+    assert!(is_linearizable(&run.into_run().case.history, delay));
 }
 
 #[test]

@@ -1,58 +1,39 @@
-//! Turns the findings of one `live` run into a verdict and lines of output.
-//!
-//! A finding is a *violation* if the client claims to prevent it, and otherwise a *warning*.
-//! Warnings fail a run only with `--strict`.
+//! Words the verdict and the findings of one `live` run.
 
 use redlatch_harness::live::count;
-use redlatch_harness::live::judge::Finding;
-use redlatch_harness::live::run::Run;
+use redlatch_harness::live::judge::Found;
+use redlatch_harness::live::run::{Judged, Rigor, Verdict};
 use redlatch_harness::live::scale::Scale;
 use redlatch_harness::report::{Case, CaseResult, Outcome};
 
-use crate::cli::findings::text::cause;
-
-/// Returns the names of the findings that fail a run, such as "two holders", each once.
-pub(super) fn failure_names(run: &Run, is_strict: bool) -> Vec<&'static str> {
-    let warnings = if is_strict { run.warnings.as_slice() } else { &[] };
-
-    let mut names = Vec::new();
-    for finding in run.violations.iter().chain(warnings) {
-        if !names.contains(&finding.headline()) {
-            names.push(finding.headline());
-        }
+/// Returns the verdict in the form that reports have.
+pub(super) fn verdict(run: &Judged, case: &Case, rigor: Rigor) -> CaseResult {
+    match run.verdict(rigor) {
+        Verdict::Passed => CaseResult::Valid,
+        Verdict::Warned => CaseResult::Skipped { why: warnings(run).join("; ") },
+        Verdict::Untested(why) => CaseResult::Skipped { why: why.to_string() },
+        Verdict::Unknown(why) => CaseResult::Unknown { why: why.to_owned() },
+        // This is `Violated`, with the finding that the timeline shows.
+        Verdict::Failed(_) => Outcome::of(case, None).told,
     }
-    names
 }
 
-/// Returns the verdict on a run. One that has only warnings counts as skipped.
-pub(super) fn verdict(run: &Run, case: &Case, failures: &[&str]) -> CaseResult {
-    if !failures.is_empty() {
-        // `case` has the run's main violation, or else its main warning. `Outcome::of` turns either
-        // into `CaseResult::Violated`.
-        let attachments = None;
-        let Outcome { told: failure, .. } = Outcome::of(case, attachments);
-        failure
-    } else if let Some(why) = &run.unknown {
-        CaseResult::Unknown { why: why.clone() }
-    } else if let Some(why) = run.untested() {
-        CaseResult::Skipped { why: why.to_owned() }
-    } else if run.warnings.is_empty() {
-        CaseResult::Valid
-    } else {
-        CaseResult::Skipped { why: warnings(run).join("; ") }
-    }
+/// Returns the headline and the story of each kind of violation.
+pub(super) fn stories(run: &Judged) -> Vec<(&'static str, String)> {
+    let groups = group_by_kind(run.violations());
+    groups.iter().map(|group| (group.example.harm().headline(), group.story())).collect()
 }
 
 /// Describes what the clients did, as in "12 grants, 3 extensions".
-pub(super) fn activity(run: &Run) -> String {
-    let counts = run.judgement.counts;
+pub(super) fn activity(run: &Judged) -> String {
+    let counts = run.counts;
     let mut parts = vec![count(counts.grants, "grant")];
     for (number, noun) in [
         (counts.rejections, "rejection"),
         (counts.extensions, "extension"),
         (counts.losses_in_time, "loss report"),
         (counts.rejected_writes, "rejected late write"),
-        (run.real_jumps(), "real clock jump"),
+        (run.real_jumps, "real clock jump"),
     ] {
         if number > 0 {
             parts.push(count(number, noun));
@@ -62,14 +43,14 @@ pub(super) fn activity(run: &Run) -> String {
 }
 
 /// Returns a line for each kind of violation.
-pub(super) fn violations(run: &Run) -> Vec<String> {
-    group_by_kind(&run.violations).iter().map(|group| group.to_line("")).collect()
+pub(super) fn violations(run: &Judged) -> Vec<String> {
+    group_by_kind(run.violations()).iter().map(|group| group.to_line("")).collect()
 }
 
 /// Returns a line for each kind of warning.
-pub(super) fn warnings(run: &Run) -> Vec<String> {
+pub(super) fn warnings(run: &Judged) -> Vec<String> {
     let qualifier = ", which this client does not claim to prevent";
-    group_by_kind(&run.warnings).iter().map(|group| group.to_line(qualifier)).collect()
+    group_by_kind(run.warnings()).iter().map(|group| group.to_line(qualifier)).collect()
 }
 
 /// Explains that a run was repeated with the longer times of `scale`, because the machine stalled.
@@ -83,7 +64,7 @@ pub(super) fn slower_repetition(scale: Scale) -> String {
 
 /// Findings of one kind. They share a line, because a broken lock repeats its mistake many times.
 struct Group<'a> {
-    example: &'a Finding,
+    example: &'a Found,
     /// How many findings there are besides the example.
     repeats: usize,
 }
@@ -91,28 +72,27 @@ struct Group<'a> {
 impl Group<'_> {
     /// Formats `HEADLINE (INVARIANT): STORY`, with `qualifier` before the colon.
     fn to_line(&self, qualifier: &str) -> String {
-        let Finding { invariant, story, .. } = self.example;
-        let line = format!("{} ({invariant}){qualifier}: {story}", self.example.headline());
+        let finding = &self.example.finding;
+        format!("{} ({}){qualifier}: {}", finding.headline(), finding.invariant, self.story())
+    }
+
+    fn story(&self) -> String {
         match self.repeats {
-            0 => line,
-            repeats => format!("{line} (and {repeats} more)"),
+            0 => self.example.story(),
+            repeats => format!("{} (and {repeats} more)", self.example.story()),
         }
     }
 }
 
-fn group_by_kind(findings: &[Finding]) -> Vec<Group<'_>> {
-    let mut groups: Vec<Group<'_>> = Vec::new();
-    for finding in findings {
-        match groups.iter_mut().find(|group| is_same_kind(group.example, finding)) {
+fn group_by_kind<'a>(findings: impl Iterator<Item = &'a Found>) -> Vec<Group<'a>> {
+    let kind = |found: &'a Found| (found.harm(), found.finding.invariant, &found.cause);
+
+    let mut groups: Vec<Group<'a>> = Vec::new();
+    for found in findings {
+        match groups.iter_mut().find(|group| kind(group.example) == kind(found)) {
             Some(group) => group.repeats += 1,
-            None => groups.push(Group { example: finding, repeats: 0 }),
+            None => groups.push(Group { example: found, repeats: 0 }),
         }
     }
     groups
-}
-
-fn is_same_kind(left: &Finding, right: &Finding) -> bool {
-    left.problem == right.problem
-        && left.invariant == right.invariant
-        && cause(left) == cause(right)
 }

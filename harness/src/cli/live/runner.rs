@@ -1,7 +1,4 @@
 //! Runs the plans of the `live` command, on real servers or in the simulator.
-//!
-//! A *plan* is a workload with timed faults. A *scale* is a factor on all its times. A run can end
-//! with a larger scale than we asked for, because it is repeated more slowly if the machine stalls.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -9,19 +6,18 @@ use std::time::Instant;
 use redlatch_harness::client::Native;
 use redlatch_harness::live::adapter::{Ability, AdapterCommand};
 use redlatch_harness::live::campaign::{Job, campaign_at};
+use redlatch_harness::live::command_line::Source;
 use redlatch_harness::live::plan::Plan;
-use redlatch_harness::live::run::{Run, RunError, Setup, simulate_at};
+use redlatch_harness::live::run::{Judged, Rigor, RunError, Setup, simulate_at};
 use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::{Scenario, Sizes};
-use redlatch_harness::report::Case;
 
 use super::{Args, Mode, describe};
 use crate::cli::artefacts::slug;
-use crate::cli::command_line::CommandLine;
 use crate::cli::findings::Entry;
 use crate::cli::nodes::Nodes;
 use crate::cli::runs::{Artefacts, FinishedRun, OnFinish, Runner};
-use crate::cli::{Error, quote, random_seed};
+use crate::cli::{CommandLine, Error, random_seed};
 
 /// The abilities of Redlatch's client for Rust, which is the only one that can be simulated.
 const NATIVE_ABILITIES: [Ability; 5] =
@@ -137,7 +133,7 @@ impl<'a> LiveRunner<'a> {
         &self,
         plan: &Plan,
         final_scale: Scale,
-        result: Result<Run, RunError>,
+        result: Result<Judged, RunError>,
     ) -> FinishedRun {
         let run = match result {
             Ok(run) => run,
@@ -150,16 +146,17 @@ impl<'a> LiveRunner<'a> {
 
         let folder = folder_name(&run);
         let replay = self.replay_command(plan, final_scale, Some(&folder));
-        let case = Case { replay: replay.clone(), ..run.case.clone() };
-        let failures = describe::failure_names(&run, self.args.strict);
+        let case = run.case(replay.clone());
+        let rigor = if self.args.strict { Rigor::Strict } else { Rigor::Declared };
 
         FinishedRun {
             plan: plan.clone(),
-            result: describe::verdict(&run, &case, &failures),
-            failures,
-            findings: Entry::all_from_run(&run, self.args.strict),
+            result: describe::verdict(&run, &case, rigor),
+            failures: run.failures(rigor).iter().map(|found| found.harm().headline()).collect(),
+            stories: describe::stories(&run),
+            findings: Entry::all_from_run(&run, rigor),
             counts: describe::activity(&run),
-            lines: self.detail_lines(&run, final_scale),
+            lines: self.detail_lines(&run),
             // Only `rehearse` uses these two fields.
             overlap: None,
             caveats: None,
@@ -170,18 +167,16 @@ impl<'a> LiveRunner<'a> {
     }
 
     /// Returns the lines to print below the verdict of a run.
-    fn detail_lines(&self, run: &Run, final_scale: Scale) -> Vec<String> {
+    fn detail_lines(&self, run: &Judged) -> Vec<String> {
         let mut lines = describe::violations(run);
         if self.prints_warnings_of_each_run() {
             lines.extend(describe::warnings(run));
         }
-        if let Some(why_inconclusive) = &run.unknown {
-            lines.push(why_inconclusive.clone());
-        }
+        lines.extend(run.unknown().map(str::to_owned));
 
         // The lines above may show longer times than the user asked for, so say why.
-        if final_scale != self.scale && !lines.is_empty() {
-            lines.push(describe::slower_repetition(final_scale));
+        if run.scale != self.scale && !lines.is_empty() {
+            lines.push(describe::slower_repetition(run.scale));
         }
         lines
     }
@@ -197,16 +192,18 @@ impl<'a> LiveRunner<'a> {
     ///
     /// `folder` is where the run's plan gets saved. A run that could not start has none.
     fn replay_command(&self, plan: &Plan, final_scale: Scale, folder: Option<&str>) -> String {
-        let mut command = CommandLine::new("live");
+        let saved = folder.map(|name| self.args.reports.output.folder(name).join("plan.json"));
+        // `--plan` goes first: `replay` adds it to a saved command, which may have `--random`.
+        let source = match (&self.args.plan, self.args.random, &saved) {
+            (Some(path), _, _) | (None, Some(_), Some(path)) => Source::File(path),
+            (None, Some(plans), None) => Source::Search { plans: plans as usize, seed: self.seed },
+            (None, None, _) => Source::Scenario(plan),
+        };
+
+        let mut command = CommandLine::replay(source, final_scale);
         if self.args.simulated {
             command.arg("--simulated");
         }
-        self.add_plan_flags(&mut command, plan, folder);
-        // `ttl` is `None` for the default, which needs no flag.
-        if let Some(ttl) = final_scale.ttl() {
-            command.duration("--ttl", ttl);
-        }
-
         self.nodes.add_to(&mut command);
         command.option("--clients", self.args.clients);
         if self.args.strict {
@@ -215,30 +212,10 @@ impl<'a> LiveRunner<'a> {
         self.args.client.add_to(&mut command);
         command.build()
     }
-
-    /// Adds the flags that select this plan again.
-    fn add_plan_flags(&self, command: &mut CommandLine, plan: &Plan, folder: Option<&str>) {
-        // `--plan` goes first: `replay` adds it to a saved command, which may have `--random`.
-        if let Some(path) = &self.args.plan {
-            command.option("--plan", quote(path));
-        } else if let Some(plan_count) = self.args.random {
-            // A random plan has no name. Unless it is saved, the whole search has to be repeated.
-            if let Some(folder) = folder {
-                let saved_plan = self.args.reports.output.folder(folder).join("plan.json");
-                command.option("--plan", quote(saved_plan));
-            } else {
-                command.option("--random", plan_count);
-                command.seed(self.seed);
-            }
-        } else {
-            command.option("--scenario", &plan.scenario);
-            command.seed(plan.seed);
-        }
-    }
 }
 
 /// Returns the name of the folder for a run's files.
-pub(crate) fn folder_name(run: &Run) -> String {
+pub(crate) fn folder_name(run: &Judged) -> String {
     let client = slug(run.hello.name.as_str());
     format!("live-{}-{client}-{:#x}", run.plan.scenario, run.plan.seed)
 }

@@ -22,10 +22,9 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use super::caveats::PassedRun;
 use super::schedule::draw_plan;
 use super::{Args, verdict};
-use crate::cli::command_line::CommandLine;
 use crate::cli::findings::Entry;
 use crate::cli::runs::{Artefacts, FinishedRun, OnFinish, Runner};
-use crate::cli::{Error, quote};
+use crate::cli::{CommandLine, Error, quote};
 
 const DATA_LOSS_WARNING: &str =
     "this also deletes all other keys of the first server, such as a queue";
@@ -111,6 +110,7 @@ impl<'a> CommandRunner<'a> {
             plan,
             result,
             failures,
+            stories: Vec::new(),
             counts: format!("the fault struck {}", count(rehearsed.rounds, "time")),
             lines: description.terminal_lines(),
             findings: description.untested,

@@ -8,7 +8,7 @@ use redlatch_harness::report::{Case, CaseResult};
 
 use crate::cli::Verdict;
 use crate::cli::baseline::UNKNOWN;
-use crate::cli::findings::{Entry, Severity, text};
+use crate::cli::findings::{Entry, Severity};
 
 /// A run that has ended.
 #[derive(Clone, Debug)]
@@ -17,6 +17,8 @@ pub(crate) struct FinishedRun {
     pub(crate) result: CaseResult,
     /// The names of the failures that count. A failure is removed from here when it is excused.
     pub(crate) failures: Vec<&'static str>,
+    /// The name and the story of each kind of violation. Only `live` has them.
+    pub(crate) stories: Vec<(&'static str, String)>,
     /// The failures, warnings and skipped checks to list at the end of the report.
     pub(crate) findings: Vec<Entry>,
     /// Activity counts for the run's first line of output, such as "12 grants, 3 extensions".
@@ -53,6 +55,7 @@ impl FinishedRun {
             plan: plan.clone(),
             result: CaseResult::Unknown { why: why.clone() },
             failures: Vec::new(),
+            stories: Vec::new(),
             findings: Vec::new(),
             counts: String::new(),
             lines: vec![why],
@@ -116,8 +119,9 @@ impl FinishedRun {
             CaseResult::Skipped { why } | CaseResult::Unknown { why } => why.clone(),
             CaseResult::Violated { story, .. } => {
                 // `story` may be about an excused failure, so prefer one that still counts.
-                let unexcused_story = text::first_story(&self.lines, &self.failures);
-                format!("{}: {}", self.failures.join(", "), unexcused_story.unwrap_or(story))
+                let unexcused = self.stories.iter().find(|(name, _)| self.failures.contains(name));
+                let story = unexcused.map_or(story, |(_, story)| story);
+                format!("{}: {story}", self.failures.join(", "))
             }
         }
     }

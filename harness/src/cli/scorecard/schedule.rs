@@ -12,7 +12,7 @@ use redlatch_harness::live::scenario::{SCENARIOS, Scenario, Sizes};
 use redlatch_harness::live::scorecard::Scorecard;
 use redlatch_harness::plan::FaultKind;
 
-use super::{Args, Client, replay_command};
+use super::{Args, Client};
 use crate::cli::Error;
 use crate::cli::nodes::Nodes;
 
@@ -21,8 +21,8 @@ const EXTRA_RUNS: u64 = 2;
 
 pub(super) struct ScheduledJob {
     pub(super) job: Job,
-    /// The command that repeats the job, with its seed and its server.
-    pub(super) replay: String,
+    /// The flags of its server.
+    pub(super) nodes: Nodes,
 }
 
 pub(super) struct Schedule<'a> {
@@ -48,9 +48,7 @@ impl<'a> Schedule<'a> {
             servers.push(Server { abilities: nodes.abilities()?, nodes });
         }
 
-        let sizes =
-            Sizes { nodes: args.nodes.count(), clients: args.clients, pace: args.nodes.pace() };
-        Ok(Self { args, clients, servers, sizes })
+        Ok(Self { args, clients, servers, sizes: args.sizes() })
     }
 
     /// Returns the runs that every cell gets.
@@ -136,13 +134,6 @@ impl<'a> Schedule<'a> {
             prefix: format!("card-{:x}-{}", plan.seed, client.adapter.name),
         };
 
-        let replay = replay_command(
-            self.args,
-            &server.nodes,
-            scenario.name,
-            plan.seed,
-            &client.adapter.name,
-        );
-        Ok(ScheduledJob { job: Job { setup: Arc::new(setup), plan }, replay })
+        Ok(ScheduledJob { job: Job { setup: Arc::new(setup), plan }, nodes: server.nodes.clone() })
     }
 }

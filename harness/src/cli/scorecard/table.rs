@@ -9,16 +9,17 @@ use std::sync::Arc;
 
 use redlatch_harness::check::Invariant;
 use redlatch_harness::live::campaign::{Job, campaign_at};
-use redlatch_harness::live::run::{Run, RunError};
+use redlatch_harness::live::run::{Judged, Rigor, Verdict};
 use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::SCENARIOS;
 use redlatch_harness::live::scorecard::{Cell, Column, Scorecard, WRITE_REJECTED};
-use redlatch_harness::report::{self, Case};
+use redlatch_harness::report;
 
 use super::schedule::ScheduledJob;
-use super::{Args, Client};
+use super::{Args, Client, replay_command};
 use crate::cli::Error;
 use crate::cli::artefacts::slug;
+use crate::cli::nodes::Nodes;
 
 /// A scorecard that is being filled with results.
 pub(super) struct Table<'a> {
@@ -61,8 +62,8 @@ impl<'a> Table<'a> {
 
             let scale = Scale::new(nodes.pace(), custom_ttl).within(client.limits);
             campaign_at(client_jobs, parallelism, deadline, scale, |job, _, result| match result {
-                Ok(run) => self.record_run(job, &run, replay_of(job, jobs)),
-                Err(error) => self.record_error(job, &error),
+                Ok(run) => self.record_run(job, &run, nodes_of(job, jobs).unwrap_or(nodes)),
+                Err(error) => self.record_untested(job, &error.to_string()),
             });
         }
     }
@@ -75,33 +76,39 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// Records and prints why a job could not run.
-    fn record_error(&mut self, job: &Job, error: &RunError) {
+    /// Records and prints why a job has tested nothing.
+    fn record_untested(&mut self, job: &Job, why: &str) {
         let Some(Position { column, row }) = self.position(job) else { return };
-
-        let reason = error.to_string();
-        print_result(job, &reason);
-        mark_inconclusive(&mut self.card.clients[column].cells[row], &reason);
+        print_result(job, why);
+        mark_inconclusive(&mut self.card.clients[column].cells[row], why);
     }
 
     /// Enters a finished run into its cell, and prints its result.
-    fn record_run(&mut self, job: &Job, run: &Run, replay: &str) {
+    fn record_run(&mut self, job: &Job, run: &Judged, nodes: &Nodes) {
         let Some(position) = self.position(job) else { return };
         let column = &mut self.card.clients[position.column];
-        if let Some(reason) = run.untested() {
-            print_result(job, reason);
-            mark_inconclusive(&mut column.cells[position.row], reason);
-            return;
-        }
-        update_client_details(column, run);
-
         let cell = &mut column.cells[position.row];
-        let failures = add_failures(cell, run);
+
+        // One rule judges all clients, whatever they declare.
+        let mut failures = Vec::new();
+        for found in run.failures(Rigor::Strict) {
+            failures.push(found.harm().headline());
+            cell.add_named(found.harm().headline(), &found.story());
+        }
+        match run.verdict(Rigor::Strict) {
+            Verdict::Untested(why) => return self.record_untested(job, &why.to_string()),
+            Verdict::Unknown(why) => mark_inconclusive(cell, why),
+            Verdict::Passed | Verdict::Warned | Verdict::Failed(_) => {
+                cell.runs += 1;
+                cell.unknown = None;
+            }
+        }
+
         let remarks = collect_remarks(run, &failures);
         for (headline, description) in &remarks {
             cell.add_remark(headline, description);
         }
-        count_if_conclusive(cell, run, &failures);
+        update_client_details(column, run);
         print_result(job, &summary(run, &failures));
 
         // A cell links to the run with the most distinct findings.
@@ -109,7 +116,7 @@ impl<'a> Table<'a> {
         let previous_count = self.findings_in_timeline.get(&position);
         if previous_count.is_none_or(|previous| finding_count > *previous) {
             self.findings_in_timeline.insert(position, finding_count);
-            self.write_timeline(run, position, replay);
+            self.write_timeline(run, position, nodes);
         }
     }
 
@@ -122,17 +129,16 @@ impl<'a> Table<'a> {
     }
 
     /// Writes the timeline of a run, and links its cell to it.
-    fn write_timeline(&mut self, run: &Run, position: Position, replay: &str) {
+    fn write_timeline(&mut self, run: &Judged, position: Position, nodes: &Nodes) {
         let column = &mut self.card.clients[position.column];
         let name = slug(&column.adapter);
         let folder = self.args.artefacts.join(format!("{name}-{}", run.plan.scenario));
 
         // The command has to repeat this run, not the first of the cell.
         let cell = &mut column.cells[position.row];
-        replay.clone_into(&mut cell.replay);
+        cell.replay = replay_command(self.args, nodes, &run.plan, run.scale, &column.adapter);
 
-        let case = Case { replay: cell.replay.clone(), ..run.case.clone() };
-        match report::write(&folder, &case) {
+        match report::write(&folder, &run.case(cell.replay.clone())) {
             Ok(files) => cell.timeline = Some(files.html.display().to_string()),
             Err(error) => {
                 let message = format!("cannot write {}: {error}", folder.display());
@@ -142,35 +148,22 @@ impl<'a> Table<'a> {
     }
 }
 
-/// Returns the command that repeats `job`, which is a clone of one of `jobs`.
+/// Returns the server of `job`, which is a clone of one of `jobs`.
 ///
 /// Each scheduled job has its own `Arc<Setup>`, so that pointer leads back to the original.
-fn replay_of<'a>(job: &Job, jobs: &'a [ScheduledJob]) -> &'a str {
+fn nodes_of<'a>(job: &Job, jobs: &'a [ScheduledJob]) -> Option<&'a Nodes> {
     let scheduled = jobs.iter().find(|other| Arc::ptr_eq(&other.job.setup, &job.setup));
-    scheduled.map_or("", |scheduled| &scheduled.replay)
+    scheduled.map(|scheduled| &scheduled.nodes)
 }
 
 /// Stores how the client described itself in its greeting, and adds up its lost locks.
-fn update_client_details(column: &mut Column, run: &Run) {
+fn update_client_details(column: &mut Column, run: &Judged) {
     column.title.clone_from(&run.hello.name);
     column.caps.clone_from(&run.hello.abilities);
 
     let (lost, reported_in_time) = &mut column.losses;
-    *lost += run.judgement.counts.losses;
-    *reported_in_time += run.judgement.counts.losses_in_time;
-}
-
-/// Counts a run that has passed or failed. A failure counts even if the rest was inconclusive.
-fn count_if_conclusive(cell: &mut Cell, run: &Run, failures: &[&str]) {
-    if let Some(reason) = &run.unknown
-        && failures.is_empty()
-    {
-        mark_inconclusive(cell, reason);
-        return;
-    }
-
-    cell.runs += 1;
-    cell.unknown = None;
+    *lost += run.counts.losses;
+    *reported_in_time += run.counts.losses_in_time;
 }
 
 /// Notes why a cell has no verdict, unless another run has given it one.
@@ -180,28 +173,14 @@ fn mark_inconclusive(cell: &mut Cell, why: &str) {
     }
 }
 
-/// Adds the first finding with each headline to the cell, and returns the headlines.
-///
-/// Warnings, which a client does not claim to prevent, count too: one rule judges all clients.
-fn add_failures(cell: &mut Cell, run: &Run) -> Vec<&'static str> {
-    let mut headlines = Vec::new();
-    for finding in run.violations.iter().chain(&run.warnings) {
-        if !headlines.contains(&finding.headline()) {
-            headlines.push(finding.headline());
-            cell.add_named(finding.headline(), &finding.story);
-        }
-    }
-    headlines
-}
-
 /// Describes the result of a run in one line.
-fn summary(run: &Run, failures: &[&str]) -> String {
+fn summary(run: &Judged, failures: &[&str]) -> String {
     let mut text = match failures {
-        [] if run.unknown.is_some() => "unknown".to_owned(),
+        [] if run.unknown().is_some() => "unknown".to_owned(),
         [] => "passed".to_owned(),
         _ => failures.join(", "),
     };
-    if let Some(why) = &run.unknown {
+    if let Some(why) = run.unknown() {
         text = format!("{text} ({why})");
     }
     text.lines().next().unwrap_or_default().to_owned()
@@ -214,10 +193,10 @@ fn print_result(job: &Job, result: &str) {
 /// Returns a run's observations other than its `failures`, as descriptions by headline.
 ///
 /// If fencing tokens make two holders harmless, they are neither a violation nor a warning. The
-/// table must still show them, so this reads the unfiltered `judgement.findings`.
-fn collect_remarks<'a>(run: &'a Run, failures: &[&str]) -> BTreeMap<&'static str, &'a str> {
+/// table must still show them.
+fn collect_remarks<'a>(run: &'a Judged, failures: &[&str]) -> BTreeMap<&'static str, &'a str> {
     let mut remarks = BTreeMap::new();
-    for finding in &run.judgement.findings {
+    for finding in run.findings.iter().map(|found| &found.finding) {
         // `Mutex` is broken by two holders, and `Witness` by a holder without a majority of nodes.
         let breaks_exclusion = matches!(finding.invariant, Invariant::Mutex | Invariant::Witness);
         if breaks_exclusion && !failures.contains(&finding.headline()) {
@@ -225,7 +204,7 @@ fn collect_remarks<'a>(run: &'a Run, failures: &[&str]) -> BTreeMap<&'static str
         }
     }
 
-    if run.judgement.counts.rejected_writes > 0 {
+    if run.counts.rejected_writes > 0 {
         remarks.insert(WRITE_REJECTED, "the resource rejected the fence of a former holder");
     }
     remarks

@@ -7,8 +7,7 @@ use std::path::Path;
 
 use redlatch_harness::plan::{Profile, Sizes};
 
-use crate::cli::command_line::CommandLine;
-use crate::cli::{Error, quote};
+use crate::cli::{CommandLine, Error, quote};
 
 /// The system under test, if it is not the state machine with exclusive locks.
 #[derive(Clone, Copy, Debug, clap::Args)]

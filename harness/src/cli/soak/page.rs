@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use redlatch_harness::check::Situation;
 use redlatch_harness::live::count;
 
-use super::{CheckTotals, Failure, Round, Totals};
+use super::{CheckTotals, Failure, Round, Totals, Verdict};
 
 /// The maximum number of rounds in the table. Longer runs show evenly spaced rounds.
 const MAX_ROWS: usize = 20;
@@ -64,15 +64,19 @@ pub(super) fn markdown(totals: &Totals, commit: Option<&str>) -> String {
 fn write_verdict(totals: &Totals, commit: Option<&str>, out: &mut String) {
     let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let (day, _) = now.split_once('T').unwrap_or_default();
-    let failures = match totals.failures.len() {
-        0 => "no failure".to_owned(),
-        many => count(many, "failure"),
+    let verdict = match totals.verdict() {
+        Verdict::Valid => "no failure".to_owned(),
+        Verdict::Unknown => "unknown".to_owned(),
+        Verdict::Violation => count(totals.failures.len(), "failure"),
     };
     let minutes =
         totals.rounds.last().map_or(0, |round| round.elapsed.as_secs() / SECONDS_PER_MINUTE);
     let commit = commit.map(|commit| format!(", commit {commit}")).unwrap_or_default();
 
-    let _ = writeln!(out, "\n**{minutes} minutes on {day}{commit}: {failures}.**");
+    let _ = writeln!(out, "\n**{minutes} minutes on {day}{commit}: {verdict}.**");
+    for (check, why) in totals.unknown_checks() {
+        let _ = writeln!(out, "\n- {check}: no run proved anything: {why}");
+    }
     for Failure { description, replay } in &totals.failures {
         let _ = writeln!(out, "\n- {description}. Repeat it: `{replay}`");
     }
@@ -105,7 +109,7 @@ fn write_rounds(rounds: &[Round], out: &mut String) {
 
 fn write_checks(checks: &BTreeMap<String, CheckTotals>, out: &mut String) {
     out.push_str(CHECKS);
-    for (name, CheckTotals { runs, wall_time, tested_seconds, grants, faults }) in checks {
+    for (name, CheckTotals { runs, wall_time, tested_seconds, grants, faults, .. }) in checks {
         let hours = tested_seconds / SECONDS_PER_HOUR;
         let faults: u64 = faults.values().sum();
         let per_second = |number: u64| number as f64 / wall_time.as_secs_f64();

@@ -59,8 +59,9 @@ mod tests {
 
     /// Returns whether a stall has excused a finding, and the number of findings.
     fn verdict(record: &Record, scale: Scale) -> (bool, usize) {
-        let found = judge_at(record, scale).findings;
-        (!excused_by_stalls(record, scale, &found).is_empty(), found.len())
+        let record = &ScaledRecord::new(record, scale);
+        let found = judge_at(record).findings;
+        (!excused_by_stalls(record, &found).is_empty(), found.len())
     }
 
     #[test]

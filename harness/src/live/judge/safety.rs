@@ -19,9 +19,6 @@ use crate::check::Invariant;
 use crate::judge::Broken;
 use crate::live::record::{Acquire, Hold};
 
-/// The end of the description of a late extension, by which `Finding::needs_owner` recognizes it.
-pub(super) const LEASE_ENDED: &str = "when its lease had ended";
-
 /// Returns the violations of all safety rules.
 pub(super) fn judge(record: &ScaledRecord<'_>) -> Vec<Finding> {
     let claims = all_claims(record);

@@ -11,19 +11,21 @@ use crate::live::record::Record;
 use crate::live::scale::Scale;
 
 /// A record, and the scale of the tolerances that apply to it.
-pub(super) struct ScaledRecord<'a> {
+pub(in crate::live) struct ScaledRecord<'a> {
     record: &'a Record,
     /// The factor by which the run stretched its times, for example on a slow machine.
     pub(super) scale: Scale,
+    /// Whether the keys show which client owns them.
+    pub(in crate::live) knows_owners: bool,
     /// When each client was killed, if it was. Cached, because `Record::killed` scans all events.
     kills: Vec<Option<Duration>>,
 }
 
 impl<'a> ScaledRecord<'a> {
-    pub(super) fn new(record: &'a Record, scale: Scale) -> Self {
+    pub(in crate::live) fn new(record: &'a Record, scale: Scale) -> Self {
         let clients = record.acquires.iter().map(|acquire| acquire.client + 1).max().unwrap_or(0);
         let kills = (0..clients).map(|client| record.killed(client)).collect();
-        Self { record, scale, kills }
+        Self { record, scale, knows_owners: true, kills }
     }
 
     /// As [`Record::killed`], for a client that has an acquire.

@@ -1,29 +1,28 @@
 //! Tests a lock client on real servers from within `cargo test`.
-//!
-//! The client runs as a child process, its *adapter*. A *plan* lists the faults of one run, and is
-//! either random or drawn from a named *scenario*. A run passes, shows a violation, or is
-//! *unknown*: it has proved nothing, for example because its faults missed the client.
-//!
-//! All `check` methods get that result from `verdict_of`, each for its kind of plan.
 
-mod scenarios;
-mod verdict;
-
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::{panic, thread};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::{env, panic, thread};
 
 use proptest::test_runner::TestCaseError;
 
 use super::plans::{Plans, plans};
 use crate::live::adapter::{self, AdapterCommand};
+use crate::live::campaign::{Job, run_until_conclusive};
+use crate::live::command_line::{CommandLine, Source};
 use crate::live::node::{self, Backend};
 use crate::live::plan::Plan;
+use crate::live::run::judged::{DoubtKind, Judged, Rigor, Verdict};
 use crate::live::run::{self, Run, RunError, Setup};
 use crate::live::scale::Scale;
-use crate::live::scenario::Sizes;
+use crate::live::scenario::{SCENARIOS, Scenario, Sizes};
 use crate::live::{count, show_progress};
+use crate::report;
 
+/// The maximum number of tries for a plan whose faults miss the client.
+const MAX_TRIES: usize = 4;
 /// How many processes of the client compete.
 const CLIENTS: u8 = 3;
 const MAX_NODES: u8 = 9;
@@ -107,7 +106,7 @@ impl Subject {
         if matches!(verdict, Err(RunError::Violated(_))) {
             self.is_shrinking.store(true, Ordering::Relaxed);
         }
-        verdict.map_err(|error| TestCaseError::fail(error.to_string()))
+        verdict.map(Judged::into_run).map_err(|error| TestCaseError::fail(error.to_string()))
     }
 
     /// Checks whether a violation still occurs in a plan that proptest has simplified.
@@ -123,7 +122,7 @@ impl Subject {
         }
 
         match verdict {
-            Ok(run) => Ok(run),
+            Ok(run) => Ok(run.into_run()),
             Err(error @ RunError::Violated(_)) => Err(TestCaseError::fail(error.to_string())),
             // This run has proved nothing. `reject` makes proptest skip the plan, whereas `fail`
             // would make it report this plan instead of the one with the violation.
@@ -139,7 +138,7 @@ impl Subject {
         let scenario = run::scenario(name)?;
         match self.reason_to_skip(scenario) {
             Some(why) => Err(RunError::Plan(format!("{name} {why}"))),
-            None => self.verdict_of(&scenario.plan(seed, self.sizes)),
+            None => self.verdict_of(&scenario.plan(seed, self.sizes)).map(Judged::into_run),
         }
     }
 
@@ -150,8 +149,144 @@ impl Subject {
     /// # Errors
     /// As [`check`](Self::check). The error lists each scenario that has not passed.
     pub fn check_all_scenarios(&self, seed: u64) -> Result<Vec<Run>, RunError> {
-        self.check_scenarios_in_parallel(seed)
+        let next_index = AtomicUsize::new(0);
+        let verdicts = thread::scope(|scope| {
+            let helper = scope.spawn(|| self.check_remaining_scenarios(&next_index, seed));
+            let mut verdicts = self.check_remaining_scenarios(&next_index, seed);
+            verdicts.extend(helper.join().unwrap_or_else(|cause| panic::resume_unwind(cause)));
+            verdicts
+        });
+        combine_verdicts(verdicts)
     }
+
+    /// Runs scenarios until none is left. Threads divide the work by sharing `next_index`.
+    fn check_remaining_scenarios(
+        &self,
+        next_index: &AtomicUsize,
+        seed: u64,
+    ) -> Vec<Result<Run, RunError>> {
+        let mut verdicts = Vec::new();
+        while let Some(scenario) = SCENARIOS.get(next_index.fetch_add(1, Ordering::Relaxed)) {
+            if let Some(why) = self.reason_to_skip(scenario) {
+                show_progress(&format!("{}: left out, because it {why}", scenario.name));
+                continue;
+            }
+
+            let verdict = self.verdict_of(&scenario.plan(seed, self.sizes));
+            match &verdict {
+                Ok(run) => show_pass(run),
+                Err(error) => show_error(scenario.name, error),
+            }
+            verdicts.push(verdict.map(Judged::into_run));
+        }
+        verdicts
+    }
+
+    /// Returns why `scenario` cannot run on these servers, or `None` if it can.
+    fn reason_to_skip(&self, scenario: &Scenario) -> Option<String> {
+        if !scenario.fits(self.sizes.nodes) {
+            return Some("needs more nodes".to_owned());
+        }
+        let need = scenario.needs.iter().find(|need| !self.node_abilities.contains(need))?;
+        Some(format!("needs nodes that can {need}"))
+    }
+
+    /// Runs a plan, and turns a violation or an unknown result into an error.
+    fn verdict_of(&self, plan: &Plan) -> Result<Judged, RunError> {
+        let title = format!("{}, seed {:#x}", plan.scenario, plan.seed);
+        let cannot_run = |error| RunError::Unknown(format!("{title} could not be run: {error}"));
+        let run = self.run_until_faults_hit(plan).map_err(cannot_run)?;
+
+        match run.verdict(Rigor::Declared) {
+            Verdict::Failed(found) => {
+                let details = self.write_details(&run, "failed");
+                Err(RunError::Violated(format!("{title}: {found}\n{details}")))
+            }
+            Verdict::Unknown(why) => {
+                let details = self.write_details(&run, "unknown");
+                Err(RunError::Unknown(format!("{title} proved nothing: {why}\n{details}")))
+            }
+            Verdict::Untested(why) => {
+                show_progress(&format!("{}: untested\n  {why}", plan.scenario));
+                Ok(run)
+            }
+            Verdict::Passed | Verdict::Warned => Ok(run),
+        }
+    }
+
+    /// Runs a plan as `live` does. If its faults still miss, starts over at the original scale.
+    fn run_until_faults_hit(&self, plan: &Plan) -> Result<Judged, RunError> {
+        let job = Job { setup: Arc::clone(&self.setup), plan: plan.clone() };
+
+        let mut tries = 0;
+        loop {
+            let (_, result) = on_own_thread(|| run_until_conclusive(&job, self.scale));
+            let run = result?;
+            tries += 1;
+
+            let has_missed = run.open_doubt().is_some_and(|it| it.kind == DoubtKind::FaultMissed);
+            if !has_missed || tries == MAX_TRIES {
+                return Ok(run);
+            }
+        }
+    }
+
+    /// Writes the timeline of a run. Returns a line for each fault, and one with the path.
+    fn write_details(&self, run: &Judged, verdict: &str) -> String {
+        let Plan { scenario, seed, faults, .. } = &run.plan;
+        let name = format!("{}-{scenario}-{seed:#x}-{verdict}", self.setup.prefix);
+        let folder = target_folder().join("redlatch-harness").join(name);
+
+        // The report includes the plan. It is repeated on the backend's default servers.
+        let mut replay = CommandLine::replay(Source::File(&folder.join("plan.json")), run.scale);
+        replay.option("--backend", self.setup.backend.name());
+        replay.user_command(&self.setup.adapter.argv);
+
+        let timeline = match report::write(&folder, &run.case(replay.build())) {
+            Ok(files) => format!("timeline: {}", files.html.display()),
+            Err(error) => format!("no timeline: cannot write {}: {error}", folder.display()),
+        };
+
+        // Label these times as planned, because those in a violation differ: they count from the
+        // start of the run, and may have been stretched.
+        let planned = faults.iter().map(|fault| format!("planned: {}", fault.with_times()));
+        planned.chain([timeline]).map(|line| format!("  {line}\n")).collect()
+    }
+}
+
+/// Returns the runs if all have passed, or else one error that lists all the others.
+fn combine_verdicts(verdicts: Vec<Result<Run, RunError>>) -> Result<Vec<Run>, RunError> {
+    let mut runs = Vec::new();
+    let mut errors = Vec::new();
+    for verdict in verdicts {
+        match verdict {
+            Ok(run) => runs.push(run),
+            Err(error) => errors.push(error),
+        }
+    }
+    if errors.is_empty() {
+        return Ok(runs);
+    }
+
+    let messages: Vec<_> = errors.iter().map(RunError::to_string).collect();
+    if errors.iter().any(|error| matches!(error, RunError::Violated(_))) {
+        return Err(RunError::Violated(messages.join("\n")));
+    }
+    Err(RunError::Unknown(messages.join("\n")))
+}
+
+/// Writes a pass to standard error, with the first warning of each kind and the skipped checks.
+fn show_pass(run: &Judged) {
+    if let Verdict::Untested(_) = run.verdict(Rigor::Declared) {
+        return;
+    }
+
+    let mut harms = HashSet::new();
+    let warnings = run.warnings().filter(|found| harms.insert(found.harm()));
+    let mut lines = vec![format!("{}: passed", run.plan.scenario)];
+    lines.extend(warnings.map(|found| format!("warning: {found}")));
+    lines.extend(run.skipped().iter().map(ToString::to_string));
+    show_progress(&lines.join("\n  "));
 }
 
 /// Writes a cause to standard error at once, because the test may go on for minutes.
@@ -165,4 +300,12 @@ fn show_error(scenario: &str, error: &RunError) {
 fn on_own_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     let ended = thread::scope(|scope| scope.spawn(work).join());
     ended.unwrap_or_else(|cause| panic::resume_unwind(cause))
+}
+
+/// Returns the folder in which cargo has built this test. In a workspace, that is not `./target`.
+fn target_folder() -> PathBuf {
+    let program = env::current_exe().unwrap_or_default();
+    // Cargo puts this file at the top of its target folder.
+    let found = program.ancestors().find(|folder| folder.join("CACHEDIR.TAG").exists());
+    found.unwrap_or(Path::new("target")).to_owned()
 }

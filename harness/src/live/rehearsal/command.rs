@@ -33,7 +33,7 @@ use crate::live::node::Backend;
 use crate::live::plan::{Fault, Plan};
 use crate::live::proxy::Log;
 use crate::live::record::Recorder;
-use crate::live::run::{RunError, nodes, verdict};
+use crate::live::run::{RunError, judged, nodes};
 use crate::report::{Case, Shape};
 
 /// The program to run, and its settings.
@@ -246,7 +246,7 @@ impl FinishedRun<'_> {
             seed: Some(self.plan.seed),
             elapsed: self.cluster.origin.elapsed(),
             shape,
-            history: verdict::history(events, cut_off_at),
+            history: judged::history(events, cut_off_at),
             ..Case::default()
         }
     }

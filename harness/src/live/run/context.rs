@@ -8,13 +8,9 @@ use std::time::Duration;
 
 use super::skew::Skew;
 use crate::history::Event;
-use crate::live::adapter::check::Bugs;
-use crate::live::judge::Finding;
+use crate::live::finding::{Finding, Found, Skipped};
 use crate::live::traffic::Keys;
 use crate::live::workload::Output;
-
-/// Occurs in the note of each adapter rule that was skipped because it needs the lock's key.
-const MISSING_KEY_PHRASE: &str = "no node has the";
 
 /// The context of one run. A simulated run has the default, which is empty.
 #[derive(Default)]
@@ -26,15 +22,16 @@ pub(super) struct Context {
     /// When a client changed the key of another, and how.
     pub(super) foreign_writes: Vec<(Duration, String)>,
     /// Findings in the commands themselves.
-    pub(super) unsafe_commands: Vec<Finding>,
+    pub(super) unsafe_commands: Vec<Found>,
     /// How much the client's keys reveal about who holds a lock.
     pub(super) keys: Keys,
     /// Set if a client got no lock before the faults, which were then left out.
     pub(super) warm_up_error: Option<String>,
     /// Whether the proxies saw more commands than their log can hold.
     pub(super) is_log_truncated: bool,
-    /// The bugs that fixed sequences of calls (*adapter rules*) revealed after the workload.
-    pub(super) adapter_bugs: Bugs,
+    /// What the trials found after the workload.
+    pub(super) trial_findings: Vec<Found>,
+    pub(super) skipped_trials: Vec<Skipped>,
     /// When the machine was too busy to run the harness or its proxies.
     pub(super) stalls: Vec<Range<Duration>>,
     /// How the clients fared with false wall clocks, if they had any.
@@ -47,33 +44,16 @@ impl Context {
         self.outputs.is_empty()
     }
 
-    /// Whether `finding` is reliable. Some findings need keys that show which client owns them.
+    /// Whether `finding` is reliable, although libfaketime may have broken the client.
     pub(super) fn can_judge(&self, finding: &Finding) -> bool {
-        if self.skew.as_ref().is_some_and(|skew| !skew.can_judge(finding)) {
-            return false;
-        }
-        self.keys == Keys::Owned || !finding.needs_owner()
+        self.skew.as_ref().is_none_or(|skew| skew.can_judge(finding))
     }
 
-    /// Returns a note on each check that was left out.
-    pub(super) fn skipped_checks(&self) -> Vec<String> {
-        let mut notes = Vec::new();
-
+    /// Returns the checks that were left out.
+    pub(super) fn skipped_checks(&self) -> Vec<Skipped> {
         // A client that got no lock has no keys either, which needs no remark.
-        if self.warm_up_error.is_none()
-            && let Some(remark) = self.keys.remark()
-        {
-            notes.push(remark.to_owned());
-        }
-
-        for note in &self.adapter_bugs.skipped {
-            // If no key was seen at all, the remark above covers each rule that needs one.
-            let repeats_remark = self.keys == Keys::Absent && note.contains(MISSING_KEY_PHRASE);
-            if !repeats_remark {
-                notes.push(note.clone());
-            }
-        }
-        notes
+        let of_keys = self.keys.skipped().filter(|_| self.warm_up_error.is_none());
+        of_keys.into_iter().chain(self.skipped_trials.iter().cloned()).collect()
     }
 
     /// Returns the longest stall, if a stall may have decided the run.

@@ -9,14 +9,14 @@ use std::io::{ErrorKind, Read};
 use std::path::Path;
 use std::{env, iter};
 
-use super::{Run, RunError, Setup};
-use crate::live::adapter::{Adapter, AdapterCommand, AdapterError, FailureKind, Hello};
-use crate::live::judge::{Finding, Judgement, Problem};
+use super::RunError;
+use super::judged::{Doubt, DoubtKind};
+use crate::live::adapter::{Adapter, AdapterCommand, AdapterError, FailureKind};
+use crate::live::judge::{Finding, Problem};
 use crate::live::node::clock;
 use crate::live::plan::Plan;
 use crate::live::record::Record;
 use crate::live::workload::Output;
-use crate::report::Case;
 
 pub(super) const NO_LIBFAKETIME: &str =
     "this machine has no libfaketime (Debian: sudo apt-get install libfaketime)";
@@ -71,10 +71,11 @@ impl Skew {
     }
 
     /// Says why the run cannot count as passed, if it cannot.
-    pub(super) fn trouble(&self) -> Option<String> {
+    pub(super) fn doubt(&self) -> Option<Doubt> {
         match self {
             Self::Worked => None,
-            Self::Disturbed(why) | Self::Unusable(why) => Some(why.clone()),
+            Self::Disturbed(why) => Some(Doubt::other(why)),
+            Self::Unusable(why) => Some(Doubt::new(DoubtKind::Permanent, why)),
         }
     }
 
@@ -90,53 +91,6 @@ impl Skew {
             | Problem::ErrorUnclear => false,
         }
     }
-}
-
-impl Run {
-    /// Says why nothing was judged, if the clients could not be tested with false wall clocks.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn untested(&self) -> Option<&str> {
-        // Any other run without grants and findings is inconclusive.
-        let is_untested = self.unknown.is_none() && self.judgement == Judgement::default();
-        self.case.proven.as_deref().filter(|_| is_untested)
-    }
-
-    /// Makes an inconclusive run with false wall clocks untested. Call it after the last attempt.
-    pub(in crate::live) fn settled(mut self) -> Self {
-        if self.plan.has_skew()
-            && let Some(why) = self.unknown.take()
-            && self.violations.is_empty()
-            && self.warnings.is_empty()
-        {
-            self.judgement = Judgement::default();
-            let why = why.replace('\n', " ");
-            self.case.proven = Some(format!("Wrong wall clocks of clients were not tested: {why}"));
-        }
-        self
-    }
-}
-
-/// Returns an untested run that has no record.
-pub(super) fn untested(setup: &Setup, plan: &Plan, why: &str) -> Run {
-    let name = setup.adapter.name.clone();
-    let case = Case {
-        tier: "live".to_owned(),
-        title: format!("{}: {name}", plan.scenario),
-        seed: Some(plan.seed),
-        plan: Some(plan.to_json_pretty()),
-        ..Case::default()
-    };
-    let run = Run {
-        plan: plan.clone(),
-        hello: Hello { name, abilities: Vec::new(), key: "{resource}".into() },
-        judgement: Judgement::default(),
-        violations: Vec::new(),
-        warnings: Vec::new(),
-        unknown: Some(why.to_owned()),
-        case,
-    };
-    run.settled()
 }
 
 /// Whether libfaketime may have caused `error`. It cannot explain a missing program or server.

@@ -9,6 +9,7 @@ use std::collections::HashSet;
 use super::Traffic;
 use super::token_uses::TokenUse;
 use super::tokens::MIN_TOKEN_BYTES;
+use crate::live::finding::Skipped;
 use crate::live::inject::FOREIGN_VALUE;
 use crate::live::observe::{Seen, Sighting};
 use crate::live::record::Content;
@@ -27,20 +28,21 @@ pub(in crate::live) enum Keys {
 
 impl Keys {
     /// Returns a note on the checks that are impossible with such keys, if there are any.
-    pub(in crate::live) const fn remark(self) -> Option<&'static str> {
+    pub(in crate::live) fn skipped(self) -> Option<Skipped> {
         match self {
             Self::Owned => None,
-            Self::Anonymous => Some(
-                "The owners of keys are unknown: the keys have no token that only their owner \
-                 sends, but perhaps a counter or a constant. Not judged: keys left behind, a \
-                 holder that relies on another's key, late extensions, false loss reports, and \
-                 the last milliseconds of a validity.",
-            ),
-            Self::Absent => Some(
-                "No node had the lock's key: if it has one, name it as `key` in the reply to \
-                 init, and use database 0. Not judged: tokens, ttls, keys left behind, a holder \
-                 without a majority, extensions, renewals, and false loss reports.",
-            ),
+            Self::Anonymous => Some(Skipped::new(
+                "The owners of keys are unknown",
+                "the keys have no token that only their owner sends, but perhaps a counter or a \
+                 constant. Not judged: keys left behind, a holder that relies on another's key, \
+                 late extensions, false loss reports, and the last milliseconds of a validity.",
+            )),
+            Self::Absent => Some(Skipped::new(
+                "No node had the lock's key",
+                "if it has one, name it as `key` in the reply to init, and use database 0. Not \
+                 judged: tokens, ttls, keys left behind, a holder without a majority, extensions, \
+                 renewals, and false loss reports.",
+            )),
         }
     }
 }

@@ -3,41 +3,55 @@
 //! Each result is that of a *rule*, one requirement of `docs/adapters.md`. A bug's `Harm` names the
 //! invariant that it breaks, and the consequence for users of the lock.
 
+use std::time::Duration;
+
 use super::CheckError;
 use super::rules::{Harm, Outcome, RENEWAL_RULE, RuleError, RuleResult, WAKE_RULE};
+use crate::live::finding::{Blame, Cause, Finding, Found, Skipped};
 
 /// The bugs that were found in a library, each with its description.
 #[derive(Default)]
 pub(in crate::live) struct Bugs {
-    /// The bugs that fail the client.
-    pub(in crate::live) certain: Vec<(Harm, String)>,
-    /// How many certain bugs have lasted for seconds. A short stall of the machine, which excuses
-    /// other failures, cannot explain them.
-    pub(in crate::live) lasting: usize,
-    /// The findings that are only warnings, because a correct library can look the same.
-    pub(in crate::live) doubtful: Vec<(Harm, String)>,
-    /// A sentence about each rule that could not be tested.
-    pub(in crate::live) skipped: Vec<String>,
+    pub(in crate::live) found: Vec<Found>,
+    pub(in crate::live) skipped: Vec<Skipped>,
 }
 
 impl Bugs {
+    /// Adds a bug that the rule `name` has revealed. The verdict sets its time.
+    pub(in crate::live) fn add(
+        &mut self,
+        name: &'static str,
+        blame: Blame,
+        (invariant, problem): Harm,
+        story: String,
+        is_lasting: bool,
+    ) {
+        let finding = Finding { invariant, problem, at: Duration::ZERO, client: None, story };
+        self.found.push(Found {
+            blame,
+            is_lasting,
+            ..Found::new(finding, Some(Cause::Rule(name)))
+        });
+    }
+
+    pub(in crate::live) fn skip(&mut self, what: &str, why: &str) {
+        self.skipped.push(Skipped::new(format!("{what} was skipped"), &format!("{why}.")));
+    }
+
     /// Notes that renewal went untested. It is a whole feature, so the note names it as such.
     pub(in crate::live) fn skip_renewal(&mut self, why: &str) {
-        self.skipped.push(format!("Renewal in the background was skipped: {why}."));
+        self.skip("Renewal in the background", why);
     }
 
     /// Adds the result of a test to the list in which it belongs. `rule` is the rule's text.
     pub(super) fn record(
         &mut self,
-        name: &str,
+        name: &'static str,
         rule: &str,
         result: RuleResult,
     ) -> Result<(), CheckError> {
         // A library breaks this rule only if its waiter ignores a free lock for several seconds.
-        // The match below also adds that bug to `certain`.
-        if name == WAKE_RULE && matches!(result, Ok(Outcome::LibraryBug(..))) {
-            self.lasting += 1;
-        }
+        let is_lasting = name == WAKE_RULE && matches!(result, Ok(Outcome::LibraryBug(..)));
 
         match result {
             // No capability declares renewal, so an error looks the same as an unknown op.
@@ -47,14 +61,14 @@ impl Bugs {
             Ok(Outcome::Passed | Outcome::Note(_)) | Err(RuleError::Unsupported(_)) => {}
             Ok(Outcome::LibraryBug(harm, seen))
             | Err(RuleError::Broken { harm: Some(harm), seen, .. }) => {
-                self.certain.push((harm, describe_bug(name, rule, &seen)));
+                self.add(name, Blame::Violation, harm, describe_bug(name, rule, &seen), is_lasting);
             }
             Ok(Outcome::SuspectedBug(harm, seen)) => {
-                self.doubtful.push((harm, describe_bug(name, rule, &seen)));
+                self.add(name, Blame::Warning, harm, describe_bug(name, rule, &seen), is_lasting);
             }
             // A mistake of the adapter alone says nothing about the library.
             Err(RuleError::Skipped(why) | RuleError::Broken { harm: None, seen: why, .. }) => {
-                self.skipped.push(format!("The rule `{name}` was skipped: {why}."));
+                self.skip(&format!("The rule `{name}`"), &why);
             }
             Err(RuleError::Fatal(error)) => return Err(error),
         }
@@ -78,6 +92,9 @@ mod tests {
             let error = RuleError::Unsupported("a typo".to_owned());
             bugs.record(name, "", Err(error)).expect("it is not fatal");
         }
-        assert_eq!(bugs.skipped, ["Renewal in the background was skipped: a typo."]);
+        assert_eq!(
+            bugs.skipped,
+            [Skipped::new("Renewal in the background was skipped", "a typo.")]
+        );
     }
 }

@@ -19,7 +19,7 @@ use super::rules::{
     START_RULE, WAKE_RULE,
 };
 use crate::live::adapter::AdapterCommand;
-use crate::live::problem::Problem;
+use crate::live::finding::{Problem, Skipped};
 
 /// The rules that a library can break without failing in the workload of `live`.
 ///
@@ -100,7 +100,8 @@ async fn confirm_results(
 
         // The second attempt at each further rule would hang for just as long.
         if has_hung {
-            bugs.skipped.push(format!("The rules after `{name}` were skipped, because it hung."));
+            let title = format!("The rules after `{name}` were skipped, because it hung");
+            bugs.skipped.push(Skipped { title, reason: None });
             break;
         }
     }

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use super::{LEASE_ENDED, violation};
+use super::violation;
 use crate::check::Invariant;
 use crate::history::{Event, Process, What};
 use crate::judge::{Access, Broken, Lease, Lock, Tolerance};
@@ -52,7 +52,8 @@ pub(super) fn replay_lock(
                 }
             }
             Step::Extended(claim) => {
-                if claim.origin == Origin::LateExtension {
+                // A late extension is correct if the client's own keys still existed.
+                if claim.origin == Origin::LateExtension && record.knows_owners {
                     findings.push(late_extension(claim.acquire, at));
                 }
 
@@ -145,7 +146,9 @@ fn judge_access(checker: &Lock, at: Duration, event: &Event) -> Option<Finding> 
 /// Describes an extension that succeeded after the lease had ended.
 fn late_extension(acquire: &Acquire, at: Duration) -> Finding {
     let Acquire { client, resource, .. } = *acquire;
-    let story =
-        format!("c{client} had an extension of r{resource} granted at {}, {LEASE_ENDED}", ms(at));
+    let story = format!(
+        "c{client} had an extension of r{resource} granted at {}, when its lease had ended",
+        ms(at)
+    );
     violation(at, client, Broken { invariant: Invariant::Api, story })
 }

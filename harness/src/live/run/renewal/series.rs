@@ -10,8 +10,8 @@ use std::time::Duration;
 use super::{LOST_EARLY, Loss, Outcome, TTL, Trial};
 use crate::check::Invariant;
 use crate::live::adapter::check::Bugs;
+use crate::live::finding::{Blame, Problem};
 use crate::live::node::Node;
-use crate::live::problem::Problem;
 use crate::live::run::{RunError, Setup};
 
 /// How reports classify a holder that does not report its loss.
@@ -54,17 +54,16 @@ pub(in crate::live::run) async fn find_bugs(
     match release_outcome {
         Ok(Outcome::Missed(symptom)) => {
             let story = format!("with renewal in the background, {symptom}");
-            bugs.certain.push((ENDLESS_RENEWAL, story));
+            bugs.add(release.name, Blame::Violation, ENDLESS_RENEWAL, story, true);
         }
         Ok(Outcome::NotAcquired(why)) => {
-            bugs.skipped.push(format!("A release that fails was skipped: {why}."));
+            bugs.skip("A release that fails", &why);
         }
         Ok(_) => {}
-        Err(error) => bugs.skipped.push(format!("A release that fails was skipped: {error}.")),
+        Err(error) => bugs.skip("A release that fails", &error.to_string()),
     }
 
     // Each of these bugs has lasted for more than a ttl, so no short stall explains it.
-    bugs.lasting = bugs.certain.len();
     bugs
 }
 
@@ -123,27 +122,31 @@ impl TrialSeries<'_> {
 }
 
 /// Turns the outcomes of the two named series into bugs.
-fn judge_losses(outcomes: [(&str, Result<Outcome, RunError>); 2]) -> Bugs {
+fn judge_losses(outcomes: [(&'static str, Result<Outcome, RunError>); 2]) -> Bugs {
     let can_report = outcomes.iter().any(|(_, outcome)| matches!(outcome, Ok(Outcome::Correct)));
 
     let mut bugs = Bugs::default();
     for (name, outcome) in outcomes {
-        let skip_note = |why: &str| format!("`scripted {name}` was skipped: {why}.");
+        let title = format!("`scripted {name}`");
         let bug = |symptom: &str| {
             let hint = format!("`scripted {name}` repeats this");
-            (UNREPORTED_LOSS, format!("with renewal in the background, {symptom} ({hint})"))
+            format!("with renewal in the background, {symptom} ({hint})")
         };
 
         match outcome {
             Ok(Outcome::Correct) => {}
             // Some libraries cannot report losses at all, but this one did in the other series.
-            Ok(Outcome::Missed(symptom)) if can_report => bugs.certain.push(bug(&symptom)),
-            Ok(Outcome::Missed(symptom) | Outcome::Violated(symptom)) => {
-                bugs.doubtful.push(bug(&symptom));
+            Ok(Outcome::Missed(symptom)) if can_report => {
+                bugs.add(name, Blame::Violation, UNREPORTED_LOSS, bug(&symptom), true)
             }
-            Ok(Outcome::LostEarly) => bugs.doubtful.push(bug(LOST_EARLY)),
-            Ok(Outcome::NotAcquired(why)) => bugs.skipped.push(skip_note(&why)),
-            Err(error) => bugs.skipped.push(skip_note(&error.to_string())),
+            Ok(Outcome::Missed(symptom) | Outcome::Violated(symptom)) => {
+                bugs.add(name, Blame::Warning, UNREPORTED_LOSS, bug(&symptom), true);
+            }
+            Ok(Outcome::LostEarly) => {
+                bugs.add(name, Blame::Warning, UNREPORTED_LOSS, bug(LOST_EARLY), true)
+            }
+            Ok(Outcome::NotAcquired(why)) => bugs.skip(&title, &why),
+            Err(error) => bugs.skip(&title, &error.to_string()),
         }
     }
     bugs
@@ -166,7 +169,8 @@ mod tests {
             (Outcome::Correct, Outcome::Violated(String::new()), 0, 1),
         ] {
             let bugs = judge_losses([("taken", Ok(taken)), ("silent", Ok(silent))]);
-            assert_eq!((bugs.certain.len(), bugs.doubtful.len()), (failures, warnings));
+            let count = |blame| bugs.found.iter().filter(|it| it.blame == blame).count();
+            assert_eq!((count(Blame::Violation), count(Blame::Warning)), (failures, warnings));
         }
     }
 }

@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use super::Stage;
 use crate::live::adapter::check::{Bugs, find_bugs};
+use crate::live::finding::Blame;
 use crate::live::record::Record;
 use crate::live::run::context::Context;
 use crate::live::run::pulse::Pulse;
 use crate::live::run::{RunError, renewal};
 use crate::live::scenario::Focus;
+use crate::live::traffic::Keys;
 use crate::live::workload::Worker;
 
 impl Stage<'_> {
@@ -42,13 +44,20 @@ impl Stage<'_> {
         }
 
         let stall_detector = Pulse::start(Arc::clone(&self.recorder));
-        context.adapter_bugs = self.find_adapter_bugs(record).await?;
+        let Bugs { found, mut skipped } = self.find_adapter_bugs(record).await?;
         let stalls = stall_detector.stop();
 
         // A stall of the machine during these checks matters only if it may explain a failure.
-        if !context.adapter_bugs.certain.is_empty() {
+        if found.iter().any(|found| found.blame == Blame::Violation) {
             context.stalls.extend(stalls);
         }
+
+        // If no key was seen at all, one remark covers each rule that needs one.
+        if context.keys == Keys::Absent {
+            skipped.retain(|note| !note.to_string().contains("no node has the"));
+        }
+        context.trial_findings = found;
+        context.skipped_trials = skipped;
         Ok(())
     }
 
@@ -62,9 +71,7 @@ impl Stage<'_> {
         let (rule_bugs, renewal_bugs) = tokio::join!(adapter_rules, renewal_trials);
 
         let mut bugs = rule_bugs.map_err(|error| RunError::Plan(error.to_string()))?;
-        bugs.certain.extend(renewal_bugs.certain);
-        bugs.lasting += renewal_bugs.lasting;
-        bugs.doubtful.extend(renewal_bugs.doubtful);
+        bugs.found.extend(renewal_bugs.found);
         bugs.skipped.extend(renewal_bugs.skipped);
         Ok(bugs)
     }

@@ -1,24 +1,25 @@
 //! Finds checks that could not have failed in a run, because of unlucky timing.
 //!
-//! A *stall* is an interval in which the machine was too busy to run the harness. The judge excuses
-//! whatever a stall may have caused, so a broken client could pass on a busy machine. The rules
-//! here make such a run inconclusive instead. Each returns the reason to show to the user.
+//! The judge excuses whatever a stall may have caused, so a broken client could pass on a busy
+//! machine. Such a run is inconclusive instead.
 
-mod key_loss;
-mod validity;
+use std::ops::Range;
+use std::time::Duration;
 
 use super::FinishedRun;
-use crate::live::judge::{Finding, Problem, excused_by_stalls};
-use crate::live::scenario::Focus;
+use crate::live::judge::{Finding, MIN_STALL, PIPE, Problem, SHORTEST, excused_by_stalls};
+use crate::live::plan::{Cue, Fault};
+use crate::live::record::{Acquire, Hold, Record};
+use crate::live::run::judged::Doubt;
+use crate::live::scale::Scale;
+use crate::live::scenario::{Breaks, Focus};
 use crate::live::traffic::Keys;
-
-/// Begins each reason that blames a stall. Callers then repeat the run with longer times.
-pub(in crate::live) const TOO_BUSY: &str = "the machine was too busy";
+use crate::plan::{FaultKind, Target};
 
 /// Says which check could not have failed in this run, if there is one.
-pub(super) fn find(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<String> {
-    if let Some(reason) = excused_violation(run, findings) {
-        return Some(reason);
+pub(super) fn find(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doubt> {
+    if let Some(doubt) = excused_violation(run, findings) {
+        return Some(doubt);
     }
 
     // The other rules ask whether a safety violation may have been overlooked on real servers.
@@ -33,30 +34,174 @@ pub(super) fn find(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<String
     }
 
     match run.scenario.focus {
-        Focus::Validity => validity::hidden_by_stalls(run),
-        Focus::Faults => key_loss::came_too_late(run),
+        Focus::Validity => validity_hidden_by_stalls(run),
+        Focus::Faults => key_lost_too_late(run),
         Focus::Commands | Focus::Start | Focus::Mixture => None,
     }
 }
 
 /// Finds a violation that the judge would have reported, had the machine not stalled.
-fn excused_violation(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<String> {
-    for excused in excused_by_stalls(run.record, run.scale, findings) {
+fn excused_violation(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doubt> {
+    for excused in excused_by_stalls(&run.scaled_record(), findings) {
         if run.is_broken_promise(&excused) && run.context.can_judge(&excused) {
-            return Some(format!("{TOO_BUSY} to rule out `{}`", excused.headline()));
+            return Some(Doubt::too_busy_to(&format!("rule out `{}`", excused.headline())));
         }
     }
     None
 }
 
+/// Says why the run is inconclusive, if the key was lost only after the hold had ended.
+///
+/// Some scenarios make node 0 lose the key of the first resource while client 0 holds its lock, for
+/// example through a restart or a failover. If the hold ends before the fault has taken effect,
+/// even a broken client looks correct, so the run is inconclusive.
+///
+/// Either of two observations shows that the fault came in time: the holder reported the loss, or
+/// the harness got to see node 0 between the end of the fault and the end of the hold.
+fn key_lost_too_late(run: &FinishedRun<'_>) -> Option<Doubt> {
+    // `Memory` means that a node loses all its data, and `Keys` that keys vanish before their ttl.
+    let loses_key = matches!(run.scenario.breaks, Breaks::Memory | Breaks::Keys);
+    if !loses_key {
+        return None;
+    }
+
+    let faults = run.plan.faults.iter().zip(&run.record.faults);
+    let mut possibly_late =
+        faults.filter(|(fault, _)| fault.target == Target::Node(0) && may_be_late(run, fault));
+    // If there are several, the earlier ones only prepare the loss.
+    let (fault, injected) = possibly_late.next_back()?;
+
+    let fault_span = injected.began?..injected.ended?;
+    if has_hit_holder(run.record, fault_span) {
+        return None;
+    }
+    Some(Doubt::other(format!("the hold of c0 ended before the fault took effect ({fault})")))
+}
+
+/// Whether `fault` can have taken effect long after the grant.
+fn may_be_late(run: &FinishedRun<'_>, fault: &Fault) -> bool {
+    // A failover always takes a while.
+    if fault.kind == FaultKind::Failover {
+        return true;
+    }
+
+    // Other faults that wait for a grant follow it at once, unless the machine stalls.
+    let usual_delay = run.scale.of(PIPE);
+    let has_stalled = run.context.suspect_stall().is_some_and(|stall| stall > usual_delay);
+    fault.when == Cue::Granted && has_stalled
+}
+
+/// Whether the fault came in time for one of the locks that client 0 had got by its end.
+fn has_hit_holder(record: &Record, fault: Range<Duration>) -> bool {
+    let mut candidates =
+        record.holds().filter(|(acquire, hold)| acquire.client == 0 && hold.at <= fault.end);
+
+    candidates.any(|(_, hold)| {
+        let rest_of_hold = fault.end..hold.held_until();
+        has_noticed_fault(hold, fault.start) || was_key_observed(record, rest_of_hold)
+    })
+}
+
+/// Whether the client reported a loss after the fault began, and too early for a normal expiry.
+fn has_noticed_fault(hold: &Hold, fault_start: Duration) -> bool {
+    let Some(reported_at) = hold.lost else { return false };
+    // The grant spent up to `PIPE` in the client's pipe, so the recorded expiry may be that late.
+    let earliest_expiry = hold.until.saturating_sub(PIPE);
+    fault_start < reported_at && reported_at < earliest_expiry
+}
+
+/// Whether the harness knew the key's state on node 0 during `span`, at least for the `SHORTEST`
+/// interval that the judge considers.
+fn was_key_observed(record: &Record, span: Range<Duration>) -> bool {
+    let mut states = record.key_states(0).filter(|state| state.resource == 0);
+    states.any(|state| {
+        let overlap_start = state.during.start.max(span.start);
+        let overlap_end = state.during.end.min(span.end);
+        overlap_end.saturating_sub(overlap_start) >= SHORTEST
+    })
+}
+
+/// Says why the run is inconclusive, if stalls have spoiled its measurements.
+///
+/// A client that overstates its validity relies on its lock for a few milliseconds too long. To see
+/// that, the harness needs a lock that is held until it expires, and exact times at both ends of
+/// its lease. A stall in between does no harm:
+///
+/// ```text
+/// attempt begins    grant                     earliest expiry    recorded expiry
+///       |== critical ==|----------------------------|=== critical ===|
+/// ```
+///
+/// A grant takes up to `PIPE` to pass through the client's pipe to the harness, so the lease may
+/// really end that much earlier than recorded.
+fn validity_hidden_by_stalls(run: &FinishedRun<'_>) -> Option<Doubt> {
+    if !is_validity_unmeasurable(run.record, run.scale, &run.context.stalls) {
+        return None;
+    }
+    Some(Doubt::too_busy_to("measure the validity of a lock"))
+}
+
+/// Whether every lock that was held until it expired had a stall at a critical time.
+///
+/// Extended locks count separately, because a client may get only their validity wrong.
+fn is_validity_unmeasurable(record: &Record, scale: Scale, stalls: &[Range<Duration>]) -> bool {
+    let (never_extended, extended): (Vec<_>, Vec<_>) = record
+        .holds()
+        .filter(|(_, hold)| was_held_until_expiry(hold, record.ttl))
+        .partition(|(_, hold)| hold.extensions.is_empty());
+
+    let is_spoiled = |acquire: &Acquire, hold: &Hold| {
+        let spans = critical_spans(acquire, hold, record.ttl, scale);
+        spans.iter().any(|span| overlaps_long_stall(span, stalls, scale))
+    };
+    let are_all_spoiled = |locks: &[(&Acquire, &Hold)]| {
+        !locks.is_empty() && locks.iter().all(|&(acquire, hold)| is_spoiled(acquire, hold))
+    };
+    are_all_spoiled(&never_extended) || are_all_spoiled(&extended)
+}
+
+/// Whether the client released the lock only when its lease had ended, or was about to.
+fn was_held_until_expiry(hold: &Hold, ttl: Duration) -> bool {
+    let Some(released_at) = hold.given_up else { return false };
+    let expiry = hold.max_until();
+
+    // A client may report the loss, and so end its hold, a little before the lease ends.
+    let early_report_margin = ttl / 4;
+    released_at + early_report_margin > expiry
+}
+
+/// Returns the two critical spans of the diagram above, for the last lease of a hold.
+fn critical_spans(
+    acquire: &Acquire,
+    hold: &Hold,
+    ttl: Duration,
+    scale: Scale,
+) -> [Range<Duration>; 2] {
+    let recorded_expiry = hold.max_until();
+    let earliest_expiry = recorded_expiry.saturating_sub(scale.of(PIPE));
+
+    let last_call = match hold.extensions.last() {
+        Some(extension) => extension.asked..extension.at,
+        None => acquire.asked..hold.at,
+    };
+    // A call may make many attempts. Only the one that set the keys matters, a ttl before expiry.
+    let attempt_start = earliest_expiry.saturating_sub(ttl).max(last_call.start);
+
+    [attempt_start..last_call.end, earliest_expiry..recorded_expiry]
+}
+
+/// Whether `span` overlaps a stall that is long enough to matter at this `scale`.
+fn overlaps_long_stall(span: &Range<Duration>, stalls: &[Range<Duration>], scale: Scale) -> bool {
+    stalls
+        .iter()
+        .filter(|stall| stall.end - stall.start > scale.of(MIN_STALL))
+        .any(|stall| stall.start < span.end && span.start < stall.end)
+}
+
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use super::key_loss::has_hit_holder;
-    use super::validity::is_validity_unmeasurable;
-    use crate::live::record::{Acquire, Content, End, Hold, Kept, Record};
-    use crate::live::scale::Scale;
+    use super::*;
+    use crate::live::record::{Content, End, Kept};
 
     #[test]
     fn a_hold_proves_nothing_after_a_lag_at_either_end_or_a_late_fault() {

@@ -1,8 +1,7 @@
 //! Decides whether a run has exercised what its scenario claims to.
 //!
 //! A run without violations proves little if its fault affected no client, or if hardly any lock
-//! was granted. Such a run is *inconclusive*, and does not count as passed. Each rule here returns
-//! the reason to show to the user, or `None` if the run satisfies it.
+//! was granted. Each check here returns its doubt, or `None` if the run satisfies it.
 //!
 //! Faults that have to hit a holder always target client 0, which messages call `c0`.
 
@@ -13,6 +12,7 @@ use crate::live::judge::{Judgement, PIPE, Problem};
 use crate::live::plan::{Cue, Fault};
 use crate::live::record::{Content, FaultRecord, Record};
 use crate::live::run::context::Context;
+use crate::live::run::judged::{Doubt, DoubtKind};
 use crate::live::run::skew::Skew;
 use crate::live::scenario::Focus;
 use crate::live::traffic::Keys;
@@ -22,15 +22,10 @@ use crate::plan::{FaultKind, Target};
 /// A run with fewer grants than this is inconclusive.
 const MIN_GRANTS: usize = 6;
 
-// Why a fault has affected no client. Callers look for these texts to decide on another attempt.
-pub(in crate::live) const NO_LOCK: &str = "c0 got no lock during the fault";
-pub(in crate::live) const NO_KEY: &str = "this fault needs the lock's key";
-pub(in crate::live) const FAULT_MISSED: &str = "the fault did not happen in time";
-
 /// Says why the run is inconclusive, if it is. The most basic reason comes first.
-pub(super) fn why_inconclusive(run: &FinishedRun<'_>, judgement: &Judgement) -> Option<String> {
+pub(super) fn find_doubt(run: &FinishedRun<'_>, judgement: &Judgement) -> Option<Doubt> {
     let skew = run.context.skew.as_ref();
-    skew.and_then(Skew::trouble)
+    skew.and_then(Skew::doubt)
         .or_else(|| failed_warm_up(run.context))
         .or_else(|| ineffective_fault(run))
         .or_else(|| unexplained_client_failure(run.context, judgement))
@@ -41,11 +36,11 @@ pub(super) fn why_inconclusive(run: &FinishedRun<'_>, judgement: &Judgement) -> 
 }
 
 /// Each client has to get a lock on healthy nodes, or no fault is injected.
-fn failed_warm_up(context: &Context) -> Option<String> {
+fn failed_warm_up(context: &Context) -> Option<Doubt> {
     let summary = context.warm_up_error.as_ref()?;
     match last_client_error(&context.outputs) {
-        Some(cause) => Some(format!("{summary}: {cause}")),
-        None => Some(summary.clone()),
+        Some(cause) => Some(Doubt::other(format!("{summary}: {cause}"))),
+        None => Some(Doubt::other(summary)),
     }
 }
 
@@ -61,10 +56,10 @@ fn last_client_error(outputs: &[Output]) -> Option<&String> {
 }
 
 /// Each fault has to be injected, and to have its intended effect.
-fn ineffective_fault(run: &FinishedRun<'_>) -> Option<String> {
+fn ineffective_fault(run: &FinishedRun<'_>) -> Option<Doubt> {
     for (fault, injected) in run.plan.faults.iter().zip(&run.record.faults) {
         if let Some(injection_error) = &injected.trouble {
-            return Some(format!("{fault}: {injection_error}"));
+            return Some(Doubt::other(format!("{fault}: {injection_error}")));
         }
 
         // The *evidence* describes an effect of the fault that the harness has observed.
@@ -77,7 +72,7 @@ fn ineffective_fault(run: &FinishedRun<'_>) -> Option<String> {
             && let Some(resumed_at) = injected.ended
             && has_lock_survived_pause(run.record, resumed_at)
         {
-            return Some("the pause of c0 ended before its key expired".to_owned());
+            return Some(Doubt::other("the pause of c0 ended before its key expired"));
         }
     }
     None
@@ -103,16 +98,16 @@ fn needs_evidence(run: &FinishedRun<'_>, fault: &Fault) -> bool {
 }
 
 /// Says why a fault has affected no client.
-fn explain_missed_fault(run: &FinishedRun<'_>, fault: &Fault, injected: &FaultRecord) -> String {
+fn explain_missed_fault(run: &FinishedRun<'_>, fault: &Fault, injected: &FaultRecord) -> Doubt {
     // `OccupyKey` blocks a minority of nodes, and waits for client 0 to lock the others.
     let has_awaited_grant = fault.kind == FaultKind::OccupyKey && injected.began.is_some();
 
     if has_awaited_grant && !was_granted_during(run.record, injected) {
-        format!("{NO_LOCK} ({fault})")
+        Doubt::new(DoubtKind::NoLock, format!("c0 got no lock during the fault ({fault})"))
     } else if run.context.keys == Keys::Absent {
-        NO_KEY.to_owned()
+        Doubt::new(DoubtKind::Permanent, "this fault needs the lock's key")
     } else {
-        format!("{FAULT_MISSED} ({fault})")
+        Doubt::new(DoubtKind::FaultMissed, format!("the fault did not happen in time ({fault})"))
     }
 }
 
@@ -150,7 +145,7 @@ fn has_lock_survived_pause(record: &Record, resumed_at: Duration) -> bool {
 }
 
 /// Each client has to work until the end, unless a finding says that it crashed or hung.
-fn unexplained_client_failure(context: &Context, judgement: &Judgement) -> Option<String> {
+fn unexplained_client_failure(context: &Context, judgement: &Judgement) -> Option<Doubt> {
     for (client, output) in context.outputs.iter().enumerate() {
         let Some(error) = &output.fatal_error else { continue };
 
@@ -160,22 +155,22 @@ fn unexplained_client_failure(context: &Context, judgement: &Judgement) -> Optio
             .any(|finding| finding.problem == Problem::Hung && finding.client == Some(client));
         let is_explained = has_hung || output.crashed_at.is_some();
         if !is_explained {
-            return Some(format!("c{client} failed: {error}"));
+            return Some(Doubt::other(format!("c{client} failed: {error}")));
         }
     }
     None
 }
 
 /// The proxies have to log all commands, because those show which client owns a key.
-fn truncated_log(context: &Context) -> Option<String> {
+fn truncated_log(context: &Context) -> Option<Doubt> {
     if !context.is_log_truncated {
         return None;
     }
-    Some("the log was too small for this run".to_owned())
+    Some(Doubt::other("the log was too small for this run"))
 }
 
 /// A scenario that tests the validity of leases needs a lock that was held until it expired.
-fn untested_validity(run: &FinishedRun<'_>) -> Option<String> {
+fn untested_validity(run: &FinishedRun<'_>) -> Option<Doubt> {
     if run.scenario.focus != Focus::Validity || run.context.is_simulated() {
         return None;
     }
@@ -185,15 +180,15 @@ fn untested_validity(run: &FinishedRun<'_>) -> Option<String> {
 
     let reason = "no lock was granted during the faults, so no validity was tested; the \
                   client's timeout may be too short for a slow link";
-    Some(reason.to_owned())
+    Some(Doubt::other(reason))
 }
 
 /// A run needs several grants, unless a client that hung explains their absence.
-fn too_few_grants(run: &FinishedRun<'_>, judgement: &Judgement) -> Option<String> {
+fn too_few_grants(run: &FinishedRun<'_>, judgement: &Judgement) -> Option<Doubt> {
     let grants = judgement.counts.grants;
     let has_hung = judgement.findings.iter().any(|finding| finding.problem == Problem::Hung);
     if grants >= MIN_GRANTS || has_hung {
         return None;
     }
-    Some(format!("only {grants} locks were granted in {}", run.plan.scenario))
+    Some(Doubt::other(format!("only {grants} locks were granted in {}", run.plan.scenario)))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::FinishedRun;
 use crate::check::Invariant;
-use crate::live::judge::{Finding, PIPE, Problem};
+use crate::live::judge::{Blame, Finding, Found, PIPE, Problem};
 use crate::live::plan::Plan;
 use crate::live::record::{Hold, Record};
 use crate::live::scenario::{Breaks, Scenario};
@@ -27,36 +27,31 @@ const NO_DRIFT_MARGIN: &str = "The validity that the client reports has too litt
 const VALIDITY_FROM_GRANT: &str = "The client relies on the whole ttl from the grant or extension, \
                                    but its keys were set earlier";
 
-/// Returns `finding` with its likely cause, the faults that had begun, and what the client said.
-pub(super) fn with_circumstances(finding: &Finding, run: &FinishedRun<'_>) -> Finding {
+/// Adds the likely cause, the faults that had begun, what the client said, and the remedy.
+pub(super) fn explain(found: &mut Found, run: &FinishedRun<'_>) {
     let FinishedRun { plan, record, context, .. } = run;
-    let mut sentences = vec![finding.story.clone()];
+    let Found { finding, blame, hints, details, .. } = found;
 
-    sentences.extend(likely_cause(finding, run));
+    hints.extend(likely_cause(finding, run));
 
     // The record counts the nodes that the clients used, and the plan those that they were given.
     let has_ignored_nodes = record.nodes == 1 && plan.shape.nodes > 1;
     if has_ignored_nodes && finding.invariant == Invariant::Progress {
-        sentences.push(ONE_SERVER.to_owned());
+        hints.push(ONE_SERVER.to_owned());
     }
 
     let faults = name_faults(finding, plan, record);
     if !faults.is_empty() {
-        sentences.push(format!("Faults: {}", faults.join("; ")));
+        details.push(format!("Faults: {}", faults.join("; ")));
     }
 
-    sentences.extend(quote_error(finding, &context.outputs));
-    sentences.extend(quote_stderr(finding, record, &context.outputs));
-    Finding { story: sentences.join(". "), ..*finding }
-}
-
-/// Like `with_circumstances`, but also names the feature that would prevent `finding`, if any.
-pub(super) fn with_circumstances_and_remedy(finding: &Finding, run: &FinishedRun<'_>) -> Finding {
-    let mut explained = with_circumstances(finding, run);
-    if let Some(advice) = remedy(run.scenario, finding) {
-        explained.story = format!("{}. {advice}", explained.story);
+    // Without a fault, the client's own words are the best hint.
+    let rest = if faults.is_empty() { hints } else { details };
+    rest.extend(quote_error(finding, &context.outputs));
+    rest.extend(quote_stderr(finding, record, &context.outputs));
+    if *blame == Blame::Warning {
+        rest.extend(remedy(run.scenario, finding).map(str::to_owned));
     }
-    explained
 }
 
 /// Blames a recent change to another client's key, or else a validity that is too long.

@@ -6,7 +6,7 @@
 use crate::check::Invariant;
 use crate::live::adapter::AdapterError;
 use crate::live::adapter::check::CheckError;
-use crate::live::problem::Problem;
+use crate::live::finding::Problem;
 
 /// The invariant and the problem under which `live` reports a possible bug in the library.
 pub(in crate::live::adapter) type Harm = (Invariant, Problem);

@@ -1,0 +1,93 @@
+//! Builds the command lines that reports print, so that a user can repeat a run.
+
+use std::ffi::OsStr;
+use std::fmt::Display;
+use std::path::Path;
+use std::time::Duration;
+
+use super::plan::Plan;
+use super::scale::Scale;
+
+/// Where `live` finds a plan again.
+#[derive(Clone, Copy, Debug)]
+pub enum Source<'a> {
+    /// It follows from its scenario and its seed.
+    Scenario(&'a Plan),
+    File(&'a Path),
+    /// A random plan that was not saved needs the whole search.
+    Search {
+        plans: usize,
+        seed: u64,
+    },
+}
+
+/// A call of `redlatch-harness`, for a shell.
+#[derive(Debug)]
+#[must_use]
+pub struct CommandLine {
+    arguments: Vec<String>,
+}
+
+impl CommandLine {
+    pub fn new(subcommand: &str) -> Self {
+        Self { arguments: vec![subcommand.to_owned()] }
+    }
+
+    /// Begins the command that repeats a run. The caller adds the flags for nodes and clients.
+    pub fn replay(source: Source<'_>, scale: Scale) -> Self {
+        let mut command = Self::new("live");
+        match source {
+            Source::Scenario(plan) => {
+                command.option("--scenario", &plan.scenario);
+                command.seed(plan.seed);
+            }
+            Source::File(path) => command.option("--plan", quote(path)),
+            Source::Search { plans, seed } => {
+                command.option("--random", plans);
+                command.seed(seed);
+            }
+        }
+
+        if let Some(ttl) = scale.ttl() {
+            command.duration("--ttl", ttl);
+        }
+        command
+    }
+
+    /// Appends one argument. The caller has to `quote` any text that comes from the user.
+    pub fn arg(&mut self, argument: impl Display) {
+        self.arguments.push(argument.to_string());
+    }
+
+    /// Appends a flag and its value. As with `arg`, the value is not quoted.
+    pub fn option(&mut self, flag: &str, value: impl Display) {
+        self.arg(flag);
+        self.arg(value);
+    }
+
+    /// Appends a flag whose value is a duration, in whole milliseconds.
+    pub fn duration(&mut self, flag: &str, duration: Duration) {
+        self.option(flag, format!("{}ms", duration.as_millis()));
+    }
+
+    pub fn seed(&mut self, seed: u64) {
+        self.option("--seed", format!("{seed:#x}"));
+    }
+
+    /// Appends `--` and the user's own command, quoted. No flag can follow it.
+    pub fn user_command(&mut self, command: &[String]) {
+        self.arg("--");
+        self.arguments.extend(command.iter().map(quote));
+    }
+
+    #[must_use]
+    pub fn build(self) -> String {
+        format!("redlatch-harness {}", self.arguments.join(" "))
+    }
+}
+
+/// Quotes an argument for a shell.
+pub fn quote(word: impl AsRef<OsStr>) -> String {
+    // Only a zero byte cannot be quoted, and no argument has one.
+    shlex::try_quote(&word.as_ref().to_string_lossy()).unwrap_or_default().into_owned()
+}

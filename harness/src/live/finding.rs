@@ -1,0 +1,299 @@
+//! What can be wrong with a client. Decisions use these types, and never read a description.
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::check::Invariant;
+
+/// Defines `Harm` from rows of `Variant (problem, invariant) headline: meaning`.
+macro_rules! harms {
+    ($($harm:ident ($problem:ident, $invariant:ident) $headline:literal: $meaning:literal,)*) => {
+        /// The failures that reports, baselines and the scorecard tell apart, the gravest first.
+        #[doc(hidden)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+        pub enum Harm {
+            $($harm,)*
+        }
+
+        impl Harm {
+            pub const ALL: &[Self] = &[$(Self::$harm,)*];
+
+            /// Returns its headline, which baselines store, and its meaning.
+            #[must_use]
+            pub const fn words(self) -> (&'static str, &'static str) {
+                match self {
+                    $(Self::$harm => ($headline, $meaning),)*
+                }
+            }
+
+            const fn parts(self) -> (Problem, Invariant) {
+                match self {
+                    $(Self::$harm => (Problem::$problem, Invariant::$invariant),)*
+                }
+            }
+        }
+    };
+}
+
+harms! {
+    TwoHolders (Violated, Mutex) "two holders":
+        "two clients held the lock at once",
+    NoMajority (Violated, Witness) "holder without a majority":
+        "a client relied on a lock that too few nodes stored, so that another client could have \
+         acquired it",
+    FenceOrder (Violated, FenceOrder) "fences out of order":
+        "a fencing token was not higher than that of the previous holder",
+    UpdateLost (Violated, Resource) "update lost":
+        "the resource accepted a late write, although it had a fencing token",
+    ExpiredGrant (Violated, Api) "expired lock granted or extended":
+        "an acquire or an extension succeeded after the validity had ended",
+    UnsafeCommand (Violated, LeaseSound) "unsafe command":
+        "the client sent a command that would harm another holder if it arrived late",
+    FalseLoss (Violated, NoFalseLoss) "false loss report":
+        "the client reported a loss while its lock was valid",
+    Crash (Stuck, Termination) "crashes":
+        "the process of a client ended, after it had been granted a lock",
+    LateWrite (LateWrite, Resource) "late write accepted":
+        "the client has no fencing tokens, so a client that had lost its lock could overwrite \
+         newer data",
+    Hang (Hung, Termination) "hangs":
+        "an operation took 2 s longer than the ttl and its wait, or lasted a whole outage",
+    NoLock (Stuck, Progress) "no lock":
+        "no client could acquire the lock, although a majority of nodes worked",
+    KeyBeyondTtl (KeyBeyondTtl, NoGhost) "key outlives ttl":
+        "a node stored a key for longer than its ttl",
+    KeyLeft (KeyLeft, NoGhost) "key left behind":
+        "after a failed attempt or a release, a key stayed on a node until its ttl had passed, \
+         although the client could have removed it",
+    LossLate (LossLate, Termination) "late loss report":
+        "the client reports lost locks, but reported one late or not at all",
+    ErrorUnclear (ErrorUnclear, Api) "unclear error":
+        "no client could reach a majority of nodes, but the error did not say so",
+}
+
+impl Harm {
+    #[must_use]
+    pub const fn headline(self) -> &'static str {
+        self.words().0
+    }
+
+    /// Returns a sort key for a stored headline. One that names no harm sorts last.
+    #[must_use]
+    pub fn rank_of(headline: &str) -> usize {
+        Self::ALL.iter().position(|harm| harm.headline() == headline).unwrap_or(usize::MAX)
+    }
+}
+
+/// The consequence of a finding for users of the lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Problem {
+    /// A safety rule was violated, for example by two holders or by fencing tokens out of order.
+    Violated,
+    /// Without a fence the resource accepted a late write.
+    LateWrite,
+    /// An operation did not end.
+    Hung,
+    /// A free lock was not granted, or no lock was granted while most nodes were healthy.
+    Stuck,
+    /// A key outlived the requested ttl, or had no expiry.
+    KeyBeyondTtl,
+    /// A key remained on a node after a failed acquire or a release.
+    KeyLeft,
+    /// The loss of a lock was reported late, or never.
+    LossLate,
+    /// The client's error does not distinguish an outage from a lock that another client holds.
+    ErrorUnclear,
+}
+
+impl Problem {
+    /// Every problem, the gravest first.
+    #[cfg_attr(not(all_promised), doc(hidden))]
+    pub const ALL: [Self; 8] = [
+        Self::Violated,
+        Self::LateWrite,
+        Self::Hung,
+        Self::Stuck,
+        Self::KeyBeyondTtl,
+        Self::KeyLeft,
+        Self::LossLate,
+        Self::ErrorUnclear,
+    ];
+
+    /// Returns its name, and what it means.
+    #[must_use]
+    #[cfg_attr(not(all_promised), doc(hidden))]
+    pub const fn words(self) -> (&'static str, &'static str) {
+        self.usual_harm().words()
+    }
+
+    const fn usual_harm(self) -> Harm {
+        match self {
+            Self::Violated => Harm::TwoHolders,
+            Self::LateWrite => Harm::LateWrite,
+            Self::Hung => Harm::Hang,
+            Self::Stuck => Harm::NoLock,
+            Self::KeyBeyondTtl => Harm::KeyBeyondTtl,
+            Self::KeyLeft => Harm::KeyLeft,
+            Self::LossLate => Harm::LossLate,
+            Self::ErrorUnclear => Harm::ErrorUnclear,
+        }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.usual_harm().headline())
+    }
+}
+
+/// A problem that the judge found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// The violated invariant.
+    pub invariant: Invariant,
+    /// The consequence for users of the lock.
+    pub problem: Problem,
+    /// When the problem occurred.
+    pub at: Duration,
+    /// The index of the client concerned. `None` if the finding is not about one client.
+    pub client: Option<usize>,
+    /// A description in one sentence.
+    pub story: String,
+}
+
+impl Finding {
+    /// Returns a short title, such as "two holders".
+    #[must_use]
+    #[cfg_attr(not(all_promised), doc(hidden))]
+    pub const fn headline(&self) -> &'static str {
+        self.harm().headline()
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn new(harm: Harm, at: Duration, client: Option<usize>, story: String) -> Self {
+        let (problem, invariant) = harm.parts();
+        Self { invariant, problem, at, client, story }
+    }
+
+    pub(super) const fn harm(&self) -> Harm {
+        use Invariant::{FenceOrder, FenceUnique, HoldOrder};
+
+        match (self.problem, self.invariant) {
+            (Problem::Violated, Invariant::Witness) => Harm::NoMajority,
+            (Problem::Violated, FenceUnique | FenceOrder | HoldOrder) => Harm::FenceOrder,
+            (Problem::Violated, Invariant::Resource) => Harm::UpdateLost,
+            (Problem::Violated, Invariant::NoFalseLoss) => Harm::FalseLoss,
+            (Problem::Violated, Invariant::Api) => Harm::ExpiredGrant,
+            (Problem::Violated, Invariant::LeaseSound) => Harm::UnsafeCommand,
+            (Problem::Stuck, Invariant::Termination) => Harm::Crash,
+            (problem, _) => problem.usual_harm(),
+        }
+    }
+}
+
+/// A finding, with all that the promised `Finding` has no field for.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Found {
+    pub finding: Finding,
+    pub blame: Blame,
+    /// Keeps different bugs with the same harm apart.
+    pub cause: Option<Cause>,
+    /// Whether the bug lasted for seconds, so that no short stall can explain it.
+    pub(super) is_lasting: bool,
+    /// Sentences on its likely cause.
+    pub(super) hints: Vec<String>,
+    /// Sentences on the faults of its run, which a summary of many runs leaves out.
+    pub(super) details: Vec<String>,
+}
+
+/// How a finding counts against the client.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Blame {
+    /// The client declares that it prevents this.
+    Violation,
+    /// It declares no such thing, or a correct client could look the same.
+    Warning,
+    /// The scenario's faults are bound to cause this, or a stall may have.
+    None,
+}
+
+/// The bug behind a finding, if the harness knows it.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Cause {
+    /// The client breaks the rule of this name.
+    Rule(&'static str),
+    SharedToken,
+    /// The client sends this Redis command without a guard.
+    Command(String),
+}
+
+impl Found {
+    /// Creates a violation.
+    #[must_use]
+    pub fn new(finding: Finding, cause: Option<Cause>) -> Self {
+        Self {
+            // A client that crashes breaks every rule, so the rule does not identify the bug.
+            cause: cause.filter(|_| finding.harm() != Harm::Crash),
+            finding,
+            blame: Blame::Violation,
+            is_lasting: false,
+            hints: Vec::new(),
+            details: Vec::new(),
+        }
+    }
+
+    #[must_use]
+    pub const fn harm(&self) -> Harm {
+        self.finding.harm()
+    }
+
+    /// Describes it in one line, without its details.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        self.describe(&[]).lines().next().unwrap_or_default().to_owned()
+    }
+
+    /// Describes it in full.
+    #[must_use]
+    pub fn story(&self) -> String {
+        self.describe(&self.details)
+    }
+
+    fn describe(&self, details: &[String]) -> String {
+        [std::slice::from_ref(&self.finding.story), &self.hints, details].concat().join(". ")
+    }
+}
+
+impl fmt::Display for Found {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.finding.headline(), self.story())
+    }
+}
+
+/// A check that a run could not make.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Skipped {
+    /// A sentence without its full stop. Reports group by it.
+    pub title: String,
+    pub reason: Option<String>,
+}
+
+impl Skipped {
+    pub(super) fn new(title: impl Into<String>, reason: &str) -> Self {
+        Self { title: title.into(), reason: Some(reason.replace('\n', " ")) }
+    }
+}
+
+impl fmt::Display for Skipped {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.reason {
+            Some(reason) => write!(f, "{}: {reason}", self.title),
+            None => write!(f, "{}.", self.title),
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! The result of a run, and its one verdict. `live`, `scorecard`, `soak` and `Subject` only word
+//! that verdict; the promised `Run` is filled from it.
+
+use std::time::Duration;
+
+use super::Run;
+use crate::check::{Invariant, Violation};
+use crate::history::{Event, History};
+use crate::live::adapter::Hello;
+use crate::live::finding::{Blame, Finding, Found, Skipped};
+use crate::live::judge::{Counts, Judgement};
+use crate::live::plan::Plan;
+use crate::live::record::nanos;
+use crate::live::scale::Scale;
+use crate::report::{Case, Shape};
+
+/// A run that has been judged.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Judged {
+    /// The plan as it was given, before `scale` stretched it.
+    pub plan: Plan,
+    pub scale: Scale,
+    pub hello: Hello,
+    pub counts: Counts,
+    /// How many jumps have moved a server's `TIME`.
+    pub real_jumps: usize,
+    pub findings: Vec<Found>,
+    pub elapsed: Duration,
+    /// The longest stall, if a stall may have decided the run.
+    pub stall: Duration,
+    pub(in crate::live) doubt: Option<Doubt>,
+    pub(in crate::live) skipped: Vec<Skipped>,
+    pub(super) shape: Shape,
+    pub(super) events: Vec<Event>,
+}
+
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum Verdict<'a> {
+    Passed,
+    /// It has only warnings.
+    Warned,
+    /// The clients could not be tested with false wall clocks. Unlike `Unknown`, this fails no job.
+    Untested(Skipped),
+    /// It proves nothing, for this reason.
+    Unknown(&'a str),
+    /// It has this failure, and perhaps more. A failure counts however little else was tested.
+    Failed(&'a Found),
+}
+
+/// Whether warnings fail a run.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rigor {
+    /// A client has to do only what it declares.
+    Declared,
+    Strict,
+}
+
+/// Why a run is inconclusive.
+#[derive(Debug)]
+pub(in crate::live) struct Doubt {
+    pub(in crate::live) kind: DoubtKind,
+    why: String,
+}
+
+/// Decides whether a run is repeated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::live) enum DoubtKind {
+    /// A stall may have hidden a violation, or caused one.
+    TooBusy,
+    FaultMissed,
+    /// The fault has waited in vain for a grant.
+    NoLock,
+    /// No run can test this client, for example because the fault needs a key that it hides.
+    Permanent,
+    Other,
+}
+
+impl Doubt {
+    pub(super) fn new(kind: DoubtKind, why: impl Into<String>) -> Self {
+        Self { kind, why: why.into() }
+    }
+
+    pub(super) fn other(why: impl Into<String>) -> Self {
+        Self::new(DoubtKind::Other, why)
+    }
+
+    pub(in crate::live) fn too_busy_to(what: &str) -> Self {
+        Self::new(DoubtKind::TooBusy, format!("the machine was too busy to {what}"))
+    }
+
+    pub(in crate::live) fn why(&self) -> &str {
+        &self.why
+    }
+}
+
+impl Judged {
+    /// Creates the result of a run that the client `name` could not even begin.
+    pub(super) fn impossible(name: &str, plan: &Plan, scale: Scale, why: &str) -> Self {
+        Self {
+            plan: plan.clone(),
+            scale,
+            hello: Hello { name: name.into(), abilities: Vec::new(), key: "{resource}".into() },
+            counts: Counts::default(),
+            real_jumps: 0,
+            findings: Vec::new(),
+            elapsed: Duration::ZERO,
+            stall: Duration::ZERO,
+            doubt: Some(Doubt::new(DoubtKind::Permanent, why)),
+            skipped: Vec::new(),
+            shape: Shape::default(),
+            events: Vec::new(),
+        }
+    }
+
+    #[must_use]
+    pub fn verdict(&self, rigor: Rigor) -> Verdict<'_> {
+        if let Some(failure) = self.failures(rigor).first() {
+            Verdict::Failed(failure)
+        } else if let Some(why) = self.unknown() {
+            Verdict::Unknown(why)
+        } else if self.warnings().next().is_some() {
+            Verdict::Warned
+        } else if let Some(Doubt { why, .. }) = &self.doubt {
+            Verdict::Untested(Skipped::new("Wrong wall clocks of clients were not tested", why))
+        } else {
+            Verdict::Passed
+        }
+    }
+
+    /// Returns the findings that fail the run, only the first of each harm.
+    #[must_use]
+    pub fn failures(&self, rigor: Rigor) -> Vec<&Found> {
+        let warnings = self.warnings().filter(|_| rigor == Rigor::Strict);
+
+        let mut failures: Vec<&Found> = Vec::new();
+        for found in self.violations().chain(warnings) {
+            if failures.iter().all(|earlier| earlier.harm() != found.harm()) {
+                failures.push(found);
+            }
+        }
+        failures
+    }
+
+    pub fn violations(&self) -> impl Iterator<Item = &Found> {
+        self.findings.iter().filter(|found| found.blame == Blame::Violation)
+    }
+
+    pub fn warnings(&self) -> impl Iterator<Item = &Found> {
+        self.findings.iter().filter(|found| found.blame == Blame::Warning)
+    }
+
+    /// Says why the run tested too little, even if it has failed. With false wall clocks,
+    /// libfaketime may be the cause, so such a run is never unknown.
+    #[must_use]
+    pub fn unknown(&self) -> Option<&str> {
+        if self.plan.has_skew() { None } else { self.doubt.as_ref().map(Doubt::why) }
+    }
+
+    /// Returns the doubt that another attempt would have to remove.
+    pub(in crate::live) fn open_doubt(&self) -> Option<&Doubt> {
+        if self.violations().next().is_some() { None } else { self.doubt.as_ref() }
+    }
+
+    /// Returns the checks that the run could not make.
+    #[must_use]
+    pub fn skipped(&self) -> Vec<Skipped> {
+        if let Verdict::Untested(whole_run) = self.verdict(Rigor::Declared) {
+            return vec![whole_run];
+        }
+        self.skipped.clone()
+    }
+
+    /// Builds the report, which illustrates one finding. `replay` is the command that repeats it.
+    #[must_use]
+    pub fn case(&self, replay: String) -> Case {
+        let main = main_finding(self.violations()).or_else(|| main_finding(self.warnings()));
+        // Events long after a finding do not help to explain it.
+        let timeline_end = main.map(|found| found.finding.at + self.scale.plan(&self.plan).ttl());
+
+        let mut remarks = Vec::new();
+        if let Verdict::Unknown(why) = self.verdict(Rigor::Strict) {
+            remarks.push(format!("Unknown: {}.", why.replace('\n', " ")));
+        }
+        remarks.extend(self.skipped().iter().map(Skipped::to_string));
+
+        Case {
+            tier: "live".to_owned(),
+            title: format!("{}: {}", self.plan.scenario, self.hello.name),
+            seed: Some(self.plan.seed),
+            elapsed: self.elapsed,
+            shape: self.shape.clone(),
+            plan: Some(self.plan.to_json_pretty()),
+            history: history(self.events.clone(), timeline_end),
+            violation: main.map(|found| Violation {
+                invariant: found.finding.invariant,
+                time: nanos(found.finding.at),
+                client: found.finding.client,
+                story: found.story(),
+            }),
+            proven: (!remarks.is_empty()).then(|| remarks.join("\n")),
+            replay,
+            ..Case::default()
+        }
+    }
+
+    #[must_use]
+    pub fn into_run(self) -> Run {
+        let explained = |found: &Found| Finding { story: found.story(), ..found.finding };
+        let findings = self.findings.iter().map(|found| found.finding.clone()).collect();
+        Run {
+            judgement: Judgement { findings, counts: self.counts },
+            violations: self.violations().map(explained).collect(),
+            warnings: self.warnings().map(explained).collect(),
+            unknown: self.unknown().map(str::to_owned),
+            case: self.case(String::new()),
+            plan: self.plan,
+            hello: self.hello,
+        }
+    }
+}
+
+/// Prefers two holders, who make a clearer picture than the loss of keys that led to them.
+fn main_finding<'a>(findings: impl Iterator<Item = &'a Found>) -> Option<&'a Found> {
+    findings.min_by_key(|found| found.finding.invariant != Invariant::Mutex)
+}
+
+/// Sorts `events` into a history, and leaves out those after `until`.
+pub(in crate::live) fn history(mut events: Vec<Event>, until: Option<Duration>) -> History {
+    let until = until.map_or(u64::MAX, nanos);
+    events.sort_by_key(|event| event.time);
+
+    let mut history = History::recording();
+    for event in events.iter().take_while(|event| event.time <= until) {
+        history.note(event.time, event.process, event.what);
+    }
+    history
+}
