@@ -259,28 +259,34 @@ DOUBTS |= {"--rule wake": None}
 # Without a style, the toy has no timer.
 STYLES = ["", "one-by-one", "leaves-key", "deletes-at-end", "slow-retries", "hash", "stamped"]
 STYLES += ["one-server", "one-server seconds", "one-server extends renews"]
-STYLES += ["one-token", "dated", "one-server starts-slowly", "one-server listens", "one-server watches"]
+STYLES += ["one-token", "dated", "one-server starts-slowly", "one-server listens"]
+STYLES += ["one-server watches"]
+# A client in Node.js. The sample leaves it to the gate's own smoke run.
+BUNDLED = ["connect"]
 # The keys of these have no known owner. The sample leaves them to the tests in `owners.rs`.
 ANONYMOUS = ["one-server extends counter", "one-server extends no-key"]
 ANONYMOUS += ["one-server extends renews database", "one-server extends renews hashed-key"]
 
 
 def client(traits: list[str]) -> list[str]:
+    """Returns the last arguments of `live`."""
+    if traits and traits[0] in BUNDLED:
+        return ["--adapters", str(ROOT / "harness/adapters"), "--adapter", traits[0]]
     if "one-server" not in traits:
-        return [str(TOY), *traits]
+        return ["--", str(TOY), *traits]
     source = (ROOT / "harness/adapters/plain/adapter.py").read_text()
     for old, new in (edit for trait in traits for edit in EDITS[trait]):
         if old not in source:
             sys.exit(f"the adapter of the docs has no {old}")
         source = source.replace(old, new)
-    return [str(PYTHON), "-c", source]
+    return ["--", str(PYTHON), "-c", source]
 
 
 def live(traits: str, seed: int, *flags: str) -> tuple[list[str], dict[str, list[str]]]:
     """Returns the verdict of each run, and the lines under each verdict or closing word."""
     with tempfile.TemporaryDirectory() as out:
         command = [str(HARNESS), "live", "--out", out, "--seed", str(seed), *flags]
-        command += ["--", *client(traits.split())]
+        command += client(traits.split())
         ended = subprocess.run(command, capture_output=True, text=True, timeout=900, check=False)
     verdicts, lines, verdict = [], defaultdict(list), ""
     for line in ended.stdout.splitlines():
@@ -365,7 +371,7 @@ def find_bugs(seeds: range, is_sample: bool) -> bool:
 def spare_correct_clients(seeds: range, is_sample: bool) -> bool:
     flags = ["--scenario", "calm"] if is_sample else ["--smoke", "--jobs", str(BUSY_JOBS)]
     verdicts, warned = [], 0
-    styles = STYLES if is_sample else STYLES + ANONYMOUS
+    styles = STYLES if is_sample else STYLES + ANONYMOUS + BUNDLED
     runs = [(style, seed) for style in styles for seed in seeds]
     # A smoke run has its own jobs.
     with ThreadPoolExecutor(BUSY_JOBS if is_sample else 1) as pool:

@@ -14,8 +14,9 @@ use crate::live::{PATIENCE, POLL_INTERVAL, workspace};
 
 /// How many lines of a server's output an error quotes.
 const MAX_QUOTED_LINES: usize = 15;
-const TOO_OLD: &str = "The harness needs Redis 7.0 or later, or Valkey. Name one with `--server`, \
-    or start this one yourself and use `--backend external`.";
+const TOO_OLD: &str = "The harness needs Redis 7.0 or later, or Valkey. Put such a \
+    `redis-server` first in the PATH. `live` and `rehearse` also take `--server`, or older servers \
+    of your own with `--backend external`.";
 
 /// Starts a server that writes its output to `folder`, and returns when `probe` succeeds.
 ///

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::FinishedRun;
+use crate::live::adapter::Ability;
 use crate::live::judge::{Finding, MIN_STALL, PIPE, Problem, SHORTEST, excused_by_stalls};
 use crate::live::plan::{Cue, Fault};
 use crate::live::record::{Acquire, Hold, Record};
@@ -26,6 +27,10 @@ pub(super) fn find(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doubt>
     let is_known_unsafe = findings.iter().any(|finding| finding.problem == Problem::Violated);
     if is_known_unsafe || run.context.is_simulated() {
         return None;
+    }
+
+    if let Some(doubt) = outage_began_in_stall(run) {
+        return Some(doubt);
     }
 
     // If the keys do not show which client owns them, a run without stalls would prove no more.
@@ -48,6 +53,18 @@ fn excused_violation(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doub
         }
     }
     None
+}
+
+/// An outage begins with a hold, whose extension has to fail. A stall can make a faulty extension
+/// time out too, or keep the client from getting that lock.
+fn outage_began_in_stall(run: &FinishedRun<'_>) -> Option<Doubt> {
+    let start = run.record.outage.as_ref()?.start;
+    let hold = start.saturating_sub(run.record.ttl / 4)..start + run.record.ttl;
+    let node_timeout = Duration::from_millis(run.plan.shape.node_timeout_ms.into());
+
+    let has_stalled = overlaps_stall(&hold, &run.context.stalls, node_timeout / 2);
+    (has_stalled && run.record.can(Ability::Extend))
+        .then(|| Doubt::too_busy_to("test an extension during the outage"))
 }
 
 /// Says why the run is inconclusive, if the key was lost only after the hold had ended.
@@ -152,7 +169,7 @@ fn is_validity_unmeasurable(record: &Record, scale: Scale, stalls: &[Range<Durat
 
     let is_spoiled = |acquire: &Acquire, hold: &Hold| {
         let spans = critical_spans(acquire, hold, record.ttl, scale);
-        spans.iter().any(|span| overlaps_long_stall(span, stalls, scale))
+        spans.iter().any(|span| overlaps_stall(span, stalls, scale.of(MIN_STALL)))
     };
     let are_all_spoiled = |locks: &[(&Acquire, &Hold)]| {
         !locks.is_empty() && locks.iter().all(|&(acquire, hold)| is_spoiled(acquire, hold))
@@ -190,11 +207,11 @@ fn critical_spans(
     [attempt_start..last_call.end, earliest_expiry..recorded_expiry]
 }
 
-/// Whether `span` overlaps a stall that is long enough to matter at this `scale`.
-fn overlaps_long_stall(span: &Range<Duration>, stalls: &[Range<Duration>], scale: Scale) -> bool {
+/// Whether `span` overlaps a stall that is longer than `limit`.
+fn overlaps_stall(span: &Range<Duration>, stalls: &[Range<Duration>], limit: Duration) -> bool {
     stalls
         .iter()
-        .filter(|stall| stall.end - stall.start > scale.of(MIN_STALL))
+        .filter(|stall| stall.end - stall.start > limit)
         .any(|stall| stall.start < span.end && span.start < stall.end)
 }
 
