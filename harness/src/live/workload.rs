@@ -1,15 +1,12 @@
 //! The workload of the clients: contend for a few resources, work under the lock, give it up.
 //!
-//! The client under test is a child process (`Adapter`). A `Worker` plays the application that uses
-//! it, and records each call for the judge. Faults pause or kill the client through an `Order`.
-//!
-//! A worker alternates between a rest and a *turn*, in which it locks one resource once.
+//! A `Worker` alternates between a rest and a *turn*, in which it locks one resource once. It
+//! records each call for the judge. Faults pause or kill its client through an `Order`.
 
 mod calls;
 mod control;
 mod final_checks;
 mod hold;
-mod hold_plan;
 mod orders;
 mod output;
 mod turn;

@@ -3,9 +3,6 @@
 //! That is checked twice in a run. The *progress window* is the interval in which faults were
 //! active, but left a majority of nodes healthy. After the faults, each client has to acquire each
 //! free lock, which is recorded as a `Demand`.
-//!
-//! A *stall* is an interval in which the machine was too busy to run the harness. Requests may time
-//! out then, through no fault of the client.
 
 use std::ops::Range;
 use std::time::Duration;
