@@ -18,8 +18,7 @@ use fastrand::Rng;
 use tokio::sync::{mpsc, oneshot};
 
 use self::control::{Lifecycle, LongHolds, OutageStart};
-use self::output::FailedCall;
-pub(super) use self::output::{Operation, Output};
+pub(super) use self::output::{FailedCall, Operation, Output};
 use super::adapter::{Ability, Adapter, Handle, Hello};
 use super::cues::Cues;
 use super::plan::Plan;

@@ -4,6 +4,7 @@
 //! may fail, for example. So errors, hangs and crashes prove nothing here. A run that shows neither
 //! a violation nor working clients is *untested*, which fails no job, unlike an inconclusive run.
 
+use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read};
 use std::path::Path;
@@ -16,7 +17,7 @@ use crate::live::judge::{Finding, Problem};
 use crate::live::node::clock;
 use crate::live::plan::Plan;
 use crate::live::record::Record;
-use crate::live::workload::Output;
+use crate::live::workload::{Operation, Output};
 
 pub(super) const NO_LIBFAKETIME: &str =
     "this machine has no libfaketime (Debian: sudo apt-get install libfaketime)";
@@ -37,7 +38,8 @@ pub(super) enum Skew {
 
 impl Skew {
     /// Looks for crashes, hangs and errors of the clients.
-    pub(super) fn of(record: &Record, outputs: &[Output]) -> Self {
+    pub(super) fn of(plan: &Plan, record: &Record, outputs: &[Output]) -> Self {
+        let usual_errors = errors_with_true_clock(plan, outputs);
         let mut skew = Self::Worked;
         for (client, output) in outputs.iter().enumerate() {
             let failed = |error: &str| format!("c{client} failed: {error}");
@@ -54,8 +56,15 @@ impl Skew {
                 continue;
             };
 
+            // Many libraries report a busy lock as an error, whose text may vary.
+            let calls = || output.failed_calls.iter().filter(|call| call.at > first.at);
+            let usual = calls().filter(|call| usual_errors.contains(&call.failure.text)).count();
+            if 2 * usual > calls().count() {
+                continue;
+            }
+
             let mut timeouts = Vec::new();
-            for call in output.failed_calls.iter().filter(|call| call.at > first.at) {
+            for call in calls() {
                 match call.failure.kind {
                     FailureKind::Contended | FailureKind::Lost => {}
                     FailureKind::Unavailable | FailureKind::Timeout => timeouts.push(call),
@@ -91,6 +100,17 @@ impl Skew {
             | Problem::ErrorUnclear => false,
         }
     }
+}
+
+/// Returns the errors of acquires that libfaketime cannot have caused, other than `Contended`.
+fn errors_with_true_clock<'a>(plan: &Plan, outputs: &'a [Output]) -> HashSet<&'a String> {
+    let unskewed = (0..).zip(outputs).filter(|(client, _)| plan.client_skew_us(*client) == 0);
+    unskewed
+        .flat_map(|(_, output)| &output.failed_calls)
+        .filter(|call| call.operation == Operation::Acquire)
+        .filter(|call| call.failure.kind != FailureKind::Contended)
+        .map(|call| &call.failure.text)
+        .collect()
 }
 
 /// Whether libfaketime may have caused `error`. It cannot explain a missing program or server.
@@ -138,4 +158,36 @@ fn has_true_clock(process: &Path) -> bool {
     let program = File::open(process.join("exe"));
     drop(program.and_then(|file| file.take(GO_NOTE_RANGE).read_to_end(&mut start)));
     lacks_library || start.windows(GO_NOTE.len()).any(|bytes| bytes == GO_NOTE)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::live::adapter::Failure;
+    use crate::live::record::{Acquire, End, Hold};
+    use crate::live::scenario::{Pace, Scenario, Sizes};
+    use crate::live::workload::FailedCall;
+
+    #[test]
+    fn an_error_that_a_true_clock_gives_too_does_not_leave_a_client_untested() {
+        let sizes = Sizes { nodes: 1, clients: 3, pace: Pace::Quick };
+        let plan = Scenario::named("clock-skew").expect("a scenario").plan(1, sizes);
+        let acquires = (0..3).map(|client| {
+            let end = End::Granted(Hold::default());
+            Acquire { client, number: 1, resource: 0, asked: Duration::ZERO, end }
+        });
+        let record = Record { acquires: acquires.collect(), ..Record::default() };
+        let output = |text: &str| {
+            let failure = Failure::new("other", text);
+            let call = FailedCall { at: Duration::MAX, operation: Operation::Acquire, failure };
+            Output { failed_calls: vec![call], ..Output::default() }
+        };
+
+        for (error, is_tested) in [("busy", true), ("no timer", false)] {
+            let skew = Skew::of(&plan, &record, &[error, error, "busy"].map(output));
+            assert_eq!(skew.doubt().is_none(), is_tested, "{error}");
+        }
+    }
 }

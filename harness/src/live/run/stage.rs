@@ -96,7 +96,7 @@ impl<'a> Stage<'a> {
         let (record, mut context) = self.collect(observers, workload, &keys, &hello).await;
         self.add_calm_checks(&record, &mut context).await?;
         if self.plan.has_skew() {
-            let observed = || Skew::of(&record, &context.outputs);
+            let observed = || Skew::of(&self.plan, &record, &context.outputs);
             context.skew = Some(unreached.map_or_else(observed, Skew::Unusable));
         }
         Ok(Recording { record, hello, context })

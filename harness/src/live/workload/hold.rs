@@ -234,7 +234,7 @@ impl Worker {
     }
 
     /// Returns how long to hold a lock, so that its end and the report of its loss are seen.
-    pub(super) fn length_past_expiry(&self, lease: &Lease) -> Duration {
+    fn length_past_expiry(&self, lease: &Lease) -> Duration {
         let time_to_report_loss = self.shared.scale.of(judge::LOSS_LATE + LOSS_REPORT_MARGIN);
         self.validity(lease) + time_to_report_loss
     }
