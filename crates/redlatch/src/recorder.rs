@@ -147,7 +147,7 @@ mod on {
         }
 
         /// Records an internal lock as the grant of a call that began at `since`.
-        pub(crate) fn reveal(&mut self, since: Instant) {
+        pub(crate) fn record_as_grant(&mut self, since: Instant) {
             if std::mem::take(&mut self.is_internal) {
                 self.acquiring_since = Some(since);
                 self.acquire_ended(0);
@@ -372,7 +372,7 @@ mod off {
             Self
         }
 
-        pub(crate) fn reveal(&mut self, _: Instant) {}
+        pub(crate) fn record_as_grant(&mut self, _: Instant) {}
         pub(crate) fn event(&mut self, _: &Event) {}
         pub(crate) fn ended(&mut self, _: End) {}
         pub(crate) fn sent(&mut self, _: &Command) {}

@@ -2,12 +2,12 @@
 //!
 //! `connect/primary.ts` of the npm package has the same rule, and `tests/sentinels.txt` tests both.
 
-pub(crate) type Address = (String, u16);
+pub(crate) type HostAndPort = (String, u16);
 
 /// A sentinel's view of the primary.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Answer {
-    pub(crate) address: Address,
+    pub(crate) address: HostAndPort,
     /// Grows with each failover, but is 0 again in a new file. `None` if the user may not ask.
     pub(crate) epoch: Option<u64>,
     pub(crate) is_down: bool,
@@ -52,13 +52,13 @@ pub(crate) fn choose(latest: &[Option<Answer>], followed: Option<&Answer>) -> Ve
 }
 
 /// Returns the server that a majority of the listed sentinels name.
-pub(crate) fn agreed_on(latest: &[Option<Answer>]) -> Option<&Address> {
+pub(crate) fn agreed_on(latest: &[Option<Answer>]) -> Option<&HostAndPort> {
     let mut named = latest.iter().flatten().map(|it| &it.address);
     named.find(|address| 2 * votes(latest, address) > latest.len())
 }
 
 /// A replica gets no votes, because it cannot grant a lock.
-fn votes(latest: &[Option<Answer>], address: &Address) -> usize {
+fn votes(latest: &[Option<Answer>], address: &HostAndPort) -> usize {
     latest.iter().flatten().filter(|it| it.address == *address && !it.is_replica).count()
 }
 

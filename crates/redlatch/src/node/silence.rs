@@ -51,12 +51,12 @@ impl Node {
     }
 
     /// Whether calls wait for a new connection. They have waited for the very first one already.
-    pub(crate) fn gets_overtime(&self) -> bool {
+    pub(crate) fn is_reconnect_awaited(&self) -> bool {
         self.can_reconnect() && self.replaced_at.load(Ordering::Relaxed) > 0
     }
 
     /// Returns how long it can take to get an answer on a new connection.
-    pub(crate) fn overtime(&self) -> Duration {
+    pub(crate) fn max_reconnect_time(&self) -> Duration {
         self.client.connect_timeout.saturating_add(FIRST_ANSWER)
     }
 

@@ -13,7 +13,7 @@ use super::Connector;
 use crate::clock;
 use crate::node::endpoint::{Sentinels, display};
 use crate::node::error::{NodeError, NodeErrorKind};
-use crate::node::primary::{Address, Answer, agreed_on};
+use crate::node::primary::{Answer, HostAndPort, agreed_on};
 
 /// How often a sentinel is asked, and how long an open connection may take to answer.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -109,7 +109,7 @@ struct Sentinel {
     primary: String,
     /// The connection on which it has answered last.
     connection: Option<MultiplexedConnection>,
-    named: Option<Address>,
+    named: Option<HostAndPort>,
     may_ask_state_at: Instant,
 }
 
@@ -168,7 +168,7 @@ impl Sentinel {
 }
 
 /// Joins an address with the `state` that `SENTINEL MASTER` has returned.
-fn read_answer(address: Address, state: &HashMap<String, String>) -> Answer {
+fn read_answer(address: HostAndPort, state: &HashMap<String, String>) -> Answer {
     let field = |name| state.get(name).map(String::as_str);
     let number = |name| field(name)?.parse::<u64>().ok();
 

@@ -14,7 +14,7 @@ use crate::node::Inbox;
 use crate::node::endpoint::{Sentinels, display};
 use crate::node::error::{NodeError, NodeErrorKind};
 use crate::node::handshake::{Step, Steps};
-use crate::node::primary::{Address, Answer, choose};
+use crate::node::primary::{Answer, HostAndPort, choose};
 use crate::node::socket::Channel;
 use crate::sync::lock;
 
@@ -100,7 +100,7 @@ impl Connector {
 
     async fn connect_to_named(
         &self,
-        (host, port): &Address,
+        (host, port): &HostAndPort,
         login: Option<Credentials>,
         sentinels: &Sentinels,
         inbox: &Inbox,
