@@ -1,4 +1,36 @@
 //! Turns the value that a node has answered into a reply.
+//!
+//! The scripts in `lua/` answer with these arrays:
+//!
+//! | command | answer | when |
+//! | --- | --- | --- |
+//! | acquire | `[ACCEPTED, fence]` | the node has set the key |
+//! | | `[ACCEPTED, fence, time]` | the same, but the proposed fence is far from the node's time |
+//! | | `[ACCEPTED, fence, time or 0, had_token]` | either of these, with hints |
+//! | | `[REJECTED, left, fence, time]` | another client keeps this one out |
+//! | | `[REJECTED, left, fence, time, holder]` | the same, with hints |
+//! | | `[QUARANTINED, left]` | the restart guard keeps the node from voting |
+//! | seal | `[ACCEPTED, fence]` | the node has the token |
+//! | extend | `[ACCEPTED]` | the node has the token |
+//! | release | `[ACCEPTED]` | the node has deleted the token, or queued the waiter |
+//! | | `[ACCEPTED, standing, left]` | a poller has joined the queue, or peeks at it |
+//! | seal, extend, release | `[REJECTED]` | the node does not have the token |
+//! | inspect | `[token or nil, left, fence]` | always |
+//!
+//! - `left` is the rest of the key's or the quarantine's time in milliseconds, or -1 if it has no
+//!   expiry. A poller also gets -1 for a free key.
+//! - `time` is the node's wall clock: see [`node_time`].
+//! - `had_token` is 1 if the node had this token already, and otherwise 0.
+//! - `holder` is the digest of the holder's list of nodes (R20), or 0.
+//! - `standing` is the number of waiters ahead, or `TURN`, or `JOIN`.
+//!
+//! Without a script, the answer is that of a plain command:
+//!
+//! | command | sent as | answer |
+//! | --- | --- | --- |
+//! | acquire, extend | `SET` | `OK` if accepted, nil if rejected |
+//! | release | `DELEX` or `DELIFEQ` | 1 if accepted, 0 if rejected |
+//! | inspect | `PTTL` | `left`, or -2 for a free key |
 
 use core::fmt;
 use core::time::Duration;
