@@ -1,7 +1,7 @@
 //! Clocks that drift, jump and stop.
 //!
-//! The simulator schedules events in *true time*. Each client and node sees only the *reading* of
-//! its own [`Clock`], which converts in both directions. Drift is in parts per million (ppm).
+//! A [`Clock`] converts between true time and its own readings. Drift is in parts per million
+//! (ppm).
 
 /// True time, in nanoseconds since the run began. No client and no node can read it.
 pub type TrueTime = u64;

@@ -2,7 +2,7 @@
 //!
 //! No lock is safe under all faults: mutual exclusion, for example, needs clocks that run at about
 //! the right rate. A [`Plan`] lists the faults of one run, and an invariant is checked only if the
-//! plan breaks none of its assumptions. A *fence* is the number that grows with each grant.
+//! plan breaks none of its assumptions.
 
 use std::fmt;
 

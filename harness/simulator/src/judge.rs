@@ -6,19 +6,13 @@
 //! of real runs.
 //!
 //! To *judge* is to apply a rule, and to return a [`Broken`] if it is violated. I1, I2 and so on
-//! are the numbers of the [`Invariant`]s. In messages, `c0` is a client, and `r0` a resource.
+//! are the numbers of the [`Invariant`]s. In messages, `c0` is a client, `n0` a node, and `r0` a
+//! resource.
 
-mod backing;
-mod fences;
-mod resource;
-
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-pub use self::backing::{Backing, judge_backers, judge_backing};
-pub(crate) use self::backing::{describe_backers, is_backed};
-pub(crate) use self::fences::{Fences, Grant};
-pub use self::resource::{Access, Resource};
 use crate::invariant::Invariant;
 
 /// Returns for how long a holder may still rely on its lock, at the time given; zero if it may not.
@@ -261,6 +255,263 @@ pub(crate) fn lost_update(resource: usize, client: usize, fence: Option<u64>) ->
 
 fn describe_fence(fence: Option<u64>) -> String {
     fence.map_or_else(|| "no fence".to_owned(), |fence| format!("fence {fence}"))
+}
+
+/// The state of a node, as far as it matters to the holder of a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Backing {
+    /// The node may have the holder's key, or does not vote.
+    Backs,
+    /// The node is known to have no key.
+    NoKey,
+    /// The node is known to have another client's key.
+    OtherKey,
+}
+
+/// Judges whether these nodes back `client`, which holds the lock of resource number `resource`.
+#[must_use]
+pub fn judge_backers(resource: usize, client: usize, nodes: &[Backing]) -> Option<Broken> {
+    let not_backing = nodes.iter().filter(|node| **node != Backing::Backs).count();
+    let Broken { invariant, story } = judge_backing(resource, client, not_backing, nodes.len())?;
+    Some(Broken { invariant, story: format!("{story}: {}", describe_backers(nodes)) })
+}
+
+/// Judges the backing from counts alone: `not_backing` of the `nodes` do not back `client`.
+///
+/// Without a majority of backers, a rival could take the lock, so this rule finds a bug even if no
+/// rival happens to try.
+#[must_use]
+pub fn judge_backing(
+    resource: usize,
+    client: usize,
+    not_backing: usize,
+    nodes: usize,
+) -> Option<Broken> {
+    let backers = nodes.saturating_sub(not_backing);
+    if is_backed(backers, nodes) {
+        return None;
+    }
+
+    Some(Broken {
+        invariant: Invariant::Witness,
+        story: format!(
+            "c{client} held r{resource}, but at most {backers} of {nodes} nodes kept its key"
+        ),
+    })
+}
+
+/// Whether `backers` are a majority of `nodes`.
+pub(crate) const fn is_backed(backers: usize, nodes: usize) -> bool {
+    backers > nodes / 2
+}
+
+/// Lists the nodes that do not back the holder, each with its reason.
+pub(crate) fn describe_backers(nodes: &[Backing]) -> String {
+    let mut reasons = Vec::new();
+    for (node, backing) in nodes.iter().enumerate() {
+        match backing {
+            Backing::Backs => {}
+            Backing::NoKey => reasons.push(format!("n{node} had no key")),
+            Backing::OtherKey => reasons.push(format!("n{node} had another key")),
+        }
+    }
+    reasons.join(", ")
+}
+
+/// A fence that was granted to a client.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Grant {
+    /// The latest time at which the grant can have happened, on a monotonic clock.
+    pub(crate) at: Duration,
+    pub(crate) client: usize,
+    pub(crate) fence: u64,
+    /// Whether the client is a reader. Readers may share a fence, but never with a writer.
+    pub(crate) is_shared: bool,
+}
+
+/// The fences that were granted for one resource.
+///
+/// Each new grant is judged against the earlier ones, and then inserted.
+#[derive(Debug)]
+pub(crate) struct Fences {
+    resource: usize,
+    /// The first writer that was granted each fence.
+    writers: BTreeMap<u64, Grant>,
+    /// The first reader that was granted each fence.
+    readers: BTreeMap<u64, Grant>,
+    /// Answers `largest_before` without a scan of all grants.
+    largest: RunningMax,
+}
+
+impl Fences {
+    pub(crate) const fn new(resource: usize) -> Self {
+        Self {
+            resource,
+            writers: BTreeMap::new(),
+            readers: BTreeMap::new(),
+            largest: RunningMax { steps: Vec::new() },
+        }
+    }
+
+    pub(crate) fn insert(&mut self, grant: Grant) {
+        let grants = if grant.is_shared { &mut self.readers } else { &mut self.writers };
+        grants.entry(grant.fence).or_insert(grant);
+        self.largest.update(grant);
+    }
+
+    /// Returns the grant with the largest fence among those before `time`.
+    pub(crate) fn largest_before(&self, time: Duration) -> Option<Grant> {
+        self.largest.before(time)
+    }
+
+    /// Forgets the grants before `time`, except the largest. A repeat of a forgotten fence is still
+    /// caught, as out of order.
+    fn forget_before(&mut self, time: Duration) {
+        let Some(largest) = self.largest_before(time) else { return };
+        let is_obsolete = |grant: &Grant| grant.at < time && grant.fence < largest.fence;
+
+        self.writers.retain(|_, grant| !is_obsolete(grant));
+        self.readers.retain(|_, grant| !is_obsolete(grant));
+        self.largest.steps.retain(|grant| !is_obsolete(grant));
+    }
+
+    /// Checks that the fence was not granted before, unless both grants went to readers (I3).
+    pub(crate) fn judge_unique(&self, new: &Grant) -> Option<Broken> {
+        let writer = self.writers.get(&new.fence);
+        let reader = self.readers.get(&new.fence);
+        let earlier = if new.is_shared { writer } else { writer.or(reader) };
+
+        earlier.map(|earlier| self.violation(Invariant::FenceUnique, new, earlier, "already"))
+    }
+
+    /// Checks the fence against `floor`, the largest one from before `new` was asked for (I4).
+    pub(crate) fn judge_order(&self, new: &Grant, floor: Option<Grant>) -> Option<Broken> {
+        let floor = floor?;
+        if new.may_follow(&floor) {
+            return None;
+        }
+        Some(self.violation(Invariant::FenceOrder, new, &floor, "before that was asked for"))
+    }
+
+    /// Checks that the new holder has a larger fence than its rivals before `cutoff` (I5).
+    pub(crate) fn judge_holder(&self, new: &Grant, cutoff: Duration) -> Option<Broken> {
+        let rival = self.largest_rival(new.is_shared, cutoff)?;
+        if new.may_follow(&rival) {
+            return None;
+        }
+        Some(self.violation(Invariant::HoldOrder, new, &rival, "before"))
+    }
+
+    /// Returns the rival grant before `cutoff` with the largest fence. The rivals of a reader
+    /// (`is_shared`) are the writers, and those of a writer are all clients.
+    pub(crate) fn largest_rival(&self, is_shared: bool, cutoff: Duration) -> Option<Grant> {
+        if is_shared {
+            self.writers.values().rfind(|writer| writer.at < cutoff).copied()
+        } else {
+            self.largest_before(cutoff)
+        }
+    }
+
+    #[cfg(test)]
+    fn len(&self) -> usize {
+        self.writers.len().max(self.largest.steps.len())
+    }
+
+    /// Describes a conflict of two grants. `when` ends the sentence, and says when `old` happened.
+    fn violation(&self, invariant: Invariant, new: &Grant, old: &Grant, when: &str) -> Broken {
+        let story = format!(
+            "c{} was granted r{} with fence {}, but c{} had been granted fence {} {when}",
+            new.client, self.resource, new.fence, old.client, old.fence
+        );
+        Broken { invariant, story }
+    }
+}
+
+impl Grant {
+    /// Whether this fence is in order after that of `earlier`.
+    const fn may_follow(&self, earlier: &Self) -> bool {
+        let are_readers = self.is_shared && earlier.is_shared;
+        self.fence > earlier.fence || (are_readers && self.fence == earlier.fence)
+    }
+}
+
+/// The largest fence over time.
+#[derive(Debug)]
+struct RunningMax {
+    /// The grants that raised it, oldest first. Of the fences 3, 5, 4 and 7, these are 3, 5 and 7.
+    steps: Vec<Grant>,
+}
+
+impl RunningMax {
+    fn update(&mut self, grant: Grant) {
+        if self.steps.last().is_none_or(|last| grant.fence > last.fence) {
+            self.steps.push(grant);
+        }
+    }
+
+    fn before(&self, time: Duration) -> Option<Grant> {
+        let earlier = self.steps.partition_point(|step| step.at < time);
+        self.steps[..earlier].last().copied()
+    }
+}
+
+/// The resource that a lock protects: a value that rejects lower fencing tokens than the largest it
+/// has seen.
+///
+/// Each holder reads a counter, and later writes it. If another write comes in between, an update
+/// is lost. Fences are meant to prevent that.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Resource {
+    highest: u64,
+    value: u64,
+}
+
+/// The result of an access to a resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// The resource accepted the access.
+    Accepted,
+    /// The resource accepted a write that overwrote a value that the client had not read.
+    LostUpdate,
+    /// The resource rejected the access, because it had seen a larger fencing token.
+    Rejected,
+}
+
+impl Resource {
+    /// Reads the value, unless the resource rejects the fencing token.
+    pub fn read(&mut self, fence: Option<u64>) -> Option<u64> {
+        self.accepts(fence).then_some(self.value)
+    }
+
+    /// Writes a new value, which is based on what was `read`.
+    pub fn write(&mut self, fence: Option<u64>, read: u64) -> Access {
+        if !self.accepts(fence) {
+            return Access::Rejected;
+        }
+
+        let before = self.value;
+        self.value += 1;
+        if before == read { Access::Accepted } else { Access::LostUpdate }
+    }
+
+    /// Returns the value, which each accepted write increments.
+    #[must_use]
+    pub const fn value(&self) -> u64 {
+        self.value
+    }
+
+    /// Whether the resource has seen no larger fencing token. Unlike a read, this records nothing.
+    pub(crate) fn is_current(&self, fence: Option<u64>) -> bool {
+        fence.is_none_or(|fence| fence >= self.highest)
+    }
+
+    /// Checks a fencing token and records it. An access without one is always accepted.
+    fn accepts(&mut self, fence: Option<u64>) -> bool {
+        let is_current = self.is_current(fence);
+        self.highest = self.highest.max(fence.unwrap_or(0));
+        is_current
+    }
 }
 
 #[cfg(test)]

@@ -8,9 +8,6 @@
 //! Every choice that the plan leaves open is a hash of the seed and the event's identity: the fate
 //! of the second acquire of client 1 to node 2 is the same whatever else is in the plan. So a plan
 //! can be shrunk by deleting irrelevant parts, and a replay survives changes elsewhere.
-//!
-//! A *fence* is a fencing token, and each node stores the latest as its *fence number*. The
-//! *restart guard* keeps a node that may have lost data from voting for a while.
 
 mod assume;
 mod draw;

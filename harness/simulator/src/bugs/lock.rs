@@ -1,7 +1,6 @@
 //! Lists the bugs that can be planted in a client's lock, to test that the harness finds them.
 //!
-//! `planted_lock` implements them. A *seal* is the second round of an acquire, which raises the
-//! nodes to one fence if they answered with different ones.
+//! `planted_lock` implements them.
 //!
 //! Many of these bugs break the invariant `Witness`: a majority of nodes must keep a holder's key.
 //! `models` describes the small worlds in which the model checker looks for them.

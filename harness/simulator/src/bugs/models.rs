@@ -1,8 +1,8 @@
 //! The small worlds in which the model checker looks for planted bugs.
 //!
 //! The checker tries every interleaving within some [`Bounds`], so each model allows only what its
-//! bugs need. *Reductions* let it skip equivalent states. They assume a correct lock and correct
-//! nodes, so a model turns off those that its bugs make unsound.
+//! bugs need. Its reductions assume a correct lock and correct nodes, so a model turns off those
+//! that its bugs make unsound.
 
 use crate::check::Invariant;
 use crate::model::{Bounds, Fences, Reductions};

@@ -1,8 +1,7 @@
 //! Lists the bugs that can be planted in a node's scripts, to test that the harness finds them.
 //!
-//! `planted_node` implements them. A *seal* is the second round of an acquire, which raises the
-//! nodes to one fence. A *reservation* is a key that a node keeps for the next waiter.
-//! `models` describes the small worlds in which the model checker looks for the bugs.
+//! `planted_node` implements them. `models` describes the small worlds in which the model checker
+//! looks for the bugs.
 
 use super::models::{
     FENCES_AT_ZERO, KEEP_ALL_REQUESTS, faulty_nodes, fencing, one_client, queueing,

@@ -4,31 +4,33 @@
 //! what goes in and comes out, so that it acts as if it had the bug. For example, to accept half of
 //! the nodes as a majority, it passes one node's reply to the lock twice, as if from two nodes.
 //!
-//! [`LockBug`] describes each bug. `config`, `time`, `commands`, `replies` and `events` each
-//! distort one kind of input or output. Bugs that take more than a few lines are implemented in
-//! `votes`, `fences`, `extensions` and `acquire_queue`.
-
-mod acquire_queue;
-mod commands;
-mod config;
-mod events;
-mod extensions;
-mod fences;
-mod replies;
-mod round;
-mod time;
-mod votes;
+//! [`LockBug`] describes each bug.
 
 use std::hash::{Hash, Hasher};
+use std::time::Duration;
 
-use redlatch_core::{Config, Instant, Lease, Token};
+use redlatch_core::{
+    Command, CommandId, Config, Drift, Event, Fence, Instant, Lease, Lock, MAX_NODES, NodeId,
+    NodeSet, Op, Reply, Retry, Token, Ttl,
+};
 
-use self::acquire_queue::AcquireQueue;
-use self::config::distort_config;
-use self::round::Round;
 use super::LockBug;
 use crate::history::Asked;
 use crate::system::{Client, CoreClient, CoreRequest, Input, Outbox, Request};
+
+/// A nonce that belongs to no client.
+const UNKNOWN_NONCE: [u8; 16] = [u8::MAX; 16];
+
+/// How long `LateMajority` uses a lock whose validity was over before the grant.
+const LATE_GRANT_VALIDITY: Duration = Duration::from_millis(1);
+/// How long `LongerLease` overstates a lease. It stops long before the keys expire, so that only
+/// the check of the grant can find the bug.
+const OVERSTATED_FOR: Duration = Duration::from_micros(1);
+/// `LongerLease` adds a quarter of the ttl, to exceed the lock's margin for clock drift.
+const OVERSTATEMENT_TTL_DIVISOR: u32 = 4;
+
+/// A drift whose margin takes half of the ttl.
+const HALF_TTL_PPM: u32 = 500_000;
 
 /// The shipped lock, with a bug that alters its inputs or outputs.
 // A bug sets only the fields that it needs, because each value adds states to the model checker.
@@ -128,6 +130,441 @@ impl PlantedLock {
             out.tell(event);
         }
     }
+
+    // Time. The lock reads no clock: it gets the time with each input, and says when to wake it. So
+    // it misses a deadline if it gets an earlier time and is not woken.
+
+    /// Returns the time that the lock sees instead of `now`.
+    fn distort_clock(&self, now: Instant) -> Instant {
+        match (self.bug, self.client.lock.lease()) {
+            // The clock stands still during an attempt, so that no reply seems late.
+            (LockBug::LateMajority, _) => self.clock_stopped_at.unwrap_or(now),
+            // The clock never reaches the end of the lease, so that the lock can still extend it.
+            (LockBug::Revived, Some(lease)) => {
+                let last_valid = lease.valid_until.saturating_sub(Duration::from_nanos(1));
+                now.min(last_valid)
+            }
+            _ => now,
+        }
+    }
+
+    /// Returns the timer to set, when the correct lock asks for `timer`.
+    fn distort_timer(&self, timer: Option<Instant>) -> Option<Instant> {
+        let is_releasing = self.latest_command == Some(Asked::Release);
+
+        match (self.bug, self.client.lock.lease()) {
+            (LockBug::NeverWakes, _) => None,
+
+            // An attempt never times out.
+            (LockBug::LateMajority, _) if self.clock_stopped_at.is_some() => None,
+            (LockBug::NoRefusals, _) if self.is_acquiring() => None,
+            (LockBug::OneByOne, _) if self.acquire_queue.head().is_some() => None,
+
+            // The lock sleeps through the end of its lease.
+            (LockBug::Revived, Some(lease)) if timer == Some(lease.valid_until) => None,
+            // Also wake up to stop overstating the lease.
+            (LockBug::LongerLease, _) => [timer, self.overstates_until].into_iter().flatten().min(),
+            (LockBug::LateRelease, _) if is_releasing => {
+                let ttl = self.config().ttl().as_duration();
+                timer.map(|at| at.saturating_add(ttl))
+            }
+            _ => timer,
+        }
+    }
+
+    // Commands. A bug that later forges replies records the commands here, because it needs their
+    // ids.
+
+    /// Returns the command to send instead of `command`, or `None` to send nothing now.
+    fn distort_command(&mut self, now: Instant, mut command: Command) -> Option<Command> {
+        self.note_command(now, command);
+        let node = command.id.node();
+
+        match (self.bug, &mut command.op) {
+            (LockBug::NeverReleases, Op::Release { .. }) => return None,
+            // The queue sends the command when the node before it has answered.
+            (LockBug::OneByOne, Op::Acquire { .. }) => {
+                self.acquire_queue.push(command);
+                return None;
+            }
+
+            // The validity is how long the client relies on its keys, so no margin is left.
+            (LockBug::NoDriftMargin, Op::Acquire { ttl, .. } | Op::Extend { ttl, .. }) => {
+                *ttl = Ttl::new(self.config().validity()).unwrap_or(*ttl);
+            }
+            (LockBug::ShortFirstExtension, Op::Extend { .. }) => {
+                self.halve_ttl_if_first_extension(&mut command);
+            }
+
+            (
+                LockBug::SameToken,
+                Op::Acquire { token, .. }
+                | Op::Seal { token, .. }
+                | Op::Extend { token, .. }
+                | Op::Release { token, .. },
+            ) => {
+                let first_token = *self.first_token.get_or_insert(*token);
+                *token = first_token;
+            }
+
+            (LockBug::NoUndo, op) => self.spoil_undo(op),
+            (LockBug::NoUndoAtOneNode, op) if self.is_spare_node(node) => self.spoil_undo(op),
+            _ => {}
+        }
+
+        Some(command)
+    }
+
+    /// Records what the bug needs to know about `command` when the replies arrive.
+    fn note_command(&mut self, now: Instant, command: Command) {
+        match (self.bug, command.op) {
+            (
+                LockBug::HalfIsEnough
+                | LockBug::AnyReply
+                | LockBug::DuplicateYes
+                | LockBug::LargestFence
+                | LockBug::SmallestFence
+                | LockBug::AnySealOfLatecomers
+                | LockBug::NotifiedIsYes,
+                Op::Acquire { .. },
+            ) => self.latest_attempt.record(command),
+            (
+                LockBug::ExtendedFromReply | LockBug::OneExtendsAll | LockBug::AnyExtension,
+                Op::Extend { .. },
+            ) => self.latest_extension.record(command),
+            (LockBug::AnySealOfLatecomers, Op::Seal { fence, .. }) => self.note_seal(fence),
+            // Stop the lock's clock, so that no reply seems late.
+            (LockBug::LateMajority, Op::Acquire { .. }) => {
+                self.clock_stopped_at.get_or_insert(now);
+            }
+            _ => {}
+        }
+    }
+
+    /// Makes `op` useless if it is an *undo*: the release of a key that a failed attempt has set.
+    fn spoil_undo(&self, op: &mut Op) {
+        let Op::Release { token, position } = op else { return };
+        let was_granted = self.granted_token == Some(*token);
+        if was_granted {
+            return;
+        }
+
+        // The node rejects an unknown token, so the key stays, although the lock considers it gone.
+        *token = Token::new(UNKNOWN_NONCE, 0);
+        // A release with a position would put the unknown client into the node's queue.
+        *position = None;
+    }
+
+    /// Whether `node` is the first of three or more, so that the others are still a majority.
+    fn is_spare_node(&self, node: NodeId) -> bool {
+        node.index() == 0 && self.config().quorum().nodes().len() > 2
+    }
+
+    // Replies and notifications. A bug can change what a reply says, or which commands it counts
+    // for: the lock takes the node and the command from the `CommandId` that comes with a reply.
+
+    /// Passes the reply to the command `id` to the lock. The bug may change the reply, drop it, or
+    /// deliver it with the ids of other commands.
+    fn handle_reply(&mut self, now: Instant, id: CommandId, op: &Op, reply: Reply) {
+        let reply = self.distort_reply(id, op, reply);
+        let node = id.node();
+        let answers_latest_attempt = self.latest_attempt.contains(id);
+        let answers_latest_extension = self.latest_extension.contains(id);
+        let is_extension = matches!(op, Op::Extend { .. });
+
+        match (self.bug, reply) {
+            // A reply to an old command counts for the latest one.
+            (LockBug::AnyReply, _) => {
+                let latest_id = self.latest_attempt.id_for(node).unwrap_or(id);
+                self.deliver(now, latest_id, reply);
+            }
+            (LockBug::AnyExtension, _) if is_extension => {
+                let latest_id = self.latest_extension.id_for(node).unwrap_or(id);
+                self.deliver(now, latest_id, reply);
+            }
+
+            // One node's acceptance counts for others too.
+            (LockBug::HalfIsEnough, Reply::Accepted { .. }) if answers_latest_attempt => {
+                self.deliver_first_acceptance_twice(now, id, reply);
+            }
+            (LockBug::DuplicateYes, Reply::Accepted { .. }) if answers_latest_attempt => {
+                self.deliver_duplicate_from_other_node(now, id, reply);
+            }
+            (LockBug::OneExtendsAll, Reply::Accepted { .. }) if answers_latest_extension => {
+                self.deliver_extension_from_all_nodes(now, id, reply);
+            }
+
+            // The lease gets a wrong end, or a wrong fence.
+            (LockBug::ExtendedFromReply, Reply::Accepted { .. }) if is_extension => {
+                self.deliver_extension_as_if_sent_now(now, id, reply);
+            }
+            (
+                LockBug::LargestFence | LockBug::SmallestFence,
+                Reply::Accepted { fence: Some(fence) },
+            ) if answers_latest_attempt => self.deliver_with_equal_fences(now, node, fence),
+
+            (LockBug::NoRefusals, Reply::Rejected { .. }) if self.is_acquiring() => {
+                // The lock never learns of the rejection.
+            }
+            (LockBug::OneByOne, _) => {
+                self.acquire_queue.remove(id);
+                self.deliver(now, id, reply);
+            }
+            _ => self.deliver(now, id, reply),
+        }
+    }
+
+    /// Returns what the lock hears instead of `reply`.
+    fn distort_reply(&self, id: CommandId, op: &Op, reply: Reply) -> Reply {
+        match (self.bug, op, reply) {
+            (LockBug::QuarantineIsYes, _, Reply::Quarantined { .. }) => {
+                Reply::Accepted { fence: None }
+            }
+            (LockBug::RejectionIsSilence, Op::Extend { .. }, Reply::Rejected { .. }) => {
+                Reply::Unknown
+            }
+            // The lock must not rely on an extension whose ttl the bug has halved.
+            (LockBug::ShortFirstExtension, ..) if self.first_extension.contains(id) => {
+                Reply::Rejected { remaining: None, fence: None }
+            }
+            // A seal asks a node to store a fence. The lock hears that very fence confirmed, even
+            // if the node has answered with a larger one.
+            (
+                LockBug::AnySeal | LockBug::AnySealOfLatecomers,
+                Op::Seal { fence, .. },
+                Reply::Accepted { .. },
+            ) => Reply::Accepted { fence: Some(*fence) },
+            (LockBug::AnySealOfLatecomers, Op::Acquire { .. }, Reply::Accepted { fence }) => {
+                Reply::Accepted { fence: fence.map(|fence| self.cap_fence_of_latecomer(fence)) }
+            }
+            _ => reply,
+        }
+    }
+
+    /// Gives `reply` to the correct lock, as the answer to the command `id`.
+    fn deliver(&mut self, now: Instant, id: CommandId, reply: Reply) {
+        self.client.lock.handle_reply(now, id, reply);
+    }
+
+    /// Applies the bug after the lock has handled a node's notification that it is its turn.
+    fn after_notification(&mut self, now: Instant, node_index: usize) {
+        if self.bug == LockBug::NotifiedIsYes && self.is_acquiring() {
+            let acquire_id =
+                NodeId::new(node_index).and_then(|node| self.latest_attempt.id_for(node));
+            if let Some(id) = acquire_id {
+                self.deliver(now, id, Reply::Accepted { fence: None });
+            }
+        }
+
+        if self.bug == LockBug::EndlessNotifications {
+            // A lock that has just subscribed makes an attempt, so pretend to subscribe again.
+            self.client.lock.handle_listening(now, NodeSet::EMPTY);
+            self.client.lock.handle_listening(now, NodeSet::first(MAX_NODES));
+        }
+    }
+
+    // The events and leases that the application sees.
+
+    /// Returns the event that the application gets instead of `event`.
+    fn distort_event(&mut self, now: Instant, mut event: Event) -> Event {
+        self.note_event(now, event);
+
+        if let Event::Granted(lease) = &mut event
+            && let Some(valid_until) = self.wrong_end_of_grant(now, lease)
+        {
+            // The lock has to believe the wrong end too, so replace it with one that does.
+            lease.valid_until = valid_until;
+            self.client.lock = Lock::adopt(*self.config(), now, lease);
+        }
+
+        if let Event::Granted(lease)
+        | Event::Extended(lease)
+        | Event::AtRisk { lease, .. }
+        | Event::Lost { lease, .. } = &mut event
+        {
+            *lease = self.distort_lease(*lease);
+        }
+        event
+    }
+
+    /// Records what the bug needs to know about `event` later.
+    fn note_event(&mut self, now: Instant, event: Event) {
+        match (self.bug, event) {
+            // The attempt has ended, so the lock's clock runs again.
+            (LockBug::LateMajority, _) => self.clock_stopped_at = None,
+            (LockBug::LongerLease, Event::Granted(_)) => {
+                self.overstates_until = Some(now.saturating_add(OVERSTATED_FOR));
+            }
+            (LockBug::NoUndo | LockBug::NoUndoAtOneNode, Event::Granted(lease)) => {
+                self.granted_token = Some(lease.token);
+            }
+            (
+                LockBug::HeldInRelease,
+                Event::Granted(lease) | Event::Extended(lease) | Event::AtRisk { lease, .. },
+            ) => self.lingering_lease = Some(lease),
+            (
+                LockBug::HeldInRelease,
+                Event::Released(_) | Event::Lost { .. } | Event::Failed { .. },
+            ) => self.lingering_lease = None,
+            _ => {}
+        }
+    }
+
+    /// Returns the end of a lease that is granted `now`, if the bug miscalculates it.
+    fn wrong_end_of_grant(&self, now: Instant, lease: &Lease) -> Option<Instant> {
+        if self.bug == LockBug::ValidFromReply {
+            return Some(now.saturating_add(self.config().validity()));
+        }
+        if self.bug == LockBug::LateMajority {
+            return Some(lease.valid_until.max(now.saturating_add(LATE_GRANT_VALIDITY)));
+        }
+        None
+    }
+
+    /// Lets `LongerLease` report the true lease again, once `OVERSTATED_FOR` has passed.
+    fn end_overstatement_if_due(&mut self, now: Instant) {
+        if self.overstates_until.is_some_and(|until| now >= until) {
+            self.overstates_until = None;
+        }
+    }
+
+    /// Returns the lease that the application sees instead of `lease`.
+    fn distort_lease(&self, mut lease: Lease) -> Lease {
+        if self.bug == LockBug::SameToken {
+            lease.token = self.first_token.unwrap_or(lease.token);
+        }
+        if self.bug == LockBug::LongerLease && self.overstates_until.is_some() {
+            let overstatement = self.config().ttl().as_duration() / OVERSTATEMENT_TTL_DIVISOR;
+            lease.valid_until = lease.valid_until.saturating_add(overstatement);
+        }
+        if self.bug == LockBug::SwappedFences {
+            lease.fence = lease.fence.map(swap_with_neighbour);
+        }
+        lease
+    }
+
+    // Extra votes. The correct lock counts each node once, however often it accepts. But it knows
+    // the sender of a reply only from the `CommandId`. So these bugs deliver an acceptance with
+    // another node's id.
+
+    /// Delivers the first acceptance from a second node too, so that the lock needs one vote less.
+    fn deliver_first_acceptance_twice(&mut self, now: Instant, id: CommandId, reply: Reply) {
+        let is_first = self.latest_attempt.accepted.is_empty();
+        self.latest_attempt.accepted.insert(id.node());
+
+        self.deliver(now, id, reply);
+        if is_first && let Some(other_id) = self.latest_attempt.first_unaccepted() {
+            self.deliver(now, other_id, reply);
+        }
+    }
+
+    /// Delivers an acceptance. A duplicate seems to come from a node that has not accepted.
+    fn deliver_duplicate_from_other_node(&mut self, now: Instant, mut id: CommandId, reply: Reply) {
+        let is_duplicate = self.latest_attempt.accepted.contains(id.node());
+        if is_duplicate && let Some(other_id) = self.latest_attempt.first_unaccepted() {
+            id = other_id;
+        }
+
+        self.latest_attempt.accepted.insert(id.node());
+        self.deliver(now, id, reply);
+    }
+
+    /// Delivers one node's acceptance of the latest extension as if every node had sent it.
+    fn deliver_extension_from_all_nodes(&mut self, now: Instant, id: CommandId, reply: Reply) {
+        let all_nodes = self.config().quorum().nodes();
+        for forged_id in self.latest_extension.ids_for(all_nodes) {
+            self.deliver(now, forged_id, reply);
+        }
+
+        // The real reply is repeated so that it comes last: a lock that has moved on to a new token
+        // releases the old one only on the last node that accepted it.
+        self.deliver(now, id, reply);
+    }
+
+    // Fences that the nodes have not agreed on. The correct lock seals the largest fence, and
+    // starts over if it then hears of a still larger one. These bugs hide the differences from it.
+
+    /// Holds acceptances back until they are a majority, and then delivers them all with the same
+    /// fence, so that the lock sees no need for a seal.
+    fn deliver_with_equal_fences(&mut self, now: Instant, node: NodeId, fence: Fence) {
+        let chosen = match self.latest_attempt.fence_to_grant {
+            None => fence,
+            Some(earlier) if self.bug == LockBug::LargestFence => earlier.max(fence),
+            Some(earlier) => earlier.min(fence),
+        };
+        self.latest_attempt.fence_to_grant = Some(chosen);
+
+        self.latest_attempt.accepted.insert(node);
+        let accepted = self.latest_attempt.accepted;
+        if accepted.len() >= self.config().quorum().majority() {
+            for id in self.latest_attempt.ids_for(accepted) {
+                self.deliver(now, id, Reply::Accepted { fence: Some(chosen) });
+            }
+        }
+    }
+
+    /// Records that the lock is sealing `fence`.
+    fn note_seal(&mut self, fence: Fence) {
+        self.latest_attempt.fence_to_grant = self.latest_attempt.fence_to_grant.max(Some(fence));
+    }
+
+    /// Returns the fence that the lock hears when a node accepts an acquire with `answered`.
+    ///
+    /// A *latecomer* answers after the seal has begun. If the lock is sealing 7 and the latecomer
+    /// answers 9, the lock hears 6. So it sends that node the seal of 7, instead of starting over.
+    fn cap_fence_of_latecomer(&self, answered: Fence) -> Fence {
+        if let Some(being_sealed) = self.latest_attempt.fence_to_grant
+            && let Some(just_below) = Fence::new(being_sealed.get() - 1)
+        {
+            return answered.min(just_below);
+        }
+        answered
+    }
+
+    // Wrong durations of extensions. The correct lock asks each node for the full ttl. It counts
+    // the new validity from when it sent the command, and reads that time from the `CommandId` that
+    // comes back with the reply.
+
+    /// Halves the ttl in `command` and records it, if it belongs to the lock's first extension.
+    fn halve_ttl_if_first_extension(&mut self, command: &mut Command) {
+        let round = command.id.round();
+        let first_round = self.first_extension.number().unwrap_or(round);
+
+        if round == first_round
+            && let Op::Extend { ttl, .. } = &mut command.op
+        {
+            let half_ttl_ms = u64::from(ttl.as_millis() / 2);
+            *ttl = Ttl::from_millis(half_ttl_ms).unwrap_or(*ttl);
+            self.first_extension.record(*command);
+        }
+    }
+
+    /// Delivers the acceptance of an extension so that its validity counts from `now`.
+    fn deliver_extension_as_if_sent_now(&mut self, now: Instant, id: CommandId, reply: Reply) {
+        // The forged id makes the lease too long, but only the real id counts as a vote.
+        if let Some(forged_id) = self.forge_id_of_new_extension(now, id.node()) {
+            self.deliver(now, forged_id, reply);
+        }
+        self.deliver(now, id, reply);
+    }
+
+    /// Returns the id that an extension would have if the lock sent it to `node` right `now`.
+    ///
+    /// Only a lock can make ids, so a copy of the lock does. The real lock accepts any id with its
+    /// token, and counts the validity from the time in that id.
+    fn forge_id_of_new_extension(&self, now: Instant, node: NodeId) -> Option<CommandId> {
+        // A lock runs one extension at a time, so the current one has to fail first.
+        let mut copy = self.client.lock;
+        for id in self.latest_extension.ids() {
+            copy.handle_reply(now, id, Reply::Unknown);
+        }
+        // This fails only if the lease is over, and then there is nothing to prolong.
+        let _ = copy.extend(now);
+
+        std::iter::from_fn(|| copy.poll_command())
+            .map(|command| command.id)
+            .find(|id| id.node() == node)
+    }
 }
 
 impl Client for PlantedLock {
@@ -184,5 +621,138 @@ impl Hash for PlantedLock {
 
         (bug, client, used_round, latest_command, used_token, lingering_lease, used_time)
             .hash(state);
+    }
+}
+
+/// Swaps 2 with 3, 4 with 5, and so on. Fence 1 stays, because 0 is no fence.
+fn swap_with_neighbour(fence: Fence) -> Fence {
+    Fence::new(fence.get() ^ 1).unwrap_or(fence)
+}
+
+/// Returns `config` with the bug applied. It stays as it is if the result would be invalid.
+fn distort_config(bug: LockBug, config: Config) -> Config {
+    if bug == LockBug::NoDriftMargin {
+        with_full_validity(config).unwrap_or(config)
+    } else if bug == LockBug::HalfValidity {
+        with_half_validity(config).unwrap_or(config)
+    } else if bug == LockBug::NoJitter {
+        config.with_retry(config.retry().with_delays(Retry::MIN_DELAY, Retry::MIN_DELAY))
+    } else {
+        config
+    }
+}
+
+/// Returns settings whose validity is the whole ttl of `config`.
+fn with_full_validity(config: Config) -> Option<Config> {
+    // Even without drift the lock subtracts a fixed margin, so add that to its ttl.
+    // `distort_command` puts the original ttl back into the commands.
+    let no_drift = Drift::from_ppm(0)?;
+    let ttl = config.ttl().as_duration() + no_drift.margin(config.ttl());
+
+    let mut longer = Config::new(config.quorum(), Ttl::new(ttl).ok()?).ok()?;
+    longer = longer.with_drift(no_drift).ok()?;
+    longer = longer.with_min_validity(config.min_validity()).ok()?;
+    longer = longer.with_node_timeout(config.node_timeout()).ok()?;
+    longer = longer.with_retry(config.retry());
+    if let Some(renewal) = config.renewal() {
+        longer = longer.with_renewal(renewal);
+    }
+    Some(longer)
+}
+
+fn with_half_validity(config: Config) -> Option<Config> {
+    let drift = Drift::from_ppm(HALF_TTL_PPM)?;
+    config.with_drift(drift).ok()
+}
+
+/// The unanswered acquires of the latest attempt.
+///
+/// The correct lock sends its acquires to all nodes at once. `OneByOne` puts them into a queue, and
+/// sends only the head. A reply removes the head, so that the next node is asked. With any other
+/// bug, the queue stays empty.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct AcquireQueue(Round);
+
+impl AcquireQueue {
+    const EMPTY: Self = Self(Round::EMPTY);
+
+    /// Adds an acquire, and forgets those of earlier attempts.
+    fn push(&mut self, acquire: Command) {
+        self.0.record(acquire);
+    }
+
+    fn remove(&mut self, id: CommandId) {
+        self.0.commands.retain(|command| command.id != id);
+    }
+
+    fn head(&self) -> Option<Command> {
+        self.0.commands.first().copied()
+    }
+
+    /// Sends the head, unless it is the acquire that is already `in_flight`.
+    fn send_head_if_new(&self, in_flight: Option<Command>, out: &mut Outbox<CoreRequest>) {
+        if let Some(head) = self.head()
+            && Some(head) != in_flight
+        {
+            out.command(&head);
+        }
+    }
+
+    const fn as_round(&self) -> &Round {
+        &self.0
+    }
+}
+
+/// The commands of one round, and what the bug has noted about their replies.
+///
+/// The lock matches replies to commands by id, so a bug needs these ids to forge a reply.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Round {
+    commands: Vec<Command>,
+    /// The nodes that have accepted their command.
+    accepted: NodeSet,
+    /// The fence with which the bug lets this attempt succeed; `None` until it has chosen one.
+    fence_to_grant: Option<Fence>,
+}
+
+impl Round {
+    const EMPTY: Self =
+        Self { commands: Vec::new(), accepted: NodeSet::EMPTY, fence_to_grant: None };
+
+    /// Adds `command`. If it begins another round, the recorded one is forgotten.
+    fn record(&mut self, command: Command) {
+        let begins_new_round = self.number().is_some_and(|number| number != command.id.round());
+        if begins_new_round {
+            *self = Self::EMPTY;
+        }
+        self.commands.push(command);
+    }
+
+    /// Returns the number that the lock has given to this round; `None` if it has no commands.
+    fn number(&self) -> Option<u32> {
+        self.commands.first().map(|command| command.id.round())
+    }
+
+    fn ids(&self) -> impl Iterator<Item = CommandId> {
+        self.commands.iter().map(|command| command.id)
+    }
+
+    fn contains(&self, id: CommandId) -> bool {
+        self.ids().any(|recorded| recorded == id)
+    }
+
+    /// Returns the id of the command that was sent to `node`.
+    fn id_for(&self, node: NodeId) -> Option<CommandId> {
+        self.ids().find(|id| id.node() == node)
+    }
+
+    /// Returns the ids of the commands that were sent to `nodes`.
+    fn ids_for(&self, nodes: NodeSet) -> Vec<CommandId> {
+        self.ids().filter(|id| nodes.contains(id.node())).collect()
+    }
+
+    /// Returns the id of the first command that its node has not accepted.
+    fn first_unaccepted(&self) -> Option<CommandId> {
+        self.ids().find(|id| !self.accepted.contains(id.node()))
     }
 }

@@ -1,9 +1,7 @@
 //! A node whose scripts have a planted bug, to test that the harness finds the bug.
 //!
-//! A [`Cell`] is the correct model of one lock on one node: its key, its fence number and its queue
-//! of waiters. [`PlantedNode`] changes a cell before or after a script runs, or answers in its
-//! place. A *reservation* is a key that a node keeps for the next waiter. A *seal* raises the
-//! node's fence to the one that the client has chosen.
+//! [`PlantedNode`] changes a correct [`Cell`] before or after a script runs, or answers in its
+//! place.
 
 use redlatch_core::{Fence, Op, Reply, Token};
 use redlatch_node::{Cell, Key, Notify, WallMillis, is_reservation, no_listener, reservation};

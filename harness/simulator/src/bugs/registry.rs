@@ -1,8 +1,8 @@
 //! Describes planted bugs, and where the harness looks for them.
 //!
-//! A planted bug is a deliberate mistake that the harness must find, in one of two *places*: the
-//! model checker tries every interleaving within small [`Bounds`], and the simulator runs random
-//! plans of faults. The neighbouring files list the bugs, with one `Entry` for each.
+//! The harness must find each bug in one of two *places*: the model checker tries every
+//! interleaving within small [`Bounds`], and the simulator runs random plans of faults. The
+//! neighbouring files list the bugs, with one `Entry` for each.
 
 use super::{LockBug, NodeBug, Planted};
 use crate::check::Invariant;

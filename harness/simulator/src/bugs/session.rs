@@ -1,6 +1,5 @@
 //! Lists the bugs that can be planted in sessions, to test that the simulator finds them.
 //!
-//! A session is the layer around the lock that cleans up after an acquire, and explains its errors.
 //! `system::session` implements the bugs. Exactly one invariant finds each of them.
 
 use super::registry::{Entry, SYNCHRONOUS_SIMULATION, bug};

@@ -1,8 +1,7 @@
 //! Checks that a simulated client retries only as often as it may (invariants I11 and I13).
 //!
-//! An acquire consists of *attempts*, each with a new token. The checker sees only requests, so an
-//! attempt begins with the first request for its token. Between two attempts the client backs off,
-//! unless a node *notifies* it that the lock is free.
+//! The checker sees only requests, so an attempt begins with the first request for its token.
+//! Between two attempts the client backs off, unless a node notifies it.
 //!
 //! ```text
 //! began                                                began + max_wait
@@ -10,17 +9,15 @@
 //! ```
 //!
 //! An attempt takes at most a ttl. Only the first may outlast `max_wait`, the application's limit.
-//!
-//! Times other than `now` are nanoseconds on the client's clock.
 
-use redlatch_core::Token;
+use redlatch_core::{Cause, NodeId, NodeSet, Token};
 
 use crate::check::limits::{Limits, ROUNDING_SLACK};
 use crate::check::operation::Operation;
 use crate::check::promises::Promises;
-use crate::check::{Checker, ClientView, Invariant, format_ms};
+use crate::check::{Answer, Checker, ClientView, Invariant, format_ms};
 use crate::clock::TrueTime;
-use crate::history::TokenName;
+use crate::history::{Asked, TokenName};
 
 /// The checker's view of one attempt, and of the lease that it may lead to.
 #[derive(Debug, Default)]
@@ -93,6 +90,47 @@ impl Checker {
             attempt.polled_at = Some(client_time);
         }
     }
+
+    // When a session has to stop acquiring (I11): at the end of its budget, or if nodes *deny
+    // access*, for example because the password is wrong. Retrying does not help then, so an
+    // acquire ends as soon as the remaining nodes are no majority.
+
+    /// Sets the maximum number of commands that the client may send for one acquire.
+    pub(crate) fn set_max_commands(&mut self, client: usize, max_commands: u32) {
+        self.clients[client].session.max_commands = Some(max_commands);
+    }
+
+    /// Counts a command with `token`, and checks that the budget allows it.
+    pub(super) fn charge_to_budget(&mut self, client: usize, now: TrueTime, token: &Token) {
+        let view = &mut self.clients[client];
+        // An earlier acquire may still be cleaning up, which does not count for this one.
+        if TokenName::of(token).acquire != view.latest_acquire {
+            return;
+        }
+
+        view.session.commands += 1;
+        let commands = view.session.commands;
+        if view.session.max_commands.is_some_and(|max_commands| commands > max_commands) {
+            self.violate(Invariant::Termination, now, Some(client), || {
+                format!("c{client} sends command {commands} of one acquire")
+            });
+        }
+    }
+
+    /// Checks that no acquire continues after denials have ruled out a majority.
+    pub(super) fn check_denied_acquire_has_ended(&mut self, client: usize, now: TrueTime) {
+        let view = &self.clients[client];
+        if !matches!(view.operation, Operation::Acquiring { .. }) {
+            return;
+        }
+
+        let accessible_nodes = view.limits.nodes - view.session.denied.len();
+        if accessible_nodes < view.limits.majority {
+            self.violate(Invariant::Termination, now, Some(client), || {
+                format!("c{client} goes on to acquire, though most nodes deny access")
+            });
+        }
+    }
 }
 
 impl ClientView {
@@ -123,4 +161,102 @@ fn is_attempt_allowed(limits: &Limits, number: u32, waited: u64) -> bool {
     // while the client connects, it may be repeated once.
     let guaranteed_attempts = if limits.must_connect && limits.tries_once { 2 } else { 1 };
     number <= guaranteed_attempts || waited <= limits.max_wait.saturating_add(ROUNDING_SLACK)
+}
+
+/// The checker's view of the session of a client's latest acquire.
+#[derive(Debug, Default)]
+pub(super) struct SessionView {
+    /// The nodes that denied access with their latest answer.
+    pub(super) denied: NodeSet,
+    /// The number of commands so far that count towards the budget.
+    commands: u32,
+    /// The budget; `None` if there is no limit.
+    max_commands: Option<u32>,
+}
+
+impl SessionView {
+    pub(super) const fn begin_acquire(&mut self) {
+        self.denied = NodeSet::EMPTY;
+        self.commands = 0;
+    }
+
+    pub(super) const fn has_budget(&self) -> bool {
+        self.max_commands.is_some()
+    }
+
+    /// Records whether `node` denies access, according to its latest answer.
+    /// A denied seal, the second round of an attempt, counts like a denied acquire.
+    pub(super) fn note_access(&mut self, node: NodeId, answer: &Answer) {
+        if !answer.is_denied {
+            self.denied.remove(node);
+            return;
+        }
+
+        match answer.asked {
+            Asked::Acquire | Asked::Seal | Asked::Extend => self.denied.insert(node),
+            // A node that denies only these commands may still accept an acquire.
+            Asked::Release | Asked::Connect => {}
+        }
+    }
+}
+
+/// The pauses of one acquire.
+///
+/// A client that finds the lock taken has to pause. It may cut the pause short when a node notifies
+/// it that the lock is free. But it must not do so twice in a row, or waiters could keep waking
+/// each other.
+#[derive(Debug, Default)]
+pub(super) struct Backoff {
+    /// The current pause; `None` during an attempt.
+    pause: Option<Pause>,
+    /// How many consecutive pauses notifications have cut short.
+    cut_short_in_a_row: u32,
+}
+
+#[derive(Debug)]
+enum Pause {
+    /// The lock was taken, so the client has to wait.
+    Required { until: u64 },
+    /// The attempt failed for another reason, so the next may follow at once.
+    Optional,
+}
+
+impl Backoff {
+    /// Begins the pause after an attempt that failed because of `cause`.
+    pub(super) fn begin_pause(&mut self, client_time: u64, cause: &Cause, min_delay: u64) {
+        let Cause::Contended { retry_after } = cause else {
+            self.pause = Some(Pause::Optional);
+            return;
+        };
+
+        let length = match retry_after {
+            // There is no need to wait for longer than the holder's keys live.
+            Some(retry_after) => min_delay.min(retry_after.as_nanos() as u64),
+            None => min_delay,
+        };
+        self.pause = Some(Pause::Required { until: client_time + length });
+    }
+
+    /// Ends the pause, because an attempt begins.
+    fn end_pause(&mut self, client_time: u64, is_handling_notification: bool) {
+        let is_early = match self.pause.take() {
+            Some(Pause::Required { until }) => client_time + ROUNDING_SLACK < until,
+            Some(Pause::Optional) | None => false,
+        };
+
+        // Other early attempts are fine: a client also retries once it has subscribed.
+        if is_early && is_handling_notification {
+            self.cut_short_in_a_row += 1;
+        } else {
+            self.cut_short_in_a_row = 0;
+        }
+    }
+
+    pub(super) const fn is_pausing(&self) -> bool {
+        self.pause.is_some()
+    }
+
+    const fn was_cut_short_twice(&self) -> bool {
+        self.cut_short_in_a_row >= 2
+    }
 }

@@ -1,8 +1,7 @@
 //! Checks that a simulated client is right to rely on its lock (invariants I1, I2 and I8).
 //!
-//! A *belief* is a lease that a client thinks it holds. A node *backs* it if no rival can get that
-//! node's vote: the node has the client's key, or may not vote. A majority has to back each belief
-//! until it ends. Keys expire at known times, so the checker can look ahead to that end:
+//! A majority has to back each belief until it ends. Keys expire at known times, so the checker can
+//! look ahead to that end:
 //!
 //! ```text
 //! now                   too few keys are left                the lease ends

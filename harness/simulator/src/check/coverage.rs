@@ -1,7 +1,7 @@
 //! Coverage: which of the situations worth testing occurred in a run.
 //!
-//! A simulated run in which nothing hard happens proves little. So a *campaign*, a series of runs
-//! with random faults, also has to show that it has reached each [`Situation`].
+//! A simulated run in which nothing hard happens proves little. So a campaign also has to show that
+//! it has reached each [`Situation`].
 
 use std::fmt;
 

@@ -8,9 +8,6 @@
 //! | acquiring | its attempt, or its pause before the next one |
 //! | holding | its lease |
 //! | releasing | the time that a release may take |
-//!
-//! A *poller* is a waiter that gets no notifications, and so asks the nodes whether it is its turn.
-//! Times other than `now` are nanoseconds on the client's clock.
 
 use redlatch_core::Lease;
 

@@ -1,26 +1,30 @@
-//! Checks that the fences of a simulated run are unique and in order (invariants I3 to I5).
-//!
-//! A *fence* is a number that grows with each grant, so that the protected resource can reject a
-//! former holder. Each node stores the largest one that it has seen. Readers, whose tokens are
-//! *shared*, may have the same fence.
+//! Checks the fences of a simulated run (invariants I3 to I7).
 //!
 //! A new fence has to:
 //!
 //! - differ from all earlier ones (I3);
-//! - exceed its *floor*, the largest fence that was granted before its acquire began (I4);
+//! - exceed its floor (I4);
 //! - exceed the fences that were granted during its acquire, too (I5).
 //!
-//! `judge` makes these comparisons. This file relaxes them for runs in which nodes lose data.
+//! `judge` makes these comparisons, in which readers may have the same fence. This file relaxes
+//! them for runs in which nodes lose data.
+//!
+//! The nodes also have to remember the fence (I6), and it has to protect the resource (I7).
 
+use std::cmp::Ordering;
 use std::time::Duration;
 
 use redlatch_core::{Fence, Lease, Token};
 
-use crate::check::{Checker, Invariant, Nodes, Situation};
+use crate::check::attempt::Attempt;
+use crate::check::limits::Limits;
+use crate::check::operation::Operation;
+use crate::check::{Answer, Checker, ClientView, Invariant, Nodes, Situation};
 use crate::clock::{MICROSECOND, TrueTime};
-use crate::history::TokenName;
+use crate::history::{Answered, Asked, TokenName};
+use crate::judge;
 use crate::judge::Grant;
-use crate::plan::{CLOCK_ORDER_GAP_MS, Plan};
+use crate::plan::{CLOCK_ORDER_GAP_MS, Plan, ResourceMode};
 
 /// A time after all grants.
 const END_OF_TIME: Duration = Duration::MAX;
@@ -178,9 +182,217 @@ impl Checker {
             });
         }
     }
+
+    // Stored fences (I6). A node is a *witness* of all fences up to its fence number. If a holder
+    // has a majority of witnesses, the next holder's majority includes one of them, and so leads to
+    // a larger fence.
+
+    /// Checks that a majority of nodes has a number as large as a newly granted `fence` (I6).
+    fn check_fence_is_stored(
+        &mut self,
+        nodes: &impl Nodes,
+        client: usize,
+        now: TrueTime,
+        token: &Token,
+        fence: u64,
+    ) {
+        let view = &self.clients[client];
+        let Limits { nodes: count, majority, .. } = view.limits;
+        let token = TokenName::of(token);
+
+        let witnesses = count_witnesses(view, fence, nodes);
+        if witnesses < majority {
+            self.violate(Invariant::FenceWitness, now, Some(client), || {
+                format!(
+                    "c{client} was granted {token} with fence {fence}, but only {witnesses} of \
+                     {count} nodes have a number as large"
+                )
+            });
+        }
+    }
+
+    /// Checks that each holder still has a majority of witnesses after a node's number fell (I6).
+    pub(crate) fn check_fence_fall(&mut self, nodes: &impl Nodes, resource: usize, now: TrueTime) {
+        for client in 0..self.clients.len() {
+            let view = &self.clients[client];
+            let Some(belief) = view.valid_belief(resource, now) else { continue };
+            let Some(fence) = belief.fence else { continue };
+
+            if count_witnesses(view, fence, nodes) < view.limits.majority {
+                self.violate(Invariant::FenceWitness, now, Some(client), || {
+                    format!("a number fell below fence {fence}, which c{client} holds")
+                });
+            }
+        }
+    }
+
+    // Readers that overlap have the same fence (part of I5). A resource rejects all but the
+    // largest, so a reader that joined with a larger fence would lock the other readers out.
+    //
+    // To find the fence of the other readers, a reader waits for all nodes before it seals:
+    //
+    // attempt begins              half of its time               attempt ends
+    // |----- waits for all nodes -----|----- a majority is enough -----|
+    //
+    // A reader that seals without some node may miss that fence, so this check then ends for its
+    // resource.
+
+    /// Records that the client sends a seal. If a reader has stopped waiting for all nodes by then,
+    /// the readers of its resource may have different fences for the rest of the run.
+    pub(super) fn observe_seal(&mut self, client: usize, client_time: u64, token: &Token) {
+        let view = &mut self.clients[client];
+        view.attempt.has_sealed = true;
+
+        let may_miss_a_node = client_time >= view.attempt.awaits_all_nodes_until;
+        if token.is_shared() && may_miss_a_node {
+            self.expects_equal_reader_fences[view.resource] = false;
+        }
+    }
+
+    /// Checks that the `fence` of a new reader is that of all current readers.
+    fn check_readers_share_fence(
+        &mut self,
+        nodes: &impl Nodes,
+        client: usize,
+        now: TrueTime,
+        fence: u64,
+    ) {
+        let resource = self.clients[client].resource;
+        if !self.expects_equal_reader_fences[resource] {
+            return;
+        }
+
+        for (other, view) in self.clients.iter().enumerate() {
+            // A belief is the lease on which a client relies. The new reader has none yet.
+            let belief = view.valid_belief(resource, now);
+            let Some(reader) = belief.filter(|belief| belief.token.is_shared()) else { continue };
+            // Fences begin at 1, so a missing one is smaller than all.
+            let theirs = reader.fence.unwrap_or(0);
+
+            let is_allowed = match fence.cmp(&theirs) {
+                Ordering::Equal => true,
+                Ordering::Less => false,
+                // Where the other reader has lost its key, a writer's failed attempt can raise the
+                // node's fence. Too few nodes may then be left to tell the new reader the old one.
+                Ordering::Greater => view.has_lost_a_key(&reader.token, nodes, now),
+            };
+            if !is_allowed {
+                self.violate(Invariant::HoldOrder, now, Some(client), || {
+                    format!("c{client} reads with fence {fence} while c{other} reads with {theirs}")
+                });
+                return;
+            }
+        }
+    }
+
+    // The resource (I7). A holder sends its fence with each read and write. It *loses an update* if
+    // it overwrites a value that it has not read.
+
+    /// Checks the resource's decision on an access (I7).
+    pub(crate) fn check_access(&mut self, now: TrueTime, access: &Accessed) {
+        let Accessed { client, resource, token, fence, accepted, is_write, lost_update } = *access;
+        if !accepted {
+            self.cover(Situation::OldFenceRejected);
+            return;
+        }
+
+        // A resource that checks fewer fences is expected to lose updates.
+        if lost_update && self.resource_mode == ResourceMode::FencedReadsAndWrites {
+            self.report(now, client, [judge::lost_update(resource, client, Some(fence))]);
+        } else if lost_update {
+            self.cover(Situation::LostUpdate);
+        }
+
+        // Readers, whose tokens are shared, may have the same fence, so only writers are checked.
+        let is_fenced = self.resource_mode.checks_fence(is_write);
+        if is_fenced && !token.is_shared() {
+            self.check_accepted_fence(now, access);
+        }
+    }
+
+    /// Checks that the fences that a resource accepts never decrease, and have one writer each.
+    fn check_accepted_fence(&mut self, now: TrueTime, access: &Accessed) {
+        let Accessed { client, resource, token, fence, .. } = *access;
+
+        match self.highest_accepted[resource] {
+            Some(highest) if fence < highest.fence => {
+                self.violate(Invariant::Resource, now, Some(client), || {
+                    let highest = highest.fence;
+                    format!("the resource accepted fence {fence} of c{client} after {highest}")
+                });
+            }
+            Some(highest) if fence == highest.fence && token != highest.token => {
+                self.violate(Invariant::Resource, now, Some(client), || {
+                    let owner = TokenName::of(&highest.token);
+                    let token = TokenName::of(&token);
+                    format!("the resource accepted fence {fence} of {owner} and of {token}")
+                });
+            }
+            Some(_) | None => {
+                self.highest_accepted[resource] = Some(AcceptedFence { fence, token })
+            }
+        }
+    }
 }
 
 /// Returns the time on each node's wall clock, in milliseconds.
 fn wall_clocks(nodes: &impl Nodes, now: TrueTime) -> impl Iterator<Item = u64> {
     (0..nodes.count()).map(move |node| nodes.wall(node, now))
+}
+
+/// Counts the client's nodes whose number is at least `fence`.
+fn count_witnesses(view: &ClientView, fence: u64, nodes: &impl Nodes) -> usize {
+    (0..view.limits.nodes).filter(|&node| nodes.fence(node, view.resource) >= fence).count()
+}
+
+impl ClientView {
+    /// Returns until when an attempt that begins at `client_time` waits for all nodes.
+    pub(super) fn end_of_wait_for_all_nodes(&self, client_time: u64) -> u64 {
+        let Limits { node_timeout, validity, max_wait, .. } = self.limits;
+
+        // A request can leave after its acquire has ended. No grant follows, so any start will do.
+        let began = if let Operation::Acquiring { began, .. } = self.operation { began } else { 0 };
+        let until_acquire_ends = began.saturating_add(max_wait).saturating_sub(client_time);
+
+        let time_for_attempt = node_timeout.min(validity).min(until_acquire_ends);
+        client_time + time_for_attempt / 2
+    }
+
+    /// Whether any node has lost the key of this client's `token`.
+    fn has_lost_a_key(&self, token: &Token, nodes: &impl Nodes, now: TrueTime) -> bool {
+        (0..nodes.count()).any(|node| {
+            let has_key_now = nodes.has(node, self.resource, now, token);
+            self.attempt.promises.has_lost_key(node, has_key_now)
+        })
+    }
+}
+
+impl Attempt {
+    /// Ends the wait for all nodes if `answer` shows that one of them has not accepted the attempt.
+    pub(super) fn note_answer(&mut self, client_time: u64, answer: &Answer) {
+        let is_of_this_attempt = answer.asked == Asked::Acquire && self.token == Some(answer.token);
+        if is_of_this_attempt && answer.answered != Answered::Accepted {
+            self.awaits_all_nodes_until = client_time;
+        }
+    }
+}
+
+/// A worker's read or write, and whether the resource accepted it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Accessed {
+    pub(crate) client: usize,
+    pub(crate) resource: usize,
+    pub(crate) token: Token,
+    pub(crate) fence: u64,
+    pub(crate) accepted: bool,
+    pub(crate) is_write: bool,
+    /// Whether this is a write that overwrote a value that the client had not read.
+    pub(crate) lost_update: bool,
+}
+
+/// A fence that a resource has accepted, and the token of the lease that it came from.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AcceptedFence {
+    fence: u64,
+    token: Token,
 }

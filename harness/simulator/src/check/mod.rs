@@ -8,26 +8,20 @@
 //! The simulator calls the checker after each step, and the checker keeps the first violation. Each
 //! submodule adds the methods for one group of invariants; `observe` has the main entry points.
 //!
-//! *True time* is the simulator's clock, from which those of clients and nodes may drift. A *fence*
-//! is a number that grows with each grant. *Readers* are clients that share a lock.
+//! Times are in nanoseconds. `now` is true time, and `client_time` is the client's reading then.
+//! Other times of a client are readings too, unless their module says otherwise.
 
 mod attempt;
-mod backoff;
 mod belief;
 mod cleanup;
 mod coverage;
 mod deadline;
 mod explanation;
 mod fences;
-mod late_acceptance;
 mod limits;
 mod observe;
 mod operation;
 mod promises;
-mod readers;
-mod resource;
-mod session;
-mod stored_fences;
 
 use std::fmt;
 
@@ -39,19 +33,15 @@ pub use coverage::{Coverage, Situation};
 use crate::clock::TrueTime;
 use crate::judge::{Broken, Fences, Grant};
 use crate::plan::{Plan, ResourceMode};
-use attempt::Attempt;
-use backoff::Backoff;
+use attempt::{Attempt, Backoff, SessionView};
 pub(crate) use belief::first_time;
-use cleanup::Cleanup;
+use cleanup::{Cleanup, LateAcceptances};
 pub(crate) use explanation::Sighting;
-use fences::FenceGuarantee;
-use late_acceptance::LateAcceptances;
+pub(crate) use fences::Accessed;
+use fences::{AcceptedFence, FenceGuarantee};
 use limits::Limits;
 pub(crate) use observe::{Answer, Handled};
 use operation::Operation;
-use resource::AcceptedFence;
-pub(crate) use resource::Accessed;
-use session::SessionView;
 
 /// The checker's view of the nodes.
 pub trait Nodes {

@@ -7,14 +7,10 @@
 //! 2. `observe_request`, for each request that the lock sends to a node;
 //! 3. `observe_event` (in `operation`), for each event that it reports to the application;
 //! 4. `observe_state`, with the lease and the timer that it is left with.
-//!
-//! A *belief* is a lease that the client thinks it holds. A *late acceptance* is a node's yes to an
-//! attempt that the client has given up. `now` is the simulator's true time, and `client_time` is
-//! what the client's own clock shows then. Both are in nanoseconds.
 
 use redlatch_core::{Lease, NodeId, NodeSet, Token};
 
-use crate::check::backoff::Backoff;
+use crate::check::attempt::Backoff;
 use crate::check::operation::Operation;
 use crate::check::{Checker, Nodes, Situation};
 use crate::clock::TrueTime;

@@ -2,7 +2,7 @@
 //!
 //! The checker follows each client with a small state machine, `Operation`. Each event of the
 //! client's lock must be a legal transition, and the lease that the lock reports must agree with
-//! these events. `now` is the simulator's true time, and `client_time` that of the client's clock.
+//! these events.
 
 use redlatch_core::{Cause, Event, Lease, Token};
 

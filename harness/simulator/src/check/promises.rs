@@ -3,8 +3,6 @@
 //! A node that accepts an acquire or an extension *promises* to keep the key for a time. While the
 //! promises of a majority stand, the client must not report a loss (invariant I12). Once rejections
 //! have taken that majority away, it must (I13).
-//!
-//! Times other than `now` are nanoseconds on the client's clock.
 
 use redlatch_core::Loss;
 

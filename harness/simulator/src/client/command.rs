@@ -1,13 +1,26 @@
-//! A command of the real Rust client, in the form that the simulator's network carries.
+//! Decodes the real Rust client's commands for the simulator's network, and encodes the replies as
+//! Redlatch's scripts on a real Redis would return them.
 //!
 //! The simulator's replies have no room for details. So a node writes those into the [`Command`],
 //! which comes back with the reply, and both together are then encoded for the client.
+//!
+//! Simulated nodes know only the operations on a lock. The answer to any other command, such as a
+//! login or a subscription, does not depend on their state, so it is worked out here.
 
-use redlatch_core::{Op, Standing, Token};
-use redlatch_node::{WallMillis, correct_proposal};
+use redlatch_core::names::{JOIN, TURN};
+use redlatch_core::wire::batch;
+use redlatch_core::{Op, Reply, Standing, Token};
+use redlatch_node::{Node, Value, WallMillis, correct_proposal, encode, no_listener};
 
+use crate::client::variation::BYSTANDER;
 use crate::history::Asked;
 use crate::system::{Request, asked, is_poll};
+
+/// The status codes of the scripts.
+const ACCEPTED: i64 = 1;
+const REJECTED: i64 = 0;
+/// A script's answer if there is no remaining time to report.
+const NO_TTL: i64 = -1;
 
 /// A Redis command of the client, as it travels to a simulated node and back with the reply.
 #[derive(Clone, Copy, Debug)]
@@ -21,7 +34,7 @@ pub struct Command {
     /// The node's wall clock when it ran this lock command; `None` until then.
     pub(super) time: Option<WallMillis>,
     /// Whether the node replaced the client's timestamp with its own time.
-    pub(super) is_corrected: bool,
+    is_corrected: bool,
     /// The client's place in the node's queue; `None` unless the client polls.
     pub(super) standing: Option<Standing>,
 }
@@ -77,4 +90,109 @@ impl Request for Command {
     fn is_poll(&self) -> bool {
         matches!(&self.kind, Kind::Lock(op) if is_poll(op))
     }
+}
+
+/// A command of the client.
+pub(super) enum Decoded {
+    /// An operation on the lock under test.
+    Lock(Op),
+    /// Any other command, and the bytes that Redis would answer.
+    Other { answer: Vec<u8> },
+}
+
+/// Whether a server knows the client's scripts, so that it can run them by their hash.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ScriptCache {
+    Empty,
+    Loaded,
+}
+
+/// Decodes the arguments of a command for the node with index `node`.
+pub(super) fn decode(args: &[&[u8]], node: usize, scripts: ScriptCache) -> Decoded {
+    if let Some(answer) = fixed_answer(args, scripts) {
+        return Decoded::Other { answer };
+    }
+    if let Ok(redlatch_node::Command::Op { op, .. }) = redlatch_node::Command::parse(args) {
+        return Decoded::Lock(op);
+    }
+
+    // An empty node can answer the rest. Each server needs a run id of its own, other than 0.
+    let run_id = node as u64 + 1;
+    let any_time = 0;
+    let answer = Node::new(run_id).execute(any_time, args, &mut no_listener);
+    Decoded::Other { answer: answer.encode() }
+}
+
+/// Returns the answer to a command that needs no node.
+fn fixed_answer(args: &[&[u8]], scripts: ScriptCache) -> Option<Vec<u8>> {
+    match args {
+        [b"SUBSCRIBE", channel] => {
+            let subscriptions = Value::Int(1);
+            Some(Value::encode_push("subscribe", channel, &subscriptions))
+        }
+        [b"EVALSHA", ..] if scripts == ScriptCache::Empty => {
+            Some(b"-NOSCRIPT No matching script. Please use EVAL.\r\n".to_vec())
+        }
+        // The release of an unrelated lock, which only serves to fill a batch.
+        [b"EVALSHA" | b"EVAL", _script, _key_count, key, ..] if *key == BYSTANDER.as_bytes() => {
+            Some(Value::ints([ACCEPTED]).encode())
+        }
+        _ => None,
+    }
+}
+
+/// Returns the answer of a script that ran alone.
+pub(super) fn encode_reply(command: &Command, op: &Op, reply: &Reply) -> Vec<u8> {
+    if *reply == Reply::Unknown {
+        return b"-ERR the script was stopped\r\n".to_vec();
+    }
+    // Only a waiter that polls gets a standing: its place in the queue.
+    if let Some(standing) = command.standing {
+        return encode_standing(standing).encode();
+    }
+
+    // A node reports its clock if it has corrected the client's timestamp, and with a rejection.
+    let reports_time = command.is_corrected || matches!(reply, Reply::Rejected { .. });
+    let node_time = if reports_time { command.time } else { None };
+    encode(op, reply, node_time).encode()
+}
+
+/// Returns the answer to a member of a batch, or `None` if the client must send it again alone.
+///
+/// Unlike a real node, the simulated one has already run such a member, so it then runs twice.
+pub(super) fn encode_in_batch(command: &Command, reply: &Reply) -> Option<Value> {
+    // The other members are releases of unrelated locks, which only fill the batch.
+    let Kind::Lock(op) = command.kind else { return Some(Value::Int(ACCEPTED)) };
+
+    // Only a rejected acquire gets a full answer.
+    if let (Op::Acquire { .. }, Reply::Rejected { .. }) = (op, reply) {
+        return Some(encode(&op, reply, command.time));
+    }
+
+    // Any other reply has to fit into a status code, which has no room for the node's clock.
+    if command.is_corrected {
+        return None;
+    }
+    // Look for a code from which the client would decode exactly this reply.
+    for code in [ACCEPTED, REJECTED] {
+        if batch::decode(&op, code) == Some(*reply) {
+            return Some(Value::Int(code));
+        }
+    }
+    None
+}
+
+/// Returns the answer to a waiter that asks for its place in the queue.
+fn encode_standing(standing: Standing) -> Value {
+    // The fields are the status, the number of waiters ahead or a code, and the key's ttl.
+    let fields = if let Standing::Behind { ahead, remaining } = standing {
+        let remaining_ms = remaining.map_or(NO_TTL, |left| left.as_millis() as i64);
+        [ACCEPTED, ahead.into(), remaining_ms]
+    } else if standing == Standing::Turn {
+        [ACCEPTED, TURN, NO_TTL]
+    } else {
+        // The waiter is not in the queue, and has to join it.
+        [ACCEPTED, JOIN, NO_TTL]
+    };
+    Value::ints(fields)
 }

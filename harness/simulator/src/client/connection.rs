@@ -1,25 +1,23 @@
 //! One connection between the real Rust client and a simulated Redis server.
 //!
 //! `Connection` splits the client's bytes into commands, and passes them to the simulator. Each
-//! waits in a `Pipeline` for the simulator's *reply*, which is then encoded as an *answer*: the
-//! bytes that Redis would send.
+//! waits in a `Pipeline` for the simulator's reply, which is then encoded as an answer.
 //!
-//! A *batch* is one script call that carries several commands. Its members travel one by one here,
-//! so other commands can run between them, unlike on a real node.
+//! The members of a batch travel one by one here, so other commands can run between them, unlike on
+//! a real node.
 
+use std::cmp::Ordering;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use redlatch_core::names::ALONE;
 use redlatch_core::wire::batch;
-use redlatch_core::{Instant, Reply, Token};
+use redlatch_core::{Instant, Op, Reply, Token};
 use redlatch_node::{Value, resp};
 
-use super::answer_bugs::AnswerBugs;
-use super::command::{Command, Kind};
-use super::decoding::{Decoded, ScriptCache, decode};
-use super::encoding::{encode_in_batch, encode_reply};
+use super::Bug;
+use super::command::{Command, Decoded, Kind, ScriptCache, decode, encode_in_batch, encode_reply};
 use super::machine::ServerEnd;
-use super::pipeline::{Pending, Pipeline};
 use super::tokens::Tokens;
 use crate::system::Outbox;
 
@@ -215,4 +213,109 @@ fn translate(command: &Decoded, tokens: &mut Tokens) -> Kind {
 fn confirms_subscription(answer: &[u8]) -> bool {
     let channel = b":notify:";
     answer.windows(channel.len()).any(|part| part == channel)
+}
+
+/// The unanswered commands of one connection.
+///
+/// Redis answers each command once, and in order. But the simulator can repeat a reply, lose it, or
+/// report that the command has failed. `Pipeline` numbers the commands, and decides what the client
+/// would see on a real connection in each case.
+#[derive(Default)]
+pub(super) struct Pipeline {
+    /// One entry for each unanswered command, oldest first.
+    pending: VecDeque<Pending>,
+    /// The sequence number of the first command in `pending`.
+    next_to_answer: u32,
+}
+
+/// A command that waits for the simulator's reply.
+enum Pending {
+    /// A command that acts on the lock. Its answer follows from the reply.
+    Lock,
+    /// Any other command. The reply only decides when the client gets this answer.
+    Other { answer: Vec<u8> },
+    /// A member of a batch. The client gets all answers together, after the last one.
+    InBatch { is_last: bool },
+}
+
+/// A server's reaction to a reply of the simulator.
+pub(super) enum Reaction {
+    Answer,
+    Ignore,
+    CloseConnection,
+}
+
+impl Pipeline {
+    /// Adds a command, and returns its sequence number.
+    fn push(&mut self, command: Pending) -> u32 {
+        let sequence_number = self.next_to_answer + self.pending.len() as u32;
+        self.pending.push_back(command);
+        sequence_number
+    }
+
+    /// Removes the oldest command.
+    fn pop(&mut self) -> Option<Pending> {
+        let oldest = self.pending.pop_front()?;
+        self.next_to_answer += 1;
+        Some(oldest)
+    }
+
+    pub(super) fn reaction_to(&self, command: &Command, reply: &Reply) -> Reaction {
+        let has_failed = *reply == Reply::Unknown;
+
+        match command.number.cmp(&self.next_to_answer) {
+            // A proxy has repeated the command, but the client expects only one answer.
+            Ordering::Less => Reaction::Ignore,
+            // An earlier reply is missing, and a connection cannot skip an answer.
+            Ordering::Greater => Reaction::CloseConnection,
+            Ordering::Equal if has_failed => self.reaction_to_failure(command),
+            Ordering::Equal => Reaction::Answer,
+        }
+    }
+
+    /// A failure normally means that the server has died or restarted. To test errors too, half of
+    /// the lock commands outside of batches are answered with an error instead.
+    fn reaction_to_failure(&self, command: &Command) -> Reaction {
+        let is_in_batch = matches!(self.pending.front(), Some(Pending::InBatch { .. }));
+        let is_single_lock_command = matches!(command.kind, Kind::Lock(_)) && !is_in_batch;
+
+        if is_single_lock_command && command.number.is_multiple_of(2) {
+            Reaction::Answer
+        } else {
+            Reaction::CloseConnection
+        }
+    }
+}
+
+/// Planted bugs with which the client matches answers to the wrong commands.
+///
+/// The client has no switches for bugs, so the simulated servers mix up the answers instead.
+#[derive(Default)]
+pub(super) struct AnswerBugs {
+    /// Whether each acquire gets the answer to the one before it.
+    swaps_acquires: bool,
+    latest_acquire_answer: Option<Vec<u8>>,
+    /// Whether each command of a batch gets the answer to the one before it.
+    pub(super) shifts_batches: bool,
+}
+
+impl AnswerBugs {
+    pub(super) fn new(bug: Option<Bug>) -> Self {
+        Self { swaps_acquires: bug == Some(Bug::SwappedAnswers), ..Self::default() }
+    }
+
+    /// Returns what the client gets instead of the `answer` to `op`.
+    fn distort_answer(&mut self, op: &Op, answer: Vec<u8>) -> Vec<u8> {
+        if self.swaps_acquires && matches!(op, Op::Acquire { .. }) {
+            let previous = self.latest_acquire_answer.replace(answer.clone());
+            return previous.unwrap_or(answer);
+        }
+        answer
+    }
+
+    fn distort_batch(&self, answers: &mut [Value]) {
+        if self.shifts_batches {
+            answers.rotate_right(1);
+        }
+    }
 }

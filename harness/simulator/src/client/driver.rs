@@ -3,19 +3,26 @@
 //! For each input, [`NativeClient`] sets the clocks of the simulated machine, and turns the input
 //! into a call of the application or into bytes on a socket. Then it runs the client's tasks until
 //! they all wait, and passes the commands that they have written to the simulator.
+//!
+//! Simulated time stands still meanwhile. Tokio shows that all tasks wait by *parking* its thread.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::num::NonZeroU32;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use redlatch::Options;
 use redlatch::environment::Environment as _;
+use redlatch::{Options, Redlatch};
 use redlatch_core::{Config, Instant, Lease};
+use tokio::runtime::Runtime;
 
-use super::batching::force_batch;
+use super::application::Application;
 use super::machine::Machine;
-use super::process::Process;
 use super::servers::Servers;
+use super::variation::force_batch;
 use super::{Bug, Command, variation};
 use crate::clock::MICROSECOND;
 use crate::system::{Client, Input, Outbox};
@@ -209,5 +216,100 @@ impl Drop for NativeClient {
 impl fmt::Debug for NativeClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NativeClient").field("lease", &self.lease).finish_non_exhaustive()
+    }
+}
+
+/// The process of a simulated client: a tokio runtime, the real client, and an application.
+///
+/// A crash destroys all of this. The order of the fields matters: the runtime is dropped after
+/// those that have tasks on it.
+struct Process {
+    application: Application,
+    redlatch: Redlatch,
+    runtime: Runtime,
+    idle_detector: Arc<IdleDetector>,
+}
+
+impl Process {
+    fn start(config: &Config, bug: Option<Bug>) -> Self {
+        let idle_detector = Arc::new(IdleDetector::default());
+        let park_hook = idle_detector.clone();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .on_thread_park(move || park_hook.on_park())
+            .build()
+            .expect("a runtime without a driver needs nothing of the system");
+
+        let mut builder = Redlatch::builder();
+        for node in 0..config.quorum().nodes().len() {
+            builder = builder.node(format!("redis://n{node}"));
+        }
+        let redlatch = builder
+            // Simulated nodes do not store the list of nodes that the client would compare.
+            .accept_other_nodes()
+            .runtime(runtime.handle().clone())
+            .build()
+            .expect("the settings are valid");
+
+        Self {
+            application: Application::new(bug, config.validity()),
+            redlatch,
+            runtime,
+            idle_detector,
+        }
+    }
+
+    /// Runs all tasks until each waits for something.
+    fn run(
+        &mut self,
+        now: Instant,
+        machine: &Machine,
+        servers: &Servers,
+        out: &mut Outbox<Command>,
+    ) {
+        let Self { application, runtime, idle_detector, .. } = self;
+        // The client's tasks run while this future is pending. When they all wait, the runtime
+        // parks, and the detector has this future polled again.
+        runtime.block_on(poll_fn(|cx| {
+            let mut has_finished_call = false;
+            while application.poll(cx, now, machine, servers, out) {
+                has_finished_call = true;
+            }
+
+            // A call that has finished may have given the client's tasks new work.
+            let was_idle = idle_detector.take_has_parked();
+            if was_idle && !has_finished_call {
+                return Poll::Ready(());
+            }
+
+            idle_detector.wake_on_park(cx.waker());
+            Poll::Pending
+        }));
+    }
+}
+
+/// Detects when a runtime becomes idle.
+#[derive(Default)]
+struct IdleDetector {
+    has_parked: AtomicBool,
+    waker: Mutex<Option<Waker>>,
+}
+
+impl IdleDetector {
+    /// Returns whether the runtime has parked since the last call.
+    fn take_has_parked(&self) -> bool {
+        self.has_parked.swap(false, Ordering::Relaxed)
+    }
+
+    fn wake_on_park(&self, waker: &Waker) {
+        *self.waker.lock().unwrap_or_else(PoisonError::into_inner) = Some(waker.clone());
+    }
+
+    /// Wakes `Process::run` when the runtime is about to park, so that the thread never sleeps.
+    fn on_park(&self) {
+        self.has_parked.store(true, Ordering::Relaxed);
+        let waker = self.waker.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 }

@@ -4,6 +4,9 @@
 //! unchanged, on a simulated machine. So plans, faults, invariants, shrinking and timelines are
 //! those of the simulator.
 //!
+//! The simulator decides each *reply*, and the client gets it as an *answer*: the bytes that Redis
+//! would send. A *batch* is one script call that carries several commands.
+//!
 //! ```
 //! use redlatch_simulator::client::Native;
 //! use redlatch_simulator::plan::{Plan, Profile};
@@ -15,18 +18,12 @@
 //! # Ok::<(), redlatch_simulator::sim::Failure>(())
 //! ```
 
-mod answer_bugs;
 mod application;
-mod batching;
 mod command;
 mod connection;
-mod decoding;
 mod driver;
-mod encoding;
 mod machine;
 mod node;
-mod pipeline;
-mod process;
 mod servers;
 mod tokens;
 mod variation;

@@ -1,7 +1,6 @@
 //! The simulated node that runs the commands of the real Rust client.
 //!
-//! A [`Cell`] is the model of one lock on one node: its key, its fence number and its queue of
-//! waiters. [`NativeNode`] passes lock commands to a cell, and accepts all others, such as a login.
+//! [`NativeNode`] passes lock commands to a [`Cell`], and accepts all others, such as a login.
 
 use redlatch_core::{Reply, Token};
 use redlatch_node::{Cell, Notify, Readers, WallMillis};

@@ -1,18 +1,15 @@
 //! Plays the Redis servers for the real Rust client in the simulator.
 //!
 //! The client writes the Redis protocol to simulated sockets. `Servers` accepts its connections,
-//! and passes each command to the simulator, which decides when a node runs it. The simulator's
-//! *reply* is then encoded as an *answer*: the bytes that Redis would send.
+//! and passes each command to the simulator, which decides when a node runs it.
 
 use redlatch_core::{Instant, NodeId, NodeSet, Reply};
 use redlatch_node::{Nonce, Value, reservation};
 
 use super::Bug;
-use super::answer_bugs::AnswerBugs;
 use super::command::Command;
-use super::connection::Connection;
+use super::connection::{AnswerBugs, Connection, Reaction};
 use super::machine::Machine;
-use super::pipeline::Reaction;
 use super::tokens::Tokens;
 use crate::system::Outbox;
 

@@ -1,7 +1,6 @@
 //! Translates between the tokens of the real client and those of the harness.
 //!
-//! A token consists of a *nonce*, which is unique to an acquire, and the number of an attempt. The
-//! checker needs the harness's nonces, but the real client makes its own from a random number.
+//! The checker needs the harness's nonces, but the real client makes its own from a random number.
 //! So the harness hides the index of the acquire in that number, and finds it again in each token
 //! that the client sends:
 //!

@@ -1,10 +1,23 @@
 //! Varies how the simulated application uses the real client, so that runs reach more of its code.
 //!
-//! A system under test may not draw random numbers. So each choice reads a few bits of the *nonce*:
-//! the random bytes that the simulator gives to an acquire. Other bits would do as well, but would
-//! change the history of each seed.
+//! A system under test may not draw random numbers. So each choice reads a few bits of the
+//! acquire's nonce. Other bits would do as well, but would change the history of each seed.
+//!
+//! The client forms batches only under load, and the simulated application uses one lock at a time.
+//! So the load comes from releases of *bystanders*: locks that have nothing to do with the test.
 
+use std::time::{Duration, SystemTime};
+
+use redlatch::{LeaseParts, Options, Redlatch};
+use redlatch_core::Token;
 use redlatch_node::Nonce;
+
+/// An unrelated resource, whose releases only serve to fill batches. Nodes accept them all.
+pub(super) const BYSTANDER: &str = "bystander";
+
+/// The number of unrelated releases that force a batch. The client sends the first three at once,
+/// and the others with its next command.
+const BYSTANDERS: u32 = 7;
 
 /// How the application gives up a lock.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,4 +47,19 @@ pub(super) fn batches_extend_and_release(nonce: &Nonce) -> bool {
 /// Returns the second half of a nonce. The first half is not all random: it names the acquire.
 pub(super) fn random_bits(nonce: &Nonce) -> u64 {
     u128::from_be_bytes(*nonce) as u64
+}
+
+/// Releases other locks, so that the client's next command travels in a batch.
+pub(super) fn force_batch(redlatch: &Redlatch, wall: Duration, options: &Options) {
+    for attempt in 1..=BYSTANDERS {
+        let parts = LeaseParts {
+            resources: BYSTANDER.into(),
+            token: Token::new([0; 16], attempt),
+            fence: None,
+            ttl: options.ttl,
+            valid_until: SystemTime::UNIX_EPOCH + wall + options.ttl,
+        };
+        // Adopting a lease returns a guard, and dropping the guard releases it.
+        drop(redlatch.adopt(&parts, options));
+    }
 }

@@ -1,7 +1,7 @@
 //! The input of the model checker: how large a model is, and which invariants are checked in it.
 //!
 //! The search is exhaustive, so everything needs a bound: nodes, clients, calls and each kind of
-//! fault. Time passes in *ticks*. `presets` has the bounds that the project itself explores.
+//! fault. `presets` has the bounds that the project itself explores.
 
 use std::fmt;
 use std::num::NonZeroU32;

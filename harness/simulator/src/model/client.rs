@@ -2,26 +2,26 @@
 //!
 //! The model has no separate network. A request stays in its client's `messages` until a node
 //! executes it, and the reply then stays there until the client receives it.
-//!
-//! `actions` enumerates what a client can do next. `canonical` discards the differences between
-//! client states that cannot affect the search.
 
-mod actions;
-mod canonical;
+use std::collections::VecDeque;
+use std::hash::Hash;
 
 use redlatch_core::{
-    Cause, CommandId, Event, Instant, Lease, NodeSet, Op, Proposal, Quorum, Reply, Token,
+    Cause, CommandId, Event, Instant, Lease, NodeId, NodeSet, Op, Proposal, Quorum, Reply, Token,
 };
 
-pub(crate) use self::actions::ActionResult;
 use super::bounds::{Bounds, BoundsError, MARGIN_MS, MAX_CLIENTS, Reductions, TICK_NANOS, Time};
-use super::dissect::CLIENT_EPOCH;
+use super::dissect::{CLIENT_EPOCH, Dissector, TimeFrame};
+use super::node::{LISTENER_POSITION, POLLER_POSITION};
 use crate::check::{Coverage, Situation};
 use crate::system::{CoreRequest, Input, ModelClient, Outbox, System};
 
 /// The positions in a nonce of the client's number, and of the number of its acquire.
 const CLIENT_BYTE: usize = 0;
 const ACQUIRE_BYTE: usize = 4;
+
+/// Renames every client to 0, so that a client's form does not depend on its number.
+const ANONYMOUS: [u8; MAX_CLIENTS] = [0; MAX_CLIENTS];
 
 /// Parameters that the clients of a model share.
 #[derive(Clone, Debug)]
@@ -210,8 +210,8 @@ impl<Client: ModelClient> Setup<Client> {
     }
 }
 
-/// Returns the *nonce* of an acquire, the bytes that identify it in tokens. Real nonces are random.
-/// These hold the two numbers, so that a token can be traced to its client.
+/// Returns the nonce of an acquire. Real nonces are random. These hold the two numbers, so that a
+/// token can be traced to its client.
 pub(crate) const fn nonce(client: u8, acquire: u32) -> [u8; 16] {
     let mut nonce = [0; 16];
     nonce[CLIENT_BYTE] = client;
@@ -359,4 +359,382 @@ impl<Client: ModelClient> ClientState<Client> {
         next.normalize(setup);
         next
     }
+
+    // Actions: what the client can do next by itself. The application may call the lock, a timer
+    // may fire, or a notification or replies may arrive. Each possibility is tried on a copy of the
+    // client.
+    //
+    // `handle_input` passes an input to that copy's lock. `normalize` then discards the details
+    // that would keep equivalent states apart.
+
+    /// Returns each local action that the client can take next, with its result.
+    pub(crate) fn actions(&self, setup: &Setup<Client>) -> Vec<ActionResult<Client>> {
+        let mut results = Vec::new();
+        if self.app.stage == Stage::Retired {
+            return results;
+        }
+
+        self.add_acquires(setup, &mut results);
+
+        if self.app.stage == Stage::Held && self.app.extensions_left > 0 {
+            let mut next = self.clone();
+            next.app.extensions_left -= 1;
+            let effects = next.handle_input(Input::Extend);
+            results.push(ActionResult { action: Action::Extend, next, effects });
+        }
+
+        if self.may_release(setup) {
+            let mut next = self.clone();
+            let effects = next.handle_input(Input::Release);
+            // A release ends the operation at once, even if the lock reports that only later.
+            next.app.stage = Stage::CleaningUp;
+            results.push(ActionResult { action: Action::Release, next, effects });
+        }
+
+        if let Some(deadline) = self.ready_timer(setup) {
+            let mut next = self.clone();
+            // An untimed model has no ticks, so the clock jumps to the deadline.
+            next.now = next.now.max(deadline);
+            let effects = next.handle_input(Input::Timeout);
+            results.push(ActionResult { action: Action::Timer, next, effects });
+        }
+
+        self.add_notifications(setup, &mut results);
+        self.add_replies(setup, &mut results);
+
+        for result in &mut results {
+            result.next.normalize(setup);
+        }
+        results
+    }
+
+    /// Adds an action for each way in which the client can begin an acquire.
+    fn add_acquires(&self, setup: &Setup<Client>, results: &mut Vec<ActionResult<Client>>) {
+        let may_acquire =
+            self.app.stage == Stage::Ready && self.app.acquires_left > 0 && self.lock.is_idle();
+        if !may_acquire {
+            return;
+        }
+
+        let mut next = self.clone();
+        next.app.acquires_left -= 1;
+        next.app.acquires_begun += 1;
+        next.app.stage = Stage::Acquiring;
+        let nonce = nonce(self.client, next.app.acquires_begun);
+        let proposal = setup.proposals.map(|proposals| proposals[usize::from(self.client)]);
+
+        // A waiter either polls or listens for notifications. Both are explored.
+        if setup.may_poll[usize::from(self.client)] {
+            let mut poller = next.clone();
+            let effects = poller.handle_input(Input::Acquire {
+                nonce,
+                proposal,
+                position: Some(POLLER_POSITION),
+            });
+            results.push(ActionResult { action: Action::Acquire, next: poller, effects });
+        }
+
+        let position = if setup.queues { Some(LISTENER_POSITION) } else { None };
+        let effects = next.handle_input(Input::Acquire { nonce, proposal, position });
+        results.push(ActionResult { action: Action::Acquire, next, effects });
+    }
+
+    /// Adds an action for each node whose notification would change the lock.
+    fn add_notifications(&self, setup: &Setup<Client>, results: &mut Vec<ActionResult<Client>>) {
+        if !setup.queues || !self.is_acquiring() {
+            return;
+        }
+
+        let nonce = nonce(self.client, self.app.acquires_begun);
+        for node in setup.nodes {
+            let mut next = self.clone();
+            let effects = next.handle_input(Input::Notification { node: node.index(), nonce });
+            if next.lock != self.lock {
+                results.push(ActionResult {
+                    action: Action::Notified { node: node.index() as u8 },
+                    next,
+                    effects,
+                });
+            }
+        }
+    }
+
+    /// Whether the application may call `release`, which also cancels an acquire.
+    fn may_release(&self, setup: &Setup<Client>) -> bool {
+        match self.app.stage {
+            Stage::Held => true,
+            Stage::Acquiring | Stage::BetweenAttempts => setup.cancels,
+            Stage::Ready | Stage::CleaningUp | Stage::Retired => false,
+        }
+    }
+
+    /// Returns the deadline of the lock's timer, if that timer may fire now.
+    fn ready_timer(&self, setup: &Setup<Client>) -> Option<u64> {
+        let deadline = self.lock.wake_at()?.as_nanos();
+        let may_fire = match setup.time {
+            Time::Timed | Time::TimedLate => deadline <= self.now,
+            Time::Untimed => true,
+        };
+        may_fire.then_some(deadline)
+    }
+
+    /// Returns the client one tick later. Timers that are due fire, unless they may be late.
+    pub(crate) fn tick(&self, setup: &Setup<Client>) -> (Self, Effects) {
+        let mut next = self.clone();
+        if self.app.stage == Stage::Retired {
+            return (next, Effects::default());
+        }
+
+        next.now += TICK_NANOS;
+        let is_due = self.lock.wake_at().is_some_and(|deadline| deadline.as_nanos() <= next.now);
+
+        // The search also tries each later start of a retry, so that timer may always be late.
+        let may_be_late = setup.time == Time::TimedLate || self.app.stage == Stage::BetweenAttempts;
+        let effects = if is_due && may_be_late {
+            // The timer stays due, and `Action::Timer` can fire it at any later step.
+            Effects::default()
+        } else {
+            // A lock allows a timeout even if none is due. It updates the lock's own clock, so that
+            // states do not differ by the time of their last input.
+            next.handle_input(Input::Timeout)
+        };
+
+        next.normalize(setup);
+        (next, effects)
+    }
+
+    /// Adds an action for each way in which the client can receive pending replies.
+    fn add_replies(&self, setup: &Setup<Client>, results: &mut Vec<ActionResult<Client>>) {
+        let pending: Vec<usize> = (0..self.messages.len())
+            .filter(|&index| self.messages[index].reply.is_some())
+            .collect();
+
+        if setup.reductions.lazy {
+            self.add_reply_batches(&pending, results);
+            return;
+        }
+
+        for index in pending {
+            results.push(self.receive_batch(MessageSet::EMPTY, index));
+        }
+    }
+
+    /// Adds an action for each batch of `pending` replies in which only the last has a visible
+    /// effect.
+    ///
+    /// No other process can observe the earlier, *silent* replies, so they need no steps. For
+    /// example, if a grant needs two of the acceptances A, B and C, then A alone is silent, and the
+    /// batches that begin with it are "A, B" and "A, C".
+    fn add_reply_batches(&self, pending: &[usize], results: &mut Vec<ActionResult<Client>>) {
+        let mut silent_sets = VecDeque::from([MessageSet::EMPTY]);
+
+        while let Some(silent) = silent_sets.pop_front() {
+            for &last in pending {
+                if silent.contains(last) {
+                    continue;
+                }
+
+                let result = self.receive_batch(silent, last);
+                if self.has_visible_effect(&result) {
+                    results.push(result);
+                } else if silent.are_all_below(last) {
+                    // `last` is silent too, so the batch goes on. The order of silent replies does
+                    // not matter, so each set is built only once, in ascending order.
+                    silent_sets.push_back(silent.with(last));
+                }
+            }
+        }
+    }
+
+    /// Receives the `silent` replies, and then the one at index `last`.
+    fn receive_batch(&self, silent: MessageSet, last: usize) -> ActionResult<Client> {
+        let mut next = self.clone();
+        for index in silent.with(last).indices().rev() {
+            next.messages.remove(index);
+        }
+
+        for index in silent.indices() {
+            next.receive_reply(&self.messages[index]);
+        }
+        let effects = next.receive_reply(&self.messages[last]);
+        ActionResult { action: Action::ReceiveReplies { silent, last: last as u8 }, next, effects }
+    }
+
+    fn receive_reply(&mut self, message: &Message) -> Effects {
+        let Some(reply) = message.reply else { return Effects::default() };
+        self.handle_input(message.reply_input(reply))
+    }
+
+    /// Whether a node or the application can tell that the action has happened.
+    fn has_visible_effect(&self, result: &ActionResult<Client>) -> bool {
+        result.effects.has_output
+            || result.next.lock.lease() != self.lock.lease()
+            || result.next.lock.is_idle() != self.lock.is_idle()
+    }
+
+    // The canonical form. Two optional reductions keep the search small. `retire` resets a client
+    // that has finished its last operation, and `dead` drops messages that can have no effect.
+
+    /// Discards state that can no longer affect the search, and sorts the messages.
+    fn normalize(&mut self, setup: &Setup<Client>) {
+        if setup.reductions.retire && self.has_finished() {
+            self.retire(setup);
+        } else if setup.reductions.dead {
+            self.drop_release_replies();
+            self.drop_ignored_replies();
+        }
+
+        let frame = self.frame(setup);
+        // Messages may arrive in any order, so their order in the list must not tell states apart.
+        self.messages.sort_by_cached_key(|message| {
+            (message.node, Dissector::without_node_id(frame, ANONYMOUS, message))
+        });
+    }
+
+    /// Whether the client's last operation is over.
+    fn has_finished(&self) -> bool {
+        matches!(self.app.stage, Stage::CleaningUp | Stage::Ready | Stage::Retired)
+            && self.app.acquires_left == 0
+            && self.lock.lease().is_none()
+    }
+
+    /// Resets the client. Only its pending requests remain, because they can still change nodes.
+    fn retire(&mut self, setup: &Setup<Client>) {
+        self.now = CLIENT_EPOCH;
+        self.lock = setup.locks[usize::from(self.client)].clone();
+        self.app =
+            App { acquires_left: 0, acquires_begun: 0, extensions_left: 0, stage: Stage::Retired };
+
+        self.drop_replies_to(|_| true);
+    }
+
+    /// Drops the replies to releases. They matter only if the client will acquire again, or if the
+    /// release has a `position`, with which it also joins a queue.
+    fn drop_release_replies(&mut self) {
+        if self.app.acquires_left == 0 {
+            self.drop_replies_to(|op| matches!(op, Op::Release { position: None, .. }));
+        }
+    }
+
+    /// Drops the replies to the selected operations: those in transit, and all future ones.
+    fn drop_replies_to(&mut self, is_selected: impl Fn(&Op) -> bool) {
+        self.drop_messages(|message| message.reply.is_some() && is_selected(&message.op));
+
+        // A node still executes a request without an id, but sends no reply.
+        for message in &mut self.messages {
+            if is_selected(&message.op) {
+                message.id = None;
+            }
+        }
+    }
+
+    /// Drops the refusals and errors that the lock ignores now, because it always will.
+    fn drop_ignored_replies(&mut self) {
+        let now = Instant::from_nanos(self.now);
+        // A timer that is due would fire in the trials below, and could hide a reply's effect.
+        if self.lock.wake_at().is_some_and(|at| at <= now) {
+            return;
+        }
+
+        // Any input advances the lock's clock. Do that first, so that it is not taken for an
+        // effect.
+        let mut out = Outbox::new();
+        let mut baseline = self.lock.clone();
+        baseline.input(now, Input::Timeout, &mut out);
+
+        self.drop_messages(|message| match message.reply {
+            // This is still a request.
+            None => false,
+            // The lock may have to undo an acceptance later.
+            Some(Reply::Accepted { .. }) => false,
+            // Try the reply on a copy of the lock, and drop it if nothing happens.
+            Some(reply) => {
+                let mut trial = baseline.clone();
+                out.clear();
+                trial.input(now, message.reply_input(reply), &mut out);
+                trial == baseline && out.is_empty()
+            }
+        });
+    }
+
+    fn drop_messages(&mut self, mut should_drop: impl FnMut(&Message) -> bool) {
+        self.messages.retain(|message| !should_drop(message));
+    }
+
+    /// Returns the nodes to which the client has prunable requests, but no pending acquire.
+    ///
+    /// Without an acquire, the client's key cannot appear on such a node. So the caller may drop
+    /// these requests if the node has neither that key nor waiters.
+    pub(crate) fn prunable_nodes(&self) -> NodeSet {
+        let is_acquire = |message: &Message| matches!(message.op, Op::Acquire { .. });
+        self.nodes_with_request(is_prunable).minus(self.nodes_with_request(is_acquire))
+    }
+
+    fn nodes_with_request(&self, is_selected: impl Fn(&Message) -> bool) -> NodeSet {
+        let mut nodes = NodeSet::EMPTY;
+        for (_, message) in self.requests() {
+            if is_selected(message)
+                && let Some(node) = NodeId::new(message.node.into())
+            {
+                nodes.insert(node);
+            }
+        }
+        nodes
+    }
+
+    /// Returns the client without its prunable requests to `node`.
+    pub(crate) fn pruned(&self, setup: &Setup<Client>, node: usize) -> Self {
+        let mut next = self.clone();
+        next.drop_messages(|message| usize::from(message.node) == node && is_prunable(message));
+        next.normalize(setup);
+        next
+    }
+
+    /// Returns the parameters with which a `Dissector` makes instants relative to now.
+    const fn frame(&self, setup: &Setup<Client>) -> TimeFrame {
+        TimeFrame { epoch: CLIENT_EPOCH, now: self.now, max_age: setup.max_age }
+    }
+
+    /// Returns a canonical form of the state, which omits the client's number.
+    pub(crate) fn canonical_form(&self, setup: &Setup<Client>) -> Dissector {
+        let frame = self.frame(setup);
+        let mut canonical = Dissector::new(frame, ANONYMOUS);
+
+        self.app.hash(&mut canonical);
+        self.lock.hash(&mut canonical);
+        // Clients with different proposals are not interchangeable until they have retired.
+        if let Some(proposals) = setup.proposals
+            && self.app.stage != Stage::Retired
+        {
+            canonical.scalars.push(proposals[usize::from(self.client)].fence().get());
+        }
+
+        for message in &self.messages {
+            let fields = Dissector::without_node_id(
+                frame,
+                ANONYMOUS,
+                &(message.op, message.id, message.reply),
+            );
+            canonical.nodes[usize::from(message.node)].extend(fields);
+        }
+        canonical
+    }
+}
+
+/// An action of a client, with its result.
+#[derive(Debug)]
+pub(crate) struct ActionResult<Client> {
+    pub(crate) action: Action,
+    pub(crate) next: ClientState<Client>,
+    pub(crate) effects: Effects,
+}
+
+/// Whether a message may be dropped (*pruned*) once its node has nothing for it to change.
+const fn is_prunable(message: &Message) -> bool {
+    // A release with a position joins a queue, which changes even an empty node.
+    if matches!(message.op, Op::Release { position: Some(_), .. }) {
+        return false;
+    }
+    // Without an id there is no reply, so the client cannot miss it.
+    message.id.is_none()
 }

@@ -2,7 +2,7 @@
 //!
 //! A *level* holds the states that are equally many steps from the initial one. The threads share
 //! the work of each level, and the search stops after the first level with a violation, so the path
-//! to it is a shortest one. Of earlier levels, only the *fingerprints* (64-bit hashes) are kept.
+//! to it is a shortest one. Of earlier levels, only the fingerprints are kept.
 
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,8 +1,4 @@
 //! One Redis node of the model: its data, its clock, and whether it votes.
-//!
-//! The data is a *cell*: the key, fence number and queue of one lock, as `redlatch_node` implements
-//! them. A queued waiter either *listens* for a notification or *polls*. A release may *reserve*
-//! the key for a waiter. After a crash, the node is in *quarantine*, and accepts no acquire.
 
 use std::time::Duration;
 

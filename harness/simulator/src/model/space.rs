@@ -7,15 +7,11 @@
 //! A [`Step`] leads from one state to the next. One kind of step is an [`Action`], which a client
 //! takes by itself.
 //!
-//! `successors` enumerates the steps from a state, and `cache` remembers their results. The checks
-//! are in `invariants` and `fences`. `fingerprint` decides which states count as equal.
+//! `successors` enumerates the steps from a state, and `invariants` checks them.
 //!
 //! An entry is identified by its *canonical form*: its fields as lists of numbers, with times
-//! relative to now. A *digest* is a hash of such a list. A *fence* is a grant's fencing token.
+//! relative to now. A *digest* is a hash of such a list.
 
-mod cache;
-mod fences;
-mod fingerprint;
 mod invariants;
 mod successors;
 
@@ -23,12 +19,11 @@ use std::sync::OnceLock;
 
 use redlatch_core::{NodeSet, Op, Reply, Token};
 
-pub(crate) use self::cache::Cache;
-use self::fences::GrantedFences;
-use self::fingerprint::{IDENTITY, MAX_PERMUTATIONS, Permutation, client_permutations};
+use self::invariants::GrantedFences;
+pub(crate) use self::successors::Cache;
 use super::bounds::{Bounds, BoundsError, MAX_CLIENTS, MAX_NODES, Time};
 use super::client::{Action, ClientState, Delivery, Effects, Setup, nonce};
-use super::dissect::{Dissector, digest};
+use super::dissect::{Dissector, digest, mix};
 use super::interner::Interner;
 use super::node::{NodeState, Subscriber};
 use crate::system::{ModelClient, ModelNode, System};
@@ -37,6 +32,14 @@ use crate::system::{ModelClient, ModelNode, System};
 type ClientStateId = u32;
 /// The id of a [`NodeEntry`].
 type NodeStateId = u32;
+
+/// An order of the clients. Each client is renamed to its position in the list.
+type Permutation = [u8; MAX_CLIENTS];
+
+/// The permutation that renames no client.
+const IDENTITY: Permutation = [0, 1, 2];
+/// The number of permutations of three clients.
+const MAX_PERMUTATIONS: usize = 6;
 
 /// The state space of one model. `Client` and `Node` are the implementations under test.
 #[derive(Debug)]
@@ -302,9 +305,106 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
             after_crash: OnceLock::new(),
         })
     }
+
+    // Fingerprints. States that differ only in the numbering of nodes or clients behave alike, so
+    // they get the same fingerprint and only one of them is explored. For nodes, it is enough to
+    // sort their hashes. Clients also appear inside the nodes, in tokens and queues, so the state
+    // is hashed under each permutation of the clients, and the least hash counts.
+
+    /// Hashes a state. States that differ only by the names of interchangeable nodes and clients
+    /// get the same hash.
+    pub(crate) fn fingerprint(&self, state: &State) -> u64 {
+        let FaultsLeft { crashes, requests_twice, replies_twice, unknowns } = state.faults_left;
+        let faults_left = u32::from_le_bytes([crashes, requests_twice, replies_twice, unknowns]);
+        let hash = mix(self.symmetric_hash(state), faults_left.into());
+
+        // The fences granted to writers name no client, so no permutation changes them.
+        state.granted_fences.of_writers().map(u64::from).fold(hash, mix)
+    }
+
+    /// Hashes the clients and nodes under each permutation, and returns the least hash. The
+    /// *digests* in their entries are precomputed hashes of their parts.
+    fn symmetric_hash(&self, state: &State) -> u64 {
+        // This runs for every transition, so each entry is looked up only once. Slots beyond the
+        // bounds hold a valid id, and are cut off below.
+        let clients = state.clients.map(|id| self.client(id));
+        let nodes = state.nodes.map(|id| self.node(id));
+
+        let mut least = u64::MAX;
+        for (index, permutation) in self.permutations.iter().enumerate() {
+            let order = &permutation[..self.bounds.clients];
+
+            let mut node_hashes = nodes.map(|node| node.digests[index]);
+            let node_hashes = &mut node_hashes[..self.bounds.nodes];
+            for &client in order {
+                mix_into_nodes(node_hashes, clients[usize::from(client)]);
+            }
+            if self.bounds.reductions.nodes {
+                node_hashes.sort_unstable();
+            }
+
+            let clients_hash = hash_clients(state, &clients, order);
+            let hash = node_hashes.iter().copied().fold(clients_hash, mix);
+            least = least.min(hash);
+        }
+        least
+    }
+
+    /// Hashes a node under each permutation of the clients.
+    fn digests_by_permutation(&self, node: &NodeState<Node>) -> [u64; MAX_PERMUTATIONS] {
+        let mut digests = [0; MAX_PERMUTATIONS];
+        for (index, permutation) in self.permutations.iter().enumerate() {
+            // Invert the permutation: in the order [2, 0, 1], client 2 gets the name 0.
+            let mut new_names = [0; MAX_CLIENTS];
+            for (position, &client) in (0..).zip(permutation) {
+                new_names[usize::from(client)] = position;
+            }
+            digests[index] = digest(&node.canonical_form(new_names));
+        }
+        digests
+    }
 }
 
 /// Converts a fence to 32 bits, which is enough because models count from small numbers.
 pub(crate) fn fence_to_u32(fence: u64) -> u32 {
     u32::try_from(fence).unwrap_or(u32::MAX)
+}
+
+/// Mixes the client's fields and messages that concern a node into that node's hash, so that they
+/// move with the node when the hashes are sorted.
+fn mix_into_nodes<Client>(node_hashes: &mut [u64], client: &ClientEntry<Client>) {
+    for (hash, node_digest) in node_hashes.iter_mut().zip(&client.node_digests) {
+        *hash = mix(*hash, *node_digest);
+    }
+}
+
+/// Hashes the clients in `order`: their fields that concern no particular node, and what `state`
+/// remembers about their fences.
+fn hash_clients<Client>(
+    state: &State,
+    clients: &[&ClientEntry<Client>; MAX_CLIENTS],
+    order: &[u8],
+) -> u64 {
+    let mut hash = 0;
+    for client in order.iter().copied().map(usize::from) {
+        let fence_floor = u64::from(state.fence_floors[client]);
+        hash = mix(hash, clients[client].scalar_digest.wrapping_add(fence_floor));
+        if let Some(fence) = state.granted_fences.of_reader(client) {
+            hash = mix(hash, fence.into());
+        }
+    }
+    hash
+}
+
+/// Returns the permutations of clients under which states count as equal.
+fn client_permutations(bounds: &Bounds) -> Vec<Permutation> {
+    if !bounds.reductions.clients {
+        return vec![IDENTITY];
+    }
+
+    match bounds.clients {
+        2 => vec![IDENTITY, [1, 0, 2]],
+        3 => vec![IDENTITY, [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]],
+        _ => vec![IDENTITY],
+    }
 }

@@ -1,9 +1,8 @@
 //! Checks that the faults of a plan stay within the assumptions of its profile.
 //!
-//! No lock is safe under all faults, so a plan's *profile* says which assumptions it keeps. This
-//! file also decides whether *fences* (fencing tokens) must stay in order under a plan. A fence
-//! comes from a number that nodes store and from the wall clock, so a node may lose its number if
-//! its *restart guard* keeps it from voting until the clocks have caught up.
+//! It also decides whether fences must stay in order under a plan. A fence comes from a number that
+//! nodes store and from the wall clock, so a node may lose its number if its restart guard keeps it
+//! from voting until the clocks have caught up.
 //!
 //! | profile | Do majorities overlap, and are clocks bounded? | May nodes lose data? |
 //! | --- | --- | --- |

@@ -1,8 +1,7 @@
 //! Faults: what can go wrong, and which tier can inject it.
 //!
-//! A *tier* is a way to run a test: simulated, on embedded nodes, or on real servers. All tiers
-//! share these descriptions, and each has its own code to inject them. `CONTRIBUTING.md` says how
-//! to add a fault.
+//! All tiers share these descriptions, and each has its own code to inject them. `CONTRIBUTING.md`
+//! says how to add a fault.
 
 use std::fmt;
 

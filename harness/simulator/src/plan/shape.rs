@@ -1,7 +1,7 @@
 //! The parameters of a simulated world.
 //!
 //! A [`Shape`] is the part of a plan that holds for a whole run; the plan's faults come on top of
-//! it. Each client has a lock under test and a *worker*, the simulated application that uses it.
+//! it.
 
 use std::fmt;
 use std::num::NonZeroU32;

@@ -1,7 +1,7 @@
 //! Candidates for shrinking a plan.
 //!
 //! When a plan fails, the shrinker runs these candidates in order, and continues with the first
-//! that still fails. Each has one change, to its faults or to its shape (the world's parameters).
+//! that still fails. Each has one change, to its faults or to its shape.
 
 use crate::plan::{Fault, FaultKind, Plan, Shape};
 

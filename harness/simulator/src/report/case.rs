@@ -1,7 +1,7 @@
 //! The content of a report: one run of the harness, which is called a *case*.
 //!
-//! Each *tier* of testing, such as the simulator or the model checker, converts its result to a
-//! [`Case`]. The timeline page and the JUnit file are made from that alone.
+//! Each tier, such as the simulator or the model checker, converts its result to a [`Case`]. The
+//! timeline page and the JUnit file are made from that alone.
 
 use std::time::Duration;
 

@@ -2,12 +2,10 @@
 //!
 //! A holder reads the value and then writes, so two holders at once can lose an update. One such
 //! `Access` takes up to four trips, each a `Step`. The resource may reject a read or a write whose
-//! fence (fencing token) is older than one that it has seen.
+//! fence is older than one that it has seen.
 //!
 //! Applications are usually *careful*, and check their lock between the read and the write. In some
 //! plans they are *careless*: they pause after the read, and then write without a check.
-//!
-//! `note` adds an event to the run's history, and the *checker* checks the invariants.
 
 use redlatch_core::Token;
 

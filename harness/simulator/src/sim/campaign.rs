@@ -1,8 +1,8 @@
 //! Runs many seeds in parallel.
 //!
 //! A [`Campaign`] draws one plan from each seed, simulates it, and adds the outcomes up in a
-//! [`Report`]. The report also has the *coverage*: which *situations*, such as the crash of a
-//! holder, the runs have reached. A campaign that misses a required one is inconclusive.
+//! [`Report`]. The report also has the coverage. A campaign that misses a required situation is
+//! inconclusive.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};

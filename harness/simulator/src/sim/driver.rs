@@ -2,11 +2,7 @@
 //!
 //! The lock under test is a state machine without I/O. `call_lock` gives it one input. Then
 //! `handle_lock_output` sends its requests, and passes its events to the application in `worker`.
-//! The checker sees all of it, including the client's *belief*: the lease that it thinks it holds.
-//!
-//! A *reading* is a time on the client's own clock, which may drift from true time.
-//!
-//! The checker only watches: none of its methods affects the lock.
+//! The checker sees all of it, including the client's belief.
 
 use redlatch_core::{Event, Instant, Lease};
 
@@ -82,8 +78,7 @@ impl<S: System> World<'_, S> {
         self.set_timer(client);
     }
 
-    /// Tracks whether a notification has triggered an attempt. This only serves the *coverage*, the
-    /// list of situations that the run has reached.
+    /// Tracks whether a notification has triggered an attempt. This only serves the coverage.
     fn record_notification_coverage(
         &mut self,
         client: usize,

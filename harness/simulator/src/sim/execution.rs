@@ -1,8 +1,7 @@
 //! Runs a request that has arrived at its node, and records what it changed.
 //!
-//! A request is one Lua script, which acts on a *cell*: the node's lock key, fence number and queue
-//! for one resource. A script that frees the key may put a *reservation* for the next waiter into
-//! it, and notify that waiter. `checker.cover` only records that the run has reached a situation.
+//! A request is one Lua script, which acts on a cell. A script that frees the key may put a
+//! reservation for the next waiter into it, and notify that waiter.
 //!
 //! `node` is always an index, and `server` the node's state. `wall` is the time on its clock, and a
 //! cell's *owner* is the token in its lock key.
@@ -168,8 +167,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// The restart guard changes when it begins a *quarantine*, in which a node that may have lost
-    /// keys does not vote. Holders are safe from that node only until the quarantine ends.
+    /// The restart guard changes when it begins a quarantine. Holders are safe from that node only
+    /// until the quarantine ends.
     fn check_guard_change(&mut self, node: usize, before: &Snapshot<S::Node>) {
         let has_quarantine_begun = self.cluster.nodes[node].data.guard != before.guard;
         if has_quarantine_begun {

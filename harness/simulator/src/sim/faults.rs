@@ -2,15 +2,15 @@
 //!
 //! A fault acts on nodes, clients, or the links between them. Faults may overlap, so crashes are
 //! counted, and clock rates and links are recomputed from all active faults. An instant fault, such
-//! as a flush, only begins. `checker.cover` only records that the run has reached a situation.
+//! as a flush, only begins.
 //!
-//! The *checker* watches the invariants. To *recheck* a holder is to verify that enough nodes still
-//! protect its lease. A node's *cells* are its data, one for each resource.
+//! To *recheck* a holder is to verify that enough nodes still protect its lease.
 
 use crate::check::Situation;
 use crate::clock::{MICROSECOND, NEVER, TrueTime};
 use crate::history::{Asked, Process, What};
-use crate::plan::{Fault, FaultKind, MAX_RESOURCES, Target};
+use crate::plan::{Direction, Fault, FaultKind, MAX_RESOURCES, Target};
+use crate::sim::link::Impairment;
 use crate::sim::world::{Due, World, clock_reading};
 use crate::system::{Client, Node, System};
 
@@ -267,7 +267,7 @@ impl<S: System> World<'_, S> {
     }
 
     /// Returns the faults that have begun and not ended, in the order of the plan.
-    pub(super) fn active_faults(&self) -> impl Iterator<Item = &Fault> {
+    fn active_faults(&self) -> impl Iterator<Item = &Fault> {
         let numbers = (0..self.faults.len()).filter(|&number| self.is_fault_active[number]);
         numbers.map(|number| &self.faults[number])
     }
@@ -311,5 +311,77 @@ impl<S: System> World<'_, S> {
             self.recheck_lease(client);
         }
         self.set_timer(client);
+    }
+
+    // Network faults, which become an `Impairment` for each link.
+
+    /// Works out what the active faults do to each link.
+    fn impair_links(&mut self) {
+        for client in 0..self.clients.len() {
+            for node in 0..self.cluster.nodes.len() {
+                self.links[client][node].impairment = self.link_impairment(client, node);
+            }
+        }
+    }
+
+    fn link_impairment(&self, client: usize, node: usize) -> Impairment {
+        let mut impairment = Impairment::default();
+        for fault in self.active_faults() {
+            let ends = end_of(fault, self.settings.horizon);
+            if is_partitioned(fault.kind, client, node, self.cluster.nodes.len()) {
+                impairment.cut(Direction::Both, ends);
+            } else if fault.target.is_link(client, node) {
+                impairment.add(fault.kind, ends);
+            }
+        }
+        impairment
+    }
+}
+
+/// Whether `kind` is a partition of the whole network that separates this client from this node.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are not partitions")]
+fn is_partitioned(kind: FaultKind, client: usize, node: usize, node_count: usize) -> bool {
+    let side = |mask: u8, index: usize| (mask >> index) & 1;
+    match kind {
+        FaultKind::Split { nodes, clients } => side(nodes, node) != side(clients, client),
+        FaultKind::Bridge { nodes, clients, node: bridge } => {
+            usize::from(bridge) != node && side(nodes, node) != side(clients, client)
+        }
+        FaultKind::MajoritiesRing { first } => {
+            // With five nodes and `first` = 0, client 3 reaches nodes 3, 4 and 0.
+            let first_reached = (client + usize::from(first)) % node_count;
+            let distance = (node + node_count - first_reached) % node_count;
+            let majority = node_count / 2 + 1;
+            distance >= majority
+        }
+        _ => false,
+    }
+}
+
+impl Impairment {
+    /// Adds the effect of a fault that targets this link and lasts until `ends`.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults do not target links")]
+    fn add(&mut self, kind: FaultKind, ends: TrueTime) {
+        match kind {
+            FaultKind::Cut { direction } => self.cut(direction, ends),
+            FaultKind::Slow { by_us } => self.extra_delay += u64::from(by_us) * MICROSECOND,
+            FaultKind::Reorder { by_us } => {
+                self.max_jitter = self.max_jitter.max(u64::from(by_us) * MICROSECOND);
+            }
+            FaultKind::Loss { permille } => self.loss_permille = self.loss_permille.max(permille),
+            FaultKind::Duplicate { permille } => {
+                self.duplicate_permille = self.duplicate_permille.max(permille);
+            }
+            _ => {}
+        }
+    }
+
+    fn cut(&mut self, direction: Direction, until: TrueTime) {
+        if direction != Direction::Replies {
+            self.requests_cut_until = self.requests_cut_until.max(until);
+        }
+        if direction != Direction::Requests {
+            self.replies_cut_until = self.replies_cut_until.max(until);
+        }
     }
 }

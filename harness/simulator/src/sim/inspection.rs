@@ -10,7 +10,7 @@ use crate::check::Sighting;
 use crate::clock::TrueTime;
 use crate::dice::RandomBits;
 use crate::plan::MAX_NODES;
-use crate::sim::identity::Trip;
+use crate::sim::link::Trip;
 use crate::sim::stage::Stage;
 use crate::sim::world::{Due, World, topic};
 use crate::system::{Node, System};

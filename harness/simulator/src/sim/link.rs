@@ -1,22 +1,34 @@
 //! Decides how long a simulated message travels, and whether it is lost or duplicated.
 //!
 //! Each client has one `Link` to each node. Links are unreliable during `Stage::Chaos`, the first
-//! stage of a run, and reliable afterwards. Two things disturb them: the plan's network
-//! settings apply to all links, and an `Impairment` is what the active faults do to one link.
+//! stage of a run, and reliable afterwards. Two things disturb them: the plan's network settings
+//! apply to all links, and an `Impairment` is what the active faults do to one link.
+//!
+//! Each message has its own random bits. They are a hash of the seed and the message's *identity*,
+//! such as "the first release that client 1 sends to node 2 in its third acquire". Unlike a running
+//! number, this does not depend on other clients, so the message keeps its delay when the shrinker
+//! simplifies a failing plan.
 
 use redlatch_core::Token;
 
 use crate::clock::TrueTime;
 use crate::dice::{RandomBits, RandomPart};
-use crate::sim::identity::{Identity, Trip};
+use crate::history::{Asked, TokenName};
 use crate::sim::stage::Stage;
-use crate::sim::world::World;
+use crate::sim::world::{World, topic};
 use crate::system::System;
 
 /// Without faults, a node timeout lasts at least this many one-way latencies.
 const CALM_TRIPS_PER_TIMEOUT: u64 = 32;
 /// The number of connections on one link that are ordered independently of each other.
 const CONNECTIONS_PER_LINK: usize = 4;
+
+// The positions of the fields in `Identity::stream`. The client is in the lowest byte.
+const NODE_SHIFT: u32 = 8;
+const KIND_SHIFT: u32 = 16;
+const COPY_SHIFT: u32 = 24;
+const TRIP_SHIFT: u32 = 28;
+const ORDINAL_SHIFT: u32 = 32;
 
 /// The faults and the progress of messages between one client and one node.
 #[derive(Clone, Copy, Debug, Default)]
@@ -186,5 +198,57 @@ impl<S: System> World<'_, S> {
         let has_jitter = self.links[client][node].impairment.max_jitter > 0;
         let is_unordered = !self.settings.network.ordered;
         self.stage == Stage::Chaos && (has_jitter || is_unordered)
+    }
+}
+
+/// The direction of a message. The numbers are part of the input to its random bits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Trip {
+    ToNode = 0,
+    ToClient = 1,
+}
+
+/// A message's identity, packed into the two words that are hashed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Identity {
+    /// A series of similar messages on one link.
+    stream: u64,
+    /// The message within that series.
+    index: u64,
+}
+
+impl Identity {
+    /// Identifies a request. `ordinal` counts this acquire's earlier requests of the same kind to
+    /// the same node.
+    pub(super) fn of_request(
+        client: usize,
+        node: usize,
+        kind: Asked,
+        ordinal: u16,
+        token: TokenName,
+    ) -> Self {
+        let link = client as u64 | (node as u64) << NODE_SHIFT;
+        Self {
+            stream: link | (kind as u64) << KIND_SHIFT | u64::from(ordinal) << ORDINAL_SHIFT,
+            index: u64::from(token.acquire) << u32::BITS | u64::from(token.attempt),
+        }
+    }
+
+    /// Identifies a node's `ordinal`th notification to a client. The topic, a tag in the highest
+    /// byte, keeps its bits independent of those of requests.
+    pub(super) fn of_notification(client: usize, node: usize, ordinal: u32) -> Self {
+        let link = client as u64 | (node as u64) << NODE_SHIFT;
+        Self { stream: topic::NOTIFICATION | link, index: ordinal.into() }
+    }
+
+    /// Returns the random bits for what happens to a request at its node.
+    pub(super) const fn execution_bits(self, seed: u64) -> RandomBits {
+        RandomBits::new(seed, topic::SCRIPT | self.stream, self.index)
+    }
+
+    /// Returns the random bits for one trip. `copy` is 0 for the original, and 1 for a duplicate.
+    pub(super) fn trip_bits(self, seed: u64, copy: u8, trip: Trip) -> RandomBits {
+        let stream = self.stream | u64::from(copy) << COPY_SHIFT | (trip as u64) << TRIP_SHIFT;
+        RandomBits::new(seed, stream, self.index)
     }
 }

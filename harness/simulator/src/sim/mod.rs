@@ -18,31 +18,22 @@
 
 mod access;
 mod campaign;
-mod cleanup;
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub mod contention;
 mod driver;
 mod execution;
 mod failure;
 mod faults;
-mod identity;
 mod inspection;
-mod limits;
 mod link;
-mod link_faults;
-mod lockstep;
 mod network;
 mod node;
-mod notification;
 pub mod plain;
 mod process;
 mod recovery;
 mod schedule;
 mod settings;
-mod shrink;
 mod stage;
-mod timer;
-mod waiting;
 mod worker;
 mod world;
 
@@ -50,9 +41,8 @@ pub use crate::system::{
     Client, Environment, Input, Node, Outbox, Request, Sessions, Shipped, System,
 };
 pub use campaign::{Campaign, Report, Verdict};
-pub use failure::{Counterexample, Failure, check, check_only, replay};
+pub use failure::{Counterexample, Failure, check, check_only, replay, shrink};
 pub use schedule::Schedule;
-pub use shrink::shrink;
 pub use world::{Outcome, World};
 
 /// Clocks that drift, jump and stop.

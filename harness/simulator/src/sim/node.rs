@@ -1,8 +1,6 @@
 //! A simulated node: its data, its wall clock, its restart guard, and the ways it loses data.
 //!
-//! A node stands for one Redis server. The system under test supplies the *cell*, `N`: the data and
-//! the scripts for one resource. The *restart guard* puts a node that may have lost keys into
-//! *quarantine*, where it grants no locks until those keys would have expired.
+//! A node stands for one Redis server. The system under test supplies the cell, `N`.
 
 use redlatch_core::{Reply, Token};
 

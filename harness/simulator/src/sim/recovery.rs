@@ -1,12 +1,15 @@
-//! Leads a run through the *recovery*, the stages after all faults have ended.
+//! Leads a run through the stages of its recovery.
 //!
 //! While faults are active, a lock only has to be safe. Afterwards it must also work again. Most
 //! stages have a goal (`is_goal_reached`), and the run fails if their time is up first
 //! (`handle_stage_deadline`). The others just let their time pass. `finish_stage` has their order.
 
-use crate::check::{Invariant, Situation};
-use crate::history::{Process, What};
-use crate::plan::MAX_CLIENTS;
+use redlatch_core::Token;
+use redlatch_node::is_reservation;
+
+use crate::check::{Invariant, Nodes, Situation};
+use crate::history::{Process, TokenName, What};
+use crate::plan::{MAX_CLIENTS, MAX_RESOURCES};
 use crate::sim::stage::{LOCKSTEP_ATTEMPTS, Stage};
 use crate::sim::world::{Due, World};
 use crate::system::{Client, System};
@@ -14,11 +17,14 @@ use crate::system::{Client, System};
 const ENDLESS_TIE_MESSAGE: &str =
     "clients that began at the same time keep each other from the lock";
 
+/// In lockstep, a node timeout lasts at least this many one-way latencies.
+const LOCKSTEP_TRIPS_PER_TIMEOUT: u64 = 16;
+
 /// The clients' progress in the current stage.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Progress {
     /// For each client, whether it was granted the lock.
-    pub(super) is_granted: [bool; MAX_CLIENTS],
+    is_granted: [bool; MAX_CLIENTS],
     failed_attempts: u32,
 }
 
@@ -258,4 +264,141 @@ impl<S: System> World<'_, S> {
         };
         self.fail_termination(&message);
     }
+
+    // Provoking a tie. *Rivals* are clients that want the same resource; client c wants resource c
+    // modulo the number of resources. In *lockstep*, they acquire at the same moment, and each is
+    // the first to reach some of the nodes. None gets a majority until random retry delays have
+    // separated them.
+
+    /// Whether clients in lockstep can split the vote, and the lock can break that tie: it needs
+    /// enough attempts, and delays that can differ by more than a few round trips.
+    fn is_lockstep_possible(&self) -> bool {
+        let nodes = self.cluster.nodes.len();
+        let rivals = self.rivals();
+        // Each rival is the first at an equal share of the nodes.
+        let most_votes = nodes.div_ceil(rivals);
+        let majority = nodes / 2 + 1;
+        let can_tie = rivals > 1 && most_votes < majority;
+        can_tie && self.settings.limits.can_break_ties
+    }
+
+    /// Reschedules the next acquire of each resting client, so that all begin together.
+    fn align_resting_clients(&mut self) {
+        for client in 0..self.clients.len() {
+            if self.is_resting(client) {
+                // In lockstep, every rest ends at a multiple of the ttl.
+                self.begin_rest(client);
+                self.set_timer(client);
+            }
+        }
+    }
+
+    /// Returns the latency in lockstep, where each rival is the first to reach different nodes.
+    /// Latencies are constant, so only the lock's jitter can break a tie.
+    pub(super) fn lockstep_latency(&self, client: usize, node: usize) -> u64 {
+        let rivals = self.rivals();
+        let latency =
+            self.settings.latency.min(self.settings.node_timeout / LOCKSTEP_TRIPS_PER_TIMEOUT);
+        // Three rivals reach node 0 in the order 0, 1, 2, and node 1 in the order 2, 0, 1.
+        let rival = client / self.settings.resources;
+        let arrival_rank = (rival + node) % rivals;
+
+        // Spread the rivals evenly between half of the latency and all of it.
+        let half = latency / 2;
+        half + half * arrival_rank as u64 / rivals as u64
+    }
+
+    /// Whether all ties are broken: each resource that clients want was granted in this stage.
+    fn is_each_resource_granted(&self) -> bool {
+        let resources = self.settings.resources;
+        let mut is_resource_granted = [false; MAX_RESOURCES];
+        for client in 0..self.clients.len() {
+            if self.progress.is_granted[client] {
+                is_resource_granted[client % resources] = true;
+            }
+        }
+
+        let resources_in_use = resources.min(self.clients.len());
+        is_resource_granted[..resources_in_use].iter().all(|&is_granted| is_granted)
+    }
+
+    /// How many clients want the same resource.
+    fn rivals(&self) -> usize {
+        self.clients.len().div_ceil(self.settings.resources)
+    }
+
+    // Keys that clients leave behind. Such a key, a *ghost*, blocks a lock that no client holds.
+    // This check runs at moments when all clients are idle. A key's value is a token, whose
+    // `TokenName` identifies the client and the acquire that wrote it.
+
+    /// Checks the keys at the end of the current stage, if that stage leaves all clients idle.
+    fn check_cleanup(&mut self) {
+        match self.stage {
+            Stage::Drain => {
+                let why = "although every client that was granted the lock after the faults \
+                           has released it";
+                self.check_keys_are_gone(Keys::SinceRecovery, why);
+            }
+            Stage::Settle | Stage::SettleQueues => {
+                let why = "though no client wants the lock for more than a ttl";
+                self.check_keys_are_gone(Keys::All, why);
+            }
+            Stage::Lone | Stage::LoneRelease | Stage::FinalDrain => {
+                self.check_keys_are_gone(Keys::All, "though it was released");
+            }
+            Stage::Chaos
+            | Stage::Contend
+            | Stage::ContendStarved
+            | Stage::Hung
+            | Stage::Lockstep
+            | Stage::Done => {}
+        }
+    }
+
+    /// Reports a violation if a node still has one of these keys. `why` ends its message.
+    fn check_keys_are_gone(&mut self, keys: Keys, why: &str) {
+        let now = self.now();
+        for node in 0..self.cluster.count() {
+            for resource in 0..self.settings.resources {
+                let Some(token) = self.cluster.owner(node, resource, now) else { continue };
+                if self.is_among(keys, token) && !self.is_excused(node, token) {
+                    let name = TokenName::of(&token);
+                    self.checker.violate(Invariant::NoGhost, now, Some(name.client.into()), || {
+                        format!("n{node} still has the key of {name}, {why}")
+                    });
+                    return;
+                }
+            }
+        }
+    }
+
+    /// A client cannot know about a key if the answer came after it had stopped waiting.
+    fn is_excused(&self, node: usize, token: Token) -> bool {
+        let client = usize::from(TokenName::of(&token).client);
+        self.links.get(client).is_some_and(|links| links[node].unanswered == Some(token))
+    }
+
+    fn is_among(&self, keys: Keys, token: Token) -> bool {
+        let name = TokenName::of(&token);
+        let client = usize::from(name.client);
+
+        match keys {
+            // Clients count their acquires from 1, so this matches the key of any acquire.
+            Keys::All => name.acquire > 0,
+            Keys::SinceRecovery => {
+                let before =
+                    self.clients.get(client).map_or(0, |owner| owner.acquires_before_recovery);
+                name.acquire > before && !is_reservation(&token)
+            }
+        }
+    }
+}
+
+/// The keys that must be gone.
+#[derive(Clone, Copy, Debug)]
+enum Keys {
+    All,
+    /// The keys of acquires that began after the faults had ended, so that no release was lost.
+    /// Reservations, which a node writes for its next waiter, may remain.
+    SinceRecovery,
 }

@@ -1,8 +1,7 @@
 //! The stages of a simulated run: how long each may take, and how workers behave in it.
 //!
-//! Faults are injected only in the first stage. The others, the *recovery*, check that the lock
-//! works again; `recovery` moves a run from one to the next. A *worker* is the simulated
-//! application on a client. All times are in nanoseconds.
+//! Faults are injected only in the first stage. The others check that the lock works again;
+//! `recovery` moves a run from one to the next. All times are in nanoseconds.
 
 use redlatch_node::QUEUE_MS;
 

@@ -4,9 +4,6 @@
 //! triggered by its timer. In a step under the lock it checks its lease, and may then extend it or
 //! access the resource. It cancels acquires and lets locks expire only in `Stage::Chaos`, the
 //! period with faults. `driver` passes the worker's calls to the lock.
-//!
-//! Calls such as `checker.acquire` only inform the checker of invariants, and `note_client` adds an
-//! event to the run's history. Neither affects the lock.
 
 use redlatch_core::{Event, Fence, Lease, Proposal, QueuePosition, Released, Token};
 

@@ -1,9 +1,9 @@
 //! One deterministic world: clients, nodes, links and resources under one plan, in virtual time.
 //!
 //! This file has the state of a run and its event loop, [`World::step`]. The sibling modules add
-//! the methods that handle each kind of event. They record what happens in the *history*, and
-//! report it to the *checker*, which checks the invariants. A run injects faults up to the plan's
-//! *horizon*, and then goes through the stages in `recovery`.
+//! the methods that handle each kind of event. They record what happens in the history (`note`),
+//! and report it to the checker. Neither affects the lock. A run injects faults up to the plan's
+//! horizon, and then goes through the stages in `recovery`.
 
 use crate::check::{Checker, Coverage, Invariants, Nodes, Violation};
 use crate::clock::{Clock, MICROSECOND, SECOND, TrueTime};
@@ -15,9 +15,8 @@ use crate::sim::access::Access;
 use crate::sim::faults::end_of;
 use crate::sim::inspection::{Inspection, InspectionStep};
 use crate::sim::link::Link;
-use crate::sim::network::Message;
+use crate::sim::network::{Message, Notification};
 use crate::sim::node::{Cluster, SimNode};
-use crate::sim::notification::Notification;
 use crate::sim::process::SimClient;
 use crate::sim::recovery::Progress;
 use crate::sim::schedule::Schedule;
@@ -347,7 +346,7 @@ impl<'a, S: System> World<'a, S> {
         self.note(Process::Node(node as u8), what);
     }
 
-    /// Checks that enough nodes *back* a client's lease, so that no other client can get the lock.
+    /// Checks that enough nodes back a client's lease, so that no other client can get the lock.
     /// Schedules another check for the time when that backing is expected to end.
     pub(super) fn recheck_lease(&mut self, client: usize) {
         let backing_ends = self.checker.recheck_backing(&self.cluster, client, self.now());

@@ -52,7 +52,7 @@ impl<S: System<Request = CoreRequest>> System for Shared<S> {
 
 /// A planted bug in the script for shared locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[cfg_attr(not(feature = "bugs"), allow(dead_code))]
+#[cfg_attr(not(feature = "bugs"), expect(dead_code, reason = "only the module `bugs` plants them"))]
 pub(crate) enum SharedBug {
     /// A reader takes the lock although a writer holds it.
     JoinsWriter,

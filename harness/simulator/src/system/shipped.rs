@@ -1,7 +1,7 @@
 //! Redlatch's lock and the model of its nodes as a system under test.
 //!
 //! This file only adapts types to the simulator's traits: the core's [`Lock`] becomes a [`Client`],
-//! and a [`Cell`], which is one node's data for one lock, becomes a [`Node`].
+//! and a [`Cell`] becomes a [`Node`].
 
 use redlatch_core::{
     Command, CommandId, Config, Hints, Instant, Lease, Lock, NodeId, Op, QueuePosition, Reply,

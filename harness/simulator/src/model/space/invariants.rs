@@ -1,21 +1,19 @@
 //! Checks the invariants in the states and steps of a model. [`Invariant`] defines each of them.
-//!
-//! A client *believes* in a lease until it ends by the client's clock. A node *backs* the lease if
-//! it would give the lock to no other client.
-//!
-//! A *writer* holds an exclusive lease. The rules for fencing tokens are in `fences`.
 
 use redlatch_core::{Lease, Token};
 
-use super::fences::NO_FENCE;
 use super::{Belief, ClientEntry, Space, State, fence_to_u32};
 use crate::check::{Invariant, Situation};
+use crate::model::bounds::{MAX_CLIENTS, MAX_GRANTS};
 use crate::model::client::{Effects, client_of};
 use crate::system::{ModelClient, ModelNode};
 
+/// Less than every fence, since fences begin at 1.
+const NO_FENCE: u32 = 0;
+
 impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     /// Whether the bounds ask for `invariant` to be checked.
-    pub(super) fn is_enabled(&self, invariant: Invariant) -> bool {
+    fn is_enabled(&self, invariant: Invariant) -> bool {
         self.bounds.invariants.contains(&invariant)
     }
 
@@ -129,7 +127,131 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         state.clients[..self.bounds.clients].iter().map(|&id| self.client(id))
     }
 
-    pub(super) fn beliefs(&self, state: &State) -> impl Iterator<Item = Belief> {
+    fn beliefs(&self, state: &State) -> impl Iterator<Item = Belief> {
         self.client_entries(state).filter_map(|client| client.belief)
+    }
+
+    // The rules for fences:
+    //
+    // - `FenceUnique`: only readers may get the same fence.
+    // - `FenceOrder`: a fence exceeds its floor, except that a reader may repeat a reader's.
+    // - `HoldOrder`: no grant overtakes the fence of a lease that is still held.
+
+    /// Whether `invariant` is checked, and the model has the fences that it is about.
+    pub(super) fn checks_fences(&self, invariant: Invariant) -> bool {
+        self.bounds.fences.is_some() && self.is_enabled(invariant)
+    }
+
+    /// Returns the floor for an acquire that `client` begins in `state`.
+    pub(super) fn fence_floor(&self, state: &State, client: usize) -> u32 {
+        let granted = &state.granted_fences;
+        if self.is_reader[client] {
+            // One less, so that the reader may repeat that fence.
+            let below_readers = granted.largest_of_readers().saturating_sub(1);
+            granted.largest_of_writers().max(below_readers)
+        } else {
+            granted.largest()
+        }
+    }
+
+    /// Returns the invariant that a grant of `fence` violates, if any.
+    fn check_fence(
+        &self,
+        state: &State,
+        token: &Token,
+        fence: u32,
+        floor: u32,
+    ) -> Option<Invariant> {
+        if self.checks_fences(Invariant::FenceUnique) && state.granted_fences.is_taken(fence, token)
+        {
+            return Some(Invariant::FenceUnique);
+        }
+        if self.checks_fences(Invariant::FenceOrder) && fence <= floor {
+            return Some(Invariant::FenceOrder);
+        }
+        None
+    }
+
+    /// Records only the fences that later checks need. Keeping more would multiply the states.
+    fn record_fence(&self, state: &mut State, client: usize, token: &Token, fence: u32) {
+        let granted = &mut state.granted_fences;
+        if token.is_shared() {
+            granted.readers[client] = fence;
+        } else if self.checks_fences(Invariant::FenceUnique) {
+            // Uniqueness needs all fences.
+            granted.add_writer_fence(fence);
+        } else if self.checks_fences(Invariant::FenceOrder)
+            || self.checks_fences(Invariant::HoldOrder)
+        {
+            // The order needs only the largest.
+            granted.raise_largest_of_writers(fence);
+        }
+    }
+
+    /// Whether another grant has overtaken the fence of a lease that is still held.
+    fn has_stale_fence(&self, state: &State, belief: Belief) -> bool {
+        let is_writer = !belief.token.is_shared();
+        if is_writer {
+            belief.fence < state.granted_fences.largest()
+        } else if self.readers_share_fence {
+            // In a model without writers and faults, overlapping readers must have equal fences.
+            self.beliefs(state).any(|other| other.fence > belief.fence)
+        } else {
+            // Other readers may be ahead, but a reader's fence must exceed that of every writer.
+            belief.fence <= state.granted_fences.largest_of_writers()
+        }
+    }
+}
+
+/// The fences that a state remembers. Unused slots hold `NO_FENCE`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct GrantedFences {
+    /// The writers' fences that the checks need, largest first.
+    writers: [u32; MAX_GRANTS],
+    /// The latest fence of each reader.
+    readers: [u32; MAX_CLIENTS],
+}
+
+impl GrantedFences {
+    pub(super) fn of_writers(&self) -> impl Iterator<Item = u32> {
+        self.writers.iter().copied().take_while(|&fence| fence != NO_FENCE)
+    }
+
+    pub(super) const fn of_reader(&self, client: usize) -> Option<u32> {
+        match self.readers[client] {
+            NO_FENCE => None,
+            fence => Some(fence),
+        }
+    }
+
+    pub(super) fn largest(&self) -> u32 {
+        self.largest_of_writers().max(self.largest_of_readers())
+    }
+
+    const fn largest_of_writers(&self) -> u32 {
+        self.writers[0]
+    }
+
+    fn largest_of_readers(&self) -> u32 {
+        self.readers.into_iter().fold(NO_FENCE, u32::max)
+    }
+
+    /// Whether an earlier grant rules out `fence` for a lease with `token`.
+    fn is_taken(&self, fence: u32, token: &Token) -> bool {
+        if token.is_shared() {
+            self.writers.contains(&fence)
+        } else {
+            self.writers.contains(&fence) || self.readers.contains(&fence)
+        }
+    }
+
+    fn add_writer_fence(&mut self, fence: u32) {
+        // The last slot is unused, unless a client got more grants than it asked for.
+        self.writers[MAX_GRANTS - 1] = fence;
+        self.writers.sort_unstable_by(|a, b| b.cmp(a));
+    }
+
+    fn raise_largest_of_writers(&mut self, fence: u32) {
+        self.writers[0] = self.writers[0].max(fence);
     }
 }

@@ -1,16 +1,17 @@
 //! Enumerates the steps that are possible in a state of the model, and the states that they reach.
 //!
-//! `client` and `node` define what a single process does. This module combines the two, and
-//! adds the faults that the bounds still allow. Clients, nodes, operations and replies are
-//! interned, so they appear as ids here. The *coverage* only records which situations the search
-//! has reached.
+//! `client` and `node` define what a single process does. This module combines the two, and adds
+//! the faults that the bounds still allow. Clients, nodes, operations and replies are interned, so
+//! they appear as ids here.
 
 use redlatch_core::Reply;
+use rustc_hash::FxHashMap;
 
-use super::cache::{AnswerKey, Cache, Execution, ExecutionKey};
-use super::{NodeEntry, Request, Space, State, Step};
-use crate::check::{Invariant, Situation};
-use crate::model::client::{Action, Delivery, client_of};
+use super::{
+    ClientEntry, ClientStateId, InternedAction, NodeEntry, NodeStateId, Request, Space, State, Step,
+};
+use crate::check::{Coverage, Invariant, Situation};
+use crate::model::client::{Action, ActionResult, Delivery, Effects, client_of};
 use crate::model::node::Subscriber;
 use crate::system::{ModelClient, ModelNode};
 
@@ -202,6 +203,84 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         }
         state
     }
+
+    // What a step does to one client or one node. A result that depends on it alone is kept in its
+    // entry. One that also depends on a request or a reply is kept in each thread's `Cache`.
+
+    /// Returns the actions that a client can take, one for each distinct result.
+    pub(crate) fn actions<'a>(&'a self, entry: &'a ClientEntry<Client>) -> &'a [InternedAction] {
+        entry.actions.get_or_init(|| {
+            let mut actions: Vec<InternedAction> = Vec::new();
+            for ActionResult { action, next, effects } in entry.state.actions(&self.setup) {
+                let next = self.intern_client(next);
+
+                // Different orders of replies often have the same result.
+                let is_known =
+                    actions.iter().any(|known| known.next == next && known.effects == effects);
+                if !is_known {
+                    actions.push(InternedAction { action, next, effects });
+                }
+            }
+            actions.into()
+        })
+    }
+
+    /// Executes a request. Returns `None` if it notifies too few waiters for `key.subscriber`.
+    fn execute(&self, key: ExecutionKey, cache: &mut Cache) -> Option<Execution> {
+        *cache.executions.entry(key).or_insert_with(|| {
+            let node = &self.node(key.node_state).state;
+            let (next, reply) = node.apply(self.ops.get(key.op_id), key.subscriber)?;
+            Some(Execution {
+                subscriber: key.subscriber,
+                next_node_state: self.intern_node(next),
+                reply_id: self.replies.intern(reply, || reply),
+            })
+        })
+    }
+
+    /// Puts a reply on its way to a client, and returns the id of the client's next state.
+    fn answer(&self, key: AnswerKey, cache: &mut Cache) -> ClientStateId {
+        *cache.answers.entry(key).or_insert_with(|| {
+            let reply = *self.replies.get(key.reply_id);
+            let client = &self.client(key.client_state).state;
+            let next =
+                client.with_reply(&self.setup, key.message_index.into(), reply, key.delivery);
+            self.intern_client(next)
+        })
+    }
+
+    fn client_after_tick(&self, id: ClientStateId) -> &(ClientStateId, Effects) {
+        let entry = self.client(id);
+        entry.after_tick.get_or_init(|| {
+            let (next, effects) = entry.state.tick(&self.setup);
+            (self.intern_client(next), effects)
+        })
+    }
+
+    /// Returns the client without its prunable requests to `node`.
+    fn client_after_pruning(&self, id: ClientStateId, node: usize) -> ClientStateId {
+        let entry = self.client(id);
+        let prune = || self.intern_client(entry.state.pruned(&self.setup, node));
+        *entry.after_pruning[node].get_or_init(prune)
+    }
+
+    fn node_after_tick(&self, entry: &NodeEntry<Node>) -> NodeStateId {
+        *entry.after_tick.get_or_init(|| self.intern_node(entry.state.tick()))
+    }
+
+    /// Returns `None` if the node has no key that may expire now.
+    fn node_after_expiry(&self, entry: &NodeEntry<Node>) -> Option<NodeStateId> {
+        let expire = || entry.state.expired(self.is_timed).map(|next| self.intern_node(next));
+        *entry.after_expiry.get_or_init(expire)
+    }
+
+    fn node_after_crash(&self, entry: &NodeEntry<Node>) -> NodeStateId {
+        *entry.after_crash.get_or_init(|| {
+            // An untimed model has no ticks, so a quarantine would never end.
+            let quarantine_ticks = if self.is_timed { self.bounds.quarantine_ticks } else { 0 };
+            self.intern_node(entry.state.crashed(self.bounds.keep, quarantine_ticks))
+        })
+    }
 }
 
 /// Counts the fault of `delivery` against those that `state` has left. Returns `None` if none is
@@ -225,4 +304,38 @@ fn may_change_node<Node: ModelNode>(client: usize, node: &NodeEntry<Node>) -> bo
         .is_some_and(|owner| owner.is_shared() || usize::from(client_of(&owner)) == client);
     // With waiters, even a release that deletes nothing can reserve the key.
     may_have_key || node.state.has_waiters()
+}
+
+/// One thread's cache of the results of requests, and the situations that the thread has reached.
+#[derive(Debug, Default)]
+pub(crate) struct Cache {
+    executions: FxHashMap<ExecutionKey, Option<Execution>>,
+    /// The id of the client's next state.
+    answers: FxHashMap<AnswerKey, ClientStateId>,
+    pub(crate) coverage: Coverage,
+}
+
+/// Everything on which the execution of a request depends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct ExecutionKey {
+    node_state: NodeStateId,
+    op_id: u32,
+    subscriber: Subscriber,
+}
+
+/// The result of a request on its node.
+#[derive(Clone, Copy, Debug)]
+struct Execution {
+    subscriber: Subscriber,
+    next_node_state: NodeStateId,
+    reply_id: u32,
+}
+
+/// Everything on which a client's state depends once its request is answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct AnswerKey {
+    client_state: ClientStateId,
+    message_index: u8,
+    reply_id: u32,
+    delivery: Delivery,
 }
