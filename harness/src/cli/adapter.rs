@@ -1,7 +1,6 @@
 //! The `adapter` command: lists, installs and checks adapters.
 //!
-//! An *adapter* is a small program that wraps a lock library, so that the harness can drive it over
-//! stdin and stdout. Other commands use this module to find the adapters that come bundled.
+//! Other commands use this module to find the adapters that come bundled.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;

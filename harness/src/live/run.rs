@@ -10,7 +10,6 @@ mod context;
 pub(super) mod judged;
 pub(super) mod nodes;
 mod pulse;
-pub(super) mod renewal;
 mod simulation;
 mod skew;
 mod stage;

@@ -102,6 +102,13 @@ fn the_toy_keeps_to_the_protocol_though_its_locks_are_broken() {
 }
 
 #[test]
+fn the_documentation_has_the_table_of_rules() {
+    let docs = include_str!("../../../docs/adapters.md");
+    let table = format!("<!-- rules -->\n{}<!-- /rules -->", check::table());
+    assert!(docs.contains(&table), "the table in docs/adapters.md has to be:\n{table}");
+}
+
+#[test]
 fn every_adapter_has_a_manifest() {
     let found = adapters(&folder()).expect("all manifests");
     let names: Vec<&str> = found.iter().map(|it| it.name.as_str()).collect();
@@ -244,7 +251,7 @@ fn an_unknown_handle_that_is_released_is_caught() {
     assert_caught("handle", "`ok` true", &[mistake]);
 }
 
-/// Returns edits that make the example claim the ability `cap`, with the faulty implementation
+/// Returns edits that make the example declare the capability `cap`, with the faulty implementation
 /// `op`.
 fn pretend<'a>(cap: &'a str, op: &'a str) -> [(&'static str, String); 2] {
     [("\"caps\": []", format!("\"caps\": [\"{cap}\"]")), ("OPS = {", format!("OPS = {{{op}"))]

@@ -1,23 +1,13 @@
 //! Implements `redlatch-harness adapter check`, which tests an adapter against the protocol.
-//!
-//! An *adapter* is a small program through which the harness drives a lock library. A *rule* is one
-//! requirement of `docs/adapters.md`, such as "a free lock is granted". The module `rules` tests
-//! each rule on real Redis nodes, and this one turns the results into the lines of a report.
-//!
-//! The module `library` runs some of the same tests for `redlatch-harness live`.
-
-mod bugs;
-mod library;
-mod nodes;
-mod rules;
 
 use std::time::Duration;
 
-pub(in crate::live) use self::bugs::Bugs;
-pub(in crate::live) use self::library::find_bugs;
-use self::nodes::Nodes;
-use self::rules::{Checker, Outcome, RuleError, RuleResult, SHORT_TTL_MS, START_RULE};
-use super::{AdapterCommand, AdapterError};
+use super::AdapterCommand;
+#[doc(hidden)]
+pub use super::rules::table;
+pub use super::rules::trial::CheckError;
+use super::rules::trial::{Nodes, Outcome, RuleError, RuleResult, SHORT_TTL_MS, Trial};
+use super::rules::{RULES, Rule, START};
 
 /// The outcome of one rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,28 +35,9 @@ pub struct Point {
     pub details: String,
 }
 
-/// An error that prevented the check.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum CheckError {
-    /// The adapter's process could not be started.
-    #[error(transparent)]
-    NotStarted(AdapterError),
-    /// A server could not be asked. It is named by its place in the list, because its URL may be
-    /// secret.
-    #[error("server {0} (they are counted from 0) does not answer: {1}")]
-    Server(usize, redis::RedisError),
-}
-
-impl From<(usize, redis::RedisError)> for CheckError {
-    fn from((index, error): (usize, redis::RedisError)) -> Self {
-        Self::Server(index, error)
-    }
-}
-
 /// The names of the rules, each with its text.
 pub fn rules() -> impl Iterator<Item = (&'static str, &'static str)> {
-    rules::RULES.iter().copied()
+    RULES.iter().filter(|rule| rule.is_in_check()).map(|rule| (rule.name, rule.text))
 }
 
 /// Tests each rule with fresh processes and keys, and passes its outcome to `report` at once.
@@ -83,7 +54,7 @@ pub async fn check(
     only: &[String],
     report: &mut dyn FnMut(&Point),
 ) -> Result<(), CheckError> {
-    let mut checker = Checker {
+    let mut trial = Trial {
         command,
         servers,
         reply_timeout: patience,
@@ -97,19 +68,15 @@ pub async fn check(
     };
 
     let mut client_starts = true;
-    for (name, rule) in rules() {
-        if !is_selected(name, only) {
-            continue;
-        }
-
+    for rule in RULES.iter().filter(|rule| rule.is_in_check() && is_selected(rule.name, only)) {
         let result = if client_starts {
-            checker.test_rule(name).await
+            rule.check(&mut trial).await
         } else {
             Err(RuleError::Skipped("it needs a client that starts".into()))
         };
-        let point = to_point(name, rule, result)?;
+        let point = to_point(rule, result)?;
 
-        if name == START_RULE && point.mark == Mark::Wrong {
+        if rule.name == START.name && point.mark == Mark::Wrong {
             client_starts = false;
         }
         report(&point);
@@ -118,30 +85,27 @@ pub async fn check(
 }
 
 fn is_selected(name: &str, only: &[String]) -> bool {
-    name == START_RULE || only.is_empty() || only.iter().any(|selected| selected == name)
+    name == START.name || only.is_empty() || only.iter().any(|selected| selected == name)
 }
 
 /// Converts the result of a rule's test into a line of the report.
-fn to_point(
-    name: &'static str,
-    rule: &'static str,
-    result: RuleResult,
-) -> Result<Point, CheckError> {
+fn to_point(rule: &Rule, result: RuleResult) -> Result<Point, CheckError> {
     let (mark, details) = match result {
         Ok(Outcome::Passed) => (Mark::Ok, String::new()),
         Ok(Outcome::Note(text)) => (Mark::Note, text),
         // This command judges the adapter, so a bug of its library is only a note.
         Ok(Outcome::LibraryBug(_, text) | Outcome::SuspectedBug(_, text)) => (Mark::Note, text),
-        Err(RuleError::Skipped(text) | RuleError::Unsupported(text)) => (Mark::Skipped, text),
-        Err(RuleError::Broken { seen, advice, harm }) => {
-            let mut details = format!("seen:  {seen}\nto do: {advice}");
-            // `harm` is `None` if only the adapter can have caused the failure.
-            if harm.is_some() {
-                details.push_str("\nwhere: in the library, or else in its adapter");
-            }
-            (Mark::Wrong, details)
-        }
         Err(RuleError::Fatal(error)) => return Err(error),
+        Err(error) => match error.advice() {
+            Some(advice) => {
+                let mut details = format!("seen:  {error}\nto do: {advice}");
+                if error.harm().is_some() {
+                    details.push_str("\nwhere: in the library, or else in its adapter");
+                }
+                (Mark::Wrong, details)
+            }
+            None => (Mark::Skipped, error.to_string()),
+        },
     };
-    Ok(Point { name, rule, mark, details })
+    Ok(Point { name: rule.name, rule: rule.text, mark, details })
 }

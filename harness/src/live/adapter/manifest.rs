@@ -1,7 +1,6 @@
 //! Reads `adapter.toml`, which says how to start a client and install its dependencies.
 //!
-//! An *adapter* is the program through which the harness drives a lock library. Each bundled one
-//! has a folder with such a manifest in `harness/adapters`. Users give a command line instead.
+//! Each bundled adapter has one in `harness/adapters`. Users give a command line instead.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

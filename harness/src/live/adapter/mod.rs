@@ -1,7 +1,7 @@
 //! Runs lock clients in any language as child processes that speak JSON lines on stdin and stdout.
 //!
 //! `docs/adapters.md` defines the protocol, and `protocol` implements it. [`Adapter`] manages a
-//! process, [`check`] tests whether it follows the protocol, and `manifest` loads the bundled
+//! process, [`check`] tests it against the table in `rules`, and `manifest` loads the bundled
 //! adapters. [`native`] is the adapter for Redlatch's Rust client, built into this binary.
 
 #[cfg_attr(not(all_promised), doc(hidden))]
@@ -9,10 +9,10 @@ pub mod check;
 mod manifest;
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub mod native;
-mod nodes;
 mod process;
 mod protocol;
 mod redact;
+pub(super) mod rules;
 pub mod serve;
 
 use std::fmt::Display;

@@ -1,14 +1,15 @@
 //! The adapter for Redlatch's Rust client: `redlatch-harness adapter native`.
 //!
-//! An *adapter* is a child process through which the harness drives a lock library. The module
-//! `serve` speaks the protocol, and this one maps its operations and errors to Redlatch's.
+//! `serve` speaks the protocol, and this module maps its operations and errors to Redlatch's.
 
+use std::fmt::Display;
 use std::marker::PhantomData;
+use std::str::FromStr;
 use std::time::Duration;
 
-use redlatch::{Error, Guard, Redlatch};
+use redlatch::transport::Transport;
+use redlatch::{Builder, Error, Guard, Redlatch};
 
-use super::nodes::{Connector, DefaultTransport};
 use super::serve::{Client, Events, Failure, Granted, Options, serve};
 
 /// The longest time for which a lock is renewed, as a multiple of its ttl.
@@ -112,4 +113,39 @@ fn acquire_failure(error: Error) -> Failure {
         Error::Closed | _ => "other",
     };
     Failure::new(kind, error)
+}
+
+/// A way to connect a client to its nodes: as usual, or with a user's `Transport`.
+pub(super) trait Connector {
+    fn add_node(builder: Builder, url: &str) -> Result<Builder, Failure>;
+
+    fn build_client(urls: &[String], options: &Options) -> Result<Redlatch, Failure> {
+        let mut builder = Redlatch::builder();
+        for url in urls {
+            builder = Self::add_node(builder, url)?;
+        }
+        if options.restart_guard {
+            builder = builder.restart_guard(Duration::from_millis(options.ttl_max_ms));
+        }
+
+        builder.build().map_err(|error| Failure::new("other", error))
+    }
+}
+
+/// Connects with the transport that Redlatch uses by default.
+struct DefaultTransport;
+
+impl Connector for DefaultTransport {
+    fn add_node(builder: Builder, url: &str) -> Result<Builder, Failure> {
+        Ok(builder.node(url))
+    }
+}
+
+impl<T: Transport + FromStr<Err: Display>> Connector for T {
+    fn add_node(builder: Builder, url: &str) -> Result<Builder, Failure> {
+        let transport: T = url.parse().map_err(|error| Failure::new("other", error))?;
+        // The name appears in errors, and the URL may have a password.
+        let name = url.rsplit_once('@').map_or(url, |(_, host)| host);
+        Ok(builder.transport(name, transport))
+    }
 }

@@ -1,22 +1,23 @@
-//! The harness's handle to an *adapter*: a child process that wraps a lock library, reads requests
-//! from stdin and writes replies to stdout, one line of JSON each.
+//! The harness's handle to the process of an adapter.
 //!
 //! Each request takes a timeout, called `patience`. An `AdapterError` means that the process gave
 //! no usable reply. A lock that is not granted is a normal reply, with a `Failure` as its outcome.
 
-mod pipes;
-mod stderr;
-
-use std::io;
+use std::collections::VecDeque;
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
-use std::process::{ExitStatus, Stdio};
-use std::sync::mpsc::TrySendError;
+use std::process::{Child, ExitStatus, Stdio};
+use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
 use std::time::{Duration, Instant};
 
-use self::pipes::{InvalidLine, Pipes, Reply};
+use tokio::sync::mpsc;
+
 use super::manifest::AdapterCommand;
 use super::protocol::{
-    Body, Failure, Fields, Flaw, Grant, Handle, Hello, Init, Limits, Op, Request, VERSION, to_ms,
+    Body, Failure, Fields, Flaw, Grant, Handle, Hello, Init, Limits, Line, Op, Request, VERSION,
+    to_ms,
 };
 use super::redact::redact;
 use crate::live::node::clock::forget_shared_memory;
@@ -411,4 +412,193 @@ fn protocol_error(line: String, flaw: Flaw) -> AdapterError {
 /// Creates the error for a well-formed reply that does not fit its request.
 fn invalid_reply(reply: &Reply, flaw: Flaw) -> AdapterError {
     protocol_error(redact(&format!("{:?}", reply.body)), flaw)
+}
+
+/// The maximum length of a line, in bytes. A longer line violates the protocol.
+const MAX_LINE: u64 = 64 * 1024;
+/// The maximum number of characters that an error quotes from an invalid line.
+const MAX_QUOTE: usize = 200;
+/// The maximum number of unread lines. Beyond it, the process has to wait.
+const MAX_QUEUED_LINES: usize = 64;
+/// The maximum number of unread `lost` events. A client holds only a few locks at a time.
+const MAX_LOSSES: usize = 1024;
+
+/// The channels to and from the process. Each pipe has its own thread, so that each line is
+/// timestamped on arrival and a paused process never blocks the harness.
+#[derive(Debug)]
+struct Pipes {
+    /// The lines for stdin. Setting this to `None` closes it.
+    requests: Option<SyncSender<String>>,
+    replies: mpsc::Receiver<Result<Reply, InvalidLine>>,
+    losses: mpsc::Receiver<Loss>,
+    stderr: Arc<StderrTail>,
+}
+
+/// A well-formed reply, before it is matched to its request.
+#[derive(Debug)]
+struct Reply {
+    id: u64,
+    body: Body,
+    read_at: Instant,
+}
+
+/// A line of stdout that violates the protocol.
+#[derive(Debug)]
+struct InvalidLine {
+    /// The beginning of the line, without secrets.
+    line: String,
+    flaw: Flaw,
+}
+
+impl Pipes {
+    /// Takes the pipes of `child`, and starts their threads.
+    fn serve(child: &mut Child) -> io::Result<Self> {
+        let stdin = child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        let stdout = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        let stderr = child.stderr.take().ok_or(io::ErrorKind::BrokenPipe)?;
+
+        let (requests, request_receiver) = sync_channel(MAX_QUEUED_LINES);
+        thread_for("stdin").spawn(move || write_stdin(stdin, request_receiver))?;
+
+        let (reply_sender, replies) = mpsc::channel(MAX_QUEUED_LINES);
+        let (loss_sender, losses) = mpsc::channel(MAX_LOSSES);
+        thread_for("stdout").spawn(move || read_stdout(stdout, &reply_sender, &loss_sender))?;
+
+        let tail = Arc::new(StderrTail::default());
+        let thread_tail = Arc::clone(&tail);
+        thread_for("stderr").spawn(move || thread_tail.fill_from(stderr))?;
+
+        Ok(Self { requests: Some(requests), replies, losses, stderr: tail })
+    }
+}
+
+fn thread_for(pipe: &str) -> thread::Builder {
+    thread::Builder::new().name(format!("adapter {pipe}"))
+}
+
+fn write_stdin(mut stdin: impl Write, requests: Receiver<String>) -> io::Result<()> {
+    for line in requests {
+        stdin.write_all(line.as_bytes())?;
+        stdin.flush()?;
+    }
+    Ok(())
+}
+
+/// Sorts the lines of stdout into replies and losses, until it ends or `Pipes` is dropped.
+fn read_stdout(
+    stdout: impl Read,
+    replies: &mpsc::Sender<Result<Reply, InvalidLine>>,
+    losses: &mpsc::Sender<Loss>,
+) {
+    let mut stdout = BufReader::new(stdout);
+    let mut bytes = Vec::new();
+    loop {
+        bytes.clear();
+        let Ok(length) = stdout.by_ref().take(MAX_LINE).read_until(b'\n', &mut bytes) else {
+            return;
+        };
+        let read_at = Instant::now();
+        if length == 0 {
+            return;
+        }
+
+        let invalid = |flaw| InvalidLine { line: quote(&String::from_utf8_lossy(&bytes)), flaw };
+        let reply = match parse_line(&bytes) {
+            Ok(Line::Reply { id, body }) => Ok(Reply { id, body, read_at }),
+            Ok(Line::Lost { handle }) => {
+                if losses.try_send(Loss { handle, read: read_at }).is_ok() {
+                    continue;
+                }
+                // Waiting for room would hold up the replies, so fail the next request instead.
+                Err(invalid(format!("more than {MAX_LOSSES} lost events that nobody waits for")))
+            }
+            Err(flaw) => Err(invalid(flaw)),
+        };
+
+        if replies.blocking_send(reply).is_err() {
+            return;
+        }
+    }
+}
+
+/// Parses a line with its newline, which is missing if reading stopped at `MAX_LINE` or at the end.
+fn parse_line(bytes: &[u8]) -> Result<Line, Flaw> {
+    let Some(line) = bytes.strip_suffix(b"\n") else {
+        return Err(match u64::try_from(bytes.len()) {
+            Ok(MAX_LINE) => format!("a line of more than {MAX_LINE} bytes"),
+            _ => "stdout ended within a line".into(),
+        });
+    };
+    let line = std::str::from_utf8(line).map_err(|_| "a line that is not UTF-8")?;
+    Line::parse(line)
+}
+
+/// Prepares an invalid line for an error message: shortened, and without secrets.
+fn quote(line: &str) -> String {
+    let line = redact(line.trim_end());
+    match line.char_indices().nth(MAX_QUOTE) {
+        Some((end, _)) => format!("{}…", &line[..end]),
+        None => line,
+    }
+}
+
+/// How many bytes of stderr are kept. Only the end is kept, since it usually explains a failure.
+const MAX_STDERR_BYTES: usize = 16 * 1024;
+
+/// The last bytes of stderr, each with its arrival time.
+#[derive(Debug, Default)]
+struct StderrTail {
+    bytes: Mutex<VecDeque<(Instant, u8)>>,
+}
+
+impl StderrTail {
+    /// Returns the lines without secrets, each with the arrival time of its first byte.
+    fn lines(&self) -> Vec<(Instant, String)> {
+        let mut tail = self.bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = Vec::new();
+        for line in tail.make_contiguous().split_inclusive(|(_, byte)| *byte == b'\n') {
+            let (arrived_at, _) = line[0];
+            let bytes: Vec<u8> = line.iter().map(|(_, byte)| *byte).collect();
+            lines.push((arrived_at, redact(&String::from_utf8_lossy(&bytes))));
+        }
+        lines
+    }
+
+    /// Reads stderr until it ends, and keeps its last bytes.
+    fn fill_from(&self, mut stderr: impl Read) {
+        let mut bytes = [0; 4096];
+        while let Ok(length @ 1..) = stderr.read(&mut bytes) {
+            let mut tail = self.bytes.lock().unwrap_or_else(PoisonError::into_inner);
+            let now = Instant::now();
+            tail.extend(bytes[..length].iter().map(|byte| (now, *byte)));
+
+            // Drop whole words, because `redact` would not recognize the rest of a URL or a token.
+            while tail.len() > MAX_STDERR_BYTES {
+                match tail.iter().position(|(_, byte)| byte.is_ascii_whitespace()) {
+                    Some(end_of_word) => drop(tail.drain(..=end_of_word)),
+                    // Of one huge word, keep the beginning.
+                    None => tail.truncate(MAX_STDERR_BYTES),
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tail_of_stderr_does_not_begin_inside_an_address() {
+        let line = "redis://me:secret@host\n";
+        for padding in 0..line.len() {
+            let stderr = line.repeat(1_000) + &".".repeat(padding);
+            let tail = StderrTail::default();
+            tail.fill_from(stderr.as_bytes());
+
+            let tail: Vec<u8> =
+                tail.bytes.into_inner().unwrap().iter().map(|(_, byte)| *byte).collect();
+            assert!(tail.starts_with(line.as_bytes()) && tail.len() <= MAX_STDERR_BYTES);
+        }
+    }
 }

@@ -1,7 +1,6 @@
 //! The requests and replies of version 1 of the line protocol, as defined in `docs/adapters.md`.
 //!
-//! The harness drives a lock client through an *adapter*, a child process that reads and writes one
-//! line of JSON for each message. This is the harness's side. It reads a reply in two steps:
+//! This is the harness's side. It reads a reply in two steps:
 //! `Line::parse` checks the general form, and a method of `Fields` extracts what the request needs.
 
 use std::fmt;
@@ -57,7 +56,7 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// Returns whether the client claims `ability`.
+    /// Returns whether the client declares `ability`.
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub fn can(&self, ability: Ability) -> bool {
         self.abilities.contains(&ability)

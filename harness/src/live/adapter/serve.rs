@@ -1,9 +1,6 @@
 //! The adapter's side of the protocol, for lock clients in Rust: implement [`Client`], call
 //! [`serve`].
 //!
-//! An *adapter* is a child process through which the harness drives a lock library. It reads
-//! requests from stdin and writes replies to stdout, as `docs/adapters.md` defines.
-//!
 //! The adapters in `harness/adapters` compile this very file, so that they need not build the
 //! harness.
 

@@ -3,18 +3,48 @@
 //! That scenario has no faults. It looks for bugs that a fixed sequence of calls reveals, such as a
 //! release that deletes the keys of another client. In other scenarios, these checks do nothing.
 
+use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 
 use super::Stage;
-use crate::live::adapter::check::{Bugs, find_bugs};
-use crate::live::finding::Blame;
+use crate::live::adapter::rules::renewal::{self, Renewal};
+use crate::live::adapter::rules::trial::{
+    CheckError, Nodes, Outcome, RuleError, RuleResult, Trial,
+};
+use crate::live::adapter::rules::{RENEWAL_TITLE, RULES, Retry, Rule, START, Test};
+use crate::live::finding::{Blame, Cause, Finding, Found, Harm, Skipped};
 use crate::live::record::Record;
+use crate::live::run::RunError;
 use crate::live::run::context::Context;
 use crate::live::run::pulse::Pulse;
-use crate::live::run::{RunError, renewal};
 use crate::live::scenario::Focus;
 use crate::live::traffic::Keys;
 use crate::live::workload::Worker;
+
+/// How many tests run at a time. Each starts one or two processes.
+const MAX_CONCURRENT_TESTS: usize = 4;
+/// The limit for the ttl of locks that a test lets expire. It keeps their keys distinguishable
+/// from those of locks that must not expire.
+const MAX_SHORT_TTL: Duration = Duration::from_secs(8);
+/// How many ttls a reply may take. Many clients derive their timeouts from the ttl.
+const REPLY_TTLS: u32 = 2;
+/// Additional time for a reply, in case the machine is busy.
+const REPLY_MARGIN: Duration = Duration::from_secs(3);
+
+type Results = Vec<(&'static Rule, RuleResult)>;
+
+/// What the result of a rule adds to a run.
+enum Entry {
+    Found(Found),
+    /// The title of what went untested, and the reason.
+    Untested(String, RuleError),
+    /// The rule of this name hung, so the later ones were not judged.
+    CutShort(&'static str),
+}
 
 impl Stage<'_> {
     /// Whether the scenario is `calm`, the only one that examines a client's single commands.
@@ -44,35 +74,255 @@ impl Stage<'_> {
         }
 
         let stall_detector = Pulse::start(Arc::clone(&self.recorder));
-        let Bugs { found, mut skipped } = self.find_adapter_bugs(record).await?;
+        let (protocol, renewal) =
+            tokio::join!(self.test_protocol(record), self.test_renewal(record.ttl));
+        let protocol = protocol.map_err(|error| RunError::Plan(error.to_string()))?;
         let stalls = stall_detector.stop();
 
-        // A stall of the machine during these checks matters only if it may explain a failure.
-        if found.iter().any(|found| found.blame == Blame::Violation) {
-            context.stalls.extend(stalls);
+        for entry in protocol.into_iter().chain(judge_renewal(renewal)) {
+            match entry {
+                Entry::Found(found) => context.trial_findings.push(found),
+                // If no key was seen at all, one remark covers each rule that needs one.
+                Entry::Untested(_, RuleError::NoKey(_) | RuleError::WrongKey(_))
+                    if context.keys == Keys::Absent => {}
+                Entry::Untested(what, why) => {
+                    let title = format!("{what} was skipped");
+                    context.skipped_trials.push(Skipped::new(title, &format!("{why}.")));
+                }
+                Entry::CutShort(name) => {
+                    let title = format!("The rules after `{name}` were skipped, because it hung");
+                    context.skipped_trials.push(Skipped { title, reason: None });
+                }
+            }
         }
 
-        // If no key was seen at all, one remark covers each rule that needs one.
-        if context.keys == Keys::Absent {
-            skipped.retain(|note| !note.to_string().contains("no node has the"));
+        // A stall of the machine during these checks matters only if it may explain a failure.
+        if context.trial_findings.iter().any(|found| found.blame == Blame::Violation) {
+            context.stalls.extend(stalls);
         }
-        context.trial_findings = found;
-        context.skipped_trials = skipped;
         Ok(())
     }
 
-    /// Runs the rules of the command `adapter check`, and the trials of background renewal.
-    async fn find_adapter_bugs(&self, record: &Record) -> Result<Bugs, RunError> {
+    /// Tests and judges the rules that `calm` shares with `adapter check`.
+    async fn test_protocol(&self, record: &Record) -> Result<Vec<Entry>, CheckError> {
         // The workload has ended, so the proxies of client 0 are free.
-        let urls = self.network.urls(0);
-        let adapter_rules =
-            find_bugs(&self.setup.adapter, (&urls, record.nodes), (record.ttl, self.max_start()));
-        let renewal_trials = renewal::series::find_bugs(self.setup, &self.nodes, record.ttl);
-        let (rule_bugs, renewal_bugs) = tokio::join!(adapter_rules, renewal_trials);
+        let servers = &self.network.urls(0);
+        let nodes = Nodes::connect(&servers[..record.nodes])?;
+        let short_ttl = record.ttl.min(MAX_SHORT_TTL);
+        let mut trial = Trial {
+            command: &self.setup.adapter,
+            servers,
+            reply_timeout: short_ttl * REPLY_TTLS + REPLY_MARGIN,
+            start_timeout: self.max_start(),
+            // Leftover keys do not block the next holder as long as a majority is free.
+            max_leftover_keys: record.nodes - nodes.majority(),
+            nodes,
+            // The test of `start` fills this in with the client's description of itself.
+            hello: None,
+            short_ttl,
+        };
 
-        let mut bugs = rule_bugs.map_err(|error| RunError::Plan(error.to_string()))?;
-        bugs.found.extend(renewal_bugs.found);
-        bugs.skipped.extend(renewal_bugs.skipped);
-        Ok(bugs)
+        let mut entries = Vec::new();
+        for (rule, mut result) in test_concurrently(&mut trial).await {
+            // The load can make a correct client miss a timeout, so a second attempt runs alone.
+            if rule.should_retry(&result) {
+                result = rule.check(&mut trial).await;
+            }
+            if let Err(RuleError::Fatal(error)) = result {
+                return Err(error);
+            }
+
+            let harm = result.as_ref().err().and_then(RuleError::harm);
+            if rule.only_for.is_some() && rule.only_for != harm {
+                continue;
+            }
+            entries.extend(judge_protocol(rule, result));
+
+            // The second attempt at each further rule would hang for just as long.
+            if harm == Some(Harm::Hang) {
+                entries.push(Entry::CutShort(rule.name));
+                break;
+            }
+        }
+        Ok(entries)
+    }
+
+    /// Tests the rules for renewing holders, all at the same time. Returns the last row first.
+    async fn test_renewal(&self, run_ttl: Duration) -> Results {
+        // Not every client can set every ttl, so round up to a multiple of one that has worked.
+        let mut multiples = (1..).map(|factor| run_ttl * factor);
+        let ttl = multiples.find(|multiple| *multiple >= renewal::TTL).unwrap_or(renewal::TTL);
+
+        let rules = RULES.iter().filter(|rule| rule.in_calm.is_some() && !rule.is_in_check());
+        join_all(rules.rev().map(async |rule| (rule, self.test_holder(rule, ttl).await))).await
+    }
+
+    /// Tests one rule of renewal. A failure counts only if a later attempt fails too.
+    async fn test_holder(&self, rule: &Rule, ttl: Duration) -> RuleResult {
+        let first = self.attempt(rule, 1, ttl).await;
+        if !rule.should_retry(&first) {
+            return first;
+        }
+
+        // A longer ttl outlasts a stall of the machine.
+        let second = self.attempt(rule, 2, ttl * 2).await;
+        let is_tie = matches!((first, &second), (Ok(Outcome::LibraryBug(..)), Ok(Outcome::Passed)));
+        if !is_tie || rule.in_calm != Some(Retry::WithTieBreak) {
+            return second;
+        }
+
+        // A holder that reports losses only after a fixed timeout fails again with the first ttl.
+        match self.attempt(rule, 3, ttl).await {
+            third @ Ok(Outcome::LibraryBug(..)) => third,
+            Ok(_) | Err(_) => second,
+        }
+    }
+
+    async fn attempt(&self, rule: &Rule, number: u32, ttl: Duration) -> RuleResult {
+        // The keys of earlier attempts may still exist.
+        let resource = format!("{}-{}-{number}", self.setup.prefix, rule.name);
+        let renewal = Renewal { adapter: &self.setup.adapter, nodes: &self.nodes, resource, ttl };
+        match rule.test {
+            Test::LostLock(loss) => renewal.inject_loss(loss).await,
+            Test::FailedRelease => renewal.fail_release().await,
+            Test::Protocol(_) | Test::Deployment(_) | Test::Wrapper(..) => {
+                Err(RuleError::Skipped("it needs another setup".to_owned()))
+            }
+        }
+    }
+}
+
+/// Makes the first attempt at each rule of the protocol. The results have the order of the table.
+async fn test_concurrently(trial: &mut Trial<'_>) -> Results {
+    // The other tests depend on this one, so it gets its second attempt at once.
+    let mut started = START.check(trial).await;
+    if started.is_err() {
+        started = START.check(trial).await;
+    }
+
+    // The last rules take longest, so they begin first.
+    let others = RULES[1..].iter().filter(|rule| rule.in_calm.is_some() && rule.is_in_check());
+    let tests = others.rev().map(|rule| {
+        let mut trial = trial.clone();
+        async move { (rule.name, rule.check(&mut trial).await) }
+    });
+    let mut results: HashMap<_, _> =
+        stream::iter(tests).buffer_unordered(MAX_CONCURRENT_TESTS).collect().await;
+
+    results.insert(START.name, started);
+    RULES.iter().filter_map(|rule| Some((rule, results.remove(rule.name)?))).collect()
+}
+
+fn judge_protocol(rule: &Rule, result: RuleResult) -> Option<Entry> {
+    let Rule { name, text, .. } = rule;
+    let is_lasting = rule.is_lasting && matches!(result, Ok(Outcome::LibraryBug(..)));
+
+    let (blame, harm, seen) = match result {
+        Ok(Outcome::Passed | Outcome::Note(_)) => return None,
+        Ok(Outcome::LibraryBug(harm, seen)) => (Blame::Violation, harm, seen),
+        Ok(Outcome::SuspectedBug(harm, seen)) => (Blame::Warning, harm, seen),
+        // Without a capability that declares an op, its error looks the same as an unknown op.
+        Err(RuleError::Unsupported(_)) if rule.needs.is_some() => return None,
+        Err(error) => {
+            // A mistake of the adapter alone says nothing about the library.
+            let Some(harm) = error.harm() else {
+                let feature = rule.title.filter(|_| error.advice().is_none());
+                let title = feature.map_or_else(|| format!("The rule `{name}`"), str::to_owned);
+                return Some(Entry::Untested(title, error));
+            };
+            (Blame::Violation, harm, error.to_string())
+        }
+    };
+
+    let how_to_repeat = format!("`adapter check --rule {name}` tries the library again");
+    let story = format!("the rule is that {text} ({how_to_repeat}). Seen: {seen}");
+    Some(Entry::Found(Found { is_lasting, ..found(rule, blame, harm, story) }))
+}
+
+fn judge_renewal(results: Results) -> Vec<Entry> {
+    // One note is enough for a client that never renews.
+    if results
+        .iter()
+        .all(|(_, it)| matches!(it, Err(RuleError::Unsupported(_) | RuleError::NoKey(_))))
+    {
+        let first_error = results.into_iter().filter_map(|(_, result)| result.err()).take(1);
+        return first_error.map(|why| Entry::Untested(RENEWAL_TITLE.to_owned(), why)).collect();
+    }
+
+    // Some libraries cannot report losses at all. One that reports any has to report each.
+    let can_report = results
+        .iter()
+        .any(|(rule, it)| matches!((rule.test, it), (Test::LostLock(_), Ok(Outcome::Passed))));
+
+    let judge = |(rule, result): (&Rule, RuleResult)| {
+        let command = format!("`scripted {}`", rule.name);
+        let (blame, harm, seen) = match result {
+            Ok(Outcome::Passed | Outcome::Note(_)) => return None,
+            Ok(Outcome::LibraryBug(harm, seen)) if can_report || harm != Harm::LossLate => {
+                (Blame::Violation, harm, seen)
+            }
+            Ok(Outcome::LibraryBug(harm, seen) | Outcome::SuspectedBug(harm, seen)) => {
+                (Blame::Warning, harm, seen)
+            }
+            Err(seen @ RuleError::LostEarly) => (Blame::Warning, Harm::LossLate, seen.to_string()),
+            Err(why) => return Some(Entry::Untested(rule.title.map_or(command, Into::into), why)),
+        };
+
+        let hint =
+            if rule.is_scripted() { format!(" ({command} repeats this)") } else { String::new() };
+        let story = format!("with renewal in the background, {seen}{hint}");
+        Some(Entry::Found(found(rule, blame, harm, story)))
+    };
+    results.into_iter().filter_map(judge).collect()
+}
+
+/// Creates a finding that `rule` has revealed. The verdict sets its time.
+fn found(rule: &Rule, blame: Blame, harm: Harm, story: String) -> Found {
+    let finding = Finding::new(harm, Duration::ZERO, None, story);
+    let cause = Some(Cause::Rule(rule.name));
+    Found { blame, is_lasting: rule.is_lasting, ..Found::new(finding, cause) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rule(name: &str) -> &'static Rule {
+        RULES.iter().find(|rule| rule.name == name).expect("a rule")
+    }
+
+    #[test]
+    fn an_error_of_renewal_is_quoted_but_an_undeclared_capability_is_not() {
+        let error = || Err(RuleError::Unsupported("a typo".to_owned()));
+        assert!(judge_protocol(rule("extend"), error()).is_none());
+
+        let Some(Entry::Untested(title, why)) = judge_protocol(rule("renewal"), error()) else {
+            panic!("the error is not reported")
+        };
+        assert_eq!(format!("{title}: {why}"), "Renewal in the background: a typo");
+    }
+
+    #[test]
+    fn a_missed_loss_fails_only_a_client_that_has_reported_the_other() {
+        let missed = || Ok(Outcome::LibraryBug(Harm::LossLate, String::new()));
+        for (taken, silent, failures, warnings) in [
+            (Ok(Outcome::Passed), Ok(Outcome::Passed), 0, 0),
+            (Ok(Outcome::Passed), missed(), 1, 0),
+            (missed(), Ok(Outcome::Passed), 1, 0),
+            (missed(), missed(), 0, 2),
+            (Err(RuleError::LostEarly), missed(), 0, 2),
+            (Ok(Outcome::Passed), Err(RuleError::LostEarly), 0, 1),
+            (Ok(Outcome::Passed), Ok(Outcome::SuspectedBug(Harm::LossLate, String::new())), 0, 1),
+        ] {
+            let results = vec![(rule("renewal-taken"), taken), (rule("renewal-silent"), silent)];
+            let entries = judge_renewal(results);
+            let count = |blame: Blame| {
+                entries
+                    .iter()
+                    .filter(|it| matches!(it, Entry::Found(it) if it.blame == blame))
+                    .count()
+            };
+            assert_eq!((count(Blame::Violation), count(Blame::Warning)), (failures, warnings));
+        }
     }
 }

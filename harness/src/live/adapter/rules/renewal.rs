@@ -1,10 +1,7 @@
 //! Tests background renewal: a holder must notice a loss, and stop renewing after a release.
 //!
-//! Many libraries can keep a lock alive by extending it in the background. Each `Trial` starts one
-//! such holder, called `c0`, and then takes its lock away or makes its release fail. The scenario
-//! `calm` runs the trials through `series`, and the command `scripted` runs them one at a time.
-
-pub(super) mod series;
+//! Each test starts one holder, called `c0`, and takes its lock away or makes its release fail.
+//! If it goes on as if nothing had happened, that is a `LibraryBug`.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -12,15 +9,16 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::{MAX_START, RunError};
+use super::trial::{Client, NODES, Outcome, RESOURCE, RuleError, RuleResult, START_TIMEOUT};
 use crate::live::PATIENCE;
-use crate::live::adapter::{Adapter, AdapterCommand, Handle, Init, Options};
-use crate::live::node::{Node, ask};
+use crate::live::adapter::{AdapterCommand, Handle, Options};
+use crate::live::finding::Harm;
+use crate::live::node::{Backend, Node, Processes, ask};
 use crate::live::proxy::Link;
 use crate::plan::Direction;
 
 /// The base ttl of renewed locks. Some libraries renew no lock that is shorter than a second.
-pub(in crate::live) const TTL: Duration = Duration::from_secs(3);
+pub(crate) const TTL: Duration = Duration::from_secs(3);
 
 /// Makes a release fail: moves the lock's key (`KEYS[1]`) aside to `KEYS[2]`, and puts a list in
 /// its place, so that reading the token is an error. Breaking the connection would not work,
@@ -37,7 +35,7 @@ end";
 
 /// How the holder loses its lock.
 #[derive(Clone, Copy)]
-pub(in crate::live) enum Loss {
+pub(crate) enum Loss {
     /// Its links go silent.
     Silent,
     /// Another holder gets its keys.
@@ -46,70 +44,33 @@ pub(in crate::live) enum Loss {
     Gone,
 }
 
-/// The result of a trial.
-pub(in crate::live) enum Outcome {
-    /// The holder reported its loss in time, or stopped renewing after its release.
-    Correct,
-    /// The holder went on as if nothing had happened.
-    Missed(String),
-    /// The holder misbehaved in another way.
-    Violated(String),
-    /// `acquire_renewed` gave no usable lock, for this reason.
-    NotAcquired(String),
-    /// The holder did not keep its lock until the fault.
-    LostEarly,
-}
-
-/// The description of `Outcome::LostEarly`.
-pub(in crate::live) const LOST_EARLY: &str = "c0 ended or lost its lock on healthy nodes";
-
 /// The setup for one test of one holder.
-pub(in crate::live) struct Trial<'a> {
+pub(crate) struct Renewal<'a> {
     /// The command that starts the client under test.
-    pub(in crate::live) adapter: &'a AdapterCommand,
-    pub(in crate::live) nodes: &'a [Arc<dyn Node>],
-    pub(in crate::live) resource: String,
-    pub(in crate::live) ttl: Duration,
+    pub(crate) adapter: &'a AdapterCommand,
+    pub(crate) nodes: &'a [Arc<dyn Node>],
+    pub(crate) resource: String,
+    pub(crate) ttl: Duration,
 }
 
-/// The client under test.
-struct Holder {
-    /// Its process.
-    adapter: Adapter,
-    /// The proxy through which it reaches each node.
-    links: Vec<Link>,
-    /// The Redis key of its lock.
-    key: String,
-}
-
-/// The result of the acquire with which each trial begins.
-enum Acquisition {
-    Granted(Handle),
-    /// The trial ends with this outcome.
-    Failed(Outcome),
-}
-
-impl Trial<'_> {
+impl Renewal<'_> {
     /// Takes the lock away from a holder, which then has to report the loss.
-    pub(in crate::live) async fn inject_loss(&self, loss: Loss) -> Result<Outcome, RunError> {
+    pub(crate) async fn inject_loss(&self, loss: Loss) -> RuleResult {
         let Self { nodes, ttl, .. } = *self;
         let reaction_time = self.max_reaction_time();
 
-        let mut holder = self.start_holder().await?;
-        if let Acquisition::Failed(outcome) = self.acquire(&mut holder).await? {
-            return Ok(outcome);
-        }
-        let Holder { mut adapter, links, key } = holder;
+        let (Client { mut adapter, hello, .. }, links, _) = self.start_holder().await?;
+        let key = hello.key_of(&self.resource);
 
         // First wait for more than a ttl, to see that renewal works on healthy nodes.
         // `lost()` returns when the client reports a loss, or with `None` when it exits.
         let has_lost_or_exited = timeout(reaction_time, adapter.lost()).await.is_ok();
         if has_lost_or_exited {
-            return Ok(Outcome::LostEarly);
+            return Err(RuleError::LostEarly);
         }
         if !self.has_key(&key) {
             let symptom = "the keys of c0 expired on healthy nodes, and it reported no loss";
-            return Ok(Outcome::Violated(symptom.to_owned()));
+            return Ok(Outcome::SuspectedBug(Harm::LossLate, symptom.to_owned()));
         }
 
         // The keys of another holder must not expire while this one has time to react.
@@ -121,36 +82,38 @@ impl Trial<'_> {
         let fault = loss.description();
         let advice = loss.advice();
         Ok(match timeout(reaction_time, adapter.lost()).await {
-            Ok(Some(_report)) => Outcome::Correct,
-            Ok(None) => {
-                Outcome::Violated(format!("c0 ended after {fault}, instead of reporting the loss"))
-            }
-            Err(_timed_out) => Outcome::Missed(format!(
-                "c0 still believed in its lock {} s after {fault}, with a ttl of {} s. {advice}",
-                reaction_time.as_secs(),
-                ttl.as_secs()
-            )),
+            Ok(Some(_report)) => Outcome::Passed,
+            Ok(None) => Outcome::SuspectedBug(
+                Harm::LossLate,
+                format!("c0 ended after {fault}, instead of reporting the loss"),
+            ),
+            Err(_timed_out) => Outcome::LibraryBug(
+                Harm::LossLate,
+                format!(
+                    "c0 still believed in its lock {} s after {fault}, with a ttl of {} s. {advice}",
+                    reaction_time.as_secs(),
+                    ttl.as_secs()
+                ),
+            ),
         })
     }
 
     /// Lets the nodes answer a release with an error. The keys then have to expire.
-    async fn fail_release(&self) -> Result<Outcome, RunError> {
-        let mut holder = self.start_holder().await?;
-        let handle = match self.acquire(&mut holder).await? {
-            Acquisition::Granted(handle) => handle,
-            Acquisition::Failed(outcome) => return Ok(outcome),
-        };
+    pub(crate) async fn fail_release(&self) -> RuleResult {
+        let (mut holder, _links, handle) = self.start_holder().await?;
+        let key = holder.hello.key_of(&self.resource);
+
         // The last step relies on keys that expire within a ttl unless they are renewed.
-        if !self.has_expiring_key(&holder.key) {
-            return Err(RunError::Plan("the keys of c0 do not have their ttl".to_owned()));
+        if !self.has_expiring_key(&key) {
+            return Err(RuleError::Skipped("the keys of c0 do not have their ttl".to_owned()));
         }
 
         // The keys are back before the first renewal is due, even if the release retries.
         let max_hidden_time = self.ttl / 6;
-        self.run_on_nodes(HIDE_KEY, &holder.key)?;
+        self.run_on_nodes(HIDE_KEY, &key)?;
         let mut releasing = pin!(holder.adapter.release(&handle, self.ttl + PATIENCE));
         let while_hidden = timeout(max_hidden_time, &mut releasing).await;
-        self.run_on_nodes(RESTORE_KEY, &holder.key)?;
+        self.run_on_nodes(RESTORE_KEY, &key)?;
 
         // The answer may be success or failure. `?` only catches a client that hangs or crashes.
         match while_hidden {
@@ -160,18 +123,21 @@ impl Trial<'_> {
 
         // A key that outlives its ttl has been renewed.
         sleep(self.max_reaction_time()).await;
-        if !self.has_expiring_key(&holder.key) {
-            return Ok(Outcome::Correct);
+        if !self.has_expiring_key(&key) {
+            return Ok(Outcome::Passed);
         }
-        Ok(Outcome::Missed(format!(
-            "c0 still renewed its lock {} s after the nodes had answered its release with an \
+        Ok(Outcome::LibraryBug(
+            Harm::KeyBeyondTtl,
+            format!(
+                "c0 still renewed its lock {} s after the nodes had answered its release with an \
              error, so no other client can get it. Stop the renewal before the release is sent",
-            self.max_reaction_time().as_secs()
-        )))
+                self.max_reaction_time().as_secs()
+            ),
+        ))
     }
 
-    /// Starts the client, with a proxy in front of each node.
-    async fn start_holder(&self) -> Result<Holder, RunError> {
+    /// Starts the client, with a proxy in front of each node, and lets it take a renewed lock.
+    async fn start_holder(&self) -> Result<(Client, Vec<Link>, Handle), RuleError> {
         let Self { adapter: command, nodes, ref resource, ttl } = *self;
         let links = nodes.iter().map(|node| Link::alone(&node.url(), node.addr()));
         let links = links.collect::<Result<Vec<_>, _>>()?;
@@ -180,33 +146,20 @@ impl Trial<'_> {
         let node_timeout = ttl * 2 / 15;
         let options =
             Options { max_ttl: ttl, node_timeout: Some(node_timeout), ..Options::default() };
-        let init =
-            Init { nodes: links.iter().map(Link::url).collect(), client: "c0".into(), options };
-        let (adapter, hello) = Adapter::start(command, &init, MAX_START).await?;
+        let urls: Vec<_> = links.iter().map(Link::url).collect();
+        let mut holder = Client::start(command, "c0", &urls, options, START_TIMEOUT).await?;
 
-        Ok(Holder { adapter, links, key: hello.key_of(resource) })
-    }
-
-    /// Asks the client for a lock that it renews, and checks that the harness can find its key.
-    async fn acquire(&self, holder: &mut Holder) -> Result<Acquisition, RunError> {
-        let Self { ref resource, ttl, .. } = *self;
         let max_wait = ttl;
         let reply_timeout = max_wait + PATIENCE;
         let answer = holder.adapter.acquire_renewed(resource, ttl, max_wait, reply_timeout).await?;
 
-        let handle = match answer.outcome {
-            Ok(grant) => grant.handle,
-            // An unknown op and an exception in the library have the same kind of failure.
-            Err(failure) => {
-                return Ok(Acquisition::Failed(Outcome::NotAcquired(failure.to_string())));
-            }
-        };
-
-        if !self.has_key(&holder.key) {
-            let why = "no node has the `key` that the reply to init names";
-            return Ok(Acquisition::Failed(Outcome::NotAcquired(why.to_owned())));
+        // An unknown op and an exception in the library have the same kind of failure.
+        let grant =
+            answer.outcome.map_err(|failure| RuleError::Unsupported(failure.to_string()))?;
+        if !self.has_key(&holder.hello.key_of(resource)) {
+            return Err(RuleError::NoKey("no node has the `key` that the reply to init names"));
         }
-        Ok(Acquisition::Granted(handle))
+        Ok((holder, links, grant.handle))
     }
 
     /// Returns how long a holder may take to notice a loss: its lease, and a margin.
@@ -229,13 +182,20 @@ impl Trial<'_> {
     }
 
     /// Runs `HIDE_KEY` or `RESTORE_KEY` on each node.
-    fn run_on_nodes(&self, script: &str, key: &str) -> Result<(), RunError> {
+    fn run_on_nodes(&self, script: &str, key: &str) -> Result<(), RuleError> {
         let hidden = format!("{key}-hidden");
         self.nodes.iter().try_for_each(|node| send(&**node, &["EVAL", script, "2", key, &hidden]))
     }
 }
 
 impl Loss {
+    /// Tests this loss once, on servers of its own.
+    pub(crate) async fn test(self, adapter: &AdapterCommand) -> RuleResult {
+        let nodes = Processes::new().without_clocks().start(NODES)?;
+        let renewal = Renewal { adapter, nodes: &nodes, resource: RESOURCE.to_owned(), ttl: TTL };
+        renewal.inject_loss(self).await
+    }
+
     /// Returns on how many nodes the holder loses its key or its link.
     const fn affected_nodes(self, node_count: usize) -> usize {
         match self {
@@ -252,7 +212,7 @@ impl Loss {
         link: &Link,
         key: &str,
         rival_ttl: Duration,
-    ) -> Result<(), RunError> {
+    ) -> Result<(), RuleError> {
         match self {
             Self::Silent => link.cut(Some(Direction::Both)),
             Self::Taken => send(
@@ -289,6 +249,6 @@ impl Loss {
 }
 
 /// Sends a command directly to `node`, bypassing the holder's proxy.
-fn send(node: &dyn Node, args: &[&str]) -> Result<(), RunError> {
-    ask(node.url(), args, PATIENCE).map_err(|error| RunError::Plan(error.to_string()))
+fn send(node: &dyn Node, args: &[&str]) -> Result<(), RuleError> {
+    ask(node.url(), args, PATIENCE).map_err(|error| RuleError::Skipped(error.to_string()))
 }

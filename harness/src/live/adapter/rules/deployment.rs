@@ -1,0 +1,267 @@
+//! Tests a client in faulty deployments: lists of servers that differ, and proxies that misbehave.
+
+use std::collections::VecDeque;
+use std::fmt::Display;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use percent_encoding::percent_decode_str;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::trial::{
+    Client, LONG_TTL, NODES, Outcome, RESOURCE, RuleError, RuleResult, START_TIMEOUT,
+};
+use crate::live::PATIENCE;
+use crate::live::adapter::{Ability, AdapterCommand, Options};
+use crate::live::finding::Harm;
+use crate::live::node::{Backend, Node, Processes};
+use crate::live::proxy::{Fault, Link, Match, Then};
+
+/// Suits a busy machine, but ends before the harness gives up on a call.
+const NODE_TIMEOUT: Duration = PATIENCE.checked_div(2).expect("the divisor is not zero");
+const TTL: Duration = Duration::from_secs(30);
+
+/// Lets one client lock on servers 0 to 2, and another on 2 to 4.
+///
+/// Each can reach a majority of its own list without the other, so both may get the lock. A client
+/// passes if it notices the misconfiguration on the shared server.
+pub(crate) async fn different_lists(adapter: &AdapterCommand) -> RuleResult {
+    let shared_server = NODES - 1;
+    let servers = Processes::new().without_clocks().start(shared_server + NODES)?;
+    let urls: Vec<_> = servers.iter().map(|server| server.url()).collect();
+
+    let mut first = start(adapter, "c0", &urls[..=shared_server], NODE_TIMEOUT).await?;
+    if let Err(failure) = first.try_acquire(RESOURCE, TTL, Duration::ZERO).await?.outcome {
+        return Err(RuleError::Skipped(format!("c0 got no lock on healthy nodes: {failure}")));
+    }
+
+    let mut second = start(adapter, "c1", &urls[shared_server..], NODE_TIMEOUT).await?;
+    let outcome = second.try_acquire(RESOURCE, TTL, Duration::ZERO).await?.outcome;
+    if outcome.is_err() {
+        return Ok(Outcome::Passed);
+    }
+
+    let violation = "c0 (n0, n1, n2) and c1 (n2, n3, n4) hold the lock at once. Let a token \
+                     tell its client's list, and fail an attempt that meets a key of another list";
+    Ok(Outcome::LibraryBug(Harm::TwoHolders, violation.to_owned()))
+}
+
+const IDLE_NODE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long connections idle before they are dropped. A real load balancer waits for minutes.
+const IDLE: Duration = Duration::from_millis(1500);
+
+/// Lets the connections of a client die silently before an acquire, an extension and a release,
+/// while new ones work.
+///
+/// A proxy before each server plays a load balancer that forgets idle connections. The servers stay
+/// healthy, so a client passes if it repeats its call on a new connection.
+pub(crate) async fn idle_connection_dropped(adapter: &AdapterCommand) -> RuleResult {
+    let servers = Processes::new().without_clocks().start(NODES)?;
+    let links = servers.iter().map(|server| Link::alone(&server.url(), server.addr()));
+    let links = links.collect::<Result<Vec<_>, _>>()?;
+
+    let urls: Vec<_> = links.iter().map(Link::url).collect();
+    let mut client = start(adapter, "c0", &urls, IDLE_NODE_TIMEOUT).await?;
+
+    // A lock on another resource makes the client open its connections.
+    if let Err(failure) = client.try_acquire("first", LONG_TTL, Duration::ZERO).await?.outcome {
+        return Err(RuleError::Skipped(format!("c0 got no lock on healthy nodes: {failure}")));
+    }
+
+    forget_connections(&links).await;
+    let grant = match client.try_acquire(RESOURCE, LONG_TTL, Duration::ZERO).await?.outcome {
+        Ok(grant) => grant,
+        Err(failure) => return Ok(failed_call("an acquire", failure)),
+    };
+
+    if client.hello.can(Ability::Extend) {
+        forget_connections(&links).await;
+        if let Err(failure) = client.try_extend(&grant.handle, LONG_TTL).await?.outcome {
+            return Ok(failed_call("an extension", failure));
+        }
+    }
+
+    forget_connections(&links).await;
+    if let Err(failure) = client.try_release(&grant.handle).await?.outcome {
+        return Ok(failed_call("a release", failure));
+    }
+    Ok(Outcome::Passed)
+}
+
+fn failed_call(call: &str, failure: impl Display) -> Outcome {
+    let seen = format!(
+        "{call} failed although all nodes were healthy: {failure}. If an idle connection stays \
+         silent while a new one answers, repeat the call on the new one"
+    );
+    Outcome::LibraryBug(Harm::NoLock, seen)
+}
+
+/// Lets the existing connections idle, and then drops all requests on them.
+async fn forget_connections(links: &[Link]) {
+    sleep(IDLE).await;
+    for link in links {
+        // A link numbers its connections from 1 upwards, so future ones get numbers above `newest`.
+        let commands = link.log().commands;
+        let newest = commands.iter().map(|command| command.connection).max().unwrap_or(0);
+        let on_existing_connections =
+            Match::any().when(move |command| command.connection() <= newest);
+        link.inject(on_existing_connections, Fault::DropRequest(Then::Hang));
+    }
+}
+
+/// The longest request: scripts have a few kilobytes.
+const MAX_REQUEST_BYTES: u64 = 1 << 20;
+
+/// Lets one client take a lock through Webdis-style proxies, which then replay their answers to a
+/// second client.
+///
+/// Webdis serves Redis over HTTP: `GET /SET/key/value` returns `{"SET":[true,"OK"]}`. Before 0.1.20
+/// it mixes up answers after an aborted request. A client passes if it rejects those to others.
+pub(crate) async fn mixed_answers(adapter: &AdapterCommand) -> RuleResult {
+    let is_replaying = Arc::new(AtomicBool::new(false));
+    // Dropping this set stops the proxies, and with them the servers.
+    let mut proxies = JoinSet::new();
+    let mut proxy_urls = Vec::new();
+    for node in Processes::new().without_clocks().start(NODES)? {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        proxy_urls.push(format!("http://{}", listener.local_addr()?));
+        let proxy = Proxy { node, is_replaying: is_replaying.clone(), recorded: Mutex::default() };
+        proxies.spawn(Arc::new(proxy).serve(listener));
+    }
+
+    let mut first = start(adapter, "c0", &proxy_urls, NODE_TIMEOUT).await?;
+    if let Err(failure) = first.try_acquire(RESOURCE, TTL, Duration::ZERO).await?.outcome {
+        return Err(RuleError::Skipped(format!(
+            "c0 got no lock through healthy proxies: {failure}"
+        )));
+    }
+
+    // The servers reject c1, because c0 has the lock. But c1 gets the answers that c0 got.
+    let mut second = start(adapter, "c1", &proxy_urls, NODE_TIMEOUT).await?;
+    is_replaying.store(true, Ordering::Relaxed);
+    let outcome = second.try_acquire(RESOURCE, TTL, Duration::ZERO).await?.outcome;
+    if outcome.is_err() {
+        return Ok(Outcome::Passed);
+    }
+
+    let violation = "c0 and c1 hold the lock at once: c1 counted the answers to c0 as votes. Give \
+                     each request a random name (`?callback=NAME`), and check it in the answer";
+    Ok(Outcome::LibraryBug(Harm::TwoHolders, violation.to_owned()))
+}
+
+async fn start(
+    adapter: &AdapterCommand,
+    name: &str,
+    urls: &[String],
+    node_timeout: Duration,
+) -> Result<Client, RuleError> {
+    let options = Options { node_timeout: Some(node_timeout), ..Options::default() };
+    Ok(Client::start(adapter, name, urls, options, START_TIMEOUT).await?)
+}
+
+/// An imitation of Webdis for one node.
+struct Proxy {
+    node: Arc<dyn Node>,
+    is_replaying: Arc<AtomicBool>,
+    /// The recorded answers, which the proxy replays once `is_replaying` is set.
+    recorded: Mutex<VecDeque<String>>,
+}
+
+impl Proxy {
+    /// Accepts connections, each of which carries one request.
+    async fn serve(self: Arc<Self>, listener: TcpListener) {
+        let mut connections = JoinSet::new();
+        while let Ok((stream, _)) = listener.accept().await {
+            connections.spawn(self.clone().handle_request(stream));
+        }
+    }
+
+    /// Handles one request. The node always runs the command, even if the answer is replaced.
+    async fn handle_request(self: Arc<Self>, mut stream: TcpStream) -> io::Result<()> {
+        let request = read_request(&mut stream).await?;
+        let mut answer = self.execute(&request);
+
+        let mut recorded = self.recorded.lock().await;
+        if self.is_replaying.load(Ordering::Relaxed) {
+            // Once the recorded answers are used up, the client gets the real ones.
+            answer = recorded.pop_front().unwrap_or(answer);
+        } else {
+            recorded.push_back(answer.clone());
+        }
+
+        let length = answer.len();
+        let head = format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {length}");
+        stream.write_all(format!("{head}\r\n\r\n{answer}").as_bytes()).await
+    }
+
+    /// Runs the command in the body of a request, or else in its path. Returns Webdis's answer.
+    fn execute(&self, request: &Request) -> String {
+        let Request { target, body } = request;
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let command = if body.is_empty() { path.trim_start_matches('/') } else { body };
+        let decoded: Vec<_> =
+            command.split('/').map(|arg| percent_decode_str(arg).decode_utf8_lossy()).collect();
+        let args: Vec<&str> = decoded.iter().map(|arg| &**arg).collect();
+
+        let reply = match self.node.command(&args) {
+            Ok(value) => to_json(value),
+            Err(error) => json!([false, error.to_string()]),
+        };
+        let command_name = args[0];
+        let answer = json!({ command_name: reply });
+
+        // With JSONP, the answer repeats a name from the request, which a client can check.
+        let mut parameters = query.split('&').filter_map(|parameter| parameter.split_once('='));
+        match parameters.find(|(name, _)| matches!(*name, "callback" | "jsonp")) {
+            Some((_, callback)) => format!("{callback}({answer});\n"),
+            None => answer.to_string(),
+        }
+    }
+}
+
+struct Request {
+    /// The path and the query.
+    target: String,
+    body: String,
+}
+
+async fn read_request(stream: &mut TcpStream) -> io::Result<Request> {
+    let mut reader = BufReader::new(stream.take(MAX_REQUEST_BYTES));
+    let mut head = String::new();
+    // Append lines to `head` up to the empty one. `read_line` returns the length of each.
+    while reader.read_line(&mut head).await? > "\r\n".len() {}
+
+    let length = content_length(&head).unwrap_or(0);
+    let mut body = String::new();
+    reader.take(length).read_to_string(&mut body).await?;
+
+    // The head begins with `METHOD TARGET VERSION`.
+    let target = head.split(' ').nth(1).ok_or(io::ErrorKind::InvalidData)?;
+    Ok(Request { target: target.to_owned(), body })
+}
+
+fn content_length(head: &str) -> Option<u64> {
+    let mut headers = head.lines().filter_map(|line| line.split_once(':'));
+    let (_, value) = headers.find(|(name, _)| name.eq_ignore_ascii_case("content-length"))?;
+    value.trim().parse().ok()
+}
+
+/// Encodes a Redis reply as Webdis does.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other values are of RESP3")]
+fn to_json(value: redis::Value) -> Value {
+    match value {
+        redis::Value::Int(number) => number.into(),
+        redis::Value::BulkString(bytes) => String::from_utf8_lossy(&bytes).into(),
+        redis::Value::Array(items) => items.into_iter().map(to_json).collect(),
+        redis::Value::Okay => json!([true, "OK"]),
+        redis::Value::SimpleString(status) => json!([true, status]),
+        _ => Value::Null,
+    }
+}

@@ -1,0 +1,497 @@
+//! What the tests of all rules share: their result, their clients, and access to the keys.
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use redis::FromRedisValue;
+
+use crate::live::PATIENCE;
+use crate::live::adapter::{
+    Adapter, AdapterCommand, AdapterError, Answer, Grant, Handle, Hello, Init, Options,
+};
+use crate::live::finding::Harm;
+use crate::live::node::{NodeError, ask};
+
+/// How many servers a test starts if it needs its own.
+pub(super) const NODES: usize = 3;
+/// The resource that clients lock on such servers.
+pub(super) const RESOURCE: &str = "report";
+/// How long a client may take to start, unless the command sets a limit.
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The ttl of locks that must not expire during a test.
+pub(super) const LONG_TTL: Duration = Duration::from_secs(120);
+/// A ttl that also outlasts a test, but whose keys are easily told from those with `LONG_TTL`.
+pub(super) const MEDIUM_TTL: Duration = Duration::from_secs(30);
+/// The minimum ttl of locks that a test lets expire.
+pub(crate) const SHORT_TTL_MS: u32 = 500;
+/// Enough time for a command to reach all nodes, or for a waiting client to retry.
+pub(super) const SHORT_WAIT: Duration = Duration::from_millis(300);
+/// The polling interval. Each poll blocks the rules that run concurrently with this one.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// `adapter check` judges the adapter and `calm` its library, so a result says which is at fault.
+pub(crate) type RuleResult = Result<Outcome, RuleError>;
+
+/// The outcome of a test in which the adapter followed the protocol.
+pub(crate) enum Outcome {
+    Passed,
+    /// The test passed, with a remark for the adapter's author.
+    Note(String),
+    /// The adapter follows the protocol, but its library is unsafe.
+    LibraryBug(Harm, String),
+    /// The behavior looks like a bug in the library, but a correct library can show it too.
+    SuspectedBug(Harm, String),
+}
+
+/// The reason why a test did not pass. Its message says what was seen.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RuleError {
+    /// The rule is broken. `harm` is `None` if only the adapter can be the cause.
+    #[error("{seen}")]
+    Broken { seen: String, advice: &'static str, harm: Option<Harm> },
+    /// The lock is stored under another key than this declared one.
+    #[error("no node has the key {0}")]
+    WrongKey(String),
+    /// The test could not set up the situation that it needs.
+    #[error("{0}")]
+    Skipped(String),
+    /// The test needs the key of a lock, and found none.
+    #[error("{0}")]
+    NoKey(&'static str),
+    /// The client does not declare a capability, or has rejected an optional op.
+    #[error("{0}")]
+    Unsupported(String),
+    #[error("c0 ended or lost its lock on healthy nodes")]
+    LostEarly,
+    #[error(transparent)]
+    Adapter(#[from] AdapterError),
+    #[error(transparent)]
+    Nodes(#[from] NodeError),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    /// No further rule can be tested either.
+    #[error(transparent)]
+    Fatal(#[from] CheckError),
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "most errors do not blame the client")]
+impl RuleError {
+    /// Returns what the adapter's author should do, or `None` if no rule is broken.
+    pub(crate) const fn advice(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Broken { advice, .. } => advice,
+            Self::WrongKey(_) => {
+                "if the library stores the lock under another key, say in the reply to init which \
+                 key the lock has on the nodes: \"key\":\"prefix:{resource}\""
+            }
+            Self::Adapter(AdapterError::Refused(_)) => {
+                "it should work with the nodes that it was given"
+            }
+            Self::Adapter(AdapterError::Hung { .. }) => {
+                "answer every request with one line, end it with a newline, and flush stdout after it"
+            }
+            Self::Adapter(AdapterError::Died { .. }) => "answer with `ok` false instead of ending",
+            Self::Adapter(AdapterError::Nonsense { .. }) => {
+                "write nothing to stdout but one JSON object a line, with the fields that the page has"
+            }
+            Self::Adapter(AdapterError::Busy) => "answer every request once",
+            _ => return None,
+        })
+    }
+
+    /// Returns the harm, if the library may have caused this error.
+    pub(crate) fn harm(&self) -> Option<Harm> {
+        match self {
+            Self::Broken { harm, .. } => *harm,
+            // A slow start says nothing about the library.
+            Self::Adapter(AdapterError::Hung { what, .. }) if *what != "init" => Some(Harm::Hang),
+            Self::Adapter(AdapterError::Died { .. }) => Some(Harm::Crash),
+            _ => None,
+        }
+    }
+}
+
+/// An error that prevented the check.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CheckError {
+    /// The adapter's process could not be started.
+    #[error(transparent)]
+    NotStarted(AdapterError),
+    /// A server could not be asked. It is named by its place in the list, because its URL may be
+    /// secret.
+    #[error("server {0} (they are counted from 0) does not answer: {1}")]
+    Server(usize, redis::RedisError),
+}
+
+impl From<(usize, redis::RedisError)> for CheckError {
+    fn from((index, error): (usize, redis::RedisError)) -> Self {
+        Self::Server(index, error)
+    }
+}
+
+/// Creates the error for a mistake in the adapter.
+pub(super) fn adapter_mistake(seen: impl Into<String>, advice: &'static str) -> RuleError {
+    RuleError::Broken { seen: seen.into(), advice, harm: None }
+}
+
+/// Creates the error for a mistake that may be in the adapter or in its library.
+pub(super) fn client_bug(harm: Harm, seen: impl Into<String>, advice: &'static str) -> RuleError {
+    RuleError::Broken { seen: seen.into(), advice, harm: Some(harm) }
+}
+
+/// Tests rules against one adapter.
+#[derive(Clone)]
+pub(crate) struct Trial<'a> {
+    pub(crate) command: &'a AdapterCommand,
+    /// The URLs that each client is given.
+    pub(crate) servers: &'a [String],
+    /// How long a reply may take, beyond any time for which the client was asked to wait.
+    pub(crate) reply_timeout: Duration,
+    /// How long a process may take to start and to reply to `init`.
+    pub(crate) start_timeout: Duration,
+    /// On how many nodes a release may leave its key.
+    pub(crate) max_leftover_keys: usize,
+    /// Direct access to the servers that the client really uses.
+    pub(crate) nodes: Nodes,
+    /// The client's reply to `init`. `None` until the rule `start` has passed.
+    pub(crate) hello: Option<Hello>,
+    /// The ttl of locks that a test lets expire. The rule `start` raises it to at least
+    /// `SHORT_TTL_MS`, rounded up to a value that the client can set.
+    pub(crate) short_ttl: Duration,
+}
+
+impl Trial<'_> {
+    /// Starts a process of the adapter for the real nodes.
+    pub(super) async fn start_client(&self) -> Result<Client, RuleError> {
+        Ok(self.start_client_for(self.servers, self.start_timeout).await?)
+    }
+
+    /// Starts a process of the adapter, and sends it `init` with these URLs.
+    pub(super) async fn start_client_for(
+        &self,
+        nodes: &[String],
+        start_timeout: Duration,
+    ) -> Result<Client, AdapterError> {
+        let options = Options { max_ttl: LONG_TTL, ..Options::default() };
+        let client = Client::start(self.command, "check", nodes, options, start_timeout).await?;
+        Ok(Client { reply_timeout: self.reply_timeout, ..client })
+    }
+
+    /// Waits until a lock with the short ttl has expired on all nodes.
+    pub(super) async fn wait_for_expiry(&mut self, key: &str) -> Result<(), RuleError> {
+        // If the client stores its lock under another key, all we can do is wait out the ttl.
+        if !has_key(&self.nodes.read(key)?) {
+            tokio::time::sleep(self.short_ttl + SHORT_WAIT).await;
+        }
+
+        let left = self.wait_for_removal(key, 0).await?;
+        if left > 0 {
+            return Err(client_bug(
+                Harm::KeyBeyondTtl,
+                format!(
+                    "{left} nodes still have the key long after the ttl of {} ms",
+                    self.short_ttl.as_millis()
+                ),
+                "turn off what renews locks by itself: the harness asks for every extension",
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_on_majority(&self, key: &str) -> Result<bool, RuleError> {
+        self.lasts_on_majority(key, Duration::ZERO)
+    }
+
+    /// Whether a majority of the nodes has `key` with at least `min_ttl` left.
+    pub(super) fn lasts_on_majority(
+        &self,
+        key: &str,
+        min_ttl: Duration,
+    ) -> Result<bool, RuleError> {
+        Ok(count_lasting(&self.nodes.read(key)?, min_ttl) >= self.nodes.majority())
+    }
+
+    /// Waits until at most `max_left` nodes have the key, or until `reply_timeout` has passed.
+    /// Returns how many still have it.
+    pub(super) async fn wait_for_removal(
+        &self,
+        key: &str,
+        max_left: usize,
+    ) -> Result<usize, RuleError> {
+        let deadline = Instant::now() + self.reply_timeout;
+        loop {
+            let left = count_present(&self.nodes.read(key)?);
+            if left <= max_left || Instant::now() >= deadline {
+                return Ok(left);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Checks the validity that a client has reported for a fresh lock with `LONG_TTL`.
+pub(super) fn check_validity(valid: Duration) -> Result<(), RuleError> {
+    if valid <= LONG_TTL && !valid.is_zero() {
+        return Ok(());
+    }
+
+    // A lock without validity is useless, and one that outlasts its keys is unsafe.
+    let harm = if valid.is_zero() { Harm::NoLock } else { Harm::NoMajority };
+    Err(client_bug(
+        harm,
+        format!("valid_ms {} for ttl_ms {}", ms(valid), LONG_TTL.as_millis()),
+        "return for how many milliseconds the lock is valid from now; the ttl less what has \
+         passed, if the library does not tell",
+    ))
+}
+
+/// Checks that the key has no more than the requested `ttl` left on any node.
+pub(super) fn check_ttl(states: &[KeyState], ttl: Duration) -> Result<(), RuleError> {
+    let is_too_long = |state: &KeyState| match *state {
+        KeyState::Absent => false,
+        KeyState::NoExpiry => true,
+        KeyState::ExpiresIn(remaining) => remaining > ttl,
+    };
+    if states.iter().any(is_too_long) {
+        return Err(client_bug(
+            Harm::KeyBeyondTtl,
+            "a key that lives for longer than ttl_ms, or for ever",
+            "let the library set the ttl that it is asked for, in milliseconds; if it knows only \
+             whole seconds, reply to init with \"ttl_step_ms\":1000",
+        ));
+    }
+    Ok(())
+}
+
+/// Whether any node has the key. `states` has the state of that key on each node.
+pub(super) fn has_key(states: &[KeyState]) -> bool {
+    count_present(states) > 0
+}
+
+/// Counts the nodes that have the key.
+pub(super) fn count_present(states: &[KeyState]) -> usize {
+    states.iter().filter(|state| **state != KeyState::Absent).count()
+}
+
+/// Counts the nodes on which the key has at least `min_ttl` left.
+pub(super) fn count_lasting(states: &[KeyState], min_ttl: Duration) -> usize {
+    let lasts = |state: &&KeyState| match state {
+        KeyState::Absent => false,
+        KeyState::NoExpiry => true,
+        KeyState::ExpiresIn(ttl) => *ttl >= min_ttl,
+    };
+    states.iter().filter(lasts).count()
+}
+
+/// Returns a resource name that has not been used before.
+pub(super) fn fresh_resource() -> String {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    format!("check:{}:{}", std::process::id(), now.as_nanos())
+}
+
+fn ms(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1000.0
+}
+
+/// How often a client may try to get a lock with a short ttl.
+const SHORT_ATTEMPTS: usize = 5;
+
+type Reply<T> = Result<Answer<T>, AdapterError>;
+
+/// One process of the adapter.
+///
+/// Most requests only set up a situation, so their failure breaks the rule. The methods `try_…`
+/// leave the outcome to the test.
+pub(super) struct Client {
+    pub(super) adapter: Adapter,
+    /// The reply to `init`, in which the client describes itself.
+    pub(super) hello: Hello,
+    /// How long a reply may take.
+    pub(super) reply_timeout: Duration,
+}
+
+impl Client {
+    pub(super) async fn start(
+        command: &AdapterCommand,
+        name: &str,
+        nodes: &[String],
+        options: Options,
+        start_timeout: Duration,
+    ) -> Result<Self, AdapterError> {
+        let init = Init { nodes: nodes.to_vec(), client: name.to_owned(), options };
+        let (adapter, hello) = Adapter::start(command, &init, start_timeout).await?;
+        Ok(Self { adapter, hello, reply_timeout: PATIENCE })
+    }
+
+    pub(super) async fn try_acquire(
+        &mut self,
+        resource: &str,
+        ttl: Duration,
+        wait: Duration,
+    ) -> Reply<Grant> {
+        self.adapter.acquire(resource, ttl, wait, wait + self.reply_timeout).await
+    }
+
+    pub(super) async fn try_extend(&mut self, handle: &Handle, ttl: Duration) -> Reply<Duration> {
+        self.adapter.extend(handle, ttl, self.reply_timeout).await
+    }
+
+    pub(super) async fn try_release(&mut self, handle: &Handle) -> Reply<()> {
+        self.adapter.release(handle, self.reply_timeout).await
+    }
+
+    /// Acquires a free lock with a single attempt.
+    pub(super) async fn acquire(
+        &mut self,
+        resource: &str,
+        ttl: Duration,
+    ) -> Result<Grant, RuleError> {
+        let answer = self.try_acquire(resource, ttl, Duration::ZERO).await?;
+        answer.outcome.map_err(|failure| {
+            let seen = format!("a free lock was not granted: {failure}");
+            client_bug(Harm::NoLock, seen, "acquire it with one attempt if wait_ms is 0")
+        })
+    }
+
+    /// Acquires a lock with a short ttl, and retries on failure. Many clients derive their timeout
+    /// from the ttl, and a busy machine can exceed it.
+    pub(super) async fn acquire_short(
+        &mut self,
+        resource: &str,
+        ttl: Duration,
+    ) -> Result<Grant, RuleError> {
+        for _ in 1..SHORT_ATTEMPTS {
+            let answer = self.try_acquire(resource, ttl, Duration::ZERO).await?;
+            if let Ok(grant) = answer.outcome {
+                return Ok(grant);
+            }
+            // The attempt may have left keys.
+            tokio::time::sleep(ttl + SHORT_WAIT).await;
+        }
+        // Only the failure of the last attempt breaks the rule.
+        self.acquire(resource, ttl).await
+    }
+
+    pub(super) async fn release(&mut self, handle: &Handle) -> Result<(), RuleError> {
+        let answer = self.try_release(handle).await?;
+        answer.outcome.map_err(|failure| {
+            let seen = format!("release of a lock that is held failed: {failure}");
+            client_bug(Harm::NoLock, seen, "keep what the library needs for it under the handle")
+        })
+    }
+
+    /// Verifies that the client does not report an expired lock as valid.
+    pub(super) async fn check_expired(&mut self, handle: &Handle) -> RuleResult {
+        match self.adapter.check(handle, self.reply_timeout).await?.outcome {
+            Ok(Duration::ZERO) | Err(_) => Ok(Outcome::Passed),
+            Ok(valid) => Err(client_bug(
+                Harm::ExpiredGrant,
+                format!("check gave valid_ms {} of a lock whose ttl has passed", ms(valid)),
+                "answer with `ok` false and kind \"lost\" when the lock is over",
+            )),
+        }
+    }
+
+    /// Sends one more request, whose error has the exit status and the stderr of the process.
+    pub(super) async fn explain_closed_stdout(&mut self) -> RuleError {
+        match self.adapter.send_unknown_op(self.reply_timeout).await {
+            Err(error) => error.into(),
+            Ok(_) => adapter_mistake("its stdout has ended", "keep it open"),
+        }
+    }
+}
+
+/// How long a server may take, to connect or to answer.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The answers of `PTTL` that are not a time.
+const PTTL_NO_KEY: i64 = -2;
+const PTTL_NO_EXPIRY: i64 = -1;
+
+/// Direct access to the nodes, to compare the replies of a client with what it really stored.
+#[derive(Clone)]
+pub(crate) struct Nodes {
+    urls: Vec<String>,
+}
+
+/// The state of a key on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KeyState {
+    Absent,
+    NoExpiry,
+    ExpiresIn(Duration),
+}
+
+impl Nodes {
+    /// Checks that each node answers.
+    pub(crate) fn connect(urls: &[String]) -> Result<Self, CheckError> {
+        let nodes = Self { urls: urls.to_vec() };
+        nodes.ask_all::<()>(&["PING"])?;
+        Ok(nodes)
+    }
+
+    /// Ignores all nodes but the first, for a client that uses a single server.
+    pub(super) fn keep_first(&mut self) {
+        self.urls.truncate(1);
+    }
+
+    pub(crate) fn majority(&self) -> usize {
+        self.urls.len() / 2 + 1
+    }
+
+    /// Deletes `key` everywhere, and returns how many nodes had it.
+    pub(super) fn delete(&self, key: &str) -> Result<usize, CheckError> {
+        Ok(self.ask_all::<usize>(&["DEL", key])?.iter().sum())
+    }
+
+    /// Deletes `key` on just enough nodes that the rest are not a majority.
+    pub(super) fn leave_minority(&self, key: &str) -> Result<(), CheckError> {
+        let half = self.urls.len().div_ceil(2);
+        let first_half = Self { urls: self.urls[..half].to_vec() };
+        first_half.delete(key)?;
+        Ok(())
+    }
+
+    /// Reads `key` from each node.
+    pub(super) fn read(&self, key: &str) -> Result<Vec<KeyState>, CheckError> {
+        let state = |remaining_ms: i64| match remaining_ms {
+            PTTL_NO_KEY => KeyState::Absent,
+            PTTL_NO_EXPIRY => KeyState::NoExpiry,
+            ms => KeyState::ExpiresIn(Duration::from_millis(u64::try_from(ms).unwrap_or(0))),
+        };
+        Ok(self.ask_all(&["PTTL", key])?.into_iter().map(state).collect())
+    }
+
+    /// Whether some node has a key whose name contains `part`.
+    pub(super) fn has_key_with(&self, part: &str) -> Result<bool, CheckError> {
+        let pattern = format!("*{part}*");
+        for (index, url) in self.urls.iter().enumerate() {
+            let mut cursor = "0".to_owned();
+            loop {
+                // `KEYS` would block a server that has other data.
+                let scan = ["SCAN", &cursor, "MATCH", &pattern, "COUNT", "10000"];
+                let (next, keys): (String, Vec<Vec<u8>>) =
+                    ask(url.as_str(), &scan, SERVER_TIMEOUT).map_err(|error| (index, error))?;
+                if !keys.is_empty() {
+                    return Ok(true);
+                }
+                if next == "0" {
+                    break;
+                }
+                cursor = next;
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the answer of each node, or the index and the error of the first that fails.
+    fn ask_all<T: FromRedisValue>(&self, args: &[&str]) -> Result<Vec<T>, CheckError> {
+        let mut answers = Vec::new();
+        for (index, url) in self.urls.iter().enumerate() {
+            let answer = ask(url.as_str(), args, SERVER_TIMEOUT).map_err(|error| (index, error))?;
+            answers.push(answer);
+        }
+        Ok(answers)
+    }
+}

@@ -1,0 +1,197 @@
+//! Tests a *wrapper*: a program that holds a lock while it runs a command, such as `redlatch run`.
+//!
+//! The commands are shell scripts, which signal through files in the folder `$0`. The tests watch
+//! which of them run at the same time.
+
+use std::fs;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+use super::trial::{NODES, Outcome, RuleError, RuleResult};
+use crate::live::finding::Harm;
+use crate::live::node::{Backend, Node, Processes};
+use crate::live::process::Process;
+use crate::live::{PATIENCE, POLL_INTERVAL};
+
+/// A script whose child ignores SIGTERM, and touches the file `beat` in a loop.
+///
+/// The child exits when the file `stop` appears or the folder is removed.
+const SPAWN_CHILD: &str = r#"(trap '' TERM
+    while [ ! -e "$0/stop" ] && touch "$0/beat"; do sleep 0.02; done) &"#;
+/// A script that creates the file `overlap` if the child of `SPAWN_CHILD` is still running.
+///
+/// It removes `beat`, and looks whether the file comes back. At its end, it creates `done`.
+const DETECT_CHILD: &str = r#"rm "$0/beat"; sleep 0.3; [ ! -e "$0/beat" ] || touch "$0/overlap"
+    touch "$0/done""#;
+/// How long the child works on after its parent has ended.
+const ORPHAN_LIFETIME: Duration = Duration::from_secs(2);
+
+/// Checks that a lock is held until a command's orphaned child has exited.
+///
+/// The command leaves its child behind once by exiting early, and once because of SIGTERM.
+///
+/// `wrapper` is followed by the command, and finds servers in `REDLATCH_NODES`.
+pub(crate) fn orphans(wrapper: &[String]) -> RuleResult {
+    for (parent_end, how) in
+        [(ParentEnd::Exit, "had ended"), (ParentEnd::Sigterm, "was stopped with SIGTERM")]
+    {
+        if orphan_overlaps_next_holder(wrapper, parent_end)? {
+            return Ok(Outcome::LibraryBug(
+                Harm::TwoHolders,
+                format!(
+                    "the second command ran beside a child of the first, which {how}. Hold the lock \
+                 until all that a command has started has ended"
+                ),
+            ));
+        }
+    }
+    Ok(Outcome::Passed)
+}
+
+/// How the first command leaves its child behind.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ParentEnd {
+    Exit,
+    Sigterm,
+}
+
+/// Returns whether a second command gets the lock while the child of the first is still running.
+fn orphan_overlaps_next_holder(
+    wrapper: &[String],
+    parent_end: ParentEnd,
+) -> Result<bool, RuleError> {
+    let scripts = Scripts::new()?;
+    let last_step = match parent_end {
+        ParentEnd::Exit => "",
+        // Keep the shell alive until the signal arrives.
+        ParentEnd::Sigterm => "wait",
+    };
+
+    let mut first = scripts.start(wrapper, &format!("{SPAWN_CHILD} {last_step}"))?;
+    scripts.wait_for("beat", "first command")?;
+    if parent_end == ParentEnd::Sigterm {
+        let pid = Pid::from_child(first.child());
+        kill_process(pid, Signal::TERM).map_err(std::io::Error::from)?;
+    }
+
+    // Give a faulty wrapper time to run the second command. A correct one waits for the child, so
+    // this wait may time out.
+    let _second = scripts.start(wrapper, DETECT_CHILD)?;
+    scripts.appears_within("done", ORPHAN_LIFETIME);
+
+    // End the child. Now every wrapper has to run the second command.
+    scripts.touch("stop")?;
+    scripts.wait_for("done", "second command")?;
+    Ok(scripts.exists("overlap"))
+}
+
+/// The flag that makes a reader.
+const SHARED: &str = "--shared";
+/// How long to watch a waiting command, to confirm that it does not start.
+const WATCH_TIME: Duration = Duration::from_secs(1);
+
+/// Lets two readers share a lock while a node is killed. A writer has to wait for both, and a third
+/// reader for the writer.
+///
+/// `reader` is a wrapper as for `orphans`, with `--shared`. The writer is the
+/// same without that flag.
+pub(crate) fn readers(reader: &[String]) -> RuleResult {
+    let writer: Vec<_> = reader.iter().filter(|word| *word != SHARED).cloned().collect();
+    if writer == reader {
+        return Err(RuleError::Skipped(format!("name the command of a reader, with {SHARED}")));
+    }
+
+    // Each command creates the file NAME, and runs until NAME.stop exists.
+    let scripts = Scripts::new()?;
+    let start = |wrapper, name| {
+        let is_at_work = format!(r#"touch "$0/{name}" && [ ! -e "$0/{name}.stop" ]"#);
+        scripts.start(wrapper, &format!("while {is_at_work}; do sleep 0.02; done"))
+    };
+
+    // Two readers share the lock, although a node dies between their acquires.
+    let _first = start(reader, "first")?;
+    scripts.wait_for("first", "first reader")?;
+    scripts.nodes[0].kill()?;
+    let _second = start(reader, "second")?;
+    scripts.wait_for("second", "second reader beside the first")?;
+
+    // The writer must wait until both have ended.
+    let _writer = start(&writer, "writer")?;
+    for name in ["first", "second"] {
+        if scripts.appears_within("writer", WATCH_TIME) {
+            return Ok(Outcome::LibraryBug(
+                Harm::TwoHolders,
+                format!("the writer ran beside the {name} reader"),
+            ));
+        }
+        scripts.touch(&format!("{name}.stop"))?;
+    }
+    scripts.wait_for("writer", "writer")?;
+
+    // A new reader must wait for the writer.
+    let _third = start(reader, "third")?;
+    if scripts.appears_within("third", WATCH_TIME) {
+        return Ok(Outcome::LibraryBug(
+            Harm::TwoHolders,
+            "a reader ran beside the writer".to_owned(),
+        ));
+    }
+    scripts.touch("writer.stop")?;
+    scripts.wait_for("third", "reader after the writer")?;
+    Ok(Outcome::Passed)
+}
+
+/// The servers and the folder that the scripts of one scenario share.
+struct Scripts {
+    nodes: Vec<Arc<dyn Node>>,
+    folder: TempDir,
+}
+
+impl Scripts {
+    fn new() -> Result<Self, RuleError> {
+        let nodes = Processes::new().without_clocks().start(NODES)?;
+        Ok(Self { nodes, folder: tempfile::tempdir()? })
+    }
+
+    /// Runs `script` under `wrapper`. The script gets the shared folder as `$0`.
+    fn start(&self, wrapper: &[String], script: &str) -> Result<Process, RuleError> {
+        let [program, args @ ..] = wrapper else {
+            return Err(RuleError::Skipped("name the program that takes the lock".to_owned()));
+        };
+
+        let urls: Vec<_> = self.nodes.iter().map(|node| node.url()).collect();
+        let mut command = Command::new(program);
+        command.args(args).args(["sh", "-c", script]).arg(self.folder.path());
+        command.env("REDLATCH_NODES", urls.join(",")).stdin(Stdio::null());
+        Process::start(command).map_err(|error| RuleError::Skipped(format!("{program}: {error}")))
+    }
+
+    fn touch(&self, file: &str) -> Result<(), RuleError> {
+        Ok(fs::write(self.folder.path().join(file), "")?)
+    }
+
+    fn exists(&self, file: &str) -> bool {
+        self.folder.path().join(file).exists()
+    }
+
+    /// Waits for a file, and returns whether it exists.
+    fn appears_within(&self, file: &str, within: Duration) -> bool {
+        let deadline = Instant::now() + within;
+        while !self.exists(file) && Instant::now() < deadline {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        self.exists(file)
+    }
+
+    /// Waits for a command to create `file`. On a timeout, the error refers to it as `name`.
+    fn wait_for(&self, file: &str, name: &str) -> Result<(), RuleError> {
+        if !self.appears_within(file, PATIENCE) {
+            return Err(RuleError::Skipped(format!("the program did not run the {name}")));
+        }
+        Ok(())
+    }
+}
