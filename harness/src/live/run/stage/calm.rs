@@ -126,7 +126,7 @@ impl Stage<'_> {
         for (rule, mut result) in test_concurrently(&mut trial).await {
             // The load can make a correct client miss a timeout, so a second attempt runs alone.
             if rule.should_retry(&result) {
-                result = rule.check(&mut trial).await;
+                result = weigh_attempts(rule, &result, rule.check(&mut trial).await);
             }
             if let Err(RuleError::Fatal(error)) = result {
                 return Err(error);
@@ -211,6 +211,19 @@ async fn test_concurrently(trial: &mut Trial<'_>) -> Results {
 
     results.insert(START.name, started);
     RULES.iter().filter_map(|rule| Some((rule, results.remove(rule.name)?))).collect()
+}
+
+/// Lets the second attempt decide, but not erase a lasting bug: a stall can also hide that.
+fn weigh_attempts(rule: &Rule, first: &RuleResult, second: RuleResult) -> RuleResult {
+    match (first, &second) {
+        (Ok(Outcome::LibraryBug(..)), Ok(Outcome::Passed | Outcome::Note(_)))
+            if rule.is_lasting =>
+        {
+            let why = "one of two attempts failed, so the machine may be too busy";
+            Err(RuleError::Skipped(why.to_owned()))
+        }
+        _ => second,
+    }
 }
 
 fn judge_protocol(rule: &Rule, result: RuleResult) -> Option<Entry> {
@@ -300,6 +313,14 @@ mod tests {
             panic!("the error is not reported")
         };
         assert_eq!(format!("{title}: {why}"), "Renewal in the background: a typo");
+    }
+
+    #[test]
+    fn a_lasting_bug_that_does_not_recur_is_no_pass() {
+        let bug = Ok(Outcome::LibraryBug(Harm::NoLock, String::new()));
+        let weigh = |name: &str| weigh_attempts(rule(name), &bug, Ok(Outcome::Passed));
+        assert!(matches!(weigh("wake"), Err(RuleError::Skipped(_))));
+        assert!(matches!(weigh("long-wait"), Ok(Outcome::Passed)));
     }
 
     #[test]
