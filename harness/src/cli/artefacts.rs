@@ -1,7 +1,7 @@
 //! Writes the files that all commands produce: the JUnit report, and the artefacts of runs.
 //!
-//! A `Case` is the full record of one run. Its *artefacts* are a folder with its timeline, its plan
-//! and the command that repeats it. An `Outcome` is only its entry in the JUnit report.
+//! The *artefacts* of a case are a folder with its timeline, its plan and the command that repeats
+//! it. An `Outcome` is only its entry in the JUnit report.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Reads and updates a *baseline*: a file of known failures that a project accepts.
+//! Reads and updates a baseline.
 //!
 //! With `--baseline`, only other failures fail the command. `--write-baseline` updates the file
 //! from a `Tally` of what happened. People edit it too, so an update keeps their comments. Each

@@ -1,7 +1,4 @@
-//! The flags that choose the client under test.
-//!
-//! The harness drives a client through an *adapter*, a small program that wraps its library. Users
-//! name a bundled adapter, or give the command that starts their own.
+//! The flags that choose the client under test: a bundled adapter, or the command of another.
 
 use redlatch_harness::live::adapter::AdapterCommand;
 

@@ -1,7 +1,4 @@
-//! The flags that choose the Redis servers (*nodes*) for a test. Several commands share them.
-//!
-//! A *backend* provides the nodes: local processes, containers, or the user's own servers. Its
-//! *abilities* are the faults that it can inject, such as a wrong clock.
+//! The flags that choose the nodes for a test, and their backend. Several commands share them.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! `live --random`: runs plans until one fails, and shrinks that one.
 //!
-//! A plan is a list of timed faults. proptest generates each as a `ValueTree`, which can *shrink*
-//! it: the tree offers simpler plans, and we keep the simplest that still fails in the same way.
+//! proptest generates each plan as a `ValueTree`, which can *shrink* it: the tree offers simpler
+//! plans, and we keep the simplest that still fails in the same way.
 
 use std::time::{Duration, Instant};
 

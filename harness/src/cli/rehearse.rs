@@ -1,34 +1,55 @@
 //! The `rehearse` command: runs a user's command, such as a test suite, on real servers that fail.
 //!
-//! The command runs once for each *scenario*, a kind of fault such as a hung node. A *plan* says
-//! when that fault begins and ends. An *outage* is a fault during which no lock can be acquired.
-//!
-//! `schedule` chooses the plans, and `runner` runs them. `verdict` judges each run, and `caveats`
-//! says what a run that passed has not tested.
+//! The command runs once for each plan. The library starts the servers, injects the faults, and
+//! returns its observations as `Rehearsed`. `CommandRunner` turns those into a verdict, lines for
+//! the terminal, and a timeline. An *overlap* means that two workers held a lock at once.
 
-mod caveats;
-mod runner;
-mod schedule;
-mod verdict;
-
+use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use redlatch_core::settings::WAIT as DEFAULT_WAIT;
 use redlatch_harness::live::count;
+use redlatch_harness::live::node::Ability;
+use redlatch_harness::live::plan::Plan;
 use redlatch_harness::live::rehearsal::command as rehearsal;
-use redlatch_harness::plan::parse_seed;
+use redlatch_harness::live::rehearsal::command::{Rehearsed, Task};
+use redlatch_harness::live::scenario::Scenario;
+use redlatch_harness::plan::{FaultKind, parse_seed};
+use redlatch_harness::report::{Case, CaseResult};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use self::runner::CommandRunner;
+use super::baseline::{COMMAND_FAILS, COMMAND_HANGS, TWO_HOLDERS};
+use super::findings::{Entry, Severity};
 use super::nodes::Nodes;
-use super::runs::{Reporter, Reports, Schedule};
-use super::scenarios::{Scenarios, Times};
-use super::{Error, Verdict, heading, random_seed};
+use super::runs::{Artefacts, FinishedRun, LeftOut, OnFinish, Reporter, Reports, Runner, Schedule};
+use super::scenarios::{Scenarios, Times, why_unsupported};
+use super::{CommandLine, Error, Verdict, heading, quote, random_seed};
 
 /// How many keys the list of locks names.
 const MAX_LISTED_KEYS: usize = 20;
 
 /// The outage length for `--smoke`. It outlasts a client's default wait, even on a busy machine.
 const SMOKE_OUTAGE: Duration = Duration::from_secs(15);
+
+/// The scenarios of `--smoke`: no fault, a lock that vanishes, an outage before and after a grant.
+const SMOKE_SCENARIOS: [&str; 4] =
+    ["calm", "clock-jump", "partition-majority", "partition-minority"];
+
+/// How many times each scenario runs, unless `--write-baseline` asks for more.
+const DEFAULT_ROUNDS: u64 = 1;
+
+const DATA_LOSS_WARNING: &str =
+    "this also deletes all other keys of the first server, such as a queue";
+
+const SECOND_HOLDER: &str = "Your checks held although two workers had the lock at once. That \
+    counts only if they look during the work: a retry can repair a lost update.";
+
+const NO_SECOND_HOLDER: &str = "No second holder came, so this run does not show that your data \
+    is protected. Let workers compete for one lock, and pause for over a second between read and \
+    write: a waiter may try only once a second.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -82,7 +103,7 @@ impl Args {
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let mut reporter = Reporter::new("rehearse", &args.reports)?;
     let seed = args.seed.unwrap_or_else(random_seed);
-    let Schedule { plans, left_out } = schedule::from_scenarios(args, seed)?;
+    let Schedule { plans, left_out } = schedule_scenarios(args, seed)?;
     if args.outage.is_some() && plans.iter().all(|plan| rehearsal::outage(plan).is_none()) {
         return Err("--outage needs a scenario with an outage: use --smoke".into());
     }
@@ -93,7 +114,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     let nodes = args.nodes.count().into();
     say!("{title}  {} on {}", count(plans.len(), "run"), count(nodes, "node"));
     if args.is_default_set() {
-        reporter.note(schedule::describe_untried_scenarios(args, &plans));
+        reporter.note(describe_untried_scenarios(args, &plans));
     }
     reporter.register(&plans, left_out)?;
 
@@ -119,13 +140,482 @@ fn describe_locks(locks: &BTreeSet<String>) -> String {
     format!("Taken for locks: {}{names}{more}. `--lock` selects others.", count(locks.len(), "key"))
 }
 
+/// Schedules the selected scenarios. One that cannot run is an error if the user has named it.
+fn schedule_scenarios(args: &Args, seed: u64) -> Result<Schedule, Error> {
+    let abilities = args.nodes.abilities()?;
+
+    let mut possible = Vec::new();
+    let mut left_out = Vec::new();
+    for scenario in selected_scenarios(args, seed) {
+        match check_possible(args, scenario, &abilities, seed) {
+            Ok(()) => possible.push(scenario),
+            Err(reason) if args.scenarios.has_names() => {
+                return Err(format!("{}: {reason}", scenario.name).into());
+            }
+            Err(reason) => left_out.push(LeftOut { scenario: scenario.name, reason }),
+        }
+    }
+
+    let mut plans = Vec::new();
+    for round in 0..args.reports.rounds(DEFAULT_ROUNDS) {
+        for scenario in &possible {
+            // `check_possible` has already reported the scenarios for which this fails.
+            if let Ok(plan) = draw_plan(args, scenario, seed.wrapping_add(round)) {
+                plans.push(plan);
+            }
+        }
+    }
+    Ok(Schedule { plans, left_out })
+}
+
+/// Returns the scenarios that the flags select, or by default the harmless ones.
+fn selected_scenarios(args: &Args, seed: u64) -> Vec<&'static Scenario> {
+    let mut scenarios: Vec<_> = args.scenarios.chosen().collect();
+    if args.smoke {
+        scenarios.retain(|scenario| SMOKE_SCENARIOS.contains(&scenario.name));
+    } else if args.is_default_set() {
+        scenarios.retain(|scenario| is_harmless(args, scenario, seed));
+    }
+    scenarios
+}
+
+/// Returns whether a correct application keeps getting its locks in this scenario.
+fn is_harmless(args: &Args, scenario: &Scenario, seed: u64) -> bool {
+    draw_plan(args, scenario, seed).is_ok_and(|plan| rehearsal::is_harmless(scenario, &plan))
+}
+
+/// Checks that both the nodes and `rehearse` itself support the scenario's fault.
+fn check_possible(
+    args: &Args,
+    scenario: &Scenario,
+    abilities: &[Ability],
+    seed: u64,
+) -> Result<(), String> {
+    if let Some(reason) = why_unsupported(scenario, &args.nodes, abilities) {
+        return Err(reason);
+    }
+    draw_plan(args, scenario, seed)?;
+    Ok(())
+}
+
+/// Names the scenarios that run only on request.
+fn describe_untried_scenarios(args: &Args, plans: &[Plan]) -> String {
+    let any_seed = 0;
+    let mut others = Vec::new();
+    // This is called only if no flag selects scenarios, so `chosen` yields all of them.
+    for scenario in args.scenarios.chosen() {
+        let is_possible = draw_plan(args, scenario, any_seed).is_ok();
+        let is_planned = plans.iter().any(|plan| plan.scenario == scenario.name);
+        if is_possible && !is_planned {
+            others.push(scenario.name);
+        }
+    }
+
+    format!(
+        "Not tried: an outage and the loss of a lock, so your code for them may be untested. \
+         `--smoke` tries both. Left out: {}. Of these, `flush`, \
+         `restart-without-data` and `restart-everysec` also delete your other keys, such as a queue.",
+        others.join(", ")
+    )
+}
+
+/// Draws a plan, and applies `--ttl` and `--outage`. Fails if a rehearsal cannot cause the fault.
+fn draw_plan(args: &Args, scenario: &Scenario, seed: u64) -> Result<Plan, String> {
+    let drawn = rehearsal::plan(scenario, seed, args.nodes.count(), args.nodes.pace())
+        .map_err(|error| error.to_string())?;
+    // Stretch all times of the plan in proportion to `--ttl`.
+    let mut plan = args.times.scale(&args.nodes).plan(&drawn);
+
+    if let Some(length) = args.outage_length() {
+        rehearsal::set_outage(&mut plan, length);
+    }
+    Ok(plan)
+}
+
+/// Runs the user's command under each plan.
+struct CommandRunner<'a> {
+    args: &'a Args,
+    /// Set when the harness gets a signal, such as that of Ctrl-C.
+    is_cancelled: Arc<AtomicBool>,
+    /// The keys that were identified as locks, across all runs.
+    lock_keys: RefCell<BTreeSet<String>>,
+}
+
+impl Runner for CommandRunner<'_> {
+    /// Runs the plans sequentially, because the command may use fixed ports and files.
+    fn run_plans(&self, plans: Vec<Plan>, on_finish: OnFinish<'_>) -> Result<(), Error> {
+        let Args { command: argv, locks, timeout, nodes, .. } = self.args;
+        let task = Task {
+            argv,
+            locks,
+            timeout: *timeout,
+            // With `--outage` or `--smoke`, an outage begins at the first lock, not on connecting.
+            outage_waits_for_lock: self.args.outage_length().is_some(),
+            is_cancelled: &self.is_cancelled,
+        };
+
+        for plan in plans {
+            announce(&plan);
+            let rehearsed = rehearsal::rehearse(&*nodes.backend()?, &plan, &task);
+            if self.is_cancelled.load(Ordering::Relaxed) {
+                return Err("stopped by a signal".into());
+            }
+
+            on_finish(match rehearsed {
+                Ok(rehearsed) => self.finish_run(plan, rehearsed),
+                Err(error) => {
+                    FinishedRun::setup_failed(&plan, error.to_string(), self.replay_command(&plan))
+                }
+            });
+        }
+        Ok(())
+    }
+
+    /// Draws the plan again. The fallbacks are not expected, as `old` was drawn in the same way.
+    fn with_seed(&self, old: &Plan, seed: u64) -> Plan {
+        let Some(scenario) = Scenario::named(&old.scenario) else { return old.clone() };
+        draw_plan(self.args, scenario, seed).unwrap_or_else(|_| old.clone())
+    }
+}
+
+impl<'a> CommandRunner<'a> {
+    /// Creates a runner. It catches signals, so that it can stop the command's children first.
+    fn new(args: &'a Args) -> Result<Self, Error> {
+        let is_cancelled = Arc::default();
+        for signal in [SIGINT, SIGTERM, SIGHUP] {
+            signal_hook::flag::register(signal, Arc::clone(&is_cancelled))?;
+        }
+        Ok(Self { args, is_cancelled, lock_keys: RefCell::default() })
+    }
+
+    fn into_lock_keys(self) -> BTreeSet<String> {
+        self.lock_keys.into_inner()
+    }
+
+    /// Judges a run, and converts it into the form that the reporter needs.
+    fn finish_run(&self, plan: Plan, rehearsed: Rehearsed) -> FinishedRun {
+        self.lock_keys.borrow_mut().extend(rehearsed.locks.iter().cloned());
+
+        let exit = self.describe_exit(&rehearsed);
+        let replay = self.replay_command(&plan);
+        let failures = failures(&rehearsed);
+        let result = judge(&plan, &rehearsed, &exit, &replay);
+        let description = Description::new(&plan, &rehearsed, &result, &exit);
+
+        let caption = description.timeline_caption(&plan.scenario, &rehearsed.output);
+        let artefacts = Artefacts {
+            folder: format!("rehearse-{}-{:#x}", plan.scenario, plan.seed),
+            // The timeline shows `proven` as its headline, whether or not the run passed.
+            case: Case { replay: replay.clone(), proven: Some(caption), ..rehearsed.case },
+        };
+
+        FinishedRun {
+            plan,
+            result,
+            failures,
+            stories: Vec::new(),
+            counts: format!("the fault struck {}", count(rehearsed.rounds, "time")),
+            lines: description.terminal_lines(),
+            findings: description.untested,
+            caveats: description.caveats,
+            overlap: rehearsed.overlap,
+            artefacts: Some(artefacts),
+            replay,
+            has_broken_setup: !rehearsed.has_used_nodes,
+        }
+    }
+
+    /// Says how the command ended. After a timeout, adds what the servers did meanwhile.
+    fn describe_exit(&self, rehearsed: &Rehearsed) -> String {
+        if let Some(status) = rehearsed.status {
+            return format!("the command ended with {status}");
+        }
+
+        let timeout = humantime::format_duration(self.args.timeout);
+        format!("the command was stopped after {timeout} (--timeout). {}", rehearsed.servers)
+    }
+
+    /// Returns the command that repeats one run.
+    fn replay_command(&self, plan: &Plan) -> String {
+        let args = self.args;
+        let mut line = CommandLine::new("rehearse");
+        line.option("--scenario", &plan.scenario);
+        line.seed(plan.seed);
+
+        if let Some(ttl) = args.times.scale(&args.nodes).ttl() {
+            line.duration("--ttl", ttl);
+        }
+        // `--outage` is an error for a scenario that has none.
+        if args.outage_length().is_some()
+            && let Some(length) = rehearsal::outage(plan)
+        {
+            line.duration("--outage", length);
+        }
+
+        args.nodes.add_to(&mut line);
+        for pattern in &args.locks {
+            line.option("--lock", quote(pattern));
+        }
+        line.option("--timeout", quote(humantime::format_duration(args.timeout).to_string()));
+        line.user_command(&args.command);
+        line.build()
+    }
+}
+
+/// The texts about one run.
+struct Description {
+    /// How the command ended, and what happened to its locks.
+    story: String,
+    /// Whether the run passed, and no lock had two holders. The terminal then omits the story.
+    is_uneventful: bool,
+    /// For a run that passed, what it does and does not prove.
+    caveats: Option<String>,
+    /// For a run that passed, a short entry for each gap in the test.
+    untested: Vec<Entry>,
+}
+
+impl Description {
+    fn new(plan: &Plan, rehearsed: &Rehearsed, result: &CaseResult, exit: &str) -> Self {
+        let story = describe_verdict(plan, rehearsed, result, exit);
+        if *result != CaseResult::Valid {
+            return Self { story, is_uneventful: false, caveats: None, untested: Vec::new() };
+        }
+
+        let passed = PassedRun {
+            plan,
+            had_two_holders: rehearsed.overlap.is_some(),
+            time_since_fault: rehearsed.time_since_first_fault,
+        };
+        Self {
+            story,
+            is_uneventful: !passed.had_two_holders,
+            caveats: passed.explanation(),
+            untested: passed.untested(),
+        }
+    }
+
+    fn terminal_lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if !self.is_uneventful {
+            lines.push(self.story.clone());
+        }
+        lines.extend(self.caveats.clone());
+        lines
+    }
+
+    fn timeline_caption(&self, scenario: &str, command_output: &str) -> String {
+        let caveats = self.caveats.as_deref().unwrap_or_default();
+        let headline = format!("In {scenario}, {} {caveats}", self.story);
+        format!("{}\n\n{command_output}", headline.trim_end())
+    }
+}
+
+/// Prints which fault comes next.
+fn announce(plan: &Plan) {
+    let fault = Scenario::named(&plan.scenario).map_or("", |scenario| scenario.fault);
+    say!("{:<8}{:<21} {fault}", "running", plan.scenario);
+    if plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Jump { .. })) {
+        say!("{:<8}The harness shortens the ttls of all keys. TIME does not change.", "");
+    }
+    if rehearsal::wipes_data(plan) {
+        say!("{:<8}{DATA_LOSS_WARNING}", "warning");
+    }
+}
+
+/// Returns the names of a run's failures, such as "command hangs".
+fn failures(rehearsed: &Rehearsed) -> Vec<&'static str> {
+    let mut failures = Vec::new();
+    // A command that never reached a node is set up wrongly, so its exit status says nothing.
+    if rehearsed.has_used_nodes {
+        match rehearsed.status {
+            // The harness stopped the command at `--timeout`.
+            None => failures.push(COMMAND_HANGS),
+            Some(status) if !status.success() => failures.push(COMMAND_FAILS),
+            Some(_) => {}
+        }
+    }
+
+    // Some faults cause two holders with any lock. They count only if the lock's code is to blame.
+    if rehearsed.is_lock_bug {
+        failures.push(TWO_HOLDERS);
+    }
+    failures
+}
+
+/// Returns the verdict on a run. `exit` says how its command ended, and `replay` repeats it.
+///
+/// A run fails if the command fails or hangs, or if its lock admits two holders. Otherwise it
+/// passes, provided that the fault affected one of its locks. If not, the run is inconclusive.
+fn judge(plan: &Plan, rehearsed: &Rehearsed, exit: &str, replay: &str) -> CaseResult {
+    let unknown = |why| CaseResult::Unknown { why: format!("{exit}, but {why}") };
+    if !rehearsed.has_used_nodes {
+        return unknown("used no node. It has to take their URLs from REDLATCH_NODES");
+    }
+
+    if let Some(&failure) = failures(rehearsed).first() {
+        let story = match &rehearsed.overlap {
+            Some(two_holders) => format!("{exit}. {two_holders}"),
+            None => exit.to_owned(),
+        };
+        return CaseResult::Violated {
+            invariant: failure.to_owned(),
+            story,
+            replay: replay.to_owned(),
+        };
+    }
+
+    match why_inconclusive(plan, rehearsed) {
+        Some(why) => unknown(why),
+        None => CaseResult::Valid,
+    }
+}
+
+/// Returns why a run without failures proves nothing, or `None` if it has tested a lock.
+fn why_inconclusive(plan: &Plan, rehearsed: &Rehearsed) -> Option<&'static str> {
+    let took_no_lock = rehearsed.keys.is_empty();
+    let hit_the_only_node = has_fault_fired(rehearsed) && plan.shape.nodes == 1;
+    let fault_missed = !has_fault_fired(rehearsed) && !plan.faults.is_empty();
+    // Without `--lock`, the harness guesses which keys are locks.
+    let fault_hit_wrong_key = rehearsed.has_missed_likeliest_locks;
+
+    if took_no_lock && hit_the_only_node {
+        Some("took no lock. If the fault kept it from connecting, it has to try for longer")
+    } else if took_no_lock {
+        Some("took no lock. Name their keys with --lock")
+    } else if fault_missed {
+        Some(why_missed(plan))
+    } else if fault_hit_wrong_key {
+        Some("the key that the fault met may be no lock. Name your locks with --lock")
+    } else {
+        None
+    }
+}
+
+/// Returns whether the fault took effect. It repeats in rounds for as long as the command runs.
+const fn has_fault_fired(rehearsed: &Rehearsed) -> bool {
+    rehearsed.rounds > 0
+}
+
+/// Describes in a few sentences how the command ended, and what happened to its locks.
+fn describe_verdict(plan: &Plan, rehearsed: &Rehearsed, result: &CaseResult, exit: &str) -> String {
+    // `judge` begins each `why` with `exit`, so both openings say how the command ended.
+    let opening = if let CaseResult::Unknown { why } = result { why.as_str() } else { exit };
+    let mut sentences = vec![format!("{opening}.")];
+
+    // For a run that passed, the caveats already give the length of the outage.
+    if has_fault_fired(rehearsed) && *result != CaseResult::Valid {
+        sentences.extend(rehearsal::outage(plan).map(describe_outage_length));
+    }
+
+    let first_affected_lock = rehearsed.first_hit.clone();
+    sentences.extend(first_affected_lock);
+    sentences.extend(rehearsed.overlap.clone());
+
+    // The timeline calls the resources r0, r1 and so on.
+    for (index, key) in rehearsed.keys.iter().enumerate() {
+        sentences.push(format!("r{index} is {key:?}."));
+    }
+    sentences.join(" ")
+}
+
+/// Says what the command must do, so that the fault can affect one of its locks.
+fn why_missed(plan: &Plan) -> &'static str {
+    let has_clock_jump =
+        plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Jump { .. }));
+    if has_clock_jump {
+        "the fault met none of its locks. It needs one that has a ttl, and is held for 50 ms"
+    } else if plan.shape.nodes == 1 {
+        "the fault met none of its locks. It has to hold one for 50 ms"
+    } else {
+        "the fault met none of its locks. It has to use all nodes, and hold a lock for 50 ms"
+    }
+}
+
+/// The facts that decide how much a passed run proves.
+///
+/// The user's tests can pass without reaching their code for errors. A fault that destroys a lock
+/// is harmless unless a second worker takes that lock. An outage goes unnoticed if calls wait
+/// longer than it lasts.
+struct PassedRun<'a> {
+    plan: &'a Plan,
+    had_two_holders: bool,
+    /// For how long the command ran after the first fault had begun.
+    time_since_fault: Duration,
+}
+
+impl PassedRun<'_> {
+    /// Explains what the run does and does not prove. `None` if there is nothing to add.
+    fn explanation(&self) -> Option<String> {
+        let scenario = Scenario::named(&self.plan.scenario)?;
+
+        let mut sentences = Vec::new();
+        if self.had_two_holders {
+            sentences.push(SECOND_HOLDER.to_owned());
+        } else if rehearsal::destroys_locks(scenario, self.plan) {
+            sentences.push(NO_SECOND_HOLDER.to_owned());
+        }
+        if let Some(length) = rehearsal::outage(self.plan) {
+            sentences.push(explain_outage(length, self.time_since_fault));
+        }
+
+        if sentences.is_empty() { None } else { Some(sentences.join(" ")) }
+    }
+
+    /// Returns a short entry for each gap in the test, for the closing lines of the report.
+    fn untested(&self) -> Vec<Entry> {
+        let mut gaps = Vec::new();
+
+        let destroys_locks = Scenario::named(&self.plan.scenario)
+            .is_some_and(|scenario| rehearsal::destroys_locks(scenario, self.plan));
+        if destroys_locks && !self.had_two_holders {
+            gaps.push("No second holder came");
+        }
+
+        if let Some(length) = rehearsal::outage(self.plan) {
+            if self.time_since_fault < length {
+                gaps.push("The command ended during the outage");
+            } else if length <= DEFAULT_WAIT {
+                gaps.push("The outage ended before a default wait does");
+            }
+        }
+
+        gaps.into_iter().map(|title| Entry::new(Severity::Untested, title)).collect()
+    }
+}
+
+/// Explains what an outage of `length` proves, given that the command ran for `elapsed` of it.
+///
+/// The harness does not know how long the command's calls wait, or whether one has failed.
+fn explain_outage(length: Duration, elapsed: Duration) -> String {
+    let lasted = describe_outage_length(length);
+    if elapsed < length {
+        return format!(
+            "{lasted} The command ended {:.1} s into it, so this run does not show that it \
+             recovers. Let your tests check that all work was done.",
+            elapsed.as_secs_f64()
+        );
+    }
+
+    if length <= DEFAULT_WAIT {
+        return format!(
+            "{lasted} Calls that wait longer saw no error, and Redlatch waits {} s by default. \
+             For those, this run has not tested your code for errors: use --outage {}s.",
+            DEFAULT_WAIT.as_secs(),
+            SMOKE_OUTAGE.as_secs()
+        );
+    }
+    format!("{lasted} Calls that wait longer saw no error. If yours do, raise --outage.")
+}
+
+fn describe_outage_length(outage: Duration) -> String {
+    format!("The outage lasted {:.1} s.", outage.as_secs_f64())
+}
+
 #[cfg(test)]
 mod tests {
     use clap::Parser;
     use redlatch_harness::live::scenario::Scenario;
 
-    use super::caveats::PassedRun;
-    use super::schedule::draw_plan;
     use super::*;
 
     #[derive(Parser)]

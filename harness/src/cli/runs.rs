@@ -1,23 +1,27 @@
 //! The parts that the commands `live` and `rehearse` share to run plans and report the results.
 //!
-//! A *scenario* is a kind of fault, and a *plan* is one timing of it, drawn from a seed. A command
-//! lists its plans in a `Schedule`, and implements `Runner` to execute them. Each yields a
-//! `FinishedRun`, which the `Reporter` prints and adds to the reports.
+//! A command lists its plans in a `Schedule`, and implements `Runner` to execute them. Each yields
+//! a `FinishedRun`, which the `Reporter` prints and adds to the reports.
 
-mod comparison;
-mod console;
-mod finished;
-mod flags;
 mod reporter;
-mod results;
 mod summary;
 
-use redlatch_harness::live::plan::Plan;
+use std::path::PathBuf;
 
-pub(crate) use self::finished::{Artefacts, FinishedRun};
-pub(crate) use self::flags::Reports;
+use redlatch_harness::live::plan::Plan;
+use redlatch_harness::report::{Case, CaseResult};
+
 pub(crate) use self::reporter::Reporter;
-use super::Error;
+use super::artefacts::OutputPaths;
+use super::baseline::{Baseline, UNKNOWN};
+use super::findings::{Entry, Severity};
+use super::{Error, Verdict, read};
+
+/// How many times each scenario runs when a baseline is written.
+///
+/// Most new failures count only if they happen three times in a row. That is unlikely for one that
+/// five runs have missed.
+const BASELINE_ROUNDS: u64 = 5;
 
 /// The plans that a command will run, and the chosen scenarios that it cannot run.
 pub(crate) struct Schedule {
@@ -46,4 +50,177 @@ pub(crate) trait Runner {
 
     /// Returns the plan of the same scenario with another seed.
     fn with_seed(&self, plan: &Plan, seed: u64) -> Plan;
+}
+
+/// The flags for verdicts and reports.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Reports {
+    /// Accepts the failures in this file, and fails only for others
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
+    /// Runs each scenario five times, and writes its failures to this file
+    #[arg(long, value_name = "FILE", conflicts_with = "baseline")]
+    write_baseline: Option<PathBuf>,
+    /// Appends a table of the verdicts to this file, in Markdown
+    #[arg(long, value_name = "FILE")]
+    summary: Option<PathBuf>,
+    /// Also writes the timelines of runs that passed
+    #[arg(long)]
+    pub(crate) pictures: bool,
+    #[command(flatten)]
+    pub(crate) output: OutputPaths,
+}
+
+impl Reports {
+    /// Returns how many times each scenario runs: `rounds`, unless a baseline is being written.
+    pub(crate) fn rounds(&self, rounds: u64) -> u64 {
+        if self.write_baseline.is_some() { BASELINE_ROUNDS } else { rounds }
+    }
+
+    /// Reads the baseline to compare with or to update. It is empty if there is neither.
+    fn read_baseline(&self) -> Result<Baseline, Error> {
+        if let Some(path) = &self.baseline
+            && !path.exists()
+        {
+            let message = format!("{} does not exist; --write-baseline creates it", path.display());
+            return Err(message.into());
+        }
+
+        let to_update = self.write_baseline.as_ref().filter(|path| path.exists());
+        match self.baseline.as_ref().or(to_update) {
+            Some(path) => read(path, Baseline::parse),
+            None => Ok(Baseline::default()),
+        }
+    }
+}
+
+/// A run that has ended.
+///
+/// A failure is *excused* if the baseline accepts it, or if it does not repeat.
+#[derive(Clone, Debug)]
+pub(crate) struct FinishedRun {
+    pub(crate) plan: Plan,
+    pub(crate) result: CaseResult,
+    /// The names of the failures that count. A failure is removed from here when it is excused.
+    pub(crate) failures: Vec<&'static str>,
+    /// The name and the story of each kind of violation. Only `live` has them.
+    pub(crate) stories: Vec<(&'static str, String)>,
+    /// The failures, warnings and skipped checks to list at the end of the report.
+    pub(crate) findings: Vec<Entry>,
+    /// Activity counts for the run's first line of output, such as "12 grants, 3 extensions".
+    pub(crate) counts: String,
+    /// The details to print below that line.
+    pub(crate) lines: Vec<String>,
+    /// A sentence about two workers that held a lock at once. Only `rehearse` sets it.
+    ///
+    /// Such a run can pass, because some faults defeat any lock. All reports still mention it.
+    pub(crate) overlap: Option<String>,
+    /// An explanation of what a passing run proves, for the summary. Only `rehearse` sets it.
+    pub(crate) caveats: Option<String>,
+    /// `None` if the run could not be carried out.
+    pub(crate) artefacts: Option<Artefacts>,
+    /// The command line that repeats the run.
+    pub(crate) replay: String,
+    /// Whether the run tested nothing, for example because a server did not start. A baseline
+    /// cannot accept such a run.
+    pub(crate) has_broken_setup: bool,
+}
+
+/// The data for a run's files, such as its timeline.
+#[derive(Clone, Debug)]
+pub(crate) struct Artefacts {
+    /// The name of their folder below `--out`.
+    pub(crate) folder: String,
+    pub(crate) case: Case,
+}
+
+impl FinishedRun {
+    /// Creates the result of a run that could not be carried out.
+    pub(crate) fn setup_failed(plan: &Plan, why: String, replay: String) -> Self {
+        Self {
+            plan: plan.clone(),
+            result: CaseResult::Unknown { why: why.clone() },
+            failures: Vec::new(),
+            stories: Vec::new(),
+            findings: Vec::new(),
+            counts: String::new(),
+            lines: vec![why],
+            overlap: None,
+            caveats: None,
+            artefacts: None,
+            has_broken_setup: true,
+            replay,
+        }
+    }
+
+    /// Returns the names to look up in the baseline: the failures, or `unknown` if inconclusive.
+    ///
+    /// A broken setup does not yield `unknown`, so that no baseline can excuse it.
+    fn baseline_names(&self) -> Vec<&'static str> {
+        let is_unknown = matches!(self.result, CaseResult::Unknown { .. });
+        if is_unknown && !self.has_broken_setup { vec![UNKNOWN] } else { self.failures.clone() }
+    }
+
+    /// Whether the run was skipped because nothing in it could be judged.
+    fn is_untested(&self) -> bool {
+        let has_only_gaps = self.findings.iter().all(|it| it.kind.severity == Severity::Untested);
+        matches!(self.result, CaseResult::Skipped { .. }) && has_only_gaps
+    }
+
+    /// Returns the run's findings, with accepted or unconfirmed failures marked as excused.
+    fn findings_to_report(&self) -> Vec<Entry> {
+        let mut entries = self.findings.clone();
+        for Entry { kind, .. } in &mut entries {
+            // The title of a failure's entry is the name that it has in `failures`.
+            let still_counts = self.failures.contains(&kind.title.as_str());
+            if kind.severity == Severity::Failure && !still_counts {
+                kind.severity = Severity::Excused;
+            }
+        }
+
+        // `rehearse` reports only the names of failures, without findings.
+        if entries.is_empty() {
+            entries.extend(self.failures.iter().map(|name| Entry::new(Severity::Failure, name)));
+        }
+        if Verdict::of(&self.result) == Verdict::Unknown {
+            entries.push(Entry::new(Severity::Untested, "A run proved nothing"));
+        }
+        entries
+    }
+
+    /// Whether the run has only findings that any client with the same abilities would have.
+    ///
+    /// An example is a late write without fencing tokens. The console omits such a run, so this is
+    /// `false` if there are `lines` to print.
+    fn has_only_expected_findings(&self) -> bool {
+        // `Severity` sorts the worst first.
+        let worst = self.findings.iter().map(|entry| entry.kind.severity).min();
+        self.lines.is_empty() && worst == Some(Severity::Expected)
+    }
+
+    /// Returns the reason for the run's verdict, for the summary.
+    fn reason(&self) -> String {
+        match &self.result {
+            CaseResult::Valid => self.caveats.clone().unwrap_or_default(),
+            CaseResult::Skipped { why } | CaseResult::Unknown { why } => why.clone(),
+            CaseResult::Violated { story, .. } => {
+                // `story` may be about an excused failure, so prefer one that still counts.
+                let unexcused = self.stories.iter().find(|(name, _)| self.failures.contains(name));
+                let story = unexcused.map_or(story, |(_, story)| story);
+                format!("{}: {story}", self.failures.join(", "))
+            }
+        }
+    }
+
+    /// Returns `overlap` unless the run failed, in which case `reason` already includes it.
+    fn unmentioned_overlap(&self) -> Option<&str> {
+        let has_failed = Verdict::of(&self.result) == Verdict::Violation;
+        if has_failed { None } else { self.overlap.as_deref() }
+    }
+
+    /// Returns the run as skipped, without its failures.
+    fn excused(mut self, why: String) -> Self {
+        self.lines.push(why.clone());
+        Self { result: CaseResult::Skipped { why }, failures: Vec::new(), ..self }
+    }
 }

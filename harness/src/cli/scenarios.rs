@@ -1,6 +1,4 @@
 //! The flags with which `live` and `rehearse` choose scenarios, and stretch their times.
-//!
-//! A *scenario* is a named kind of fault, such as `node-hung`.
 
 use std::time::Duration;
 

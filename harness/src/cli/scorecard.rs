@@ -1,34 +1,39 @@
 //! The `scorecard` command: runs every lock client in every scenario, and writes a table.
 //!
-//! The table has a row for each scenario and a column for each client. The harness drives a client
-//! through its *adapter*, a small program that wraps the client's library.
-//!
-//! This file selects the clients. `schedule` lists the runs, `table` executes them and fills the
-//! cells, and `output` writes the files.
+//! The table has a row for each scenario and a column for each client. `Schedule` lists the runs,
+//! `Table` executes them and fills the cells, and `write_card` writes the files.
 
-mod output;
-mod schedule;
-mod table;
-
+use std::collections::{BTreeMap, HashMap};
+use std::ffi::OsStr;
 use std::iter;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use redlatch_harness::check::Invariant;
 use redlatch_harness::live::adapter::{AdapterCommand, Limits};
+use redlatch_harness::live::campaign::{Job, campaign_at};
 use redlatch_harness::live::command_line::Source;
+use redlatch_harness::live::node::Ability;
 use redlatch_harness::live::plan::Plan;
+use redlatch_harness::live::run::{self, Judged, Rigor, Setup};
 use redlatch_harness::live::scale::Scale;
 use redlatch_harness::live::scenario::{SCENARIOS, Scenario, Sizes};
-use redlatch_harness::live::scorecard::{Cell, Column, Scorecard, from_json};
-use redlatch_harness::plan::parse_seed;
+use redlatch_harness::live::scorecard::{
+    Cell, Column, MIN_SEEN, Scorecard, WRITE_REJECTED, from_json, html, json, markdown_with,
+};
+use redlatch_harness::plan::{FaultKind, parse_seed};
+use redlatch_harness::report;
 
-use self::schedule::Schedule;
-use self::table::Table;
 use super::adapter::{self, AdapterFolder};
+use super::artefacts::slug;
 use super::nodes::Nodes;
-use super::{CommandLine, Error, Verdict, commit, heading, read};
+use super::{CommandLine, Error, Verdict, commit, heading, read, write};
 
 /// Adapters that are examples rather than libraries.
 const EXAMPLES: [&str; 2] = ["plain", "toy"];
+
+/// How many more runs a cell gets in which something was seen only once.
+const EXTRA_RUNS: u64 = 2;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Args {
@@ -92,11 +97,11 @@ struct Client {
 /// Runs the command. Clients that fail are the table's content, so they do not fail the command.
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     if let Some(path) = &args.from {
-        output::write(args, &read(path, from_json)?)?;
+        write_card(args, &read(path, from_json)?)?;
         return Ok(Verdict::Valid);
     }
 
-    output::check_formats(args)?;
+    check_formats(args)?;
     let clients = select_clients(args)?;
     let mut card = empty_card(args, &clients)?;
     let schedule = Schedule::new(args, &clients)?;
@@ -116,7 +121,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     table.run_jobs(&extra_jobs, &clients);
 
     let card = table.finish()?;
-    output::write(args, &card)?;
+    write_card(args, &card)?;
 
     let mut cells = card.clients.iter().flat_map(|client| &client.cells);
     let has_conclusive_run = cells.any(|cell| cell.runs > 0);
@@ -217,4 +222,406 @@ fn empty_cell(args: &Args, adapter: &AdapterCommand, scenario: &Scenario) -> Cel
         replay: replay_command(args, &args.nodes, &plan, Scale::ONE, &adapter.name),
         ..Cell::default()
     }
+}
+
+struct ScheduledJob {
+    job: Job,
+    /// The flags of its server.
+    nodes: Nodes,
+}
+
+/// Decides which runs a scorecard needs, and on which server.
+///
+/// A *job* is one run of a cell. Each round runs all cells once, with a new seed and on the next
+/// server program, such as Redis or Valkey.
+struct Schedule<'a> {
+    args: &'a Args,
+    /// The clients under test, in the order of the scorecard's columns.
+    clients: &'a [Client],
+    /// The main server (`--server`), followed by those of `--more-servers`. Never empty.
+    servers: Vec<Server>,
+    sizes: Sizes,
+}
+
+/// A server program or image. Successive runs of a cell rotate through these.
+struct Server {
+    nodes: Nodes,
+    /// The faults that the harness can inject into this server.
+    abilities: Vec<Ability>,
+}
+
+impl<'a> Schedule<'a> {
+    fn new(args: &'a Args, clients: &'a [Client]) -> Result<Self, Error> {
+        let mut servers = Vec::new();
+        for nodes in args.servers() {
+            servers.push(Server { abilities: nodes.abilities()?, nodes });
+        }
+
+        Ok(Self { args, clients, servers, sizes: args.sizes() })
+    }
+
+    /// Returns the runs that every cell gets.
+    fn regular_jobs(&self) -> Result<Vec<ScheduledJob>, Error> {
+        let mut jobs = Vec::new();
+        for (round, preferred) in (0..self.args.runs).zip(self.servers.iter().cycle()) {
+            for client in self.clients {
+                for scenario in SCENARIOS {
+                    let Some(server) = self.choose_server(preferred, scenario) else { continue };
+                    jobs.push(self.job(server, client, scenario, round)?);
+                }
+            }
+        }
+        Ok(jobs)
+    }
+
+    /// Returns further runs for the cells in which a finding occurred only once.
+    ///
+    /// They run on every server, because the finding may be specific to one of them.
+    fn extra_jobs(&self, card: &Scorecard) -> Result<Vec<ScheduledJob>, Error> {
+        let cells = self.unconfirmed_cells(card);
+        let extra_rounds = self.args.runs..self.args.runs + EXTRA_RUNS;
+
+        let mut jobs = Vec::new();
+        for server in &self.servers {
+            for &(client, scenario) in &cells {
+                if !self.can_run(server, scenario) {
+                    continue;
+                }
+                for round in extra_rounds.clone() {
+                    jobs.push(self.job(server, client, scenario, round)?);
+                }
+            }
+        }
+        Ok(jobs)
+    }
+
+    /// Returns the client and the scenario of each cell in which a finding occurred only once.
+    fn unconfirmed_cells(&self, card: &Scorecard) -> Vec<(&Client, &Scenario)> {
+        let mut cells = Vec::new();
+        for (client, column) in self.clients.iter().zip(&card.clients) {
+            for (cell, scenario) in column.cells.iter().zip(SCENARIOS) {
+                if cell.is_in_doubt() {
+                    cells.push((client, scenario));
+                }
+            }
+        }
+        cells
+    }
+
+    /// Returns `preferred` if it supports the scenario, or else the main server if that does.
+    fn choose_server<'s>(
+        &'s self,
+        preferred: &'s Server,
+        scenario: &Scenario,
+    ) -> Option<&'s Server> {
+        let main_server = &self.servers[0];
+        [preferred, main_server].into_iter().find(|server| self.can_run(server, scenario))
+    }
+
+    fn can_run(&self, server: &Server, scenario: &Scenario) -> bool {
+        // A finding needs two runs, so a cell must not mix real jumps with imitated ones.
+        let plan = || scenario.plan(self.args.seed, self.sizes);
+        let has_jump = || plan().faults.iter().any(|it| matches!(it.kind, FaultKind::Jump { .. }));
+        let has_clock = |server: &Server| server.abilities.contains(&Ability::ClockShift);
+        let lacks_clock = has_clock(&self.servers[0]) && !has_clock(server);
+
+        scenario.is_possible(&server.abilities, self.sizes.nodes) && !(lacks_clock && has_jump())
+    }
+
+    /// Creates one run of a cell. It gets its own `Setup`, by which `Table` recognises it later.
+    fn job(
+        &self,
+        server: &Server,
+        client: &Client,
+        scenario: &Scenario,
+        round: u64,
+    ) -> Result<ScheduledJob, Error> {
+        let plan = scenario.plan(self.args.seed.wrapping_add(round), self.sizes);
+        let setup = Setup {
+            backend: server.nodes.backend()?,
+            adapter: client.adapter.clone(),
+            prefix: format!("card-{:x}-{}", plan.seed, client.adapter.name),
+        };
+
+        Ok(ScheduledJob { job: Job { setup: Arc::new(setup), plan }, nodes: server.nodes.clone() })
+    }
+}
+
+/// A scorecard that is being filled with results.
+struct Table<'a> {
+    args: &'a Args,
+    card: Scorecard,
+    /// For each cell with a timeline, how many distinct findings that timeline shows.
+    findings_in_timeline: HashMap<Position, usize>,
+    /// The first failure to write a timeline. It does not stop the runs.
+    write_error: Option<Error>,
+}
+
+/// The position of a cell.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Position {
+    /// An index into the scorecard's clients.
+    column: usize,
+    /// An index into `SCENARIOS`.
+    row: usize,
+}
+
+impl<'a> Table<'a> {
+    fn new(args: &'a Args, card: Scorecard) -> Self {
+        Self { args, card, findings_in_timeline: HashMap::new(), write_error: None }
+    }
+
+    /// Runs the jobs client by client, and enters their results.
+    ///
+    /// A `Scale` stretches all times of a batch of runs. Each client needs its own, because some
+    /// libraries can set a ttl only in whole seconds.
+    fn run_jobs(&mut self, jobs: &[ScheduledJob], clients: &[Client]) {
+        let nodes = &self.args.nodes;
+        let parallelism = nodes.jobs(self.args.jobs);
+        let deadline = None;
+        let custom_ttl = None;
+
+        for client in clients {
+            let mut client_jobs: Vec<Job> =
+                jobs.iter().map(|scheduled| scheduled.job.clone()).collect();
+            client_jobs.retain(|job| job.setup.adapter.name == client.adapter.name);
+
+            let scale = Scale::new(nodes.pace(), custom_ttl).within(client.limits);
+            campaign_at(client_jobs, parallelism, deadline, scale, |job, _, result| match result {
+                Ok(run) => self.record_run(job, &run, nodes_of(job, jobs).unwrap_or(nodes)),
+                Err(error) => self.record_untested(job, &error.to_string()),
+            });
+        }
+    }
+
+    /// Returns the scorecard, unless a timeline could not be written.
+    fn finish(self) -> Result<Scorecard, Error> {
+        match self.write_error {
+            Some(error) => Err(error),
+            None => Ok(self.card),
+        }
+    }
+
+    /// Records and prints why a job has tested nothing.
+    fn record_untested(&mut self, job: &Job, why: &str) {
+        let Some(Position { column, row }) = self.position(job) else { return };
+        print_result(job, why);
+        mark_inconclusive(&mut self.card.clients[column].cells[row], why);
+    }
+
+    /// Enters a finished run into its cell, and prints its result.
+    fn record_run(&mut self, job: &Job, run: &Judged, nodes: &Nodes) {
+        let Some(position) = self.position(job) else { return };
+        let column = &mut self.card.clients[position.column];
+        let cell = &mut column.cells[position.row];
+
+        // One rule judges all clients, whatever they declare.
+        let mut failures = Vec::new();
+        for found in run.failures(Rigor::Strict) {
+            failures.push(found.harm().headline());
+            cell.add_named(found.harm().headline(), &found.story());
+        }
+        match run.verdict(Rigor::Strict) {
+            run::Verdict::Untested(why) => return self.record_untested(job, &why.to_string()),
+            run::Verdict::Unknown(why) => mark_inconclusive(cell, why),
+            run::Verdict::Passed | run::Verdict::Warned | run::Verdict::Failed(_) => {
+                cell.runs += 1;
+                cell.unknown = None;
+            }
+        }
+
+        let remarks = collect_remarks(run, &failures);
+        for (headline, description) in &remarks {
+            cell.add_remark(headline, description);
+        }
+        update_client_details(column, run);
+        print_result(job, &summary(run, &failures));
+
+        // A cell links to the run with the most distinct findings.
+        let finding_count = failures.len() + remarks.len();
+        let previous_count = self.findings_in_timeline.get(&position);
+        if previous_count.is_none_or(|previous| finding_count > *previous) {
+            self.findings_in_timeline.insert(position, finding_count);
+            self.write_timeline(run, position, nodes);
+        }
+    }
+
+    /// Finds the cell of a job. Every scheduled job has one.
+    fn position(&self, job: &Job) -> Option<Position> {
+        let adapter = &job.setup.adapter.name;
+        let column = self.card.clients.iter().position(|client| client.adapter == *adapter)?;
+        let row = SCENARIOS.iter().position(|scenario| scenario.name == job.plan.scenario)?;
+        Some(Position { column, row })
+    }
+
+    /// Writes the timeline of a run, and links its cell to it.
+    fn write_timeline(&mut self, run: &Judged, position: Position, nodes: &Nodes) {
+        let column = &mut self.card.clients[position.column];
+        let name = slug(&column.adapter);
+        let folder = self.args.artefacts.join(format!("{name}-{}", run.plan.scenario));
+
+        // The command has to repeat this run, not the first of the cell.
+        let cell = &mut column.cells[position.row];
+        cell.replay = replay_command(self.args, nodes, &run.plan, run.scale, &column.adapter);
+
+        match report::write(&folder, &run.case(cell.replay.clone())) {
+            Ok(files) => cell.timeline = Some(files.html.display().to_string()),
+            Err(error) => {
+                let message = format!("cannot write {}: {error}", folder.display());
+                self.write_error.get_or_insert(message.into());
+            }
+        }
+    }
+}
+
+/// Returns the server of `job`, which is a clone of one of `jobs`.
+///
+/// Each scheduled job has its own `Arc<Setup>`, so that pointer leads back to the original.
+fn nodes_of<'a>(job: &Job, jobs: &'a [ScheduledJob]) -> Option<&'a Nodes> {
+    let scheduled = jobs.iter().find(|other| Arc::ptr_eq(&other.job.setup, &job.setup));
+    scheduled.map(|scheduled| &scheduled.nodes)
+}
+
+/// Stores how the client described itself in its greeting, and adds up its lost locks.
+fn update_client_details(column: &mut Column, run: &Judged) {
+    column.title.clone_from(&run.hello.name);
+    column.caps.clone_from(&run.hello.abilities);
+
+    let (lost, reported_in_time) = &mut column.losses;
+    *lost += run.counts.losses;
+    *reported_in_time += run.counts.losses_in_time;
+}
+
+/// Notes why a cell has no verdict, unless another run has given it one.
+fn mark_inconclusive(cell: &mut Cell, why: &str) {
+    if cell.runs == 0 {
+        cell.unknown = Some(why.to_owned());
+    }
+}
+
+/// Describes the result of a run in one line.
+fn summary(run: &Judged, failures: &[&str]) -> String {
+    let mut text = match failures {
+        [] if run.unknown().is_some() => "unknown".to_owned(),
+        [] => "passed".to_owned(),
+        _ => failures.join(", "),
+    };
+    if let Some(why) = run.unknown() {
+        text = format!("{text} ({why})");
+    }
+    text.lines().next().unwrap_or_default().to_owned()
+}
+
+fn print_result(job: &Job, result: &str) {
+    say!("{:<18}{:<22}{result}", job.setup.adapter.name, job.plan.scenario);
+}
+
+/// Returns a run's observations other than its `failures`, as descriptions by headline.
+///
+/// If fencing tokens make two holders harmless, they are neither a violation nor a warning. The
+/// table must still show them.
+fn collect_remarks<'a>(run: &'a Judged, failures: &[&str]) -> BTreeMap<&'static str, &'a str> {
+    let mut remarks = BTreeMap::new();
+    for finding in run.findings.iter().map(|found| &found.finding) {
+        // `Mutex` is broken by two holders, and `Witness` by a holder without a majority of nodes.
+        let breaks_exclusion = matches!(finding.invariant, Invariant::Mutex | Invariant::Witness);
+        if breaks_exclusion && !failures.contains(&finding.headline()) {
+            remarks.insert(finding.headline(), finding.story.as_str());
+        }
+    }
+
+    if run.counts.rejected_writes > 0 {
+        remarks.insert(WRITE_REJECTED, "the resource rejected the fence of a former holder");
+    }
+    remarks
+}
+
+enum Format {
+    Markdown,
+    Json,
+    Html,
+}
+
+impl Format {
+    fn of(path: &Path) -> Result<Self, Error> {
+        match path.extension().and_then(OsStr::to_str) {
+            Some("md") => Ok(Self::Markdown),
+            Some("json") => Ok(Self::Json),
+            Some("html") => Ok(Self::Html),
+            _ => Err(format!("{}: a table ends in .md, .json or .html", path.display()).into()),
+        }
+    }
+}
+
+/// Refuses an unknown extension in `--out` before the runs, whose results would be lost.
+fn check_formats(args: &Args) -> Result<(), Error> {
+    for path in &args.out {
+        Format::of(path)?;
+    }
+    Ok(())
+}
+
+/// Writes each file of `--out`, and prints the score of each client.
+fn write_card(args: &Args, card: &Scorecard) -> Result<(), Error> {
+    let one_server = match &args.one_server {
+        Some(path) => Some(read(path, from_json)?),
+        None => None,
+    };
+
+    for path in &args.out {
+        let text = match Format::of(path)? {
+            Format::Markdown => markdown_with(card, one_server.as_ref()),
+            Format::Json => json(card),
+            Format::Html => html(&with_relative_links(card, path)),
+        };
+        write(path, &text)?;
+        say!("{}", path.display());
+    }
+
+    card.clients.iter().for_each(print_score);
+    Ok(())
+}
+
+/// Prints how many scenarios a client has passed, of those that had a conclusive run.
+fn print_score(client: &Column) {
+    let mut tested = 0;
+    let mut passed = 0;
+    for cell in client.cells.iter().filter(|cell| cell.runs > 0) {
+        tested += 1;
+        if cell.has_passed() {
+            passed += 1;
+        }
+    }
+
+    say!(
+        "{:<18}passed {passed} of {tested} scenarios (failures count if they happened in {MIN_SEEN} runs)",
+        client.adapter
+    );
+}
+
+/// Makes the paths of timelines relative to `page`. A path that cannot be resolved stays as it is.
+fn with_relative_links(card: &Scorecard, page: &Path) -> Scorecard {
+    let mut card = card.clone();
+    let Some(base) = page.parent().and_then(|folder| folder.canonicalize().ok()) else {
+        return card;
+    };
+
+    for cell in card.clients.iter_mut().flat_map(|client| &mut client.cells) {
+        let Some(timeline) = &cell.timeline else { continue };
+        let Ok(path) = Path::new(timeline).canonicalize() else { continue };
+        cell.timeline = Some(relative_link(&base, &path));
+    }
+    card
+}
+
+/// Returns the link from the folder `base` to `path`. Both are absolute.
+///
+/// For example, the link from `/a/b` to `/a/c/d.html` is `../c/d.html`.
+fn relative_link(base: &Path, path: &Path) -> String {
+    let shared = path.components().zip(base.components()).take_while(|(a, b)| a == b).count();
+    let up = base.components().skip(shared).map(|_| "..".to_owned());
+    let down = path.iter().skip(shared).map(|part| part.to_string_lossy().into_owned());
+
+    let parts: Vec<String> = up.chain(down).collect();
+    parts.join("/")
 }

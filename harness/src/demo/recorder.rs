@@ -1,16 +1,11 @@
 //! Records the history of the demo, and checks it as it grows.
 //!
-//! Clients report each step to the `Recorder`, which also polls the keys on the nodes. It passes
-//! grants, reads and writes to a *judge*, which tracks who holds the lock and returns the broken
-//! invariants. At the end, the record becomes a `Case`, from which the timeline is drawn.
+//! Clients report each step to the `Recorder`, which also polls the keys on the nodes, and passes
+//! grants, reads and writes to a judge. At the end, the record becomes a `Case`.
 //!
-//! One call of `acquire` makes *attempts* until a majority of the nodes accepts one. Two unrelated
-//! values belong to the resulting grant:
-//!
-//! - The *token* is the value of the lock's key. It consists of the call's unique id (its *nonce*)
-//!   and the number of the attempt. The history shows it as a `TokenName`: `c1.3/2` is client 1,
-//!   third call, second attempt.
-//! - The *fence* grows with each grant, so the protected resource can reject a former holder.
+//! One call of `acquire` makes attempts until a majority of the nodes accepts one. A token consists
+//! of the call's unique id (its *nonce*) and the number of the attempt. The history shows it as a
+//! `TokenName`: `c1.3/2` is client 1, third call, second attempt.
 //!
 //! Times of type `u64` are nanoseconds since the run began.
 

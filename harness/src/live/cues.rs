@@ -1,8 +1,8 @@
 //! Synchronizes faults with the workers, so that a fault hits a client at the intended step.
 //!
 //! Timing varies on real machines, so a fault cannot hit "just after the grant" by the clock. Such
-//! faults wait for a signal (*cue*) from client 0, which locks the first resource. Other clients
-//! that use that resource are its *rivals*. The *cued acquire* goes like this:
+//! faults wait for a cue from client 0, which locks the first resource. Other clients that use that
+//! resource are its *rivals*. The *cued acquire* goes like this:
 //!
 //! 1. The fault phase begins, which reserves the first resource for client 0.
 //! 2. Client 0 waits until its rivals have left, and announces its acquire.
@@ -12,21 +12,19 @@
 //!
 //! Each wait has a timeout, so that a broken client cannot block the run.
 
-mod rivals;
-
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use self::rivals::Rivals;
 use super::plan::{Cue, Fault, Plan};
 use super::scale::Scale;
 use crate::plan::FaultKind;
 
 /// How long client 0 and the faults wait for each other's signals.
 pub(super) const SIGNAL_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// How long a fault waits for the grant, before which client 0 has to wait for signals itself.
 const GRANT_TIMEOUT: Duration = SIGNAL_TIMEOUT.saturating_mul(2);
 
@@ -142,6 +140,52 @@ impl Cues {
     /// Waits until the cued acquire is granted. Returns `false` on a timeout.
     pub(super) async fn wait_for_grant(&self) -> bool {
         wait_until_set(&self.is_granted, self.scale.of(GRANT_TIMEOUT)).await
+    }
+}
+
+/// Counts the current rivals, and tells workers when not to become one.
+///
+/// Workers register here, so that client 0 can wait until it has the resource to itself.
+#[derive(Debug)]
+pub(super) struct Rivals {
+    count: watch::Sender<usize>,
+    are_excluded: AtomicBool,
+    /// How long client 0 waits for the rivals to leave.
+    max_wait: Duration,
+}
+
+impl Rivals {
+    fn new(max_wait: Duration) -> Self {
+        Self { count: watch::Sender::new(0), are_excluded: AtomicBool::new(false), max_wait }
+    }
+
+    /// Counts the caller as a rival while `work` runs.
+    pub(super) async fn join_during<T>(&self, work: impl Future<Output = T>) -> T {
+        self.count.send_modify(|count| *count += 1);
+        let result = work.await;
+        self.count.send_modify(|count| *count -= 1);
+        result
+    }
+
+    /// Waits for the current rivals to leave, and keeps new ones away while `work` runs.
+    pub(super) async fn exclude_during<T>(&self, work: impl Future<Output = T>) -> T {
+        self.are_excluded.store(true, Ordering::Relaxed);
+        self.wait_until_gone().await;
+
+        let result = work.await;
+        self.are_excluded.store(false, Ordering::Relaxed);
+        result
+    }
+
+    /// Whether workers should choose another resource.
+    pub(super) fn are_excluded(&self) -> bool {
+        self.are_excluded.load(Ordering::Relaxed)
+    }
+
+    async fn wait_until_gone(&self) {
+        let mut count = self.count.subscribe();
+        // Ignore a timeout: the judge reports a rival that hangs.
+        drop(timeout(self.max_wait, count.wait_for(|count| *count == 0)).await);
     }
 }
 

@@ -1,8 +1,7 @@
 //! Injects the faults of a plan, and records the evidence that they took effect.
 //!
-//! `inject_all` starts one task for each fault. The task waits for the fault's *cue* (the start of
-//! the fault phase, an acquire of client 0, or its grant), and then for the planned delay. The
-//! submodule `injection` causes the fault itself.
+//! `inject_all` starts one task for each fault. The task waits for the fault's cue, and then for
+//! the planned delay. The submodule `injection` causes the fault itself.
 //!
 //! *Evidence* is a phrase for the report, such as "n1 lost its keys". A run whose faults had no
 //! effect proves nothing about the client.

@@ -7,23 +7,19 @@
 //! The judge is conservative: any delay that a busy machine may have caused counts in the client's
 //! favour. Clients report to the harness through a pipe, so a grant lasts from when the harness
 //! read it until [`PIPE`] before its reported end. A key counts only while the node certainly
-//! stored it. Intervals shorter than [`SHORTEST`] are ignored. A *stall* is an interval in which
-//! the machine did not run the harness.
+//! stored it. Intervals shorter than [`SHORTEST`] are ignored.
 
 mod claims;
-mod errors;
 mod grant;
 mod keys;
 mod liveness;
-mod losses;
-mod outage;
 mod progress;
 mod safety;
 mod scaled_record;
 
 use std::time::Duration;
 
-use self::losses::LossReport;
+use self::liveness::LossReport;
 pub(super) use self::scaled_record::ScaledRecord;
 #[doc(hidden)]
 pub use super::finding::{Blame, Cause, Found, Harm, Skipped};
@@ -108,7 +104,7 @@ pub(super) fn excused_by_stalls(record: &ScaledRecord<'_>, found: &[Finding]) ->
     let mut suspected = judge_at(&without_stalls).findings;
 
     // A stall can also shorten or delay a fault, which ignoring the stall does not undo.
-    suspected.extend(outage::suspect_blocked_call(record));
+    suspected.extend(liveness::suspect_blocked_call(record));
     suspected.extend(progress::suspect_failing_extensions(record));
 
     suspected.retain(|suspect| found.iter().all(|known| known.harm() != suspect.harm()));
@@ -125,7 +121,7 @@ fn counts(record: &ScaledRecord<'_>) -> Counts {
                 let extended = hold.extensions.iter().filter(|extension| extension.has_succeeded());
                 counts.extensions += extended.count();
 
-                let report = losses::classify_report(record, acquire.client, hold);
+                let report = liveness::classify_report(record, acquire.client, hold);
                 counts.losses += usize::from(report != LossReport::NotRequired);
                 counts.losses_in_time += usize::from(report == LossReport::InTime);
             }

@@ -1,4 +1,4 @@
-//! The network of a live run: a TCP proxy, or *link*, between each client and each node.
+//! The network of a live run: a link between each client and each node.
 //!
 //! Clients get the URLs of their own links in place of the nodes' URLs. So a fault can cut off one
 //! client from one node, and the log shows which client sent each command.

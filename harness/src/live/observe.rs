@@ -11,22 +11,55 @@
 //! == old state =|---------------------|-----------------|= new state ==>
 //! ```
 
-mod commands;
-mod poller;
-
-use std::fmt;
-use std::io;
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
-use self::commands::{auth_command, poll_command};
-use self::poller::{Poller, WatchedKey};
+use redis::IntoConnectionInfo;
+use redlatch_core::wire::{MARKER, QUARANTINE};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::time;
+
+use super::PATIENCE as CONNECT_TIMEOUT;
 use super::host::Host;
 use super::node::Node;
+use super::proxy::{Answer, reply};
+use crate::frames::Frames;
 
 /// How much two readings of the same expiry may differ, since Redis counts whole milliseconds.
 const ROUNDING: Duration = Duration::from_millis(2);
+
+/// The pause between two polls of a node. Polling this often takes a few percent of its time.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// A node that is silent for this long counts as unreachable. The poll still waits for its reply.
+const MAX_SILENCE: Duration = Duration::from_millis(20);
+
+/// The read-only script for one poll. Returns the value and `PTTL` of each key, whether the restart
+/// guard's marker matches the server's `run_id`, and whether the node is in quarantine.
+///
+/// `KEYS` has the marker, the quarantine key, and then the watched keys. `ARGV` may have a database
+/// for each watched key. A hash or a set is returned as its joined elements, and any other type as
+/// its name. The script detects these by the error of `GET`, which `pcall` returns as a table.
+const POLL_SCRIPT: &str = "
+    local seen = {}
+    for i = 3, #KEYS do
+        if ARGV[i - 2] then redis.call('SELECT', ARGV[i - 2]) end
+        local value = redis.pcall('GET', KEYS[i])
+        if type(value) == 'table' then
+            local kind = redis.call('TYPE', KEYS[i]).ok
+            local read = ({hash = 'HGETALL', set = 'SMEMBERS'})[kind]
+            value = read and table.concat(redis.call(read, KEYS[i]), ' ') or kind
+        end
+        seen[#seen + 1] = {value, redis.call('PTTL', KEYS[i])}
+    end
+    local marker = redis.call('GET', KEYS[1])
+    local is_known = marker and string.find(redis.call('INFO', 'server'), 'run_id:' .. marker, 1, true)
+    return {seen, is_known and 1 or 0, redis.call('EXISTS', KEYS[2])}";
 
 /// Whether the clients use Redlatch's restart guard, which can stop a reachable node from voting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -201,6 +234,204 @@ impl Sighting {
         let Seen::Value { remaining: Some(remaining), .. } = self.seen else { return None };
         Some(self.at + remaining..self.until + remaining + ROUNDING)
     }
+}
+
+/// Polls the keys of one node.
+///
+/// It records the send time of each poll that the node answers, and a `Sighting` whenever the state
+/// of a key has changed. "Unreachable" counts as such a state.
+struct Poller {
+    /// The index of the node.
+    node: usize,
+    addr: SocketAddr,
+    auth_command: Option<Vec<u8>>,
+    poll_command: Vec<u8>,
+    /// Whether the clients' restart guard can keep this node from voting.
+    guard: Guard,
+    /// The instant from which all times are counted.
+    origin: Instant,
+    keys: Vec<WatchedKey>,
+    /// The changes that the pollers of all nodes have seen.
+    sightings: Arc<Mutex<Vec<Sighting>>>,
+    /// For each node, the send times of the polls that it answered.
+    poll_times: Arc<Mutex<Vec<Vec<Duration>>>>,
+}
+
+/// The latest observations of one key, with which the next poll is compared.
+#[derive(Clone, Default)]
+struct WatchedKey {
+    last_change: Option<Sighting>,
+    last_polled_at: Duration,
+}
+
+impl Poller {
+    /// Polls the node until the task is dropped, and reconnects after each error.
+    async fn run(mut self) {
+        loop {
+            let connecting_at = self.origin.elapsed();
+            // However the connection ends, the node then counts as unreachable.
+            let _ = self.poll_while_connected().await;
+            self.record_unreachable(connecting_at);
+            time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Connects to the node, and polls it until an error occurs.
+    async fn poll_while_connected(&mut self) -> io::Result<()> {
+        let connecting = time::timeout(CONNECT_TIMEOUT, TcpStream::connect(self.addr));
+        let stream = connecting.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        stream.set_nodelay(true)?;
+        let (reader, mut writer) = stream.into_split();
+        let mut frames = Frames::new(reader);
+
+        if let Some(auth_command) = self.auth_command.clone() {
+            self.request(&mut frames, &mut writer, &auth_command).await?;
+        }
+
+        let poll_command = self.poll_command.clone();
+        loop {
+            let (sent_at, answer) = self.request(&mut frames, &mut writer, &poll_command).await?;
+            self.record_answer(sent_at, answer)?;
+            time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Sends a command, and returns its send time and reply. After `MAX_SILENCE`, records the node
+    /// as unreachable, and keeps waiting.
+    async fn request(
+        &mut self,
+        frames: &mut Frames<OwnedReadHalf>,
+        writer: &mut OwnedWriteHalf,
+        command: &[u8],
+    ) -> io::Result<(Duration, Answer)> {
+        let sent_at = self.origin.elapsed();
+        writer.write_all(command).await?;
+
+        let frame = match time::timeout(MAX_SILENCE, frames.next()).await {
+            Ok(frame) => frame?,
+            Err(_) => {
+                self.record_unreachable(sent_at);
+                frames.next().await?
+            }
+        };
+
+        let frame = frame.ok_or(io::ErrorKind::UnexpectedEof)?;
+        Ok((sent_at, reply::answer(&frame)))
+    }
+
+    /// Records the reply to the poll that was sent at `sent_at`.
+    fn record_answer(&mut self, sent_at: Duration, answer: Answer) -> io::Result<()> {
+        let reply = PollReply::parse(answer, self.guard)?;
+        self.record_poll_time(sent_at);
+
+        for (key_index, state) in reply.key_states.into_iter().enumerate() {
+            self.record_if_changed(key_index, sent_at, state?);
+        }
+        Ok(())
+    }
+
+    fn record_poll_time(&self, sent_at: Duration) {
+        let mut times_by_node = self.poll_times.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(times) = times_by_node.get_mut(self.node) {
+            times.push(sent_at);
+        }
+    }
+
+    fn record_unreachable(&mut self, sent_at: Duration) {
+        for key_index in 0..self.keys.len() {
+            self.record_if_changed(key_index, sent_at, Seen::Unreachable);
+        }
+    }
+
+    /// Records a sighting, if the key has changed.
+    fn record_if_changed(&mut self, key_index: usize, sent_at: Duration, seen: Seen) {
+        let Some(watched) = self.keys.get_mut(key_index) else { return };
+
+        let sighting = Sighting {
+            node: self.node,
+            key: key_index,
+            since: watched.last_polled_at,
+            at: sent_at,
+            until: self.origin.elapsed(),
+            seen,
+        };
+        watched.last_polled_at = sent_at;
+
+        if watched.last_change.as_ref().is_some_and(|last| last.is_same_as(&sighting)) {
+            return;
+        }
+
+        watched.last_change = Some(sighting.clone());
+        self.sightings.lock().unwrap_or_else(PoisonError::into_inner).push(sighting);
+    }
+}
+
+/// Returns the command that authenticates with this node, if its URL has credentials.
+fn auth_command(url: &str) -> Option<Vec<u8>> {
+    let info = url.into_connection_info().ok()?;
+    let settings = info.redis_settings();
+    let password = settings.password()?;
+    Some(redis::cmd("AUTH").arg(settings.username()).arg(password).get_packed_command())
+}
+
+/// Encodes the call of `POLL_SCRIPT`. `databases` is empty, or has the database of each key.
+///
+/// A poll also reads the two keys of Redlatch's *restart guard*, which keeps a node from voting
+/// after it may have lost data. The *marker* stores the server's `run_id`, so it is stale or
+/// missing after a restart or a flush. The *quarantine* key exists while the node has to wait.
+fn poll_command(databases: &[u32], keys: &[String]) -> Vec<u8> {
+    let guard_keys = [MARKER, QUARANTINE];
+    let key_count = guard_keys.len() + keys.len();
+
+    let mut command = redis::cmd("EVAL");
+    command.arg(POLL_SCRIPT).arg(key_count).arg(guard_keys.as_slice()).arg(keys).arg(databases);
+    command.get_packed_command()
+}
+
+/// The reply to `POLL_SCRIPT`.
+struct PollReply {
+    /// The state of each watched key, or an error if its part of the reply is malformed.
+    key_states: Vec<io::Result<Seen>>,
+}
+
+impl PollReply {
+    fn parse(reply: Answer, guard: Guard) -> io::Result<Self> {
+        let [Answer::Array(keys), Answer::Integer(has_marker), Answer::Integer(is_quarantined)] =
+            into_array(reply)?
+        else {
+            return Err(unexpected_reply());
+        };
+
+        let may_vote = guard == Guard::Off || (has_marker == 1 && is_quarantined == 0);
+        let key_states = keys.into_iter().map(|key| parse_key_state(key, may_vote)).collect();
+        Ok(Self { key_states })
+    }
+}
+
+/// Parses the value and the `PTTL` of one key.
+fn parse_key_state(reply: Answer, may_vote: bool) -> io::Result<Seen> {
+    match into_array(reply)? {
+        // The node grants no lock, so the value does not matter. On a former replica, it may still
+        // be that of an earlier owner.
+        [_, Answer::Integer(_)] if !may_vote => Ok(Seen::Withheld),
+        [Answer::Text(value), Answer::Integer(pttl)] => {
+            // `PTTL` is negative for a key that never expires.
+            let remaining = u64::try_from(pttl).ok().map(Duration::from_millis);
+            Ok(Seen::Value { value, remaining })
+        }
+        [Answer::Nil, Answer::Integer(_)] => Ok(Seen::Nobody),
+        _ => Err(unexpected_reply()),
+    }
+}
+
+/// Unpacks a reply that has to be an array of `N` elements.
+fn into_array<const N: usize>(answer: Answer) -> io::Result<[Answer; N]> {
+    let Answer::Array(elements) = answer else { return Err(unexpected_reply()) };
+    elements.try_into().map_err(|_| unexpected_reply())
+}
+
+fn unexpected_reply() -> io::Error {
+    io::ErrorKind::InvalidData.into()
 }
 
 #[cfg(test)]

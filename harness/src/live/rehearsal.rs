@@ -1,8 +1,7 @@
 //! Real servers that fail, for tests of one's own code.
 //!
 //! A [`Rehearsal`] starts Redis servers, each behind a proxy, and injects faults while your code
-//! uses them. A *scenario* is a named kind of failure, such as `node-hung`. With a seed it yields a
-//! *plan*, the list of faults to inject.
+//! uses them.
 //!
 //! ```
 //! use std::time::Duration;

@@ -2,7 +2,7 @@
 //!
 //! A [`Scorecard`] has a [`Column`] for each lock client, and a column has a [`Cell`] for each
 //! scenario. `redlatch-harness scorecard` runs each cell several times, and counts its findings by
-//! *headline*: a short name such as "two holders". A finding is one of two things:
+//! headline. A finding is one of two things:
 //!
 //! - A *failure* is a violation or a warning of `live`.
 //! - A *remark* is something that `live` accepts, such as two holders with fencing tokens.

@@ -1,22 +1,16 @@
 //! Works out who owned each lock key, and when, after a `live` run has ended.
 //!
-//! The checks of a run do not rely on the clients' own reports alone. They also use two records:
+//! The checks of a run do not rely on the clients' own reports alone. They also use the proxies'
+//! log of commands, and the sightings. Tokens link the two: a sighting shows which token a key had,
+//! and the log shows who sent it.
 //!
-//! - the *log* of all Redis commands, which the proxies between clients and nodes keep, and
-//! - the *sightings*, the changes of the keys that the harness has found by polling the nodes.
-//!
-//! A *token*, the unique value that a client stores in the key of its lock, links the two: a
-//! sighting shows which token a key had, and the log shows who sent it.
-//!
-//! `Traffic` holds both records, and each submodule answers one question about them.
+//! `Traffic` holds both, and each submodule answers one question about them.
 
 mod claims;
-mod command_events;
+mod events;
 mod evidence;
 mod foreign;
 mod intervals;
-mod key_events;
-mod meaning;
 mod mistakes;
 mod owners;
 mod slow_clock;

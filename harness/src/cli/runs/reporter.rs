@@ -1,22 +1,28 @@
 //! Passes each finished run to the terminal and to the reports, and decides the exit code.
 //!
-//! A command calls `register`, then `run_and_report`, and at last `finish`. A run is *pending*
-//! from `register` until it is reported.
-//!
-//! A *baseline* is a file of failures that a project accepts. With one, only new failures count,
-//! and most of those must first be *confirmed* by more runs. `comparison` has these rules.
+//! A command calls `register`, then `run_and_report`, and at last `finish`. With a baseline, only
+//! new failures count: see `needs_confirmation`.
 
+use std::collections::VecDeque;
 use std::path::Path;
+use std::time::Duration;
 
+use indicatif::ProgressBar;
+use redlatch_harness::live::count;
 use redlatch_harness::live::plan::Plan;
-use redlatch_harness::report::{CaseResult, Files, junit};
+use redlatch_harness::report::{CaseResult, Files, Outcome as TestCase, Suite, junit};
 
-use super::console::Console;
-use super::results::Results;
 use super::summary::Summary;
-use super::{Artefacts, FinishedRun, LeftOut, Reports, Runner, comparison};
-use crate::cli::baseline::{Accepted, Baseline, Tally};
-use crate::cli::{Error, Verdict, check_writable, progress, write};
+use super::{Artefacts, FinishedRun, LeftOut, Reports, Runner};
+use crate::cli::baseline::{Accepted, Baseline, TWO_HOLDERS, Tally};
+use crate::cli::{Error, Verdict, artefacts, check_writable, progress, write};
+
+/// Added to a failed run's seed, one for each rerun. They are large, because the regular rounds
+/// already use the next few seeds.
+const RERUN_SEED_OFFSETS: [u64; 2] = [1 << 16, 2 << 16];
+
+/// The index of the original run, which `confirm` lists before its reruns.
+const ORIGINAL: usize = 0;
 
 pub(crate) struct Reporter<'a> {
     flags: &'a Reports,
@@ -111,8 +117,8 @@ impl<'a> Reporter<'a> {
                 return;
             }
 
-            let run = comparison::remove_accepted_failures(&self.baseline, run);
-            if comparison::needs_confirmation(&self.baseline, &run) {
+            let run = remove_accepted_failures(&self.baseline, run);
+            if needs_confirmation(&self.baseline, &run) {
                 self.report_unconfirmed(&run);
                 unconfirmed.push(run);
             } else {
@@ -121,7 +127,7 @@ impl<'a> Reporter<'a> {
         })?;
 
         for original in unconfirmed {
-            let run = comparison::confirm(&self.baseline, runner, original)?;
+            let run = confirm(&self.baseline, runner, original)?;
             // `report_unconfirmed` added the interim results in this order, so ours is the oldest.
             self.results.remove_oldest_unconfirmed();
             on_verdict(self, run);
@@ -294,5 +300,261 @@ impl<'a> Reporter<'a> {
     fn write_junit(&self, pending_result: &CaseResult) -> Result<(), Error> {
         let cases = self.results.test_cases(pending_result);
         self.flags.output.write_junit(self.results.subcommand, cases)
+    }
+}
+
+pub(super) const fn verdict_label(result: &CaseResult) -> &'static str {
+    match result {
+        CaseResult::Valid => "passed",
+        CaseResult::Skipped { .. } => "skipped",
+        CaseResult::Violated { .. } => "FAILED",
+        CaseResult::Unknown { .. } => "unknown",
+    }
+}
+
+/// Tracks the state of each planned run, and lists the runs as test cases for JUnit.
+///
+/// A run is *pending* until it has its final verdict, and then *finished*. The list of test cases
+/// is complete at any time, so that a cancelled CI job still shows which runs are missing.
+#[derive(Default)]
+pub(super) struct Results {
+    /// The name of the test suite: `live` or `rehearse`.
+    pub(super) subcommand: &'static str,
+    /// The scenario of each pending run.
+    pub(super) pending: Vec<String>,
+    pub(super) left_out: Vec<LeftOut>,
+    pub(super) finished: Vec<TestCase>,
+    /// The failures of pending runs that count only if they happen again, the oldest first.
+    unconfirmed: VecDeque<TestCase>,
+    /// An extra test case for each run that did not fail, although a lock had two holders.
+    overlaps: Vec<TestCase>,
+    /// The command that repeats the first run which failed or was inconclusive.
+    replay: Option<String>,
+    /// Whether any run had a broken setup, such as a server that did not start.
+    pub(super) has_broken_setup: bool,
+}
+
+impl Results {
+    pub(super) fn new(subcommand: &'static str) -> Self {
+        Self { subcommand, ..Self::default() }
+    }
+
+    /// Marks a run as finished. `files` become the attachments of its test case.
+    pub(super) fn add_finished(&mut self, run: &FinishedRun, files: Option<&Files>) {
+        self.finished.push(self.main_case(run, files));
+        self.overlaps.extend(self.overlap_case(run));
+        if Verdict::of(&run.result) != Verdict::Valid {
+            self.replay.get_or_insert_with(|| run.replay.clone());
+        }
+
+        // Pending runs of one scenario are interchangeable, so remove any one of them.
+        if let Some(index) = self.pending.iter().position(|name| *name == run.plan.scenario) {
+            self.pending.remove(index);
+        }
+    }
+
+    /// Lists a failure while reruns check whether it repeats. Its run stays pending.
+    pub(super) fn add_unconfirmed(&mut self, run: &FinishedRun) {
+        self.unconfirmed.push_back(self.bare_case(&run.plan.scenario, run.result.clone()));
+    }
+
+    /// Removes the failure whose reruns have just ended. Failures are rerun in order.
+    pub(super) fn remove_oldest_unconfirmed(&mut self) {
+        self.unconfirmed.pop_front();
+    }
+
+    /// Returns all test cases. Pending runs get `pending_result`.
+    pub(super) fn test_cases(&self, pending_result: &CaseResult) -> Vec<TestCase> {
+        let mut cases = self.finished.clone();
+        cases.extend_from_slice(&self.overlaps);
+        cases.extend(self.unconfirmed.iter().cloned());
+
+        for LeftOut { scenario, reason } in &self.left_out {
+            cases.push(self.bare_case(scenario, CaseResult::Skipped { why: reason.clone() }));
+        }
+        for scenario in &self.pending {
+            cases.push(self.bare_case(scenario, pending_result.clone()));
+        }
+        cases
+    }
+
+    /// Returns a suite with only the test cases of this run.
+    pub(super) fn suite_of_run(&self, run: &FinishedRun, files: &Files) -> Suite {
+        let mut cases = vec![self.main_case(run, Some(files))];
+        cases.extend(self.overlap_case(run));
+        Suite { name: self.subcommand.to_owned(), outcomes: cases }
+    }
+
+    /// Returns the line that counts the runs with each verdict.
+    pub(super) fn totals(&self) -> String {
+        let mut passed = 0;
+        let mut skipped = 0;
+        let mut failed = 0;
+        let mut unknown = 0;
+        for TestCase { told: result, .. } in &self.finished {
+            match result {
+                CaseResult::Valid => passed += 1,
+                CaseResult::Skipped { .. } => skipped += 1,
+                CaseResult::Violated { .. } => failed += 1,
+                CaseResult::Unknown { .. } => unknown += 1,
+            }
+        }
+
+        let runs = count(self.finished.len(), "run");
+        format!("{runs}: {passed} passed, {skipped} skipped, {failed} failed, {unknown} unknown")
+    }
+
+    pub(super) fn has_conclusive_run(&self) -> bool {
+        let mut results = self.finished.iter().map(|case| &case.told);
+        results.any(|result| Verdict::of(result) != Verdict::Unknown)
+    }
+
+    /// Prints the command that repeats the first problem, if any, and returns the worst verdict.
+    pub(super) fn conclude(&self) -> Verdict {
+        artefacts::conclusion(&self.finished, self.replay.clone())
+    }
+
+    /// Returns the test case with the verdict on a run.
+    fn main_case(&self, run: &FinishedRun, files: Option<&Files>) -> TestCase {
+        let Some(Artefacts { case: record, .. }) = &run.artefacts else {
+            return self.bare_case(&run.plan.scenario, run.result.clone());
+        };
+
+        let mut case = TestCase::of(record, files);
+        // Replace the record's verdict, which does not know whether a failure was excused.
+        case.told = run.result.clone();
+        if self.subcommand == "live" {
+            // CI tracks a test by name, and the default name includes the library's version.
+            case.name.clone_from(&run.plan.scenario);
+        }
+        case
+    }
+
+    /// Returns an extra test case if a lock had two holders, although the run did not fail.
+    ///
+    /// It counts as skipped, because a case that passed cannot carry a message.
+    fn overlap_case(&self, run: &FinishedRun) -> Option<TestCase> {
+        let why = run.unmentioned_overlap()?.to_owned();
+        let name = format!("{}: {TWO_HOLDERS}", run.plan.scenario);
+        Some(self.bare_case(&name, CaseResult::Skipped { why }))
+    }
+
+    /// Creates a test case that has neither a duration nor files.
+    fn bare_case(&self, name: &str, result: CaseResult) -> TestCase {
+        artefacts::outcome(self.subcommand, name, Duration::ZERO, result)
+    }
+}
+
+/// Removes the failures that the baseline accepts. If it accepts all, the run counts as skipped.
+fn remove_accepted_failures(baseline: &Baseline, mut run: FinishedRun) -> FinishedRun {
+    let names = run.baseline_names();
+    if names.is_empty() {
+        return run;
+    }
+
+    let scenario = run.plan.scenario.clone();
+    if names.iter().all(|name| baseline.accepts(&scenario, name)) {
+        return run.excused(format!("accepted by the baseline: {}", names.join(", ")));
+    }
+
+    run.failures.retain(|name| !baseline.accepts(&scenario, name));
+    // Unlike `names`, this list no longer has the accepted failures.
+    let missing_entries: Vec<_> =
+        run.baseline_names().iter().map(|name| format!("`{scenario}: {name}`")).collect();
+    run.lines.push(format!("the baseline does not have {}", missing_entries.join(", ")));
+    run
+}
+
+/// Returns whether a run needs reruns. Its accepted failures must already have been removed.
+///
+/// Most libraries have failures that show only now and then, so no baseline lists them all. A new
+/// failure therefore counts only if reruns with other seeds *confirm* it. The exception is a
+/// *critical* failure, such as two holders, which counts at once.
+///
+/// An inconclusive run is treated like a failure named `unknown`. A run's `baseline_names` include
+/// that name, whereas its `failures` do not.
+fn needs_confirmation(baseline: &Baseline, run: &FinishedRun) -> bool {
+    let has_new_failure = !run.baseline_names().is_empty();
+    has_new_failure && !has_critical_failure(baseline, run)
+}
+
+/// Repeats a run with two other seeds, and returns the one of the three runs to report.
+fn confirm(
+    baseline: &Baseline,
+    runner: &dyn Runner,
+    original: FinishedRun,
+) -> Result<FinishedRun, Error> {
+    let plan = &original.plan;
+    let reruns =
+        RERUN_SEED_OFFSETS.map(|offset| runner.with_seed(plan, plan.seed.wrapping_add(offset)));
+    let mut runs = vec![original];
+    runner.run_ignoring_budget(reruns.into(), &mut |run| {
+        runs.push(remove_accepted_failures(baseline, run))
+    })?;
+
+    // The problem is confirmed if no run passed. A real failure says more than an inconclusive run.
+    let is_confirmed = runs.iter().all(|run| Verdict::of(&run.result) != Verdict::Valid);
+    if is_confirmed {
+        let first_failed = runs.iter().position(|run| !run.failures.is_empty());
+        return Ok(runs.swap_remove(first_failed.unwrap_or(ORIGINAL)));
+    }
+
+    // A rerun may have found something that needs no confirmation.
+    if let Some(index) = runs.iter().position(|run| has_critical_failure(baseline, run)) {
+        return Ok(runs.swap_remove(index));
+    }
+
+    // A rerun has passed, so the original failure does not count.
+    let original = runs.swap_remove(ORIGINAL);
+    let names = original.baseline_names().join(", ");
+    let why = format!("not in the baseline, but it did not happen three times in a row: {names}");
+    Ok(original.excused(why))
+}
+
+fn has_critical_failure(baseline: &Baseline, run: &FinishedRun) -> bool {
+    run.failures.iter().any(|failure| baseline.is_critical(failure))
+}
+
+struct Console {
+    /// Counts the finished runs. It is hidden until a command asks for it.
+    bar: ProgressBar,
+}
+
+impl Console {
+    fn new() -> Self {
+        Self { bar: ProgressBar::hidden() }
+    }
+
+    /// Prints a line above the bar.
+    fn say(&self, line: &str) {
+        self.bar.suspend(|| say!("{line}"));
+    }
+
+    /// Prints the verdict on a run, and its details below it.
+    fn print_run(&self, run: &FinishedRun) {
+        let FinishedRun { plan, result, counts, .. } = run;
+        let mut lines = run.lines.iter().map(|line| line.replace('\n', "\n        "));
+        let headline = match &run.artefacts {
+            Some(Artefacts { case, .. }) => {
+                format!("seed {:#x}  {:.1} s  {counts}", plan.seed, case.elapsed.as_secs_f64())
+            }
+            // The run could not start, and its first line says why.
+            None => lines.next().unwrap_or_default(),
+        };
+
+        // Known limits of the client, such as a lack of fencing, are listed once at the end.
+        if !run.has_only_expected_findings() {
+            self.say(&format!("{:<8}{:<21} {headline}", verdict_label(result), plan.scenario));
+        }
+        for line in lines {
+            self.say(&format!("        {line}"));
+        }
+    }
+
+    /// Announces a new failure that counts only if it happens again.
+    fn print_unconfirmed(&self, run: &FinishedRun) {
+        let scenario = &run.plan.scenario;
+        let names = run.baseline_names().join(", ");
+        self.say(&format!("{:<8}{scenario:<21} {names}; it is tried again at the end", "new"));
     }
 }

@@ -9,8 +9,7 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 
-use super::console::verdict_label;
-use super::results::Results;
+use super::reporter::{Results, verdict_label};
 use super::{FinishedRun, LeftOut};
 use crate::cli::Error;
 use crate::cli::findings::Findings;

@@ -1,6 +1,4 @@
 //! Renders the report of the `soak` command as Markdown, with a function for each section.
-//!
-//! A *check* is one way of testing, such as the simulator. A *round* runs each check once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

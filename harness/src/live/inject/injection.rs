@@ -1,34 +1,49 @@
 //! Injects one fault of a plan into real servers, links or clients, and ends it again.
 //!
-//! `Injection::run` calls one method for each kind of fault. These live in the submodules, and most
-//! have three steps: begin the fault, `sustain` it for its planned duration, and undo it.
+//! `Injection::run` calls one method for each kind of fault. Most have three steps: begin the
+//! fault, `sustain` it for its planned duration, and undo it. Each returns its evidence. Cuts and
+//! delays return none, because only the command log shows whether they affected a command.
 //!
-//! Each returns *evidence*: phrases such as "n1 lost its keys", which show that the fault had an
-//! effect. Faults that aim at one lock use the *first key*, the key of the run's first resource.
+//! Faults that aim at one lock use the *first key*, the key of the run's first resource. A *lock
+//! command* is one that may write a lock's key.
 
-mod clients;
 mod clocks;
-mod keys;
-mod links;
-mod servers;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use std::{io, thread};
 
+use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::FaultContext;
+use super::{FOREIGN_VALUE, FaultContext};
+use crate::live::count;
 use crate::live::node::{Node, NodeError};
 use crate::live::plan::Fault;
-use crate::live::proxy::{LinkId, Then};
-use crate::plan::{FaultKind, Tier};
+use crate::live::proxy::{self, Connections, Link, LinkId, Match, Rule, Then};
+use crate::live::workload::Order;
+use crate::plan::{Direction, FaultKind, Keep, Tier};
 
 /// The delay between retries.
 const RETRY_PAUSE: Duration = Duration::from_millis(2);
+
 /// How long to try to occupy a key, or to wait for the command that a fault targets.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The interval between flushes of the script cache.
+const SCRIPT_FLUSH_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The ttl of the key that `OccupyKey` sets.
+const FOREIGN_KEY_TTL: Duration = Duration::from_secs(10);
+
+/// A script that deletes a key only if it still has the given value.
+const DELETE_IF_SAME: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) \
+                     else return 0 end";
+
+/// The reply of `PTTL` for a key that never expires.
+const NO_EXPIRY: i64 = -1;
 
 /// Immediate evidence that a fault took effect. Evidence from the command log is added later.
 type Evidence = Vec<String>;
@@ -44,8 +59,7 @@ pub(super) struct Injection<'a> {
     nodes: Vec<usize>,
     /// The indices of the targeted clients.
     clients: Vec<usize>,
-    /// The targeted link, or all links of the targeted nodes and clients. A *link* is the proxy
-    /// between one client and one node.
+    /// The targeted link, or all links of the targeted nodes and clients.
     link_ids: Vec<LinkId>,
     /// Whether a jump has changed the `TIME` of its nodes, and not only the ttls of their keys.
     pub(super) has_moved_clocks: AtomicBool,
@@ -141,10 +155,469 @@ impl<'a> Injection<'a> {
         let joined = spawn_blocking(move || operation(&*server)).await;
         joined.unwrap_or_else(|error| Err(injection_error(&name, &error)))
     }
+
+    /// Kills one node after the other, and restarts each with the data that `keep` leaves it.
+    async fn crash_nodes(&self, keep: Keep) -> Result<Evidence, NodeError> {
+        let mut evidence = Evidence::new();
+        for &node in &self.nodes {
+            evidence.extend(self.crash_node(node, keep).await?);
+        }
+        Ok(evidence)
+    }
+
+    /// Kills and restarts one node. Returns no evidence if a power loss has spared the first key.
+    async fn crash_node(&self, node: usize, keep: Keep) -> Result<Option<String>, NodeError> {
+        // Only a power loss (`Keep::Synced`) leaves it open whether the key survives.
+        let value_before = match keep {
+            // Ignore errors, because another fault may have stopped the node already.
+            Keep::Synced => self.dump_first_key(node).await.unwrap_or_default(),
+            Keep::All | Keep::Nothing => None,
+        };
+
+        let began = Instant::now();
+        self.on_node(node, |server| server.kill()).await?;
+        self.sustain().await;
+        self.on_node(node, move |server| server.start(keep)).await?;
+
+        // Compare the values, because the next client may have set its own key by now.
+        let value_after = self.dump_first_key(node).await?;
+        let key_survived = value_after.is_some() && value_after == value_before;
+
+        let downtime = format!("n{node} was down for {} ms", began.elapsed().as_millis());
+        Ok(match keep {
+            Keep::All => Some(downtime),
+            Keep::Synced if key_survived => None,
+            Keep::Synced | Keep::Nothing => {
+                Some(format!("{downtime} and came back without the key"))
+            }
+        })
+    }
+
+    /// Pauses the nodes. Only the command log shows whether that has delayed a command.
+    async fn pause_nodes(&self) -> Result<Evidence, NodeError> {
+        for &node in &self.nodes {
+            self.on_node(node, |server| server.pause()).await?;
+        }
+
+        self.sustain().await;
+
+        for &node in &self.nodes {
+            self.on_node(node, |server| server.resume()).await?;
+        }
+        Ok(Evidence::new())
+    }
+
+    /// Fails over to a replica that has missed a lock. The replica is an extra node, the last one.
+    ///
+    /// 1. Replication stops, while client 0 waits to acquire.
+    /// 2. Client 0 gets the lock, so its key is on the primary but not on the replica.
+    /// 3. The primary is killed, and the proxies route new connections to the replica.
+    async fn fail_over(&self) -> Result<Evidence, NodeError> {
+        let replica = self.context.nodes.len() - 1;
+        self.stop_replication(replica).await?;
+        if self.context.controls_clients() {
+            // The replica may still have the previous holder's key. That would keep a second
+            // client out, and so hide the lost lock. A user's application does not wait for this
+            // fault, so its key may belong to a current holder, and has to stay.
+            let key = self.context.first_key();
+            self.on_node(replica, move |server| server.command(&["DEL", &key])).await?;
+        }
+
+        // Client 0 has put off its acquire until this signal.
+        self.context.cues.announce_fault_begun();
+        let is_granted = self.context.cues.wait_for_grant().await;
+        if !is_granted {
+            return Ok(Evidence::new());
+        }
+
+        let mut evidence = Evidence::new();
+        for &node in &self.nodes {
+            let value_on_primary = self.dump_first_key(node).await?;
+            self.on_node(node, |server| server.kill()).await?;
+            self.redirect_clients(node, replica);
+
+            let value_on_replica = self.dump_first_key(replica).await?;
+            let is_lock_lost = value_on_primary.is_some() && value_on_primary != value_on_replica;
+            if is_lock_lost {
+                evidence.push(format!("the replica of n{node} had not the key that n{node} had"));
+            }
+        }
+        Ok(evidence)
+    }
+
+    /// Empties the script caches repeatedly, because clients load their scripts again at once.
+    async fn forget_scripts(&self) -> Result<Evidence, NodeError> {
+        let end = Instant::now() + self.duration;
+        let mut flushes = 0;
+        while Instant::now() < end {
+            for &node in &self.nodes {
+                self.on_node(node, |server| server.flush_scripts()).await?;
+                flushes += 1;
+            }
+            // This loop takes the place of `sustain`. Only the first announcement matters.
+            self.announce_in_effect();
+            sleep(SCRIPT_FLUSH_INTERVAL).await;
+        }
+
+        if flushes == 0 {
+            return Ok(Evidence::new());
+        }
+        // This counts the flushes of all nodes together.
+        Ok(vec![format!("{flushes} times")])
+    }
+
+    /// Makes the nodes replicas of a nonexistent server, so they reject writes but keep their data.
+    async fn make_read_only(&self) -> Result<Evidence, NodeError> {
+        for &node in &self.nodes {
+            self.on_node(node, |server| server.command(&["REPLICAOF", "127.0.0.1", "1"])).await?;
+        }
+
+        self.sustain().await;
+
+        let mut evidence = Evidence::new();
+        for &node in &self.nodes {
+            self.stop_replication(node).await?;
+
+            let error_counters: String =
+                self.on_node(node, |server| server.query(&["INFO", "errorstats"])).await?;
+            if error_counters.contains("READONLY") {
+                evidence.push(format!("n{node} rejected writes"));
+            }
+        }
+        Ok(evidence)
+    }
+
+    /// Turns a replica into a primary, which keeps its data and accepts writes.
+    async fn stop_replication(&self, node: usize) -> Result<(), NodeError> {
+        self.on_node(node, |server| server.command(&["REPLICAOF", "NO", "ONE"])).await?;
+        Ok(())
+    }
+
+    /// Routes all new connections for `primary` to `replica`.
+    fn redirect_clients(&self, primary: usize, replica: usize) {
+        let address = self.context.nodes[replica].addr();
+        for client in 0..self.context.clients {
+            self.context.network.link(client, primary).lead_to(address);
+        }
+    }
+
+    /// Returns the serialized value of the first key, or `None` if the key does not exist.
+    ///
+    /// Unlike `GET`, `DUMP` also works for clients that store a lock in a hash.
+    async fn dump_first_key(&self, node: usize) -> Result<Option<Vec<u8>>, NodeError> {
+        let database = self.context.database;
+        let key = self.context.first_key();
+        self.on_node(node, move |server| server.query_in(database, &["DUMP", &key])).await
+    }
+
+    /// Deletes all keys. That has an effect if the locks' database had any.
+    async fn flush(&self) -> Result<Evidence, NodeError> {
+        let database = self.context.database;
+
+        self.remove_keys("lost its keys", move |server, _key| {
+            let keys_before = server.query_in(database, &["DBSIZE"])?;
+            server.flush()?;
+            Ok(keys_before)
+        })
+        .await
+    }
+
+    /// Lowers the nodes' memory limits until they evict the first key.
+    async fn evict(&self) -> Result<Evidence, NodeError> {
+        let database = self.context.database;
+
+        self.remove_keys("evicted keys", move |server, key| {
+            let never_expires = server.query_in::<i64>(database, &["PTTL", key])? == NO_EXPIRY;
+            // `volatile-ttl` spares all keys without an expiry, even if the lock key is one.
+            let policy = if never_expires { "allkeys-lru" } else { "volatile-ttl" };
+            server.evict_by(policy, database, &[key])
+        })
+        .await
+    }
+
+    /// Calls `remove` with each targeted server and the first key.
+    ///
+    /// `remove` returns how many keys it has affected. Unless that is 0, the evidence gets the
+    /// node's name followed by `effect`, as in "n1 lost its keys".
+    async fn remove_keys<F>(&self, effect: &str, remove: F) -> Result<Evidence, NodeError>
+    where
+        F: Fn(&dyn Node, &str) -> Result<u64, NodeError> + Copy + Send + 'static,
+    {
+        let mut evidence = Evidence::new();
+        for &node in &self.nodes {
+            let key = self.context.first_key();
+            let affected_keys = self.on_node(node, move |server| remove(server, &key)).await?;
+            if affected_keys > 0 {
+                evidence.push(format!("n{node} {effect}"));
+            }
+        }
+        Ok(evidence)
+    }
+
+    /// Sets the lock's key on the targeted nodes, as another program would.
+    ///
+    /// Client 0 then has to get the lock from the remaining nodes. Once it has, the foreign keys
+    /// are deleted, which leaves the targeted nodes free for other clients.
+    async fn occupy_key(&self) -> Result<Evidence, NodeError> {
+        let cues = &self.context.cues;
+        // On a slow machine, the run stretches all its times by this scale.
+        let ttl = cues.scale.of(FOREIGN_KEY_TTL);
+        let deadline = Instant::now() + cues.scale.of(TARGET_TIMEOUT);
+
+        let mut occupied_nodes = Vec::new();
+        for &node in &self.nodes {
+            let key = self.context.first_key();
+            let setting =
+                self.on_node(node, move |server| set_foreign_key(server, &key, ttl, deadline));
+            if setting.await? {
+                occupied_nodes.push(node);
+            }
+        }
+
+        // Client 0 has put off its acquire until this signal.
+        cues.announce_fault_begun();
+        let is_granted = cues.wait_for_grant().await;
+
+        for &node in &occupied_nodes {
+            let key = self.context.first_key();
+            self.on_node(node, move |server| delete_foreign_key(server, &key)).await?;
+        }
+
+        if !is_granted || occupied_nodes.is_empty() {
+            return Ok(Evidence::new());
+        }
+        Ok(vec!["another program had the key".to_owned()])
+    }
+
+    /// Holds back all traffic in `direction`, and delivers it when the fault ends.
+    async fn cut_links(&self, direction: Direction) -> Evidence {
+        self.links().for_each(|link| link.cut(Some(direction)));
+        self.sustain().await;
+        self.links().for_each(|link| link.cut(None));
+        Evidence::new()
+    }
+
+    /// Delays each request and each reply by `delay_us`.
+    async fn delay_links(&self, delay_us: u32) -> Evidence {
+        let delay = Duration::from_micros(delay_us.into());
+
+        self.links().for_each(|link| link.set_delay(delay, delay));
+        self.sustain().await;
+        self.links().for_each(|link| link.set_delay(Duration::ZERO, Duration::ZERO));
+        Evidence::new()
+    }
+
+    /// Refuses new connections, and resets the existing ones.
+    async fn refuse_connections(&self) -> Result<Evidence, NodeError> {
+        for &id in &self.link_ids {
+            self.on_link(id, |link| {
+                link.connections(Connections::Refuse)?;
+                link.reset_all()
+            })
+            .await?;
+        }
+
+        self.sustain().await;
+
+        let mut evidence = Evidence::new();
+        for &id in &self.link_ids {
+            self.on_link(id, |link| link.connections(Connections::Pass)).await?;
+            evidence.push(format!("c{}–n{} refused", id.client, id.node));
+        }
+        Ok(evidence)
+    }
+
+    /// Delivers a random share of the lock commands twice.
+    async fn duplicate_commands(&self, permille: u16) -> Evidence {
+        let mut rules = Vec::new();
+        for link in self.links() {
+            let is_lock_command = self.context.lock_command_predicate();
+            let chosen = Match::any()
+                .when(move |command| is_lock_command(command) && fastrand::u16(..1_000) < permille);
+            rules.push(link.inject(chosen, proxy::Fault::Duplicate));
+        }
+
+        self.sustain().await;
+        release_rules(&rules)
+    }
+
+    /// Holds back the next lock command on each link, and delivers it when the fault ends.
+    ///
+    /// With `reset`, the client loses its connection meanwhile, so its later commands overtake the
+    /// held one on a new connection.
+    async fn hold_request(&self, reset: bool) -> Result<Evidence, NodeError> {
+        let rules = self.inject_into_next_command(proxy::Fault::HoldRequest);
+        for (&id, rule) in self.link_ids.iter().zip(&rules) {
+            let has_fired = self.wait_until_fired(rule).await;
+            if has_fired && reset {
+                self.on_link(id, Link::reset_all).await?;
+            }
+        }
+
+        self.sustain().await;
+        Ok(release_rules(&rules))
+    }
+
+    /// Drops the reply to the next lock command on each link. The connection then hangs or resets.
+    async fn drop_reply(&self, then: Then) -> Result<Evidence, NodeError> {
+        let rules = self.inject_into_next_command(proxy::Fault::DropReply(then));
+        for rule in &rules {
+            self.wait_until_fired(rule).await;
+        }
+
+        self.sustain().await;
+
+        let evidence = release_rules(&rules);
+        let has_dropped_reply = !evidence.is_empty();
+        if then == Then::Hang && has_dropped_reply {
+            // A connection that has lost data stays silent even without its rule. Reset it, as TCP
+            // eventually would.
+            for &id in &self.link_ids {
+                self.on_link(id, Link::reset_all).await?;
+            }
+        }
+        Ok(evidence)
+    }
+
+    /// Injects `fault` into the next lock command on each link. Returns one rule for each link.
+    fn inject_into_next_command(&self, fault: proxy::Fault) -> Vec<Rule> {
+        let mut rules = Vec::new();
+        for link in self.links() {
+            let next_lock_command = Match::any().when(self.context.lock_command_predicate()).nth(1);
+            rules.push(link.inject(next_lock_command, fault));
+        }
+
+        // The command cannot come while its sender waits for these rules. So wake both that may be
+        // waiting: a rehearsal of a user's application, and client 0 of a scenario.
+        self.announce_in_effect();
+        self.context.cues.announce_fault_begun();
+        rules
+    }
+
+    /// Waits until the rule fires. Returns whether it did in time.
+    async fn wait_until_fired(&self, rule: &Rule) -> bool {
+        let has_fired = || rule.struck() > 0;
+        // On a slow machine, the run stretches all its times by this scale.
+        let deadline = Instant::now() + self.context.cues.scale.of(TARGET_TIMEOUT);
+        while !has_fired() && Instant::now() < deadline {
+            sleep(RETRY_PAUSE).await;
+        }
+        has_fired()
+    }
+
+    /// Returns the targeted links, in the order of `link_ids`.
+    fn links(&self) -> impl Iterator<Item = &Link> {
+        self.link_ids.iter().map(|id| self.context.network.link(id.client, id.node))
+    }
+
+    /// Runs a blocking operation on a link, on another thread.
+    async fn on_link(
+        &self,
+        id: LinkId,
+        operation: impl FnOnce(&Link) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), NodeError> {
+        let network = Arc::clone(&self.context.network);
+        let name = self.context.nodes[id.node].name();
+
+        let joined = spawn_blocking(move || operation(network.link(id.client, id.node))).await;
+        let result = joined.map_err(|error| injection_error(name, &error))?;
+        result.map_err(|error| injection_error(name, &error))
+    }
+
+    /// Only waits, because the clients got their false wall clocks when they started.
+    async fn keep_wall_clocks(&self) -> Evidence {
+        self.sustain().await;
+        self.clients.iter().map(|client| format!("c{client} had a false wall clock")).collect()
+    }
+
+    /// Kills the clients. They are not restarted, so the fault ends at once.
+    async fn kill_clients(&self) -> Evidence {
+        let mut evidence = Evidence::new();
+        for &client in &self.clients {
+            let held_lock = self.send_order(client, Order::Kill).await;
+            if held_lock {
+                evidence.push(format!("c{client} was killed while it held a lock"));
+            }
+        }
+        evidence
+    }
+
+    /// Suspends the clients for the fault's duration.
+    async fn pause_clients(&self) -> Evidence {
+        let mut evidence = Evidence::new();
+        for &client in &self.clients {
+            let held_lock = self.send_order(client, Order::Pause).await;
+            if held_lock {
+                evidence.push(format!("c{client} was paused while it held a lock"));
+            }
+        }
+
+        self.sustain().await;
+
+        for &client in &self.clients {
+            self.send_order(client, Order::Resume).await;
+        }
+        evidence
+    }
+
+    /// Sends an order to a client's worker, and returns the reply.
+    ///
+    /// The reply to `Kill` and `Pause` is whether the client held a lock. If no worker runs, the
+    /// result is the default, `false`.
+    ///
+    /// Each client process belongs to a worker, so only that worker can kill or pause it.
+    async fn send_order<T: Default>(
+        &self,
+        client: usize,
+        make_order: fn(oneshot::Sender<T>) -> Order,
+    ) -> T {
+        let Some(worker) = self.context.orders.get(client) else { return T::default() };
+
+        let (reply_sender, reply) = oneshot::channel();
+        if worker.send(make_order(reply_sender)).await.is_err() {
+            return T::default();
+        }
+        reply.await.unwrap_or_default()
+    }
 }
 
 /// Creates the error for a fault that could not be injected. `culprit` names a node or the plan.
 fn injection_error(culprit: &str, error: &impl ToString) -> NodeError {
     let node = culprit.to_owned();
     NodeError::Failed { node, what: "a fault".to_owned(), why: error.to_string() }
+}
+
+/// Sets `key` as soon as no client holds it. Returns whether that was before the deadline.
+fn set_foreign_key(
+    server: &dyn Node,
+    key: &str,
+    ttl: Duration,
+    deadline: Instant,
+) -> Result<bool, NodeError> {
+    let ttl_ms = ttl.as_millis().to_string();
+    while Instant::now() < deadline {
+        let reply = server.command(&["SET", key, FOREIGN_VALUE, "NX", "PX", &ttl_ms])?;
+        if matches!(reply, redis::Value::Okay) {
+            return Ok(true);
+        }
+        thread::sleep(RETRY_PAUSE);
+    }
+    Ok(false)
+}
+
+/// Deletes `key`, unless the foreign value has expired and a client has set the key since.
+fn delete_foreign_key(server: &dyn Node, key: &str) -> Result<(), NodeError> {
+    server.command(&["EVAL", DELETE_IF_SAME, "1", key, FOREIGN_VALUE])?;
+    Ok(())
+}
+
+/// Ends the rules, and reports on how many commands they fired. Empty if none has fired.
+fn release_rules(rules: &[Rule]) -> Evidence {
+    rules.iter().for_each(Rule::release);
+
+    let affected_commands: usize = rules.iter().map(Rule::struck).sum();
+    if affected_commands == 0 {
+        return Evidence::new();
+    }
+    vec![format!("it struck {}", count(affected_commands, "command"))]
 }

@@ -8,22 +8,21 @@
 //! recorded   [token A] [token A] [token A] [free] [token B]
 //! joined     [token A                    ] [free] [token B]
 //! ```
-//!
-//! The rules for a holder's key are in `lock_key`. Those for a key that keeps a released lock for
-//! the next waiter are in `reservation`.
-
-mod completion;
-mod lock_key;
-mod reservation;
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use super::{Finding, ScaledRecord};
-use crate::live::record::{Content, Kept};
+use redlatch_node::RESERVATION_MS;
+
+use super::{CLEAN_UP, Finding, Problem, ScaledRecord, ms};
+use crate::check::Invariant;
+use crate::live::record::{Acquire, Content, End, Kept};
 
 /// How long a key may be seen beyond its ttl, to allow for clock error and the delay of the polls.
 const EXPIRY_TOLERANCE: Duration = Duration::from_millis(150);
+
+/// How long Redlatch reserves a key for a waiter. It is the same for any ttl of the lock.
+const RESERVATION_TTL: Duration = Duration::from_millis(RESERVATION_MS);
 
 /// Adds the keys that should be gone to `findings`. Reports each problem once per client.
 pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
@@ -52,16 +51,258 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
 
 /// Whether the key stayed the same in the gap between two of its pieces.
 fn is_continuation(record: &ScaledRecord<'_>, previous: &Kept, next: &Kept) -> bool {
-    previous.content == next.content && !reservation::may_be_renewed(record, previous, next)
+    previous.content == next.content && !may_be_renewed(record, previous, next)
 }
 
 /// Applies the rule for the kind of key that the node stored.
 fn judge_key(record: &ScaledRecord<'_>, kept: &Kept) -> Option<Finding> {
     match kept.content {
-        Content::Key { last, .. } => lock_key::judge(record, kept, last),
-        Content::Reserved { client } => reservation::judge(record, kept, client),
+        Content::Key { last, .. } => judge_lock_key(record, kept, last),
+        Content::Reserved { client } => judge_reservation(record, kept, client),
         // No client is to blame: there is no key, the node does not vote, or another program set
         // the key.
         Content::Free | Content::Withheld | Content::Foreign => None,
+    }
+}
+
+/// Checks that a lock's key expired in time, and that its client deleted it if it could.
+///
+/// The client should delete the key promptly. Even if it cannot, the key has to expire. With a ttl
+/// of 500 ms, a node that still stores the key is judged like this:
+///
+/// ```text
+/// key unused      cleanup deadline           expiry deadline
+/// 0 ms            200 + 20 ms                500 + 150 ms
+/// |---- fine -----|-------- `KeyLeft` -------|---- `KeyBeyondTtl` ---->
+/// ```
+///
+/// A run on a slow machine stretches all its times. Those in the record are already stretched, and
+/// `scale.of` does the same for the constants.
+fn judge_lock_key(
+    record: &ScaledRecord<'_>,
+    kept: &Kept,
+    last_command_at: Duration,
+) -> Option<Finding> {
+    let acquire = record.acquires.iter().find(|acquire| kept.is_key_of(acquire))?;
+    let key = LockKey {
+        record,
+        acquire,
+        completion: Completion::of(record, acquire),
+        node: kept.node,
+        first_seen_at: kept.during.start,
+        last_seen_at: kept.during.end,
+        last_command_at,
+    };
+
+    key.find_missed_expiry().or_else(|| key.find_missed_cleanup())
+}
+
+/// The key that one acquire set on one node.
+struct LockKey<'a> {
+    record: &'a ScaledRecord<'a>,
+    acquire: &'a Acquire,
+    /// When the client was done with the acquire, including its release.
+    completion: Completion,
+    node: usize,
+    /// The start of the interval in which polls showed the key.
+    first_seen_at: Duration,
+    /// The end of that interval.
+    last_seen_at: Duration,
+    /// When the node last ran a command with the key's token.
+    last_command_at: Duration,
+}
+
+impl LockKey<'_> {
+    /// Checks that the key was gone one ttl after its last use.
+    fn find_missed_expiry(&self) -> Option<Finding> {
+        let ttl_on_slowest_node = self.record.max_keep;
+        let tolerance = self.record.scale.of(EXPIRY_TOLERANCE);
+        let deadline = self.unused_since() + ttl_on_slowest_node + tolerance;
+        if self.last_seen_at <= deadline {
+            return None;
+        }
+
+        // The message has to name a time at which the node stored the key.
+        Some(self.finding(Problem::KeyBeyondTtl, deadline.max(self.first_seen_at)))
+    }
+
+    /// Checks that the client deleted the key promptly, if it had to.
+    fn find_missed_cleanup(&self) -> Option<Finding> {
+        if self.may_be_left_to_expire() {
+            return None;
+        }
+
+        let deadline = self.cleanup_deadline();
+        // The harness knows the times of a client only up to the delay of its reports.
+        if self.last_seen_at <= deadline + self.record.report_delay() {
+            return None;
+        }
+        Some(self.finding(Problem::KeyLeft, deadline))
+    }
+
+    /// Returns from when the key has no reason to exist: the client is done with it, no fault can
+    /// hold up its deletion, and no further command restarts its ttl.
+    fn unused_since(&self) -> Duration {
+        self.completion.at.max(self.record.faults_ended_at()).max(self.last_command_at)
+    }
+
+    /// Returns by when the client should have deleted the key.
+    fn cleanup_deadline(&self) -> Duration {
+        // The client cannot delete the key before it exists, nor while its process does not run.
+        let start = self.unused_since().max(self.first_seen_at);
+        let deadline = start + self.record.scale.of(CLEAN_UP);
+        deadline + self.record.suspended_time(self.acquire.client, start..deadline)
+    }
+
+    /// Whether the client is excused from deleting the key.
+    fn may_be_left_to_expire(&self) -> bool {
+        // A fault such as a restart with old data can bring back a key that the client did delete.
+        let may_have_reappeared = self.record.restored.contains(&self.node);
+        // A client need not watch for the effects of its delayed commands for more than a ttl.
+        let appeared_after_ttl = self.first_seen_at > self.completion.at + self.record.ttl;
+
+        may_have_reappeared || appeared_after_ttl || !self.completion.could_clean_up
+    }
+
+    /// Describes a key that the node still stored at the time `at`.
+    fn finding(&self, problem: Problem, at: Duration) -> Finding {
+        let Acquire { client, resource, number, .. } = *self.acquire;
+        let mut story = format!(
+            "n{} still stored the key of r{resource} from c{client}'s acquire {number} at {}, \
+             which had ended at {}",
+            self.node,
+            ms(at),
+            ms(self.completion.at)
+        );
+
+        if problem == Problem::KeyBeyondTtl {
+            story += ", more than a ttl before";
+        }
+        if self.was_set_after_cleanup() {
+            story += &format!(
+                ". The key appeared only at {}: a command of that acquire was late",
+                ms(self.first_seen_at)
+            );
+        }
+
+        Finding { invariant: Invariant::NoGhost, problem, at, client: Some(client), story }
+    }
+
+    /// Whether a prompt cleanup would have found no key yet. This only adds a hint to the message.
+    fn was_set_after_cleanup(&self) -> bool {
+        // Neither time is before the key was set, so the earlier one is the better estimate.
+        let set_at = self.last_command_at.min(self.first_seen_at);
+        set_at > self.completion.at + self.record.scale.of(CLEAN_UP)
+    }
+}
+
+/// Checks that a reservation for `client` expired in time, counted from the end of the faults at
+/// the earliest.
+///
+/// A *reservation* is a key that keeps a released lock for the next waiter. No client has to delete
+/// it, but it has to expire if the waiter does not take the lock.
+fn judge_reservation(record: &ScaledRecord<'_>, kept: &Kept, client: usize) -> Option<Finding> {
+    let start = kept.during.start.max(record.faults_ended_at());
+    let deadline = start + max_reservation_lifetime(record) + record.scale.of(EXPIRY_TOLERANCE);
+    if kept.during.end <= deadline {
+        return None;
+    }
+
+    Some(Finding {
+        invariant: Invariant::NoGhost,
+        problem: Problem::KeyBeyondTtl,
+        at: deadline,
+        client: Some(client),
+        story: format!(
+            "n{} reserved r{} for c{client}, which was waiting, and still did at {}, since {}",
+            kept.node,
+            kept.resource,
+            ms(deadline),
+            ms(kept.during.start)
+        ),
+    })
+}
+
+/// Returns how long a reservation may last. A slow clock prolongs it by the same factor as a lock.
+fn max_reservation_lifetime(record: &ScaledRecord<'_>) -> Duration {
+    let ttl_on_slowest_node = record.max_keep.as_secs_f64();
+    let nonzero_ttl = record.ttl.as_secs_f64().max(f64::EPSILON);
+
+    let slowdown = ttl_on_slowest_node / nonzero_ttl;
+    RESERVATION_TTL.mul_f64(slowdown.max(1.0))
+}
+
+/// Whether `next` may be a new reservation, although it looks the same as `previous`. The record
+/// names only the client of a reservation, and does not show the key between the two.
+fn may_be_renewed(record: &ScaledRecord<'_>, previous: &Kept, next: &Kept) -> bool {
+    let Content::Reserved { client } = next.content else { return false };
+
+    let gap = previous.during.end..next.during.start;
+    let is_long_gap = gap.end > gap.start + record.report_delay();
+
+    // While the client waits, even a short gap may hide an attempt, and so a new reservation.
+    is_long_gap || is_waiting_or_holding(record, client, previous.resource, gap.start)
+}
+
+/// Whether `client` had begun an acquire of `resource` at `time`, and was not yet done with it.
+fn is_waiting_or_holding(
+    record: &ScaledRecord<'_>,
+    client: usize,
+    resource: usize,
+    time: Duration,
+) -> bool {
+    record
+        .acquires
+        .iter()
+        .filter(|acquire| acquire.client == client && acquire.resource == resource)
+        .any(|acquire| acquire.asked <= time && time < Completion::of(record, acquire).at)
+}
+
+/// When and how a client was done with an acquire.
+///
+/// An acquire is *complete* when it has failed, or when the lock that it got has been released.
+/// The judge's deadlines for removing its keys do not begin to run before that.
+#[derive(Clone, Copy)]
+struct Completion {
+    at: Duration,
+    /// Whether the client was in a position to delete its keys. If not, they only have to expire.
+    could_clean_up: bool,
+}
+
+impl Completion {
+    /// Uses the client's report or its death, whichever came first, and else a timeout.
+    fn of(record: &ScaledRecord<'_>, acquire: &Acquire) -> Self {
+        match (Self::reported(acquire), record.killed(acquire.client)) {
+            (Some(reported), None) => reported,
+            (Some(reported), Some(killed_at)) if reported.at < killed_at => reported,
+            (_, Some(killed_at)) => Self { at: killed_at, could_clean_up: false },
+            (None, None) => Self { at: timed_out_at(acquire), could_clean_up: false },
+        }
+    }
+
+    /// Returns the client's own report: that the acquire has failed, or the release has returned.
+    fn reported(acquire: &Acquire) -> Option<Self> {
+        match &acquire.end {
+            End::Rejected { at, .. } => Some(Self { at: *at, could_clean_up: true }),
+            End::Granted(hold) => {
+                let (released_at, is_confirmed) = hold.released?;
+                // A client need not send a release for a lock that it knows to be lost.
+                let was_lost = hold.lost.is_some_and(|lost_at| lost_at <= released_at);
+                Some(Self { at: released_at, could_clean_up: is_confirmed && !was_lost })
+            }
+            End::Hung(_) | End::Killed(_) => None,
+        }
+    }
+}
+
+/// Returns when an acquire without a report counts as complete: its lock, if any, has expired, and
+/// the harness has stopped waiting for any call that hangs.
+fn timed_out_at(acquire: &Acquire) -> Duration {
+    let End::Granted(hold) = &acquire.end else { return acquire.ended_at() };
+
+    let lease_end = hold.max_until();
+    match hold.hung {
+        Some((_operation, call_deadline)) => lease_end.max(call_deadline),
+        None => lease_end,
     }
 }

@@ -1,22 +1,69 @@
 //! The judge's liveness rules: calls end, locks are granted, and losses and outages are reported.
 //!
-//! This module applies all of them to the record of a run. Most are defined in `losses`,
-//! `progress`, `errors` and `outage`.
+//! This module applies all of them to the record of a run. Those for grants are in `progress`.
 
-use super::{Finding, Problem, ScaledRecord, errors, losses, ms, outage, progress};
+use std::ops::Range;
+use std::time::Duration;
+
+use super::grant::Grant;
+use super::{Finding, HANG_TOLERANCE, LOSS_LATE, Problem, ScaledRecord, ms, progress};
 use crate::check::Invariant;
-use crate::live::record::{Acquire, End};
+use crate::live::adapter::{Ability, FailureKind};
+use crate::live::record::{Acquire, End, Hold};
 
 /// Adds the violations of all liveness rules to `findings`.
 pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
     for acquire in &record.acquires {
         findings.extend(find_hung_call(acquire));
-        findings.extend(losses::find_wrong_report(record, acquire));
+        findings.extend(find_wrong_report(record, acquire));
     }
 
     progress::judge(record, findings);
-    findings.extend(errors::find_unclear_error(record));
-    findings.extend(outage::find_blocked_call(record));
+    findings.extend(find_unclear_error(record));
+    findings.extend(find_blocked_call(record));
+}
+
+/// Whether a client reported the expiry of a lock in time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LossReport {
+    /// The client does not claim to report losses, or its hold ended before a report was due.
+    NotRequired,
+    InTime,
+    LateOrMissing,
+}
+
+/// Decides whether `client` had to report the loss of this lock, and whether it did so in time.
+pub(super) fn classify_report(record: &ScaledRecord<'_>, client: usize, hold: &Hold) -> LossReport {
+    if !record.can(Ability::LostEvent) {
+        return LossReport::NotRequired;
+    }
+
+    let expiry = hold.max_until();
+    let deadline = report_deadline(record, client, expiry);
+    let is_required = is_still_holding(record, client, hold, deadline);
+
+    match hold.lost {
+        // The application went on using the lock, so the report was due by the deadline.
+        Some(reported_at) if is_required && reported_at <= deadline => LossReport::InTime,
+        _ if is_required => LossReport::LateOrMissing,
+        // It had stopped by then, perhaps because of this report. So the client gets the credit.
+        Some(reported_at) if reported_at > expiry => LossReport::InTime,
+        _ => LossReport::NotRequired,
+    }
+}
+
+/// Like `find_blocked_call`, but also accepts an outage that was too short only because of stalls.
+/// Its finding does not count against the client: it shows that the run may have missed a problem.
+pub(super) fn suspect_blocked_call(record: &ScaledRecord<'_>) -> Option<Finding> {
+    let outage = record.outage.as_ref()?;
+
+    // Earlier stalls may have shortened the outage, by delaying its start.
+    let lost_time = record.long_stall_time(Duration::ZERO..outage.start);
+    let intended_length = (lost_time + outage.end).saturating_sub(outage.start);
+    if intended_length < min_outage_length(record) {
+        return None;
+    }
+    find_call_spanning_silence(record, outage)
 }
 
 /// Checks that an acquire, its extensions and its release all ended by their deadlines.
@@ -46,6 +93,288 @@ fn find_hung_call(acquire: &Acquire) -> Option<Finding> {
             ms(deadline)
         ),
     })
+}
+
+/// Finds a report for this acquire's lock that was late, missing or false.
+///
+/// Some clients notify the application when it loses a lock. That report has to come soon after the
+/// lease ends, and must not come while the lock is still safely held. The deadlines allow for
+/// stalls.
+///
+/// ```text
+/// grant                           expiry        expiry + grace period
+/// |-- false, if the keys exist ---|-- in time --|-- late -->
+/// ```
+fn find_wrong_report(record: &ScaledRecord<'_>, acquire: &Acquire) -> Option<Finding> {
+    let End::Granted(hold) = &acquire.end else { return None };
+
+    if classify_report(record, acquire.client, hold) == LossReport::LateOrMissing {
+        return Some(late_report(record, acquire, hold));
+    }
+    find_false_report(record, acquire, hold)
+}
+
+/// Returns how long a running client may take to report a loss.
+fn grace_period(record: &ScaledRecord<'_>) -> Duration {
+    record.scale.of(LOSS_LATE)
+}
+
+/// Returns by when `client` has to report the loss of a lease that ends at `expiry`.
+fn report_deadline(record: &ScaledRecord<'_>, client: usize, expiry: Duration) -> Duration {
+    // The harness learned of the lease with a delay, so it may end sooner for the client.
+    let earliest_expiry = expiry.saturating_sub(record.report_delay());
+
+    let mut deadline = expiry + grace_period(record);
+    deadline += record.stall_time(earliest_expiry..deadline);
+
+    // A paused client can report the loss only after it resumes.
+    for pause in record.pauses_of(client) {
+        if pause.start <= deadline && earliest_expiry <= pause.end {
+            deadline = deadline.max(pause.end + grace_period(record));
+        }
+    }
+    deadline
+}
+
+/// Whether the hold lasted until `time`. A release, a hang, a kill or the end of the run ends it.
+fn is_still_holding(record: &ScaledRecord<'_>, client: usize, hold: &Hold, time: Duration) -> bool {
+    let hung_at = hold.hung.map(|(_operation, at)| at);
+    let used_until = hold.given_up.or(hung_at);
+
+    let is_in_use = used_until.is_none_or(|until| time <= until);
+    let is_alive = record.killed(client).is_none_or(|killed_at| time < killed_at);
+    is_in_use && is_alive && time <= record.ended
+}
+
+/// Describes a loss that the client reported too late, or never.
+fn late_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) -> Finding {
+    let Acquire { client, resource, .. } = *acquire;
+    let expiry = hold.max_until();
+    let report = match hold.lost {
+        None => "had not reported it".to_owned(),
+        Some(reported_at) => format!("reported it only at {}", ms(reported_at)),
+    };
+
+    Finding {
+        invariant: Invariant::Termination,
+        problem: Problem::LossLate,
+        at: hold.lost.unwrap_or(expiry + grace_period(record)),
+        client: Some(client),
+        story: format!("c{client} lost r{resource} at {}, and {report}", ms(expiry)),
+    }
+}
+
+/// Checks that no loss was reported while the lease was valid and a majority stored its key.
+fn find_false_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) -> Option<Finding> {
+    let reported_at = hold.lost?;
+
+    let grant = latest_grant(acquire, hold, reported_at);
+    let expiry = grant.earliest_end();
+    let tolerance = record.report_delay() + record.stall_time(grant.requested_at..reported_at);
+    let may_have_expired = reported_at + tolerance >= expiry;
+    if may_have_expired {
+        return None;
+    }
+
+    // A report before the expiry is right if the keys were gone, for example through a fault.
+    let nodes_with_key =
+        record.count_nodes_with(|key| key.is_key_of(acquire) && key.during.contains(&reported_at));
+    if nodes_with_key < record.majority() {
+        return None;
+    }
+
+    let Acquire { client, resource, .. } = *acquire;
+    Some(Finding {
+        invariant: Invariant::NoFalseLoss,
+        problem: Problem::Violated,
+        at: reported_at,
+        client: Some(client),
+        story: format!(
+            "c{client} reported at {} that r{resource} is lost, but its lease was valid until {}, \
+             and {nodes_with_key} nodes stored its key",
+            ms(reported_at),
+            ms(expiry)
+        ),
+    })
+}
+
+/// Returns the last successful extension up to `time`, or else the original grant.
+fn latest_grant(acquire: &Acquire, hold: &Hold, time: Duration) -> Grant {
+    let mut extensions = hold.extensions.iter().filter_map(Grant::of_extension);
+    let latest = extensions.rfind(|extension| extension.reported_at <= time);
+    latest.unwrap_or(Grant::of_acquire(acquire, hold))
+}
+
+/// Checks that at least half of the errors name the outage. If not, reports the first unclear one.
+///
+/// An application that reads "locked by another client" assumes that the work is being done
+/// elsewhere. So during an outage, an error has to say that nodes are unavailable or timed out.
+fn find_unclear_error(record: &ScaledRecord<'_>) -> Option<Finding> {
+    let outage = record.outage.as_ref()?;
+    let mut clear_count = 0;
+    let mut unclear_errors = Vec::new();
+
+    for acquire in record.acquires.iter().filter(|acquire| outage.contains(&acquire.asked)) {
+        let End::Rejected { at, kind, text } = &acquire.end else { continue };
+        match kind {
+            FailureKind::Unavailable | FailureKind::Timeout => clear_count += 1,
+            FailureKind::Contended | FailureKind::Lost | FailureKind::Other => {
+                // After the outage, another client may really have the lock.
+                if outage.contains(at) {
+                    unclear_errors.push(unclear_error(acquire.client, *at, text));
+                }
+            }
+        }
+    }
+
+    if unclear_errors.len() <= clear_count {
+        return None;
+    }
+    unclear_errors.into_iter().next()
+}
+
+fn unclear_error(client: usize, at: Duration, message: &str) -> Finding {
+    Finding {
+        // No invariant covers this problem, so use the closest one.
+        invariant: Invariant::Api,
+        problem: Problem::ErrorUnclear,
+        at,
+        client: Some(client),
+        story: format!(
+            "no client could reach a majority of nodes, but the error of c{client} at {} was not \
+             of the kind `unavailable` or `timeout`: {message}",
+            ms(at)
+        ),
+    }
+}
+
+/// Finds a call that blocked throughout an outage that was long enough for it to time out.
+///
+/// Calls have to time out then, instead of blocking until the nodes are back. Near either end of
+/// the outage, a call may still end because a majority replied. In the *silence* between, it can
+/// only end by giving up. So a client breaks the rule if a call was pending when the silence began,
+/// and no call ended in it.
+///
+/// ```text
+/// outage          |--------------------------------------|
+/// silence                  |===========================|
+/// blocked call       |--------------------------------------|
+/// ```
+fn find_blocked_call(record: &ScaledRecord<'_>) -> Option<Finding> {
+    let outage = record.outage.as_ref()?;
+
+    // The client's timers may not have run during a stall.
+    let length = outage.end.saturating_sub(outage.start);
+    let running_time = length.saturating_sub(record.long_stall_time(outage.clone()));
+    if running_time < min_outage_length(record) {
+        return None;
+    }
+    find_call_spanning_silence(record, outage)
+}
+
+/// Returns how long an outage has to last, for a client with timeouts to give up in its silence.
+fn min_outage_length(record: &ScaledRecord<'_>) -> Duration {
+    drain_time(record) + record.scale.of(HANG_TOLERANCE)
+}
+
+/// Returns how long a call may go on after a majority has answered it. It may wait for the other
+/// nodes until they time out, which usually takes less than this.
+fn drain_time(record: &ScaledRecord<'_>) -> Duration {
+    record.ttl / 4
+}
+
+/// Finds a call that lasted the whole silence, provided that no other call ended meanwhile.
+fn find_call_spanning_silence(
+    record: &ScaledRecord<'_>,
+    outage: &Range<Duration>,
+) -> Option<Finding> {
+    let silence = silence_start(record, outage)..silence_end(record, outage);
+    let calls = finished_calls(record);
+
+    let has_timeouts = calls.iter().any(|call| silence.contains(&call.ended));
+    if has_timeouts {
+        return None;
+    }
+
+    let blocked = calls.iter().find(|call| call.was_pending_at(silence.start))?;
+    let Call { client, operation, .. } = *blocked;
+    Some(Finding {
+        invariant: Invariant::Termination,
+        problem: Problem::Hung,
+        at: outage.end,
+        client: Some(client),
+        story: format!(
+            "no call ended during the outage from {} to {}: the {operation} of c{client} waited \
+             until the nodes were back. Give each node a timeout that is shorter than this outage",
+            ms(outage.start),
+            ms(outage.end)
+        ),
+    })
+}
+
+/// Returns by when the harness has read all results that date from before the outage.
+fn silence_start(record: &ScaledRecord<'_>, outage: &Range<Duration>) -> Duration {
+    let drained_at = outage.start + drain_time(record);
+    match stall_around(record, drained_at) {
+        // The results waited in the pipe until the harness ran again.
+        Some(stall) => stall.end + record.report_delay(),
+        None => drained_at,
+    }
+}
+
+/// Returns when the nodes may have been back. That is a little before the harness recorded it.
+fn silence_end(record: &ScaledRecord<'_>, outage: &Range<Duration>) -> Duration {
+    let end = match stall_around(record, outage.end) {
+        // The harness may have been about to record it when the stall began.
+        Some(stall) => stall.start,
+        None => outage.end,
+    };
+    end.saturating_sub(record.report_delay())
+}
+
+/// Returns the stall that was in progress at `time`, or had only just ended.
+fn stall_around<'a>(record: &'a ScaledRecord<'_>, time: Duration) -> Option<&'a Range<Duration>> {
+    let delay = record.report_delay();
+    record.stalls.iter().find(|stall| stall.start < time && time < stall.end + delay)
+}
+
+/// An acquire, an extension or a release that has returned, with or without success.
+struct Call {
+    client: usize,
+    operation: &'static str,
+    started: Duration,
+    ended: Duration,
+}
+
+impl Call {
+    fn was_pending_at(&self, time: Duration) -> bool {
+        (self.started..=self.ended).contains(&time)
+    }
+}
+
+/// Lists the calls of all clients. Those that never returned are left to the rule in `liveness`.
+fn finished_calls(record: &ScaledRecord<'_>) -> Vec<Call> {
+    let mut calls = Vec::new();
+    for Acquire { client, asked, end, .. } in &record.acquires {
+        let call = |operation, started, ended| Call { client: *client, operation, started, ended };
+
+        match end {
+            End::Rejected { at, .. } => calls.push(call("acquire", *asked, *at)),
+            End::Granted(hold) => {
+                for extension in &hold.extensions {
+                    calls.push(call("extension", extension.asked, extension.at));
+                }
+                if let Some(started) = hold.given_up
+                    && let Some((ended, _is_confirmed)) = hold.released
+                {
+                    calls.push(call("release", started, ended));
+                }
+                calls.push(call("acquire", *asked, hold.at));
+            }
+            End::Hung(_) | End::Killed(_) => {}
+        }
+    }
+    calls
 }
 
 #[cfg(test)]

@@ -1,23 +1,21 @@
 //! The judge's safety rules: a holder has a majority, no expired lock is granted, and holders
 //! exclude each other.
 //!
-//! This module applies all three to the record of a run, and defines the second. The others are in
-//! `majority` and `replay`. They judge *claims*: the intervals in which a client certainly relied
-//! on a lock.
+//! They judge the intervals that `claims` works out.
 
-mod majority;
-mod replay;
-
+use std::ops::Range;
 use std::time::Duration;
 
-use self::majority::find_missing_majority;
-use self::replay::replay_lock;
-use super::claims::all_claims;
+use super::claims::{Claim, Origin, all_claims};
 use super::grant::Grant;
-use super::{Finding, Problem, ScaledRecord, ms};
+use super::{Finding, Problem, SHORTEST, ScaledRecord, ms};
 use crate::check::Invariant;
-use crate::judge::Broken;
-use crate::live::record::{Acquire, Hold};
+use crate::history::{Event, Process, What};
+use crate::judge::{Access, Backing, Broken, Lease, Lock, Tolerance, judge_backers};
+use crate::live::record::{Acquire, Content, Hold, Kept, history_index};
+
+/// The time within which the polls of a node see a key that a command has set.
+const MAX_POLL_DELAY: Duration = Duration::from_millis(50);
 
 /// Returns the violations of all safety rules.
 pub(super) fn judge(record: &ScaledRecord<'_>) -> Vec<Finding> {
@@ -82,4 +80,241 @@ fn was_expired(record: &ScaledRecord<'_>, client: usize, grant: Grant) -> bool {
 fn violation(at: Duration, client: usize, broken: Broken) -> Finding {
     let Broken { invariant, story } = broken;
     Finding { invariant, problem: Problem::Violated, at, client: Some(client), story }
+}
+
+/// A part of a claim that one node did not back.
+struct Gap {
+    node: usize,
+    during: Range<Duration>,
+    /// `NoKey` or `OtherKey`, for the message.
+    reason: Backing,
+}
+
+impl Gap {
+    fn covers(&self, span: &Range<Duration>) -> bool {
+        self.during.start <= span.start && span.end <= self.during.end
+    }
+}
+
+/// Finds the first moment at which `claim` certainly lacked the backing of a majority.
+///
+/// Each node has one vote for a lock, and gives it to the key's owner. The node *backs* the claim,
+/// except while its vote is known to be free, or given to someone else.
+///
+/// ```text
+/// claim     |==========================|
+/// node 0         |-------- gap --------|
+/// node 1                  |--- gap ----|
+/// node 2
+///                         ^ violation: only 1 of 3 nodes backs the claim
+/// ```
+///
+/// A violation needs no second holder: it is enough that there could have been one.
+fn find_missing_majority(record: &ScaledRecord<'_>, claim: &Claim<'_>) -> Option<Finding> {
+    let Acquire { client, resource, .. } = *claim.acquire;
+    let gaps = find_gaps(record, claim);
+
+    // The majority can only be lost at a moment when a gap begins.
+    let mut gap_starts: Vec<_> = gaps.iter().map(|gap| gap.during.start).collect();
+    gap_starts.sort_unstable();
+
+    for at in gap_starts {
+        // It has to stay lost for this span. A shorter overlap of gaps may be a measuring error.
+        let span = at..at + SHORTEST;
+        let mut nodes = Vec::new();
+        for node in 0..record.nodes {
+            let gap = gaps.iter().find(|gap| gap.node == node && gap.covers(&span));
+            nodes.push(gap.map_or(Backing::Backs, |gap| gap.reason));
+        }
+
+        if let Some(Broken { invariant, story }) = judge_backers(resource, client, &nodes) {
+            let story = format!("at {}, {story}", ms(at));
+            return Some(violation(at, client, Broken { invariant, story }));
+        }
+    }
+    None
+}
+
+/// Returns the gaps of all nodes, from what they kept under the lock's key during `claim`.
+fn find_gaps(record: &ScaledRecord<'_>, claim: &Claim<'_>) -> Vec<Gap> {
+    let mut gaps = Vec::new();
+    for kept in record.kept.iter().filter(|kept| kept.resource == claim.acquire.resource) {
+        let start = kept.during.start.max(claim.during.start);
+        let end = kept.during.end.min(claim.during.end);
+        if start >= end {
+            continue;
+        }
+
+        let backing = classify(record, kept, claim.acquire.client);
+        if backing != Backing::Backs {
+            gaps.push(Gap { node: kept.node, during: start..end, reason: backing });
+        }
+    }
+    gaps
+}
+
+/// Decides from a node's key whether the node backs `holder`.
+fn classify(record: &ScaledRecord<'_>, kept: &Kept, holder: usize) -> Backing {
+    match kept.content {
+        // The holder has the vote, whichever of its acquires set the key.
+        Content::Key { client, .. } if client == holder => Backing::Backs,
+        // Nobody can get the vote: the node grants no locks for a while after a restart.
+        Content::Withheld => Backing::Backs,
+        // Nobody can get the vote: the key blocks the node, but no client has won it by asking.
+        Content::Key { .. } if is_restored(record, kept) => Backing::Backs,
+        // The vote went to someone else: a rival, the next waiter, or another program.
+        Content::Key { .. } | Content::Reserved { .. } | Content::Foreign => Backing::OtherKey,
+        // Anyone can get the vote.
+        Content::Free => Backing::NoKey,
+    }
+}
+
+/// Whether this is an old key that a fault has brought back, as by a restart with stale data.
+///
+/// The record names only the nodes on which that can happen, not the keys. But a key that a client
+/// sets is seen right after its command, so one that appears much later has come from the fault.
+fn is_restored(record: &ScaledRecord<'_>, kept: &Kept) -> bool {
+    let Content::Key { last, .. } = kept.content else { return false };
+    let time_since_last_command = kept.during.start.saturating_sub(last);
+    let appeared_by_itself = time_since_last_command > record.scale.of(MAX_POLL_DELAY);
+
+    record.restored.contains(&kept.node) && appeared_by_itself
+}
+
+/// An event in the history of one lock.
+enum Step<'a> {
+    /// A client began an acquire that later succeeded. Its fence has to exceed all earlier ones.
+    Requested(&'a Acquire),
+    Granted(&'a Acquire, &'a Hold),
+    /// An extension began a new claim, after a gap.
+    Extended(&'a Claim<'a>),
+    /// A client read or wrote the resource that the lock protects.
+    Accessed(&'a Event),
+}
+
+/// Replays the history of one lock. Finds overlapping holders, wrong fencing tokens, lost updates
+/// and late extensions.
+///
+/// The rules are in `Lock`, a checker that gets the clients' actions, and returns the invariants
+/// that they break. As a client's lease, it gets only the claim. That ends at the release, so the
+/// history needs no step for a release.
+fn replay_lock(record: &ScaledRecord<'_>, resource: usize, claims: &[Claim<'_>]) -> Vec<Finding> {
+    let tolerance = Tolerance { delay: record.report_delay(), overlap: SHORTEST };
+    let mut checker = Lock::new(resource, tolerance);
+    let mut findings = Vec::new();
+
+    for (at, step) in lock_history(record, resource, claims) {
+        match step {
+            Step::Requested(acquire) => {
+                // A client has one lock at a time, so its previous hold is over.
+                checker.give_up(acquire.client);
+                checker.ask(at, acquire.client);
+            }
+            Step::Granted(acquire, hold) => {
+                // A very short hold has no claim, but its fence still has to be judged.
+                let lease = initial_claim(claims, acquire).map_or_else(expired_lease, to_lease);
+                for broken in checker.grant(at, acquire.client, hold.fence, lease) {
+                    findings.push(violation(at, acquire.client, broken));
+                }
+            }
+            Step::Extended(claim) => {
+                // A late extension is correct if the client's own keys still existed.
+                if claim.origin == Origin::LateExtension && record.knows_owners {
+                    findings.push(late_extension(claim.acquire, at));
+                }
+
+                let client = claim.acquire.client;
+                let lease = to_lease(claim);
+                if let Some(broken) = checker.hold(at, client, claim.fence, lease) {
+                    findings.push(violation(at, client, broken));
+                }
+            }
+            Step::Accessed(event) => findings.extend(judge_access(&checker, at, event)),
+        }
+    }
+    findings
+}
+
+/// Returns the steps of one lock with their times, in order of time.
+fn lock_history<'a>(
+    record: &'a ScaledRecord<'_>,
+    resource: usize,
+    claims: &'a [Claim<'a>],
+) -> Vec<(Duration, Step<'a>)> {
+    let mut steps = Vec::new();
+    for (acquire, hold) in record.holds() {
+        if acquire.resource == resource {
+            steps.push((acquire.asked, Step::Requested(acquire)));
+            steps.push((hold.at, Step::Granted(acquire, hold)));
+        }
+    }
+
+    for claim in claims {
+        if claim.acquire.resource == resource && claim.origin != Origin::Acquire {
+            steps.push((claim.during.start, Step::Extended(claim)));
+        }
+    }
+
+    for event in &record.events {
+        if event.process == Process::Resource(history_index(resource)) {
+            steps.push((Duration::from_nanos(event.time), Step::Accessed(event)));
+        }
+    }
+
+    // The sort is stable, so simultaneous steps keep their order.
+    steps.sort_by_key(|(at, _)| *at);
+    steps
+}
+
+/// Returns the claim that began with the grant of `acquire`.
+fn initial_claim<'a>(claims: &'a [Claim<'a>], acquire: &Acquire) -> Option<&'a Claim<'a>> {
+    // Both references point into the same record, so the address identifies the acquire.
+    let mut own_claims = claims.iter().filter(|claim| std::ptr::eq(claim.acquire, acquire));
+    own_claims.find(|claim| claim.origin == Origin::Acquire)
+}
+
+/// Converts a claim for the checker: a function that returns the validity left.
+fn to_lease(claim: &Claim<'_>) -> Lease {
+    let during = claim.during.clone();
+    Box::new(move |now| if during.contains(&now) { during.end - now } else { Duration::ZERO })
+}
+
+fn expired_lease() -> Lease {
+    Box::new(|_now| Duration::ZERO)
+}
+
+/// Judges an access that the resource rejected, or that overwrote newer data.
+#[expect(clippy::wildcard_enum_match_arm, reason = "all other events are harmless")]
+fn judge_access(checker: &Lock, at: Duration, event: &Event) -> Option<Finding> {
+    let (client, fence, access) = match event.what {
+        What::Read { client, fence, accepted: false, .. }
+        | What::Written { client, fence, accepted: false, .. } => (client, fence, Access::Rejected),
+        What::Written { client, fence, lost_update: true, .. } => {
+            (client, fence, Access::LostUpdate)
+        }
+        _ => return None,
+    };
+
+    let client = usize::from(client);
+    // Events use 0 for a missing fencing token.
+    let fence = if fence == 0 { None } else { Some(fence) };
+    // A rejection is a violation only if the client still relied on its lock.
+    let broken = checker.judge_access(at, client, fence, access)?;
+
+    // No lock can prevent a late write without a fencing token, so that is a lesser problem.
+    let mut finding = violation(at, client, broken);
+    if access == Access::LostUpdate && fence.is_none() {
+        finding.problem = Problem::LateWrite;
+    }
+    Some(finding)
+}
+
+/// Describes an extension that succeeded after the lease had ended.
+fn late_extension(acquire: &Acquire, at: Duration) -> Finding {
+    let Acquire { client, resource, .. } = *acquire;
+    let story = format!(
+        "c{client} had an extension of r{resource} granted at {}, when its lease had ended",
+        ms(at)
+    );
+    violation(at, client, Broken { invariant: Invariant::Api, story })
 }

@@ -1,7 +1,7 @@
 //! The record of a run as the judge's rules see it, with the delays that they have to allow for.
 //!
 //! Three things make a correct client look slow. Its reports take time to reach the harness. A
-//! fault may *pause* its process. And a busy machine may *stall*, so that the harness does not run.
+//! fault may pause its process. And the machine may stall.
 
 use std::ops::{Deref, Range};
 use std::time::Duration;

@@ -190,7 +190,7 @@ fn sequence_number(file: &Path) -> Option<u32> {
 
 /// Returns the length of the part of an AOF that was written before the Unix time `second`.
 ///
-/// The file is a series of *frames*, each a command or a timestamp. An incomplete last frame does
+/// The file is a series of frames, each a command or a timestamp. An incomplete last frame does
 /// not count.
 fn synced_bytes(mut file: &[u8], second: u64) -> u64 {
     let mut bytes = 0;

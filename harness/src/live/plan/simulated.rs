@@ -1,8 +1,7 @@
 //! Translates a plan for the simulator, whose faults have fixed times.
 //!
-//! On real servers, a fault can wait for a *cue*: client 0 is about to acquire, or has just got its
-//! lock. The simulator has no cues, but it is deterministic. So a trial run finds out when client 0
-//! takes these steps, and the faults are then scheduled for those times.
+//! The simulator has no cues, but it is deterministic. So a trial run finds out when client 0
+//! acquires and gets its lock, and the faults are then scheduled for those times.
 //!
 //! ```text
 //! 0               cues                                                 horizon_ms
@@ -12,23 +11,32 @@
 //!
 //! Here, `Plan` is the plan for real servers, and `sim::Plan` is its translation.
 
-mod cue_search;
-mod fault;
-
 use std::time::Duration;
 
-use self::cue_search::{CueTimes, find_cues};
-use super::{Cue, First, MAX_RUN, Plan, Work};
+use super::{Cue, Fault, First, MAX_RUN, Plan, Work};
+use crate::check::{Invariants, Nodes};
+use crate::history::{Answered, Event, Process, What};
 use crate::live::adapter::Ability;
-use crate::plan::{self as sim, PlanError, Profile};
+use crate::plan as sim;
+use crate::plan::{Direction, FaultKind, PlanError, Profile, Target};
+use crate::sim::World;
 use crate::system::System;
 
 /// The longest acquire without a rival or a fault: two round trips.
 const ACQUIRE_US: u64 = 3_000;
+
 /// How much simulated time `find_cues` may search.
 const MAX_SEARCH_MS: u32 = 3_600_000;
+
 /// The minimum share of locks that are held until they expire.
 const MIN_LAPSE_PERMILLE: u16 = 100;
+
+/// For how long a lock has to be free before the acquire. The nodes write to disk at the last whole
+/// millisecond before it. If they saved an earlier holder's key, a crash would restore that key,
+/// and no rival could take the lock.
+const MIN_FREE_US: u64 = 1_000;
+
+const NANOS_PER_MICRO: u64 = 1_000;
 
 impl Plan {
     /// Returns this plan for a simulated lock that claims these abilities.
@@ -93,7 +101,7 @@ impl Plan {
 
     /// Translates the faults, each timed from its cue.
     fn faults_at(&self, cues: CueTimes) -> Vec<sim::Fault> {
-        self.faults.iter().map(|fault| fault::translate(fault, cues.time_us(fault.when))).collect()
+        self.faults.iter().map(|fault| translate_fault(fault, cues.time_us(fault.when))).collect()
     }
 
     /// Translates the sizes, the timeouts and the workload.
@@ -170,4 +178,190 @@ fn whole_millis(micros: u64) -> u32 {
 
 fn micros(millis: u32) -> u64 {
     u64::from(millis) * 1_000
+}
+
+/// The simulated times that stand in for the cues.
+#[derive(Clone, Copy)]
+struct CueTimes {
+    /// Just before client 0 starts its acquire.
+    acquire_us: u64,
+    /// When client 0 has the lock, and has read the resource.
+    granted_us: u64,
+}
+
+impl CueTimes {
+    const fn all_at(time_us: u64) -> Self {
+        Self { acquire_us: time_us, granted_us: time_us }
+    }
+
+    const fn time_us(self, cue: Cue) -> u64 {
+        match cue {
+            Cue::Start | Cue::Asking => self.acquire_us,
+            Cue::Granted => self.granted_us,
+        }
+    }
+}
+
+/// Runs `trial` until client 0 has got a lock from all nodes, and has held it until it expired.
+/// Ignores acquires up to `from_us`.
+///
+/// Simulated clients act at random, so this searches for an acquire that happens to go like this:
+///
+/// ```text
+///                  Acquire                Read                        Lost
+/// -- lock is free --|-- no node rejects --|-- held until it expires --|
+///                   acquire_us            granted_us
+/// ```
+///
+/// The simulator is deterministic, so the final run equals the trial run up to its first fault.
+fn find_cues(system: &impl System, trial: &sim::Plan, from_us: u64) -> Result<CueTimes, PlanError> {
+    // The resource that client 0 locks.
+    let resource = 0;
+    let mut world = World::new(system, trial, Invariants::NONE)?;
+    let mut search = CueSearch { from_us, free_since_us: None, candidate: Candidate::Unsuitable };
+    let mut events_seen = 0;
+
+    while world.step() {
+        let now_ns = world.now();
+        let mut nodes = 0..usize::from(trial.shape.nodes);
+        let is_lock_free = nodes.all(|node| world.nodes().owner(node, resource, now_ns).is_none());
+        search.track_free_time(is_lock_free, now_ns / NANOS_PER_MICRO);
+
+        let events = world.history().events();
+        for event in &events[events_seen..] {
+            if let Some(cues) = search.handle(event) {
+                return Ok(cues);
+            }
+        }
+        events_seen = events.len();
+    }
+
+    Err(PlanError::new("client 0 never held a lock to its end, which the faults wait for"))
+}
+
+/// Follows the acquires of client 0 through a trial run.
+struct CueSearch {
+    /// Acquires up to this time are ignored.
+    from_us: u64,
+    /// Since when no node has had a key for client 0's resource. `None` while some node has one.
+    free_since_us: Option<u64>,
+    candidate: Candidate,
+}
+
+/// The progress of client 0's current acquire, for as long as it is suitable.
+#[derive(Clone, Copy)]
+enum Candidate {
+    /// There is no acquire yet, or it does not match the diagram above.
+    Unsuitable,
+    Acquiring {
+        acquire_us: u64,
+    },
+    Holding(CueTimes),
+}
+
+impl CueSearch {
+    /// Keeps `free_since_us` up to date.
+    fn track_free_time(&mut self, is_lock_free: bool, now_us: u64) {
+        if is_lock_free {
+            self.free_since_us.get_or_insert(now_us);
+        } else {
+            self.free_since_us = None;
+        }
+    }
+
+    /// Returns the cues if this event is the expiry of a suitable lock.
+    fn handle(&mut self, event: &Event) -> Option<CueTimes> {
+        let now_us = event.time / NANOS_PER_MICRO;
+
+        match (event.process, event.what) {
+            (Process::Client(0), What::Acquire { .. }) if now_us > self.from_us => {
+                self.on_acquire(now_us)
+            }
+            (Process::Client(0), What::Answer { answered: Answered::Rejected, .. }) => {
+                self.candidate = Candidate::Unsuitable;
+            }
+            (_, What::Read { client: 0, .. }) => self.on_read(now_us),
+            // No fault has begun yet, so a loss is an expiry.
+            (Process::Client(0), What::Lost { .. }) => {
+                if let Candidate::Holding(cues) = self.candidate {
+                    return Some(cues);
+                }
+            }
+            _ => {}
+        }
+        None
+    }
+
+    /// Replaces the candidate with the acquire that begins now. That also discards a lock that was
+    /// released before it expired.
+    fn on_acquire(&mut self, now_us: u64) {
+        let was_free = self.free_since_us.is_some_and(|since| since + MIN_FREE_US < now_us);
+        self.candidate = if was_free {
+            // The faults have to be active already when the first command is sent.
+            Candidate::Acquiring { acquire_us: now_us - 1 }
+        } else {
+            Candidate::Unsuitable
+        };
+    }
+
+    /// Handles a read of the resource, which shows that the client has the lock.
+    fn on_read(&mut self, now_us: u64) {
+        let acquire_us = match self.candidate {
+            Candidate::Unsuitable => return,
+            Candidate::Acquiring { acquire_us } => acquire_us,
+            // A holder may read several times. The last read counts.
+            Candidate::Holding(cues) => cues.acquire_us,
+        };
+
+        // Faults that target the acquire last `ACQUIRE_US`. Those that target the holder follow.
+        let granted_us = now_us.max(acquire_us + ACQUIRE_US);
+        self.candidate = Candidate::Holding(CueTimes { acquire_us, granted_us });
+    }
+}
+
+/// Translates a fault that is triggered at the simulated time `trigger_us`.
+///
+/// Most kinds exist in both. One that needs a proxy or another program is replaced by a kind with a
+/// similar effect. One that lasts until client 0 has got its lock gets a fixed duration instead:
+/// `ACQUIRE_US`, the time that one acquire takes.
+fn translate_fault(fault: &Fault, trigger_us: u64) -> sim::Fault {
+    sim::Fault {
+        at_us: trigger_us + micros(fault.at_ms),
+        for_us: simulated_duration_us(fault),
+        target: fault.target,
+        kind: simulated_kind(fault),
+    }
+}
+
+fn simulated_kind(fault: &Fault) -> FaultKind {
+    match (fault.kind, fault.target) {
+        // A proxy would hold a command back until the fault ends. If it also resets the connection,
+        // later commands can overtake that one.
+        (FaultKind::HoldRequest { reset }, _) => {
+            let by_us = micros(fault.for_ms).try_into().unwrap_or(u32::MAX);
+            if reset { FaultKind::Reorder { by_us } } else { FaultKind::Slow { by_us } }
+        }
+        (FaultKind::DropReply | FaultKind::ResetReply, _) => {
+            FaultKind::Cut { direction: Direction::Replies }
+        }
+        // In the simulator, `Refuse` makes a node answer the commands of all clients with errors.
+        // So it cannot cut off one client, but it can stand in for a node that grants no lock.
+        (FaultKind::Refuse, Target::Client(_) | Target::Link(..)) => {
+            FaultKind::Cut { direction: Direction::Both }
+        }
+        (FaultKind::ReadOnly | FaultKind::OccupyKey, _) => FaultKind::Refuse,
+        (kind, _) => kind,
+    }
+}
+
+fn simulated_duration_us(fault: &Fault) -> u64 {
+    match (fault.kind, fault.target) {
+        // These affect one acquire: it is delayed, finds its key taken, or is not replicated.
+        (FaultKind::HoldRequest { .. } | FaultKind::OccupyKey | FaultKind::Failover, _) => {
+            ACQUIRE_US
+        }
+        // A killed client is never restarted.
+        (FaultKind::Crash { .. }, Target::Client(_)) => micros(u32::MAX),
+        _ => micros(fault.for_ms),
+    }
 }

@@ -1,7 +1,7 @@
 //! Parses a server's replies for the proxy's command log.
 //!
-//! A *frame* is one complete message of RESP, the Redis protocol. Its first byte gives its type. A
-//! *push* is a frame that answers no command, such as a pub/sub message.
+//! The first byte of a frame gives its type. A *push* is a frame that answers no command, such as a
+//! pub/sub message.
 
 use redlatch_node::resp::{Item, item};
 

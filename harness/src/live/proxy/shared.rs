@@ -1,7 +1,7 @@
 //! The state that a link shares with its connections.
 //!
-//! A *link* is the proxy between one client and one node. A test sets its faults from any thread,
-//! and the connections' tasks look them up here for each command and each reply.
+//! A test sets a link's faults from any thread, and the connections' tasks look them up here for
+//! each command and each reply.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};

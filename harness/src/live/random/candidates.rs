@@ -3,8 +3,6 @@
 //! Two things limit them. The nodes must support a fault (`node::Ability`): the harness cannot kill
 //! a user's own server, for example. And the client must have the features to survive it
 //! (`adapter::Ability`): without fencing tokens, for example, no lock survives a paused holder.
-//!
-//! A plan's `Shape` has its sizes and timeouts. A *link* connects one client with one node.
 
 use std::ops::RangeInclusive;
 

@@ -1,14 +1,13 @@
 //! A proptest strategy that draws random plans for live runs, and shrinks those that fail.
 //!
-//! A *plan* describes one run: its *shape* (the numbers of nodes and clients, and their timeouts),
-//! the workload, and the faults. To draw one, the strategy lists candidate faults, shuffles them,
-//! and takes the first few that have different targets.
+//! To draw a plan, the strategy lists candidate faults, shuffles them, and takes the first few that
+//! have different targets.
 //!
 //! Half of the plans are built around a hung node, and test that the client still gets locks. The
 //! others combine faults freely, even if no majority is left.
 //!
-//! Each plan names a *scenario*, which says what the client has to achieve. Random plans name
-//! `RANDOM`, which has no faults itself and drops the demands that a plan's faults make impossible.
+//! Random plans name the scenario `RANDOM`, which has no faults itself and drops the demands that a
+//! plan's faults make impossible.
 
 use std::ops::RangeInclusive;
 

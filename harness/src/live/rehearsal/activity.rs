@@ -2,7 +2,7 @@
 //!
 //! The harness sees the program only through the proxies in front of the nodes. From its commands,
 //! it learns which nodes the program uses, which locks a fault could hit, and which keys belong in
-//! the *timeline*, the report's picture of who held what.
+//! the timeline.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -3,38 +3,40 @@
 //! The program, often a test suite, reaches the nodes through proxies and reports nothing to the
 //! harness. So the harness infers its locks and their holders from its commands and the keys.
 //!
-//! A *plan* lists the faults to inject. A *round* injects them once, and rounds repeat until the
-//! program exits. A *worker* is a part of the program that takes locks, such as a thread.
+//! A *round* injects the plan's faults once, and rounds repeat until the program exits. A worker
+//! here is a part of the program that takes locks, such as a thread.
 
-mod plans;
-mod program;
-mod round_log;
 mod rounds;
-mod trigger;
-mod victim;
 
-use std::process::ExitStatus;
+use std::fs::File;
+use std::io;
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
+use tokio::time::sleep;
 
-pub use self::plans::{destroys_locks, is_harmless, outage, plan, set_outage, wipes_data};
-use self::rounds::Rounds;
-use self::trigger::Trigger;
-use super::Rehearsal;
+use self::rounds::{Rounds, Trigger};
 use super::activity::Activity;
 use super::holders::Holders;
 use super::output::Output;
 use super::roles::Roles;
 use super::timeline::KeyObserver;
+use super::{ONLY_CLIENT, Rehearsal, draw_plan};
 use crate::live::node::Backend;
 use crate::live::plan::{Fault, Plan};
+use crate::live::process::{Process, kill_all_with};
 use crate::live::proxy::Log;
 use crate::live::record::Recorder;
 use crate::live::run::{RunError, judged, nodes};
+use crate::live::scenario::{Breaks, Pace, Scenario};
+use crate::plan::{FaultKind, Keep, Target};
 use crate::report::{Case, Shape};
+
+/// How often to check whether the program has exited or has used a new key.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The program to run, and its settings.
 #[derive(Debug)]
@@ -43,8 +45,8 @@ pub struct Task<'a> {
     /// Patterns for the keys of locks. Without any, locks are detected from the commands.
     pub locks: &'a [String],
     pub timeout: Duration,
-    /// Whether an *outage*, the loss of a majority of the nodes, begins with the first command of a
-    /// lock. Otherwise it begins with the handshake, and may be over before the program locks.
+    /// Whether an outage begins with the first command of a lock. Otherwise it begins with the
+    /// handshake, and may be over before the program locks.
     pub outage_waits_for_lock: bool,
     /// Stops the program when it is set.
     pub is_cancelled: &'a AtomicBool,
@@ -119,7 +121,7 @@ pub fn rehearse(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
 
     let run_program = async {
-        let status = program::run(&cluster, &plan.scenario, task, &output, &mut observer).await;
+        let status = run_program(&cluster, &plan.scenario, task, &output, &mut observer).await;
         has_exited.send_replace(true);
 
         // An error ends the join below at once, without waiting for the current round.
@@ -141,6 +143,73 @@ pub fn rehearse(
         exit,
     };
     Ok(run.evaluate(observer, output))
+}
+
+/// Draws the plan of a scenario.
+///
+/// # Errors
+/// If a rehearsal cannot cause its fault.
+pub fn plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Plan, RunError> {
+    let mut plan = draw_plan(scenario, seed, nodes, pace)?;
+    // The harness cannot change the clock of the user's program.
+    plan.faults.retain(|fault| !matches!(fault.target, Target::Client(_)));
+    Ok(plan)
+}
+
+/// Whether every correct application keeps getting its locks under this plan.
+#[must_use]
+pub fn is_harmless(scenario: &Scenario, plan: &Plan) -> bool {
+    let keeps_granting_locks = scenario.adjusted_to(plan).goes_on;
+    keeps_granting_locks && !destroys_locks(scenario, plan)
+}
+
+/// Whether this plan destroys locks, so that a second worker can get one.
+#[must_use]
+pub fn destroys_locks(scenario: &Scenario, plan: &Plan) -> bool {
+    // `breaks` names the assumption of locks that the faults violate, such as that nodes keep data.
+    scenario.adjusted_to(plan).breaks != Breaks::Nothing
+}
+
+/// Returns the length of the outage that this plan causes, if it causes one.
+#[must_use]
+pub fn outage(plan: &Plan) -> Option<Duration> {
+    let blocking: Vec<&Fault> = plan.faults.iter().filter(|fault| blocks_node(fault)).collect();
+    let is_blocked = |node| blocking.iter().any(|fault| fault.target.is_link(ONLY_CLIENT, node));
+
+    let nodes = usize::from(plan.shape.nodes);
+    let majority = nodes / 2 + 1;
+    let usable = (0..nodes).filter(|node| !is_blocked(*node)).count();
+    if usable >= majority {
+        return None;
+    }
+
+    // All faults begin together. The outage counts as over when the first of them ends.
+    let shortest_ms = blocking.iter().map(|fault| fault.for_ms).min()?;
+    Some(Duration::from_millis(shortest_ms.into()))
+}
+
+/// Sets the length of the plan's outage, if it has one, and makes its partitions refuse
+/// connections.
+pub fn set_outage(plan: &mut Plan, length: Duration) {
+    if outage(plan).is_none() {
+        return;
+    }
+
+    for fault in &mut plan.faults {
+        fault.for_ms = length.as_millis().try_into().unwrap_or(u32::MAX);
+        // A client without a timeout would sit out a silence of any length, and see no error.
+        if matches!(fault.kind, FaultKind::Cut { .. }) {
+            fault.kind = FaultKind::Refuse;
+        }
+    }
+}
+
+/// Whether this plan also deletes the application's other data, such as keys without a ttl.
+#[must_use]
+pub fn wipes_data(plan: &Plan) -> bool {
+    plan.has(FaultKind::Flush)
+        || plan.has(FaultKind::Crash { keep: Keep::Nothing })
+        || plan.has(FaultKind::Crash { keep: Keep::Synced })
 }
 
 /// The records of a run whose program and faults have ended.
@@ -249,5 +318,73 @@ impl FinishedRun<'_> {
             history: judged::history(events, cut_off_at),
             ..Case::default()
         }
+    }
+}
+
+/// Whether a node cannot grant locks while this fault lasts.
+const fn blocks_node(fault: &Fault) -> bool {
+    use FaultKind::{Crash, Cut, Pause, ReadOnly, Refuse};
+    fault.for_ms > 0 && matches!(fault.kind, Crash { .. } | Cut { .. } | Pause | ReadOnly | Refuse)
+}
+
+/// Runs the program, and has `observer` poll the keys that it uses.
+///
+/// Returns `None` if the program was killed, because it timed out or was cancelled.
+///
+/// The program finds the URLs of the Redis nodes in the environment variable `REDLATCH_NODES`.
+async fn run_program(
+    cluster: &Rehearsal,
+    scenario: &str,
+    task: &Task<'_>,
+    output: &Output,
+    observer: &mut KeyObserver<'_>,
+) -> Result<Option<ExitStatus>, RunError> {
+    let [program, args @ ..] = task.argv else {
+        return Err(RunError::Plan("name a command after --".to_owned()));
+    };
+
+    let mut command = Command::new(program);
+    let urls = cluster.urls().join(",");
+    command.args(args).env("REDLATCH_NODES", &urls).env("REDLATCH_SCENARIO", scenario);
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+
+    // The ports in the URLs are ours alone, so no unrelated process has this value.
+    let _descendants = DescendantsGuard { variable: format!("REDLATCH_NODES={urls}") };
+    let mut process = start_program(command)
+        .map_err(|error| RunError::Plan(format!("cannot run {program}: {error}")))?;
+    output.follow(process.child())?;
+
+    let started = Instant::now();
+    while process.is_running() {
+        if started.elapsed() >= task.timeout || task.is_cancelled.load(Ordering::Relaxed) {
+            break;
+        }
+        observer.poll_new_keys()?;
+        sleep(POLL_INTERVAL).await;
+    }
+
+    // The program may have used a new key during the last sleep.
+    observer.poll_new_keys()?;
+    // If the program is still running, dropping `process` kills it.
+    Ok(process.exited())
+}
+
+fn start_program(command: Command) -> io::Result<Process> {
+    // In a separate process group, the program would be stopped when it uses the terminal.
+    let has_terminal = File::open("/dev/tty").is_ok();
+    if has_terminal { Process::start_in_our_group(command) } else { Process::start(command) }
+}
+
+/// When dropped, kills all processes that have inherited an environment variable.
+///
+/// Killing the program's process group is not enough: test runners put their workers into others.
+struct DescendantsGuard {
+    /// The variable, as `NAME=VALUE`.
+    variable: String,
+}
+
+impl Drop for DescendantsGuard {
+    fn drop(&mut self) {
+        kill_all_with(&self.variable);
     }
 }

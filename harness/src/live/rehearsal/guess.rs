@@ -1,8 +1,8 @@
 //! Guesses what a single Redis command does, from its name, its arguments and its script.
 //!
 //! `redlatch-harness rehearse` has to find the locks of a program that it knows nothing about. A
-//! command's *role* is its likely effect, such as taking or removing a key. A *token* is the unique
-//! value by which a holder identifies itself. The module `roles` combines these guesses.
+//! command's *role* is its likely effect, such as taking or removing a key. The module `roles`
+//! combines these guesses.
 
 use std::collections::{HashMap, HashSet};
 

@@ -1,31 +1,29 @@
 //! Works out who held which lock in a program that `redlatch-harness rehearse` has run.
 //!
-//! The program reports nothing, so the inputs are the log of its Redis commands and the
-//! *sightings*, the changes of its keys that polling has found. A *token* is the unique value that
-//! a holder stores in a key. A *worker* is a part of the program, identified by its connection.
+//! The program reports nothing, so the inputs are the sightings, which show when each node had a
+//! token, and the log of commands, which shows who sent it. A worker is known by its connection.
 //!
 //! A worker holds a lock from when a majority has its token, until it releases the lock or the ttl
 //! ends. The results are the events for the report, and any two workers that held a lock at once.
 //! In the events, names replace the tokens, which are secret.
 
-mod revocation;
-mod tokens;
-mod values;
-
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use self::tokens::{Connection, Token};
+use super::guess::{is_script, operation};
 use crate::history::{Event, Process, TokenName, What};
+use crate::live::inject::is_reading;
 use crate::live::observe::{Seen, Sighting};
-use crate::live::proxy::LoggedCommand;
+use crate::live::proxy::{Command, LoggedCommand};
 use crate::live::record::{client_of, history_index, nanos};
 
 /// From this many workers on, a new connection counts as an idle worker, to keep the report small.
 const MAX_WORKERS: usize = 12;
+
 /// In an event, the expiry of a key that is missing or has no ttl.
 const NO_EXPIRY: u64 = 0;
+
 /// In an event, the fence of a grant whose fencing token is unknown.
 const NO_FENCE: u64 = 0;
 
@@ -101,7 +99,7 @@ impl<'a> Holders<'a> {
     ) -> Self {
         let mut holders = Self::default();
         let mut names = HashMap::new();
-        for token in tokens::collect(keys, sightings, log) {
+        for token in collect_tokens(keys, sightings, log) {
             let worker = holders.idle_worker(token.connection(), token.first_seen());
             // Even a token that never held the lock needs a name, for the events of its keys.
             let name = holders.next_token_name(worker);
@@ -244,6 +242,339 @@ impl Hold<'_> {
             && self.time.contains(&later.time.start)
             && !later.token.includes(&self.token)
     }
+}
+
+/// A value in the key of a lock, with the commands that have used it.
+struct Token<'a> {
+    /// The value, and when the nodes had it.
+    stored: StoredValue<'a>,
+    /// The part of the value that appears in commands. For a Redis hash, that is the first field.
+    argument: &'a [u8],
+    /// The commands that contain both the token and its key.
+    commands: Vec<&'a LoggedCommand>,
+}
+
+/// A connection of the program to a node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Connection {
+    node: usize,
+    number: usize,
+}
+
+/// Returns all tokens that were seen in `keys`, in the order in which they appeared.
+fn collect_tokens<'a>(
+    keys: &[String],
+    sightings: &'a [Sighting],
+    log: &'a [LoggedCommand],
+) -> Vec<Token<'a>> {
+    let mut commands_by_argument: HashMap<&[u8], Vec<&LoggedCommand>> = HashMap::new();
+    for logged in log {
+        for argument in logged.command.args() {
+            commands_by_argument.entry(argument).or_default().push(logged);
+        }
+    }
+
+    let mut tokens = Vec::new();
+    for stored in stored_values(sightings) {
+        // A value that no command contains is probably a Redis hash with the token as a field.
+        let argument = if commands_by_argument.contains_key(stored.value) {
+            stored.value
+        } else {
+            hash_entries(stored.value).next().unwrap_or_default()
+        };
+
+        // A token may be the id of a job, which commands for other keys have too.
+        let key = &keys[stored.key_index];
+        let mut commands = commands_by_argument.get(argument).cloned().unwrap_or_default();
+        commands.retain(|logged| names_key(&logged.command, key));
+
+        tokens.push(Token { stored, argument, commands });
+    }
+    tokens
+}
+
+impl Token<'_> {
+    /// Returns when the first node had the token. Every stored value has appeared at least once.
+    fn first_seen(&self) -> Duration {
+        self.stored.appearances[0].at
+    }
+
+    /// Returns a connection that sent the token. Choosing the lowest gives the same one for all
+    /// tokens of a client.
+    fn connection(&self) -> Option<Connection> {
+        let commands = self.commands.iter();
+        commands.map(|logged| Connection { node: logged.node, number: logged.connection }).min()
+    }
+
+    /// Whether this value still contains the `earlier` token. That is so for readers that share a
+    /// hash, and after a reentrant acquire.
+    fn includes(&self, earlier: &Self) -> bool {
+        self.stored.value == earlier.stored.value
+            || hash_entries(self.stored.value).any(|entry| entry == earlier.argument)
+    }
+
+    /// Returns when expiry leaves the token without a majority. A single node that got the acquire
+    /// late does not prolong the lock: keys that expire at 10, 11 and 50 s yield 11 s.
+    fn majority_expiry(&self, majority: usize) -> Option<Duration> {
+        let mut expiries: Vec<_> = self.stored.expiries.values().copied().collect();
+        expiries.sort_unstable();
+        expiries.into_iter().nth_back(majority - 1)
+    }
+
+    /// Returns when the lock was held with this token, or `None` if it never certainly was.
+    ///
+    /// A hold begins when a majority has the token. Its end has to be guessed, since a release can
+    /// be any script. So that no correct program is blamed for two holders, the earliest of these
+    /// counts:
+    ///
+    /// - The token expires.
+    /// - The holder sends a command, during which the token vanishes from a node.
+    /// - The holder sends its last command with the token. If none follows the grant, the first
+    ///   removal from a node counts instead.
+    fn hold_time(&self, majority: usize, expiry: Duration) -> Option<Range<Duration>> {
+        // The appearances on the nodes are sorted by time, so this one completes the majority.
+        let granted_at = self.stored.appearances.get(majority - 1)?.at;
+        // The release cannot be found without commands, or if several acquires share the value.
+        if self.is_reused() || self.commands.is_empty() {
+            return None;
+        }
+
+        let removing_command_at = self.removing_command_at();
+        let last_use_at = self.last_command_after(granted_at).or_else(|| self.first_removal_at());
+        let end = [Some(expiry), removing_command_at, last_use_at].into_iter().flatten().min()?;
+
+        if granted_at < end { Some(granted_at..end) } else { None }
+    }
+
+    /// Returns when the holder first sent a command during which the token vanished from a node.
+    ///
+    /// This finds a release that more commands follow, such as the script's text for a node that
+    /// has forgotten the script.
+    fn removing_command_at(&self) -> Option<Duration> {
+        let mut possible_releases =
+            self.commands.iter().filter(|logged| !self.is_acquire(&logged.command));
+        let removing = possible_releases.find(|logged| self.vanished_during(logged))?;
+        Some(removing.seen)
+    }
+
+    /// Returns when the holder sent its last command, provided that it followed the grant.
+    fn last_command_after(&self, granted_at: Duration) -> Option<Duration> {
+        let last = &self.commands.last()?.command;
+        if self.is_acquire(last) {
+            return None;
+        }
+
+        // A client sends a copy to each node, and may repeat it.
+        let first_copy =
+            self.commands.iter().find(|logged| logged.command.args() == last.args())?;
+        if first_copy.seen > granted_at { Some(first_copy.seen) } else { None }
+    }
+
+    /// Returns the earliest time at which the first removal from a node can have happened.
+    fn first_removal_at(&self) -> Option<Duration> {
+        self.stored.removals.first().map(|removal| removal.between.start)
+    }
+
+    /// Whether the program uses this value for several acquires: it appeared twice on some node.
+    fn is_reused(&self) -> bool {
+        let nodes: HashSet<_> =
+            self.stored.appearances.iter().map(|appearance| appearance.node).collect();
+        nodes.len() < self.stored.appearances.len()
+    }
+
+    /// Whether a command is a copy of the acquire, which is the first command with this token.
+    fn is_acquire(&self, command: &Command) -> bool {
+        self.commands.first().is_some_and(|first| first.command.args() == command.args())
+    }
+
+    /// Whether the token vanished from a node just when that node ran this command.
+    fn vanished_during(&self, logged: &LoggedCommand) -> bool {
+        let mut removals = self.stored.removals.iter();
+        removals.any(|removal| removal.node == logged.node && may_run_in(logged, &removal.between))
+    }
+
+    /// Whether anything other than normal lock commands may have removed the token before `by`.
+    ///
+    /// `log` has all commands of the program, and `self.commands` those that contain this token.
+    ///
+    /// `redlatch-harness rehearse` often runs a test suite, and tests delete keys to clean up or to
+    /// simulate a loss. Two holders after that are no bug of the lock.
+    ///
+    /// The commands that contain the token show what the lock's normal commands look like. Any
+    /// other write may have revoked the lock.
+    fn may_be_revoked(&self, key: &str, log: &[LoggedCommand], by: Duration) -> bool {
+        // Without a ttl, the lease may end at a time that only the library knows.
+        if self.stored.expiries.is_empty() {
+            return true;
+        }
+
+        let acquired_at = self.commands.first().map_or(Duration::ZERO, |first| first.seen);
+        log.iter().any(|logged| {
+            may_run_in(logged, &(acquired_at..by))
+                && may_write(&logged.command, key)
+                && !self.is_normal_lock_command(&logged.command)
+        })
+    }
+
+    /// Whether the holder of this token has sent a command of the same form.
+    fn is_normal_lock_command(&self, command: &Command) -> bool {
+        self.commands.iter().any(|logged| self.has_same_form(&logged.command, command))
+    }
+
+    /// Whether `other` differs from `ours`, a command with this token, only in tokens and times.
+    ///
+    /// `SET k a NX PX 500` has the form of `SET k b NX PX 900`, but not of `SET k b XX PX 500`.
+    fn has_same_form(&self, ours: &Command, other: &Command) -> bool {
+        if ours.args().len() != other.args().len() || operation(ours) != operation(other) {
+            return false;
+        }
+
+        // Skip the name and the key or script. `operation` has compared scripts by their hash, so
+        // that `EVAL text` matches `EVALSHA hash`.
+        let pairs = ours.args().iter().zip(other.args()).skip(2);
+        let mut options = pairs.filter(|(our_argument, _)| self.is_option(our_argument));
+        options.all(|(our_option, other_option)| our_option == other_option)
+    }
+
+    /// Whether an argument is an option, such as `XX` or `1`, rather than this token or a time.
+    fn is_option(&self, argument: &[u8]) -> bool {
+        let looks_like_option = argument.len() <= 1 || argument.iter().all(u8::is_ascii_alphabetic);
+        looks_like_option && argument != self.argument
+    }
+}
+
+/// Splits a Redis hash, which polls record as its fields and values with spaces between them.
+fn hash_entries(value: &[u8]) -> impl Iterator<Item = &[u8]> {
+    value.split(|byte| *byte == b' ')
+}
+
+fn names_key(command: &Command, key: &str) -> bool {
+    command.args().iter().any(|argument| argument == key.as_bytes())
+}
+
+/// Whether the node may have run this command within `time`. It did so after the proxy had `seen`
+/// the command, and before it was `answered`.
+fn may_run_in(logged: &LoggedCommand, time: &Range<Duration>) -> bool {
+    logged.seen <= time.end && logged.answered.is_none_or(|answered| answered >= time.start)
+}
+
+/// One value of one key, on all nodes.
+#[derive(Default)]
+struct StoredValue<'a> {
+    key_index: usize,
+    /// The key's value. That of a hash is its fields and their values, separated by spaces.
+    value: &'a [u8],
+    /// When nodes got the value, in order. It is never empty.
+    appearances: Vec<Appearance>,
+    /// When the value expires, by node. Nodes on which the key has no ttl are left out.
+    expiries: HashMap<usize, Duration>,
+    removals: Vec<Removal>,
+}
+
+struct Appearance {
+    node: usize,
+    at: Duration,
+}
+
+struct Removal {
+    node: usize,
+    /// From the last poll that found the value to the first that did not.
+    between: Range<Duration>,
+}
+
+/// Returns all values that were seen, in the order in which they appeared.
+///
+/// The old value was certainly there until a sighting's `since`, and the new one had appeared by
+/// its `until`.
+fn stored_values(sightings: &[Sighting]) -> Vec<StoredValue<'_>> {
+    let mut replay = Replay::default();
+    for sighting in sightings {
+        match &sighting.seen {
+            Seen::Value { value, remaining } => replay.record_value(sighting, value, *remaining),
+            // The key does not exist.
+            Seen::Nobody => replay.record_content(sighting, None),
+            // The poll did not reveal the content.
+            Seen::Withheld | Seen::Unreachable => {
+                replay.key_state(sighting).unknown_since.get_or_insert(sighting.since);
+            }
+        }
+    }
+    replay.values
+}
+
+/// The knowledge from the sightings so far.
+#[derive(Default)]
+struct Replay<'a> {
+    values: Vec<StoredValue<'a>>,
+    /// Indexes into `values`.
+    index_by_key_and_value: HashMap<(usize, &'a [u8]), usize>,
+    state_by_node_and_key: HashMap<(usize, usize), KeyState>,
+}
+
+/// The state of one key on one node.
+#[derive(Default)]
+struct KeyState {
+    /// The index of the value that the key has.
+    content: Option<usize>,
+    /// When the key was last read, if the polls since then have failed.
+    unknown_since: Option<Duration>,
+}
+
+impl<'a> Replay<'a> {
+    /// Records that a key has this value, and the earliest time at which it can expire.
+    fn record_value(&mut self, sighting: &Sighting, value: &'a [u8], ttl: Option<Duration>) {
+        let index = self.find_or_add(sighting.key, value);
+        if let Some(ttl) = ttl {
+            self.values[index].expiries.insert(sighting.node, sighting.at + ttl);
+        }
+        self.record_content(sighting, Some(index));
+    }
+
+    /// Records that a key has the value with the index `content`, or none.
+    fn record_content(&mut self, sighting: &Sighting, content: Option<usize>) {
+        let state = self.key_state(sighting);
+        // After failed polls, the old value is certain only up to the last poll that succeeded.
+        let last_read_at = state.unknown_since.take().unwrap_or(sighting.since);
+        let previous = std::mem::replace(&mut state.content, content);
+        // An extension is a sighting too, although it changes only the ttl.
+        if previous == content {
+            return;
+        }
+
+        let node = sighting.node;
+        if let Some(old) = previous {
+            self.values[old].removals.push(Removal { node, between: last_read_at..sighting.until });
+        }
+        if let Some(new) = content {
+            self.values[new].appearances.push(Appearance { node, at: sighting.until });
+        }
+    }
+
+    /// Returns the index of a value.
+    fn find_or_add(&mut self, key_index: usize, value: &'a [u8]) -> usize {
+        *self.index_by_key_and_value.entry((key_index, value)).or_insert_with(|| {
+            self.values.push(StoredValue { key_index, value, ..StoredValue::default() });
+            self.values.len() - 1
+        })
+    }
+
+    fn key_state(&mut self, sighting: &Sighting) -> &mut KeyState {
+        self.state_by_node_and_key.entry((sighting.node, sighting.key)).or_default()
+    }
+}
+
+/// Whether a command may change `key`, even without naming it.
+fn may_write(command: &Command, key: &str) -> bool {
+    let writes_key = names_key(command, key) && !is_reading(command);
+    writes_key || command.name().starts_with("FLUSH") || may_search_for_keys(command)
+}
+
+/// Whether a command is a script that may find its keys itself, as the cleanup of a test does.
+fn may_search_for_keys(command: &Command) -> bool {
+    // EVAL script numkeys ...
+    let declares_no_keys = command.arg(2) == "0";
+    let has_pattern = command.args().iter().any(|argument| argument.ends_with(b"*"));
+    is_script(command) && (declares_no_keys || has_pattern)
 }
 
 #[cfg(test)]

@@ -1,9 +1,7 @@
 //! Distinguishes locks from counters, caches and queues, by the commands that use their keys.
 //!
 //! `redlatch-harness rehearse` aims its faults at the locks of a program that it knows nothing
-//! about. The module `guess` gives each command a *role*, such as taking or removing a key, and
-//! finds its *tokens*, the unique values by which holders identify themselves. This module follows
-//! the commands for each key:
+//! about. `guess` finds each command's role and tokens. This module follows them for each key:
 //!
 //! - A key that is set only if it is free, as by `SET NX`, is *presumed* to be a lock.
 //! - A removal or an extension *confirms* that, whereas an increment reveals a counter.

@@ -1,7 +1,7 @@
 //! Polls the keys that the report of `redlatch-harness rehearse` shows in its timeline.
 //!
 //! The keys of the user's program are not known in advance. `Activity` collects them from its
-//! commands, so the list grows during the run. A *sighting* is a poll that found a key changed.
+//! commands, so the list grows during the run.
 
 use std::collections::HashMap;
 use std::io;

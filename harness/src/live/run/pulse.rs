@@ -1,7 +1,4 @@
-//! Notices when the machine is too busy to run a thread.
-//!
-//! Such an interval is a *stall*. The judge does not blame a client for a delay that a stall may
-//! have caused.
+//! Notices stalls, so that the judge does not blame a client for a delay that one may have caused.
 
 use std::ops::Range;
 use std::sync::Arc;

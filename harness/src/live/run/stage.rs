@@ -1,7 +1,6 @@
 //! Carries out a plan on real servers, and records what happens.
 //!
-//! Each client is a child process (`Adapter`) that a `Worker` drives, and reaches the nodes through
-//! proxies (`Network`). A run has four phases:
+//! A run has four phases:
 //!
 //! 1. Warm-up: the workers run until each client has had a lock.
 //! 2. Faults: the workers continue while the plan's faults are injected and healed.
@@ -9,35 +8,54 @@
 //! 4. Collection: the observations of clients, proxies and nodes are joined into a `Record`.
 
 mod calm;
-mod clients;
-mod observers;
-mod phases;
-mod validity;
-mod workers;
 
+use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tokio::task::spawn_blocking;
+use tokio::sync::mpsc;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::{sleep, timeout};
 
 use super::context::Context;
-use super::skew::{Skew, find_unreached};
+use super::pulse::Pulse;
+use super::skew::{self, Skew, find_unreached};
 use super::{POLL_INTERVAL, RunError, Setup, nodes};
-use crate::live::adapter::Hello;
+use crate::history::{Event, Process, What};
+use crate::live::adapter::{Ability, Adapter, CLIENT_RATE_VARIABLE, Hello, Init, Options};
+use crate::live::cues::SIGNAL_TIMEOUT;
+use crate::live::inject::{self, FaultContext};
 use crate::live::judge::CLEAN_UP;
 use crate::live::network::Network;
 use crate::live::node::Node;
-use crate::live::plan::Plan;
-use crate::live::record::{Record, Recorder};
+use crate::live::observe::{Guard, Watch};
+use crate::live::plan::{Fault, Plan};
+use crate::live::proxy::Connections;
+use crate::live::record::{Demand, End, FaultRecord, Record, Recorder};
 use crate::live::scale::Scale;
-use crate::live::scenario::Scenario;
+use crate::live::scenario::{Focus, Scenario};
+use crate::live::traffic::Traffic;
+use crate::live::workload::{Order, Output, Shared, Worker};
+use crate::plan::FaultKind;
+
+/// The upper limit when `MAX_START` is stretched for a slow machine.
+pub(super) const MAX_SLOW_START: Duration = MAX_START.saturating_mul(4);
+
+/// How long `spawn_clients_partitioned` waits for the clients before it heals the partition.
+const MAX_PARTITION: Duration = Duration::from_secs(3);
+
+/// The capacity of a worker's channel for orders from faults.
+const MAX_ORDERS: usize = 4;
+
+/// How long clients may take to get their first lock. They must connect, and a restart guard makes
+/// them wait for a ttl.
+const MAX_WARM_UP: Duration = Duration::from_secs(10);
 
 /// How long a client's process may take to start and connect: interpreters take a second, on a busy
 /// machine more.
 pub(in crate::live) const MAX_START: Duration = Duration::from_secs(30);
-/// The upper limit when `MAX_START` is stretched for a slow machine.
-pub(super) const MAX_SLOW_START: Duration = MAX_START.saturating_mul(4);
 
 /// The nodes, the network and the settings of one run on real servers.
 pub(super) struct Stage<'a> {
@@ -126,6 +144,375 @@ impl<'a> Stage<'a> {
         });
         drop(polling.await);
     }
+
+    /// Starts the clients as the scenario requires. Also returns their description of themselves.
+    async fn start_clients(&self) -> Result<(Vec<Adapter>, Hello), RunError> {
+        let clients = usize::from(self.plan.shape.clients);
+        match self.scenario.focus {
+            Focus::Start => self.spawn_clients_partitioned(clients).await,
+            Focus::Faults | Focus::Commands | Focus::Validity | Focus::Mixture => {
+                self.spawn_clients(clients).await
+            }
+        }
+    }
+
+    /// Starts all clients at the same time.
+    async fn spawn_clients(&self, clients: usize) -> Result<(Vec<Adapter>, Hello), RunError> {
+        let options = Options {
+            max_ttl: self.plan.ttl(),
+            // A client that has no restart guard ignores this option.
+            restart_guard: true,
+            node_timeout: Some(Duration::from_millis(self.plan.shape.node_timeout_ms.into())),
+        };
+        let max_start = self.max_start();
+
+        let mut starting = Vec::new();
+        for client in 0..clients {
+            let mut command = self.setup.adapter.clone();
+            let drift_ppm = self.plan.client_rate(client);
+            if drift_ppm != 0 {
+                // Ask the client to let its clock drift. For clients that cannot, the harness
+                // imitates the drift in the leases that it records. libfaketime is no alternative:
+                // under it, timed futex waits, such as those of Rust's `std`, never end.
+                command.environment.insert(CLIENT_RATE_VARIABLE.to_owned(), drift_ppm.to_string());
+            }
+            let skew_us = self.plan.client_skew_us(client);
+            if skew_us != 0 {
+                skew::shift_clock(&mut command, skew_us);
+            }
+
+            let init =
+                Init { nodes: self.network.urls(client), client: format!("c{client}"), options };
+            let start = async move { Adapter::start(&command, &init, max_start).await };
+            starting.push(tokio::spawn(start));
+        }
+
+        let mut adapters = Vec::new();
+        // All clients are the same program, so one description is enough.
+        let mut first_hello = None;
+        for task in starting {
+            let started = task.await.map_err(|error| RunError::Plan(error.to_string()))?;
+            let (adapter, hello) = started?;
+            adapters.push(adapter);
+            first_hello.get_or_insert(hello);
+        }
+
+        let hello = first_hello.ok_or_else(|| RunError::Plan("there are no clients".to_owned()))?;
+        Ok((adapters, hello))
+    }
+
+    /// Starts the clients while each can reach only a different minority of the nodes. A client is
+    /// allowed to wait for the other nodes, or to refuse to start without them.
+    async fn spawn_clients_partitioned(
+        &self,
+        clients: usize,
+    ) -> Result<(Vec<Adapter>, Hello), RunError> {
+        self.confine_to_minorities(clients)?;
+
+        let mut starting = pin!(self.spawn_clients(clients));
+        let during_partition = timeout(MAX_PARTITION, &mut starting).await;
+        // Keep the partition for a while: some clients connect only after their reply to `init`.
+        sleep(self.plan.ttl()).await;
+        self.network.heal()?;
+
+        let first_attempt = match during_partition {
+            Ok(result) => result,
+            // A client is waiting for the other nodes.
+            Err(_) => starting.await,
+        };
+        match first_attempt {
+            Ok(started) => Ok(started),
+            // A client has refused to start without them.
+            Err(_) => self.spawn_clients(clients).await,
+        }
+    }
+
+    /// Makes the proxies of each client refuse connections to all but a minority of the nodes.
+    fn confine_to_minorities(&self, clients: usize) -> Result<(), RunError> {
+        let nodes = usize::from(self.plan.shape.nodes);
+        let minority = (nodes - 1) / 2;
+        for client in 0..clients {
+            // With five nodes, client 0 reaches nodes 0 and 1, client 1 nodes 2 and 3, and so on.
+            let first_reachable = client * minority;
+            for offset in minority..nodes {
+                let node = (first_reachable + offset) % nodes;
+                self.network.link(client, node).connections(Connections::Refuse)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn start_workers(&self, adapters: Vec<Adapter>, hello: &Hello) -> RunningWorkers {
+        let resources = self.resource_names();
+        let shared =
+            Arc::new(Shared::new(&self.plan, self.scale, &self.recorder, hello, resources));
+
+        let mut orders = Vec::new();
+        let mut tasks = Vec::new();
+        for (client, adapter) in adapters.into_iter().enumerate() {
+            let (sender, receiver) = mpsc::channel(MAX_ORDERS);
+            let worker = Worker::new(client, adapter, Arc::clone(&shared), receiver);
+            orders.push(sender);
+            tasks.push(tokio::spawn(worker.run()));
+        }
+        RunningWorkers { shared, orders, tasks }
+    }
+
+    /// Runs the warm-up, the faults and the recovery. `keys` has the Redis key of each resource.
+    ///
+    /// ```text
+    /// | warm-up | before_ms | faults, for at least during_ms | after_ms | recovery |
+    /// |<------------- the workers contend for locks ------------------->|
+    /// ```
+    ///
+    /// The three times come from the plan.
+    async fn run_phases(
+        &self,
+        running: RunningWorkers,
+        keys: &[String],
+    ) -> Result<FinishedWorkload, RunError> {
+        if let Err(error) = running.warm_up(self.scale.of(MAX_WARM_UP)).await {
+            return self.finish_without_faults(running, error).await;
+        }
+
+        let context = self.fault_context(&running, keys);
+        sleep(millis(self.plan.work.before_ms)).await;
+        let fault_phase = self.run_fault_phase(&running.shared, &context).await?;
+        sleep(millis(self.plan.work.after_ms)).await;
+
+        let mut workers = running.stop().await?;
+        let demands = self.check_recovery(&mut workers, keys.len()).await;
+        self.release_late_if_calm(&mut workers).await;
+
+        Ok(FinishedWorkload { workers, warm_up_error: None, fault_phase, demands })
+    }
+
+    /// Ends a run whose warm-up has failed. Faults would prove nothing, so their phase is empty.
+    async fn finish_without_faults(
+        &self,
+        running: RunningWorkers,
+        warm_up_error: String,
+    ) -> Result<FinishedWorkload, RunError> {
+        sleep(millis(self.plan.work.before_ms)).await;
+        let began = self.begin_fault_phase(&running.shared);
+        let healed = self.end_fault_phase().await?;
+        sleep(millis(self.plan.work.after_ms)).await;
+
+        Ok(FinishedWorkload {
+            workers: running.stop().await?,
+            warm_up_error: Some(warm_up_error),
+            fault_phase: FaultPhase { faults: Vec::new(), during: began..healed },
+            demands: Vec::new(),
+        })
+    }
+
+    /// Gives the faults access to the nodes, the network and the workers.
+    fn fault_context(&self, running: &RunningWorkers, keys: &[String]) -> Arc<FaultContext> {
+        Arc::new(FaultContext {
+            faults: self.plan.faults.clone(),
+            nodes: self.nodes.clone(),
+            nodes_in_use: self.plan.shape.nodes.into(),
+            network: Arc::clone(&self.network),
+            keys: keys.to_vec(),
+            // The keys are known and in the default database, so no filter has to find them.
+            database: 0,
+            filter: None,
+            cues: Arc::clone(&running.shared.cues),
+            clients: running.tasks.len(),
+            orders: running.orders.clone(),
+            recorder: Arc::clone(&self.recorder),
+            // A run waits for the end of all faults, and needs no notice of their effects.
+            effect_sender: None,
+        })
+    }
+
+    /// Injects and heals the faults.
+    async fn run_fault_phase(
+        &self,
+        shared: &Shared,
+        context: &Arc<FaultContext>,
+    ) -> Result<FaultPhase, RunError> {
+        // Begin an outage of the nodes while a lock is held, so that it tests an extension too.
+        if self.scenario.is_outage && shared.can_extend {
+            shared.outage_start.wait_for_holder(self.scale.of(SIGNAL_TIMEOUT)).await;
+        }
+
+        let began = self.begin_fault_phase(shared);
+        let min_duration = sleep(millis(self.plan.work.during_ms));
+        let (faults, ()) = tokio::join!(inject::inject_all(context), min_duration);
+        let healed = self.end_fault_phase().await?;
+
+        Ok(FaultPhase { faults, during: began..healed })
+    }
+
+    /// Tells the workers that the faults begin, and returns the time.
+    fn begin_fault_phase(&self, shared: &Shared) -> Duration {
+        let began = self.recorder.now();
+        shared.cues.begin_fault_phase();
+        // To test validity, workers keep the locks that they get in this window until they expire.
+        if let Some(window) = self.long_hold_window(began) {
+            shared.long_holds.request(window);
+        }
+        began
+    }
+
+    /// Heals the network, and returns the time.
+    async fn end_fault_phase(&self) -> Result<Duration, RunError> {
+        let network = Arc::clone(&self.network);
+        spawn_blocking(move || network.heal()).await.unwrap_or(Ok(()))?;
+
+        let healed = self.recorder.now();
+        self.recorder.note(healed, Process::Harness, What::Healed);
+        Ok(healed)
+    }
+
+    /// Checks recovery after the faults: each client in turn must acquire each free lock.
+    async fn check_recovery(&self, workers: &mut [Worker], resources: usize) -> Vec<Demand> {
+        let time_limit = self.scale.max_progress(&self.plan);
+        let mut demands = Vec::new();
+
+        for resource in 0..resources {
+            for worker in workers.iter_mut().filter(|worker| worker.is_usable()) {
+                let demand = worker.demand_lock(resource, self.recorder.now() + time_limit).await;
+                let has_failed = demand.granted.is_none();
+                demands.push(demand);
+
+                // One failure decides the run, and each takes seconds.
+                if has_failed {
+                    return demands;
+                }
+            }
+        }
+        demands
+    }
+
+    /// Returns the time in which each grant begins a long hold, if the scenario tests validity.
+    ///
+    /// Slow links and drifting clocks can make keys expire earlier than a client expects. That
+    /// shows only in a *long hold*: a lock that is granted under those faults, and held until it
+    /// expires.
+    ///
+    /// For example, with a ttl of 500 ms, links are slowed by 40 ms from 0 to 900 ms. Grants count
+    /// from 105 ms (80 ms for a round trip, and 25 ms to inject the faults) until 900 ms.
+    fn long_hold_window(&self, faults_began: Duration) -> Option<Range<Duration>> {
+        if self.scenario.focus != Focus::Validity {
+            return None;
+        }
+
+        let offsets = grants_under_faults(&self.plan);
+        Some(faults_began + offsets.start..faults_began + offsets.end)
+    }
+
+    /// Starts polling `keys` on all nodes, and watching for stalls.
+    fn start_observers(&self, keys: &[String], hello: &Hello) -> Result<Observers, RunError> {
+        let guard = if hello.can(Ability::Guard) { Guard::On } else { Guard::Off };
+        let origin = self.recorder.instant(Duration::ZERO);
+        let watch = Watch::start(&self.nodes, keys.to_vec(), origin, guard)?;
+        let pulse = Pulse::start(Arc::clone(&self.recorder));
+
+        // The scheduler favors a mostly idle thread, so `pulse` can miss stalls of the busy thread
+        // that runs all proxies. Ping that thread through any two links, since a command needs it
+        // twice: for the request and for the reply.
+        let proxies = Arc::clone(&self.network);
+        let round_trip = move || proxies.links().take(2).for_each(|link| drop(link.ping()));
+        let proxy_pulse = Pulse::start_with_probe(Arc::clone(&self.recorder), round_trip);
+
+        Ok(Observers { watch, pulse, proxy_pulse })
+    }
+
+    /// Stops the observers, and joins what they, the proxies and the clients have seen.
+    async fn collect(
+        &self,
+        observers: Observers,
+        workload: FinishedWorkload,
+        keys: &[String],
+        hello: &Hello,
+    ) -> (Record, Context) {
+        let events = self.recorder.events();
+        let harness_stalls = observers.pulse.stop();
+        let poll_times = observers.watch.looks();
+        let proxy_stalls = observers.proxy_pulse.stop();
+
+        let mut record = Record {
+            // The judge excuses only the stalls of the harness.
+            stalls: harness_stalls.clone(),
+            demands: workload.demands,
+            ..self.read_calls(events, workload.fault_phase, hello)
+        };
+        // Require no grants during the faults if a correct client may have had none: a failed
+        // warm-up may be due to a busy machine, and a stretched delay may exceed a fixed timeout.
+        if workload.warm_up_error.is_some() || self.has_stretched_delay() {
+            record.waive_progress();
+        }
+
+        let watch = observers.watch;
+        let key_changes = spawn_blocking(move || watch.stop()).await.unwrap_or_default();
+        let polls = (&key_changes[..], &poll_times[..]);
+        // A batch carries the commands of several locks. This splits each batch into those.
+        let log = self.network.log().without_batches();
+        // `Traffic` matches the polls with the commands, to learn which client owns each key.
+        let traffic =
+            Traffic::new(&self.plan, keys, polls, &log.commands, &record.acquires, &record.faults);
+        self.add_evidence(&mut record, &traffic);
+
+        let mut context = self.describe_traffic(&record, &traffic);
+        context.outputs = workload.workers.into_iter().map(Worker::into_output).collect();
+        context.warm_up_error = workload.warm_up_error;
+        context.is_log_truncated = log.missed > 0;
+        context.stalls = [proxy_stalls, harness_stalls].concat();
+
+        add_errors(&mut record, &context.outputs);
+        (record, context)
+    }
+
+    /// Begins a record with the clients' calls and the faults. The run ends now.
+    fn read_calls(&self, events: Vec<Event>, fault_phase: FaultPhase, hello: &Hello) -> Record {
+        let FaultPhase { faults, during } = fault_phase;
+        let record =
+            Record::read(self.scenario, &self.plan, &hello.abilities, events, faults, during);
+        Record { ended: self.recorder.now(), ..record }
+    }
+
+    /// Begins a context with what the commands and the keys reveal.
+    fn describe_traffic(&self, record: &Record, traffic: &Traffic<'_>) -> Context {
+        Context {
+            traffic_events: traffic.events(&record.acquires, record.ended),
+            foreign_writes: traffic.foreign_writes(record),
+            unsafe_commands: if self.is_calm() { traffic.mistakes() } else { Vec::new() },
+            keys: traffic.key_kind,
+            ..Context::default()
+        }
+    }
+
+    /// Whether a link is slower than planned, because all times were stretched for a slow machine.
+    fn has_stretched_delay(&self) -> bool {
+        // A scale has a ttl only if it changes the default one.
+        let is_stretched = self.scale.ttl().is_some();
+        let mut faults = self.plan.faults.iter();
+        is_stretched && faults.any(|fault| matches!(fault.kind, FaultKind::Slow { .. }))
+    }
+
+    /// Adds what was seen on the nodes and in the proxies: the states of the keys, more exact times
+    /// for each acquire, and the evidence that each fault has affected a client.
+    fn add_evidence(&self, record: &mut Record, traffic: &Traffic<'_>) {
+        // A library for a single server uses only the first node, which is then its majority.
+        record.nodes = traffic.used_nodes();
+        record.kept = traffic.certain_intervals();
+
+        for acquire in &mut record.acquires {
+            traffic.record_majority_times(acquire);
+            // The harness imitates a slow client clock by recording longer leases. Undo that if the
+            // client's timer, which runs at normal speed, has ended the lock sooner.
+            traffic.unstretch_if_ended_by_timer(acquire);
+        }
+
+        for (fault, injected) in self.plan.faults.iter().zip(&mut record.faults) {
+            let was_injected = injected.trouble.is_none();
+            if was_injected && injected.evidence.is_none() {
+                injected.evidence = traffic.evidence(fault, injected);
+            }
+        }
+    }
 }
 
 /// Whether some node has one of `keys`. A node that does not answer counts as having none.
@@ -137,4 +524,115 @@ fn has_any_key(nodes: &[Arc<dyn Node>], keys: &[String]) -> bool {
 
 fn millis(count: u32) -> Duration {
     Duration::from_millis(count.into())
+}
+
+/// The workers while they run, one for each client.
+struct RunningWorkers {
+    shared: Arc<Shared>,
+    /// The channels through which faults pause or kill each client. Closing one aborts its worker.
+    orders: Vec<mpsc::Sender<Order>>,
+    tasks: Vec<JoinHandle<Worker>>,
+}
+
+impl RunningWorkers {
+    /// Waits until each client has had a lock. The error is a message for the user.
+    async fn warm_up(&self, max_wait: Duration) -> Result<(), String> {
+        let clients = self.tasks.len();
+        let deadline = Instant::now() + max_wait;
+
+        loop {
+            let ready = self.shared.lifecycle.warmed_up_clients();
+            if ready >= clients {
+                return Ok(());
+            }
+
+            let have_all_stopped = self.tasks.iter().all(JoinHandle::is_finished);
+            if have_all_stopped || Instant::now() >= deadline {
+                return Err(format!(
+                    "only {ready} of {clients} clients were granted a lock on healthy nodes"
+                ));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Lets each worker finish its current lock. The clients' processes keep running.
+    async fn stop(self) -> Result<Vec<Worker>, RunError> {
+        self.shared.lifecycle.stop();
+
+        let mut workers = Vec::new();
+        for task in self.tasks {
+            workers.push(task.await.map_err(|error| RunError::Plan(error.to_string()))?);
+        }
+        Ok(workers)
+    }
+}
+
+/// The workers after their run, and what was done to them.
+struct FinishedWorkload {
+    workers: Vec<Worker>,
+    /// Why the warm-up failed, in which case no faults were injected. `None` if it succeeded.
+    warm_up_error: Option<String>,
+    fault_phase: FaultPhase,
+    /// The acquires of the recovery phase, each of which had to succeed.
+    demands: Vec<Demand>,
+}
+
+/// The faults as they were injected, and the time from the start of their phase until the healing.
+struct FaultPhase {
+    faults: Vec<FaultRecord>,
+    during: Range<Duration>,
+}
+
+/// Returns when a lock has to be granted so that all faults affect its validity. The times count
+/// from the start of the fault phase.
+fn grants_under_faults(plan: &Plan) -> Range<Duration> {
+    // It takes a moment to change the clocks of all nodes.
+    let injection_time = plan.ttl() / 20;
+    let all_in_effect = plan.faults.iter().map(affects_grants_from).max().unwrap_or_default();
+    let start = all_in_effect + injection_time;
+
+    let delays = plan.faults.iter().filter(|fault| matches!(fault.kind, FaultKind::Slow { .. }));
+    let first_delay_end = delays.map(|fault| millis(fault.at_ms) + millis(fault.for_ms)).min();
+    match first_delay_end {
+        // A link has to be slow only until the grant.
+        Some(end) => start..end,
+        // A clock has to drift during the hold as well, so take only the early grants.
+        None => start..start + plan.ttl(),
+    }
+}
+
+/// Returns the time from which `fault` has affected each lock that is granted.
+fn affects_grants_from(fault: &Fault) -> Duration {
+    let start = millis(fault.at_ms);
+    let FaultKind::Slow { by_us } = fault.kind else { return start };
+
+    // An attempt that began just before a link became slow is granted up to a round trip later.
+    let round_trip = 2 * Duration::from_micros(by_us.into());
+    start + round_trip
+}
+
+/// The threads that watch the keys on the nodes, and detect stalls of the harness and its proxies.
+///
+/// A run has four sources. Workers record the clients' calls, the proxies log their commands, a
+/// `Watch` polls the keys on the nodes, and a `Pulse` notices stalls. The judge's input goes into a
+/// `Record`, and the rest into a `Context`.
+struct Observers {
+    watch: Watch,
+    pulse: Pulse,
+    proxy_pulse: Pulse,
+}
+
+/// Adds the clients' reasons to the acquires that failed.
+fn add_errors(record: &mut Record, outputs: &[Output]) {
+    for acquire in &mut record.acquires {
+        let End::Rejected { at, kind, text } = &mut acquire.end else { continue };
+        let failed_calls = &outputs[acquire.client].failed_calls;
+
+        // The worker gave the event and its error the same time, which identifies the call.
+        if let Some(call) = failed_calls.iter().find(|call| call.at == *at) {
+            *kind = call.failure.kind;
+            text.clone_from(&call.failure.text);
+        }
+    }
 }

@@ -1,7 +1,6 @@
 //! The building blocks from which `faults` puts together the faults of each scenario.
 //!
-//! A fault starts `at_ms` after its trigger (`Cue`), and lasts `for_ms`. The trigger is the start
-//! of the fault phase, or a step of client 0: it is about to acquire, or has just got the lock.
+//! A fault starts `at_ms` after its cue, and lasts `for_ms`.
 
 use std::ops::RangeInclusive;
 

@@ -1,8 +1,7 @@
 //! Runs all clients in one child process, where leaks can be measured and locks checked at once.
 //!
 //! This is the child's side of the stress test. The parent injects the faults, and controls the
-//! child through standard input, as `protocol` describes. Each client is driven by a *worker* task,
-//! which reports its steps to the *judge*. The judge records each violation as a *finding*.
+//! child through standard input, as `protocol` describes.
 
 mod worker;
 

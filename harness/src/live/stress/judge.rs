@@ -1,7 +1,7 @@
 //! Checks each grant and each access to a resource as it happens.
 //!
 //! The workers of the stress test report their steps here. The rules are in `crate::judge`; this
-//! module applies them to each resource, and collects the violations as *findings*.
+//! module applies them to each resource, and collects the findings.
 //!
 //! All clients run in one process, so the checks need no tolerance for delays in pipes or
 //! scheduling.

@@ -3,8 +3,8 @@
 //! During the stress test, this task reads the keys of held locks directly from the nodes. So it
 //! detects an unsafe lock even if no second client happens to take it.
 //!
-//! A node *protects* the holder if its lock key contains the holder's random *token*, or if it
-//! grants no locks at all. A check has three steps:
+//! A node *protects* the holder if its lock key contains the holder's token, or if it grants no
+//! locks at all. A check has three steps:
 //!
 //! 1. Poll all nodes twice. They answer at different times, but a removed token never returns. So
 //!    all nodes that lack it in both answers lacked it at the same moment, between the polls.

@@ -73,7 +73,7 @@ impl<'a> Traffic<'a> {
 
     /// Returns the commands of a call's last attempt.
     ///
-    /// Each new *token*, the value that the client stores in the key, begins an attempt.
+    /// Each new token begins an attempt.
     fn last_attempt(&self, call: &Call) -> Vec<&'a LoggedCommand> {
         let mut tokens = Vec::new();
         let mut attempt = Vec::new();

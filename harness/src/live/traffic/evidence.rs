@@ -1,7 +1,6 @@
 //! Confirms from the log of Redis commands that a fault of a `live` run has had an effect.
 //!
-//! A paused node or a cut link tests nothing if no client used it at the time. *Evidence* is a
-//! short phrase for the report that says what the fault has hit.
+//! A paused node or a cut link tests nothing if no client used it at the time.
 
 use std::ops::Range;
 use std::time::Duration;

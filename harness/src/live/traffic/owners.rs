@@ -1,8 +1,8 @@
 //! Decides which client owns each lock key that was seen in a `live` run.
 //!
-//! A *sighting* is a poll that found a key changed. Most libraries store a unique *token* in the
-//! key, so its owner is the client that sent this token. Others store a counter or a constant. The
-//! harness detects that, and then skips the checks that need to know the owner.
+//! Most libraries store a unique token in the key, so its owner is the client that sent this token.
+//! Others store a counter or a constant. The harness detects that, and then skips the checks that
+//! need to know the owner.
 
 use std::collections::HashSet;
 

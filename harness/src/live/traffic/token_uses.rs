@@ -1,7 +1,6 @@
 //! Works out which acquire of a `live` run was using a token at a given time.
 //!
-//! An *acquire* is one request of the harness for a lock. A *token* is the value that the client
-//! stores in the lock's key. Most clients draw fresh tokens for each acquire, but some reuse one.
+//! Most clients draw fresh tokens for each acquire, but some reuse one.
 //!
 //! So a command with the token of an earlier acquire can mean two things. If the client's current
 //! acquire has a fresh token, the command is just late, and belongs to the earlier acquire.

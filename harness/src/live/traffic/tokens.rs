@@ -1,7 +1,7 @@
 //! Finds the tokens in the Redis commands and in the keys of a `live` run.
 //!
-//! A *token* is the value that a client stores in the key of its lock. Clients do not report their
-//! tokens, and each library has its own scripts, so the harness guesses which argument is one.
+//! Clients do not report their tokens, and each library has its own scripts, so the harness guesses
+//! which argument is one.
 
 use super::Traffic;
 use super::token_uses::TokenUse;

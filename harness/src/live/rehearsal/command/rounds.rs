@@ -1,13 +1,14 @@
 //! Injects faults repeatedly while `redlatch-harness rehearse` runs a user's program.
 //!
-//! A *round* injects all faults of the plan once. The harness does not control when the program
-//! takes its locks, so a fixed schedule could miss them all. Instead, the first round waits for the
-//! program's first Redis command, and faults that have to hit a holder wait until a lock is held.
-//! Between the rounds, the program gets time to recover.
+//! The harness does not control when the program takes its locks, so a fixed schedule could miss
+//! them all. Instead, the first round waits for the program's first Redis command, and faults that
+//! have to hit a holder wait until a lock is held. Between the rounds, the program gets time to
+//! recover.
 //!
 //! The held lock that a round aims at is its *victim*. Meanwhile, an *observer* polls the keys of
-//! the *timeline*, the report's picture of who held which lock.
+//! the timeline.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,31 +16,51 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::round_log::RoundLog;
-use super::trigger::{Interception, Trigger};
-use super::victim::{Victim, VictimSearch};
-use super::{plans, program};
+use super::{POLL_INTERVAL, is_harmless};
+use crate::live::count;
 use crate::live::inject::{self, FaultContext};
 use crate::live::node::Node;
+use crate::live::observe::Sighting;
 use crate::live::plan::{Cue, Fault, Plan};
+use crate::live::proxy::{self, Match, Rule, Then};
 use crate::live::record::Recorder;
 use crate::live::rehearsal::activity::{Activity, Key};
-use crate::live::rehearsal::{CLIENTS, Rehearsal, destroys_locks_at_once};
+use crate::live::rehearsal::{CLIENTS, ONLY_CLIENT, Rehearsal, destroys_locks_at_once};
 use crate::live::run::RunError;
 use crate::live::scenario::Scenario;
 use crate::plan::FaultKind;
 
 /// The minimum pause between two rounds of faults.
 const MIN_PAUSE: Duration = Duration::from_millis(500);
+
 /// How many times longer a pause is than the round and the pause before it.
 const PAUSE_FACTOR: u32 = 2;
+
 /// How long the observer of keys needs for a new one: a poll to learn of it, and one to read it.
-const OBSERVER_DELAY: Duration = program::POLL_INTERVAL.saturating_mul(2);
+const OBSERVER_DELAY: Duration = POLL_INTERVAL.saturating_mul(2);
+
 /// The pause between two searches for a held lock.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(1);
+
 /// How far a clock jumps beyond the whole seconds that a lock has left.
 const JUMP_MARGIN_SECS: i64 = 2;
+
 const MICROS_PER_SEC: i64 = 1_000_000;
+
+/// How long the first command is held back, so that the faults affect even a program that takes a
+/// single lock. It is far below the timeouts of clients.
+const HEAD_START: Duration = Duration::from_millis(10);
+
+/// The reply of `PTTL` for a key that never expires.
+const NO_TTL: i64 = -1;
+
+/// Returns the time that a key has left, and a digest of its value, whatever its type.
+const READ_TTL_AND_DIGEST: &str =
+    "return {redis.call('PTTL', KEYS[1]), redis.sha1hex(redis.call('DUMP', KEYS[1]) or '')}";
+
+/// Deletes a key if its value still has the given digest.
+const DELETE_IF_SAME: &str = "if redis.sha1hex(redis.call('DUMP', KEYS[1]) or '') == ARGV[1] then \
+                              redis.call('DEL', KEYS[1]) end";
 
 /// Injects the faults of a plan in repeated rounds.
 pub(super) struct Rounds<'a> {
@@ -76,7 +97,7 @@ impl<'a> Rounds<'a> {
         faults.retain(|fault| fault.kind != FaultKind::OccupyKey);
 
         let scenario = Scenario::named(&plan.scenario);
-        let allows_progress = scenario.is_some_and(|scenario| plans::is_harmless(scenario, plan));
+        let allows_progress = scenario.is_some_and(|scenario| is_harmless(scenario, plan));
 
         Self {
             cluster,
@@ -275,8 +296,260 @@ impl<'a> Rounds<'a> {
     }
 }
 
+/// The Redis command of the program that starts the faults.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Trigger {
+    /// The first command of any kind, which is usually part of the handshake.
+    AnyCommand,
+    /// The first command that uses a lock.
+    LockCommand,
+}
+
+impl Trigger {
+    /// Waits until the program has sent such a command. Returns at once if it already has.
+    pub(super) async fn wait(self, activity: &watch::Sender<Activity>) {
+        let is_triggered = match self {
+            Self::AnyCommand => Activity::has_any_command,
+            Self::LockCommand => Activity::has_lock_command,
+        };
+        // The wait cannot fail, because `activity` keeps the channel open.
+        drop(activity.subscribe().wait_for(is_triggered).await);
+    }
+
+    /// Selects such commands for a rule. Even a clone of `Activity` knows the locks found later.
+    fn matching_commands(self, activity: Activity) -> Match {
+        match self {
+            Self::AnyCommand => Match::any(),
+            Self::LockCommand => {
+                Match::any().when(move |command| activity.roles().is_lock_command(command))
+            }
+        }
+    }
+}
+
+/// The rounds so far.
+///
+/// All times count from the start of the run.
+#[derive(Default)]
+pub(super) struct RoundLog {
+    /// When each round began and ended.
+    pub(super) spans: Vec<Range<Duration>>,
+    /// How many rounds have taken effect.
+    pub(super) effective_rounds: usize,
+    /// The keys of the locks that faults have hit.
+    pub(super) hit_keys: Vec<String>,
+    /// When the first fault that can destroy a lock began. `None` until then.
+    pub(super) destructive_since: Option<Duration>,
+    /// When the replica replaced the first node. `None` until then.
+    failover_at: Option<Duration>,
+}
+
+impl RoundLog {
+    /// Returns a sentence about the faults up to the time `end`.
+    pub(super) fn describe(&self, faults: &[Fault], end: Duration) -> String {
+        let (Some(last), Some(fault)) = (self.spans.last(), faults.first()) else {
+            return "The servers were healthy all the time".to_owned();
+        };
+
+        let lengths = self.spans.iter().map(|span| span.end.min(end).saturating_sub(span.start));
+        let total = lengths.sum::<Duration>().as_secs_f64();
+        let at_the_end = match end.checked_sub(last.end) {
+            Some(healthy) => {
+                format!("the servers had been healthy for {:.1} s", healthy.as_secs_f64())
+            }
+            None => "it was still going on".to_owned(),
+        };
+        format!(
+            "The fault ({fault}) came {} and lasted {total:.1} s in all. At the end, {at_the_end}",
+            count(self.spans.len(), "time")
+        )
+    }
+
+    /// Attributes the polls of the replica to node 0, which it has replaced. Drops those from
+    /// before the failover, when the program could not reach the replica.
+    pub(super) fn merge_replica_sightings(&self, sightings: &mut Vec<Sighting>, node_count: usize) {
+        sightings.retain_mut(|sighting| {
+            // The replica's index follows those of the nodes.
+            if sighting.node < node_count {
+                return true;
+            }
+
+            sighting.node = 0;
+            let answered_at = sighting.until;
+            self.failover_at.is_some_and(|failover_at| answered_at >= failover_at)
+        });
+    }
+}
+
 /// Whether this fault can remove a lock before its holder expects it to expire.
 const fn can_destroy_locks(fault: &Fault) -> bool {
     destroys_locks_at_once(fault)
         || matches!(fault.kind, FaultKind::Failover | FaultKind::Rate { .. })
+}
+
+/// The rules that keep the trigger from reaching the nodes before the faults do.
+///
+/// The faults take a moment to come into effect, in which a short program could finish. So the
+/// proxies intercept the command that triggers them.
+#[derive(Default)]
+struct Interception {
+    /// The rules that hold back the first command on a link.
+    holding_rules: Vec<Rule>,
+    /// The rules that drop lock commands on the links that are about to refuse connections.
+    dropping_rules: Vec<Rule>,
+}
+
+impl Interception {
+    /// Adds a rule to each link.
+    fn start(
+        cluster: &Rehearsal,
+        activity: &watch::Sender<Activity>,
+        trigger: Trigger,
+        faults: &[Fault],
+    ) -> Self {
+        let mut holding_rules = Vec::new();
+        let mut dropping_rules = Vec::new();
+
+        for (node, link) in cluster.network.links().enumerate() {
+            let commands = trigger.matching_commands(activity.borrow().clone());
+            if trigger == Trigger::LockCommand && will_refuse_connections(node, faults) {
+                // A held acquire would still arrive, and its key would outlast the outage.
+                let drop_and_reset = proxy::Fault::DropRequest(Then::Reset);
+                dropping_rules.push(link.inject(commands, drop_and_reset));
+            } else {
+                let first_command = commands.nth(1);
+                holding_rules.push(link.inject(first_command, proxy::Fault::HoldRequest));
+            }
+        }
+        Self { holding_rules, dropping_rules }
+    }
+
+    /// Gives the faults time to begin, and then forwards the commands that were held back.
+    async fn release_after_head_start(&mut self) {
+        sleep(HEAD_START).await;
+        for rule in self.holding_rules.drain(..) {
+            rule.release();
+        }
+    }
+
+    /// Lets lock commands pass again. Call this when the faults have ended.
+    fn stop_dropping(&mut self) {
+        for rule in self.dropping_rules.drain(..) {
+            rule.release();
+        }
+    }
+}
+
+fn will_refuse_connections(node: usize, faults: &[Fault]) -> bool {
+    let mut refusals = faults.iter().filter(|fault| fault.kind == FaultKind::Refuse);
+    refusals.any(|fault| fault.target.is_link(ONLY_CLIENT, node))
+}
+
+/// A lock whose key is on a majority of the nodes.
+struct Victim {
+    key: Key,
+    /// The time that the key has left on the first node. `None` if it never expires.
+    ttl: Option<Duration>,
+}
+
+/// The content of a key on one node.
+struct StoredValue {
+    ttl: Option<Duration>,
+    digest: String,
+}
+
+/// Searches the nodes for a held lock that the faults of a plan can destroy.
+///
+/// Faults that destroy a lock hit the first node. A holder that has its key on all five nodes would
+/// survive that. So the key is first deleted from two *spare nodes*, which leaves the holder a bare
+/// majority that depends on the first node.
+#[derive(Clone)]
+struct VictimSearch {
+    nodes: Vec<Arc<dyn Node>>,
+    spare_nodes: Vec<usize>,
+    has_clock_jump: bool,
+}
+
+impl VictimSearch {
+    fn new(nodes: &[Arc<dyn Node>], plan: &Plan) -> Self {
+        let spare_nodes = (0..nodes.len()).filter(|node| is_spare(*node, plan)).collect();
+        let has_clock_jump =
+            plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Jump { .. }));
+        Self { nodes: nodes.to_vec(), spare_nodes, has_clock_jump }
+    }
+
+    /// Finds the latest held lock that the first node has, and deletes it from the spare nodes if
+    /// the holder can do without them. Blocks while it queries the nodes.
+    fn find_and_weaken(&self, activity: &Activity) -> Option<Victim> {
+        activity
+            .latest_locks
+            .iter()
+            // Locks are guessed from commands, and a key may have turned out to be a counter.
+            .filter(|key| activity.roles().is_lock(&key.name))
+            .find_map(|key| self.weaken_if_held(key, activity.majority()))
+    }
+
+    /// Makes a victim of `key`, if both the first node and a majority have it.
+    fn weaken_if_held(&self, key: &Key, majority: usize) -> Option<Victim> {
+        let StoredValue { ttl, digest } = self.read_destructible(self.nodes.first()?, key)?;
+
+        let values: Vec<_> =
+            self.nodes.iter().map(|node| self.read_destructible(node, key)).collect();
+        let nodes_with_key = values.iter().flatten().count();
+        if nodes_with_key < majority {
+            return None;
+        }
+
+        // It is the fault that has to take the majority away, and not this preparation.
+        if self.can_do_without_spare_nodes(&values, &digest) {
+            self.delete_from_spare_nodes(key, &digest)?;
+        }
+        Some(Victim { key: key.clone(), ttl })
+    }
+
+    /// Returns the value of `key` on a node, if it has one that the faults can destroy.
+    fn read_destructible(&self, node: &Arc<dyn Node>, key: &Key) -> Option<StoredValue> {
+        let value = read_key(node, key)?;
+        // A clock jump does nothing to a key that never expires.
+        let is_immune = self.has_clock_jump && value.ttl.is_none();
+        if is_immune { None } else { Some(value) }
+    }
+
+    /// Whether each node, apart from the spare ones, has the value with this digest.
+    fn can_do_without_spare_nodes(&self, values: &[Option<StoredValue>], digest: &str) -> bool {
+        values.iter().enumerate().all(|(node, value)| {
+            let has_value = value.as_ref().is_some_and(|value| value.digest == digest);
+            has_value || self.spare_nodes.contains(&node)
+        })
+    }
+
+    /// Deletes the value with this digest. Returns `None` if a node fails.
+    fn delete_from_spare_nodes(&self, key: &Key, digest: &str) -> Option<()> {
+        let delete = ["EVAL", DELETE_IF_SAME, "1", &key.name, digest];
+        for node in &self.spare_nodes {
+            self.nodes[*node].query_in::<()>(key.database, &delete).ok()?;
+        }
+        Some(())
+    }
+}
+
+/// Returns `None` if the key is missing, or the node does not answer.
+fn read_key(node: &Arc<dyn Node>, key: &Key) -> Option<StoredValue> {
+    let (ttl_ms, digest): (i64, String) =
+        node.query_in(key.database, &["EVAL", READ_TTL_AND_DIGEST, "1", &key.name]).ok()?;
+    if ttl_ms == NO_TTL {
+        return Some(StoredValue { ttl: None, digest });
+    }
+
+    // Any other negative reply means that the key is missing.
+    let ttl = Duration::from_millis(u64::try_from(ttl_ms).ok()?);
+    Some(StoredValue { ttl: Some(ttl), digest })
+}
+
+/// Whether the plan denies the holder the vote of this node.
+///
+/// In other runs, `OccupyKey` does that by setting the key before the client does. The keys of the
+/// user's program are not known in advance, so here they are deleted afterwards instead.
+fn is_spare(node: usize, plan: &Plan) -> bool {
+    plan.faults.iter().any(|fault| fault.kind == FaultKind::OccupyKey && fault.target.is_node(node))
 }

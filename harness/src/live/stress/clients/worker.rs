@@ -1,11 +1,10 @@
 //! One client of the stress test, which takes locks and uses them in random ways.
 //!
 //! In each *turn*, the worker acquires a lock, reads the resource that it protects, holds the lock
-//! for a while, writes, and releases. It reports each step to the *judge*, which all workers share
-//! and which detects violations. A *planted* bug is a deliberate one that the test must detect.
+//! for a while, writes, and releases. It reports each step to the judge, which all workers share.
 //!
 //! The judge also plays the resources. Each is a counter that rejects an access if it has seen a
-//! larger *fence*, the fencing token that grows with each grant. `resource` is always an index.
+//! larger fence. `resource` is always an index.
 
 use std::ops::{Range, RangeTo};
 use std::sync::Arc;
