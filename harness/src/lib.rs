@@ -24,12 +24,13 @@
 //! - A *node* is a Redis server. A *backend* provides the nodes: as processes, as containers, or
 //!   the user's own.
 //! - A *link* joins one client to one node. Its *proxy* logs the commands, and can fail.
-//! - A *token* is the unique value in a lock's key, which identifies its owner.
+//! - A *token* is the unique value in a lock's key, which identifies its owner. A *fence*, or
+//!   fencing token, is a number that grows with each grant.
 //!
 //! ## Runs
 //!
 //! - A *fault* is one thing that goes wrong with a node, a link, a clock or a client. It may wait
-//!   for a *cue*: a step of client 0, such as a grant.
+//!   for a *cue*: a step of client 0, such as a grant. In an *outage*, no client reaches a majority.
 //! - A *scenario* is a named kind of failure, with what must hold in it. From a seed, it draws a
 //!   *plan*: a workload and timed faults. A *run* carries out one plan.
 //! - In the *workload*, a *worker* plays the application of each client. A *hold* lasts from a

@@ -24,11 +24,10 @@ use tokio::time::timeout;
 use self::context::Context;
 #[doc(hidden)]
 pub use self::judged::{Judged, Rigor, Verdict};
-pub(super) use self::stage::MAX_START;
 use self::stage::{MAX_SLOW_START, Recording, Stage};
 use self::verdict::FinishedRun;
 use super::adapter::{
-    Ability, Adapter, AdapterCommand, AdapterError, Hello, Init, Limits, Options,
+    Ability, Adapter, AdapterCommand, AdapterError, Hello, Init, Limits, MAX_START, Options,
 };
 use super::judge::{Finding, Judgement};
 use super::node::{Backend, NodeError, clock};

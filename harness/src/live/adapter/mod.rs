@@ -20,6 +20,7 @@ use std::str::FromStr;
 
 use redlatch::transport::Transport;
 
+pub(super) use self::rules::trial::MAX_START;
 pub use manifest::{AdapterCommand, Install, ManifestError, adapters, folder};
 pub use process::{Adapter, AdapterError, Answer, Loss};
 pub use protocol::{

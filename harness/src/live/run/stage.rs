@@ -24,7 +24,9 @@ use super::pulse::Pulse;
 use super::skew::{self, Skew, find_unreached};
 use super::{POLL_INTERVAL, RunError, Setup, nodes};
 use crate::history::{Event, Process, What};
-use crate::live::adapter::{Ability, Adapter, CLIENT_RATE_VARIABLE, Hello, Init, Options};
+use crate::live::adapter::{
+    Ability, Adapter, CLIENT_RATE_VARIABLE, Hello, Init, MAX_START, Options,
+};
 use crate::live::cues::SIGNAL_TIMEOUT;
 use crate::live::inject::{self, FaultContext};
 use crate::live::judge::CLEAN_UP;
@@ -52,10 +54,6 @@ const MAX_ORDERS: usize = 4;
 /// How long clients may take to get their first lock. They must connect, and a restart guard makes
 /// them wait for a ttl.
 const MAX_WARM_UP: Duration = Duration::from_secs(10);
-
-/// How long a client's process may take to start and connect: interpreters take a second, on a busy
-/// machine more.
-pub(in crate::live) const MAX_START: Duration = Duration::from_secs(30);
 
 /// The nodes, the network and the settings of one run on real servers.
 pub(super) struct Stage<'a> {

@@ -7,7 +7,7 @@
 //! Holds are drawn at random, to exercise the whole client. Three needs of scenarios come first:
 //!
 //! - *Cued faults*, which have waited for this acquire, get the hold that the run's plan names.
-//! - An *outage* of the nodes needs a holder that tries to extend during it.
+//! - An outage needs a holder that tries to extend during it.
 //! - A *validity test* needs locks that expire while they are held, half of them extended.
 
 use std::sync::PoisonError;

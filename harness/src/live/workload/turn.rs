@@ -5,8 +5,7 @@
 //!
 //! - *Cued faults* hit a certain step, such as the grant, which client 0 announces through `Cues`.
 //!   The resource is reserved from the start of the fault phase until that acquire has ended.
-//! - An *outage* cuts all clients off from most nodes, to test an extension by client 0. The rivals
-//!   are excluded for that whole turn.
+//! - An outage tests an extension by client 0. The rivals are excluded for that whole turn.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -15,9 +15,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::trial::{
-    Client, LONG_TTL, NODES, Outcome, RESOURCE, RuleError, RuleResult, START_TIMEOUT,
-};
+use super::trial::{Client, LONG_TTL, MAX_START, NODES, Outcome, RESOURCE, RuleError, RuleResult};
 use crate::live::PATIENCE;
 use crate::live::adapter::{Ability, AdapterCommand, Options};
 use crate::live::finding::Harm;
@@ -163,7 +161,7 @@ async fn start(
     node_timeout: Duration,
 ) -> Result<Client, RuleError> {
     let options = Options { node_timeout: Some(node_timeout), ..Options::default() };
-    Ok(Client::start(adapter, name, urls, options, START_TIMEOUT).await?)
+    Ok(Client::start(adapter, name, urls, options, MAX_START).await?)
 }
 
 /// An imitation of Webdis for one node.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::trial::{Client, NODES, Outcome, RESOURCE, RuleError, RuleResult, START_TIMEOUT};
+use super::trial::{Client, MAX_START, NODES, Outcome, RESOURCE, RuleError, RuleResult};
 use crate::live::PATIENCE;
 use crate::live::adapter::{AdapterCommand, Handle, Options};
 use crate::live::finding::Harm;
@@ -147,7 +147,7 @@ impl Renewal<'_> {
         let options =
             Options { max_ttl: ttl, node_timeout: Some(node_timeout), ..Options::default() };
         let urls: Vec<_> = links.iter().map(Link::url).collect();
-        let mut holder = Client::start(command, "c0", &urls, options, START_TIMEOUT).await?;
+        let mut holder = Client::start(command, "c0", &urls, options, MAX_START).await?;
 
         let max_wait = ttl;
         let reply_timeout = max_wait + PATIENCE;

@@ -15,8 +15,9 @@ use crate::live::node::{NodeError, ask};
 pub(super) const NODES: usize = 3;
 /// The resource that clients lock on such servers.
 pub(super) const RESOURCE: &str = "report";
-/// How long a client may take to start, unless the command sets a limit.
-pub(super) const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a client's process may take to start and connect: interpreters take a second, on a busy
+/// machine more.
+pub(in crate::live) const MAX_START: Duration = Duration::from_secs(30);
 
 /// The ttl of locks that must not expire during a test.
 pub(super) const LONG_TTL: Duration = Duration::from_secs(120);
