@@ -20,6 +20,7 @@ mod scaled_record;
 use std::time::Duration;
 
 use self::liveness::LossReport;
+pub(super) use self::progress::has_too_few_extensions;
 pub(super) use self::scaled_record::ScaledRecord;
 #[doc(hidden)]
 pub use super::finding::{Blame, Cause, Found, Harm, Skipped};

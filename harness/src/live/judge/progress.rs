@@ -51,6 +51,13 @@ pub(super) fn suspect_failing_extensions(record: &ScaledRecord<'_>) -> Option<Fi
     None
 }
 
+/// Whether the progress window has no extension that succeeded, and too few failed ones to judge.
+pub(in crate::live) fn has_too_few_extensions(record: &ScaledRecord<'_>) -> bool {
+    let Some(window) = record.progress_window() else { return false };
+    let ExtensionCounts { succeeded, failed } = count_extensions(record, window);
+    succeeded == 0 && failed < MIN_FAILED_EXTENSIONS
+}
+
 /// Checks that a free lock was granted in time, after all faults had ended.
 fn find_failed_recovery(demand: &Demand) -> Option<Finding> {
     if demand.granted.is_some_and(|granted| granted <= demand.due) {

@@ -30,6 +30,8 @@ pub struct Judged {
     /// The longest stall, if a stall may have decided the run.
     pub stall: Duration,
     pub(in crate::live) doubt: Option<Doubt>,
+    /// Whether chance left too few extensions to judge. That alone makes no run inconclusive.
+    pub(in crate::live) lacks_extensions: bool,
     pub(in crate::live) skipped: Vec<Skipped>,
     pub(super) shape: Shape,
     pub(super) events: Vec<Event>,
@@ -109,6 +111,7 @@ impl Judged {
             elapsed: Duration::ZERO,
             stall: Duration::ZERO,
             doubt: Some(Doubt::new(DoubtKind::Permanent, why)),
+            lacks_extensions: false,
             skipped: Vec::new(),
             shape: Shape::default(),
             events: Vec::new(),

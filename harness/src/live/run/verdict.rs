@@ -15,11 +15,11 @@ use super::judged::Judged;
 use crate::live::adapter::{Ability, Hello};
 use crate::live::finding::{Blame, Finding, Found, Harm, Skipped};
 use crate::live::inject::jumps;
-use crate::live::judge::{Judgement, ScaledRecord, judge_at};
+use crate::live::judge::{Judgement, ScaledRecord, has_too_few_extensions, judge_at};
 use crate::live::plan::Plan;
 use crate::live::record::Record;
 use crate::live::scale::Scale;
-use crate::live::scenario::Scenario;
+use crate::live::scenario::{Group, Scenario};
 use crate::live::traffic::Keys;
 use crate::report::{Fault, Shape};
 
@@ -54,6 +54,12 @@ impl FinishedRun<'_> {
             skipped.push(Skipped::new("A jump of TIME", IMITATED_JUMP));
         }
 
+        let lacks_extensions = self.lacks_extensions();
+        if lacks_extensions {
+            let why = "the client got too few locks during the fault.";
+            skipped.push(Skipped::new("Extensions while a node fails", why));
+        }
+
         Judged {
             plan: self.original_plan.clone(),
             scale: self.scale,
@@ -63,11 +69,18 @@ impl FinishedRun<'_> {
             elapsed: self.elapsed,
             stall: self.context.suspect_stall().unwrap_or_default(),
             doubt,
+            lacks_extensions,
             skipped,
             shape: shape_of(&self),
             events: [self.context.traffic_events.as_slice(), &self.record.events].concat(),
             hello: self.hello,
         }
+    }
+
+    /// With a bare majority left, contending clients often split the votes, and get few locks.
+    fn lacks_extensions(&self) -> bool {
+        let must_extend = self.scenario.group == Group::Node && self.record.can(Ability::Extend);
+        must_extend && !self.context.is_simulated() && has_too_few_extensions(&self.scaled_record())
     }
 
     fn scaled_record(&self) -> ScaledRecord<'_> {
