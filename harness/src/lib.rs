@@ -30,7 +30,8 @@
 //! ## Runs
 //!
 //! - A *fault* is one thing that goes wrong with a node, a link, a clock or a client. It may wait
-//!   for a *cue*: a step of client 0, such as a grant. In an *outage*, no client reaches a majority.
+//!   for a *cue*: a step of client 0, such as a grant. In an *outage*, no client reaches a
+//!   majority of the nodes.
 //! - A *scenario* is a named kind of failure, with what must hold in it. From a seed, it draws a
 //!   *plan*: a workload and timed faults. A *run* carries out one plan.
 //! - In the *workload*, a *worker* plays the application of each client. A *hold* lasts from a
