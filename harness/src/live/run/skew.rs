@@ -180,7 +180,7 @@ mod tests {
         });
         let record = Record { acquires: acquires.collect(), ..Record::default() };
         let output = |text: &str| {
-            let failure = Failure::new("other", text);
+            let failure = Failure { kind: FailureKind::Other, text: text.to_owned() };
             let call = FailedCall { at: Duration::MAX, operation: Operation::Acquire, failure };
             Output { failed_calls: vec![call], ..Output::default() }
         };
