@@ -41,7 +41,16 @@ impl Worker {
             // If a rival took some nodes, even a faulty extension would fail, and so look correct.
             // A rival's retries would also hide when the keys expire, since the harness trusts its
             // polls of a key only between commands.
-            Turn::BeforeOutage => cues.rivals.exclude_during(self.work(turn)).await,
+            Turn::BeforeOutage => {
+                cues.rivals.exclude_during(self.work(turn)).await?;
+                if self.shared.outage_start.is_waiting() {
+                    return Ok(());
+                }
+
+                // The rivals may be stuck on the other resource. Joining them would split the votes
+                // at the end of the outage, and hide a grant that comes too late.
+                self.work(Turn::Targeted).await
+            }
             // Register as a rival, so that client 0 can wait until this client has left.
             Turn::Random(FIRST_RESOURCE) => cues.rivals.join_during(self.work(turn)).await,
             Turn::Targeted | Turn::Random(_) => self.work(turn).await,
