@@ -23,6 +23,8 @@ use super::redact::redact;
 use crate::live::node::clock::forget_shared_memory;
 use crate::live::process::Process;
 
+/// How long to wait for the end of stderr, which a child of the process may keep open.
+const STDERR_TIMEOUT: Duration = Duration::from_millis(200);
 /// The interval at which to check whether the process has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long to wait for a process to exit after its stdout has closed.
@@ -379,6 +381,12 @@ impl Adapter {
     /// Creates the error for a process whose stdout has ended.
     async fn exit_error(&mut self) -> AdapterError {
         let status = self.wait_for_exit(EXIT_TIMEOUT).await;
+
+        // The thread that reads stderr drops its reference when it has the last words.
+        let until = Instant::now() + STDERR_TIMEOUT;
+        while Arc::strong_count(&self.pipes.stderr) > 1 && Instant::now() < until {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
         AdapterError::Died { status, errors: self.errors() }
     }
 
