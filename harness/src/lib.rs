@@ -25,7 +25,8 @@
 //!   the user's own.
 //! - A *link* joins one client to one node. Its *proxy* logs the commands, and can fail.
 //! - A *token* is the unique value in a lock's key, which identifies its owner. A *fence*, or
-//!   fencing token, is a number that grows with each grant.
+//!   fencing token, is a number that grows with each grant. Redlatch's tokens begin with a *nonce*,
+//!   the unique id of one call.
 //!
 //! ## Runs
 //!
@@ -36,7 +37,8 @@
 //!   *plan*: a workload and timed faults. A *run* carries out one plan.
 //! - In the *workload*, a *worker* plays the application of each client. A *hold* lasts from a
 //!   grant to its release.
-//! - A *rule* is a requirement that a *trial* tests with a fixed sequence of calls.
+//! - A *rule* is a requirement that a *trial* tests with a fixed sequence of calls. The judge and
+//!   the proxy have rules of their own: checks of a record, and faults for chosen commands.
 //! - A *rehearsal* runs the user's own code under faults, without an adapter.
 //! - The *pace* is the default timing of a backend. The *scale* is a factor on all times of a plan.
 //! - In a *stall*, the machine is too busy to run the harness, so a correct client can look slow.

@@ -23,11 +23,11 @@ pub(crate) const UNKNOWN: &str = "unknown";
 pub(crate) const COMMAND_FAILS: &str = "command fails";
 /// The failure name if that command is stopped at its timeout.
 pub(crate) const COMMAND_HANGS: &str = "command hangs";
-pub(crate) const TWO_HOLDERS: &str = "two holders";
+pub(crate) const TWO_HOLDERS: &str = Harm::TwoHolders.headline();
 /// Two symptoms of the same bug, which a baseline treats as equal.
 ///
 /// Which one shows depends on whether another client tries to acquire at that moment.
-const EXCLUSION_FAILURES: [&str; 2] = [TWO_HOLDERS, "holder without a majority"];
+const EXCLUSION_FAILURES: [&str; 2] = [TWO_HOLDERS, Harm::NoMajority.headline()];
 
 const HEADER: &str = "\
 # Failures that this project accepts, as SCENARIO: FAILURE. With --baseline, redlatch-harness fails

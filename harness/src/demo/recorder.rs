@@ -4,7 +4,7 @@
 //! grants, reads and writes to a judge. At the end, the record becomes a `Case`.
 //!
 //! One call of `acquire` makes attempts until a majority of the nodes accepts one. A token consists
-//! of the call's unique id (its *nonce*) and the number of the attempt. The history shows it as a
+//! of the call's nonce and the number of the attempt. The history shows it as a
 //! `TokenName`: `c1.3/2` is client 1, third call, second attempt.
 //!
 //! Times of type `u64` are nanoseconds since the run began.

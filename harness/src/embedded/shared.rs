@@ -19,7 +19,7 @@ const MICROS_PER_SECOND: u64 = 1_000_000;
 
 /// How many leading hex digits of a nonce identify the client, and so name its channel.
 const CHANNEL_DIGITS: usize = 16;
-/// The length in hex of a *nonce*, the unique id of one call of `acquire`.
+/// The length of a nonce in hex.
 const NONCE_DIGITS: usize = 32;
 
 /// A node's way of treating commands.

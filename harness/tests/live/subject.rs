@@ -132,10 +132,13 @@ fn all_scenarios_that_apply_are_run_and_one_that_proves_nothing_does_not_pass() 
     let Err(RunError::Unknown(text)) = subject.check_all_scenarios(1) else { panic!("a verdict") };
     let was_run = |name: &&str| text.lines().any(|line| line.starts_with(&format!("{name}, ")));
     let left_out: Vec<_> = SCENARIOS.iter().map(|it| it.name).filter(|it| !was_run(it)).collect();
-    let (impossible, untested) = left_out.split_at(5);
-    assert_eq!(impossible, ["two-hung", "even-split", "clock-drift", "clock-fast", "clock-slow"]);
-    assert_eq!(untested, ["clock-skew"]);
-    let notes = subject.check_scenario("clock-skew", 1).expect("no error").case.proven;
+    let untested = "clock-skew";
+    let impossible = ["two-hung", "even-split", "clock-drift", "clock-fast", "clock-slow"];
+    assert_eq!(
+        left_out.iter().filter(|it| **it != untested).copied().collect::<Vec<_>>(),
+        impossible
+    );
+    let notes = subject.check_scenario(untested, 1).expect("no error").case.proven;
     assert!(notes.is_some_and(|notes| notes.contains("wall clocks of clients were not tested")));
 }
 

@@ -1,6 +1,6 @@
 //! The judge's liveness rules: calls end, locks are granted, and losses and outages are reported.
 //!
-//! This module applies all of them to the record of a run. Those for grants are in `progress`.
+//! The rules for grants are in `progress`.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -8,8 +8,8 @@
 //!
 //! 1. Poll all nodes twice. They answer at different times, but a removed token never returns. So
 //!    all nodes that lack it in both answers lacked it at the same moment, between the polls.
-//! 2. Find the holder's token. The test knows only its *fence*, the number that grows with each
-//!    grant. A key on a node with that fence is the holder's: a later owner would have raised it.
+//! 2. Find the holder's token. The test knows only its fence.
+//!    A key on a node with that fence is the holder's: a later owner would have raised it.
 //! 3. Count the nodes that certainly do not protect the holder. The others must be a majority.
 
 use std::time::Duration;
@@ -32,9 +32,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(2);
 ///
 /// `KEYS[1]` is the lock key, and `KEYS[2]` the fence key.
 ///
-/// A node withholds locks while it may have lost data. `KEYS[3]`, the *marker*, names the server
-/// process that clients last saw, so it is missing or outdated after a flush or a restart. The
-/// client that notices this sets `KEYS[4]`, the *quarantine* key, which outlasts the lost locks.
+/// `KEYS[3]` is the restart guard's marker. A client that finds it missing or outdated sets
+/// `KEYS[4]`, the quarantine key, which outlasts the lost locks.
 const READ_STATE: &str = "
     local marker = redis.call('GET', KEYS[3])
     local is_known = marker and string.find(redis.call('INFO', 'server'), 'run_id:' .. marker, 1, true)

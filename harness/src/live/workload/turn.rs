@@ -1,7 +1,7 @@
-//! One *turn* of a worker: it chooses a resource, acquires its lock, and holds it.
+//! One turn of a worker: it chooses a resource, acquires its lock, and holds it.
 //!
 //! Usually the resource is a random one. But two kinds of fault wait until client 0 locks the first
-//! resource. Its *rivals*, the other clients that want that resource, keep away meanwhile:
+//! resource. Its rivals keep away meanwhile:
 //!
 //! - *Cued faults* hit a certain step, such as the grant, which client 0 announces through `Cues`.
 //!   The resource is reserved from the start of the fault phase until that acquire has ended.
