@@ -1,6 +1,6 @@
 //! Checks that nothing has leaked after all clients of the stress test have ended.
 //!
-//! Their process must be back at its initial number of threads and file descriptors, and the nodes must
+//! Their process must have no more threads and file descriptors than at first, and the nodes must
 //! have no connections or lock keys left. Cleanup runs in the background, so the checks wait for
 //! it.
 
