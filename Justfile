@@ -139,7 +139,7 @@ record-surface: build-commands
 harness +ARGS: build-commands
     target/debug/redlatch-harness {{ ARGS }}
 
-# Measure whether the harness finds planted bugs and spares correct clients: 45 minutes
+# Measure whether the harness finds planted bugs and spares correct clients: 25 minutes a seed
 accuracy *ARGS: build-commands
     python3 harness/accuracy.py {{ ARGS }}
 

@@ -166,6 +166,8 @@ EDITS = {
 }
 # Bugs are sought with as many runs at a time as `live` has; correct clients get a busier machine.
 JOBS, BUSY_JOBS = 2, 4
+# The gate has time for one in three of the clients that suit its sample.
+SAMPLE_STEP = 3
 UNSAFE = ("holder without a majority", "two holders")
 NO_LOCK = ("no lock",)
 NO_EXTENSION = ("extensions of them failed",)
@@ -362,6 +364,8 @@ def find_bugs(seeds: range, is_sample: bool) -> bool:
         return found
 
     chosen = [at for at, bug in enumerate(bugs) if not is_sample or is_in_sample(bug[0], bug[2])]
+    if is_sample:
+        chosen = chosen[::SAMPLE_STEP]
     with ThreadPoolExecutor(BUSY_JOBS if is_sample else JOBS) as pool:
         found = list(pool.map(is_found, [(at, seed) for at in chosen for seed in seeds]))
     print(f"{len(chosen)} bugs were found and named in {sum(found)} of {len(found)} tries")
@@ -371,7 +375,7 @@ def find_bugs(seeds: range, is_sample: bool) -> bool:
 def spare_correct_clients(seeds: range, is_sample: bool) -> bool:
     flags = ["--scenario", "calm"] if is_sample else ["--smoke", "--jobs", str(BUSY_JOBS)]
     verdicts, warned = [], 0
-    styles = STYLES if is_sample else STYLES + ANONYMOUS + BUNDLED
+    styles = STYLES[::SAMPLE_STEP] if is_sample else STYLES + ANONYMOUS + BUNDLED
     runs = [(style, seed) for style in styles for seed in seeds]
     # A smoke run has its own jobs.
     with ThreadPoolExecutor(BUSY_JOBS if is_sample else 1) as pool:
@@ -393,7 +397,7 @@ def spare_correct_clients(seeds: range, is_sample: bool) -> bool:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--sample", action="store_true", help="only what takes seconds")
+    parser.add_argument("--sample", action="store_true", help="the gate's part: about a minute")
     parser.add_argument("--seeds", type=int, default=3, help="how many seeds to try")
     parser.add_argument("--only", choices=["bugs", "correct"], help="one half of the runs")
     args = parser.parse_args()
