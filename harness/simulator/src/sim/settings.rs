@@ -255,7 +255,7 @@ fn delay_spread(shape: &Shape, retries: u32) -> u64 {
     longest_ms.saturating_sub(delay_min_ms.into()) * MILLISECOND
 }
 
-/// What a run adds to the lock's default way of waiting.
+/// The additions of a run to the default way of waiting.
 #[derive(Clone, Copy)]
 enum Variant {
     Nothing,

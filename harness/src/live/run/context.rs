@@ -29,7 +29,7 @@ pub(super) struct Context {
     pub(super) warm_up_error: Option<String>,
     /// Whether the proxies saw more commands than their log can hold.
     pub(super) is_log_truncated: bool,
-    /// What the trials found after the workload.
+    /// The findings of the trials, which follow the workload.
     pub(super) trial_findings: Vec<Found>,
     pub(super) skipped_trials: Vec<Skipped>,
     /// When the machine was too busy to run the harness or its proxies.

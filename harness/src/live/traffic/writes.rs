@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use crate::live::proxy::{Command, LoggedCommand};
 
-/// What a command does to a key without comparing its token.
+/// A change to a key by a command that compares no token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Write {
     Deletion,

@@ -37,7 +37,7 @@ const REPLY_MARGIN: Duration = Duration::from_secs(3);
 
 type Results = Vec<(&'static Rule, RuleResult)>;
 
-/// What the result of a rule adds to a run.
+/// The contribution of one rule to a run.
 enum Entry {
     Found(Found),
     /// The title of what went untested, and the reason.
