@@ -12,7 +12,7 @@ use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId};
 use redlatch_core::wire::{ACQUIRE, EXTEND, MARK, RELEASE, Script};
 use redlatch_core::{Config, Event, Instant, Released, Renewal, Retry, Ttl};
 use redlatch_tests::{
-    Connections, Fault, FaultProxy, Match, Owner, RedisServer, Then, client_builder,
+    Connections, Fault, FaultProxy, Match, Owner, RedisServer, Rule, Then, client_builder,
     in_virtual_time, new_client,
 };
 use tokio::time::sleep;
@@ -40,14 +40,12 @@ fn a_call_outlasts_each_blip_at_each_moment() {
             let scene = Scene::start();
             for (run, moment) in [ACQUIRE, EXTEND, RELEASE, MARK].into_iter().enumerate() {
                 let redlatch = ready(client_builder().node(scene.proxy.url())).await;
-                let call = scene.call(&redlatch, moment);
-                let (is_clean, ()) = join(call, scene.disturb(blip, moment)).await;
+                let is_clean = scene.disturb(scene.call(&redlatch, moment), blip, moment).await;
                 assert!(matches!(is_clean, Ok(true)), "{blip:?}, moment {run}: {is_clean:?}");
             }
 
             for (run, moment) in [ACQUIRE, EXTEND, RELEASE].into_iter().enumerate() {
-                let call = scene.call_endpoint(moment);
-                let (is_clean, ()) = join(call, scene.disturb(blip, moment)).await;
+                let is_clean = scene.disturb(scene.call_endpoint(moment), blip, moment).await;
                 assert!(is_clean, "an endpoint, {blip:?}, moment {run}");
             }
         });
@@ -256,14 +254,19 @@ impl Scene {
         driver.release(lock).await && self.server.owner_of("job") == Owner::Nobody
     }
 
-    /// Lets the blip begin just before the next run of a script.
-    async fn disturb(&self, blip: Blip, moment: Script) {
-        let Self { server, proxy } = self;
+    /// Makes the call, and lets the blip begin just before its first run of a script.
+    async fn disturb<T>(&self, call: impl Future<Output = T>, blip: Blip, moment: Script) -> T {
         let fault = match blip {
             Blip::Refusal | Blip::ForgottenConnection => Fault::DropRequest(Then::Hang),
             Blip::Loading | Blip::ReadOnly | Blip::PausedWrites => Fault::HoldRequest,
         };
-        let rule = proxy.inject(runs(moment).nth(1), fault);
+        // The rule comes first, because an endpoint sends as soon as its call is polled.
+        let rule = self.proxy.inject(runs(moment).nth(1), fault);
+        join(call, self.play(blip, rule)).await.0
+    }
+
+    async fn play(&self, blip: Blip, rule: Rule) {
+        let Self { server, proxy } = self;
         rule.wait_struck(1).await;
 
         match blip {
