@@ -16,6 +16,8 @@ const HOST = "127.0.0.1";
 /** No busy machine reaches these. */
 const PATIENT = { nodeTimeout: 60_000, wait: 300_000 };
 const QUICK_RETRIES = { retryDelay: [5, 50] };
+/** Not the runtime's "Network connection lost". */
+const LOST_LOCK = /(?<!connection )lost/;
 
 const files = folder();
 const request = `req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=localhost
@@ -182,7 +184,7 @@ function testLocks(site) {
             await until("the Worker has noticed", () => routes[0].client.closed);
         };
         const address = `redis://:sesame@${HOST}:${port}/${database}`;
-        assert.match(await lock({ address }, failOver), /lost/);
+        assert.match(await lock({ address }, failOver), LOST_LOCK);
     });
 
     test("a repeated mark does not hide a lost lock", async (t) => {
@@ -191,7 +193,7 @@ function testLocks(site) {
         const { port } = await startCutter(t, server.port, name, CUTS[0]);
         const steal = () => server.database.set(`${name}@1`, "another holder", "PX", 600_000);
         const address = `redis://:sesame@${HOST}:${port}/${database}`;
-        assert.match(await lock({ scenario: "once", name, address }, steal), /lost/);
+        assert.match(await lock({ scenario: "once", name, address }, steal), LOST_LOCK);
     });
 
     test("the connection ends soon after a job, also a skipped one, unless a lock is held", async (t) => {
@@ -213,28 +215,39 @@ function testLocks(site) {
         } = await setUp(t, site);
         await server.database.set(t.name, "another holder", "PX", 600_000);
         const locked = lock({ options: { ...QUICK_RETRIES, nodeTimeout: 1000 } });
-        await until("it has asked", () => routes[0]?.roundTrips > 3);
+        await until("it has asked", () => routes.at(-1)?.roundTrips > 3);
 
-        routes[0].isStalled = true;
+        const route = routes.at(-1);
+        route.isStalled = true;
         await server.database.del(t.name);
         assert.equal(await locked, "done");
 
-        routes[0].resume();
-        await until("it is closed", () => routes[0].client.readyState === "closed");
+        route.resume();
+        await until("it is closed", () => route.client.readyState === "closed");
         await until("the lock is free", async () => (await server.database.exists(t.name)) === 0);
     });
 
     test("a node that is down does not get a connection for each command", async (t) => {
         const { lock } = await setUp(t, site);
-        let connections = 0;
-        const refuse = (socket) => {
-            connections += 1;
-            socket.destroy();
-        };
+        const drop = (socket) => socket.destroy();
+        const refuse = (socket) => socket.resume().end("-ERR max number of clients reached\r\n");
 
-        const address = `redis://${HOST}:${await serve(t, refuse)}`;
-        await lock({ address, options: { retryDelay: [5, 5], wait: 1000 } });
-        assert.ok(connections > 0 && connections <= 10, `${connections}`);
+        // From a distant node, the end comes later than the next attempt.
+        for (const [end, delay] of [
+            [drop, 0],
+            [drop, 20],
+            [refuse, 20],
+        ]) {
+            let connections = 0;
+            const port = await serve(t, (socket) => {
+                connections += 1;
+                setTimeout(end, delay, socket);
+            });
+
+            const address = `redis://${HOST}:${port}/${database}`;
+            await lock({ address, options: { retryDelay: [5, 5], wait: 1000 } });
+            assert.ok(connections > 0 && connections <= 10, `${end.name} ${delay}: ${connections}`);
+        }
     });
 
     test("a wrong password is denied and leaves no lock, even if the default user is open", async (t) => {

@@ -74,24 +74,27 @@ pub(super) struct Link {
 }
 
 impl Link {
+    /// Begins to connect, and retires the `old` link.
     pub(super) fn open(
         server: Rc<Server>,
         binding: Option<JsValue>,
-        pause: Duration,
-        stalled: Vec<Weak<Self>>,
+        old: Option<&Rc<Self>>,
     ) -> Result<Self, NodeError> {
+        let stalled = old.map(Self::retire).unwrap_or_default();
         let socket = Socket::connect(&server.node.address, server.node.needs_tls, binding.as_ref())
             .map_err(|text| {
                 advice::of_socket(&server, binding.is_some(), Step::Connection, &text)
             })?;
         // After a refused `SELECT`, a command would run in database 0.
         let has_database = server.handshake().iter().any(|it| it.starts_with(SELECT));
+        // An acquire sent with a failing login owes a release, which would skip the next pause too.
+        let skips_pause = old.is_some_and(|it| it.is_paused());
 
         Ok(Self {
             server,
             binding,
             socket,
-            writes_from: if has_database { Step::Answer } else { Step::Login },
+            writes_from: if has_database || skips_pause { Step::Answer } else { Step::Login },
             step: Cell::new(Step::Connection),
             takes: Cell::new(Takes::All),
             is_served: Cell::new(false),
@@ -104,7 +107,7 @@ impl Link {
             idle_time: Cell::new(WORKER_IDLE),
             error: OnceCell::new(),
             failed_at: OnceCell::new(),
-            pause,
+            pause: old.map_or(Duration::ZERO, |it| it.next_pause()),
             timed_out_after: OnceCell::new(),
         })
     }
@@ -123,14 +126,19 @@ impl Link {
         purpose == Purpose::Other && self.timed_out_after.get().is_some_and(|it| *it < timeout)
     }
 
+    /// Whether it has failed, and its pause still lasts.
+    fn is_paused(&self) -> bool {
+        self.failed_at.get().is_some_and(|at| steady() < *at + self.pause)
+    }
+
     /// Returns the pause of the link that replaces this one.
-    pub(super) fn next_pause(&self) -> Duration {
+    fn next_pause(&self) -> Duration {
         let doubled = (2 * self.pause).clamp(WORKER_MIN_PAUSE, WORKER_MAX_PAUSE);
         if self.failed_at.get().is_some() { doubled } else { Duration::ZERO }
     }
 
     pub(super) fn takes(&self, purpose: Purpose) -> bool {
-        if self.failed_at.get().is_some_and(|at| steady() >= *at + self.pause) {
+        if self.failed_at.get().is_some() && !self.is_paused() {
             return false;
         }
 
@@ -150,7 +158,7 @@ impl Link {
     }
 
     /// Closes the connection after its commands. Returns the stalled links for its successor.
-    pub(super) fn retire(self: &Rc<Self>) -> Vec<Weak<Self>> {
+    fn retire(self: &Rc<Self>) -> Vec<Weak<Self>> {
         let mut stalled = self.stalled.clone();
         stalled.retain(|link| link.strong_count() > 0);
         if self.takes.replace(Takes::Nothing) == Takes::Releases {

@@ -106,18 +106,16 @@ impl Tcp {
         let known = self.known_link(invocation);
         let mut links = invocation.links.borrow_mut();
 
-        let mut pause = Duration::ZERO;
-        let mut stalled = Vec::new();
+        let mut old = None;
         if let Some((index, link)) = known {
             if link.takes(purpose) && !link.gave_up_before(purpose, timeout) {
                 return Ok(link);
             }
-            pause = link.next_pause();
-            stalled = link.retire();
+            old = Some(link);
             links.swap_remove(index);
         }
 
-        let link = Rc::new(Link::open(self.server.clone(), self.binding.clone(), pause, stalled)?);
+        let link = Rc::new(Link::open(self.server.clone(), self.binding.clone(), old.as_ref())?);
         links.push(link.clone());
         Ok(link)
     }
