@@ -331,7 +331,9 @@ async fn ten_checks_beside_a_hung_node_leave_no_request_open() {
         }
         assert_ne!(open(), 0);
 
-        let node_timeout = js("new Promise((resolve) => setTimeout(resolve, 1600))").0;
+        // The abort takes two timers in a row. After a stall, a single one would come between them.
+        let node_timeout =
+            js("new Promise((end) => setTimeout(() => setTimeout(end, 50), 1550))").0;
         wasm_bindgen_futures::JsFuture::from(Promise::from(node_timeout)).await.unwrap();
         assert_eq!(open(), 0);
         lock.release().await.unwrap();
