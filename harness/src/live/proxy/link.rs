@@ -8,13 +8,14 @@ use std::fmt;
 use std::future;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rustix::net::Shutdown;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::task::{self, JoinSet};
 use tokio::time;
 
 use super::connection;
@@ -63,7 +64,7 @@ impl fmt::Debug for Link {
 /// A message from a `Link` to its `Acceptor`, which sends the result to `done`.
 struct ControlMessage {
     control: Control,
-    done: std::sync::mpsc::SyncSender<io::Result<()>>,
+    done: SyncSender<io::Result<()>>,
 }
 
 #[derive(Clone, Copy)]
@@ -218,7 +219,7 @@ impl Link {
         self.shared.recorder.clear();
     }
 
-    /// Blocks until the network's thread has handled an empty message.
+    /// Blocks until the network's thread has had a turn at its connections.
     ///
     /// # Errors
     ///
@@ -278,8 +279,7 @@ impl Acceptor {
                 biased;
                 message = controls.recv() => {
                     let Some(ControlMessage { control, done }) = message else { return };
-                    let result = self.handle(control).await;
-                    let _ = done.send(result);
+                    task::spawn(answer_after_a_turn(done, self.handle(control).await));
                 }
                 // Free the tasks of closed connections.
                 Some(_) = self.connection_tasks.join_next() => {}
@@ -329,6 +329,15 @@ impl Acceptor {
         }
         Ok(())
     }
+}
+
+/// Answers a `Control` when the connections have relayed what has arrived. Otherwise a caller that
+/// sends the next one at once would starve them.
+async fn answer_after_a_turn(done: SyncSender<io::Result<()>>, result: io::Result<()>) {
+    // The first yield polls the sockets, and the second lets the tasks run that this has woken.
+    task::yield_now().await;
+    task::yield_now().await;
+    let _ = done.send(result);
 }
 
 /// Accepts the next connection. Never completes if there is no listener.
