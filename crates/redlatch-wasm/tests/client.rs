@@ -16,8 +16,8 @@ use futures_util::future::{join, join_all, select};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use redlatch_wasm::{
-    Builder, Error, LeaseView, LockState, Loss, Node as _, Options, Redlatch, Runtime as _, Task,
-    Upstash, Vote, Webdis,
+    Builder, Error, LeaseView, LockState, Loss, Node, NodeError, Options, Redlatch, Runtime as _,
+    Task, Upstash, Value, Vote, Webdis,
 };
 
 use world::{Fault, World};
@@ -216,6 +216,30 @@ fn access_that_is_denied_is_not_asked_for_again_and_the_error_says_why() {
         let votes = error.votes().unwrap();
         assert!(!votes.iter().any(|(_, vote)| matches!(vote, Vote::Rejected { .. })));
     });
+}
+
+#[test]
+fn a_lock_that_times_out_before_its_node_says_what_the_node_waits_for() {
+    struct Connecting;
+
+    impl Node for Connecting {
+        fn send(
+            &self,
+            _command: Vec<Vec<u8>>,
+            _timeout: Duration,
+        ) -> impl Future<Output = Result<Value, NodeError>> + 'static {
+            pending()
+        }
+
+        fn explain_wait(&self, _timeout: Duration) -> Option<String> {
+            Some("the login".to_owned())
+        }
+    }
+
+    let world = World::of(0);
+    let redlatch = world.builder().node(Connecting).build().unwrap();
+    let error = world.run(redlatch.try_acquire("report", 10 * SECOND)).unwrap_err();
+    assert!(error.to_string().contains("the login"), "{error}");
 }
 
 #[test]
