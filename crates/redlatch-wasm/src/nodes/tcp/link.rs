@@ -87,14 +87,13 @@ impl Link {
             })?;
         // After a refused `SELECT`, a command would run in database 0.
         let has_database = server.handshake().iter().any(|it| it.starts_with(SELECT));
-        // An acquire sent with a failing login owes a release, which would skip the next pause too.
-        let skips_pause = old.is_some_and(|it| it.is_paused());
+        let awaits_login = has_database || old.is_some_and(|it| it.next_awaits_login());
 
         Ok(Self {
             server,
             binding,
             socket,
-            writes_from: if has_database || skips_pause { Step::Answer } else { Step::Login },
+            writes_from: if awaits_login { Step::Answer } else { Step::Login },
             step: Cell::new(Step::Connection),
             takes: Cell::new(Takes::All),
             is_served: Cell::new(false),
@@ -126,9 +125,11 @@ impl Link {
         purpose == Purpose::Other && self.timed_out_after.get().is_some_and(|it| *it < timeout)
     }
 
-    /// Whether it has failed, and its pause still lasts.
-    fn is_paused(&self) -> bool {
-        self.failed_at.get().is_some_and(|at| steady() < *at + self.pause)
+    /// Whether the next link holds its commands back during the login. After a skipped pause, links
+    /// do so until one works. Otherwise each acquire would owe a release, which skips a pause too.
+    fn next_awaits_login(&self) -> bool {
+        let Some(failed_at) = self.failed_at.get() else { return false };
+        steady() < *failed_at + self.pause || self.writes_from == Step::Answer
     }
 
     /// Returns the pause of the link that replaces this one.
@@ -138,7 +139,7 @@ impl Link {
     }
 
     pub(super) fn takes(&self, purpose: Purpose) -> bool {
-        if self.failed_at.get().is_some() && !self.is_paused() {
+        if self.failed_at.get().is_some_and(|at| steady() >= *at + self.pause) {
             return false;
         }
 
