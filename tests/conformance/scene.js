@@ -14,6 +14,17 @@ const OVER_HTTP = ["edge", "npm"];
 const PASSWORD = "correct-password";
 export const READONLY = "READONLY You can't write against a read only replica.";
 
+let hosts = 0;
+
+/**
+ * Returns a loopback address for one scene. Its clients repeat releases after it, which must reach
+ * no other test, and there are too many scenes to keep their ports reserved.
+ */
+function newHost() {
+    hosts += 1;
+    return `127.1.${Math.floor(hosts / 256)}.${hosts % 256}`;
+}
+
 /** The values that a key can have, as docs/format.md says. */
 const values = {
     lock: `${"a".repeat(32)}00000001`,
@@ -49,6 +60,7 @@ function unknown(bytes) {
 export class Scene {
     #servers;
     #name;
+    #host = newHost();
     #cut = [];
     #lastWords;
     #error;
@@ -281,10 +293,10 @@ export class Scene {
         const login = this.#user ? `${this.#user}:${this.#password}@` : "";
         const token = this.#password;
         const relay = await this.#relay(node);
-        const proxy = await startUpstash(relay, PASSWORD, this.#user && { username: this.#user, password: PASSWORD });
+        const proxy = await startUpstash(relay, PASSWORD, this.#user && { username: this.#user, password: PASSWORD }, this.#host);
         this.#closers.unshift(proxy.close);
         proxy.link.before = () => (this.#cut.includes(node) ? [502, "bad gateway"] : this.#refusal);
-        return { redis: `redis://${login}127.0.0.1:${relay}${this.#database}`, url: this.#url(proxy.url), token };
+        return { redis: `redis://${login}${this.#host}:${relay}${this.#database}`, url: this.#url(proxy.url), token };
     }
 
     async #relay(node) {
@@ -307,7 +319,7 @@ export class Scene {
             }
             upstream.end();
         });
-        await once(server.listen(0, "127.0.0.1"), "listening");
+        await once(server.listen(0, this.#host), "listening");
         this.#closers.push(() => (server.close(), sockets.forEach((socket) => void socket.destroy())));
         return server.address().port;
     }

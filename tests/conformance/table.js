@@ -179,7 +179,7 @@ export const table = {
                 ["NOREPLICAS Not enough good replicas to write.", "outage", "min-replicas-to-write"],
                 ["ERR max number of clients reached", "outage", "raise `maxclients`"],
                 ["ERR max daily request limit exceeded", "outage", "raise the limit of the database"],
-                ["ERR the moon is full", "outage", /^(?!.*(reachable|; \D)).*127\.0\.0\.1:\d+.*ERR the moon is full/],
+                ["ERR the moon is full", "outage", /^(?!.*(reachable|; \D)).*127(\.\d+){3}:\d+.*ERR the moon is full/],
             ].map(([error, outcome, message]) => [error, { given: [(scene) => scene.answer(error)], call: lock, outcome, message, except: { fred: "it words and retries these itself" } }]),
         ),
         ...Object.fromEntries(

@@ -40,7 +40,6 @@ async function startBalancer(t, target = primary) {
             from.on("error", () => {}).on("close", () => to.destroy());
         }
     });
-    // A port that an earlier balancer had could get the reconnects of that test's clients.
     await once(server.listen(await port(), "127.0.0.1"), "listening");
     t.after(() => {
         server.close();
@@ -397,7 +396,7 @@ test("errors name the node, the holder and a refused login, and show no password
 
 test("the last words of a server are quoted, and are no refused login", async (t) => {
     const server = net.createServer((socket) => socket.on("error", () => {}).resume().end("-ERR max number of clients reached\r\n"));
-    await once(server.listen(0, "127.0.0.1"), "listening");
+    await once(server.listen(await port(), "127.0.0.1"), "listening");
     t.after(() => server.close());
     for (const password of [undefined, "sesame"]) {
         const redis = new Redis({ port: server.address().port, host: "127.0.0.1", password, retryStrategy: () => DAY }).on("error", () => {});

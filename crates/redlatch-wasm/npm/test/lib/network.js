@@ -1,6 +1,7 @@
 // A network between a client and a server, which can be slow and lose packets.
 import { once } from "node:events";
 import net from "node:net";
+import { port as reservePort } from "./processes.js";
 
 /** Listens until the test ends. Returns the port. */
 export async function serve(test, onConnection) {
@@ -13,7 +14,7 @@ export async function serve(test, onConnection) {
         server.close();
         for (const socket of sockets) socket.destroy();
     });
-    await once(server.listen(0, "127.0.0.1"), "listening");
+    await once(server.listen(await reservePort(), "127.0.0.1"), "listening");
     return server.address().port;
 }
 

@@ -64,6 +64,8 @@ export function folder() {
 /**
  * Reserves a port until this process ends, also while its server is down. A connection to it stays
  * open, so the kernel picks it for no other socket, but lets a server listen there.
+ *
+ * Clients repeat releases after their test. On a freed port, those would reach another test.
  */
 export async function port() {
     const server = net.createServer().listen(0, "127.0.0.1");

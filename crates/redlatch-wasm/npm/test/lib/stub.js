@@ -6,6 +6,9 @@ import { once } from "node:events";
 import http from "node:http";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Redis } from "ioredis";
+import { port } from "./processes.js";
+
+const SHARED_HOST = "127.0.0.1";
 
 const servers = new Set();
 
@@ -13,9 +16,10 @@ const servers = new Set();
  * An Upstash database with this token, on top of the Redis at this port. Each request first goes to
  * `link.before(body)`, which may take its time, or return the status and the error to answer.
  * `link.delay` is added to each round trip, in ms. `login` is the `username` and `password` there.
+ * `host` is the address of both.
  */
-export async function startUpstash(redisPort, token, login) {
-    const redis = new Redis({ port: redisPort, host: "127.0.0.1", enableOfflineQueue: true, retryStrategy: () => 20, enableReadyCheck: false, ...login });
+export async function startUpstash(redisPort, token, login, host = SHARED_HOST) {
+    const redis = new Redis({ port: redisPort, host, enableOfflineQueue: true, retryStrategy: () => 20, enableReadyCheck: false, ...login });
     redis.on("error", () => {});
     const seen = { requests: [], sync: [] };
     const link = { delay: 0, before: undefined };
@@ -65,9 +69,9 @@ export async function startUpstash(redisPort, token, login) {
         } catch (error) {
             return send(response, 400, { error: error instanceof SyntaxError ? "ERR failed to parse" : error.message });
         }
-    });
+    }, host);
     return {
-        url: `http://127.0.0.1:${server.address().port}`,
+        url: `http://${host}:${server.address().port}`,
         seen,
         link,
         close: () => (redis.disconnect(), close(server)),
@@ -153,7 +157,8 @@ export async function startFaults(target) {
     };
 }
 
-export async function listen(handle) {
+/** A test that has a `host` to itself needs no reserved port. */
+export async function listen(handle, host = SHARED_HOST) {
     const server = http.createServer((request, response) => {
         response.setHeader("access-control-allow-origin", "*");
         response.setHeader("access-control-allow-headers", "*, authorization");
@@ -164,7 +169,7 @@ export async function listen(handle) {
     // A server that closes an idle connection may meet a request on it.
     server.keepAliveTimeout = 0;
     servers.add(server);
-    server.listen(0, "127.0.0.1");
+    server.listen(host === SHARED_HOST ? await port() : 0, host);
     await once(server, "listening");
     return server;
 }
