@@ -207,6 +207,19 @@ fn a_release_takes_the_connection_that_has_answered() {
     assert!(matches!(client.poll_action(), Some(Action::Send(id, _)) if id == first));
 }
 
+#[test]
+fn a_release_that_could_overtake_its_acquire_also_follows_it() {
+    let mut client = acquiring("a:1", config(1));
+    let (first, _) = connect(&mut client);
+    sent(&mut client);
+
+    client.handle_timeout(after(600));
+    let (second, _) = connect(&mut client);
+    let Some(Action::Send(id, release)) = client.poll_action() else { panic!("no release") };
+    assert_eq!(id, second);
+    assert_eq!(client.poll_action(), Some(Action::Send(first, release)));
+}
+
 const NODES: [&str; 3] = ["a:1", "b:1", "c:1"];
 
 fn after(millis: u64) -> Instant {
