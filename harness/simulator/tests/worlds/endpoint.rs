@@ -1,19 +1,24 @@
 //! Many locks at once on two endpoints: the first has byte streams, and the second requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 use std::time::Duration;
 
 use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId, RequestId};
+use redlatch_core::wire::{ACQUIRE, RELEASE};
 use redlatch_core::{Config, Event, Instant, Lease, Renewal, Retry, Ttl};
 use redlatch_node::{Node, Value, no_listener, resp};
 
 use crate::kernel::{Due, EPOCH_MS, Kernel, MS};
-use crate::seed::first_seed;
+use crate::seed::{first_seed, seeds};
 
 /// The first node has its fault during this time.
 const FAULT: std::ops::Range<u64> = 1_000 * MS..8_000 * MS;
-/// The default for the ttl of these locks.
+/// Random faults and their load end at this time.
+const RANDOM_END: u64 = 60_000 * MS;
+/// After a hang, each connection resumes within this time, when TCP next retransmits.
+const MAX_RETRANSMIT: u64 = 500 * MS;
+/// The default for a ttl of 10 s.
 const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 const STEADY: Load = Load {
     nodes: 3,
@@ -29,6 +34,9 @@ const STEADY: Load = Load {
     retry: None,
     side: |call| call as usize % 2,
     send_time: 0,
+    ttl_ms: 10_000,
+    max_idle: Duration::from_secs(1),
+    random_faults: None,
 };
 const BURST: Load = Load { calls: 300, names: 300, gap: 0, wait: 10, ..STEADY };
 
@@ -55,6 +63,17 @@ struct Load {
     side: fn(u64) -> usize,
     /// How long the transport needs for each command, one after the other.
     send_time: u64,
+    ttl_ms: u64,
+    max_idle: Duration,
+    /// Faults of the first endpoint's connections, each on some of the nodes.
+    random_faults: Option<Order>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Order {
+    OneAfterAnother,
+    /// The next faults begin during a stall, which can outlast the wait for late answers.
+    DuringStalls,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -65,6 +84,46 @@ enum Fault {
     Partition,
     /// The planted bug, at all times: answers on a connection overtake each other.
     WrongLock,
+    /// Another planted bug: a release on a stalled connection deletes nothing.
+    IdleRelease,
+}
+
+/// A fault of the connections to one node.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum LinkFault {
+    /// Open connections are reset.
+    Cut,
+    /// So are new ones, while it lasts.
+    Refused,
+    /// Open connections are silent for good, as if a load balancer had forgotten them.
+    Forgotten,
+    /// So are new ones, while it lasts.
+    Partition,
+    /// Open connections deliver their bytes only when it ends.
+    Stall,
+    /// So do new ones.
+    Hang,
+    /// Open and new connections lead to a replica, and keep doing so afterwards.
+    ReadOnly,
+}
+
+impl LinkFault {
+    const ALL: [Self; 7] = [
+        Self::Cut,
+        Self::Refused,
+        Self::Forgotten,
+        Self::Partition,
+        Self::Stall,
+        Self::Hang,
+        Self::ReadOnly,
+    ];
+
+    const fn strikes_new_connections(self) -> bool {
+        match self {
+            Self::Cut | Self::Forgotten | Self::Stall => false,
+            Self::Refused | Self::Partition | Self::Hang | Self::ReadOnly => true,
+        }
+    }
 }
 
 #[test]
@@ -261,6 +320,57 @@ fn attempts_that_wait_for_a_hung_node_do_not_hold_up_a_free_lock() {
     }
 }
 
+#[test]
+fn faults_in_a_random_order_leave_no_lock_and_need_few_connections() {
+    for (seed, load) in random_loads(Order::OneAfterAnother) {
+        let run = World::run_with_seed(load, seed);
+        assert_eq!((run.stayed, run.unbacked), (0, 0), "seed {seed}: {load:?}");
+        assert!(run.most_connections_to_a_node <= 3, "seed {seed}: {load:?}");
+    }
+}
+
+/// The limit on late acquires: a connection delivers an acquire after the release has run on
+/// another one, and breaks or turns read-only before it delivers the release too. Only the node
+/// could prevent that key, so this is a rate.
+#[test]
+fn a_lock_stays_only_if_a_stalled_connection_breaks_between_its_acquire_and_its_release() {
+    let (mut calls, mut stayed) = (0, 0);
+    for (seed, load) in random_loads(Order::DuringStalls) {
+        let run = World::run_with_seed(load, seed);
+        assert_eq!((run.stayed, run.unbacked), (run.late_acquires, 0), "seed {seed}: {load:?}");
+        assert!(run.most_connections_to_a_node <= 3, "seed {seed}: {load:?}");
+        calls += load.calls as usize;
+        stayed += run.stayed;
+    }
+
+    println!("{stayed} of {calls} calls have left their lock");
+    assert!(stayed < calls / 100, "{stayed} of {calls}");
+}
+
+#[test]
+fn a_release_that_does_not_follow_its_acquire_is_found() {
+    for order in [Order::OneAfterAnother, Order::DuringStalls] {
+        let fault = Some(Fault::IdleRelease);
+        let run = |(seed, load)| World::run_with_seed(Load { fault, ..load }, seed);
+        assert!(random_loads(order).map(run).any(|it| it.stayed > it.late_acquires), "{order:?}");
+    }
+}
+
+/// Returns seeds, each with 20 calls a second. The ttl is so long that no key expires.
+fn random_loads(order: Order) -> impl Iterator<Item = (u64, Load)> {
+    let (gap, hold) = (50 * MS, 300 * MS);
+    let calls = RANDOM_END / gap;
+    let load = Load { calls, names: calls, gap, hold, ttl_ms: 600_000, side: |_| 0, ..STEADY };
+
+    seeds(16).map(move |seed| {
+        let nodes = [1, 3][seed as usize % 2];
+        let wait = [0, 2][seed as usize / 2 % 2];
+        let max_idle = Duration::from_secs([1, 30][seed as usize / 4 % 2]);
+        let trip = [MS, 40 * MS][seed as usize / 8 % 2];
+        (seed, Load { nodes, wait, max_idle, trip, random_faults: Some(order), ..load })
+    })
+}
+
 #[derive(Clone, Copy)]
 enum Route {
     Stream(ConnectionId),
@@ -274,6 +384,20 @@ enum Own {
     Command(Route, usize, Vec<Vec<u8>>),
     /// `None` if the node is down.
     Answer(Route, Option<Value>),
+    /// A fault begins on this node, and lasts until this time.
+    Fault(LinkFault, usize, u64),
+    CountKeys,
+}
+
+/// The network's side of a connection. As with TCP, it delivers what was written even after the
+/// endpoint has closed it.
+#[derive(Default)]
+struct Link {
+    is_dead: bool,
+    is_read_only: bool,
+    stalled_until: u64,
+    /// When each acquire was written during a stall, and its resource.
+    stalled_acquires: Vec<(u64, Vec<u8>)>,
 }
 
 #[derive(Default)]
@@ -291,6 +415,13 @@ struct Run {
     /// How often each lock has tried again.
     retries: BTreeMap<LockId, u32>,
     most_connections: usize,
+    most_connections_to_a_node: usize,
+    /// How many connections were opened.
+    opened: usize,
+    /// How many locks were still blocked after the random faults.
+    stayed: usize,
+    /// How many of these would be free without the keys of `World::cut_off`.
+    late_acquires: usize,
     /// The time of each granted call, in the order of the grants.
     served: Vec<u64>,
 }
@@ -301,8 +432,14 @@ struct World {
     endpoints: [Endpoint; 2],
     /// Each node with the time until which it is busy.
     nodes: Vec<(Node, u64)>,
-    /// Whether each open connection is dead.
-    connections: BTreeMap<ConnectionId, bool>,
+    /// The open connections.
+    connections: BTreeSet<ConnectionId>,
+    links: BTreeMap<ConnectionId, Link>,
+    /// The latest random fault of each node, and its end.
+    faults: BTreeMap<usize, (LinkFault, u64)>,
+    /// The nodes and resources of stalled acquires whose connection broke before their release was
+    /// due, or rejected it as read-only.
+    cut_off: BTreeSet<(usize, Vec<u8>)>,
     /// The resource of each lock, and the time of its call.
     locks: BTreeMap<LockId, (String, u64)>,
     /// Until when the transport of each endpoint is busy.
@@ -312,13 +449,21 @@ struct World {
 
 impl World {
     fn run(load: Load) -> Run {
+        Self::run_with_seed(load, first_seed())
+    }
+
+    fn run_with_seed(load: Load, seed: u64) -> Run {
         let urls: Vec<_> = (0..load.nodes).map(|it| format!("n{it}:1")).collect();
         let mut world = Self {
             load,
-            kernel: Kernel::new(first_seed()),
-            endpoints: [(); 2].map(|()| Endpoint::new(&urls).expect("nodes")),
+            kernel: Kernel::new(seed),
+            endpoints: [(); 2]
+                .map(|()| Endpoint::new(&urls).expect("nodes").with_max_idle(load.max_idle)),
             nodes: urls.iter().map(|_| (Node::new(1), 0)).collect(),
-            connections: BTreeMap::new(),
+            connections: BTreeSet::new(),
+            links: BTreeMap::new(),
+            faults: BTreeMap::new(),
+            cut_off: BTreeSet::new(),
             locks: BTreeMap::new(),
             sending: [0; 2],
             run: Run::default(),
@@ -333,12 +478,47 @@ impl World {
         for call in (0..load.calls).rev() {
             world.kernel.at(load.start + call * load.gap, (load.side)(call), Own::Call(call));
         }
+        if let Some(order) = load.random_faults {
+            world.plan_faults(order);
+        }
+
         while let Some((side, due)) = world.kernel.advance() {
             world.handle(side, due);
             world.drain(side);
         }
         assert!(world.connections.is_empty() && world.endpoints.iter().all(Endpoint::is_over));
         world.run
+    }
+
+    /// Draws all faults at the start, so that they do not depend on what the endpoint does.
+    fn plan_faults(&mut self, order: Order) {
+        let mut at = 0;
+        loop {
+            let dice = &mut self.kernel.dice;
+            let fault = dice.pick(&LinkFault::ALL);
+            let overlaps = fault == LinkFault::Stall && order == Order::DuringStalls;
+            let max_length = dice.pick(&[1_500, if overlaps { 40_000 } else { 6_000 }]) * MS;
+            let start = at + dice.between(0, 2_000 * MS);
+            let end = RANDOM_END.min(start + dice.between(100 * MS, max_length));
+            let nodes = dice.between(1, (1 << self.load.nodes) - 1);
+            if start >= RANDOM_END {
+                break;
+            }
+
+            for node in (0..self.load.nodes).filter(|node| nodes >> node & 1 == 1) {
+                self.kernel.at(start, 0, Own::Fault(fault, node, end));
+            }
+            at = match fault {
+                LinkFault::Cut | LinkFault::Forgotten => start,
+                LinkFault::Stall if overlaps => start,
+                LinkFault::Stall | LinkFault::Hang => end + MAX_RETRANSMIT,
+                LinkFault::Refused | LinkFault::Partition | LinkFault::ReadOnly => end,
+            };
+        }
+
+        // A failed attempt doubles the pause between its releases (R21), so the last pause can be
+        // as long as the faults were.
+        self.kernel.at(2 * RANDOM_END + 5_000 * MS, 0, Own::CountKeys);
     }
 
     fn handle(&mut self, side: usize, due: Due<Own>) {
@@ -353,7 +533,9 @@ impl World {
                 } else {
                     (call, self.load.wait)
                 };
-                let config = Config::new(endpoint.quorum(), Ttl::from_millis(10_000).expect("ttl"));
+                let ttl = Ttl::from_millis(self.load.ttl_ms).expect("ttl");
+                let config = Config::new(endpoint.quorum(), ttl).expect("legal");
+                let config = config.with_node_timeout(NODE_TIMEOUT);
                 let config = config.expect("legal").with_renewal(Renewal::up_to(Duration::MAX));
                 let retry = self.load.retry.unwrap_or(Retry::within(Duration::from_secs(wait)));
                 let config = config.with_retry(retry);
@@ -372,12 +554,23 @@ impl World {
             }
             Own::Command(route, node, args) => {
                 let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
-                let value = self.nodes[node].0.execute(self.kernel.wall(), &args, &mut no_listener);
+                let link = if let Route::Stream(id) = route { self.links.get(&id) } else { None };
+                let value = if let Some(link) = link.filter(|it| it.is_read_only) {
+                    if link.stalled_acquires.iter().any(|(_, name)| name == args[3]) {
+                        self.cut_off.insert((node, args[3].into()));
+                    }
+                    Value::Error("READONLY You can't write against a read only replica.".into())
+                } else {
+                    self.nodes[node].0.execute(self.kernel.wall(), &args, &mut no_listener)
+                };
+
                 let is_ordered = side == 0 && self.load.fault != Some(Fault::WrongLock);
                 let trip = self.load.trip;
                 let delay = if is_ordered { trip / 2 } else { self.kernel.dice.between(0, trip) };
-                self.kernel.at(at + delay, side, Own::Answer(route, Some(value)));
+                let arrival = link.map_or(0, |it| it.stalled_until).max(at + delay);
+                self.kernel.at(arrival, side, Own::Answer(route, Some(value)));
             }
+            Own::Answer(Route::Stream(id), Some(_)) if self.links[&id].is_dead => {}
             Own::Answer(Route::Stream(id), None) => endpoint.handle_closed(now, id, "refused"),
             Own::Answer(Route::Stream(id), Some(it)) => {
                 endpoint.handle_bytes(now, id, &it.encode())
@@ -387,6 +580,59 @@ impl World {
                 endpoint.handle_reply(now, id, &items.into_iter().map(integer).collect::<Vec<_>>());
             }
             Own::Answer(Route::Request(id), _) => endpoint.handle_error(now, id, "refused"),
+            Own::Fault(fault, node, end) => {
+                self.faults.insert(node, (fault, end));
+                for id in self.connections.clone().into_iter().filter(|id| id.node() == node) {
+                    self.strike(id, fault, end);
+                }
+            }
+            Own::CountKeys => self.count_keys(),
+        }
+    }
+
+    fn strike(&mut self, id: ConnectionId, fault: LinkFault, end: u64) {
+        let link = self.links.get_mut(&id).expect("it was opened");
+        match fault {
+            LinkFault::Cut | LinkFault::Refused => {
+                self.kill(id);
+                self.kernel.after(self.load.trip, 0, Own::Answer(Route::Stream(id), None));
+            }
+            LinkFault::Forgotten | LinkFault::Partition => self.kill(id),
+            LinkFault::Stall | LinkFault::Hang => {
+                let resumes_at = end + self.kernel.dice.between(0, MAX_RETRANSMIT);
+                link.stalled_until = link.stalled_until.max(resumes_at);
+            }
+            LinkFault::ReadOnly => link.is_read_only = true,
+        }
+    }
+
+    /// Lets a connection lose all answers, and all commands that are written from now on.
+    fn kill(&mut self, id: ConnectionId) {
+        let (now, link) = (self.kernel.now(), self.links.get_mut(&id).expect("it was opened"));
+        link.is_dead = true;
+
+        // By then, an attempt has failed, or its lock has been released.
+        let release_within = NODE_TIMEOUT.as_nanos() as u64 + self.load.hold;
+        for (written_at, name) in &link.stalled_acquires {
+            if now < link.stalled_until && now <= written_at + release_within {
+                self.cut_off.insert((id.node(), name.clone()));
+            }
+        }
+    }
+
+    fn count_keys(&mut self) {
+        let majority = self.endpoints[0].quorum().majority();
+        for (name, _) in self.locks.values() {
+            let name = name.as_bytes();
+            let has_key =
+                |node: &usize| self.nodes[*node].0.key(self.kernel.wall(), name).is_some();
+            let keys = (0..self.load.nodes).filter(has_key);
+            let avoidable = keys.clone().filter(|it| !self.cut_off.contains(&(*it, name.into())));
+
+            if keys.count() >= majority {
+                self.run.stayed += 1;
+                self.run.late_acquires += usize::from(avoidable.count() < majority);
+            }
         }
     }
 
@@ -414,34 +660,64 @@ impl World {
         }
         while let Some(action) = self.endpoints[0].poll_action() {
             match action {
-                Action::Connect(id, _) => assert_eq!(self.connections.insert(id, false), None),
-                Action::Close(id) => assert_ne!(self.connections.remove(&id), None),
+                Action::Connect(id, _) => self.connect(id),
+                Action::Close(id) => assert!(self.connections.remove(&id)),
                 Action::Send(id, bytes) => {
+                    assert!(self.connections.contains(&id));
                     let args = resp::arguments(&bytes).expect("a command").into_iter();
                     self.send(0, Route::Stream(id), id.node(), args.map(Vec::from).collect());
                 }
             }
         }
         self.run.most_connections = self.run.most_connections.max(self.connections.len());
+        for node in 0..self.load.nodes {
+            let open = self.connections.iter().filter(|id| id.node() == node).count();
+            self.run.most_connections_to_a_node = self.run.most_connections_to_a_node.max(open);
+        }
         self.kernel.set_timer(side, self.endpoints[side].poll_timeout());
     }
 
-    fn send(&mut self, side: usize, route: Route, node: usize, args: Vec<Vec<u8>>) {
+    fn connect(&mut self, id: ConnectionId) {
+        assert!(self.links.insert(id, Link::default()).is_none());
+        self.connections.insert(id);
+        self.run.opened += 1;
+
+        if let Some(&(fault, end)) = self.faults.get(&id.node())
+            && fault.strikes_new_connections()
+            && self.kernel.now() < end
+        {
+            self.strike(id, fault, end);
+        }
+    }
+
+    fn send(&mut self, side: usize, route: Route, node: usize, mut args: Vec<Vec<u8>>) {
         self.sending[side] = self.sending[side].max(self.kernel.now()) + self.load.send_time;
         let at = self.sending[side] + self.load.trip / 2;
         let fault = self.load.fault.filter(|_| node == 0 && FAULT.contains(&at));
         let mut is_lost = fault == Some(Fault::Partition);
+        let mut stalled_until = 0;
         if let Route::Stream(id) = route {
-            is_lost |= self.connections[&id];
-            self.connections.insert(id, is_lost);
+            let link = self.links.get_mut(&id).expect("it was opened");
+            is_lost |= link.is_dead;
+            link.is_dead = is_lost;
+            stalled_until = link.stalled_until;
+            if !is_lost && at < stalled_until && args[1] == ACQUIRE.sha1.as_bytes() {
+                link.stalled_acquires.push((self.kernel.now(), args[3].clone()));
+            }
         }
+
+        let is_stalled_release = at < stalled_until && args[1] == RELEASE.sha1.as_bytes();
+        if is_stalled_release && self.load.fault == Some(Fault::IdleRelease) {
+            args[3] = b"another resource".into();
+        }
+
         if fault == Some(Fault::Down) {
             self.kernel.at(at + self.load.trip / 2, side, Own::Answer(route, None));
         } else if !is_lost {
             // A node runs 15,000 commands a second.
             let (busy, hangs) = (&mut self.nodes[node].1, fault == Some(Fault::Hang));
             *busy = if hangs { FAULT.end } else { at }.max(*busy) + MS / 15;
-            self.kernel.at(*busy, side, Own::Command(route, node, args));
+            self.kernel.at(stalled_until.max(*busy), side, Own::Command(route, node, args));
         }
     }
 }
