@@ -187,8 +187,11 @@ impl Builder {
     /// thread, when it has no connection or the last one broke or went silent. Errors and logs name
     /// the node `name`.
     ///
-    /// A timeout of the connection counts as silence. By default, redis-rs ends each command after
-    /// 500 ms, so raise its response timeout if your node timeout is longer.
+    /// Turn off the response timeout of redis-rs with `set_response_timeout(None)`, as Redlatch
+    /// does for an address: the client has the node timeout for that. By default, redis-rs drops
+    /// each answer that takes more than 500 ms. That counts as silence, so a slower node cannot
+    /// confirm a lock, even with a longer node timeout. The client still removes the key of an
+    /// acquire that arrives late, with a few more commands.
     pub fn connector<C, F>(
         self,
         name: impl Into<Arc<str>>,

@@ -38,6 +38,9 @@ use futures_util::Stream;
 /// [`Builder::runtime`](crate::Builder::runtime). They must not block. It sets deadlines itself,
 /// and may drop a future at any point: a connection that still owes an answer then must not go back
 /// to a pool, unless it matches answers to commands.
+///
+/// Set no timeout for answers. If an acquire reaches the server after its release, only its late
+/// answer makes the client remove the key. Without that answer, the lock stays for its ttl.
 pub trait Transport: Send + Sync + 'static {
     /// Sends a command, given as its name and arguments, and returns the answer of the server.
     ///

@@ -7,21 +7,26 @@ use std::net::TcpStream;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::{join, join_all};
+use redis::aio::ConnectionManager;
 use redlatch::{Credentials, Error, Options, Redlatch};
 use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId};
 use redlatch_core::wire::{ACQUIRE, EXTEND, MARK, RELEASE, Script};
 use redlatch_core::{Config, Event, Instant, Released, Renewal, Retry, Ttl};
 use redlatch_tests::{
-    Connections, Fault, FaultProxy, Match, Owner, RedisServer, Rule, Then, client_builder,
+    Command, Connections, Fault, FaultProxy, Match, Owner, RedisServer, Rule, Then, client_builder,
     in_virtual_time, new_client,
 };
 use tokio::time::sleep;
 
-use crate::support::{FOREVER, PASSWORD, count, load_scripts, ms, ready, runs};
+use crate::support::{FOREVER, PASSWORD, connections, count, load_scripts, ms, ready, runs};
 
 /// A little shorter than the node timeout.
 const BLIP: Duration = ms(450);
 const IDLE: Duration = ms(1_500);
+/// So long that the client replaces the connection, and its releases overtake their acquires.
+const STALL: Duration = ms(1_500);
+/// The time between two calls under steady load.
+const PACE: Duration = ms(50);
 
 #[derive(Clone, Copy, Debug)]
 enum Blip {
@@ -30,6 +35,16 @@ enum Blip {
     Loading,
     ReadOnly,
     PausedWrites,
+}
+
+/// How a client connects. Connections of redis-rs have its default response timeout of 500 ms.
+#[derive(Clone, Copy, Debug)]
+enum Way {
+    Address,
+    Client,
+    Connector,
+    ManagedConnector,
+    Connection,
 }
 
 #[test]
@@ -50,6 +65,80 @@ fn a_call_outlasts_each_blip_at_each_moment() {
             }
         });
     }
+}
+
+/// R6.
+#[test]
+fn no_lock_stays_after_a_stall_under_steady_load() {
+    let rows: [(Way, &[Duration]); 6] = [
+        (Way::Address, &[STALL]),
+        (Way::Client, &[STALL]),
+        (Way::Connection, &[STALL]),
+        (Way::Connector, &[STALL]),
+        (Way::ManagedConnector, &[STALL]),
+        // The replacement stalls too, and recovers long before the first connection.
+        (Way::Connector, &[3 * STALL, STALL]),
+    ];
+    for (way, stalls) in rows {
+        in_virtual_time(async {
+            let scene = Scene::start();
+            let redlatch = scene.connect(way).await;
+            let faults = stalls.iter().zip(1..).map(async |(length, second)| {
+                sleep(ms(1_000) * second).await;
+                scene.stall(*length).await;
+            });
+
+            // Each lock is held for a while, so that the stall also meets releases.
+            let calls = (0..70).map(async |order| {
+                sleep(PACE * order).await;
+                let wait = if order % 4 == 0 { STALL } else { Duration::ZERO };
+                let options = Options::new(FOREVER).wait(wait);
+                let guard = redlatch.acquire(format!("order-{order}"), options).await?;
+                sleep(2 * PACE).await;
+                guard.release().await
+            });
+            let (results, _) = join(join_all(calls), join_all(faults)).await;
+            sleep(ms(1_000)).await;
+
+            let row = format!("{way:?}, {stalls:?}");
+            assert_eq!(scene.server.query::<Vec<String>>(&["KEYS", "order-*"]), [""; 0], "{row}");
+            assert!(!results.iter().any(|it| matches!(it, Err(Error::Lost { .. }))), "{row}");
+            assert!(matches!(results.last(), Some(Ok(()))), "{row}");
+            assert_eq!(connections(&scene.server), 1, "{row}");
+        });
+    }
+}
+
+#[test]
+fn an_acquire_outlasts_a_stall_that_is_shorter_than_its_node_timeout() {
+    for way in [Way::Address, Way::Connector] {
+        in_virtual_time(async {
+            let scene = Scene::start();
+            let redlatch = scene.connect(way).await;
+            let options = Options::new(FOREVER).node_timeout(2 * STALL);
+
+            let (guard, ()) = join(redlatch.try_acquire("job", options), scene.stall(STALL)).await;
+            guard.unwrap().release().await.unwrap();
+            assert_eq!(scene.server.owner_of("job"), Owner::Nobody, "{way:?}");
+        });
+    }
+}
+
+#[test]
+fn a_connectors_dead_connection_gets_few_commands_and_is_closed_after_the_ttl() {
+    in_virtual_time(async {
+        let scene = Scene::start();
+        let redlatch = scene.connect(Way::Connector).await;
+        scene.proxy.inject(scene.open_connections(), Fault::DropRequest(Then::Hang));
+
+        let options = Options::new(ms(2_000)).node_timeout(ms(500));
+        let calls = (0..20).map(|order| redlatch.try_acquire(format!("order-{order}"), &options));
+        assert!(join_all(calls).await.iter().all(Result::is_err));
+        sleep(ms(2_500)).await;
+
+        assert!((1..=5).contains(&scene.proxy.count("PTTL")));
+        assert_eq!(connections(&scene.server), 1);
+    });
 }
 
 #[test]
@@ -223,6 +312,43 @@ impl Scene {
         let server = RedisServer::builder().args(&Vec::from_iter(args.split(' '))).start();
         load_scripts(&server);
         Self { proxy: FaultProxy::start(&server), server }
+    }
+
+    async fn connect(&self, way: Way) -> Redlatch {
+        let client = redis::Client::open(self.proxy.url()).expect("a URL");
+        let builder = client_builder();
+        let builder = match way {
+            Way::Address => builder.node(self.proxy.url()),
+            Way::Client => builder.client(client),
+            Way::Connector => builder.connector("mine", move || {
+                let client = client.clone();
+                async move { client.get_multiplexed_async_connection().await }
+            }),
+            Way::ManagedConnector => {
+                builder.connector("mine", move || ConnectionManager::new(client.clone()))
+            }
+            Way::Connection => {
+                let connection = ConnectionManager::new(client).await.expect("a connection");
+                builder.connection("mine", connection)
+            }
+        };
+        ready(builder).await
+    }
+
+    /// Matches the commands on all connections so far, but not on new ones.
+    fn open_connections(&self) -> Match {
+        let last = self.proxy.log().iter().map(Command::connection).max();
+        Match::any().when(move |command| Some(command.connection()) <= last)
+    }
+
+    /// Delays the commands on the open connections, from this call on. New connections work.
+    fn stall(&self, length: Duration) -> impl Future<Output = ()> {
+        let rule = self.proxy.inject(self.open_connections(), Fault::HoldRequest);
+        async move {
+            sleep(length).await;
+            assert!(rule.struck() > 0);
+            rule.release();
+        }
     }
 
     /// Makes a call that sends this script. Returns whether its program could exit right after it.

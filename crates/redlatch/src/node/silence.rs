@@ -23,6 +23,8 @@ const MIN_IDLE: Duration = Duration::from_secs(1);
 const FIRST_ANSWER: Duration = Duration::from_millis(500);
 /// While a primary is down, each command for it is redirected in vain, and a probe cannot help.
 const REDIRECTION_PAUSE: Duration = Duration::from_secs(1);
+/// The pause after a timeout of redis-rs, which the application may have made very short.
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(100);
 
 /// A second connection that is being made.
 pub(super) struct Probe {
@@ -92,6 +94,22 @@ impl Node {
         self.silent_at.store(clock::now().as_nanos(), Ordering::Relaxed);
         if self.can_reconnect() {
             self.start_probe(is_first);
+        }
+    }
+
+    /// Waits until the server has run the commands for `key` that were sent on `connection`, or
+    /// until that breaks. redis-rs drops an answer after its timeout, so only the answer to a later
+    /// command can show this.
+    pub(crate) async fn catch_up(self: &Arc<Self>, connection: &Connection, key: &[u8]) {
+        // Unlike `PING`, this goes to the key's server in a cluster, and a lock's ACL allows it.
+        let command = redis::cmd("PTTL").arg(key).clone();
+        loop {
+            // A connection that stays dead gets one command at a time, however many locks wait.
+            let _turn = connection.turn.lock().await;
+            match self.send_unnoted(connection, command.clone()).await {
+                Err(error) if error.is_timeout() => clock::sleep(CATCH_UP_PAUSE).await,
+                answer => return drop(self.note_answer(connection, answer)),
+            }
         }
     }
 
