@@ -68,6 +68,8 @@ pub const DISCONNECTION_WORDS: &[&str] = &[
     "reading a body from connection",
     // workerd
     "Network connection lost",
+    // A VPC binding of Cloudflare
+    "connection_terminated",
 ];
 
 /// Whether a text that is no valid address is a [connection string](CONNECTION_STRING).

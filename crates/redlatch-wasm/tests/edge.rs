@@ -345,6 +345,8 @@ async fn ten_checks_beside_a_hung_node_leave_no_request_open() {
 async fn a_node_that_is_down_gets_one_repetition_and_other_failures_none() {
     for (answer, repetitions) in [
         ("throw new Error('Network connection lost.')", 1),
+        ("throw new Error('ProxyError: connection_terminated')", 1),
+        ("throw new Error('ProxyError: connection_refused')", 0),
         ("throw new Error('fetch failed', { cause: { code: 'ECONNRESET' } })", 1),
         ("throw new Error('fetch failed', { cause: new Error('Connection reset by peer') })", 1),
         ("throw new Error('connect ECONNREFUSED')", 0),
