@@ -7,6 +7,8 @@ import { all, at, compute, createInvocation, imitate, note, pick, random, sleep,
 const [TTL, SHORT_TTL, WAIT, KEEP, PERMITS] = [60_000, 4500, 25_000, 3_600_000, 2];
 /** Over HTTP, a call with the default wait makes so many requests at most. */
 const [DEFAULT_WAIT, MAX_REQUESTS] = [10_000, 40];
+/** The requests of an invocation on Cloudflare's free plan, and the default timeout of a check. */
+const [FREE_PLAN, CHECK_TIMEOUT] = [50, 1000];
 /** How many calls that came clearly later may be served before a waiter, without a fault. */
 const MAX_OVERTAKEN = 4;
 
@@ -55,16 +57,17 @@ const calls = {
  * crash   a job whose invocation ends while it runs, and a replica that comes later
  * together  a waiter whose semaphore gets all its permits back at the same moment
  * lists   a burst for locks that a client with another list of nodes holds
+ * checks  a Worker that checks its lock at a random moment, after a computation or a lost request
  */
 export function draw() {
-    const load = random() < 0.04 ? pick("later", "later", "crash", "together") : random() < 0.9 ? "rivals" : random() < 0.8 ? "stream" : pick("burst", "burst", "ending", "lists");
-    const transport = ["lists", "together"].includes(load) || (!["ending", "crash"].includes(load) && pick(true, false)) ? "socket" : pick("pipelines", "pipelines", "requests");
+    const load = random() < 0.04 ? pick("later", "later", "crash", "together") : random() < 0.1 ? "checks" : random() < 0.9 ? "rivals" : random() < 0.8 ? "stream" : pick("burst", "burst", "ending", "lists");
+    const transport = ["lists", "together"].includes(load) || (!["ending", "crash", "checks"].includes(load) && pick(true, false)) ? "socket" : pick("pipelines", "pipelines", "requests");
     const isSocket = transport === "socket";
     const nodes = load === "lists" ? 5 : pick(1, 3, 3, isSocket ? 5 : 3);
     const from = random() * 1200;
     const kind = ["rivals", "burst", "ending"].includes(load) ? pick("none", "outage", "hang", "lost answers") : "none";
     // Over HTTP, waiters for a permit have no order.
-    const fitting = { later: ["using"], crash: ["once"], together: ["semaphore"], stream: isSocket ? ["using", "semaphore"] : ["using"] };
+    const fitting = { later: ["using"], checks: ["acquire"], crash: ["once"], together: ["semaphore"], stream: isSocket ? ["using", "semaphore"] : ["using"] };
     return {
         load,
         transport,
@@ -209,6 +212,34 @@ export class Application {
         await all(20, (index) => holder.acquire(`held${index}`, TTL));
         await sleep(500);
         await all(20, (index) => client.tryAcquire(`held${index}`, TTL).then(() => this.#find("two holders"), () => {}));
+    }
+
+    checks() {
+        const { trip, neighbour } = this.#plan;
+        const [ttl, renewUpTo] = [pick(15_000, TTL, 600_000), pick(undefined, KEEP)];
+        const computation = pick(0, 0, 300_000, random() * Math.min(2 * ttl, 300_000));
+        const [isRevoked, losesRequest] = [random() < 0.3, computation === 0 && pick(true, false)];
+        const hasKey = (node) => node.execute(["MGET", "report"])[0];
+
+        return this.#invoke(0, async () => {
+            const lock = await this.#client().acquire("report", ttl, { renewUpTo });
+            // The first renewal leaves after a third of the ttl.
+            await sleep(pick(random() * ttl / 2, ttl / 3 + (random() - 0.75) * 2 * trip));
+            const secondsLeft = (lock.remaining() - computation) / 1000;
+            compute(computation);
+            for (const node of this.#nodes) {
+                if (isRevoked) node.flush();
+                node.losesRequest = losesRequest;
+            }
+
+            const [since, wasLost] = [world.now, 2 * this.#nodes.filter(hasKey).length < this.#nodes.length];
+            const isHeld = (await lock.check()) > 0;
+            if (isHeld && wasLost) this.#find("a check confirms a lost lock");
+            if (!isHeld && !wasLost && secondsLeft > 5) this.#find("a check loses a lock");
+            if (world.now - since > CHECK_TIMEOUT + 3 * trip + 4 * neighbour) this.#find("a check takes too long");
+            // Renewals make further requests, whether or not there is a check.
+            if (!renewUpTo && world.invocation.requests > FREE_PLAN) this.#find("too many requests", world.invocation.requests);
+        });
     }
 
     #client() {

@@ -80,6 +80,31 @@ export const bugs = [
         }),
     },
     {
+        name: "a check takes silence for a held lock",
+        finding: "a check confirms a lost lock",
+        plant: ({ Redlatch }) => ({
+            Redlatch: class extends Redlatch {
+                async acquire(...args) {
+                    const lock = await super.acquire(...args);
+                    const check = lock.check.bind(lock);
+                    const silence = () => new Promise((wake) => setTimeout(() => wake(lock.remaining()), 1000));
+                    return Object.assign(lock, { check: () => Promise.race([check(), silence()]) });
+                }
+            },
+        }),
+        fits: ({ load }) => load === "checks",
+    },
+    {
+        name: "a check waits for a lost request",
+        finding: "a check takes too long",
+        plant: ({ Redlatch }) => ({
+            Redlatch: class extends Redlatch {
+                acquire = (name, ttl, options) => super.acquire(name, ttl, { ...options, nodeTimeout: ttl / 4 });
+            },
+        }),
+        fits: ({ load }) => load === "checks",
+    },
+    {
         name: "an extension ignores its duration",
         finding: "LostError",
         plant: ({ Redlatch }) => ({

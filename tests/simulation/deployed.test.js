@@ -108,7 +108,7 @@ for (const batch of [true, false]) {
 const waits = [
     { runtime: "node", ttl: MINUTE, seconds: 1, isHeld: true },
     { runtime: "workerd", ttl: 10 * SECOND, seconds: 10, isHeld: false },
-    { runtime: "workerd", ttl: HOUR, seconds: 300, isHeld: true },
+    { runtime: "workerd", ttl: HOUR, seconds: 301, isHeld: true },
 ];
 for (const { runtime, ttl, seconds, isHeld } of waits) {
     simulated(`in ${runtime}, check() waits ${seconds} s for a hung majority`, async () => {
@@ -118,5 +118,6 @@ for (const { runtime, ttl, seconds, isHeld } of waits) {
 
         assert.equal((await lock.check()) > 0, isHeld);
         assert.equal(Math.round(world.now / SECOND), seconds);
+        assert.ok(world.invocation.requests <= 33, `${world.invocation.requests} requests`);
     });
 }

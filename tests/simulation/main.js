@@ -51,7 +51,7 @@ for (let seed = first; seed < first + count; seed += 1) {
     await new Promise(setImmediate);
     const { plan, time, findings } = excuse(await play(seed));
     if (seed % 100 === 0 && (await play(seed)).time !== time) findings.push("the seed does not repeat");
-    const kind = ["lists", "later", "crash", "together"].includes(plan.load) ? plan.load : `${plan.load} of ${plan.call} by ${plan.transport}`;
+    const kind = ["lists", "later", "crash", "together", "checks"].includes(plan.load) ? plan.load : `${plan.load} of ${plan.call} by ${plan.transport}`;
     kinds.set(kind, (kinds.get(kind) ?? true) && findings.length === 0);
     for (const finding of findings) failures.set(`${kind}: ${finding}`, [...(failures.get(`${kind}: ${finding}`) ?? []), seed]);
 }

@@ -15,6 +15,8 @@ export function createNodes(plan) {
 class Node {
     /** The tokens whose acquire has run after their release or extension. */
     overtakenTokens = new Set();
+    /** Whether the next request gets no answer. */
+    losesRequest = false;
     #followedTokens = new Set();
     #plan;
     /** The listener of each channel. */
@@ -79,6 +81,7 @@ class Node {
         const begin = () => {
             invocation.waiting.delete(begin);
             invocation.open.add(begin);
+            if (this.losesRequest) return void (this.losesRequest = false);
             const action = () => commands.map((args) => this.execute(args, scripts)).map((result) => (result?.error ? result : { result }));
             this.#exchange((_, time) => this.#arrival(time), commands.length, action, (answers) => {
                 end();

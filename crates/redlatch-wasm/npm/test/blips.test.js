@@ -10,7 +10,7 @@ import { Redis } from "ioredis";
 import { Redlatch, ioredis, isDone, once, upstash } from "redlatch";
 import { connect } from "redlatch/connect";
 import { startRedis } from "./lib/fleet.js";
-import { CUTS, startCutter } from "./lib/network.js";
+import { CUTS, startCutter, startNetwork } from "./lib/network.js";
 import { port, start, until } from "./lib/processes.js";
 import { startUpstash } from "./lib/stub.js";
 import { useVirtualTime } from "./lib/time.js";
@@ -146,6 +146,8 @@ describe("blips", { concurrency: true }, () => {
     test("REST: a node that is down gets one repetition, and other failures none", async () => {
         for (const [answer, repetitions] of [
             [() => Promise.reject(new Error("Network connection lost.")), 1],
+            [() => Promise.reject(new Error("ProxyError: connection_terminated")), 1],
+            [() => Promise.reject(new Error("ProxyError: connection_refused")), 0],
             [() => Promise.reject(new Error("connect ECONNREFUSED")), 0],
             [() => new Response("connection reset", { status: 502 }), 0],
         ]) {
@@ -161,6 +163,42 @@ describe("blips", { concurrency: true }, () => {
             assert.equal(requests, 3 + repetitions);
         }
     });
+
+    // worker.test.js has these rows for a Worker's TCP and REST, in both languages.
+    for (const [kind, open] of Object.entries({
+        connect: (url) => connect(url),
+        ioredis(url) {
+            const redis = new Redis(url, { socketTimeout: 2000 }).on("error", () => {});
+            return Object.assign(new Redlatch([ioredis(redis)]), {
+                close: () => redis.disconnect(),
+            });
+        },
+    })) {
+        test(`${kind}: a stall under steady load leaves no lock`, async (t) => {
+            const server = await startRedis(await port());
+            t.after(server.close);
+            const network = await startNetwork(t, server.port);
+            const redlatch = await open(`redis://${HOST}:${network.port}`);
+            t.after(redlatch.close);
+
+            const calls = [];
+            async function lockFor(ms) {
+                for (let time = 0; time < ms; time += 50) {
+                    const call = redlatch.using(`order-${calls.length}`, HOUR, { wait: 0 }, () => {});
+                    calls.push(call.catch(() => {}));
+                    await sleep(50);
+                }
+            }
+
+            await lockFor(500);
+            const resume = network.stall();
+            await lockFor(1500);
+            resume();
+            await lockFor(500);
+            await Promise.all(calls);
+            await until("no lock stays", async () => (await server.client.keys("order-*")).length === 0);
+        });
+    }
 
     for (const [kind, client] of Object.entries(clients)) {
         for (const [blip, begin] of Object.entries(blips)) {

@@ -1,11 +1,11 @@
 // A Worker with the clock that it has on Cloudflare: a timer drops the fraction of its delay, and
 // the clock never passes the next timer. `just test-sockets` runs the same tests with edge Rust.
 import assert from "node:assert/strict";
-import { describe, test } from "node:test";
+import { after, describe, test } from "node:test";
 import { useServers } from "./lib/fleet.js";
 import { startNetwork } from "./lib/network.js";
 import { until } from "./lib/processes.js";
-import { close, listen } from "./lib/stub.js";
+import { close, listen, startUpstash } from "./lib/stub.js";
 import { ask, startDeployed, startWorkerd } from "./lib/worker.js";
 
 const PROGRAM = process.env.REDLATCH_RUST_WORKER ?? "programs/connect-worker.js";
@@ -13,6 +13,15 @@ const PROGRAM = process.env.REDLATCH_RUST_WORKER ?? "programs/connect-worker.js"
 const HANG_MS = 120_000;
 
 const [{ client: redis, port }, ...others] = await useServers(3);
+const proxy = await startUpstash(port, "sesame");
+after(proxy.close);
+
+/** For each way to the first server: the port behind the network, the address and the database. */
+const WAYS = {
+    "in database 0": { target: port, address: "redis://HOST", db: 0 },
+    "in database 2": { target: port, address: "redis://HOST/2", db: 2 },
+    "over REST": { target: new URL(proxy.url).port, address: "http://:sesame@HOST", db: 0 },
+};
 
 test("a late timer of 1.9 ms advances the deployed clock by 1 ms, and the local one by more", async (t) => {
     async function afterTenTimers(start) {
@@ -52,18 +61,28 @@ describe("with the deployed clock", { concurrency: true, timeout: HANG_MS }, () 
         assert.equal(await lock({ ttl: 10_000, options: { nodeTimeout: 4000 } }, awaitRenewal), "done");
     });
 
-    for (const state of ["held", "lost"]) {
-        test(`after a computation that outlasts the node timeout, a check finds the lock ${state}`, async (t) => {
-            const { network, lock } = await setUp(t);
+    for (const [title, way] of Object.entries(WAYS)) {
+        test(`after a computation that outlasts the node timeout, a check finds the lock held or lost ${title}`, async (t) => {
+            const { network, lock } = await setUp(t, way);
 
-            async function work() {
-                // A timeout that is over at once comes before the answer.
-                network.roundTrip = 100;
-                if (state === "lost") await redis.set(t.name, "another holder");
+            for (const state of ["held", "lost"]) {
+                const name = `${t.name}: ${state}`;
+                async function work() {
+                    // A timeout that is over at once comes before the answer.
+                    network.roundTrip = 100;
+                    if (state === "lost") await redis.multi().select(way.db).set(name, "another holder").select(0).exec();
+                }
+
+                const input = { scenario: "computation", name, computeFor: 1200, options: { nodeTimeout: 1000 } };
+                assert.equal(await lock(input, work), state);
             }
+        });
 
-            const input = { scenario: "computation", computeFor: 1200, options: { nodeTimeout: 1000 } };
-            assert.equal(await lock(input, work), state);
+        test(`a check asks again if its connection is silent ${title}`, async (t) => {
+            const { network, lock } = await setUp(t, way);
+            const input = { scenario: "computation", computeFor: 0 };
+            assert.equal(await lock(input, async () => network.stall()), "held");
+            assert.ok(network.routes.length > 1);
         });
     }
 
@@ -85,8 +104,8 @@ describe("with the deployed clock", { concurrency: true, timeout: HANG_MS }, () 
 });
 
 /** Starts a Worker for one test, so it delays no other. `lock` asks it, and does its `work`. */
-async function setUp(t) {
-    const [worker, network] = await Promise.all([startDeployed(PROGRAM), startNetwork(t, port)]);
+async function setUp(t, { target, address } = WAYS["in database 0"]) {
+    const [worker, network] = await Promise.all([startDeployed(PROGRAM), startNetwork(t, target)]);
     t.after(worker.close);
 
     async function lock(input, work = async () => {}) {
@@ -97,7 +116,7 @@ async function setUp(t) {
         const body = JSON.stringify({
             scenario: "using",
             name: t.name,
-            address: `redis://127.0.0.1:${network.port}`,
+            address: address.replace("HOST", `127.0.0.1:${network.port}`),
             workUrl: `http://127.0.0.1:${http.address().port}`,
             ...input,
             options: { wait: HANG_MS, ...input.options },

@@ -227,6 +227,35 @@ function testLocks(site) {
         await until("the lock is free", async () => (await server.database.exists(t.name)) === 0);
     });
 
+    test("a stall under steady load leaves no lock, over TCP and REST", async (t) => {
+        const { lock } = await setUp(t, site);
+        const [redis] = await useServers(1);
+        const proxy = await startUpstash(redis.port, "sesame");
+        t.after(proxy.close);
+        await redis.client.select(database);
+
+        // Over REST, nothing can follow a request, so the node timeout has to outlast the stall.
+        const ways = [["redis://", redis.port, `/${database}`, 500]];
+        if (!database) ways.push(["http://:sesame@", new URL(proxy.url).port, "", PATIENT.nodeTimeout]);
+
+        for (const [prefix, target, path, nodeTimeout] of ways) {
+            const network = await startNetwork(t, target);
+            const noLockStays = async () => (await redis.client.keys("order*")).length === 0;
+            let resume;
+            const steps = [
+                () => void (resume = network.stall()),
+                () => resume(),
+                () => until("no lock stays", noLockStays).then(() => "done", String),
+            ];
+
+            const address = `${prefix}${HOST}:${network.port}${path}`;
+            const input = { scenario: "steady", name: "order", address, call: PATIENT };
+            const options = { wait: 0, nodeTimeout };
+            assert.equal(await lock({ ...input, options }, () => steps.shift()()), "done", prefix);
+            assert.ok(network.routes.length > 1, prefix);
+        }
+    });
+
     test("a node that is down does not get a connection for each command", async (t) => {
         const { lock } = await setUp(t, site);
         const drop = (socket) => socket.destroy();
@@ -289,7 +318,7 @@ function testLocks(site) {
 
         network.isDown = true;
         const address = `redis://:sesame@${HOST}:${port}/${database}`;
-        // It outlasts the timeout that a login has in JavaScript.
+        // It outlasts the least timeout that a login has in JavaScript.
         const input = {
             address,
             options: { wait: 0, nodeTimeout: inRust ? 500 : 2000 },

@@ -170,8 +170,8 @@ impl Guard {
     /// Asks the nodes whether they still have the lock, and returns for how long it is held. If
     /// most of them do not, the lock is lost.
     ///
-    /// In a Worker, it waits for a hung majority as long as the lease lasts, up to five minutes.
-    /// After a computation there, the time that it returns can be too high.
+    /// In a Worker, it asks a silent majority again for as long as the lease lasts, up to five
+    /// minutes. After a computation there, the time that it returns can be too high.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));

@@ -7,16 +7,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_channel::oneshot;
-use futures_util::future::{Either, LocalBoxFuture, join_all, select};
+use futures_util::future::LocalBoxFuture;
 use js_sys::Array;
 use redlatch_core::load::{
     ASSUMED_TRIP, MAX_FULL_REQUESTS, MAX_OPEN_REQUESTS, MAX_PIPELINE, WAITING_TRIPS,
 };
-use redlatch_core::settings::ASK_TIMEOUT;
 use redlatch_types::Vote;
 use wasm_bindgen_futures::spawn_local;
 
-use super::timer::within;
 use super::{NodeError, Value};
 use crate::invocation::{end_of_turn, has_isolated_requests, steady};
 
@@ -104,16 +102,11 @@ impl Pipeline {
 
     async fn request(self: Rc<Self>, commands: Vec<Command>) {
         let deadline = commands.iter().map(|it| it.deadline).max().unwrap_or_default();
-        let (args, mut callers): (_, Vec<_>) =
+        let (args, callers): (_, Vec<_>) =
             commands.into_iter().map(|it| (it.args, it.caller)).unzip();
 
         let sent_at = steady();
-        let post = (self.post)(args, deadline.saturating_sub(sent_at));
-        let unwanted = join_all(callers.iter_mut().map(oneshot::Sender::cancellation));
-        let results = match select(post, unwanted).await {
-            Either::Left((results, _)) => results,
-            Either::Right((_, post)) => within(ASK_TIMEOUT, post).await.unwrap_or_default(),
-        };
+        let results = (self.post)(args, deadline.saturating_sub(sent_at)).await;
 
         if results.iter().all(Result::is_err) {
             self.max_full.update(|max| (max - 1).max(MAX_OPEN_REQUESTS));

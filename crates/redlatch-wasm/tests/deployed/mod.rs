@@ -4,6 +4,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::join;
 use redlatch_core::load::MAX_LINGERING;
 use redlatch_wasm::{Redlatch, Runtime, Task};
 
@@ -64,19 +66,57 @@ fn only_the_clock_of_a_worker_goes_back() {
     }
 }
 
+/// For the client, a computation of five minutes looks like the last row.
 #[test]
-fn only_in_a_worker_a_check_waits_for_a_hung_majority_until_its_lease_or_five_minutes_end() {
-    let rows = [(false, 60, 1, true), (true, 60, 59, false), (true, 3_600, 300, true)];
+fn only_in_a_worker_a_check_asks_a_hung_majority_until_its_lease_or_five_minutes_end() {
+    let rows = [(false, 60, 1, true), (true, 60, 59, false), (true, 3_600, 301, true)];
     for (is_worker, ttl, seconds, is_held) in rows {
         let world = World::of(3);
         let (redlatch, _) = client(&world, is_worker);
         let guard = world.run(redlatch.acquire("report", ttl * SECOND)).unwrap();
         world.fault(0, Fault::Silent);
         world.fault(1, Fault::Silent);
+        world.requests.set(0);
 
         assert_eq!(world.run(guard.check()).is_ok(), is_held);
         assert_eq!(world.now().as_secs(), seconds);
+        assert!(world.requests.get() <= 30, "{}", world.requests.get());
     }
+}
+
+#[test]
+fn one_lost_request_costs_a_check_a_node_timeout_and_no_lock() {
+    for ttl in [SECOND, 60 * SECOND] {
+        let world = World::of(1);
+        let (redlatch, _) = client(&world, true);
+        let guard = world.run(redlatch.acquire("report", ttl)).unwrap();
+
+        world.fault(0, Fault::Silent);
+        let recovery = world.sleep(SECOND / 10).map(|()| world.fault(0, Fault::None));
+        let (checked, ()) = world.run(join(guard.check(), recovery));
+
+        assert!(checked.is_ok());
+        assert!(world.now() < 2 * SECOND);
+    }
+}
+
+#[test]
+fn a_renewal_that_was_on_its_way_does_not_end_a_check() {
+    let world = World::of(1);
+    let (redlatch, _) = client(&world, true);
+    let guard = world.run(redlatch.acquire("report", 10 * SECOND)).unwrap();
+    world.pass(3 * SECOND);
+
+    // The node accepts the extension, and is silent from then on.
+    let check = async {
+        world.sleep(Duration::from_millis(7)).await;
+        world.fault(0, Fault::Silent);
+        guard.check().await
+    };
+    let (extended, checked) = world.run(join(guard.extend(), check));
+
+    assert!(extended.is_ok());
+    assert!(checked.is_err());
 }
 
 #[test]

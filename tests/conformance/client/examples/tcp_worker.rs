@@ -6,11 +6,11 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::time::Duration;
 
-use futures_util::future::{join, try_join_all};
+use futures_util::future::{join, join_all, try_join_all};
 use js_sys::{Date, Promise, Reflect};
 use redlatch_wasm::{Builder, Error, Options, Outcome, Redlatch, Tcp, Upstash};
 use wasm_bindgen::prelude::*;
-use wasm_bindgen_futures::JsFuture;
+use wasm_bindgen_futures::{JsFuture, future_to_promise};
 
 const TTL: Duration = Duration::from_secs(600);
 
@@ -70,6 +70,24 @@ async fn scenario(input: &Input) -> Result<JsValue, Error> {
                 Err(Error::Lost { .. }) => Ok("lost".into()),
                 checked => checked.map(|_| "held".into()),
             }
+        }
+        "steady" => {
+            let patient = self::options(TTL, &get(input, "call"));
+            redlatch.using(name, patient, async |_| {}).await?;
+            let mut calls = Vec::new();
+            for count in [30, 10] {
+                input.work().await;
+                for _ in 0..count {
+                    let (redlatch, options) = (redlatch.clone(), options.clone());
+                    let name = format!("{name}-{}", calls.len());
+                    calls.push(JsFuture::from(future_to_promise(async move {
+                        Ok(redlatch.using(name, options, async |_| {}).await.is_ok().into())
+                    })));
+                    drop(JsFuture::from(sleep(50)).await);
+                }
+            }
+            join_all(calls).await;
+            Ok(input.work().await)
         }
         "turns" => {
             let turn = || redlatch.using(name, options.clone(), async |_| input.work().await);

@@ -88,8 +88,8 @@ export class Lock {
      * majority does not have it. The call rejects only if the loss was known before, or the lock
      * was released.
      *
-     * In a Worker, it waits for a hung majority as long as the lease lasts, up to five minutes.
-     * After a computation there, a result above 0 can be too high.
+     * In a Worker, it asks a silent majority again for as long as the lease lasts, up to five
+     * minutes. After a computation there, a result above 0 can be too high.
      *
      * ```js
      * if ((await lock.check()) === 0) throw await lock.lost;

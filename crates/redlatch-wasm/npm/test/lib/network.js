@@ -25,6 +25,15 @@ export async function startNetwork(test, port) {
         if (network.isRefusing) return client.resetAndDestroy();
         network.routes.push(new Route(network, client, port));
     });
+
+    /** Stalls the connections that are open, while new ones work. Returns the function that ends it. */
+    network.stall = () => {
+        const stalled = [...network.routes];
+        for (const route of stalled) route.isStalled = true;
+        return () => {
+            for (const route of stalled) route.resume();
+        };
+    };
     return network;
 }
 

@@ -44,10 +44,26 @@ const scenarios = {
     },
 
     async computation(redlatch, input) {
-        const lock = await redlatch.acquire(input.name, TTL);
+        const lock = await redlatch.acquire(input.name, input.ttl ?? TTL);
         await work(input);
         compute(input.computeFor);
         return (await lock.check()) > 0 ? "held" : "lost";
+    },
+
+    /** Takes 20 locks a second. The test acts after the first, after 1.5 s, and at the end. */
+    async steady(redlatch, input) {
+        await redlatch.using(input.name, TTL, input.call, () => {});
+        const calls = [];
+        for (const count of [30, 10]) {
+            await work(input);
+            for (let index = 0; index < count; index += 1) {
+                const name = `${input.name}-${calls.length}`;
+                calls.push(redlatch.using(name, TTL, () => {}).catch(() => {}));
+                await sleep(50);
+            }
+        }
+        await Promise.all(calls);
+        return work(input);
     },
 
     async turns(redlatch, input) {

@@ -69,8 +69,6 @@ pub(super) struct Link {
     failed_at: OnceCell<Duration>,
     /// How long it stays in use after that.
     pause: Duration,
-    /// The time that its handshakes had, if it was not enough.
-    timed_out_after: OnceCell<Duration>,
 }
 
 impl Link {
@@ -107,7 +105,6 @@ impl Link {
             error: OnceCell::new(),
             failed_at: OnceCell::new(),
             pause: old.map_or(Duration::ZERO, |it| it.next_pause()),
-            timed_out_after: OnceCell::new(),
         })
     }
 
@@ -118,11 +115,6 @@ impl Link {
     /// Whether its connection has ended, other than after a refusal of the login.
     pub(super) fn is_broken(&self) -> bool {
         self.is_writable() && self.error.get().is_some() && self.refusal.get().is_none()
-    }
-
-    /// Whether its handshakes timed out sooner than this check may, as after a computation.
-    pub(super) fn gave_up_before(&self, purpose: Purpose, timeout: Duration) -> bool {
-        purpose == Purpose::Other && self.timed_out_after.get().is_some_and(|it| *it < timeout)
     }
 
     /// Whether the next link holds its commands back during the login. After a skipped pause, links
@@ -243,11 +235,8 @@ impl Link {
 
     async fn answer_commands(&self, patience: Duration) -> Result<(), NodeError> {
         if self.step.get() == Step::Connection {
-            let Some(opened) = within(patience, self.make_writable()).await else {
-                self.timed_out_after.get_or_init(|| patience);
-                return Err(self.timeout_error(patience));
-            };
-            opened?;
+            let opened = within(patience, self.make_writable()).await;
+            opened.unwrap_or_else(|| Err(self.timeout_error(patience)))?;
         }
 
         // This has no timeout, and goes on after a refusal, so that a release can follow its
