@@ -57,10 +57,10 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! You have five duties: ask the nodes in parallel, release each lock and exit only when the
-//! endpoint is quiet, never reconnect under an old id, give it fresh random bytes, and read a clock
-//! that counts suspended time. The folder `examples` has three drivers to copy, and
-//! `docs/embedding.md` leads from one of them to a tested driver of your own.
+//! You have six duties: ask the nodes in parallel, release each lock and exit only when the
+//! endpoint is quiet, never reconnect under an old id, round the delays of timers up, give it fresh
+//! random bytes, and read a clock that counts suspended time. The folder `examples` has three
+//! drivers to copy, and `docs/embedding.md` leads from one of them to a tested driver of your own.
 //!
 //! # What Redlock does not promise
 //!
