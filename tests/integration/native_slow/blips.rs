@@ -104,7 +104,9 @@ fn no_lock_stays_after_a_stall_under_steady_load() {
             assert_eq!(scene.server.query::<Vec<String>>(&["KEYS", "order-*"]), [""; 0], "{row}");
             assert!(!results.iter().any(|it| matches!(it, Err(Error::Lost { .. }))), "{row}");
             assert!(matches!(results.last(), Some(Ok(()))), "{row}");
+
             assert_eq!(connections(&scene.server), 1, "{row}");
+            assert!(scene.last_connection() <= 1 + 2 * stalls.len(), "{row}");
         });
     }
 }
@@ -337,8 +339,12 @@ impl Scene {
 
     /// Matches the commands on all connections so far, but not on new ones.
     fn open_connections(&self) -> Match {
-        let last = self.proxy.log().iter().map(Command::connection).max();
-        Match::any().when(move |command| Some(command.connection()) <= last)
+        let last = self.last_connection();
+        Match::any().when(move |command| command.connection() <= last)
+    }
+
+    fn last_connection(&self) -> usize {
+        self.proxy.log().iter().map(Command::connection).max().expect("a command")
     }
 
     /// Delays the commands on the open connections, from this call on. New connections work.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use redlatch_core::{Command, Instant, NodeId};
 
 use super::backlog::Load;
+use super::request::Requests;
 use crate::node::Node;
 
 pub(super) struct AnswerDeadlines {
@@ -34,10 +35,15 @@ impl AnswerDeadlines {
     }
 
     /// Marks the nodes that have missed their deadlines as silent.
-    pub(super) fn handle_timeout(&mut self, now: Instant, nodes: &[Arc<Node>]) {
-        for (node, due) in nodes.iter().zip(&mut self.due) {
-            if due.is_some_and(|at| now >= at) {
-                *due = None;
+    pub(super) fn handle_timeout(
+        &mut self,
+        now: Instant,
+        nodes: &[Arc<Node>],
+        requests: &Requests,
+    ) {
+        for (index, (node, due)) in nodes.iter().zip(&mut self.due).enumerate() {
+            // Each command on a replaced connection would start a probe of the one that works.
+            if due.take_if(|at| now >= *at).is_some() && !requests.are_all_left_behind(index) {
                 node.note_silence();
             }
         }
