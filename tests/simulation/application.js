@@ -7,8 +7,8 @@ import { all, at, compute, createInvocation, imitate, note, pick, random, sleep,
 const [TTL, SHORT_TTL, WAIT, KEEP, PERMITS] = [60_000, 4500, 25_000, 3_600_000, 2];
 /** Over HTTP, a call with the default wait makes so many requests at most. */
 const [DEFAULT_WAIT, MAX_REQUESTS] = [10_000, 40];
-/** The requests of an invocation on Cloudflare's free plan, and the default timeout of a check. */
-const [FREE_PLAN, CHECK_TIMEOUT] = [50, 1000];
+/** The requests of an invocation on Cloudflare's free plan, and the default node timeout over HTTP. */
+const [FREE_PLAN, NODE_TIMEOUT] = [50, 1500];
 /** How many calls that came clearly later may be served before a waiter, without a fault. */
 const MAX_OVERTAKEN = 4;
 
@@ -236,7 +236,7 @@ export class Application {
             const isHeld = (await lock.check()) > 0;
             if (isHeld && wasLost) this.#find("a check confirms a lost lock");
             if (!isHeld && !wasLost && secondsLeft > 5) this.#find("a check loses a lock");
-            if (world.now - since > CHECK_TIMEOUT + 3 * trip + 4 * neighbour) this.#find("a check takes too long");
+            if (world.now - since > NODE_TIMEOUT + 3 * trip + 4 * neighbour) this.#find("a check takes too long");
             // Renewals make further requests, whether or not there is a check.
             if (!renewUpTo && world.invocation.requests > FREE_PLAN) this.#find("too many requests", world.invocation.requests);
         });

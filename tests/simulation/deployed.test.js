@@ -17,10 +17,13 @@ function setUp({ runtime = "workerd", batch = true } = {}) {
     world.invocation = createInvocation();
 
     const fault = { kind: "hang", nodes: 0, from: 0, to: HOUR };
-    const nodes = createNodes({ nodes: 3, trip: 80, cost: 0, fault }).map(({ index, fetch }) =>
+    const plan = { nodes: 3, trip: 80, cost: 0, fault };
+    const servers = createNodes(plan);
+    const nodes = servers.map(({ index, fetch }) =>
         upstash({ url: `https://n${index}.test`, token: "secret", fetch, batch }),
     );
-    return { client: new Redlatch(nodes), hang: (count) => Object.assign(fault, { nodes: count }) };
+    const hang = (count) => Object.assign(fault, { nodes: count });
+    return { client: new Redlatch(nodes), hang, plan, servers };
 }
 
 function inOtherInvocation(handler) {
@@ -105,10 +108,31 @@ for (const batch of [true, false]) {
     });
 }
 
+simulated("a check gives a slow node the whole node timeout", async () => {
+    const { client, plan } = setUp();
+    const lock = await client.acquire("report", 2500, { nodeTimeout: 2000 });
+    plan.trip = 1500;
+    assert.ok((await lock.check()) > 0);
+});
+
+simulated("a refusal that follows a timeout does not confirm a lost lock", async () => {
+    const { client, plan, servers } = setUp();
+    const lock = await client.acquire("report", MINUTE);
+    await sleep(SECOND);
+    for (const server of servers) {
+        server.flush();
+        server.losesRequest = true;
+    }
+
+    Object.assign(plan.fault, { kind: "outage", nodes: 3, to: 10 * SECOND });
+    assert.equal(await lock.check(), 0);
+    assert.ok(world.now < 20 * SECOND && world.invocation.requests < 20);
+});
+
 const waits = [
     { runtime: "node", ttl: MINUTE, seconds: 1, isHeld: true },
     { runtime: "workerd", ttl: 10 * SECOND, seconds: 10, isHeld: false },
-    { runtime: "workerd", ttl: HOUR, seconds: 301, isHeld: true },
+    { runtime: "workerd", ttl: HOUR, seconds: 301.5, isHeld: true },
 ];
 for (const { runtime, ttl, seconds, isHeld } of waits) {
     simulated(`in ${runtime}, check() waits ${seconds} s for a hung majority`, async () => {
@@ -117,7 +141,7 @@ for (const { runtime, ttl, seconds, isHeld } of waits) {
         hang(2);
 
         assert.equal((await lock.check()) > 0, isHeld);
-        assert.equal(Math.round(world.now / SECOND), seconds);
+        assert.equal(Math.round(2 * world.now / SECOND) / 2, seconds);
         assert.ok(world.invocation.requests <= 33, `${world.invocation.requests} requests`);
     });
 }

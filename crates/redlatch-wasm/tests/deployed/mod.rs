@@ -101,6 +101,26 @@ fn one_lost_request_costs_a_check_a_node_timeout_and_no_lock() {
 }
 
 #[test]
+fn a_refusal_ends_a_check_only_if_it_comes_first() {
+    for (is_first, is_held) in [(true, true), (false, false)] {
+        let world = World::of(1);
+        let (redlatch, _) = client(&world, true);
+        let guard = world.run(redlatch.acquire("report", 60 * SECOND)).unwrap();
+        world.flush();
+
+        world.fault(0, if is_first { Fault::Down } else { Fault::Silent });
+        let outage = async {
+            for (after, fault) in [(SECOND, Fault::Down), (10 * SECOND, Fault::None)] {
+                world.sleep(after).await;
+                world.fault(0, fault);
+            }
+        };
+        assert_eq!(world.run(join(guard.check(), outage)).0.is_ok(), is_held);
+        assert!(world.requests.get() < 10);
+    }
+}
+
+#[test]
 fn a_renewal_that_was_on_its_way_does_not_end_a_check() {
     let world = World::of(1);
     let (redlatch, _) = client(&world, true);
