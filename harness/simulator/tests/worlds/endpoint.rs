@@ -36,6 +36,7 @@ const STEADY: Load = Load {
     send_time: 0,
     ttl_ms: 10_000,
     max_idle: Duration::from_secs(1),
+    database: 0,
     random_faults: None,
 };
 const BURST: Load = Load { calls: 300, names: 300, gap: 0, wait: 10, ..STEADY };
@@ -65,6 +66,8 @@ struct Load {
     send_time: u64,
     ttl_ms: u64,
     max_idle: Duration,
+    /// With another than 0, each connection begins with a handshake.
+    database: u64,
     /// Faults of the first endpoint's connections, each on some of the nodes.
     random_faults: Option<Order>,
 }
@@ -367,7 +370,8 @@ fn random_loads(order: Order) -> impl Iterator<Item = (u64, Load)> {
         let wait = [0, 2][seed as usize / 2 % 2];
         let max_idle = Duration::from_secs([1, 30][seed as usize / 4 % 2]);
         let trip = [MS, 40 * MS][seed as usize / 8 % 2];
-        (seed, Load { nodes, wait, max_idle, trip, random_faults: Some(order), ..load })
+        let load = Load { nodes, wait, max_idle, trip, database: seed % 3, ..load };
+        (seed, Load { random_faults: Some(order), ..load })
     })
 }
 
@@ -453,7 +457,8 @@ impl World {
     }
 
     fn run_with_seed(load: Load, seed: u64) -> Run {
-        let urls: Vec<_> = (0..load.nodes).map(|it| format!("n{it}:1")).collect();
+        let urls: Vec<_> =
+            (0..load.nodes).map(|it| format!("redis://n{it}:1/{}", load.database)).collect();
         let mut world = Self {
             load,
             kernel: Kernel::new(seed),
@@ -555,7 +560,8 @@ impl World {
             Own::Command(route, node, args) => {
                 let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
                 let link = if let Route::Stream(id) = route { self.links.get(&id) } else { None };
-                let value = if let Some(link) = link.filter(|it| it.is_read_only) {
+                let replica = link.filter(|it| it.is_read_only && args[0] != b"SELECT");
+                let value = if let Some(link) = replica {
                     if link.stalled_acquires.iter().any(|(_, name)| name == args[3]) {
                         self.cut_off.insert((node, args[3].into()));
                     }
@@ -664,8 +670,11 @@ impl World {
                 Action::Close(id) => assert!(self.connections.remove(&id)),
                 Action::Send(id, bytes) => {
                     assert!(self.connections.contains(&id));
-                    let args = resp::arguments(&bytes).expect("a command").into_iter();
-                    self.send(0, Route::Stream(id), id.node(), args.map(Vec::from).collect());
+                    let mut bytes = bytes.as_slice();
+                    while let Some(frame) = resp::frame(&mut bytes).expect("commands") {
+                        let args = resp::arguments(frame).expect("a command").into_iter();
+                        self.send(0, Route::Stream(id), id.node(), args.map(Vec::from).collect());
+                    }
                 }
             }
         }
