@@ -1,0 +1,81 @@
+// The settings of node-redlock, and the options of our client that they stand for.
+import type { LockOptions } from "../base/options.js";
+
+/** The settings of node-redlock. All times are in ms. */
+export interface Settings {
+    /** The fraction of the duration that is reserved for clock drift. */
+    readonly driftFactor: number;
+    /** The maximum number of retries, or -1 for no limit. */
+    readonly retryCount: number;
+    readonly retryDelay: number;
+    /** The maximum random deviation from `retryDelay`. At least a quarter of the delay remains. */
+    readonly retryJitter: number;
+    /** `using` requires a duration at least 100 ms longer than this. */
+    readonly automaticExtensionThreshold: number;
+    /**
+     * How long a server may take to answer. By default, a single server has half of the lock's
+     * duration, up to 5 s. Each of several has a tenth of it, up to 500 ms.
+     */
+    readonly nodeTimeout?: number;
+}
+
+/** @internal */
+export const defaults: Settings = {
+    driftFactor: 0.01,
+    retryCount: 10,
+    retryDelay: 200,
+    retryJitter: 100,
+    automaticExtensionThreshold: 500,
+};
+
+/** The duration that stands for node-redlock's unlimited waits. */
+const ENDLESS_MS = Number.MAX_SAFE_INTEGER;
+/** The most retries. At one a millisecond they take weeks. */
+const RETRIES_ENDLESS = 2 ** 31;
+/** The bounds of a single server's default timeout. */
+const MIN_TIMEOUT_MS = 50;
+const MAX_TIMEOUT_MS = 5000;
+
+/** @internal */
+export function merge(settings: Settings, more: Partial<Settings> | undefined): Settings {
+    if (!more) return settings;
+
+    const merged = { ...settings };
+    for (const key of [...Object.keys(defaults), "nodeTimeout"] as (keyof Settings)[]) {
+        const value = more[key];
+        if (typeof value === "number") merged[key] = value;
+    }
+    return merged;
+}
+
+/** Returns the options for a lock of this duration, on so many clients. @internal */
+export function lockOptions(settings: Settings, clients: number, duration: number): LockOptions {
+    const { driftFactor, retryCount, retryDelay, retryJitter } = settings;
+    const isEndless = retryCount === -1 || retryCount >= RETRIES_ENDLESS;
+    const delay = atLeastZero(retryDelay);
+    const jitter = atLeastZero(retryJitter);
+
+    // Programs take any failure for a busy lock, and no other server can answer for a single one.
+    // With several, a long timeout would delay each "busy" while one of them hangs.
+    const ofSingle = Math.min(Math.max(duration / 2, MIN_TIMEOUT_MS), MAX_TIMEOUT_MS);
+    const nodeTimeout = settings.nodeTimeout ?? (clients === 1 ? ofSingle : undefined);
+
+    return {
+        fence: false,
+        drift: driftFactor,
+        wait: ENDLESS_MS,
+        retryDelay: [Math.max(delay - jitter, delay / 4), delay + jitter],
+        ...(!isEndless && { maxAttempts: Math.ceil(atLeastZero(retryCount)) + 1 }),
+        ...(nodeTimeout !== undefined && { nodeTimeout }),
+    };
+}
+
+/** Draws the pause before a retry. @internal */
+export function retryDelayOf({ retryDelay, retryJitter }: Settings): number {
+    return atLeastZero(retryDelay + Math.floor((Math.random() * 2 - 1) * retryJitter));
+}
+
+/** node-redlock takes a negative number for 0, and so it does NaN, as of an unset variable. */
+function atLeastZero(value: number): number {
+    return Math.max(value, 0) || 0;
+}
