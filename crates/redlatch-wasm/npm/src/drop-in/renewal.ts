@@ -69,7 +69,7 @@ export class Renewal<Lock extends Extensible<Lock>> {
     }
 
     #expire(): void {
-        this.#lose(new LostError(quoted(this.lock.resources ?? []), [], "expired"));
+        this.#lose(new LostError(quoted([this.lock.resources].flat()), [], "expired"));
     }
 
     #lose(loss: LostError): void {
