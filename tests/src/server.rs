@@ -122,7 +122,8 @@ impl RedisServer {
     }
 
     /// The port of the cluster bus, used only in cluster mode.
-    pub(crate) fn bus_port(&self) -> u16 {
+    #[must_use]
+    pub fn bus_port(&self) -> u16 {
         self.place.bus_port.number()
     }
 

@@ -34,11 +34,20 @@ impl Certificates {
     /// If a file cannot be written.
     #[must_use]
     pub fn generate(directory: &Path) -> Self {
+        Self::generate_for(directory, &["localhost".to_owned(), "127.0.0.1".to_owned()])
+    }
+
+    /// The same for a server with these names.
+    ///
+    /// # Panics
+    ///
+    /// If a file cannot be written.
+    #[must_use]
+    pub fn generate_for(directory: &Path, names: &[String]) -> Self {
         let certificates = Self { directory: directory.to_owned() };
         let authority = authority();
         write(&certificates.ca(), &authority.pem());
-        let names = ["localhost".to_owned(), "127.0.0.1".to_owned()];
-        let (certificate, key) = leaf(&authority, &names, ExtendedKeyUsagePurpose::ServerAuth);
+        let (certificate, key) = leaf(&authority, names, ExtendedKeyUsagePurpose::ServerAuth);
         write(&certificates.server(), &certificate);
         write(&certificates.server_key(), &key);
         let (certificate, key) = leaf(&authority, &[], ExtendedKeyUsagePurpose::ClientAuth);

@@ -1,12 +1,13 @@
 //! TLS to nodes that are more than one server: sentinels and the master that they name, a Redis
 //! Cluster.
 
-use std::env;
+use std::path::Path;
+use std::{env, fs};
 
 use redlatch::Redlatch;
 use redlatch_tests::{
-    Certificates, ClientAuth, Cluster, RedisServer, RedisServerBuilder, Sentinels, new_client,
-    redis_cluster,
+    Certificates, ClientAuth, Cluster, RedisServer, RedisServerBuilder, Sentinels, eventually,
+    new_client, redis_cluster, unique_resource,
 };
 use tempfile::TempDir;
 
@@ -119,4 +120,74 @@ fn all_servers_of_a_redis_cluster_are_reached_by_tls() {
     let fences = |it: &RedisServer| it.query::<Vec<String>>(&["KEYS", "redlatch:fence:*"]);
     assert!(servers.iter().all(|it| !fences(it).is_empty()), "every server has fences");
     runtime.block_on(assert_not_trusted(&url));
+}
+
+#[test]
+fn only_the_ip_address_of_a_clusters_own_host_is_checked_against_its_name() {
+    const NAME: &str = "only_the_ip_address_of_a_clusters_own_host_is_checked_against_its_name";
+    if let Ok(folder) = env::var(CHILD) {
+        return new_runtime().block_on(lock_on_announced_addresses(Path::new(&folder)));
+    }
+
+    let folder = TempDir::new().expect("a folder");
+    let mut authorities = Vec::new();
+    for name in ["localhost", "127.0.0.2"] {
+        let directory = folder.path().join(name);
+        fs::create_dir(&directory).expect("a folder");
+        let certificates = Certificates::generate_for(&directory, &[name.to_owned()]);
+        authorities.extend(fs::read(certificates.ca()).expect("a certificate"));
+    }
+
+    let trusted = folder.path().join("ca.pem");
+    fs::write(&trusted, authorities).expect("a file");
+    run_in_child(module_path!(), NAME, &folder.path().to_string_lossy(), Some(&trusted));
+}
+
+/// Two servers announce 127.0.0.1, and have a certificate for `localhost`. The third has another
+/// address, and a certificate for that.
+async fn lock_on_announced_addresses(folder: &Path) {
+    let file = |host: &str, name: &str| folder.join(host).join(name).display().to_string();
+    let mut hosts = [("localhost", "127.0.0.1"); 2].into_iter().chain([("127.0.0.2", "127.0.0.2")]);
+    let configure = |builder: RedisServerBuilder| {
+        let (host, ip) = hosts.next().expect("three servers");
+        let builder = builder.unix_only().tls(ClientAuth::Optional);
+        builder
+            .args(&["--bind", "127.0.0.1", "127.0.0.2", "--cluster-announce-ip", ip])
+            .args(&["--tls-cluster", "yes", "--tls-ca-cert-file", &file("", "ca.pem")])
+            .args(&["--tls-cert-file", &file(host, "server.pem")])
+            .args(&["--tls-key-file", &file(host, "server-key.pem")])
+            .args(&["--tls-client-cert-file", &file(host, "client.pem")])
+            .args(&["--tls-client-key-file", &file(host, "client-key.pem")])
+    };
+    let servers = redis_cluster(0, configure, RedisServer::tls_port).await;
+    let await_address = async |address: String| {
+        let knows = |it: &RedisServer| it.query::<String>(&["CLUSTER", "NODES"]).contains(&address);
+        eventually("all servers announce it", async || servers.iter().all(knows)).await;
+    };
+    await_address(format!("127.0.0.2:{}", servers[2].tls_port())).await;
+
+    // These names are on the first, second and third server.
+    let url = format!("rediss+cluster://localhost:{}", servers[0].tls_port());
+    let redlatch = new_client([&url]);
+    for name in ["b", "c", "a"] {
+        acquire_and_check(&redlatch, name).await.release().await.expect("a release");
+    }
+
+    // The running client meets a new port.
+    let spare = RedisServer::builder().start();
+    spare.kill();
+    let (port, bus) = (spare.port().to_string(), servers[1].bus_port().to_string());
+    servers[1].command(&["CONFIG", "SET", "cluster-announce-bus-port", &bus]);
+    servers[1].command(&["CONFIG", "SET", "tls-port", &port, "cluster-announce-tls-port", &port]);
+    await_address(format!("127.0.0.1:{}", spare.port())).await;
+    servers[1].command(&["CLIENT", "KILL", "TYPE", "normal"]);
+    let locks = async || redlatch.try_acquire(unique_resource("{c}"), options()).await.is_ok();
+    eventually("it locks there", locks).await;
+
+    // Another address does not pass with the certificate of the seed.
+    let (certificate, key) = (file("localhost", "server.pem"), file("localhost", "server-key.pem"));
+    servers[2].command(&["CONFIG", "SET", "tls-cert-file", &certificate, "tls-key-file", &key]);
+    let error = no_quorum(new_client([&url]).try_acquire("a", options()).await);
+    let refusal = format!("127.0.0.2:{}, which cannot be reached", servers[2].tls_port());
+    assert!(error.to_string().contains(&refusal), "{error}");
 }

@@ -4,6 +4,8 @@
 mod cluster;
 mod poll;
 mod sentinel;
+#[cfg(feature = "cluster")]
+mod shard;
 
 use std::fmt;
 use std::io;

@@ -10,13 +10,14 @@ use redis::cluster_async::ClusterConnection;
 use redis::cluster_routing::{MultipleNodeRoutingInfo, RoutingInfo};
 use redis::{ConnectionInfo, RedisError, RedisResult, Value};
 
+use super::shard::{Seed, Shard};
 use super::{Connector, Credentials};
 use crate::clock;
 use crate::node::error::NodeError;
 use crate::node::socket::Channel;
 
 /// The connections to all primaries of a cluster.
-pub(super) struct Cluster(ClusterConnection);
+pub(super) struct Cluster(ClusterConnection<Shard>);
 
 impl Channel for Cluster {
     fn send(&self, command: Arc<redis::Cmd>) -> BoxFuture<'static, RedisResult<Value>> {
@@ -53,7 +54,7 @@ impl Channel for Cluster {
 /// Returns the address and the answer of each primary. redis-rs silently leaves out those that it
 /// could not connect to.
 async fn fan_out(
-    mut connection: ClusterConnection,
+    mut connection: ClusterConnection<Shard>,
     command: redis::Cmd,
 ) -> RedisResult<Vec<(String, Value)>> {
     let routing = RoutingInfo::MultiNode((MultipleNodeRoutingInfo::AllMasters, None));
@@ -114,7 +115,7 @@ impl Connector {
         login: Option<Credentials>,
         seed: &ConnectionInfo,
         timeout: Duration,
-    ) -> RedisResult<ClusterConnection> {
+    ) -> RedisResult<ClusterConnection<Shard>> {
         /// Enough for a slot that moves: `MOVED`, `ASK`, `TRYAGAIN`.
         const MAX_REDIRECTIONS: u32 = 4;
         /// The minimum and maximum delay between redirections. The default exceeds a node timeout.
@@ -126,7 +127,7 @@ impl Connector {
             .connection_timeout(timeout / 2)
             .min_retry_wait(RETRY_WAIT_MS.0)
             .max_retry_wait(RETRY_WAIT_MS.1)
-            .async_dns_resolver(self.resolver.clone())
+            .async_dns_resolver(Seed::new(seed, self.resolver.clone()))
             .response_timeout(timeout)
             .overall_response_timeout(None)
             .retries(MAX_REDIRECTIONS)
@@ -137,6 +138,6 @@ impl Connector {
                 cluster = cluster.username(username);
             }
         }
-        cluster.build()?.get_async_connection().await
+        cluster.build()?.get_async_generic_connection().await
     }
 }

@@ -1,0 +1,122 @@
+//! Connects to one server of a cluster, on behalf of redis-rs's cluster client.
+//!
+//! Some managed clusters announce the IP address of their host, and have only its name in their
+//! certificate. redis-rs checks the announced address. Its `node_address_map` needs every port in
+//! advance, and dials the name, which can lead to another server.
+
+use std::cell::OnceCell;
+use std::net::{IpAddr, SocketAddr};
+
+use redis::aio::{ConnectionLike, MultiplexedConnection};
+use redis::cluster_async::Connect;
+use redis::io::AsyncDNSResolver;
+use redis::{
+    AsyncConnectionConfig, Cmd, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, Pipeline,
+    RedisFuture, RedisResult, Value,
+};
+
+use crate::node::resolve::Resolver;
+
+type Addresses<'a> = Box<dyn Iterator<Item = SocketAddr> + Send + 'a>;
+
+tokio::task_local! {
+    /// `Connect` has no `self`, so the resolver that redis-rs calls leaves the seed here.
+    static SEED: OnceCell<Seed>;
+}
+
+/// The resolver of a cluster client, which knows the host in the address of the cluster.
+#[derive(Clone)]
+pub(super) struct Seed {
+    host: String,
+    resolver: Resolver,
+}
+
+impl Seed {
+    pub(super) fn new(seed: &ConnectionInfo, resolver: Resolver) -> Self {
+        let host = match seed.addr() {
+            ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. } => host.clone(),
+            _ => String::new(),
+        };
+        Self { host, resolver }
+    }
+
+    /// If `announced` has an IP address of the seed's host, returns it under that host's name.
+    async fn rename(self, announced: ConnectionInfo) -> Option<(ConnectionInfo, Dial)> {
+        let mut addr = announced.addr().clone();
+        let ConnectionAddr::TcpTls { host, port, .. } = &mut addr else { return None };
+        let ip: IpAddr = host.parse().ok()?;
+
+        let is_of_seed =
+            self.resolver.resolve(&self.host, *port).await.ok()?.any(|it| it.ip() == ip);
+        let dial = Dial(SocketAddr::new(ip, *port));
+        *host = self.host;
+        is_of_seed.then(|| (announced.set_addr(addr), dial))
+    }
+}
+
+impl AsyncDNSResolver for Seed {
+    fn resolve<'a, 'b: 'a>(&'a self, host: &'b str, port: u16) -> RedisFuture<'a, Addresses<'a>> {
+        let _outside_of_connect = SEED.try_with(|seed| seed.set(self.clone()));
+        self.resolver.resolve(host, port)
+    }
+}
+
+/// Leads any name to one address.
+struct Dial(SocketAddr);
+
+impl AsyncDNSResolver for Dial {
+    fn resolve<'a, 'b: 'a>(&'a self, _: &'b str, _: u16) -> RedisFuture<'a, Addresses<'a>> {
+        Box::pin(async { Ok(Box::new(std::iter::once(self.0)) as Addresses<'a>) })
+    }
+}
+
+/// A connection to one server of a cluster.
+#[derive(Clone)]
+pub(super) struct Shard(MultiplexedConnection);
+
+impl Connect for Shard {
+    fn connect_with_config<'a, T>(info: T, config: AsyncConnectionConfig) -> RedisFuture<'a, Self>
+    where
+        T: IntoConnectionInfo + Send + 'a,
+    {
+        Box::pin(SEED.scope(OnceCell::new(), connect(info, config)))
+    }
+}
+
+/// Tries the announced address first, so a server with a certificate for it needs nothing else.
+async fn connect(
+    info: impl IntoConnectionInfo + Send,
+    config: AsyncConnectionConfig,
+) -> RedisResult<Shard> {
+    let info = info.into_connection_info()?;
+    let error = match MultiplexedConnection::connect_with_config(info.clone(), config.clone()).await
+    {
+        Err(error) if error.to_string().contains("certificate") => error,
+        result => return result.map(Shard),
+    };
+
+    let Some(seed) = SEED.with(|seed| seed.get().cloned()) else { return Err(error) };
+    let Some((named, dial)) = seed.rename(info).await else { return Err(error) };
+    MultiplexedConnection::connect_with_config(named, config.set_dns_resolver(dial))
+        .await
+        .map(Shard)
+}
+
+impl ConnectionLike for Shard {
+    fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
+        self.0.req_packed_command(command)
+    }
+
+    fn req_packed_commands<'a>(
+        &'a mut self,
+        pipeline: &'a Pipeline,
+        offset: usize,
+        count: usize,
+    ) -> RedisFuture<'a, Vec<Value>> {
+        self.0.req_packed_commands(pipeline, offset, count)
+    }
+
+    fn get_db(&self) -> i64 {
+        self.0.get_db()
+    }
+}
