@@ -116,6 +116,16 @@ impl Failure {
         Self { nodes: nodes.collect(), ..self }
     }
 
+    /// Puts `context` and a colon before the message.
+    pub(crate) fn after(self, context: impl fmt::Display) -> Self {
+        Self { message: format!("{context}: {}", self.message), ..self }
+    }
+
+    /// Appends a sentence to the message.
+    pub(crate) fn with_hint(self, hint: impl fmt::Display) -> Self {
+        Self { message: format!("{}. {hint}", self.message), ..self }
+    }
+
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self::new(Exit::Usage, message)
     }

@@ -15,6 +15,7 @@ mod document;
 mod exit;
 mod generate;
 mod lease;
+mod nesting;
 mod output;
 mod provision;
 mod run;

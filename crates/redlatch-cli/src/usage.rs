@@ -21,7 +21,7 @@ const HOST_TIP: &str =
 const WAIT_TIP: &str = "to wait for up to 10 seconds, use '--wait 10s'";
 const NO_WAIT_TIP: &str = "to try only once, use '--wait 0'";
 const EXIT_CODE_TIP: &str =
-    "there is no such flag: the exit code is always 75 if another client holds the lock";
+    "a busy lock gives the exit code 75; to choose another for 'run', use '--exit-if-running CODE'";
 
 /// Parses the arguments.
 ///

@@ -268,3 +268,15 @@ pub(crate) fn spinner(what: &str) -> Result<ProgressBar, Error> {
     bar.enable_steady_tick(SPINNER_TICK);
     Ok(bar)
 }
+
+/// Parses the duration of a flag, and warns of months, which are mostly meant as minutes.
+pub(crate) fn parse_duration(text: &str) -> Result<std::time::Duration, String> {
+    let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    if text.contains('M') {
+        let (minutes, months) = (text.replace('M', "m"), text.replace('M', "months"));
+        eprintln!(
+            "redlatch-harness: M in {text} means months; write {minutes} for minutes, or {months}"
+        );
+    }
+    Ok(duration)
+}

@@ -72,7 +72,7 @@ pub(crate) struct Args {
     #[arg(long = "lock", value_name = "PATTERN")]
     locks: Vec<String>,
     /// Stops the command and its children after this time, which is a failure
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = super::parse_duration)]
     timeout: Duration,
     #[command(flatten)]
     nodes: Nodes,
@@ -124,7 +124,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
 }
 
 fn parse_outage(text: &str) -> Result<Duration, String> {
-    let length = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let length = super::parse_duration(text)?;
     let range = Duration::from_millis(100)..=Duration::from_secs(3_600);
     if !range.contains(&length) {
         return Err("it must be 100ms to 1h".to_owned());

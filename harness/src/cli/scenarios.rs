@@ -79,7 +79,7 @@ impl Times {
 }
 
 fn parse_ttl(text: &str) -> Result<Duration, String> {
-    let ttl = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let ttl = super::parse_duration(text)?;
     let range = Duration::from_millis(500)..=Duration::from_secs(600);
     if !range.contains(&ttl) {
         return Err("it must be 500ms to 10m".to_owned());

@@ -78,7 +78,7 @@ impl Subject {
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Duration, such as 2h
-    #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = humantime::parse_duration)]
+    #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = super::parse_duration)]
     lasts: Duration,
     /// File for the page
     #[arg(long, value_name = "FILE", default_value = "target/redlatch-harness/soak.md")]

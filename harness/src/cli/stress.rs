@@ -17,7 +17,7 @@ use super::{Error, Verdict, heading, progress, random_seed};
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Args {
     /// Duration, such as 1m
-    #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = humantime::parse_duration)]
+    #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = super::parse_duration)]
     lasts: Duration,
     /// Number of clients
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u16).range(2..=1000))]

@@ -28,6 +28,8 @@ const WAIT_FOR_ALL_NODES: Duration = Duration::from_millis(200);
 pub(crate) const NODES_VARIABLE: &str = "REDLATCH_NODES";
 /// The environment variable in which a command finds its resources, one on each line.
 pub(crate) const RESOURCE_VARIABLE: &str = "REDLATCH_RESOURCE";
+/// The environment variable in which a command finds its fence.
+pub(crate) const FENCE_VARIABLE: &str = "REDLATCH_FENCE";
 /// The default ttl.
 pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(30);
 

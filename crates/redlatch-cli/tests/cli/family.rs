@@ -88,7 +88,9 @@ mod on_linux {
         let (_input, daemon) = (running.stdin(), next_pid(&mut running));
         let said = running.end().with_code(0).stderr;
         assert!(
-            said.contains("a daemon goes on") && said.contains(&format!("({daemon})")),
+            said.contains("a daemon goes on")
+                && said.contains("use --close")
+                && said.contains(&format!("({daemon})")),
             "{said}"
         );
         assert!(is_running(daemon) && is_free(&cluster, "job"));

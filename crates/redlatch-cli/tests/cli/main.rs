@@ -1,5 +1,6 @@
 //! The command `redlatch`, as it was built, on real servers.
 
+mod cron;
 mod docs;
 mod doctor;
 mod ending;

@@ -155,7 +155,8 @@ fn without_a_majority_the_error_gives_the_reason_and_on_request_the_nodes() {
         assert_eq!(ended.stdout, "");
         let down: Vec<_> = cluster.iter().take(3).map(|node| node.addr().to_string()).collect();
         let summary = &format!(
-            "redlatch: only 2 of 5 nodes are reachable (3 needed): {}: Connection refused",
+            "redlatch: the command was not run: cannot lock job: only 2 of 5 nodes are reachable \
+             (3 needed): {}: Connection refused",
             down.join(", ")
         );
         assert!(ended.stderr.starts_with(summary), "{ended:?}");

@@ -36,7 +36,7 @@ fn bad_usage_has_a_code_of_its_own_and_asks_no_node() {
         (&["acquire", "--timeout", "10", "report"], "'--wait 10s'"),
         (&["run", "-n", "report", "--", "true"], "'--wait 0'"),
         (&["run", "report", "-n", "--", "true"], "'--wait 0'"),
-        (&["run", "-E", "3", "report", "--", "true"], "always 75"),
+        (&["run", "-E", "3", "report", "--", "true"], "--exit-if-running CODE"),
         (&["run", "-n", "my.lock", "echo", "hi"], "redlatch run --wait 0 my.lock -- echo hi\n"),
         (&["run", "my.lock", "-c", "echo hi"], "redlatch run my.lock -- sh -c 'echo hi'\n"),
         (&["run", "-w", "5", "a", "grep", "-n", "b"], "run --wait 5s a -- grep -n b\n"),

@@ -1,0 +1,91 @@
+//! Nothing is skipped in silence by mistake, and a busy lock can be on purpose.
+
+use redlatch_tests::Cluster;
+
+use crate::support::{Ended, REDLATCH, run, run_with_input};
+
+/// Runs `redlatch run` with each of these flags, one below the other, and `echo ran` at the bottom.
+fn nested(cluster: &Cluster, levels: &[&str]) -> Ended {
+    let lines: Vec<_> = levels.iter().map(|flags| format!("run --keep-nodes {flags} --")).collect();
+    let mut args = Vec::new();
+    for line in &lines {
+        args.push(REDLATCH);
+        args.extend(line.split(' '));
+    }
+    args.extend(["echo", "ran"]);
+    run(&cluster.urls(), &args[1..])
+}
+
+#[test]
+fn a_job_below_its_own_lock_fails_and_is_not_done() {
+    let cluster = Cluster::start(1);
+    for levels in [
+        &["--once 10m job", "--once 10m job"][..],
+        &["job", "--once 10m job"],
+        &["--no-fence job", "--once 10m job"],
+        &["job", "other", "--once 10m job"],
+        &["job", "--wait 0 --exit-if-running 0 job"],
+        &["--shared job", "--wait 0 --exit-if-running 0 job"],
+    ] {
+        nested(&cluster, levels).with_code(75).saying("locks are not re-entrant");
+        run(&cluster.urls(), ["status", "job"]).with_code(1);
+    }
+}
+
+#[test]
+fn the_same_name_under_another_prefix_is_another_lock() {
+    let cluster = Cluster::start(1);
+    let levels = ["job", "--key-prefix a: --once 10m job"];
+    assert_eq!(nested(&cluster, &levels).with_code(0).stdout, "ran\n");
+
+    run(&cluster.urls(), ["acquire", "--key-prefix=b:", "--ttl=10m", "job"]).with_code(0);
+    let skipped = nested(&cluster, &["job", "--key-prefix b: --once 10m job"]).with_code(0);
+    assert_eq!([skipped.stdout, skipped.stderr], ["", ""]);
+}
+
+#[test]
+fn only_a_busy_lock_is_skipped_in_silence() {
+    let cluster = Cluster::start(3);
+    let skip = |flags| nested(&cluster, &[&format!("--wait 0 --exit-if-running 9 {flags}")]);
+    assert_eq!(skip("busy").with_code(0).stdout, "ran\n");
+
+    run(&cluster.urls(), ["acquire", "--ttl=10m", "busy"]).with_code(0);
+    let skipped = skip("busy").with_code(9);
+    assert_eq!([skipped.stdout, skipped.stderr], ["", ""]);
+
+    for node in cluster.iter() {
+        node.command(&["SET", "record", "never expires"]);
+    }
+    skip("record").with_code(75).saying("record");
+
+    cluster[0].kill();
+    cluster[1].kill();
+    for name in ["busy", "free"] {
+        skip(name).with_code(69).saying(&format!("the command was not run: cannot lock {name}"));
+    }
+}
+
+#[test]
+fn a_capital_m_gets_a_warning_and_stays_months() {
+    let cluster = Cluster::start(1);
+    let warning = "M in 10M means months; write 10m for minutes, or 10months";
+    nested(&cluster, &["--quiet --once 10M job"]).with_code(0).saying(warning);
+    assert!(cluster[0].pttl_ms("job") > Some(300 * 86_400_000));
+    assert_eq!(nested(&cluster, &["--once 10months other"]).with_code(0).stderr, "");
+
+    let file = cluster[0].directory().join("months.toml");
+    std::fs::write(&file, "ttl = '10M'").expect("a file");
+    nested(&cluster, &[&format!("--config {} lock", file.display())]).with_code(0).saying(warning);
+}
+
+#[test]
+fn a_lease_that_is_not_found_names_the_prefix_and_the_nodes() {
+    let cluster = Cluster::start(1);
+    let nodes = cluster.urls();
+    let lease = run(&nodes, ["acquire", "--key-prefix=a:", "--ttl=10m", "job"]).with_code(0).stdout;
+
+    for verb in ["extend", "release"] {
+        let ended = run_with_input(&nodes, &[verb], &lease).with_code(76);
+        ended.saying("no key prefix").saying(&cluster[0].addr().to_string());
+    }
+}
