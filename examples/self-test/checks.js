@@ -25,7 +25,7 @@ export const CHECKS = {
     fences: {
         title: "a first lock works, and fences rise",
         run: checkFences,
-        hint: "Check REDIS_URL and REDIS_TOKEN, and that Redis allows scripts and evicts no keys.",
+        hint: "Check that Redis evicts no keys.",
     },
     waiter: {
         title: "a waiter is served",
@@ -78,7 +78,9 @@ export async function runCheck(check, newCall, { wait = 25_000, scale = 1 } = {}
         }
 
         const { message } = /** @type {Error} */ (error);
-        const detail = error instanceof PlatformError ? message : `${message}. ${check.hint}`;
+        const isRefused = error instanceof StepError && message.includes("cannot be locked");
+        const hint = isRefused ? "Check REDIS_URL and REDIS_TOKEN." : check.hint;
+        const detail = error instanceof PlatformError ? message : `${message}. ${hint}`;
         return { verdict: "FAILED", detail };
     }
 }

@@ -164,9 +164,17 @@ export const table = {
 
     "errors of servers": {
         ...Object.fromEntries(
+            ["MOVED 3999 127.0.0.1:1", "ASK 3999 127.0.0.1:1"].flatMap((error) => {
+                const row = { given: [(scene) => scene.answer(error)], call: lock, outcome: "outage" };
+                const others = (names, why) => Object.fromEntries(names.split(" ").map((name) => [name, why]));
+                return [
+                    [error, { ...row, message: "the whole Redis Cluster as one node", except: { ...others("worker endpoint", "it has no cluster client"), fred: "it words and retries these itself" } }],
+                    [`${error}, without a cluster client`, { ...row, message: /^(?!.*cluster client).*cannot use a Redis Cluster/, except: others("native fred edge npm connect command", "see the row above") }],
+                ];
+            }),
+        ),
+        ...Object.fromEntries(
             [
-                ["MOVED 3999 127.0.0.1:1", "outage", "the whole Redis Cluster as one node"],
-                ["ASK 3999 127.0.0.1:1", "outage", "the whole Redis Cluster as one node"],
                 ["NOAUTH Authentication required.", "denied", "correct the user and the password"],
                 ["ERR invalid password", "denied", "correct the user and the password"],
                 ["OOM command not allowed when used memory > 'maxmemory'.", "outage", "raise `maxmemory`"],

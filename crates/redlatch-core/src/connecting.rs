@@ -18,8 +18,7 @@ pub const OMIT_USER: &str = "if the server has no such user, write only `:PASSWO
 pub const USE_SENTINELS: &str =
     "list redis+sentinel://HOST:PORT/NAME, with the name of the primary, and with rediss for TLS";
 
-pub const WORKER_NETWORK: &str =
-    "check the host and the port; a deployed Worker reaches only public addresses";
+pub const WORKER_NETWORK: &str = "is Redis running? Also check the host and the port; a deployed Worker reaches only public addresses";
 pub const WORKER_TLS: &str = "a Worker trusts only a public authority's certificate for this name, and cannot send a client certificate";
 pub const WORKER_CLUSTER: &str =
     "a Worker cannot use a Redis Cluster; use one server, or a proxy in front of the cluster";

@@ -18,7 +18,8 @@ use crate::votes::{Vote, Votes};
 /// The error of every operation on a lock.
 ///
 /// `Display` says which lock is concerned, what each node answered, and what to do. It never shows
-/// credentials or lock tokens.
+/// credentials or lock tokens. `Debug` puts the variant before that text, because Rust prints it
+/// for an error that leaves `main`.
 ///
 /// ```
 /// # use redlatch_types::Error;
@@ -30,7 +31,7 @@ use crate::votes::{Vote, Votes};
 ///     }
 /// }
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Error {
     /// Another client holds the lock, or several clients asked at the same time and none got a
@@ -426,6 +427,30 @@ impl fmt::Display for Error {
             Self::Invalid(input) => input.fmt(f),
             Self::System(error) => f.write_str(error),
         }
+    }
+}
+
+#[expect(deprecated, reason = "each variant is matched")]
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let variant = match self {
+            Self::Contended { .. } => "Contended",
+            Self::NoQuorum { .. } => "NoQuorum",
+            Self::TooLate { .. } => "TooLate",
+            Self::Quarantined { .. } => "Quarantined",
+            Self::DeadlineExceeded { .. } => "DeadlineExceeded",
+            Self::Lost { .. } => "Lost",
+            Self::AtRisk { .. } => "AtRisk",
+            Self::Unconfirmed { .. } => "Unconfirmed",
+            Self::NotALock { .. } => "NotALock",
+            Self::Blocked { .. } => "Blocked",
+            Self::Overloaded { .. } => "Overloaded",
+            Self::OtherNodes { .. } => "OtherNodes",
+            Self::Closed => "Closed",
+            Self::Invalid(_) => "Invalid",
+            Self::System(_) => "System",
+        };
+        write!(f, "{variant}: {self}")
     }
 }
 

@@ -225,7 +225,7 @@ impl Votes {
             Vote::TIMED_OUT => {
                 Some("check that the nodes are up, and if they are far away, raise `node_timeout` (`--node-timeout`)")
             }
-            _ => Diagnosis::of(error.as_bytes()).map(Diagnosis::advice),
+            _ => Diagnosis::advice_on(error.as_bytes()),
         });
         distinct(advice).flat_map(|advice| ["; ", advice]).collect()
     }

@@ -31,7 +31,7 @@ fn a_failed_session_explains_itself_without_secrets() {
     }
     let Some(Event::Failed { cause, .. }) = session.poll_event() else { panic!("{session:?}") };
     let error = Error::of(cause, "job".into(), votes(&session));
-    assert!(matches!(error, Error::NoQuorum { .. }), "{error:?}");
+    assert_eq!(format!("{error:?}"), format!("NoQuorum: {error}"));
     assert_eq!(
         error.to_string(),
         "cannot lock job: only 1 of 3 nodes is reachable (2 needed): \

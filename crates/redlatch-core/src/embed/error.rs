@@ -100,12 +100,14 @@ impl Error {
     }
 }
 
-/// An endpoint has no plain dialect.
+/// An endpoint has no plain dialect, and no cluster client.
 fn advice_for(diagnosis: Diagnosis) -> &'static str {
     if diagnosis == Diagnosis::OldServer {
         "fences need Redis 6.2 or later: upgrade the server"
     } else if diagnosis == Diagnosis::NoTime {
         "allow TIME (+time)"
+    } else if diagnosis == Diagnosis::Cluster {
+        "an endpoint cannot use a Redis Cluster; use one server, or a proxy in front of the cluster"
     } else {
         diagnosis.advice()
     }

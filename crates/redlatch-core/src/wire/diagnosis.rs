@@ -142,6 +142,12 @@ impl Diagnosis {
         matches!(self, Self::Quota | Self::NoScripts)
     }
 
+    /// Says what to do about an error that is known, unless a Worker has added its own advice.
+    #[must_use]
+    pub fn advice_on(error: &[u8]) -> Option<&'static str> {
+        Self::of(error).filter(|_| !contains(error, b"a Worker cannot")).map(Self::advice)
+    }
+
     /// Says what to do.
     #[must_use]
     pub const fn advice(self) -> &'static str {

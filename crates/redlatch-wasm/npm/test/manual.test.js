@@ -98,6 +98,27 @@ test("with a restart guard, the cron line needs the flag that its page names", a
     assert.equal(await shell(`${line} ${guard} ${flag} -- echo ran`), "ran\n");
 });
 
+test("the cron lines for short periods skip an overlap in silence", async () => {
+    const lines = read("quick-start").match(/(?<=^\*\/5 .*? \$HOME\/.cargo\/bin\/).*(?= -- )/gm);
+    const scripts = lines.map((line) => line.replace("$HOME/.cargo/bin/redlatch", `${cli}`).replace(" -- ", " --keep-nodes -- "));
+    assert.equal(scripts.length, 2);
+
+    for (const script of scripts) assert.equal(await shell(`${script} -- echo ran`), "ran\n");
+    await server.client.flushall();
+    await shell("redlatch acquire --ttl 10m report");
+    for (const script of scripts) assert.equal(await shell(`${script} -- echo ran 2>&1`), "");
+    await server.client.flushall();
+});
+
+test("the lines that install the npm package fail if its build fails", async () => {
+    const npm = 'npm() { [ "$1" = pack ] && return 1; echo installed; }';
+    for (const page of ["../README", "quick-start", "../examples/self-test/README"]) {
+        const [line] = /^.*npm pack .*$/m.exec(read(page));
+        const { code, out } = await run("sh", ["-c", `${npm}; ${line}`]);
+        assert.deepEqual([code === 0, out], [false, ""], page);
+    }
+});
+
 test("the replacements for flock hold the lock, and free it", async () => {
     const page = read("migrating").replaceAll("\\|", "|");
     const [, line] = /^\+(redlatch run --wait .*) -- /m.exec(page);

@@ -67,11 +67,11 @@ test("without `dnsLookup`, ioredis refuses the certificate of a cluster", async 
     await refusesCertificate(t, options);
 });
 
-test("a cluster that announces IP addresses needs `servername`", async (t) => {
+test("a cluster that announces IP addresses works in the shell, and needs `servername` in ioredis", async (t) => {
     await announceIps(t);
     await refusesCertificate(t, tlsClusterOptions());
     const address = localAddress("rediss+cluster://:PASSWORD@HOST", cluster[0]);
-    await assert.rejects(lockInShell(address, "0s"), /in its certificate/);
+    await lockInShell(address);
 
     const options = tlsClusterOptions();
     Object.assign(options.redisOptions.tls, evaluate(`{ ${advice("IP addresses")} }`));

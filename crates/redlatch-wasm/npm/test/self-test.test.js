@@ -91,7 +91,7 @@ describe("the self-test", { concurrency: true }, () => {
         const { code, log } = await selfTest(url);
         assert.equal(code, 1);
         assert.match(log, /^FAILED .*WRONGPASS.*\n(skipped .*\n){6}$/);
-        assert.doesNotMatch(log, /wrong-password|correct-secret/);
+        assert.doesNotMatch(log, /wrong-password|correct-secret|evict/);
     });
 
     for (const [page, expected] of [

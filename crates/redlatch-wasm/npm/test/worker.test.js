@@ -382,6 +382,10 @@ function testSettings(site) {
         const { address, lock } = await setUp(t, site);
         const nowhere = `${HOST}:${await port()}`;
         const silent = `${HOST}:${await serve(t, () => {})}`;
+        const answer = (command) => (command.includes("PING") ? "+PONG\r\n" : "-MOVED 1 a:1\r\n");
+        const shard = await serve(t, (socket) =>
+            socket.on("data", (bytes) => socket.write(`${bytes}`.split(/(?=^\*\d)/m).map(answer).join(""))),
+        );
 
         const ofJavaScript = [
             [{ options: { tls: { ca } } }, /leave out the option `tls`.*public authority/],
@@ -392,7 +396,8 @@ function testSettings(site) {
             [{ address: `${address}#insecure` }, /leave out `#insecure`/],
             [{ address: `redis+sentinel://${nowhere}/main` }, /a Worker can.* sentinels/],
             [{ address: `redis+unix://${files}/socket` }, /a Worker .*no .*Unix socket/],
-            [{ address: `redis://${nowhere}` }, /check the host and the port/],
+            [{ address: `redis://${nowhere}` }, /is Redis running.*check the host and the port/],
+            [{ address: `redis://${HOST}:${shard}` }, /^(?!.*cluster client).*a Worker cannot use a Redis Cluster/],
             [
                 { address: `rediss://:sesame@${HOST}:${server.tlsPort}` },
                 /certificate for this name/,

@@ -51,8 +51,11 @@ impl Core {
     /// Returns the [`Failure`] that this error of a node stands for, and passes on the advice if
     /// the error is known.
     pub fn diagnose(&self, output: &Output, error: &[u8]) -> u32 {
-        let diagnosis = Diagnosis::of(error).inspect(|it| write(output, &[it.advice().as_bytes()]));
-        (match diagnosis {
+        if let Some(advice) = Diagnosis::advice_on(error) {
+            write(output, &[advice.as_bytes()]);
+        }
+
+        (match Diagnosis::of(error) {
             Some(it) if it.is_suspension() => Failure::Suspended,
             Some(it) if it.is_lasting() => Failure::Denied,
             Some(_) | None => Failure::Outage,

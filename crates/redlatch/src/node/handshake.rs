@@ -35,7 +35,7 @@ const OTHER_NAME: &str = "through a tunnel or by IP address, write the certifica
 const CLIENT_CERTIFICATE: &str = "if it demands a client certificate: the command cannot send one, and \
     a Rust program passes `redis::Client::build_with_tls` to `Builder::client`";
 const ANNOUNCED: &str = "the addresses that the cluster announces must be reachable, and with TLS be \
-    in its certificate; see `cluster-announce-hostname` and `cluster-preferred-endpoint-type`";
+    in its certificate or be those of the host that you have named; see `cluster-announce-hostname` and `cluster-preferred-endpoint-type`";
 /// Parts of the errors for a connection that the server has closed.
 const CLOSED: [&str; 4] =
     ["broken pipe", "connection reset", "unexpected end of file", "unexpected eof"];

@@ -89,7 +89,8 @@ pub(super) fn of_login(server: &Server, text: &str) -> NodeError {
 
 /// Makes an error of the server's answer to a command.
 pub(super) fn of_command(text: &str) -> NodeError {
-    with_advice(text, if text.starts_with("MOVED") { &[WORKER_CLUSTER] } else { &[] })
+    let is_redirection = text.starts_with("MOVED ") || text.starts_with("ASK ");
+    with_advice(text, if is_redirection { &[WORKER_CLUSTER] } else { &[] })
 }
 
 fn with_advice(text: &str, advice: &[&str]) -> NodeError {
