@@ -7,6 +7,7 @@ mod file;
 
 use std::env;
 use std::ffi::OsString;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -28,8 +29,6 @@ const WAIT_FOR_ALL_NODES: Duration = Duration::from_millis(200);
 pub(crate) const NODES_VARIABLE: &str = "REDLATCH_NODES";
 /// The environment variable in which a command finds its resources, one on each line.
 pub(crate) const RESOURCE_VARIABLE: &str = "REDLATCH_RESOURCE";
-/// The environment variable in which a command finds its fence.
-pub(crate) const FENCE_VARIABLE: &str = "REDLATCH_FENCE";
 /// The default ttl.
 pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(30);
 
@@ -226,6 +225,16 @@ impl Settings {
     /// The number of nodes.
     pub(crate) fn nodes_count(&self) -> usize {
         self.nodes.len()
+    }
+
+    /// Is equal for the same addresses in any order, whatever their logins are.
+    pub(crate) fn hash_of_nodes(&self) -> u64 {
+        let hash = |node: &NodeAddress| {
+            let after_scheme = node.url.split_once("://").map_or(&*node.url, |(_, rest)| rest);
+            let after_login = after_scheme.rsplit('@').next().unwrap_or_default();
+            BuildHasherDefault::<DefaultHasher>::new().hash_one(after_login.split('?').next())
+        };
+        self.nodes.iter().map(hash).fold(0, u64::wrapping_add)
     }
 
     /// Whether the addresses of all nodes are on this machine.

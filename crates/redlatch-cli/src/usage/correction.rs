@@ -66,7 +66,7 @@ struct Correction {
     reasons: Vec<&'static str>,
 }
 
-/// Replaces each flag of `flock` with ours, or drops it if we have none. Keeps all other arguments.
+/// Replaces each flag of `flock` with ours, or drops it if we need none. Keeps all other arguments.
 fn replace_flock_flags(args: &[OsString]) -> Correction {
     let mut new_args = Vec::new();
     let mut reasons = Vec::new();
@@ -88,7 +88,8 @@ fn replace_flock_flags(args: &[OsString]) -> Correction {
             }
             Some("-E" | "--conflict-exit-code") => {
                 reasons.push(EXIT_CODE_TIP);
-                let _code = args.next();
+                new_args.push("--exit-if-running".into());
+                new_args.extend(args.next().cloned());
             }
             Some("-x" | "-e" | "--exclusive") => reasons.push("locks are exclusive by default"),
             _ => new_args.push(arg.clone()),

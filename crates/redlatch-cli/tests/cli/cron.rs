@@ -24,6 +24,7 @@ fn a_job_below_its_own_lock_fails_and_is_not_done() {
         &["job", "--once 10m job"],
         &["--no-fence job", "--once 10m job"],
         &["job", "other", "--once 10m job"],
+        &["a:job", "--key-prefix a: --once 10m job"],
         &["job", "--wait 0 --exit-if-running 0 job"],
         &["--shared job", "--wait 0 --exit-if-running 0 job"],
     ] {
@@ -33,14 +34,22 @@ fn a_job_below_its_own_lock_fails_and_is_not_done() {
 }
 
 #[test]
-fn the_same_name_under_another_prefix_is_another_lock() {
+fn the_same_name_under_another_prefix_or_on_other_nodes_is_another_lock() {
     let cluster = Cluster::start(1);
     let levels = ["job", "--key-prefix a: --once 10m job"];
     assert_eq!(nested(&cluster, &levels).with_code(0).stdout, "ran\n");
 
     run(&cluster.urls(), ["acquire", "--key-prefix=b:", "--ttl=10m", "job"]).with_code(0);
-    let skipped = nested(&cluster, &["job", "--key-prefix b: --once 10m job"]).with_code(0);
-    assert_eq!([skipped.stdout, skipped.stderr], ["", ""]);
+    let other = Cluster::start(1);
+    run(&other.urls(), ["acquire", "--ttl=10m", "job"]).with_code(0);
+
+    for outer in ["job", "--no-fence job"] {
+        for place in ["--key-prefix b:".to_owned(), format!("-n {}", other[0].url())] {
+            let inner = format!("{place} --once 10m job");
+            let skipped = nested(&cluster, &[outer, &inner]).with_code(0);
+            assert_eq!([skipped.stdout, skipped.stderr], ["", ""]);
+        }
+    }
 }
 
 #[test]
@@ -58,7 +67,13 @@ fn only_a_busy_lock_is_skipped_in_silence() {
     }
     skip("record").with_code(75).saying("record");
 
+    nested(&cluster, &["--once 10m done"]).with_code(0);
+    skip("done").with_code(75).saying("finished");
+
     cluster[0].kill();
+    cluster[2].command(&["DEL", "record"]);
+    assert_ne!(skip("record").stderr, "");
+
     cluster[1].kill();
     for name in ["busy", "free"] {
         skip(name).with_code(69).saying(&format!("the command was not run: cannot lock {name}"));

@@ -35,7 +35,7 @@ impl Seed {
     pub(super) fn new(seed: &ConnectionInfo, resolver: Resolver) -> Self {
         let host = match seed.addr() {
             ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. } => host.clone(),
-            _ => String::new(),
+            ConnectionAddr::Unix(_) | _ => String::new(),
         };
         Self { host, resolver }
     }
