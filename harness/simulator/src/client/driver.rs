@@ -118,7 +118,9 @@ impl NativeClient {
         out: &mut Outbox<Command>,
     ) {
         if self.is_batched(&input) {
-            force_batch(&process.redlatch, self.machine.wall(), &self.options);
+            let crowd = variation::crowd(&self.servers.tokens.latest().unwrap_or_default());
+            let (runtime, wall) = (process.runtime.handle(), self.machine.wall());
+            force_batch(&process.redlatch, runtime, crowd, wall, &self.options);
         }
 
         match input {

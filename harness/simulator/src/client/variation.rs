@@ -6,11 +6,14 @@
 //! The client forms batches only under load, and the simulated application uses one lock at a time.
 //! So the load comes from releases of *bystanders*: locks that have nothing to do with the test.
 
+use std::pin::{Pin, pin};
+use std::task::{Context, Waker};
 use std::time::{Duration, SystemTime};
 
 use redlatch::{LeaseParts, Options, Redlatch};
 use redlatch_core::Token;
 use redlatch_node::Nonce;
+use tokio::runtime::Handle;
 
 /// An unrelated resource, whose releases only serve to fill batches. Nodes accept them all.
 pub(super) const BYSTANDER: &str = "bystander";
@@ -49,8 +52,35 @@ pub(super) fn random_bits(nonce: &Nonce) -> u64 {
     u128::from_be_bytes(*nonce) as u64
 }
 
+/// How the bystanders release their locks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Crowd {
+    /// They drop their guards.
+    Leaves,
+    /// They wait for their results, and come back together with a second release. Then one of them
+    /// writes for all.
+    Waits,
+    /// As `Waits`, but each drops its second call at the first `await`, so the writer is gone.
+    Vanishes,
+}
+
+/// Half of the crowds leave.
+pub(super) fn crowd(nonce: &Nonce) -> Crowd {
+    match random_bits(nonce) >> 4 & 0b11 {
+        0b00 => Crowd::Waits,
+        0b01 => Crowd::Vanishes,
+        _ => Crowd::Leaves,
+    }
+}
+
 /// Releases other locks, so that the client's next command travels in a batch.
-pub(super) fn force_batch(redlatch: &Redlatch, wall: Duration, options: &Options) {
+pub(super) fn force_batch(
+    redlatch: &Redlatch,
+    runtime: &Handle,
+    crowd: Crowd,
+    wall: Duration,
+    options: &Options,
+) {
     for attempt in 1..=BYSTANDERS {
         let parts = LeaseParts {
             resources: BYSTANDER.into(),
@@ -59,7 +89,29 @@ pub(super) fn force_batch(redlatch: &Redlatch, wall: Duration, options: &Options
             ttl: options.ttl,
             valid_until: SystemTime::UNIX_EPOCH + wall + options.ttl,
         };
+        let (redlatch, options) = (redlatch.clone(), options.clone());
         // Adopting a lease returns a guard, and dropping the guard releases it.
-        drop(redlatch.adopt(&parts, options));
+        let adopt = move || redlatch.adopt(&parts, &options).ok();
+
+        let mut bystander = Box::pin(async move {
+            let first = adopt().filter(|_| crowd != Crowd::Leaves)?;
+            first.release().await.ok()?;
+
+            let second = adopt()?.release();
+            if crowd == Crowd::Vanishes {
+                poll_once(pin!(second));
+                return None;
+            }
+            second.await.ok()
+        });
+        // Its first release has to come before the client's next command.
+        if poll_once(bystander.as_mut()) {
+            runtime.spawn(bystander);
+        }
     }
+}
+
+/// Returns whether the call is still pending.
+fn poll_once(call: Pin<&mut impl Future>) -> bool {
+    call.poll(&mut Context::from_waker(Waker::noop())).is_pending()
 }

@@ -9,6 +9,7 @@ mod handover;
 mod health;
 mod holding;
 mod inspect;
+mod neighbours;
 mod nodes;
 mod peers;
 mod resources;
