@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use rustix::time::{ClockId, clock_gettime};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout_at};
 
 use crate::record::{Contention, Line, Measured, Spread, Task};
 use crate::scenario::{Clients, HELD, Shape, WORK};
-use crate::subject::{Apart, Client, Ours, Raw, Redlock, Rslock};
+use crate::subject::{Apart, Blocking, Client, Ours, Raw, Redlock, Rslock};
 
 /// Counts what this process allocates.
 #[global_allocator]
@@ -35,18 +35,19 @@ type Outcome = Result<(), String>;
 
 /// Does the task as the subject that it names.
 pub fn run(task: &Task) -> Outcome {
+    let threads = task.threads;
     match task.subject.as_str() {
-        "ours-plain" => on(1, measure::<Ours<0>>(task)),
-        "ours-fenced" => on(1, measure::<Ours<1>>(task)),
-        "ours-unfenced" => on(1, measure::<Ours<2>>(task)),
-        "ours-renewed" => on(1, measure::<Ours<3>>(task)),
-        "ours-plain-here" => on(1, measure::<Ours<4>>(task)),
-        "ours-fenced-here" => on(1, measure::<Ours<5>>(task)),
-        "raw-2t" => on(2, measure::<Raw>(task)),
-        "raw-1t" => on(1, measure::<Raw>(task)),
-        "raw-apart" => on(1, measure::<Apart>(task)),
-        "rslock" => on(2, measure::<Rslock>(task)),
-        "redlock-rs" => on(2, measure::<Redlock>(task)),
+        "ours-plain" => on(threads, measure::<Ours<0>>(task)),
+        "ours-fenced" => on(threads, measure::<Ours<1>>(task)),
+        "ours-unfenced" => on(threads, measure::<Ours<2>>(task)),
+        "ours-renewed" => on(threads, measure::<Ours<3>>(task)),
+        "ours-plain-here" => on(threads, measure::<Ours<4>>(task)),
+        "ours-fenced-here" => on(threads, measure::<Ours<5>>(task)),
+        "ours-blocking" => on(threads, measure::<Blocking>(task)),
+        "raw-2t" | "raw-1t" => on(threads, measure::<Raw>(task)),
+        "raw-apart" => on(threads, measure::<Apart>(task)),
+        "rslock" => on(threads, measure::<Rslock>(task)),
+        "redlock-rs" => on(threads, measure::<Redlock>(task)),
         other => Err(format!("there is no subject {other} in Rust")),
     }
 }
@@ -252,7 +253,7 @@ impl<C: Client> Crowd<C> {
         for worker in 0..self.workers {
             let client = self.client_of(worker);
             let resource = format!("bench:warm:{worker}");
-            workers.spawn(async move {
+            Self::spawn(&mut workers, async move {
                 loop {
                     let lock = client.acquire(&resource).await?;
                     client.release(lock).await?;
@@ -263,6 +264,17 @@ impl<C: Client> Crowd<C> {
             });
         }
         workers.join_all().await.into_iter().collect()
+    }
+
+    fn spawn<T: Send + 'static>(
+        workers: &mut JoinSet<T>,
+        work: impl Future<Output = T> + Send + 'static,
+    ) {
+        if C::BLOCKS {
+            workers.spawn_blocking(|| Handle::current().block_on(work));
+        } else {
+            workers.spawn(work);
+        }
     }
 
     fn client_of(&self, worker: usize) -> C {
@@ -279,11 +291,14 @@ impl<C: Client> Crowd<C> {
         for (worker, tally) in tallies.into_iter().enumerate() {
             let client = self.client_of(worker);
             match self.resource {
-                Resource::Each => workers.spawn(lock_own(client, worker, window, tally)),
-                Resource::Shared => {
-                    workers.spawn(lock_shared(client, worker, window, section.clone(), tally))
+                Resource::Each => {
+                    Self::spawn(&mut workers, lock_own(client, worker, window, tally))
                 }
-            };
+                Resource::Shared => {
+                    let work = lock_shared(client, worker, window, section.clone(), tally);
+                    Self::spawn(&mut workers, work);
+                }
+            }
         }
         sleep_until(window.start.into()).await;
         let before = Used::now();

@@ -12,6 +12,8 @@ use crate::scenario::Scenario;
 pub struct Task {
     /// Its name.
     pub subject: String,
+    /// How many threads its runtime has, in Rust.
+    pub threads: usize,
     /// The scenario to run.
     pub scenario: Scenario,
     /// The URLs of the nodes.
@@ -153,6 +155,9 @@ pub struct Record {
     pub scenario: Scenario,
     /// Whose.
     pub subject: String,
+    /// How many threads its runtime had.
+    #[serde(default)]
+    pub threads: usize,
     /// Its phases; none if it did not come to an end.
     pub phases: Vec<Phase>,
     /// Locks left on any node after it had ended, all faults healed.

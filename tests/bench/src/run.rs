@@ -50,12 +50,14 @@ impl Plan {
                 is_driver || (usual && is_swift_peer)
             }
             Shape::Pairs { .. } if scenario.nodes == 1 => {
-                matches!(subject, "ours-fenced" | "ours-fenced-here") || is_swift_peer
+                let is_ours = subject.starts_with("ours-fenced")
+                    || matches!(subject, "ours-unfenced" | "ours-blocking");
+                is_ours || is_swift_peer
             }
             Shape::Pairs { .. } if scenario.is_far => is_driver || is_swift_peer,
             Shape::Pairs { .. } => match (scenario.hung, scenario.down) {
                 (0, 0) => true,
-                (1, 0) => !matches!(subject, "ours-unfenced" | "ours-renewed"),
+                (1, 0) => !matches!(subject, "ours-unfenced" | "ours-renewed" | "ours-blocking"),
                 (0, 1) => is_driver || is_swift_peer || subject.starts_with("raw-"),
                 (_, _) => is_driver || subject.starts_with("raw-"),
             },
@@ -96,8 +98,11 @@ pub fn run(plan: &Plan, mut tell: impl FnMut(&Record)) -> Result<Run, String> {
             let count = subjects.len().max(1);
             // The order also has to change between the rounds of slow measurements.
             subjects.rotate_left((round + round / usize::from(SLOW)) % count);
-            for (name, launcher) in subjects {
-                let record = one(&arena, plan, round, scenario, name, launcher)?;
+            let turns = subjects.into_iter().flat_map(|(name, launcher)| {
+                subject::threads(name).iter().map(move |threads| (*name, *threads, launcher))
+            });
+            for (name, threads, launcher) in turns {
+                let record = one(&arena, plan, round, scenario, (name, threads), launcher)?;
                 for phase in &record.phases {
                     ours += phase.measured.cpu_us + phase.seen.cpu_us * scenario.nodes as f64;
                 }
@@ -117,7 +122,7 @@ fn one(
     plan: &Plan,
     round: usize,
     scenario: &Scenario,
-    subject: &str,
+    (subject, threads): (&str, usize),
     launcher: &Launcher,
 ) -> Result<Record, String> {
     let (workers, contended, own_clients) = match scenario.shape {
@@ -132,6 +137,7 @@ fn one(
     };
     let task = Task {
         subject: subject.to_owned(),
+        threads,
         scenario: *scenario,
         nodes: arena.urls(scenario),
         seconds,
@@ -145,7 +151,7 @@ fn one(
     arena.heal(scenario)?;
     let keys_left = arena.clear()?;
     let (scenario, subject) = (*scenario, subject.to_owned());
-    Ok(Record { round, scenario, subject, phases, keys_left, failure })
+    Ok(Record { round, scenario, subject, threads, phases, keys_left, failure })
 }
 
 /// Leads a subject's process through its phases.

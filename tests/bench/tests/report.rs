@@ -31,6 +31,7 @@ fn record(round: usize, subject: &str, p50: f64) -> Record {
         round,
         scenario: scenario("one"),
         subject: subject.to_owned(),
+        threads: 1,
         phases: vec![Phase { measured, seen }],
         keys_left: 0,
         failure: None,
@@ -80,6 +81,17 @@ fn ratios_are_taken_within_a_round() {
     let beside = ratio(&run, (one, "ours-fenced"), (one, "rslock"), figures::p50);
     assert_eq!(beside, Some(Ratio { median: 1.1, min: 1.1, max: 1.2 }));
     assert_eq!(ratio(&run, (one, "ours-fenced"), (one, "pottery"), figures::p50), None);
+}
+
+#[test]
+fn a_subject_is_shown_with_its_best_number_of_threads() {
+    for best in [1, 2] {
+        let mut records = [1, 2].map(|threads| Record { threads, ..record(0, "rslock", 100.0) });
+        records[best - 1].phases[0].measured.pairs = 3_000;
+        let run = Run { records: records.into(), ..Run::default() };
+        let rate = figure(&run, scenario("one"), "rslock", figures::rate);
+        assert_eq!(rate, Ratio::of(vec![3_000.0]));
+    }
 }
 
 #[test]

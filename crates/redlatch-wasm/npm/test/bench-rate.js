@@ -1,4 +1,5 @@
 // Locks a second in Node on one server and on three, beside node-redlock: `just bench-npm rate`.
+// After `npm install --prefix target syncguard`, that is measured too.
 import { Redlatch, ioredis } from "redlatch";
 import { connect } from "redlatch/connect";
 import Redlock from "redlock";
@@ -12,10 +13,27 @@ const ways = {
     acquire: async (client, name) => (await client.acquire([name], 10_000)).release(),
     using: (client, name) => client.using([name], 10_000, async () => {}),
 };
+
+/** It has fences, but knows only one server. */
+async function syncguard(redis) {
+    const library = await import("syncguard/redis").catch(() => undefined);
+    if (!library) return {};
+
+    const [backend, lock] = [library.createRedisBackend(redis), library.createLock(redis)];
+    const acquire = ([key], ttlMs) => backend.acquire({ key, ttlMs });
+    return { syncguard: { acquire, using: ([key], ttlMs, work) => lock(work, { key, ttlMs }) } };
+}
+
 for (const nodes of [1, 3]) {
     const redis = servers.slice(0, nodes).map(({ client }) => client);
     const urls = servers.slice(0, nodes).map(({ port }) => `redis://127.0.0.1:${port}`);
-    const clients = [await connect(urls), new Redlatch(redis.map((it) => ioredis(it))), new Redlock(redis)];
+    const subjects = {
+        "node-redlock": new Redlock(redis),
+        connect: await connect(urls),
+        ioredis: new Redlatch(redis.map((it) => ioredis(it))),
+        ...(nodes === 1 && (await syncguard(redis[0]))),
+    };
+    const clients = Object.values(subjects);
 
     // Without a warm-up, the first row would measure code that V8 has not optimised yet.
     for (const client of clients) {
@@ -35,9 +53,9 @@ for (const nodes of [1, 3]) {
             }));
             rates[round % clients.length].push((1000 * done) / (performance.now() - start));
         }
-        const [own, adapted, theirs] = rates.map((all) => Math.round(all.sort((a, b) => a - b)[all.length >> 1]));
-        const shown = (rate) => `${rate} (${(rate / theirs).toFixed(2)})`;
-        console.log(`${nodes} nodes, ${workers} workers, ${way}: connect ${shown(own)}, ioredis ${shown(adapted)}, node-redlock ${theirs}`);
+        const medians = rates.map((all) => Math.round(all.sort((a, b) => a - b)[all.length >> 1]));
+        const shown = Object.keys(subjects).map((name, at) => `${name} ${medians[at]} (${(medians[at] / medians[0]).toFixed(2)})`);
+        console.log(`${nodes} nodes, ${workers} workers, ${way}: ${shown.join(", ")}`);
     }
 }
 process.exit(0);

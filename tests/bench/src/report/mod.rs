@@ -66,9 +66,17 @@ pub fn ratio(
     Ratio::of(ratios.collect())
 }
 
+/// The records of a subject, with the number of threads that gives it the highest rate.
 fn of<'a>(run: &'a Run, scenario: Scenario, subject: &'a str) -> impl Iterator<Item = &'a Record> {
     let is_it = move |record: &&Record| record.scenario == scenario && record.subject == subject;
-    run.records.iter().filter(is_it)
+    let all = run.records.iter().filter(is_it);
+
+    let rate = |threads: &usize| {
+        let records = all.clone().filter(|record| record.threads == *threads);
+        Ratio::of(records.filter_map(figures::rate).collect()).map_or(0.0, |rate| rate.median)
+    };
+    let best = all.clone().map(|record| record.threads).max_by(|a, b| rate(a).total_cmp(&rate(b)));
+    all.filter(move |record| Some(record.threads) == best)
 }
 
 fn seen(record: &Record) -> Option<&Seen> {
@@ -339,7 +347,8 @@ fn pairs(run: &Run, scenario: Scenario) -> Table {
     let many = matches!(scenario.shape, Shape::Pairs { workers } if workers > 1);
     let beside: (_, Figure) =
         if many { ("pairs/s ÷ floor", f::rate) } else { ("p50 ÷ floor", f::p50) };
-    let columns: [Column; 11] = [
+    let columns: [Column; 12] = [
+        ("threads", |record| Some(record.threads as f64), 0),
         ("pairs/s", f::rate, 0),
         ("p50 µs", f::p50, 0),
         ("p99 µs", f::p99, 0),

@@ -7,7 +7,7 @@ mod raw;
 use std::future::Future;
 use std::time::Duration;
 
-pub use ours::Ours;
+pub use ours::{Blocking, Ours};
 pub use peers::{Redlock, Rslock};
 pub use raw::{Apart, Raw};
 
@@ -21,6 +21,8 @@ pub const TTL_HELD: Duration = Duration::from_secs(10);
 pub trait Client: Clone + Send + Sync + 'static {
     /// A lock that is held.
     type Lock: Send + 'static;
+    /// Whether its calls block, so that each worker needs a thread.
+    const BLOCKS: bool = false;
 
     /// A client of the nodes at these URLs.
     fn connect(nodes: &[String]) -> impl Future<Output = Result<Self, String>> + Send;
@@ -39,13 +41,14 @@ pub trait Client: Clone + Send + Sync + 'static {
 }
 
 /// A subject's name, in the order of the report.
-pub const OURS: [&str; 6] = [
+pub const OURS: [&str; 7] = [
     "ours-plain",
     "ours-fenced",
     "ours-unfenced",
     "ours-renewed",
     "ours-plain-here",
     "ours-fenced-here",
+    "ours-blocking",
 ];
 /// The floors: no library.
 pub const RAW: [&str; 3] = ["raw-2t", "raw-1t", "raw-apart"];
@@ -58,6 +61,17 @@ pub const PROGRAMS: [(&str, &str); 4] = [
     ("redlock-py", "redlock-py"),
     ("pottery", "pottery"),
 ];
+
+/// The numbers of tokio's threads with which a subject is measured. The report shows the best.
+#[must_use]
+pub fn threads(subject: &str) -> &'static [usize] {
+    match subject {
+        "raw-2t" | "redlock-rs" => &[2],
+        "ours-blocking" | "ours-renewed" => &[1],
+        _ if subject == "rslock" || OURS.contains(&subject) => &[1, 2],
+        _ => &[1],
+    }
+}
 
 /// All of them.
 #[must_use]

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use redlatch::{Guard, Options, Redlatch};
+use redlatch::{Guard, Options, Redlatch, blocking};
 use tokio::runtime::Handle;
 
 use super::{Client, TTL, TTL_HELD};
 
 /// The dialects.
 pub(crate) const PLAIN: u8 = 0;
+/// Scripts, with a fence.
+const FENCED: u8 = 1;
 /// Scripts, without one.
 pub(crate) const UNFENCED: u8 = 2;
 /// Scripts, with a fence, renewed.
@@ -59,5 +61,34 @@ impl<const WAY: u8> Client for Ours<WAY> {
 
     async fn drain(self) {
         self.redlatch.shutdown().await;
+    }
+}
+
+/// The blocking API, with a fence.
+#[derive(Clone)]
+pub struct Blocking {
+    redlatch: blocking::Redlatch,
+    options: Options,
+}
+
+impl Client for Blocking {
+    type Lock = blocking::Guard;
+    const BLOCKS: bool = true;
+
+    async fn connect(nodes: &[String]) -> Result<Self, String> {
+        let Ours { redlatch, options } = Ours::<FENCED>::connect(nodes).await?;
+        Ok(Self { redlatch: redlatch.into(), options })
+    }
+
+    async fn acquire(&self, resource: &str) -> Result<blocking::Guard, String> {
+        self.redlatch.acquire(resource, &self.options).map_err(|error| error.to_string())
+    }
+
+    async fn release(&self, guard: blocking::Guard) -> Result<(), String> {
+        guard.release().map_err(|error| error.to_string())
+    }
+
+    async fn drain(self) {
+        self.redlatch.shutdown();
     }
 }
