@@ -33,7 +33,7 @@ interface Runtime {
 }
 
 let allCorked: Set<Corked> | undefined;
-let isExiting = false;
+let hasExitBegun = false;
 
 /**
  * Returns a function to call before each write to the client's socket. The first writes go out at
@@ -48,8 +48,7 @@ export function corkOf(client: object): (args: readonly string[]) => void {
 
     return (args) => {
         const { stream } = client as { stream?: Corked & { cork(): void; encrypted?: boolean } };
-        // No microtask runs after the listeners for `exit`, which may release locks, too.
-        if (!stream || isExiting) return;
+        if (!stream || isExiting()) return;
 
         // With the first write: a listener that is added during `exit` would not be called.
         const held = uncorkedAtExit();
@@ -85,12 +84,17 @@ export function corkOf(client: object): (args: readonly string[]) => void {
     };
 }
 
+/** No microtask runs after the listeners for `exit`, which may release locks, too. */
+export function isExiting(): boolean {
+    return hasExitBegun;
+}
+
 /** The sockets and batches that hold commands back. One listener for `exit` serves all clients. */
 export function uncorkedAtExit(): Set<Corked> {
     if (allCorked) return allCorked;
 
     (globalThis as Runtime).process?.on?.("exit", () => {
-        isExiting = true;
+        hasExitBegun = true;
         for (const corked of uncorkedAtExit()) corked.uncork();
     });
     allCorked = new Set();
