@@ -7,7 +7,7 @@ import { all, at, compute, createInvocation, imitate, note, pick, random, sleep,
 const [TTL, SHORT_TTL, WAIT, KEEP, PERMITS] = [60_000, 4500, 25_000, 3_600_000, 2];
 /** Over HTTP, a call with the default wait makes so many requests at most. */
 const [DEFAULT_WAIT, MAX_REQUESTS] = [10_000, 40];
-/** The requests of an invocation on Cloudflare's free plan, and the default node timeout over HTTP. */
+/** An invocation's requests on Cloudflare's free plan, and the default node timeout over HTTP. */
 const [FREE_PLAN, NODE_TIMEOUT] = [50, 1500];
 /** How many calls that came clearly later may be served before a waiter, without a fault. */
 const MAX_OVERTAKEN = 4;

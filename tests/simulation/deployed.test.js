@@ -141,7 +141,7 @@ for (const { runtime, ttl, seconds, isHeld } of waits) {
         hang(2);
 
         assert.equal((await lock.check()) > 0, isHeld);
-        assert.equal(Math.round(2 * world.now / SECOND) / 2, seconds);
+        assert.equal(Math.round((2 * world.now) / SECOND) / 2, seconds);
         assert.ok(world.invocation.requests <= 33, `${world.invocation.requests} requests`);
     });
 }

@@ -1,6 +1,8 @@
 import { EventEmitter } from "events";
 import type { Signal } from "./base/node.js";
+import { type Settings } from "./drop-in/settings.js";
 import { type ExecutionStats, type RedisClient } from "./drop-in/statistics.js";
+export type { Settings } from "./drop-in/settings.js";
 export { type ExecutionStats, type RedisClient, ResourceLockedError, } from "./drop-in/statistics.js";
 type Cluster4 = {
     evalsha: unknown;
@@ -9,13 +11,6 @@ type Cluster4 = {
 export type ExecutionResult = {
     attempts: ReadonlyArray<Promise<ExecutionStats>>;
 };
-export interface Settings {
-    readonly driftFactor: number;
-    readonly retryCount: number;
-    readonly retryDelay: number;
-    readonly retryJitter: number;
-    readonly automaticExtensionThreshold: number;
-}
 export type RedlockAbortSignal = Signal & {
     error?: Error;
 };
@@ -44,8 +39,9 @@ export default class Redlock extends EventEmitter {
     }, scripts?: object);
     quit(): Promise<void>;
     acquire(resources: string[], duration: number, settings?: Partial<Settings>): Promise<Lock>;
-    release(lock: Lock, _settings?: Partial<Settings>): Promise<ExecutionResult>;
+    release(lock: Lock, settings?: Partial<Settings>): Promise<ExecutionResult>;
     extend(existing: Lock, duration: number, settings?: Partial<Settings>): Promise<Lock>;
     using<T>(resources: string[], duration: number, settings: Partial<Settings>, routine?: (signal: RedlockAbortSignal) => Promise<T>): Promise<T>;
     using<T>(resources: string[], duration: number, routine: (signal: RedlockAbortSignal) => Promise<T>): Promise<T>;
 }
+export { Redlock };

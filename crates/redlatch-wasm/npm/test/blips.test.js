@@ -184,7 +184,12 @@ describe("blips", { concurrency: true }, () => {
             const calls = [];
             async function lockFor(ms) {
                 for (let time = 0; time < ms; time += 50) {
-                    const call = redlatch.using(`order-${calls.length}`, HOUR, { wait: 0 }, () => {});
+                    const call = redlatch.using(
+                        `order-${calls.length}`,
+                        HOUR,
+                        { wait: 0 },
+                        () => {},
+                    );
                     calls.push(call.catch(() => {}));
                     await sleep(50);
                 }
@@ -196,7 +201,10 @@ describe("blips", { concurrency: true }, () => {
             resume();
             await lockFor(500);
             await Promise.all(calls);
-            await until("no lock stays", async () => (await server.client.keys("order-*")).length === 0);
+            await until(
+                "no lock stays",
+                async () => (await server.client.keys("order-*")).length === 0,
+            );
         });
     }
 

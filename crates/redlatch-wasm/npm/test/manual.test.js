@@ -100,7 +100,9 @@ test("with a restart guard, the cron line needs the flag that its page names", a
 
 test("the cron lines for short periods skip an overlap in silence", async () => {
     const lines = read("quick-start").match(/(?<=^\*\/5 .*? \$HOME\/.cargo\/bin\/).*(?= -- )/gm);
-    const scripts = lines.map((line) => line.replace("$HOME/.cargo/bin/redlatch", `${cli}`).replace(" -- ", " --keep-nodes -- "));
+    const scripts = lines.map((line) =>
+        line.replace("$HOME/.cargo/bin/redlatch", `${cli}`).replace(" -- ", " --keep-nodes -- "),
+    );
     assert.equal(scripts.length, 2);
 
     for (const script of scripts) assert.equal(await shell(`${script} -- echo ran`), "ran\n");

@@ -236,7 +236,8 @@ function testLocks(site) {
 
         // Over REST, nothing can follow a request, so the node timeout has to outlast the stall.
         const ways = [["redis://", redis.port, `/${database}`, 500]];
-        if (!database) ways.push(["http://:sesame@", new URL(proxy.url).port, "", PATIENT.nodeTimeout]);
+        if (!database)
+            ways.push(["http://:sesame@", new URL(proxy.url).port, "", PATIENT.nodeTimeout]);
 
         for (const [prefix, target, path, nodeTimeout] of ways) {
             const network = await startNetwork(t, target);
@@ -384,7 +385,14 @@ function testSettings(site) {
         const silent = `${HOST}:${await serve(t, () => {})}`;
         const answer = (command) => (command.includes("PING") ? "+PONG\r\n" : "-MOVED 1 a:1\r\n");
         const shard = await serve(t, (socket) =>
-            socket.on("data", (bytes) => socket.write(`${bytes}`.split(/(?=^\*\d)/m).map(answer).join(""))),
+            socket.on("data", (bytes) =>
+                socket.write(
+                    `${bytes}`
+                        .split(/(?=^\*\d)/m)
+                        .map(answer)
+                        .join(""),
+                ),
+            ),
         );
 
         const ofJavaScript = [
@@ -397,7 +405,10 @@ function testSettings(site) {
             [{ address: `redis+sentinel://${nowhere}/main` }, /a Worker can.* sentinels/],
             [{ address: `redis+unix://${files}/socket` }, /a Worker .*no .*Unix socket/],
             [{ address: `redis://${nowhere}` }, /is Redis running.*check the host and the port/],
-            [{ address: `redis://${HOST}:${shard}` }, /^(?!.*cluster client).*a Worker cannot use a Redis Cluster/],
+            [
+                { address: `redis://${HOST}:${shard}` },
+                /^(?!.*cluster client).*a Worker cannot use a Redis Cluster/,
+            ],
             [
                 { address: `rediss://:sesame@${HOST}:${server.tlsPort}` },
                 /certificate for this name/,

@@ -10,4 +10,7 @@ export type ExecutionStats = {
 };
 export declare class ResourceLockedError extends Error {
     readonly name = "ResourceLockedError";
+    constructor(message?: string, options?: {
+        cause?: unknown;
+    });
 }

@@ -26,7 +26,7 @@ export async function startNetwork(test, port) {
         network.routes.push(new Route(network, client, port));
     });
 
-    /** Stalls the connections that are open, while new ones work. Returns the function that ends it. */
+    /** Stalls the open connections, while new ones work. Returns the function that ends it. */
     network.stall = () => {
         const stalled = [...network.routes];
         for (const route of stalled) route.isStalled = true;
