@@ -144,6 +144,14 @@ export class Connection {
         else this.#unsent += encodeCommand(args);
     }
 
+    /** Writes what is buffered, and stays corked. */
+    flush(): void {
+        if (!this.#unsent) return;
+
+        this.#flush();
+        this.#output.cork();
+    }
+
     /** Calls back when the connection ends, or at once if it has. */
     onEnd(listener: (error: NodeError) => void): void {
         if (this.error) listener(this.error);
