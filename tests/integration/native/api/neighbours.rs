@@ -145,9 +145,13 @@ fn on_one_thread_of_tokio() {
 
 #[test]
 fn on_several_threads_of_tokio() {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build();
-    let runtime = runtime.expect("a runtime");
-    assert_nobody_is_held_up(&|task| drop(runtime.spawn(task)), true);
+    // At this interval, a worker prefers a task that another thread has woken to its own tasks.
+    for interval in [1, 2, 61] {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(2).global_queue_interval(interval).build();
+        let runtime = runtime.expect("a runtime");
+        assert_nobody_is_held_up(&|task| drop(runtime.spawn(task)), true);
+    }
 }
 
 #[test]
