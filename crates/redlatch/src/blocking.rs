@@ -59,7 +59,7 @@ impl Redlatch {
         resources: impl Into<Resources>,
         options: impl Into<Options>,
     ) -> Result<Guard, Error> {
-        pollster::block_on(self.0.acquire(resources, options)).map(Guard)
+        block_on(self.0.acquire(resources, options)).map(Guard)
     }
 
     /// Acquires the lock on `resources` if it is free, like [`crate::Redlatch::try_acquire`].
@@ -84,7 +84,7 @@ impl Redlatch {
         resources: impl Into<Resources>,
         options: impl Into<Options>,
     ) -> Result<Guard, Error> {
-        pollster::block_on(self.0.try_acquire(resources, options)).map(Guard)
+        block_on(self.0.try_acquire(resources, options)).map(Guard)
     }
 
     /// Acquires the lock on `resources` until `deadline`, like [`crate::Redlatch::acquire_by`].
@@ -97,7 +97,7 @@ impl Redlatch {
         resources: impl Into<Resources>,
         options: impl Into<Options>,
     ) -> Result<Guard, Error> {
-        pollster::block_on(self.0.acquire_by(deadline, resources, options)).map(Guard)
+        block_on(self.0.acquire_by(deadline, resources, options)).map(Guard)
     }
 
     /// Runs `work` on this thread while holding the lock on `resources`. Renews the lock like
@@ -126,7 +126,7 @@ impl Redlatch {
         options: impl Into<Options>,
         work: impl FnOnce(LeaseView) -> T,
     ) -> Result<T, Error> {
-        pollster::block_on(self.0.using(resources, options, async move |lease| work(lease)))
+        block_on(self.0.using(resources, options, async move |lease| work(lease)))
     }
 
     /// Runs `work` on this thread unless another client has run `job` for the same `run`, like
@@ -155,7 +155,7 @@ impl Redlatch {
         keep: impl Into<Options>,
         work: impl FnOnce(LeaseView) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
-        pollster::block_on(self.0.once(job, run, keep, async move |lease| work(lease)))
+        block_on(self.0.once(job, run, keep, async move |lease| work(lease)))
     }
 
     /// Like [`once`](Self::once), but says whether a job that was skipped is done or still running.
@@ -169,7 +169,7 @@ impl Redlatch {
         keep: impl Into<Options>,
         work: impl FnOnce(LeaseView) -> Result<T, E>,
     ) -> Result<Outcome<T>, E> {
-        pollster::block_on(self.0.run_once(job, run, keep, async move |lease| work(lease)))
+        block_on(self.0.run_once(job, run, keep, async move |lease| work(lease)))
     }
 
     /// Whether a client has finished `job` for this `run`, like [`crate::Redlatch::is_done`].
@@ -177,7 +177,7 @@ impl Redlatch {
     /// # Errors
     /// [`Error::Invalid`] if the names cannot be locked.
     pub fn is_done(&self, job: &str, run: impl fmt::Display) -> Result<bool, Error> {
-        pollster::block_on(self.0.is_done(job, run))
+        block_on(self.0.is_done(job, run))
     }
 
     /// Runs `work` on this thread whenever this client is elected, until `work` returns while it
@@ -196,7 +196,7 @@ impl Redlatch {
     ) -> Result<T, Error> {
         let never = std::future::pending();
         let lead = self.0.lead(role, options, never, |lease| std::future::ready(work(lease)));
-        pollster::block_on(lead)?.ok_or(Error::Closed)
+        block_on(lead)?.ok_or(Error::Closed)
     }
 
     /// Creates a semaphore, like [`crate::Redlatch::semaphore`].
@@ -222,7 +222,7 @@ impl Redlatch {
     /// # Errors
     /// [`Error::NoQuorum`] and [`Error::Invalid`].
     pub fn revoke(&self, resources: impl Into<Resources>) -> Result<bool, Error> {
-        pollster::block_on(self.0.revoke(resources))
+        block_on(self.0.revoke(resources))
     }
 
     /// Like [`revoke`](Self::revoke), but other clients can get the lock at once: see
@@ -231,7 +231,7 @@ impl Redlatch {
     /// # Errors
     /// [`Error::NoQuorum`], [`Error::Unconfirmed`] and [`Error::Invalid`].
     pub fn revoke_now(&self, resources: impl Into<Resources>) -> Result<bool, Error> {
-        pollster::block_on(self.0.revoke_now(resources))
+        block_on(self.0.revoke_now(resources))
     }
 
     /// Takes a lock away that another library may have made, like
@@ -244,7 +244,7 @@ impl Redlatch {
         resources: impl Into<Resources>,
         now: bool,
     ) -> Result<bool, Error> {
-        pollster::block_on(self.0.revoke_foreign(resources, now))
+        block_on(self.0.revoke_foreign(resources, now))
     }
 
     /// Takes over a lock, like [`crate::Redlatch::adopt`].
@@ -260,7 +260,7 @@ impl Redlatch {
     /// # Errors
     /// [`Error::Lost`] if the lock had expired, and [`Error::Unconfirmed`].
     pub fn release(&self, parts: &LeaseParts) -> Result<(), Error> {
-        pollster::block_on(self.0.release(parts))
+        block_on(self.0.release(parts))
     }
 
     /// Asks all nodes who holds the lock on `resources`, like [`crate::Redlatch::inspect`].
@@ -268,7 +268,7 @@ impl Redlatch {
     /// # Errors
     /// [`Error::Invalid`] if the resources cannot be locked.
     pub fn inspect(&self, resources: impl Into<Resources>) -> Result<Inspection, Error> {
-        pollster::block_on(self.0.inspect(resources))
+        block_on(self.0.inspect(resources))
     }
 
     /// Checks the nodes, like [`crate::Redlatch::check_health`].
@@ -276,19 +276,19 @@ impl Redlatch {
     /// # Errors
     /// [`Error::Invalid`] for invalid options.
     pub fn check_health(&self, options: impl Into<Options>) -> Result<HealthReport, Error> {
-        pollster::block_on(self.0.check_health(options))
+        block_on(self.0.check_health(options))
     }
 
     /// Lets new nodes vote at once, like [`crate::Redlatch::declare_fresh`].
     #[must_use = "it returns the nodes that vote now"]
     pub fn declare_fresh(&self) -> Vec<Arc<str>> {
-        pollster::block_on(self.0.declare_fresh())
+        block_on(self.0.declare_fresh())
     }
 
     /// Loads the scripts of Redlatch into the nodes, like [`crate::Redlatch::load_scripts`].
     #[must_use = "some nodes may not have taken them"]
     pub fn load_scripts(&self) -> Vec<(Arc<str>, Result<(), String>)> {
-        pollster::block_on(self.0.load_scripts())
+        block_on(self.0.load_scripts())
     }
 
     /// Closes the client, like [`crate::Redlatch::shutdown`].
@@ -306,12 +306,12 @@ impl Redlatch {
     /// # Ok(()) }) }
     /// ```
     pub fn shutdown(&self) -> Vec<Resources> {
-        pollster::block_on(self.0.shutdown())
+        block_on(self.0.shutdown())
     }
 
     /// Like [`shutdown`](Self::shutdown), but waits only for `within`.
     pub fn shutdown_within(&self, within: Duration) -> Vec<Resources> {
-        pollster::block_on(self.0.shutdown_within(within))
+        block_on(self.0.shutdown_within(within))
     }
 }
 
@@ -333,7 +333,7 @@ impl Semaphore {
     /// # Errors
     /// See [`Error`].
     pub fn acquire(&self, options: impl Into<Options>) -> Result<Guard, Error> {
-        pollster::block_on(self.0.acquire(options)).map(Guard)
+        block_on(self.0.acquire(options)).map(Guard)
     }
 
     /// Acquires a permit if there is one.
@@ -341,7 +341,7 @@ impl Semaphore {
     /// # Errors
     /// See [`Error`].
     pub fn try_acquire(&self, options: impl Into<Options>) -> Result<Guard, Error> {
-        pollster::block_on(self.0.try_acquire(options)).map(Guard)
+        block_on(self.0.try_acquire(options)).map(Guard)
     }
 
     /// Runs `work` on this thread while holding a permit, like [`Redlatch::using`].
@@ -353,7 +353,7 @@ impl Semaphore {
         options: impl Into<Options>,
         work: impl FnOnce(LeaseView) -> T,
     ) -> Result<T, Error> {
-        pollster::block_on(self.0.using(options, async move |lease| work(lease)))
+        block_on(self.0.using(options, async move |lease| work(lease)))
     }
 }
 
@@ -410,7 +410,7 @@ impl Guard {
     /// Blocks until the lock is lost.
     #[must_use]
     pub fn wait_until_lost(&self) -> Loss {
-        pollster::block_on(self.0.lost())
+        block_on(self.0.lost())
     }
 
     /// Extends the lock, like [`crate::Guard::extend`].
@@ -429,7 +429,7 @@ impl Guard {
     /// # Errors
     /// [`Error::AtRisk`] and [`Error::Lost`].
     pub fn extend(&self) -> Result<(), Error> {
-        pollster::block_on(self.0.extend())
+        block_on(self.0.extend())
     }
 
     /// Extends the lock for `ttl`, like [`crate::Guard::extend_for`].
@@ -437,7 +437,7 @@ impl Guard {
     /// # Errors
     /// [`Error::AtRisk`], [`Error::Lost`] and [`Error::Invalid`].
     pub fn extend_for(&self, ttl: Duration) -> Result<(), Error> {
-        pollster::block_on(self.0.extend_for(ttl))
+        block_on(self.0.extend_for(ttl))
     }
 
     /// Releases the lock, like [`crate::Guard::release`].
@@ -445,7 +445,7 @@ impl Guard {
     /// # Errors
     /// [`Error::Unconfirmed`] and [`Error::Lost`].
     pub fn release(self) -> Result<(), Error> {
-        pollster::block_on(self.0.release())
+        block_on(self.0.release())
     }
 
     /// Takes the lease out of the guard, like [`crate::Guard::into_parts`].
@@ -455,4 +455,10 @@ impl Guard {
     pub fn into_parts(self) -> Result<LeaseParts, Error> {
         self.0.into_parts()
     }
+}
+
+/// Inside a task of tokio, its channels stop answering after about 128 operations, until the task
+/// yields. A caller of this API never does.
+fn block_on<T>(call: impl Future<Output = T>) -> T {
+    pollster::block_on(tokio::task::unconstrained(call))
 }

@@ -175,6 +175,15 @@ fn programs_without_async_have_it_too() {
     assert!(!guard.is_valid());
 }
 
+/// It is meant for programs without async, but those may have a `#[tokio::main]` too.
+#[tokio::test]
+async fn the_blocking_api_outlasts_the_budget_of_a_task() {
+    let redlatch = redlatch::blocking::Redlatch::from(Redlatch::fake().expect("a fake").0);
+    for _ in 0..200 {
+        redlatch.acquire("job", endless()).expect("a free lock").release().expect("a release");
+    }
+}
+
 // On command.
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use rustix::time::{ClockId, clock_gettime};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::mpsc;
-use tokio::task::{JoinSet, unconstrained};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout_at};
 
 use crate::record::{Contention, Line, Measured, Spread, Task};
@@ -271,8 +271,7 @@ impl<C: Client> Crowd<C> {
         work: impl Future<Output = T> + Send + 'static,
     ) {
         if C::BLOCKS {
-            // It never yields, so tokio would never renew its budget.
-            workers.spawn_blocking(|| Handle::current().block_on(unconstrained(work)));
+            workers.spawn_blocking(|| Handle::current().block_on(work));
         } else {
             workers.spawn(work);
         }
