@@ -180,7 +180,7 @@ fn plan(arguments: &Measure) -> Result<Plan, String> {
 
 /// A record while the run goes on.
 fn line(record: &Record) -> String {
-    let Record { round, scenario, subject, keys_left, .. } = record;
+    let Record { round, scenario, subject, threads, keys_left, .. } = record;
     let said = match (&record.failure, run::last(record)) {
         (Some(failure), _) => failure.clone(),
         (None, Some(measured)) => format!(
@@ -191,5 +191,5 @@ fn line(record: &Record) -> String {
         ),
         (None, None) => "nothing".to_owned(),
     };
-    format!("round {round}  {scenario:<22} {subject:<14} {said}")
+    format!("round {round}  {scenario:<22} {subject:<14} {threads}t  {said}")
 }
