@@ -5,9 +5,11 @@ It has to find the bugs that lock libraries have had, and must accuse no client 
 
 import argparse
 import re
+import signal
 import subprocess
 import sys
 import tempfile
+import time
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -163,6 +165,9 @@ EDITS = {
     "set-xx": [('left = node.eval(script, 1, *lock, request.get("ttl_ms", 0))', SET_AGAIN)],
     "oversleeps": [("min(expiry, until", "(until")],
     "gives-up": [("\n        if node.set(", GIVE_UP)],
+    "in-seconds": [("'PX', ARGV[2]", "'EX', ARGV[2]")],
+    "from-reply": [('"valid_ms": valid_ms}\n        if', '"valid_ms": ttl_ms}\n        if')],
+    "cannot-release": [("if not node.eval(RELEASE", "if node.eval(RELEASE")],
 }
 # Bugs are sought with as many runs at a time as `live` has; correct clients get a busier machine.
 JOBS, BUSY_JOBS = 2, 4
@@ -176,6 +181,10 @@ SURE = ("sent", "crashes", "--rule")
 # Stands for the plans of the guide in place of scenarios.
 RANDOM = "--random 5"
 OUTLIVES = ("key outlives ttl",)
+WALL_CLOCK = ("trusts its wall clock",)
+# No flag of the harness: it is stopped for a tenth of each second, and may not blame that.
+STALLS = "--stalls"
+LONG_TTL = "slow-link --ttl 2s"
 
 # The arguments of the toy, the scenarios that have to find the bug, words of which a failure must
 # have one, and a project on GitHub that has had it: an issue, or the commit that has or fixes it.
@@ -240,13 +249,19 @@ BUGS: list[tuple[str, str, tuple[str, ...], str]] = [
     ("extend-expired", "partition-majority", EXPIRED, "as grant-expired"),
     ("majority-of-answers", "partition-majority", UNSAFE, "as majority-at-start"),
     ("one-token no-cleanup", "reply-lost", ("key left behind",), "as no-cleanup"),
-    ("takeover-by-wall-clock", "clock-skew", UNSAFE, "the old recipe with SETNX and GETSET"),
-    ("expiry-by-wall-clock", "clock-skew", UNSAFE, "as takeover-by-wall-clock"),
-    ("in-extension expiry-by-wall-clock", "clock-skew", UNSAFE, "as takeover-by-wall-clock"),
-    ("one-server takes-over", "clock-skew", UNSAFE, "as takeover-by-wall-clock"),
-    ("one-server expires-at", "clock-skew", UNSAFE, "as takeover-by-wall-clock"),
-    ("one-server sorted-set", "clock-skew", UNSAFE, "as takeover-by-wall-clock"),
+    ("takeover-by-wall-clock", "clock-skew", WALL_CLOCK, "the old recipe with SETNX and GETSET"),
+    ("expiry-by-wall-clock", "clock-skew", WALL_CLOCK, "as takeover-by-wall-clock"),
+    ("in-extension expiry-by-wall-clock", "clock-skew", WALL_CLOCK, "as takeover-by-wall-clock"),
+    ("one-server takes-over", "clock-skew", WALL_CLOCK, "as takeover-by-wall-clock"),
+    ("one-server expires-at", "clock-skew", WALL_CLOCK, "as takeover-by-wall-clock"),
+    ("one-server sorted-set", "clock-skew", WALL_CLOCK, "as takeover-by-wall-clock"),
     ("no-timeout", RANDOM, ("hangs",), "as above"),
+    ("hash gives-up-at-error", "node-read-only", NO_LOCK, "as all-nodes"),
+    ("one-server extends in-seconds", f"calm {STALLS}", ("Check the unit",), "as ttl-in-seconds"),
+    ("ttl-in-seconds", f"client-killed {STALLS}", ("Check the unit",), "as above"),
+    ("no-ttl", f"client-killed {STALLS}", ("had no ttl",), "as above"),
+    ("one-server from-reply", LONG_TTL, UNSAFE, "as validity-from-reply"),
+    ("one-server cannot-release", "calm", ("release deletes the lock",), "as no-cleanup"),
 ]
 # The same for bugs that are only warnings, because a correct client can look the same.
 WARNINGS: list[tuple[str, str, tuple[str, ...], str]] = [
@@ -254,10 +269,13 @@ WARNINGS: list[tuple[str, str, tuple[str, ...], str]] = [
     ("silent-renewal", "calm", ("still believed",), "as blind-extension"),
     ("no-renewal", "calm", ("expired on healthy nodes",), "as in-vain"),
     ("one-server listens oversleeps", "calm", ("its waiter got it",), "as no-timeout"),
+    ("no-wait mostly-all-nodes", "node-down", ("nearly all acquires",), "as all-nodes"),
+    ("no-wait", "calm", ("--rule wait",), "as oversleeps"),
 ]
 # Words of those warnings. A correct client gets none, unless it has the style beside them.
 DOUBTS = {"with renewal in the background": None, "--rule own-next": "one-token"}
-DOUBTS |= {"--rule wake": None}
+DOUBTS |= dict.fromkeys(["--rule wake", "--rule wait", "--rule long-wait", "--rule renewal"])
+DOUBTS |= dict.fromkeys(["--rule key", "--rule extend", "nearly all"])
 # Without a style, the toy has no timer.
 STYLES = ["", "one-by-one", "leaves-key", "deletes-at-end", "slow-retries", "hash", "stamped"]
 STYLES += ["one-server", "one-server seconds", "one-server extends renews"]
@@ -268,6 +286,12 @@ BUNDLED = ["connect"]
 # The keys of these have no known owner. The sample leaves them to the tests in `owners.rs`.
 ANONYMOUS = ["one-server extends counter", "one-server extends no-key"]
 ANONYMOUS += ["one-server extends renews database", "one-server extends renews hashed-key"]
+# These differ from a bug above only by the bug, and get its scenarios.
+TWINS = [
+    ("no-wait busy-is-error", "node-down,node-read-only,node-hung,two-hung"),
+    ("one-server extends", f"calm {STALLS}"),
+    ("one-server extends", LONG_TTL),
+]
 
 
 def client(traits: list[str]) -> list[str]:
@@ -284,12 +308,32 @@ def client(traits: list[str]) -> list[str]:
     return ["--", str(PYTHON), "-c", source]
 
 
+def run_with_stalls(command: list[str]) -> subprocess.CompletedProcess[str]:
+    with ThreadPoolExecutor() as pool:
+        pipe = subprocess.PIPE
+        harness = subprocess.Popen(command, stdout=pipe, stderr=pipe, text=True)
+        output = pool.submit(harness.communicate, timeout=900)
+        while not output.done():
+            time.sleep(0.9)
+            harness.send_signal(signal.SIGSTOP)
+            time.sleep(0.1)
+            harness.send_signal(signal.SIGCONT)
+        harness.kill()
+        return subprocess.CompletedProcess(command, harness.wait(), *output.result())
+
+
 def live(traits: str, seed: int, *flags: str) -> tuple[list[str], dict[str, list[str]]]:
     """Returns the verdict of each run, and the lines under each verdict or closing word."""
     with tempfile.TemporaryDirectory() as out:
         command = [str(HARNESS), "live", "--out", out, "--seed", str(seed), *flags]
         command += client(traits.split())
-        ended = subprocess.run(command, capture_output=True, text=True, timeout=900, check=False)
+        if STALLS in command:
+            command.remove(STALLS)
+            ended = run_with_stalls(command)
+        else:
+            ended = subprocess.run(command, capture_output=True, text=True, timeout=900, check=False)
+    if STALLS in flags and f"too busy to blame the client for `{OUTLIVES[0]}`" in ended.stderr:
+        return ["excused"], defaultdict(list)
     verdicts, lines, verdict = [], defaultdict(list), ""
     for line in ended.stdout.splitlines():
         if not line.startswith(" "):
@@ -349,13 +393,15 @@ def is_in_sample(traits: str, words: tuple[str, ...]) -> bool:
     return words[0].startswith(SURE) and traits != "delete-any"
 
 
-def find_bugs(seeds: range, is_sample: bool) -> bool:
+def find_bugs(seeds: range, is_sample: bool, ttl: str | None) -> bool:
     bugs = BUGS + WARNINGS
 
     def is_found(run: tuple[int, int]) -> bool:
         traits, scenarios, words, _ = bug = bugs[run[0]]
         # This part of the smoke run has to find it.
         flags = scenarios if scenarios == RANDOM else f"--smoke --scenario {scenarios}"
+        if ttl and "--ttl" not in flags:
+            flags += f" --ttl {ttl}"
         verdicts, lines = live(traits, run[1], *flags.split(), "--jobs", "1")
         failures = lines["skipped" if bug in WARNINGS else "FAILED"]
         found = any(word in line for word in words for line in failures)
@@ -366,7 +412,8 @@ def find_bugs(seeds: range, is_sample: bool) -> bool:
     chosen = [at for at, bug in enumerate(bugs) if not is_sample or is_in_sample(bug[0], bug[2])]
     if is_sample:
         chosen = chosen[::SAMPLE_STEP]
-    with ThreadPoolExecutor(BUSY_JOBS if is_sample else JOBS) as pool:
+    # With a long ttl, the runs mostly wait.
+    with ThreadPoolExecutor(BUSY_JOBS if is_sample or ttl else JOBS) as pool:
         found = list(pool.map(is_found, [(at, seed) for at in chosen for seed in seeds]))
     print(f"{len(chosen)} bugs were found and named in {sum(found)} of {len(found)} tries")
     return (is_sample or rehearse(has_bug=True)) and all(found)
@@ -376,11 +423,14 @@ def spare_correct_clients(seeds: range, is_sample: bool) -> bool:
     flags = ["--scenario", "calm"] if is_sample else ["--smoke", "--jobs", str(BUSY_JOBS)]
     verdicts, warned = [], 0
     styles = STYLES[::SAMPLE_STEP] if is_sample else STYLES + ANONYMOUS + BUNDLED
-    runs = [(style, seed) for style in styles for seed in seeds]
+    clients = [(style, flags) for style in styles]
+    if not is_sample:
+        clients += [(style, ["--smoke", "--scenario", *it.split()]) for style, it in TWINS]
+    runs = [(style, seed, *flags) for style, flags in clients for seed in seeds]
     # A smoke run has its own jobs.
     with ThreadPoolExecutor(BUSY_JOBS if is_sample else 1) as pool:
-        ended = pool.map(lambda run: live(run[0], run[1], *flags), runs)
-        for (style, _), (more, lines) in zip(runs, ended, strict=True):
+        ended = pool.map(lambda run: live(*run), runs)
+        for (style, *_), (more, lines) in zip(runs, ended, strict=True):
             doubts = [words for words, allowed in DOUBTS.items() if style != allowed]
             warnings = [line for line in lines["warning"] if any(it in line for it in doubts)]
             verdicts += more
@@ -391,7 +441,7 @@ def spare_correct_clients(seeds: range, is_sample: bool) -> bool:
                 print(f"not judged: {style or 'plain'}: {line}", flush=True)
     failed, unknown = verdicts.count("failed"), verdicts.count("unknown")
     counts = f"{failed} failed, {unknown} unknown, {warned} false warnings"
-    print(f"{len(styles)} correct clients: {len(verdicts)} runs, {counts}")
+    print(f"{len(clients)} correct clients: {len(verdicts)} runs, {counts}")
     return (is_sample or rehearse(has_bug=False)) and failed == warned == 0
 
 
@@ -400,11 +450,15 @@ def main() -> None:
     parser.add_argument("--sample", action="store_true", help="the gate's part: about a minute")
     parser.add_argument("--seeds", type=int, default=3, help="how many seeds to try")
     parser.add_argument("--only", choices=["bugs", "correct"], help="one half of the runs")
+    parser.add_argument("--ttl", help="seek the bugs with this ttl, such as 2s")
     args = parser.parse_args()
     subprocess.run([HARNESS, "adapter", "install", "toy", "plain"], cwd=ROOT, check=True)
     seeds = range(1, 2 if args.sample else args.seeds + 1)
-    halves = {"bugs": find_bugs, "correct": spare_correct_clients}
-    results = [run(seeds, args.sample) for name, run in halves.items() if args.only in (None, name)]
+    results = []
+    if args.only != "correct":
+        results.append(find_bugs(seeds, args.sample, args.ttl))
+    if args.only != "bugs":
+        results.append(spare_correct_clients(seeds, args.sample))
     sys.exit(0 if all(results) else 1)
 
 

@@ -147,15 +147,18 @@ impl Redlock {
             let is_granted = self.is_granted(Step::Acquire, &replies)
                 || stale_votes > self.nodes.len() / 2
                 || self.has(Bug::FailOpen) && self.looks_like_failover();
-            if is_granted && (!validity.is_zero() || Step::Acquire.accepts_expired(&self.traits)) {
+            let gives_up = self.has(Bug::GivesUpAtError) && self.has_error_reply();
+            let is_valid = !validity.is_zero() || Step::Acquire.accepts_expired(&self.traits);
+            if is_granted && is_valid && !gives_up {
                 return Ok((lock, validity, self.fence()));
             }
             if !self.has(Bug::NoCleanup) {
                 self.run(Step::Undo, &lock, ttl);
             }
-            if Instant::now() >= until {
+            if Instant::now() >= until || gives_up || self.has(Bug::NoWait) {
                 let answers = replies.iter().flatten().count();
-                let is_outage = answers <= self.nodes.len() / 2;
+                let is_outage =
+                    answers <= self.nodes.len() / 2 || self.traits.is(Style::BusyIsError);
                 return Err(if is_outage { Failure::Unavailable } else { Failure::Contended });
             }
             // Different for each client, so that they do not split the votes again and again.
@@ -210,12 +213,17 @@ impl Redlock {
             () if self.has_in(step, Bug::MajorityOfAnswers) => answers / 2 + 1,
             () if self.has_in(step, Bug::OneVoteTooMany) => nodes / 2 + 2,
             () if self.has_in(step, Bug::AllNodes) => nodes,
+            () if self.has_in(step, Bug::MostlyAllNodes) && !self.count.is_multiple_of(25) => nodes,
             () => nodes / 2 + 1,
         };
         let is_vote = |reply: &&Option<u64>| {
             reply.is_some_and(|it| it == 1 || self.has_in(step, Bug::RefusalsAsVotes))
         };
         replies.iter().filter(is_vote).count() >= needed
+    }
+
+    fn has_error_reply(&self) -> bool {
+        self.nodes.iter().filter_map(|node| node.error.as_ref()).any(|error| !error.is_io_error())
     }
 
     fn looks_like_failover(&self) -> bool {

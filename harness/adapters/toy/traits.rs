@@ -18,6 +18,12 @@ pub(crate) enum Bug {
     OneVoteTooMany,
     /// Every node has to grant the lock.
     AllNodes,
+    /// The same, except in every 25th attempt.
+    MostlyAllNodes,
+    /// An acquire fails as soon as one node answers with an error.
+    GivesUpAtError,
+    /// An acquire makes only one attempt, however long it may wait.
+    NoWait,
     /// Acquiring overwrites the key of another client.
     Overwrite,
     /// Releasing deletes the key of another client.
@@ -117,6 +123,8 @@ pub(crate) enum Style {
     Dated,
     /// All locks of a process have one token, as a reentrant lock has for each thread.
     OneToken,
+    /// A lock that another client holds is reported as an outage.
+    BusyIsError,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Hash)]

@@ -173,7 +173,7 @@ fn known_limitation(run: &Judged, found: &Found) -> Option<&'static str> {
 mod tests {
     use std::time::Duration;
 
-    use redlatch_harness::live::judge::Finding;
+    use redlatch_harness::live::judge::{Excuse, Finding};
 
     use super::*;
 
@@ -195,7 +195,9 @@ mod tests {
             ("calm", Failure, TwoHolders, None, "both"),
         ] {
             let finding = Finding::new(harm, Duration::ZERO, None, story.to_owned());
-            findings.add(scenario, Entry::from_finding(severity, &Found::new(finding, cause)));
+            let mut found = Found::new(finding, Excuse::Never);
+            found.cause = cause;
+            findings.add(scenario, Entry::from_finding(severity, &found));
         }
 
         let expected = [

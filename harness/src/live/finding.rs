@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use super::excuse::Excuse;
 use crate::check::Invariant;
 
 /// Defines `Harm` from rows of `Variant (problem, invariant) headline: meaning`.
@@ -200,8 +201,9 @@ pub struct Found {
     pub blame: Blame,
     /// Keeps different bugs with the same harm apart.
     pub cause: Option<Cause>,
-    /// Whether the bug lasted for seconds, so that no short stall can explain it.
-    pub(super) is_lasting: bool,
+    pub(super) excuse: Excuse,
+    /// Whether a correct client can look the same, so that this is at most a warning.
+    pub(super) is_only_suspected: bool,
     /// Sentences on its likely cause.
     pub(super) hints: Vec<String>,
     /// Sentences on the faults of its run, which a summary of many runs leaves out.
@@ -234,16 +236,27 @@ pub enum Cause {
 impl Found {
     /// Creates a violation.
     #[must_use]
-    pub fn new(finding: Finding, cause: Option<Cause>) -> Self {
+    pub const fn new(finding: Finding, excuse: Excuse) -> Self {
         Self {
-            // A client that crashes breaks every rule, so the rule does not identify the bug.
-            cause: cause.filter(|_| finding.harm() != Harm::Crash),
             finding,
             blame: Blame::Violation,
-            is_lasting: false,
+            cause: None,
+            excuse,
+            is_only_suspected: false,
             hints: Vec::new(),
             details: Vec::new(),
         }
+    }
+
+    #[must_use]
+    pub fn caused_by(self, cause: Cause) -> Self {
+        // A client that crashes breaks every rule, so the rule does not identify the bug.
+        Self { cause: Some(cause).filter(|_| self.harm() != Harm::Crash), ..self }
+    }
+
+    /// Makes it a warning.
+    pub(super) fn only_suspected(self) -> Self {
+        Self { blame: Blame::Warning, is_only_suspected: true, ..self }
     }
 
     #[must_use]

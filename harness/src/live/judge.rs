@@ -23,6 +23,8 @@ use self::liveness::LossReport;
 pub(super) use self::progress::has_too_few_extensions;
 pub(super) use self::scaled_record::ScaledRecord;
 #[doc(hidden)]
+pub use super::excuse::Excuse;
+#[doc(hidden)]
 pub use super::finding::{Blame, Cause, Found, Harm, Skipped};
 pub use super::finding::{Finding, Problem};
 use super::record::{End, Record};
@@ -80,16 +82,21 @@ pub struct Counts {
 #[must_use]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn judge(record: &Record) -> Judgement {
-    judge_at(&ScaledRecord::new(record, Scale::ONE))
+    let record = ScaledRecord::new(record, Scale::ONE);
+    let findings = find_all(&record).into_iter().map(|found| found.finding).collect();
+    Judgement { findings, counts: counts(&record) }
 }
 
-/// Like `judge`, for a run whose times were stretched.
-pub(super) fn judge_at(record: &ScaledRecord<'_>) -> Judgement {
-    let mut findings = safety::judge(record);
+/// Returns the findings of all rules, in order of time.
+pub(super) fn find_all(record: &ScaledRecord<'_>) -> Vec<Found> {
+    // The rules of safety judge only the times that no delay can have changed.
+    let certain = |finding| Found::new(finding, Excuse::Never);
+    let mut findings: Vec<_> = safety::judge(record).into_iter().map(certain).collect();
+
     keys::judge(record, &mut findings);
     liveness::judge(record, &mut findings);
-    findings.sort_by_key(|finding| finding.at);
-    Judgement { findings, counts: counts(record) }
+    findings.sort_by_key(|found| found.finding.at);
+    findings
 }
 
 /// Returns the kinds of findings that a stall may have hidden, and that `found` lacks.
@@ -100,9 +107,8 @@ pub(super) fn excused_by_stalls(record: &ScaledRecord<'_>, found: &[Finding]) ->
 
     // Judge the run again, without the allowances that the rules make for stalls.
     let without_stalls = Record { stalls: Vec::new(), ..Record::clone(record) };
-    let mut without_stalls = ScaledRecord::new(&without_stalls, record.scale);
-    without_stalls.knows_owners = record.knows_owners;
-    let mut suspected = judge_at(&without_stalls).findings;
+    let hidden = find_all(&record.for_other(&without_stalls));
+    let mut suspected: Vec<_> = hidden.into_iter().map(|found| found.finding).collect();
 
     // A stall can also shorten or delay a fault, which ignoring the stall does not undo.
     suspected.extend(liveness::suspect_blocked_call(record));
@@ -113,7 +119,7 @@ pub(super) fn excused_by_stalls(record: &ScaledRecord<'_>, found: &[Finding]) ->
 }
 
 /// Counts the calls, losses and writes of a run.
-fn counts(record: &ScaledRecord<'_>) -> Counts {
+pub(super) fn counts(record: &ScaledRecord<'_>) -> Counts {
     let mut counts = Counts::default();
     for acquire in &record.acquires {
         match &acquire.end {

@@ -75,7 +75,7 @@ pub fn readers(reader: &[String]) -> Result<Option<String>, RunError> {
 fn to_violation(result: RuleResult) -> Result<Option<String>, RunError> {
     match result {
         Ok(Outcome::Passed | Outcome::Note(_)) => Ok(None),
-        Ok(Outcome::LibraryBug(_, seen) | Outcome::SuspectedBug(_, seen)) => Ok(Some(seen)),
+        Ok(Outcome::LibraryBug(_, _, seen) | Outcome::SuspectedBug(_, seen)) => Ok(Some(seen)),
         Err(RuleError::Adapter(error)) => Err(error.into()),
         Err(RuleError::Nodes(error)) => Err(error.into()),
         Err(RuleError::Io(error)) => Err(error.into()),

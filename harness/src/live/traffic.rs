@@ -7,6 +7,7 @@
 //! `Traffic` holds both, and each submodule answers one question about them.
 
 mod claims;
+mod deletions;
 mod events;
 mod evidence;
 mod foreign;

@@ -94,7 +94,7 @@ fn to_point(rule: &Rule, result: RuleResult) -> Result<Point, CheckError> {
         Ok(Outcome::Passed) => (Mark::Ok, String::new()),
         Ok(Outcome::Note(text)) => (Mark::Note, text),
         // This command judges the adapter, so a bug of its library is only a note.
-        Ok(Outcome::LibraryBug(_, text) | Outcome::SuspectedBug(_, text)) => (Mark::Note, text),
+        Ok(Outcome::LibraryBug(_, _, text) | Outcome::SuspectedBug(_, text)) => (Mark::Note, text),
         Err(RuleError::Fatal(error)) => return Err(error),
         Err(error) => match error.advice() {
             Some(advice) => {

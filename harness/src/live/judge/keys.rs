@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use redlatch_node::RESERVATION_MS;
 
-use super::{CLEAN_UP, Finding, Problem, ScaledRecord, ms};
+use super::{CLEAN_UP, Excuse, Finding, Found, Problem, ScaledRecord, ms};
 use crate::check::Invariant;
 use crate::live::record::{Acquire, Content, End, Kept};
 
@@ -25,7 +25,7 @@ const EXPIRY_TOLERANCE: Duration = Duration::from_millis(150);
 const RESERVATION_TTL: Duration = Duration::from_millis(RESERVATION_MS);
 
 /// Adds the keys that should be gone to `findings`. Reports each problem once per client.
-pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
+pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
     let mut latest_by_key: HashMap<_, Kept> = HashMap::new();
     let mut reported = HashSet::new();
 
@@ -44,7 +44,8 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
         let Some(finding) = judge_key(record, &joined) else { continue };
         let is_new = reported.insert((finding.problem, finding.client));
         if is_new {
-            findings.push(finding);
+            // A stall can delay the command that sets a key, or make a deletion time out.
+            findings.push(Found::new(finding, Excuse::ShortStall));
         }
     }
 }

@@ -6,21 +6,24 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::grant::Grant;
-use super::{Finding, HANG_TOLERANCE, LOSS_LATE, Problem, ScaledRecord, ms, progress};
+use super::{
+    Excuse, Finding, Found, HANG_TOLERANCE, LOSS_LATE, Problem, ScaledRecord, ms, progress,
+};
 use crate::check::Invariant;
 use crate::live::adapter::{Ability, FailureKind};
 use crate::live::record::{Acquire, End, Hold};
 
 /// Adds the violations of all liveness rules to `findings`.
-pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
+pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
     for acquire in &record.acquires {
-        findings.extend(find_hung_call(acquire));
+        findings.extend(find_hung_call(acquire).map(|it| Found::new(it, Excuse::LongStall)));
         findings.extend(find_wrong_report(record, acquire));
     }
 
     progress::judge(record, findings);
-    findings.extend(find_unclear_error(record));
-    findings.extend(find_blocked_call(record));
+    // A stall causes timeouts, which are clear errors.
+    findings.extend(find_unclear_error(record).map(|it| Found::new(it, Excuse::Never)));
+    findings.extend(find_blocked_call(record).map(|it| Found::new(it, Excuse::LongStall)));
 }
 
 /// Whether a client reported the expiry of a lock in time.
@@ -105,13 +108,14 @@ fn find_hung_call(acquire: &Acquire) -> Option<Finding> {
 /// grant                           expiry        expiry + grace period
 /// |-- false, if the keys exist ---|-- in time --|-- late -->
 /// ```
-fn find_wrong_report(record: &ScaledRecord<'_>, acquire: &Acquire) -> Option<Finding> {
+fn find_wrong_report(record: &ScaledRecord<'_>, acquire: &Acquire) -> Option<Found> {
     let End::Granted(hold) = &acquire.end else { return None };
 
     if classify_report(record, acquire.client, hold) == LossReport::LateOrMissing {
-        return Some(late_report(record, acquire, hold));
+        return Some(Found::new(late_report(record, acquire, hold), Excuse::ShortStall));
     }
-    find_false_report(record, acquire, hold)
+    // A stall can only make a report later.
+    find_false_report(record, acquire, hold).map(|it| Found::new(it, Excuse::Never))
 }
 
 /// Returns how long a running client may take to report a loss.
@@ -381,7 +385,7 @@ fn finished_calls(record: &ScaledRecord<'_>) -> Vec<Call> {
 mod tests {
     use std::time::Duration;
 
-    use super::super::{Record, Scale, excused_by_stalls, judge_at};
+    use super::super::{Record, Scale, excused_by_stalls, find_all};
     use super::*;
     use crate::live::adapter::FailureKind;
     use crate::live::record::{Extension, Hold};
@@ -389,7 +393,7 @@ mod tests {
     /// Returns whether a stall has excused a finding, and the number of findings.
     fn verdict(record: &Record, scale: Scale) -> (bool, usize) {
         let record = &ScaledRecord::new(record, scale);
-        let found = judge_at(record).findings;
+        let found: Vec<_> = find_all(record).into_iter().map(|it| it.finding).collect();
         (!excused_by_stalls(record, &found).is_empty(), found.len())
     }
 

@@ -7,22 +7,32 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Finding, Problem, ScaledRecord, ms};
+use super::{Excuse, Finding, Found, Harm, Problem, ScaledRecord, ms};
 use crate::check::Invariant;
 use crate::live::record::{Acquire, Demand, End};
 
 /// The number of failed extensions that a finding needs. Fewer may all time out by chance.
 const MIN_FAILED_EXTENSIONS: usize = 3;
+/// If a client has this many needless failures for each call that succeeds, its successes are luck.
+const FAILURES_PER_LUCKY_CALL: usize = 8;
 
 /// Adds the violations of the rules for progress to `findings`.
-pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Finding>) {
-    findings.extend(record.demands.iter().filter_map(find_failed_recovery));
+pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
+    // Stalls can make any call time out, however often it is repeated.
+    let found = |finding| Found::new(finding, Excuse::ShortStall);
+    findings.extend(record.demands.iter().filter_map(find_failed_recovery).map(found));
 
     if let Some(window) = record.progress_window()
         && ran_smoothly(record, window)
     {
-        findings.extend(find_no_grant(record, window));
-        findings.extend(find_failing_extensions(record, window));
+        findings.extend(find_no_grant(record, window).map(found));
+        findings.extend(find_failing_extensions(record, window).map(found));
+
+        // Other faults may rightly keep one client from the lock, while the rest make progress.
+        if record.has_failed_nodes {
+            let luck = find_lucky_grants(record, window).or(find_lucky_extensions(record, window));
+            findings.extend(luck.map(found).map(Found::only_suspected));
+        }
     }
 }
 
@@ -110,6 +120,60 @@ fn find_no_grant(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<
     })
 }
 
+/// Finds a client whose acquires nearly all fail beside a failed node, although the lock is free.
+///
+/// A slow client makes too few calls for this. The kinds of the errors do not matter, because some
+/// clients call a busy lock an error. Keys of failed attempts can starve a correct client too.
+fn find_lucky_grants(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<Finding> {
+    let ended = || record.acquires.iter().filter(|acquire| window.contains(&acquire.ended_at()));
+    let grants = ended().filter(|acquire| matches!(acquire.end, End::Granted(_))).count();
+    let on_free_lock = ended().filter(|acquire| was_free_during(record, acquire));
+    let errors: Vec<_> = on_free_lock.filter_map(|acquire| error_message(&acquire.end)).collect();
+    if !is_luck(grants, errors.len()) {
+        return None;
+    }
+
+    let story = format!(
+        "a majority of nodes worked, but nearly all acquires failed between {} and {}: {} of a \
+         free lock, and only {grants} succeeded. The last error: {}",
+        ms(window.start),
+        ms(window.end),
+        errors.len(),
+        errors.last()?
+    );
+    Some(Finding::new(Harm::NoLock, window.end, None, story))
+}
+
+/// Like `find_lucky_grants`, for extensions.
+fn find_lucky_extensions(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<Finding> {
+    let ExtensionCounts { succeeded, failed } = count_extensions(record, window);
+    if !is_luck(succeeded, failed) {
+        return None;
+    }
+
+    let story = format!(
+        "a majority of nodes worked, but nearly all extensions failed between {} and {}: {failed}, \
+         and only {succeeded} succeeded. A majority is enough for an extension too",
+        ms(window.start),
+        ms(window.end)
+    );
+    Some(Finding::new(Harm::NoLock, window.end, None, story))
+}
+
+/// Without any success, the rules for violations decide.
+const fn is_luck(succeeded: usize, failed: usize) -> bool {
+    succeeded > 0 && failed >= succeeded * FAILURES_PER_LUCKY_CALL
+}
+
+/// Whether no holder can have had the keys of this lock during `acquire`.
+fn was_free_during(record: &ScaledRecord<'_>, acquire: &Acquire) -> bool {
+    let mut holds = record.holds().filter(|(holder, _)| holder.resource == acquire.resource);
+    holds.all(|(holder, hold)| {
+        let freed_at = hold.released.map_or_else(|| hold.max_until(), |(at, _)| at);
+        freed_at < acquire.asked || acquire.ended_at() < holder.asked
+    })
+}
+
 fn error_message(outcome: &End) -> Option<&str> {
     let End::Rejected { text, .. } = outcome else { return None };
     Some(text)
@@ -186,5 +250,46 @@ fn extension_finding(window: &Range<Duration>, failed: usize) -> Finding {
             ms(window.start),
             ms(window.end)
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Blame, Record, Scale};
+    use super::*;
+    use crate::live::adapter::FailureKind;
+    use crate::live::record::Hold;
+
+    #[test]
+    fn one_lucky_grant_is_a_warning_unless_the_client_is_slow_or_the_lock_is_busy() {
+        let ms = Duration::from_millis;
+        for (errors, held_until, is_warned) in [
+            (150, 120, true),
+            (10, 110, true),
+            // A slow client.
+            (4, 110, false),
+            // A client that calls a busy lock an error.
+            (150, 690, false),
+        ] {
+            let acquire =
+                |client, at, end| Acquire { client, number: 1, resource: 0, asked: at, end };
+            let released = Some((ms(held_until), true));
+            let hold = Hold { at: ms(105), until: ms(700), released, ..Hold::default() };
+            let mut acquires = vec![acquire(0, ms(104), End::Granted(hold))];
+            for index in 0..errors {
+                let (at, text) = (ms(125 + 3 * index), "refused".to_owned());
+                acquires.push(acquire(1, at, End::Rejected { at, kind: FailureKind::Other, text }));
+            }
+
+            let record = Record { goes_on: Some(ms(100)..ms(700)), acquires, ..Record::default() };
+            let mut record = ScaledRecord::new(&record, Scale::ONE);
+            record.has_failed_nodes = true;
+            let mut findings = Vec::new();
+            judge(&record, &mut findings);
+
+            let found: Vec<_> = findings.iter().map(|it| (it.harm(), it.blame)).collect();
+            let expected = Vec::from_iter(is_warned.then_some((Harm::NoLock, Blame::Warning)));
+            assert_eq!(found, expected, "{errors} errors, held until {held_until} ms");
+        }
     }
 }

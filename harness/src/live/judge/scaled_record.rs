@@ -17,6 +17,8 @@ pub(in crate::live) struct ScaledRecord<'a> {
     pub(super) scale: Scale,
     /// Whether the keys show which client owns them.
     pub(in crate::live) knows_owners: bool,
+    /// Whether the run's faults are failures of whole nodes, which affect all clients alike.
+    pub(in crate::live) has_failed_nodes: bool,
     /// When each client was killed, if it was. Cached, because `Record::killed` scans all events.
     kills: Vec<Option<Duration>>,
 }
@@ -25,7 +27,13 @@ impl<'a> ScaledRecord<'a> {
     pub(in crate::live) fn new(record: &'a Record, scale: Scale) -> Self {
         let clients = record.acquires.iter().map(|acquire| acquire.client + 1).max().unwrap_or(0);
         let kills = (0..clients).map(|client| record.killed(client)).collect();
-        Self { record, scale, knows_owners: true, kills }
+        Self { record, scale, knows_owners: true, has_failed_nodes: false, kills }
+    }
+
+    /// Applies these settings to a changed copy of the record.
+    pub(super) fn for_other<'b>(&self, record: &'b Record) -> ScaledRecord<'b> {
+        let Self { scale, knows_owners, has_failed_nodes, .. } = *self;
+        ScaledRecord { knows_owners, has_failed_nodes, ..ScaledRecord::new(record, scale) }
     }
 
     /// As [`Record::killed`], for a client that has an acquire.

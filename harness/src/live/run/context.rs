@@ -23,6 +23,8 @@ pub(super) struct Context {
     pub(super) foreign_writes: Vec<(Duration, String)>,
     /// Findings in the commands themselves.
     pub(super) unsafe_commands: Vec<Found>,
+    /// A key for which a node has reported far more than its ttl.
+    pub(super) excessive_ttl: Option<Found>,
     /// How much the client's keys reveal about who holds a lock.
     pub(super) keys: Keys,
     /// Set if a client got no lock before the faults, which were then left out.

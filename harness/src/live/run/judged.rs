@@ -100,7 +100,7 @@ impl Doubt {
 
 impl Judged {
     /// Creates the result of a run that the client `name` could not even begin.
-    pub(super) fn impossible(name: &str, plan: &Plan, scale: Scale, why: &str) -> Self {
+    pub(in crate::live) fn impossible(name: &str, plan: &Plan, scale: Scale, why: &str) -> Self {
         Self {
             plan: plan.clone(),
             scale,

@@ -477,6 +477,7 @@ impl<'a> Stage<'a> {
             traffic_events: traffic.events(&record.acquires, record.ended),
             foreign_writes: traffic.foreign_writes(record),
             unsafe_commands: if self.is_calm() { traffic.mistakes() } else { Vec::new() },
+            excessive_ttl: traffic.excessive_ttl(),
             keys: traffic.key_kind,
             ..Context::default()
         }

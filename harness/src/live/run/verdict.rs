@@ -5,6 +5,7 @@
 
 mod blind_spots;
 mod coverage;
+mod echoes;
 mod explain;
 
 use std::time::Duration;
@@ -13,13 +14,14 @@ use self::explain::explain;
 use super::context::Context;
 use super::judged::Judged;
 use crate::live::adapter::{Ability, Hello};
+use crate::live::excuse::Excuse;
 use crate::live::finding::{Blame, Finding, Found, Harm, Skipped};
 use crate::live::inject::jumps;
-use crate::live::judge::{Judgement, ScaledRecord, has_too_few_extensions, judge_at};
+use crate::live::judge::{Judgement, ScaledRecord, counts, find_all, has_too_few_extensions};
 use crate::live::plan::Plan;
 use crate::live::record::Record;
 use crate::live::scale::Scale;
-use crate::live::scenario::{Group, Scenario};
+use crate::live::scenario::{Focus, Group, Scenario};
 use crate::live::traffic::Keys;
 use crate::report::{Fault, Shape};
 
@@ -43,8 +45,8 @@ pub(super) struct FinishedRun<'a> {
 
 impl FinishedRun<'_> {
     pub(super) fn judge(self) -> Judged {
-        let Judgement { findings: recorded, counts } = judge_at(&self.scaled_record());
-        let findings = self.collect_findings(recorded);
+        let counts = counts(&self.scaled_record());
+        let findings = self.collect_findings();
         let bare_findings = findings.iter().map(|found| found.finding.clone()).collect();
         let doubt = coverage::find_doubt(&self, &Judgement { findings: bare_findings, counts });
 
@@ -86,19 +88,27 @@ impl FinishedRun<'_> {
     fn scaled_record(&self) -> ScaledRecord<'_> {
         let mut record = ScaledRecord::new(self.record, self.scale);
         record.knows_owners = self.context.keys == Keys::Owned;
+        record.has_failed_nodes = self.scenario.group == Group::Node;
         record
     }
 
     /// Joins the findings in the record with those in the clients' commands, output and trials.
-    fn collect_findings(&self, recorded: Vec<Finding>) -> Vec<Found> {
-        // Crashes and unsafe commands come first, because they cause the other findings.
+    fn collect_findings(&self) -> Vec<Found> {
+        let recorded = find_all(&self.scaled_record());
+
+        // Crashes and mistakes in commands come first, because they cause the other findings.
         let mut findings = self.client_crashes();
         findings.extend_from_slice(&self.context.unsafe_commands);
-        findings.extend(recorded.into_iter().map(|finding| Found::new(finding, None)));
+        // Only `calm` looks for a wrong ttl. Elsewhere, it proves that no stall has kept a key.
+        let has_kept_key = recorded.iter().any(|found| found.harm() == Harm::KeyBeyondTtl);
+        if self.scenario.focus == Focus::Commands || has_kept_key {
+            findings.extend(self.context.excessive_ttl.clone());
+        }
+        findings.extend(recorded);
         findings.retain(|found| self.context.can_judge(&found.finding));
 
         for found in &mut findings {
-            found.blame = self.blame_for(&found.finding);
+            found.blame = self.blame_for(found);
             explain(found, self);
         }
 
@@ -107,6 +117,7 @@ impl FinishedRun<'_> {
             found.finding.at = self.record.ended;
             findings.push(found);
         }
+        echoes::remove(&mut findings);
         findings
     }
 
@@ -123,16 +134,17 @@ impl FinishedRun<'_> {
                 && let Some(error) = &output.fatal_error
             {
                 let story = format!("c{client} died: {error}");
-                crashes.push(Found::new(Finding::new(Harm::Crash, at, Some(client), story), None));
+                let crash = Finding::new(Harm::Crash, at, Some(client), story);
+                crashes.push(Found::new(crash, Excuse::Never));
             }
         }
         crashes
     }
 
-    fn blame_for(&self, finding: &Finding) -> Blame {
-        if !self.scenario.is_told(finding, &self.record.caps) {
+    fn blame_for(&self, found: &Found) -> Blame {
+        if !self.scenario.is_told(&found.finding, &self.record.caps) {
             Blame::None
-        } else if self.is_broken_promise(finding) {
+        } else if self.is_broken_promise(&found.finding) && !found.is_only_suspected {
             Blame::Violation
         } else {
             Blame::Warning

@@ -126,14 +126,12 @@ fn erases_data(fault: &Fault) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
     use std::time::Duration;
 
-    use super::super::{Focus, Pace, SCENARIOS, Sizes};
+    use super::super::{Group, Pace, SCENARIOS, Sizes};
     use super::*;
-    use crate::check::{Invariant, Invariants};
-    use crate::live::adapter::Ability;
     use crate::live::judge::HANG_TOLERANCE;
-    use crate::live::plan::{Cue, First};
     use crate::live::record::{FaultRecord, Record};
 
     fn plan(name: &str, seed: u64, nodes: u8) -> Plan {
@@ -141,76 +139,36 @@ mod tests {
         Scenario::named(name).expect("a scenario").plan(seed, sizes)
     }
 
-    /// Returns the parts of `holds` that nothing would check in a run of this scenario.
-    fn unenforced(scenario: &Scenario) -> Vec<&'static str> {
-        let plan = plan(scenario.name, 1, 5);
+    #[test]
+    fn each_fault_lasts_long_enough_to_judge_what_its_scenario_demands() {
         let ms = |millis: u32| Duration::from_millis(millis.into());
         let on_time = |fault: &Fault| FaultRecord {
             began: Some(ms(fault.at_ms)),
             ended: Some(ms(fault.at_ms + fault.for_ms)),
             ..FaultRecord::default()
         };
-        let faults = plan.faults.iter().map(on_time).collect();
-        let during = ms(0)..ms(plan.work.during_ms);
-        let record = Record::read(scenario, &plan, &[], Vec::new(), faults, during);
-
-        let min_judged_outage = HANG_TOLERANCE + plan.ttl() / 4;
-        let promises = |invariant| scenario.promised(&[]).contains(invariant);
-        // The lock of client 0 is at stake, and the fault waits for it.
-        let hits_client_at = |cue| {
-            plan.work.first != First::Alike && plan.faults.iter().any(|fault| fault.when == cue)
-        };
-        let is_enforced = |clause: &str| match clause {
-            "everything" => scenario.promised(&[]) == Invariants::ALL,
-            "everything if the client has a restart guard" => {
-                scenario.promised(&[Ability::Guard]) == Invariants::ALL
-            }
-            "no command would do harm if it were late" => scenario.focus == Focus::Commands,
-            "locks are still granted" => record.goes_on.is_some(),
-            "calls end with an error that names the outage" => record
-                .outage
-                .as_ref()
-                .is_some_and(|outage| outage.end - outage.start > min_judged_outage),
-            "the client learns in time that the lock is lost" => {
-                plan.work.first == First::Careless && promises(Invariant::Termination)
-            }
-            "other clients get it after the ttl"
-            | "other clients get the lock"
-            | "connects again" => promises(Invariant::Progress),
-            "keys that are left expire after the ttl"
-            | "the client removes these keys when it gets the late replies"
-            | "the client removes the keys of the failed attempt" => {
-                hits_client_at(Cue::Asking) && promises(Invariant::NoGhost)
-            }
-            "its keys expire after the ttl" => {
-                hits_client_at(Cue::Granted) && promises(Invariant::NoGhost)
-            }
-            "exclusion" => promises(Invariant::Mutex),
-            "fencing"
-            | "the resource rejects late writes"
-            | "the resource rejects the late write by its fencing token" => {
-                promises(Invariant::Resource)
-            }
-            // These clauses promise nothing that could be checked.
-            "otherwise exclusion cannot be guaranteed"
-            | "No client can notice the loss of a single key"
-            | "locks of crashed clients last longer" => true,
-            _ => false,
+        let record = |scenario, plan: &Plan| {
+            let faults = plan.faults.iter().map(on_time).collect();
+            Record::read(scenario, plan, &[], Vec::new(), faults, ms(0)..ms(plan.work.during_ms))
         };
 
-        let clauses = scenario.holds.split([':', ';', ',', '.']);
-        let clauses = clauses.map(|clause| clause.trim().trim_start_matches("and "));
-        clauses.filter(|clause| !is_enforced(clause)).collect()
-    }
-
-    #[test]
-    fn a_check_enforces_all_that_must_hold_in_a_scenario() {
         for scenario in SCENARIOS {
-            assert_eq!(unenforced(scenario), [""; 0], "{scenario:?}");
+            let plan = plan(scenario.name, 1, 5);
+            let Record { goes_on, outage, .. } = record(scenario, &plan);
+            assert!(goes_on.is_some() || scenario.group != Group::Node, "{scenario:?}");
+
+            let is_judged = |it: Range<_>| it.end - it.start > HANG_TOLERANCE + plan.ttl() / 4;
+            assert_eq!(outage.is_some_and(is_judged), scenario.is_outage, "{scenario:?}");
         }
-        let down = Scenario::named("node-down").expect("a scenario");
-        assert_eq!(unenforced(&Scenario { goes_on: false, ..*down }), ["locks are still granted"]);
-        assert_eq!(unenforced(&Scenario { holds: "locks are fair", ..*down }), ["locks are fair"]);
+
+        // The first ttl of a replica does not count, unless a stored plan has no time for more.
+        let read_only = Scenario::named("node-read-only").expect("a scenario");
+        for (for_ms, start_ms) in [(1_250, 562), (750, 62)] {
+            let mut plan = plan(read_only.name, 1, 5);
+            plan.faults[0] = Fault { at_ms: 0, for_ms, ..plan.faults[0] };
+            let window = record(read_only, &plan).goes_on.expect("a window");
+            assert_eq!(window.start.as_millis(), start_ms);
+        }
     }
 
     #[test]

@@ -15,6 +15,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::Traffic;
+use super::events::classify_answer;
+use crate::history::Answered;
 use crate::live::proxy::LoggedCommand;
 use crate::live::record::{Acquire, End};
 
@@ -98,19 +100,47 @@ impl<'a> Traffic<'a> {
     }
 }
 
-/// Returns when the first answer of each node reached the client, sorted by time.
+/// Returns for each node when the client got the first answer that may have been a vote, sorted.
 fn answer_times(attempt: &[&LoggedCommand], call: &Call) -> Vec<Duration> {
+    // The claim can only rest on answers that arrived during the call.
+    let answers = || {
+        let delivered = attempt.iter().filter_map(|logged| Some((logged, logged.delivered?)));
+        delivered.filter(|(_, delivered)| *delivered <= call.ended)
+    };
+
+    // A waiter may use one token for all its attempts. Counted from the first refusal, its claim
+    // would seem to end sooner by the whole wait.
+    let accepted =
+        answers().filter(|(it, _)| classify_answer(it.answer.as_ref()) == Answered::Accepted);
+
+    // Any answer counts if none looks like a vote, because some scripts return nil for success.
     let mut first_by_node = HashMap::new();
-    for logged in attempt {
-        // The claim can only rest on answers that arrived during the call.
-        if let Some(delivered) = logged.delivered
-            && delivered <= call.ended
-        {
-            first_by_node.entry(logged.node).or_insert(delivered);
-        }
+    for (logged, delivered) in accepted.chain(answers()) {
+        first_by_node.entry(logged.node).or_insert(delivered);
     }
 
     let mut times: Vec<Duration> = first_by_node.into_values().collect();
     times.sort_unstable();
     times
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::live::proxy::Answer;
+
+    #[test]
+    fn a_claim_counts_from_the_vote_and_not_from_earlier_refusals() {
+        let ms = Duration::from_millis;
+        let call =
+            Call { client: 0, resource: 0, started: ms(0), ended: ms(90), valid_until: None };
+        for (answers, expected) in [(&[1, 1][..], 10), (&[0, 0, 1], 30), (&[0], 10)] {
+            let log = Vec::from_iter((1..).zip(answers).map(|(index, answer)| LoggedCommand {
+                answer: Some(Answer::Integer(*answer)),
+                delivered: Some(ms(10 * index)),
+                ..LoggedCommand::passed(ms(10 * index), "EVAL take 1 k one-token")
+            }));
+            assert_eq!(answer_times(&Vec::from_iter(&log), &call), [ms(expected)], "{answers:?}");
+        }
+    }
 }

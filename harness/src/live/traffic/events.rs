@@ -12,6 +12,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::Traffic;
+use super::deletions::Deletions;
 use super::intervals::KeyInterval;
 use super::token_uses::TokenUse;
 use super::writes::{Write, is_set_nx};
@@ -181,17 +182,19 @@ struct Exchange<'a> {
 ///
 /// The harness does not understand a library's scripts. So it goes by the token: the first command
 /// with a token acquires, and a later one serves whatever the harness had asked of the client by
-/// then.
+/// then. The exception is a command that is known to delete.
 struct Interpreter<'a> {
     traffic: &'a Traffic<'a>,
     /// The harness's requests for locks.
     acquires: &'a [Acquire],
+    deletions: Deletions<'a>,
     last_operations: HashMap<Exchange<'a>, Asked>,
 }
 
 impl<'a> Interpreter<'a> {
     fn new(traffic: &'a Traffic<'a>, acquires: &'a [Acquire]) -> Self {
-        Self { traffic, acquires, last_operations: HashMap::new() }
+        let deletions = Deletions::learn(traffic, acquires);
+        Self { traffic, acquires, deletions, last_operations: HashMap::new() }
     }
 
     /// Returns the meaning of the next command, or `None` if it is no operation on a lock.
@@ -212,6 +215,7 @@ impl<'a> Interpreter<'a> {
             Exchange { client: logged.client, node: logged.node, token, acquire: usage.acquire };
 
         let operation = match self.last_operations.get(&exchange) {
+            _ if self.deletions.contains(&logged.command) => Asked::Release,
             None => Asked::Acquire,
             // A fault has duplicated the previous command.
             Some(previous) if logged.fate == Fate::Copied => *previous,

@@ -18,6 +18,7 @@ use tokio::time::sleep;
 use super::trial::{Client, LONG_TTL, MAX_START, NODES, Outcome, RESOURCE, RuleError, RuleResult};
 use crate::live::PATIENCE;
 use crate::live::adapter::{Ability, AdapterCommand, Options};
+use crate::live::excuse::Excuse;
 use crate::live::finding::Harm;
 use crate::live::node::{Backend, Node, Processes};
 use crate::live::proxy::{Fault, Link, Match, Then};
@@ -48,7 +49,7 @@ pub(crate) async fn different_lists(adapter: &AdapterCommand) -> RuleResult {
 
     let violation = "c0 (n0, n1, n2) and c1 (n2, n3, n4) hold the lock at once. Let a token \
                      tell its client's list, and fail an attempt that meets a key of another list";
-    Ok(Outcome::LibraryBug(Harm::TwoHolders, violation.to_owned()))
+    Ok(Outcome::LibraryBug(Harm::TwoHolders, Excuse::Never, violation.to_owned()))
 }
 
 const IDLE_NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -98,7 +99,7 @@ fn failed_call(call: &str, failure: impl Display) -> Outcome {
         "{call} failed although all nodes were healthy: {failure}. If an idle connection stays \
          silent while a new one answers, repeat the call on the new one"
     );
-    Outcome::LibraryBug(Harm::NoLock, seen)
+    Outcome::LibraryBug(Harm::NoLock, Excuse::ShortStall, seen)
 }
 
 /// Lets the existing connections idle, and then drops all requests on them.
@@ -151,7 +152,7 @@ pub(crate) async fn mixed_answers(adapter: &AdapterCommand) -> RuleResult {
 
     let violation = "c0 and c1 hold the lock at once: c1 counted the answers to c0 as votes. Give \
                      each request a random name (`?callback=NAME`), and check it in the answer";
-    Ok(Outcome::LibraryBug(Harm::TwoHolders, violation.to_owned()))
+    Ok(Outcome::LibraryBug(Harm::TwoHolders, Excuse::Never, violation.to_owned()))
 }
 
 async fn start(

@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::trial::{Client, MAX_START, NODES, Outcome, RESOURCE, RuleError, RuleResult};
 use crate::live::PATIENCE;
 use crate::live::adapter::{AdapterCommand, Handle, Options};
+use crate::live::excuse::Excuse;
 use crate::live::finding::Harm;
 use crate::live::node::{Backend, Node, Processes, ask};
 use crate::live::proxy::Link;
@@ -89,6 +90,7 @@ impl Renewal<'_> {
             ),
             Err(_timed_out) => Outcome::LibraryBug(
                 Harm::LossLate,
+                Excuse::Freeze,
                 format!(
                     "c0 still believed in its lock {} s after {fault}, with a ttl of {} s. {advice}",
                     reaction_time.as_secs(),
@@ -128,6 +130,7 @@ impl Renewal<'_> {
         }
         Ok(Outcome::LibraryBug(
             Harm::KeyBeyondTtl,
+            Excuse::Freeze,
             format!(
                 "c0 still renewed its lock {} s after the nodes had answered its release with an \
              error, so no other client can get it. Stop the renewal before the release is sent",

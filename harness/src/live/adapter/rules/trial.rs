@@ -8,6 +8,7 @@ use crate::live::PATIENCE;
 use crate::live::adapter::{
     Adapter, AdapterCommand, AdapterError, Answer, Grant, Handle, Hello, Init, Options,
 };
+use crate::live::excuse::Excuse;
 use crate::live::finding::Harm;
 use crate::live::node::{NodeError, ask};
 
@@ -36,20 +37,20 @@ pub(crate) type RuleResult = Result<Outcome, RuleError>;
 /// The outcome of a test in which the adapter followed the protocol.
 pub(crate) enum Outcome {
     Passed,
-    /// The test passed, with a remark for the adapter's author.
+    /// The rule holds, with a remark for the adapter's author. It changes no verdict.
     Note(String),
     /// The adapter follows the protocol, but its library is unsafe.
-    LibraryBug(Harm, String),
-    /// The behavior looks like a bug in the library, but a correct library can show it too.
+    LibraryBug(Harm, Excuse, String),
+    /// The rule is broken, but a correct library can look the same behind its adapter.
     SuspectedBug(Harm, String),
 }
 
 /// The reason why a test did not pass. Its message says what was seen.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RuleError {
-    /// The rule is broken. `harm` is `None` if only the adapter can be the cause.
+    /// The rule is broken. `bug` is `None` if only the adapter can be the cause.
     #[error("{seen}")]
-    Broken { seen: String, advice: &'static str, harm: Option<Harm> },
+    Broken { seen: String, advice: &'static str, bug: Option<(Harm, Excuse)> },
     /// The lock is stored under another key than this declared one.
     #[error("no node has the key {0}")]
     WrongKey(String),
@@ -100,15 +101,21 @@ impl RuleError {
         })
     }
 
-    /// Returns the harm, if the library may have caused this error.
-    pub(crate) fn harm(&self) -> Option<Harm> {
+    /// Returns the harm and its excuse, if the library may have caused this error.
+    pub(crate) fn bug(&self) -> Option<(Harm, Excuse)> {
         match self {
-            Self::Broken { harm, .. } => *harm,
+            Self::Broken { bug, .. } => *bug,
             // A slow start says nothing about the library.
-            Self::Adapter(AdapterError::Hung { what, .. }) if *what != "init" => Some(Harm::Hang),
-            Self::Adapter(AdapterError::Died { .. }) => Some(Harm::Crash),
+            Self::Adapter(AdapterError::Hung { what, .. }) if *what != "init" => {
+                Some((Harm::Hang, Excuse::LongStall))
+            }
+            Self::Adapter(AdapterError::Died { .. }) => Some((Harm::Crash, Excuse::Never)),
             _ => None,
         }
+    }
+
+    pub(crate) fn harm(&self) -> Option<Harm> {
+        self.bug().map(|(harm, _)| harm)
     }
 }
 
@@ -133,12 +140,17 @@ impl From<(usize, redis::RedisError)> for CheckError {
 
 /// Creates the error for a mistake in the adapter.
 pub(super) fn adapter_mistake(seen: impl Into<String>, advice: &'static str) -> RuleError {
-    RuleError::Broken { seen: seen.into(), advice, harm: None }
+    RuleError::Broken { seen: seen.into(), advice, bug: None }
 }
 
 /// Creates the error for a mistake that may be in the adapter or in its library.
-pub(super) fn client_bug(harm: Harm, seen: impl Into<String>, advice: &'static str) -> RuleError {
-    RuleError::Broken { seen: seen.into(), advice, harm: Some(harm) }
+pub(super) fn client_bug(
+    harm: Harm,
+    excuse: Excuse,
+    seen: impl Into<String>,
+    advice: &'static str,
+) -> RuleError {
+    RuleError::Broken { seen: seen.into(), advice, bug: Some((harm, excuse)) }
 }
 
 /// Tests rules against one adapter.
@@ -190,6 +202,7 @@ impl Trial<'_> {
         if left > 0 {
             return Err(client_bug(
                 Harm::KeyBeyondTtl,
+                Excuse::Freeze,
                 format!(
                     "{left} nodes still have the key long after the ttl of {} ms",
                     self.short_ttl.as_millis()
@@ -241,6 +254,7 @@ pub(super) fn check_validity(valid: Duration) -> Result<(), RuleError> {
     let harm = if valid.is_zero() { Harm::NoLock } else { Harm::NoMajority };
     Err(client_bug(
         harm,
+        Excuse::Never,
         format!("valid_ms {} for ttl_ms {}", ms(valid), LONG_TTL.as_millis()),
         "return for how many milliseconds the lock is valid from now; the ttl less what has \
          passed, if the library does not tell",
@@ -257,6 +271,7 @@ pub(super) fn check_ttl(states: &[KeyState], ttl: Duration) -> Result<(), RuleEr
     if states.iter().any(is_too_long) {
         return Err(client_bug(
             Harm::KeyBeyondTtl,
+            Excuse::Never,
             "a key that lives for longer than ttl_ms, or for ever",
             "let the library set the ttl that it is asked for, in milliseconds; if it knows only \
              whole seconds, reply to init with \"ttl_step_ms\":1000",
@@ -351,7 +366,12 @@ impl Client {
         let answer = self.try_acquire(resource, ttl, Duration::ZERO).await?;
         answer.outcome.map_err(|failure| {
             let seen = format!("a free lock was not granted: {failure}");
-            client_bug(Harm::NoLock, seen, "acquire it with one attempt if wait_ms is 0")
+            client_bug(
+                Harm::NoLock,
+                Excuse::ShortStall,
+                seen,
+                "acquire it with one attempt if wait_ms is 0",
+            )
         })
     }
 
@@ -378,7 +398,12 @@ impl Client {
         let answer = self.try_release(handle).await?;
         answer.outcome.map_err(|failure| {
             let seen = format!("release of a lock that is held failed: {failure}");
-            client_bug(Harm::NoLock, seen, "keep what the library needs for it under the handle")
+            client_bug(
+                Harm::NoLock,
+                Excuse::ShortStall,
+                seen,
+                "keep what the library needs for it under the handle",
+            )
         })
     }
 
@@ -388,6 +413,7 @@ impl Client {
             Ok(Duration::ZERO) | Err(_) => Ok(Outcome::Passed),
             Ok(valid) => Err(client_bug(
                 Harm::ExpiredGrant,
+                Excuse::Never,
                 format!("check gave valid_ms {} of a lock whose ttl has passed", ms(valid)),
                 "answer with `ok` false and kind \"lost\" when the lock is over",
             )),

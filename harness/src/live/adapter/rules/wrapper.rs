@@ -12,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use super::trial::{NODES, Outcome, RuleError, RuleResult};
+use crate::live::excuse::Excuse;
 use crate::live::finding::Harm;
 use crate::live::node::{Backend, Node, Processes};
 use crate::live::process::Process;
@@ -42,6 +43,7 @@ pub(crate) fn orphans(wrapper: &[String]) -> RuleResult {
         if orphan_overlaps_next_holder(wrapper, parent_end)? {
             return Ok(Outcome::LibraryBug(
                 Harm::TwoHolders,
+                Excuse::Never,
                 format!(
                     "the second command ran beside a child of the first, which {how}. Hold the lock \
                  until all that a command has started has ended"
@@ -125,6 +127,7 @@ pub(crate) fn readers(reader: &[String]) -> RuleResult {
         if scripts.appears_within("writer", WATCH_TIME) {
             return Ok(Outcome::LibraryBug(
                 Harm::TwoHolders,
+                Excuse::Never,
                 format!("the writer ran beside the {name} reader"),
             ));
         }
@@ -137,6 +140,7 @@ pub(crate) fn readers(reader: &[String]) -> RuleResult {
     if scripts.appears_within("third", WATCH_TIME) {
         return Ok(Outcome::LibraryBug(
             Harm::TwoHolders,
+            Excuse::Never,
             "a reader ran beside the writer".to_owned(),
         ));
     }

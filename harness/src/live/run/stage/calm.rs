@@ -16,6 +16,7 @@ use crate::live::adapter::rules::trial::{
     CheckError, Nodes, Outcome, RuleError, RuleResult, Trial,
 };
 use crate::live::adapter::rules::{RENEWAL_TITLE, RULES, Retry, Rule, START, Test};
+use crate::live::excuse::Excuse;
 use crate::live::finding::{Blame, Cause, Finding, Found, Harm, Skipped};
 use crate::live::record::Record;
 use crate::live::run::RunError;
@@ -126,7 +127,7 @@ impl Stage<'_> {
         for (rule, mut result) in test_concurrently(&mut trial).await {
             // The load can make a correct client miss a timeout, so a second attempt runs alone.
             if rule.should_retry(&result) {
-                result = weigh_attempts(rule, &result, rule.check(&mut trial).await);
+                result = weigh_attempts(&result, rule.check(&mut trial).await);
             }
             if let Err(RuleError::Fatal(error)) = result {
                 return Err(error);
@@ -214,11 +215,9 @@ async fn test_concurrently(trial: &mut Trial<'_>) -> Results {
 }
 
 /// Lets the second attempt decide, but not erase a lasting bug: a stall can also hide that.
-fn weigh_attempts(rule: &Rule, first: &RuleResult, second: RuleResult) -> RuleResult {
+fn weigh_attempts(first: &RuleResult, second: RuleResult) -> RuleResult {
     match (first, &second) {
-        (Ok(Outcome::LibraryBug(..)), Ok(Outcome::Passed | Outcome::Note(_)))
-            if rule.is_lasting =>
-        {
+        (Ok(Outcome::LibraryBug(_, Excuse::Freeze, _)), Ok(Outcome::Passed)) => {
             let why = "one of two attempts failed, so the machine may be too busy";
             Err(RuleError::Skipped(why.to_owned()))
         }
@@ -228,28 +227,25 @@ fn weigh_attempts(rule: &Rule, first: &RuleResult, second: RuleResult) -> RuleRe
 
 fn judge_protocol(rule: &Rule, result: RuleResult) -> Option<Entry> {
     let Rule { name, text, .. } = rule;
-    let is_lasting = rule.is_lasting && matches!(result, Ok(Outcome::LibraryBug(..)));
+    let how_to_repeat = format!("`adapter check --rule {name}` tries the library again");
+    let story = |seen: &str| format!("the rule is that {text} ({how_to_repeat}). Seen: {seen}");
 
-    let (blame, harm, seen) = match result {
+    Some(Entry::Found(match result {
         Ok(Outcome::Passed | Outcome::Note(_)) => return None,
-        Ok(Outcome::LibraryBug(harm, seen)) => (Blame::Violation, harm, seen),
-        Ok(Outcome::SuspectedBug(harm, seen)) => (Blame::Warning, harm, seen),
+        Ok(Outcome::LibraryBug(harm, excuse, seen)) => violation(rule, harm, excuse, story(&seen)),
+        Ok(Outcome::SuspectedBug(harm, seen)) => warning(rule, harm, story(&seen)),
         // Without a capability that declares an op, its error looks the same as an unknown op.
         Err(RuleError::Unsupported(_)) if rule.needs.is_some() => return None,
         Err(error) => {
             // A mistake of the adapter alone says nothing about the library.
-            let Some(harm) = error.harm() else {
+            let Some((harm, excuse)) = error.bug() else {
                 let feature = rule.title.filter(|_| error.advice().is_none());
                 let title = feature.map_or_else(|| format!("The rule `{name}`"), str::to_owned);
                 return Some(Entry::Untested(title, error));
             };
-            (Blame::Violation, harm, error.to_string())
+            violation(rule, harm, excuse, story(&error.to_string()))
         }
-    };
-
-    let how_to_repeat = format!("`adapter check --rule {name}` tries the library again");
-    let story = format!("the rule is that {text} ({how_to_repeat}). Seen: {seen}");
-    Some(Entry::Found(Found { is_lasting, ..found(rule, blame, harm, story) }))
+    }))
 }
 
 fn judge_renewal(results: Results) -> Vec<Entry> {
@@ -269,31 +265,36 @@ fn judge_renewal(results: Results) -> Vec<Entry> {
 
     let judge = |(rule, result): (&Rule, RuleResult)| {
         let command = format!("`scripted {}`", rule.name);
-        let (blame, harm, seen) = match result {
-            Ok(Outcome::Passed | Outcome::Note(_)) => return None,
-            Ok(Outcome::LibraryBug(harm, seen)) if can_report || harm != Harm::LossLate => {
-                (Blame::Violation, harm, seen)
-            }
-            Ok(Outcome::LibraryBug(harm, seen) | Outcome::SuspectedBug(harm, seen)) => {
-                (Blame::Warning, harm, seen)
-            }
-            Err(seen @ RuleError::LostEarly) => (Blame::Warning, Harm::LossLate, seen.to_string()),
-            Err(why) => return Some(Entry::Untested(rule.title.map_or(command, Into::into), why)),
-        };
-
         let hint =
             if rule.is_scripted() { format!(" ({command} repeats this)") } else { String::new() };
-        let story = format!("with renewal in the background, {seen}{hint}");
-        Some(Entry::Found(found(rule, blame, harm, story)))
+        let story = |seen: &str| format!("with renewal in the background, {seen}{hint}");
+
+        Some(Entry::Found(match result {
+            Ok(Outcome::Passed | Outcome::Note(_)) => return None,
+            Ok(Outcome::LibraryBug(harm, excuse, seen)) if can_report || harm != Harm::LossLate => {
+                violation(rule, harm, excuse, story(&seen))
+            }
+            Ok(Outcome::LibraryBug(harm, _, seen) | Outcome::SuspectedBug(harm, seen)) => {
+                warning(rule, harm, story(&seen))
+            }
+            Err(seen @ RuleError::LostEarly) => {
+                warning(rule, Harm::LossLate, story(&seen.to_string()))
+            }
+            Err(why) => return Some(Entry::Untested(rule.title.map_or(command, Into::into), why)),
+        }))
     };
     results.into_iter().filter_map(judge).collect()
 }
 
 /// Creates a finding that `rule` has revealed. The verdict sets its time.
-fn found(rule: &Rule, blame: Blame, harm: Harm, story: String) -> Found {
+fn violation(rule: &Rule, harm: Harm, excuse: Excuse, story: String) -> Found {
     let finding = Finding::new(harm, Duration::ZERO, None, story);
-    let cause = Some(Cause::Rule(rule.name));
-    Found { blame, is_lasting: rule.is_lasting, ..Found::new(finding, cause) }
+    Found::new(finding, excuse).caused_by(Cause::Rule(rule.name))
+}
+
+/// A warning repeats no run, so its excuse does not matter. Its trial has had a second attempt.
+fn warning(rule: &Rule, harm: Harm, story: String) -> Found {
+    violation(rule, harm, Excuse::ShortStall, story).only_suspected()
 }
 
 #[cfg(test)]
@@ -317,15 +318,16 @@ mod tests {
 
     #[test]
     fn a_lasting_bug_that_does_not_recur_is_no_pass() {
-        let bug = Ok(Outcome::LibraryBug(Harm::NoLock, String::new()));
-        let weigh = |name: &str| weigh_attempts(rule(name), &bug, Ok(Outcome::Passed));
-        assert!(matches!(weigh("wake"), Err(RuleError::Skipped(_))));
-        assert!(matches!(weigh("long-wait"), Ok(Outcome::Passed)));
+        let bug = |excuse| Ok(Outcome::LibraryBug(Harm::NoLock, excuse, String::new()));
+        let weigh = |excuse| weigh_attempts(&bug(excuse), Ok(Outcome::Passed));
+        assert!(matches!(weigh(Excuse::Freeze), Err(RuleError::Skipped(_))));
+        assert!(matches!(weigh(Excuse::LongStall), Ok(Outcome::Passed)));
+        assert!(!rule("long-wait").should_retry(&bug(Excuse::Never)));
     }
 
     #[test]
     fn a_missed_loss_fails_only_a_client_that_has_reported_the_other() {
-        let missed = || Ok(Outcome::LibraryBug(Harm::LossLate, String::new()));
+        let missed = || Ok(Outcome::LibraryBug(Harm::LossLate, Excuse::Freeze, String::new()));
         for (taken, silent, failures, warnings) in [
             (Ok(Outcome::Passed), Ok(Outcome::Passed), 0, 0),
             (Ok(Outcome::Passed), missed(), 1, 0),

@@ -152,16 +152,33 @@ fn was_key_observed(record: &Record, span: Range<Duration>) -> bool {
 /// A grant takes up to `PIPE` to pass through the client's pipe to the harness, so the lease may
 /// really end that much earlier than recorded.
 fn validity_hidden_by_stalls(run: &FinishedRun<'_>) -> Option<Doubt> {
-    if !is_validity_unmeasurable(run.record, run.scale, &run.context.stalls) {
+    let limit = max_harmless_stall(run);
+    if !is_validity_unmeasurable(run.record, run.scale, &run.context.stalls, limit) {
         return None;
     }
     Some(Doubt::too_busy_to("measure the validity of a lock"))
 }
 
-/// Whether every lock that was held until it expired had a stall at a critical time.
+/// Returns the longest stall that leaves most of an overstated validity to be seen.
+///
+/// On a slow link, the validity is too long by one delay, which grows less than the scale.
+fn max_harmless_stall(run: &FinishedRun<'_>) -> Duration {
+    let delays = run.plan.faults.iter().filter_map(|fault| {
+        let FaultKind::Slow { by_us } = fault.kind else { return None };
+        Some(Duration::from_micros(by_us.into()))
+    });
+    delays.map(|delay| delay / 3).fold(run.scale.of(MIN_STALL), Duration::min)
+}
+
+/// Whether every lock that was held until it expired had a stall above `limit` at a critical time.
 ///
 /// Extended locks count separately, because a client may get only their validity wrong.
-fn is_validity_unmeasurable(record: &Record, scale: Scale, stalls: &[Range<Duration>]) -> bool {
+fn is_validity_unmeasurable(
+    record: &Record,
+    scale: Scale,
+    stalls: &[Range<Duration>],
+    limit: Duration,
+) -> bool {
     let (never_extended, extended): (Vec<_>, Vec<_>) = record
         .holds()
         .filter(|(_, hold)| was_held_until_expiry(hold, record.ttl))
@@ -169,7 +186,7 @@ fn is_validity_unmeasurable(record: &Record, scale: Scale, stalls: &[Range<Durat
 
     let is_spoiled = |acquire: &Acquire, hold: &Hold| {
         let spans = critical_spans(acquire, hold, record.ttl, scale);
-        spans.iter().any(|span| overlaps_stall(span, stalls, scale.of(MIN_STALL)))
+        spans.iter().any(|span| overlaps_stall(span, stalls, limit))
     };
     let are_all_spoiled = |locks: &[(&Acquire, &Hold)]| {
         !locks.is_empty() && locks.iter().all(|&(acquire, hold)| is_spoiled(acquire, hold))
@@ -236,10 +253,11 @@ mod tests {
             }],
             ..Record::default()
         };
-        let is_unmeasurable =
-            |scale, at| is_validity_unmeasurable(&record, scale, &[ms(at)..ms(at + 20)]);
-        assert_eq!([80, 300, 570].map(|at| is_unmeasurable(Scale::ONE, at)), [true, false, true]);
-        assert!(!is_unmeasurable(Scale::ONE.doubled(), 80));
+        let is_unmeasurable = |limit, at| {
+            is_validity_unmeasurable(&record, Scale::ONE, &[ms(at)..ms(at + 20)], ms(limit))
+        };
+        assert_eq!([80, 300, 570].map(|at| is_unmeasurable(12, at)), [true, false, true]);
+        assert!(!is_unmeasurable(24, 80));
         assert_eq!([200, 590].map(|at| has_hit_holder(&record, ms(80)..ms(at))), [true, false]);
     }
 }

@@ -26,6 +26,9 @@ const NO_DRIFT_MARGIN: &str = "The validity that the client reports has too litt
                                drift: subtract 1 % of the ttl";
 const VALIDITY_FROM_GRANT: &str = "The client relies on the whole ttl from the grant or extension, \
                                    but its keys were set earlier";
+const TRUSTS_WALL_CLOCK: &str = "The clients' clocks were wrong, so unless `calm` fails too, the \
+                                 client trusts its wall clock. Let the nodes count the ttl: use \
+                                 PX, not PXAT or a deadline in the key";
 
 /// Adds the likely cause, the faults that had begun, what the client said, and the remedy.
 pub(super) fn explain(found: &mut Found, run: &FinishedRun<'_>) {
@@ -54,8 +57,14 @@ pub(super) fn explain(found: &mut Found, run: &FinishedRun<'_>) {
     }
 }
 
-/// Blames a recent change to another client's key, or else a validity that is too long.
+/// Blames a false wall clock, a recent change to another client's key, or a validity that is too
+/// long.
 fn likely_cause(finding: &Finding, run: &FinishedRun<'_>) -> Option<String> {
+    // A key that a false clock has ended early looks as if a rival had deleted it.
+    if run.plan.has_skew() {
+        return Some(TRUSTS_WALL_CLOCK.to_owned());
+    }
+
     let mut foreign_writes = run.context.foreign_writes.iter();
     match foreign_writes.rfind(|(at, _)| is_recent(*at, finding, run.record)) {
         Some((_, description)) => Some(description.clone()),

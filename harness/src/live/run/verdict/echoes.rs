@@ -1,0 +1,62 @@
+//! Removes the findings that only repeat a more basic one, so that one bug is reported once.
+//!
+//! Most trials acquire, wait or release on the way to what they test. If such a step is broken,
+//! each of them fails in the same way.
+
+use crate::live::finding::{Blame, Cause, Found, Harm};
+
+/// The rules that test those steps. Each one's trial may rely on those before it.
+const BASIC_RULES: [&str; 4] = ["free", "release", "key", "wait"];
+
+/// Keeps each harm of `findings`, because baselines store those.
+pub(super) fn remove(findings: &mut Vec<Found>) {
+    for name in BASIC_RULES {
+        let broken = findings.iter().find(|found| found.cause == Some(Cause::Rule(name)));
+        if let Some(basic) = broken.cloned() {
+            findings.retain(|found| !is_echo(found, &basic));
+        }
+    }
+}
+
+fn is_echo(found: &Found, basic: &Found) -> bool {
+    // The workload's other findings have a timeline that shows more than the rule's story.
+    let can_repeat = matches!(found.cause, Some(Cause::Rule(_))) || found.harm() == Harm::NoLock;
+    let is_same_symptom = can_repeat && found.harm() == basic.harm() && found.cause != basic.cause;
+
+    let may_decide_run = found.blame == Blame::Violation
+        && (basic.blame != Blame::Violation || found.excuse > basic.excuse);
+    is_same_symptom && !may_decide_run
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::live::excuse::Excuse;
+    use crate::live::finding::Finding;
+
+    /// A `?` marks a warning, and a `!` a violation that no stall explains.
+    fn found(word: &'static str) -> Found {
+        let finding = Finding::new(Harm::NoLock, Duration::ZERO, None, word.to_owned());
+        let excuse = if word.ends_with('!') { Excuse::Never } else { Excuse::ShortStall };
+        let found =
+            Found::new(finding, excuse).caused_by(Cause::Rule(word.trim_matches(['?', '!'])));
+        if word.ends_with('?') { found.only_suspected() } else { found }
+    }
+
+    #[test]
+    fn a_broken_step_is_named_once_but_hides_nothing_graver() {
+        for (before, after) in [
+            ("key taken wait long-wait? release extend check stale", "release"),
+            ("wait? long-wait? wake?", "wait?"),
+            ("wait? extend", "wait? extend"),
+            ("release wake!", "release wake!"),
+            ("extend check", "extend check"),
+        ] {
+            let mut findings = before.split(' ').map(found).collect();
+            remove(&mut findings);
+            assert_eq!(Vec::from_iter(findings.iter().map(Found::story)).join(" "), after);
+        }
+    }
+}
