@@ -269,7 +269,8 @@ WARNINGS: list[tuple[str, str, tuple[str, ...], str]] = [
     ("silent-renewal", "calm", ("still believed",), "as blind-extension"),
     ("no-renewal", "calm", ("expired on healthy nodes",), "as in-vain"),
     ("one-server listens oversleeps", "calm", ("its waiter got it",), "as no-timeout"),
-    ("no-wait mostly-all-nodes", "node-down", ("nearly all acquires",), "as all-nodes"),
+    ("all-nodes lucky-once", "node-down", ("nearly all acquires",), "as all-nodes"),
+    ("all-nodes lucky-once no-wait", "node-down", ("nearly all acquires",), "as all-nodes"),
     ("no-wait", "calm", ("--rule wait",), "as oversleeps"),
 ]
 # Words of those warnings. A correct client gets none, unless it has the style beside them.

@@ -39,6 +39,8 @@ pub(crate) struct Redlock {
     traits: Traits,
     /// How many locks were asked for: part of their tokens.
     count: u64,
+    /// How many attempts have lacked the answer of a node.
+    incomplete: u64,
 }
 
 struct Node {
@@ -94,7 +96,7 @@ impl Redlock {
         if traits.has(Bug::MajorityAtStart) {
             nodes.retain_mut(|node| node.ask::<()>(&redis::cmd("PING")).is_ok());
         }
-        Ok(Self { nodes, traits: traits.clone(), count: 0 })
+        Ok(Self { nodes, traits: traits.clone(), count: 0, incomplete: 0 })
     }
 
     /// Another client of the same nodes, for another thread.
@@ -110,7 +112,12 @@ impl Redlock {
             hashes: HashMap::new(),
             keys: HashSet::new(),
         };
-        Self { nodes: self.nodes.iter().map(twin).collect(), traits: self.traits.clone(), count: 0 }
+        Self {
+            nodes: self.nodes.iter().map(twin).collect(),
+            traits: self.traits.clone(),
+            count: 0,
+            incomplete: 0,
+        }
     }
 
     fn has(&self, bug: Bug) -> bool {
@@ -146,6 +153,7 @@ impl Redlock {
             }
             let is_granted = self.is_granted(Step::Acquire, &replies)
                 || stale_votes > self.nodes.len() / 2
+                || self.has(Bug::LuckyOnce) && self.try_luck(&replies)
                 || self.has(Bug::FailOpen) && self.looks_like_failover();
             let gives_up = self.has(Bug::GivesUpAtError) && self.has_error_reply();
             let is_valid = !validity.is_zero() || Step::Acquire.accepts_expired(&self.traits);
@@ -213,13 +221,22 @@ impl Redlock {
             () if self.has_in(step, Bug::MajorityOfAnswers) => answers / 2 + 1,
             () if self.has_in(step, Bug::OneVoteTooMany) => nodes / 2 + 2,
             () if self.has_in(step, Bug::AllNodes) => nodes,
-            () if self.has_in(step, Bug::MostlyAllNodes) && !self.count.is_multiple_of(25) => nodes,
             () => nodes / 2 + 1,
         };
         let is_vote = |reply: &&Option<u64>| {
             reply.is_some_and(|it| it == 1 || self.has_in(step, Bug::RefusalsAsVotes))
         };
         replies.iter().filter(is_vote).count() >= needed
+    }
+
+    /// Succeeds for the first majority of any client, once the fault has lasted for a while.
+    fn try_luck(&mut self, replies: &[Option<u64>]) -> bool {
+        self.incomplete += u64::from(replies.contains(&None));
+        let votes = replies.iter().filter(|reply| **reply == Some(1)).count();
+        let is_due = self.incomplete > 12 && votes > replies.len() / 2;
+
+        let take_luck = |node: &mut Node| node.ask(&Cmd::set_nx("toy-luck", 1)).unwrap_or(false);
+        is_due && self.nodes.last_mut().is_some_and(take_luck)
     }
 
     fn has_error_reply(&self) -> bool {

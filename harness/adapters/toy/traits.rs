@@ -18,8 +18,8 @@ pub(crate) enum Bug {
     OneVoteTooMany,
     /// Every node has to grant the lock.
     AllNodes,
-    /// The same, except in every 25th attempt.
-    MostlyAllNodes,
+    /// Despite `AllNodes`, one attempt of one client succeeds while a node fails.
+    LuckyOnce,
     /// An acquire fails as soon as one node answers with an error.
     GivesUpAtError,
     /// An acquire makes only one attempt, however long it may wait.

@@ -229,6 +229,7 @@ pub enum Cause {
     /// The client breaks the rule of this name.
     Rule(&'static str),
     SharedToken,
+    WallClock,
     /// The client sends this Redis command without a guard.
     Command(String),
 }

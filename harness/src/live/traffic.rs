@@ -7,13 +7,13 @@
 //! `Traffic` holds both, and each submodule answers one question about them.
 
 mod claims;
-mod deletions;
 mod events;
 mod evidence;
 mod foreign;
 mod intervals;
 mod mistakes;
 mod owners;
+mod scripts;
 mod slow_clock;
 mod token_uses;
 mod tokens;

@@ -15,6 +15,9 @@ use crate::live::record::{Acquire, Demand, End};
 const MIN_FAILED_EXTENSIONS: usize = 3;
 /// If a client has this many needless failures for each call that succeeds, its successes are luck.
 const FAILURES_PER_LUCKY_CALL: usize = 8;
+/// An acquire that has waited half a ttl for a free lock counts as this many failures, because a
+/// waiting client makes few calls.
+const FAILURES_PER_VAIN_WAIT: usize = 3;
 
 /// Adds the violations of the rules for progress to `findings`.
 pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
@@ -122,24 +125,28 @@ fn find_no_grant(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<
 
 /// Finds a client whose acquires nearly all fail beside a failed node, although the lock is free.
 ///
-/// A slow client makes too few calls for this. The kinds of the errors do not matter, because some
-/// clients call a busy lock an error. Keys of failed attempts can starve a correct client too.
+/// The kinds of the errors do not matter, because some clients call a busy lock an error. Keys of
+/// failed attempts can starve a correct client too, so this is only a suspicion.
 fn find_lucky_grants(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<Finding> {
     let ended = || record.acquires.iter().filter(|acquire| window.contains(&acquire.ended_at()));
     let grants = ended().filter(|acquire| matches!(acquire.end, End::Granted(_))).count();
-    let on_free_lock = ended().filter(|acquire| was_free_during(record, acquire));
-    let errors: Vec<_> = on_free_lock.filter_map(|acquire| error_message(&acquire.end)).collect();
-    if !is_luck(grants, errors.len()) {
+    let is_needless =
+        |it: &&Acquire| error_message(&it.end).is_some() && was_free_during(record, it);
+    let failures: Vec<_> = ended().filter(is_needless).collect();
+
+    let has_waited = |acquire: &Acquire| acquire.ended_at() >= acquire.asked + record.ttl / 2;
+    let weights = failures.iter().map(|it| if has_waited(it) { FAILURES_PER_VAIN_WAIT } else { 1 });
+    if !is_luck(grants, weights.sum()) {
         return None;
     }
 
     let story = format!(
-        "a majority of nodes worked, but nearly all acquires failed between {} and {}: {} of a \
-         free lock, and only {grants} succeeded. The last error: {}",
+        "a majority of nodes worked, but nearly all acquires failed between {} and {}: {} failed \
+         although their lock was free, and only {grants} succeeded. One of the errors: {}",
         ms(window.start),
         ms(window.end),
-        errors.len(),
-        errors.last()?
+        failures.len(),
+        error_message(&failures.last()?.end)?
     );
     Some(Finding::new(Harm::NoLock, window.end, None, story))
 }
@@ -152,8 +159,8 @@ fn find_lucky_extensions(record: &ScaledRecord<'_>, window: &Range<Duration>) ->
     }
 
     let story = format!(
-        "a majority of nodes worked, but nearly all extensions failed between {} and {}: {failed}, \
-         and only {succeeded} succeeded. A majority is enough for an extension too",
+        "a majority of nodes worked, but nearly all extensions failed between {} and {}: {failed} \
+         failed, and only {succeeded} succeeded. A majority is enough for an extension too",
         ms(window.start),
         ms(window.end)
     );
@@ -263,13 +270,15 @@ mod tests {
     #[test]
     fn one_lucky_grant_is_a_warning_unless_the_client_is_slow_or_the_lock_is_busy() {
         let ms = Duration::from_millis;
-        for (errors, held_until, is_warned) in [
-            (150, 120, true),
-            (10, 110, true),
+        for (errors, took, held_until, is_warned) in [
+            (150, 1, 120, true),
+            (10, 1, 110, true),
+            (3, 375, 110, true),
             // A slow client.
-            (4, 110, false),
+            (4, 100, 110, false),
+            (2, 375, 110, false),
             // A client that calls a busy lock an error.
-            (150, 690, false),
+            (150, 1, 690, false),
         ] {
             let acquire =
                 |client, at, end| Acquire { client, number: 1, resource: 0, asked: at, end };
@@ -277,11 +286,17 @@ mod tests {
             let hold = Hold { at: ms(105), until: ms(700), released, ..Hold::default() };
             let mut acquires = vec![acquire(0, ms(104), End::Granted(hold))];
             for index in 0..errors {
-                let (at, text) = (ms(125 + 3 * index), "refused".to_owned());
-                acquires.push(acquire(1, at, End::Rejected { at, kind: FailureKind::Other, text }));
+                let asked = ms(125 + 3 * index);
+                let (at, text) = (asked + ms(took), "refused".to_owned());
+                acquires.push(acquire(
+                    1,
+                    asked,
+                    End::Rejected { at, kind: FailureKind::Other, text },
+                ));
             }
 
-            let record = Record { goes_on: Some(ms(100)..ms(700)), acquires, ..Record::default() };
+            let window = Some(ms(100)..ms(700));
+            let record = Record { ttl: ms(500), goes_on: window, acquires, ..Record::default() };
             let mut record = ScaledRecord::new(&record, Scale::ONE);
             record.has_failed_nodes = true;
             let mut findings = Vec::new();

@@ -37,6 +37,17 @@ impl FaultBuilder {
         Fault { at_ms: self.jitter_ms(rng), ..self.fault(Cue::Start, target, kind) }
     }
 
+    /// Creates a fault of node 0, during which locks have to be granted after its first `grace_ms`.
+    pub(super) fn failed_node(&self, rng: &mut Rng, kind: FaultKind, grace_ms: u32) -> Fault {
+        let fault = self.after_random_delay(rng, Target::Node(0), kind);
+        if self.shape.nodes == 1 {
+            return fault;
+        }
+
+        // Each client has time for three waits, so that one lucky grant stands out.
+        Fault { for_ms: grace_ms + self.shape.ttl_ms * 5 / 2, ..fault }
+    }
+
     /// Creates an instantaneous fault that happens just after client 0 has got its lock.
     pub(super) fn just_after_grant(&self, rng: &mut Rng, target: Target, kind: FaultKind) -> Fault {
         Fault { when: Cue::Granted, at_ms: rng.u32(SOON_AFTER_GRANT_MS), for_ms: 0, target, kind }

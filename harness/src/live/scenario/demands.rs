@@ -163,7 +163,7 @@ mod tests {
 
         // The first ttl of a replica does not count, unless a stored plan has no time for more.
         let read_only = Scenario::named("node-read-only").expect("a scenario");
-        for (for_ms, start_ms) in [(1_250, 562), (750, 62)] {
+        for (for_ms, start_ms) in [(1_750, 562), (750, 62)] {
             let mut plan = plan(read_only.name, 1, 5);
             plan.faults[0] = Fault { at_ms: 0, for_ms, ..plan.faults[0] };
             let window = record(read_only, &plan).goes_on.expect("a window");

@@ -15,9 +15,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::Traffic;
-use super::events::classify_answer;
-use crate::history::Answered;
-use crate::live::proxy::LoggedCommand;
+use crate::live::proxy::{Command, LoggedCommand};
 use crate::live::record::{Acquire, End};
 
 /// One request of the harness to acquire or extend a lock.
@@ -100,47 +98,51 @@ impl<'a> Traffic<'a> {
     }
 }
 
-/// Returns for each node when the client got the first answer that may have been a vote, sorted.
+/// Returns when the vote of each node reached the client, sorted by time.
+///
+/// The vote is the answer to the node's first command, or to the last repetition of that. A waiter
+/// may use one token for all its attempts, and counted from the first, its claim would seem to end
+/// sooner by the whole wait. The answers do not help: some scripts return nil for success.
 fn answer_times(attempt: &[&LoggedCommand], call: &Call) -> Vec<Duration> {
-    // The claim can only rest on answers that arrived during the call.
-    let answers = || {
-        let delivered = attempt.iter().filter_map(|logged| Some((logged, logged.delivered?)));
-        delivered.filter(|(_, delivered)| *delivered <= call.ended)
-    };
+    let mut votes = HashMap::new();
+    for logged in attempt {
+        // The claim can only rest on answers that arrived during the call.
+        let Some(delivered) = logged.delivered.filter(|at| *at <= call.ended) else { continue };
 
-    // A waiter may use one token for all its attempts. Counted from the first refusal, its claim
-    // would seem to end sooner by the whole wait.
-    let accepted =
-        answers().filter(|(it, _)| classify_answer(it.answer.as_ref()) == Answered::Accepted);
-
-    // Any answer counts if none looks like a vote, because some scripts return nil for success.
-    let mut first_by_node = HashMap::new();
-    for (logged, delivered) in accepted.chain(answers()) {
-        first_by_node.entry(logged.node).or_insert(delivered);
+        let (first, voted_at) = votes.entry(logged.node).or_insert((&logged.command, delivered));
+        if is_repetition(&logged.command, first) {
+            *voted_at = delivered;
+        }
     }
 
-    let mut times: Vec<Duration> = first_by_node.into_values().collect();
+    let mut times: Vec<Duration> = votes.into_values().map(|(_, voted_at)| voted_at).collect();
     times.sort_unstable();
     times
+}
+
+/// Compares the name and the script or key. Later arguments may have a time, which changes.
+fn is_repetition(command: &Command, first: &Command) -> bool {
+    let (arguments, earlier) = (command.args(), first.args());
+    arguments.len() == earlier.len() && arguments.get(..2) == earlier.get(..2)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::live::proxy::Answer;
 
     #[test]
     fn a_claim_counts_from_the_vote_and_not_from_earlier_refusals() {
         let ms = Duration::from_millis;
         let call =
             Call { client: 0, resource: 0, started: ms(0), ended: ms(90), valid_until: None };
-        for (answers, expected) in [(&[1, 1][..], 10), (&[0, 0, 1], 30), (&[0], 10)] {
-            let log = Vec::from_iter((1..).zip(answers).map(|(index, answer)| LoggedCommand {
-                answer: Some(Answer::Integer(*answer)),
-                delivered: Some(ms(10 * index)),
-                ..LoggedCommand::passed(ms(10 * index), "EVAL take 1 k one-token")
+        for (scripts, expected) in
+            [("take seal", 10), ("take take take", 30), ("take undo take", 30)]
+        {
+            let log = Vec::from_iter((1..).zip(scripts.split(' ')).map(|(index, script)| {
+                let (at, text) = (ms(10 * index), format!("EVAL {script} 1 k one-token {index}"));
+                LoggedCommand { delivered: Some(at), ..LoggedCommand::passed(at, &text) }
             }));
-            assert_eq!(answer_times(&Vec::from_iter(&log), &call), [ms(expected)], "{answers:?}");
+            assert_eq!(answer_times(&Vec::from_iter(&log), &call), [ms(expected)], "{scripts}");
         }
     }
 }

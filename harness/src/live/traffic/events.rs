@@ -12,13 +12,13 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::Traffic;
-use super::deletions::Deletions;
 use super::intervals::KeyInterval;
+use super::scripts::Scripts;
 use super::token_uses::TokenUse;
 use super::writes::{Write, is_set_nx};
 use crate::history::{Answered, Asked, Event, Process, TokenName, What};
 use crate::live::observe::{Seen, Sighting};
-use crate::live::proxy::{Answer, Fate, LoggedCommand};
+use crate::live::proxy::{Answer, Command, Fate, LoggedCommand};
 use crate::live::record::{Acquire, Content, End, Hold, client_of, history_index, nanos};
 
 /// The harness cannot tell which part of a script's reply is a fencing token.
@@ -170,7 +170,7 @@ struct Request {
 }
 
 /// Identifies the commands that one acquire sends to one node with one token.
-#[derive(PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Exchange<'a> {
     client: usize,
     node: usize,
@@ -180,21 +180,28 @@ struct Exchange<'a> {
 
 /// Interprets the commands of a run, which it has to be given in the order of the log.
 ///
-/// The harness does not understand a library's scripts. So it goes by the token: the first command
-/// with a token acquires, and a later one serves whatever the harness had asked of the client by
-/// then. The exception is a command that is known to delete.
+/// The harness recognizes only scripts that delete, and repeated calls. Otherwise it goes by the
+/// token: the first command with a token acquires, and a later one serves whatever the harness had
+/// asked of the client by then.
 struct Interpreter<'a> {
     traffic: &'a Traffic<'a>,
     /// The harness's requests for locks.
     acquires: &'a [Acquire],
-    deletions: Deletions<'a>,
+    scripts: Scripts<'a>,
+    first_commands: HashMap<Exchange<'a>, &'a Command>,
     last_operations: HashMap<Exchange<'a>, Asked>,
 }
 
 impl<'a> Interpreter<'a> {
     fn new(traffic: &'a Traffic<'a>, acquires: &'a [Acquire]) -> Self {
-        let deletions = Deletions::learn(traffic, acquires);
-        Self { traffic, acquires, deletions, last_operations: HashMap::new() }
+        let scripts = Scripts::learn(traffic, acquires);
+        Self {
+            traffic,
+            acquires,
+            scripts,
+            first_commands: HashMap::new(),
+            last_operations: HashMap::new(),
+        }
     }
 
     /// Returns the meaning of the next command, or `None` if it is no operation on a lock.
@@ -214,13 +221,18 @@ impl<'a> Interpreter<'a> {
         let exchange =
             Exchange { client: logged.client, node: logged.node, token, acquire: usage.acquire };
 
+        let first = *self.first_commands.entry(exchange).or_insert(&logged.command);
+        let is_acquiring =
+            self.current_acquire(logged).is_some_and(|it| logged.seen < it.ended_at());
+        let is_retry = is_acquiring && self.scripts.is_same_call(first, &logged.command);
+
         let operation = match self.last_operations.get(&exchange) {
-            _ if self.deletions.contains(&logged.command) => Asked::Release,
+            _ if self.scripts.deletes(&logged.command) => Asked::Release,
             None => Asked::Acquire,
             // A fault has duplicated the previous command.
             Some(previous) if logged.fate == Fate::Copied => *previous,
             // The client retries with the same token.
-            Some(_) if is_set_nx(&logged.command) => Asked::Acquire,
+            Some(_) if is_retry || is_set_nx(&logged.command) => Asked::Acquire,
             Some(_) => self.operation_in_progress(logged, &usage),
         };
         self.last_operations.insert(exchange, operation);

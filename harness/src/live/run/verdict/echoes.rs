@@ -1,12 +1,12 @@
 //! Removes the findings that only repeat a more basic one, so that one bug is reported once.
 //!
-//! Most trials acquire, wait or release on the way to what they test. If such a step is broken,
-//! each of them fails in the same way.
+//! Most trials acquire, wait or release on the way to what they test, and some await the report of
+//! a loss. If such a step is broken, each of them fails in the same way.
 
-use crate::live::finding::{Blame, Cause, Found, Harm};
+use crate::live::finding::{Blame, Cause, Found, Harm, Problem};
 
 /// The rules that test those steps. Each one's trial may rely on those before it.
-const BASIC_RULES: [&str; 4] = ["free", "release", "key", "wait"];
+const BASIC_RULES: [&str; 5] = ["free", "release", "key", "wait", "renewal-taken"];
 
 /// Keeps each harm of `findings`, because baselines store those.
 pub(super) fn remove(findings: &mut Vec<Found>) {
@@ -19,6 +19,11 @@ pub(super) fn remove(findings: &mut Vec<Found>) {
 }
 
 fn is_echo(found: &Found, basic: &Found) -> bool {
+    // Different bugs share the few harms of safety, and each needs its own cure.
+    if found.finding.problem == Problem::Violated {
+        return false;
+    }
+
     // The workload's other findings have a timeline that shows more than the rule's story.
     let can_repeat = matches!(found.cause, Some(Cause::Rule(_))) || found.harm() == Harm::NoLock;
     let is_same_symptom = can_repeat && found.harm() == basic.harm() && found.cause != basic.cause;

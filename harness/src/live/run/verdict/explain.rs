@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::FinishedRun;
 use crate::check::Invariant;
-use crate::live::judge::{Blame, Finding, Found, PIPE, Problem};
+use crate::live::judge::{Blame, Cause, Finding, Found, PIPE, Problem};
 use crate::live::plan::Plan;
 use crate::live::record::{Hold, Record};
 use crate::live::scenario::{Breaks, Scenario};
@@ -33,9 +33,15 @@ const TRUSTS_WALL_CLOCK: &str = "The clients' clocks were wrong, so unless `calm
 /// Adds the likely cause, the faults that had begun, what the client said, and the remedy.
 pub(super) fn explain(found: &mut Found, run: &FinishedRun<'_>) {
     let FinishedRun { plan, record, context, .. } = run;
-    let Found { finding, blame, hints, details, .. } = found;
+    let Found { finding, blame, cause, hints, details, .. } = found;
 
-    hints.extend(likely_cause(finding, run));
+    // A key that a false clock has ended early looks as if a rival had deleted it.
+    if plan.has_skew() {
+        cause.get_or_insert(Cause::WallClock);
+        hints.push(TRUSTS_WALL_CLOCK.to_owned());
+    } else {
+        hints.extend(likely_cause(finding, run));
+    }
 
     // The record counts the nodes that the clients used, and the plan those that they were given.
     let has_ignored_nodes = record.nodes == 1 && plan.shape.nodes > 1;
@@ -57,14 +63,8 @@ pub(super) fn explain(found: &mut Found, run: &FinishedRun<'_>) {
     }
 }
 
-/// Blames a false wall clock, a recent change to another client's key, or a validity that is too
-/// long.
+/// Blames a recent change to another client's key, or else a validity that is too long.
 fn likely_cause(finding: &Finding, run: &FinishedRun<'_>) -> Option<String> {
-    // A key that a false clock has ended early looks as if a rival had deleted it.
-    if run.plan.has_skew() {
-        return Some(TRUSTS_WALL_CLOCK.to_owned());
-    }
-
     let mut foreign_writes = run.context.foreign_writes.iter();
     match foreign_writes.rfind(|(at, _)| is_recent(*at, finding, run.record)) {
         Some((_, description)) => Some(description.clone()),

@@ -1,0 +1,144 @@
+//! Works out enough about the clients' scripts to name their calls in the timeline.
+//!
+//! A client also deletes outside its releases: after a failed extension, or by mistake in place of
+//! one. And it may repeat an acquire with the same token.
+
+use std::collections::{HashMap, HashSet};
+
+use super::Traffic;
+use super::tokens::contains;
+use crate::live::proxy::Command;
+use crate::live::record::{Acquire, End};
+
+/// The arguments of a call, without those that name the lock or are the token.
+type Pattern<'a> = Vec<&'a [u8]>;
+
+pub(super) struct Scripts<'a> {
+    traffic: &'a Traffic<'a>,
+    /// The texts that the clients have sent, by their hashes.
+    texts: HashMap<Vec<u8>, &'a [u8]>,
+    /// The calls with which the clients' releases have ended.
+    of_releases: HashSet<Pattern<'a>>,
+}
+
+impl<'a> Scripts<'a> {
+    pub(super) fn learn(traffic: &'a Traffic<'a>, acquires: &[Acquire]) -> Self {
+        let sent = traffic.log.iter().filter_map(|logged| sent_text(&logged.command));
+        let hashed = |text| (sha1_smol::Sha1::from(text).hexdigest().into_bytes(), text);
+        let texts = HashSet::<_>::from_iter(sent).into_iter().map(hashed).collect();
+
+        let mut scripts = Self { traffic, texts, of_releases: HashSet::new() };
+        scripts.of_releases = acquires.iter().filter_map(|it| scripts.release_of(it)).collect();
+        scripts
+    }
+
+    /// Whether a command can only delete, or is what the clients send to release a lock.
+    pub(super) fn deletes(&self, command: &'a Command) -> bool {
+        let is_release = self.pattern_of(command).is_some_and(|it| self.of_releases.contains(&it));
+        let is_by_name = command.is("DELEX") || command.is("DELIFEQ");
+        is_release || is_by_name || self.script_of(command).is_some_and(only_deletes)
+    }
+
+    /// Whether two commands are the same call, even if only one has the text of its script.
+    pub(super) fn is_same_call(&self, one: &'a Command, other: &'a Command) -> bool {
+        self.pattern_of(one) == self.pattern_of(other)
+    }
+
+    fn release_of(&self, acquire: &Acquire) -> Option<Pattern<'a>> {
+        let End::Granted(hold) = &acquire.end else { return None };
+        let (Some(began), Some((ended, true))) = (hold.given_up, hold.released) else {
+            return None;
+        };
+
+        // Earlier commands may be those of a slow extension.
+        let of_client = self.traffic.log.iter().rev().filter(|it| it.client == acquire.client);
+        let mut commands = of_client.filter(|it| (began..=ended).contains(&it.seen));
+        commands.find_map(|it| self.pattern_of(&it.command))
+    }
+
+    fn pattern_of(&self, command: &'a Command) -> Option<Pattern<'a>> {
+        let key = self.traffic.keys[self.traffic.resource_of(command)?].as_bytes();
+        let token = self.traffic.token_in_command(command)?;
+
+        let mut pattern: Pattern<'a> = command.args().iter().map(Vec::as_slice).collect();
+        if let Some(script) = self.script_of(command) {
+            pattern.splice(..2, [script]);
+        }
+        pattern.retain(|argument| *argument != token && !contains(argument, key));
+        Some(pattern)
+    }
+
+    /// Returns the text of the script that a command runs, if that is known.
+    fn script_of(&self, command: &'a Command) -> Option<&'a [u8]> {
+        let first = command.args().get(1)?;
+        match &*command.name() {
+            "EVAL" => Some(first),
+            "EVALSHA" => self.texts.get(first).copied(),
+            _ => None,
+        }
+    }
+}
+
+fn sent_text(command: &Command) -> Option<&[u8]> {
+    let index = match &*command.name() {
+        "EVAL" => 1,
+        "SCRIPT" if command.arg(1).eq_ignore_ascii_case("LOAD") => 2,
+        _ => return None,
+    };
+    command.args().get(index).map(Vec::as_slice)
+}
+
+fn only_deletes(script: &[u8]) -> bool {
+    let script = String::from_utf8_lossy(script).to_uppercase();
+    let mut words = script.split(|it: char| !it.is_ascii_alphabetic());
+    let may_prolong = script.contains("EXPIRE") || script.contains("SET");
+    !may_prolong && words.any(|word| word == "DEL" || word == "UNLINK")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::live::proxy::LoggedCommand;
+    use crate::live::record::Hold;
+    use crate::live::scenario::{Pace, SCENARIOS, Sizes};
+
+    #[test]
+    fn a_deletion_is_known_by_its_text_or_from_a_release() {
+        let ms = Duration::from_millis;
+        let keys = ["lock".to_owned()];
+        let plan = SCENARIOS[0].plan(1, Sizes { nodes: 1, clients: 2, pace: Pace::Quick });
+        let hold =
+            Hold { given_up: Some(ms(9)), released: Some((ms(11), true)), ..Hold::default() };
+        let end = End::Granted(hold);
+        let acquires = [Acquire { client: 0, number: 1, resource: 0, asked: ms(0), end }];
+
+        let passed = |text| LoggedCommand::passed(ms(10), text);
+        let log = [
+            "SCRIPT LOAD call('del',k)",
+            "EVALSHA b0 1 lock first-token 500",
+            "EVALSHA a0 1 lock first-token",
+        ]
+        .map(passed);
+        let hash = sha1_smol::Sha1::from("call('del',k)").hexdigest();
+        let by_hash = format!("EVALSHA {hash} 1 lock second-token 500");
+        let cases = [
+            ("EVALSHA a0 1 lock second-token", true),
+            ("EVAL call('del',k) 1 lock second-token 500", true),
+            (&by_hash, true),
+            ("DELIFEQ lock second-token", true),
+            ("EVALSHA b0 1 lock second-token 500", false),
+            ("EVALSHA a0 1 lock second-token 500", false),
+            ("EVAL call('del',q)call('pexpire',k) 1 lock second-token", false),
+        ]
+        .map(|(text, deletes)| (passed(text), text, deletes));
+
+        let traffic = Traffic::new(&plan, &keys, (&[], &[]), &log, &acquires, &[]);
+        let scripts = Scripts::learn(&traffic, &acquires);
+        for (logged, text, deletes) in &cases {
+            assert_eq!(scripts.deletes(&logged.command), *deletes, "{text}");
+        }
+        assert!(scripts.is_same_call(&cases[1].0.command, &cases[2].0.command));
+    }
+}
