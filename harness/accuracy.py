@@ -332,7 +332,9 @@ def live(traits: str, seed: int, *flags: str) -> tuple[list[str], dict[str, list
             command.remove(STALLS)
             ended = run_with_stalls(command)
         else:
-            ended = subprocess.run(command, capture_output=True, text=True, timeout=900, check=False)
+            ended = subprocess.run(
+                command, capture_output=True, text=True, timeout=900, check=False
+            )
     if STALLS in flags and f"too busy to blame the client for `{OUTLIVES[0]}`" in ended.stderr:
         return ["excused"], defaultdict(list)
     verdicts, lines, verdict = [], defaultdict(list), ""

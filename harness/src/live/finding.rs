@@ -3,7 +3,6 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::excuse::Excuse;
 use crate::check::Invariant;
 
 /// Defines `Harm` from rows of `Variant (problem, invariant) headline: meaning`.
@@ -220,6 +219,23 @@ pub enum Blame {
     Warning,
     /// The scenario's faults are bound to cause this, or a stall may have.
     None,
+}
+
+/// The shortest stall that can explain a finding. Later variants are harder to excuse.
+///
+/// It depends on the evidence, not on the harm. A stall explains a key that is still there, but not
+/// a ttl that a server has reported.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Excuse {
+    /// A call has failed, perhaps by a timeout, or something came a little late.
+    ShortStall,
+    /// A call has hung, or a measurement was off by a good part of a ttl.
+    LongStall,
+    /// The client has gone on with a mistake for seconds.
+    Freeze,
+    /// No delay can cause it.
+    Never,
 }
 
 /// The bug behind a finding, if the harness knows it.

@@ -23,9 +23,7 @@ use self::liveness::LossReport;
 pub(super) use self::progress::has_too_few_extensions;
 pub(super) use self::scaled_record::ScaledRecord;
 #[doc(hidden)]
-pub use super::excuse::Excuse;
-#[doc(hidden)]
-pub use super::finding::{Blame, Cause, Found, Harm, Skipped};
+pub use super::finding::{Blame, Cause, Excuse, Found, Harm, Skipped};
 pub use super::finding::{Finding, Problem};
 use super::record::{End, Record};
 use super::scale::Scale;

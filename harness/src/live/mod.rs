@@ -18,7 +18,6 @@ pub mod campaign;
 #[doc(hidden)]
 pub mod command_line;
 mod cues;
-mod excuse;
 mod finding;
 mod host;
 mod inject;

@@ -18,8 +18,7 @@ use tokio::time::sleep;
 use super::trial::{Client, LONG_TTL, MAX_START, NODES, Outcome, RESOURCE, RuleError, RuleResult};
 use crate::live::PATIENCE;
 use crate::live::adapter::{Ability, AdapterCommand, Options};
-use crate::live::excuse::Excuse;
-use crate::live::finding::Harm;
+use crate::live::finding::{Excuse, Harm};
 use crate::live::node::{Backend, Node, Processes};
 use crate::live::proxy::{Fault, Link, Match, Then};
 

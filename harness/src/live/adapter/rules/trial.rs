@@ -8,8 +8,7 @@ use crate::live::PATIENCE;
 use crate::live::adapter::{
     Adapter, AdapterCommand, AdapterError, Answer, Grant, Handle, Hello, Init, Options,
 };
-use crate::live::excuse::Excuse;
-use crate::live::finding::Harm;
+use crate::live::finding::{Excuse, Harm};
 use crate::live::node::{NodeError, ask};
 
 /// How many servers a test starts if it needs its own.

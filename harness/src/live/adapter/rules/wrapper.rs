@@ -12,8 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use super::trial::{NODES, Outcome, RuleError, RuleResult};
-use crate::live::excuse::Excuse;
-use crate::live::finding::Harm;
+use crate::live::finding::{Excuse, Harm};
 use crate::live::node::{Backend, Node, Processes};
 use crate::live::process::Process;
 use crate::live::{PATIENCE, POLL_INTERVAL};

@@ -16,8 +16,7 @@ use crate::live::adapter::rules::trial::{
     CheckError, Nodes, Outcome, RuleError, RuleResult, Trial,
 };
 use crate::live::adapter::rules::{RENEWAL_TITLE, RULES, Retry, Rule, START, Test};
-use crate::live::excuse::Excuse;
-use crate::live::finding::{Blame, Cause, Finding, Found, Harm, Skipped};
+use crate::live::finding::{Blame, Cause, Excuse, Finding, Found, Harm, Skipped};
 use crate::live::record::Record;
 use crate::live::run::RunError;
 use crate::live::run::context::Context;

@@ -38,8 +38,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::live::excuse::Excuse;
-    use crate::live::finding::Finding;
+    use crate::live::finding::{Excuse, Finding};
 
     /// A `?` marks a warning, and a `!` a violation that no stall explains.
     fn found(word: &'static str) -> Found {
