@@ -172,6 +172,14 @@ mod tests {
     }
 
     #[test]
+    fn a_scenario_has_a_plan_even_for_nodes_that_it_does_not_fit() {
+        for (scenario, nodes) in SCENARIOS.iter().flat_map(|it| [1, 2, 4].map(|nodes| (it, nodes)))
+        {
+            assert_eq!(plan(scenario.name, 1, nodes).scenario, scenario.name);
+        }
+    }
+
+    #[test]
     fn the_plans_of_a_scenario_keep_its_demands() {
         for (seed, nodes) in (0..20).flat_map(|seed| [3, 5, 7].map(|nodes| (seed, nodes))) {
             for scenario in SCENARIOS.iter().filter(|scenario| scenario.fits(nodes)) {
