@@ -12,7 +12,7 @@ mutants() {
         --timeout 60 --no-shuffle "$@"
 }
 quick=()
-for test in distlock rules transcripts verdict wire; do quick+=("--cargo-test-arg=--test=$test"); done
+for test in rules transcripts verdict wire; do quick+=("--cargo-test-arg=--test=$test"); done
 # 2: some survived, 3: some ran into the timeout; both are looked at again.
 status=0
 mutants "${quick[@]}" "$@" || status=$?

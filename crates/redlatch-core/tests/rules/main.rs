@@ -14,5 +14,4 @@ mod release;
 mod retry;
 mod session;
 mod shared;
-#[path = "../support/mod.rs"]
 mod support;

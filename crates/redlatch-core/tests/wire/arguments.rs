@@ -399,3 +399,16 @@ fn debug_output_hides_the_token() {
         assert!(!shown.contains("254, 255"), "{shown}");
     }
 }
+
+/// The key is set with its expiry in one command, so a client that crashes leaves none without.
+#[test]
+fn a_lock_key_never_exists_without_an_expiry() {
+    assert!(ACQUIRE.text.contains("redis.call('SET',KEYS[1],ARGV[1],'PX',ARGV[2])"));
+    assert_eq!(ACQUIRE.text.matches("'SET',KEYS[1]").count(), 1);
+}
+
+/// Sixteen random bytes, and the number of the attempt.
+#[test]
+fn a_lock_value_has_twenty_bytes() {
+    assert_eq!(TOKEN.to_hex().len(), 2 * 20);
+}
