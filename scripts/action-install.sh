@@ -42,7 +42,7 @@ if [ -x "$place/bin/redlatch-harness" ]; then exit; fi
 release=$(manifest repository)/releases/download/v$(manifest version)
 # The runner names the folder of an action after its reference. Only a tag has a release.
 [ "${PWD##*/}" != "v$(manifest version)" ] || export REDLATCH_DOWNLOAD_URL=${REDLATCH_DOWNLOAD_URL:-$release}
-if [ -n "${REDLATCH_DOWNLOAD_URL:-}" ] && REDLATCH_INSTALL_DIR=$place/bin sh install.sh redlatch-harness; then exit; fi
+if [ -n "${REDLATCH_DOWNLOAD_URL:-}" ] && REDLATCH_INSTALL_DIR=$place/bin sh scripts/install.sh redlatch-harness; then exit; fi
 
 echo "There is no release to download, so the harness is built from its source."
 has cargo || fail "building the harness needs Rust $(manifest rust-version) or later; install it in an earlier step"

@@ -20,7 +20,7 @@ trap 'kill "$(cat "$place/pid")" 2>/dev/null; docker image rm --force redlatch-d
 # A lock, in the image. Its node is a socket in a folder, so that no network is needed.
 redis-server --port 0 --unixsocket "$place/socket" --unixsocketperm 777 --save '' --daemonize yes --pidfile "$place/pid" >/dev/null
 cp /etc/ssl/certs/ca-certificates.crt target/dist/
-docker build --quiet --build-arg "TARGETARCH=$arch" --tag redlatch-dist-test --file Dockerfile target/dist
+docker build --quiet --build-arg "TARGETARCH=$arch" --tag redlatch-dist-test --file scripts/Dockerfile target/dist
 docker run --rm --network none --volume "$place:/nodes" --env REDLATCH_NODES=redis+unix:///nodes/socket redlatch-dist-test \
     run report -- /redlatch --version
 

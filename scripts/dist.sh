@@ -27,7 +27,7 @@ for package in redlatch-cli redlatch-harness; do
 done
 mkdir -p target/dist
 repository=$(manifest repository)
-sed "s|^repository=.*|repository=$repository|" install.sh >target/dist/install.sh
+sed "s|^repository=.*|repository=$repository|" scripts/install.sh >target/dist/install.sh
 for program in redlatch redlatch-harness; do
     archive=$program-$platform.tar.gz
     strip -o "target/dist/$program" "target/$target/$profile/$program"

@@ -8,8 +8,8 @@ bin=$tools/lint/bin
 [ -x "$bin/zizmor" ] || { say "lint: the linters are missing; run: just setup"; exit 1; }
 
 crates/redlatch-wasm/npm/test/node_modules/.bin/biome ci --error-on-warnings
-"$bin/ruff" check --quiet
-"$bin/ruff" format --quiet --check
+"$bin/ruff" check --quiet --config scripts/ruff.toml
+"$bin/ruff" format --quiet --config scripts/ruff.toml --check
 # One at a time: they are programs, and several have one name.
 git ls-files '*.py' ':!*/released/*' ':!*/test_*' ':!harness/tests' | xargs -n 1 "$bin/mypy" \
     --cache-dir target/mypy --check-untyped-defs --ignore-missing-imports --no-error-summary
@@ -21,7 +21,7 @@ if LC_ALL=C.UTF-8 git --no-pager grep -nP '^(?=.{101}) *(//[/!]?|/\*\*|\*|#|--) 
 fi
 # Fails if no job of the workflows runs a stage.
 python3 -B scripts/stages.py gate >/dev/null
-"$bin/shellcheck" --external-sources --source-path=SCRIPTDIR install.sh .ci/run scripts/just scripts/*.sh
+"$bin/shellcheck" --external-sources --source-path=SCRIPTDIR .ci/run scripts/just scripts/*.sh
 schema() { "$bin/check-jsonschema" --quiet --builtin-schema "vendor.$1" "${@:2}"; }
 schema github-workflows .github/workflows/*.yml
 schema github-actions action.yml

@@ -101,7 +101,7 @@ jobs:
           cp /etc/ssl/certs/ca-certificates.crt dist
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GITHUB_TOKEN"
           docker buildx create --use # the default builder makes images of one platform only
-          docker buildx build --push --platform linux/amd64,linux/arm64 --file Dockerfile \
+          docker buildx build --push --platform linux/amd64,linux/arm64 --file scripts/Dockerfile \
               --tag "$image:${GITHUB_REF_NAME#v}" --tag "$image:latest" dist
         env:
           GITHUB_TOKEN: ${{ github.token }}

@@ -55,7 +55,7 @@ export const sections = [
             { text: "Metrics", file: "docs/metrics.md" },
             { text: "Errors and stuck locks", file: "docs/errors.md" },
             { text: "Upgrading", file: "docs/upgrading.md" },
-            { text: "Security", file: "SECURITY.md" },
+            { text: "Security", file: ".github/SECURITY.md" },
         ],
     },
     {

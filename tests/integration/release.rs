@@ -84,7 +84,7 @@ impl Release {
     }
 
     fn install(&self) -> Output {
-        self.sh(&format!("sh '{}'", root().join("install.sh").display()))
+        self.sh(&format!("sh '{}'", root().join("scripts/install.sh").display()))
     }
 
     fn sh(&self, command: &str) -> Output {

@@ -224,7 +224,7 @@ class Installer(unittest.TestCase):
         """
         path = f"{folder}:{os.environ['PATH']}"
         env = {"PATH": path, "REDLATCH_DOWNLOAD_URL": f"file://{folder}"}
-        command = ["sh", "-ec", script, ROOT / "install.sh"]
+        command = ["sh", "-ec", script, ROOT / "scripts/install.sh"]
         return subprocess.run(command, cwd=folder, env=env, capture_output=True, check=False)
 
     def test_without_home_it_takes_the_folder_of_the_account_or_asks_for_one(self):
