@@ -1,15 +1,16 @@
 #!/usr/bin/env bash
 # Installs what the tests and checks need, or says exactly what is missing and how to get it.
-# With the argument `basic`, only what `just test` needs, and with `worker`, what
-# `just start-worker` needs. With `no-runner`, all but the test runner for wasm, which takes minutes
-# to compile.
+# With the argument `basic`, only what `just test` needs; with `npm`, what `just test-npm` needs; and
+# with `worker`, what `just start-worker` needs. With `no-runner`, all but the test runner for wasm,
+# which takes minutes to compile.
 # Exits 0 only when all is there; changes nothing, and takes a moment, when it already was.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 what=${1:-all}
 wants_tests() { [ "$what" != worker ]; }
-wants_all() { wants_tests && [ "$what" != basic ]; }
+wants_runtimes() { wants_tests && [ "$what" != basic ]; }
+wants_all() { wants_runtimes && [ "$what" != npm ]; }
 
 missing=0
 miss() { # miss WHAT WHY HOW
@@ -96,13 +97,15 @@ setup_packages() {
     if wants_tests; then
         has_python || packages="$packages python3 python3-venv"
         has_faketime || packages="$packages libfaketime"
+        has openssl || packages="$packages openssl"
+    fi
+    if wants_runtimes; then
+        has_chromium || packages="$packages chromium"
     fi
     if wants_all; then
-        has_chromium || packages="$packages chromium"
         has chromedriver || packages="$packages chromium-driver"
         has systemd-analyze || packages="$packages systemd" # it only checks a unit
         PATH=$PATH:/usr/sbin:/sbin has ip || packages="$packages iproute2" # it cuts a network
-        has openssl || packages="$packages openssl"
         has lua5.4 || packages="$packages lua5.4"
         has prometheus || packages="$packages prometheus"
         has_postgres || packages="$packages postgresql"
@@ -124,9 +127,10 @@ setup_packages() {
         "$(hint 'python3 python3-venv' python3 python)"
     has_faketime || miss libfaketime "the live harness gives each server a wall clock of its own" \
         "$(hint libfaketime libfaketime libfaketime)"
-    wants_all || return 0
+    wants_runtimes || return 0
     has_chromium || miss Chromium "the tests open the timeline, and lock from a page" \
         "$(hint chromium chromium '--cask chromium') (or set CHROMIUM to one that is there)"
+    wants_all || return 0
     has chromedriver || miss ChromeDriver "it runs Rust's tests for wasm in Chromium" \
         "$(hint chromium-driver chromedriver '--cask chromedriver')"
     has prometheus || miss prometheus "the tests ask it what the dashboard asks; no service is needed" \
@@ -278,7 +282,7 @@ setup_worker() {
 setup_rust
 setup_packages
 # The commands are built while the rest is downloaded. Those who need them report the errors.
-if wants_all && has cargo && has cc; then
+if wants_runtimes && has cargo && has cc; then
     scripts/commands.sh >/dev/null 2>&1 &
 fi
 if has cargo && has cc; then setup_target "$wasm_target" "the edge driver is built for it" can_build_wasm; fi
@@ -289,7 +293,7 @@ if has_node; then setup_npm_folder "$npm_package"; fi
 if ! wants_tests; then
     setup_worker
 elif has_node; then
-    setup_npm_folder "$npm_package/test" "$(if wants_all; then echo include; else echo omit; fi)"
+    setup_npm_folder "$npm_package/test" "$(if wants_runtimes; then echo include; else echo omit; fi)"
 fi
 if wants_all; then
     if has cargo && has cc; then setup_target "$bare_target" "the core must build without std" has_debian_source; fi
@@ -300,11 +304,15 @@ if wants_all; then
     fi
     if has_node; then
         setup_npm_folder docs/site
-        setup_npm node "$npm_package/test/other-node" . "the npm package runs in two versions of Node"
         setup_npm browser harness/simulator/tests/browser playwright-core "they drive the browser"
         setup_npm dashboard tests/dashboard @grafana/schema "they check the dashboard of docs/grafana.json"
     fi
     . scripts/setup-docker.sh
+fi
+if wants_runtimes; then
+    if has_node; then
+        setup_npm node "$npm_package/test/other-node" . "the npm package runs in two versions of Node"
+    fi
     setup_newer_servers # may need Docker
 fi
 if wants_all && has cargo && has cc; then

@@ -3,7 +3,8 @@ import { existsSync, readFileSync, statSync } from "node:fs";
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
 import { extname, join } from "node:path";
-import { chromium as findChromium } from "../../crates/redlatch-wasm/npm/test/lib/tools.js";
+import { bind } from "../../tests/kit/ports.js";
+import { chromium as findChromium } from "../../tests/kit/tools.js";
 
 const root = join(import.meta.dirname, "../..");
 const TYPES = {
@@ -38,8 +39,8 @@ export async function serve(folder) {
         response.writeHead(found ? 200 : 404, { "content-type": TYPES[extname(file)] ?? "text/plain", "cache-control": "max-age=60" });
         response.end(found ? readFileSync(file) : "not found");
     });
-    await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve));
+    const port = await bind(server);
     // After a test that fails, it is still open.
     server.unref();
-    return { origin: `http://127.0.0.1:${server.address().port}`, close: () => server.close() };
+    return { origin: `http://127.0.0.1:${port}`, close: () => server.close() };
 }

@@ -4,9 +4,9 @@ import { readFileSync } from "node:fs";
 import { open } from "node:fs/promises";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { startFleet } from "../../crates/redlatch-wasm/npm/test/lib/fleet.js";
-import { folder, run, start } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
-import { close, listen, send } from "../../crates/redlatch-wasm/npm/test/lib/stub.js";
+import { startFleet } from "../../tests/kit/fleet.js";
+import { folder, run, start } from "../../tests/kit/processes.js";
+import { close, listen, send } from "../../tests/kit/stub.js";
 
 const PYTHON = "target/tools/python/bin/python";
 const ARGS = ["-B", "examples/wasi/host.py", "target/wasi/wasm32-wasip2/release/wasi-example.wasm"];

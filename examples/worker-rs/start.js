@@ -1,7 +1,7 @@
 // Three Redis servers, a proxy before each, a token server and the worker: all on this machine,
 // until Ctrl-C.
-import { startFleet } from "../../crates/redlatch-wasm/npm/test/lib/fleet.js";
-import { startRustWorker } from "../../crates/redlatch-wasm/npm/test/lib/worker.js";
+import { startFleet } from "../../tests/kit/fleet.js";
+import { startRustWorker } from "../../tests/kit/worker.js";
 import { startProvider } from "../worker/provider.js";
 
 const [fleet, provider] = await Promise.all([startFleet(["peer", "peer", "peer"]), startProvider({ log: console.log })]);

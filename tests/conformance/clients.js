@@ -6,7 +6,7 @@ import { createRequire } from "node:module";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { pathToFileURL } from "node:url";
-import { start } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
+import { start } from "../kit/processes.js";
 import { withClient, withConnect } from "./javascript.js";
 import { useWorker } from "./worker.js";
 
@@ -58,7 +58,7 @@ export const clients = {
     connect: (call, nodes, work) => withConnect(npm, call, nodes, work),
 
     /** The same in workerd, with `cloudflare:sockets`. */
-    worker: await useWorker(join(target, "npm/fresh")),
+    worker: await useWorker(),
 
     async command(call, nodes, work) {
         const environment = { REDLATCH_NODES: nodes.map(({ redis }) => redis).join(), REDLATCH_CONFIG: "/dev/null" };

@@ -1,10 +1,11 @@
 // The situation of one row: a name on three servers, and the links to them.
 import assert from "node:assert/strict";
 import { EventEmitter, once } from "node:events";
-import net from "node:net";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { until } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
-import { startUpstash } from "../../crates/redlatch-wasm/npm/test/lib/stub.js";
+import { Relay } from "../kit/network.js";
+import { newHost } from "../kit/ports.js";
+import { until } from "../kit/processes.js";
+import { startUpstash } from "../kit/stub.js";
 import { clients, has } from "./clients.js";
 
 const HOUR = 3_600_000;
@@ -13,17 +14,6 @@ const ENDINGS = ["failed", "hang", "stop"];
 const OVER_HTTP = ["edge", "npm"];
 const PASSWORD = "correct-password";
 export const READONLY = "READONLY You can't write against a read only replica.";
-
-let hosts = 0;
-
-/**
- * Returns a loopback address for one scene. Its clients repeat releases after it, which must reach
- * no other test, and there are too many scenes to keep their ports reserved.
- */
-function newHost() {
-    hosts += 1;
-    return `127.1.${Math.floor(hosts / 256)}.${hosts % 256}`;
-}
 
 /** The values that a key can have, as docs/format.md says. */
 const values = {
@@ -62,7 +52,7 @@ export class Scene {
     #name;
     #host = newHost();
     #cut = [];
-    #lastWords;
+    #relays = NODES.map(() => new Relay());
     #error;
     #refusal;
     /** For each node, the connection that leads to a former primary, once one has sent a script. */
@@ -82,10 +72,13 @@ export class Scene {
     #closers = [];
     /** The fence of each work that has begun, how many are under way, and the most that were. */
     works = { fences: [], running: 0, most: 0 };
-    connections = 0;
 
     constructor(servers, name, who) {
         [this.#servers, this.#name, this.who] = [servers, name, who];
+    }
+
+    get connections() {
+        return this.#relays.flatMap(({ routes }) => routes).length;
     }
 
     /** Runs a call with a new client, and with a timeout that only a hang can reach. */
@@ -171,7 +164,9 @@ export class Scene {
 
     /** These nodes close each connection, after their last words if they have any. */
     cut(nodes, lastWords) {
-        [this.#cut, this.#lastWords] = [nodes, lastWords];
+        const refuse = (client) => (lastWords ? client.resume().end(lastWords) : client.destroy());
+        this.#cut = nodes;
+        for (const node of NODES) this.#relays[node].refuse = nodes.includes(node) ? refuse : undefined;
     }
 
     /** The nodes know no script by its hash, so each takes a second round trip. */
@@ -300,27 +295,15 @@ export class Scene {
     }
 
     async #relay(node) {
-        const sockets = new Set();
-        const server = net.createServer({ noDelay: true }, async (client) => {
-            if (this.#cut.includes(node)) return this.#lastWords ? client.on("error", () => {}).resume().end(this.#lastWords) : client.destroy();
-            this.connections += 1;
-            const upstream = net.connect({ port: this.#servers[node].port, host: "127.0.0.1", noDelay: true });
-            for (const socket of [client, upstream]) sockets.add(socket.on("error", () => {}));
-            upstream.pipe(client);
-            try {
-                for await (const bytes of client) {
-                    for (const hook of this.#hooks[node]) await hook(bytes.toString());
-                    const error = this.#errorFor(node, client, bytes);
-                    upstream.write(error ? failing(bytes, error) : this.#lacksScripts ? unknown(bytes) : bytes);
-                    this.#received[node] += bytes;
-                }
-            } catch {
-                // The client has gone.
-            }
-            upstream.end();
-        });
-        await once(server.listen(0, this.#host), "listening");
-        this.#closers.push(() => (server.close(), sockets.forEach((socket) => void socket.destroy())));
-        return server.address().port;
+        const relay = this.#relays[node];
+        relay.target = this.#servers[node].port;
+        relay.onRequest = async (bytes, route) => {
+            for (const hook of this.#hooks[node]) await hook(bytes.toString());
+            const error = this.#errorFor(node, route, bytes);
+            this.#received[node] += bytes;
+            return error ? failing(bytes, error) : this.#lacksScripts ? unknown(bytes) : bytes;
+        };
+        this.#closers.push(() => relay.close());
+        return (await relay.listen(this.#host)).port;
     }
 }

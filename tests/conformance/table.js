@@ -12,7 +12,7 @@
 // except   the clients that cannot express the row, each with the reason; `has` in clients.js
 //          leaves out those that lack its call
 import assert from "node:assert/strict";
-import { until } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
+import { until } from "../kit/processes.js";
 import { fenceOf } from "./clients.js";
 import { READONLY } from "./scene.js";
 

@@ -3,8 +3,9 @@ import { randomUUID } from "node:crypto";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after } from "node:test";
-import { close, listen, text } from "../../crates/redlatch-wasm/npm/test/lib/stub.js";
-import { ask, startWorkerd } from "../../crates/redlatch-wasm/npm/test/lib/worker.js";
+import { FRESH } from "../kit/paths.js";
+import { close, listen, text } from "../kit/stub.js";
+import { ask, startWorkerd } from "../kit/worker.js";
 
 const program = `
     import * as npm from "redlatch";
@@ -21,17 +22,15 @@ const program = `
         },
     };`;
 
-/** Returns a client as those of clients.js. The package is installed in the folder `project`. */
-export async function useWorker(project) {
+/** Returns a client as those of clients.js. */
+export async function useWorker() {
     const works = new Map();
     const server = await listen(async (request, response) => {
         const ending = await works.get(request.url)(await text(request));
         response.writeHead(200, { connection: "close" }).end(ending);
     });
 
-    // `startWorkerd` looks for the package there.
-    process.chdir(project);
-    const file = join(project, "conformance-worker.js");
+    const file = join(FRESH, "conformance-worker.js");
     writeFileSync(file, program);
     const worker = await startWorkerd(file);
     after(() => Promise.all([worker.close(), close(server)]));

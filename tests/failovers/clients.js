@@ -5,7 +5,7 @@
 // the end of its input it releases its lock, and exits with 0 unless it has lost that.
 import assert from "node:assert/strict";
 import { createInterface } from "node:readline";
-import { run, start } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
+import { run, start } from "../kit/processes.js";
 
 const programs = `${import.meta.dirname}/../../target/debug`;
 /** Several times as long as a failover takes here. Clients renew after a third of it. */

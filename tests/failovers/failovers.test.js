@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { stop, until } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
+import { stop, until } from "../kit/processes.js";
 import { TTL, clients, takesPart } from "./clients.js";
 import { startNetwork } from "./network.js";
 import { Cluster, MovingAddress, Sentinel } from "./topologies.js";
@@ -18,17 +18,27 @@ const table = [
     ["a cluster", Cluster, [...common, "a resharding", "a rotated password, then a resharding"]],
     ["a moving address", MovingAddress, [...common, "a former primary without a link"]],
 ];
+/** The gate runs these rows, and the nightly all. */
+const inGate = new Set([
+    "Sentinel: a restart of the sentinels",
+    "Sentinel: a cut of the network",
+    "a cluster: a silent primary",
+    "a moving address: a former primary without a link",
+]);
+const rows = table.flatMap(([name, , events]) => events.map((event) => `${name}: ${event}`));
+for (const row of inGate) assert.ok(rows.includes(row), `the table has no row "${row}"`);
 
 startNetwork();
 
 describe("failovers", { concurrency: 3 }, () => {
     for (const [name, Topology, events, settings = {}] of table) {
         for (const event of events) {
-            test(`${name}: ${event}`, async (t) => {
+            const row = `${name}: ${event}`;
+            test(inGate.has(row) ? `${row}, in the gate` : row, async (t) => {
                 const topology = new Topology();
                 t.after(() => topology.close());
                 await topology.start(settings);
-                console.log((await play(t, topology, event)).map((line) => `${name}: ${event}: ${line}`).join("\n"));
+                console.log((await play(t, topology, event)).map((line) => `${row}: ${line}`).join("\n"));
             });
         }
     }

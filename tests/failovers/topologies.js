@@ -3,11 +3,12 @@
 // An event returns when the server that has the locks from then on is known, as `primary`. It
 // gets functions that wait for the clients.
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import { writeFileSync } from "node:fs";
-import net from "node:net";
-import { startRedis } from "../../crates/redlatch-wasm/npm/test/lib/fleet.js";
-import { folder, port, run, start, stop, until } from "../../crates/redlatch-wasm/npm/test/lib/processes.js";
+import { startRedis, startSentinel } from "../kit/fleet.js";
+import { Relay } from "../kit/network.js";
+import { CLI } from "../kit/paths.js";
+import { port } from "../kit/ports.js";
+import { folder, run, stop, until } from "../kit/processes.js";
 import { ioredisListener, ioredisOptions, rights, sentinelRights } from "./manual.js";
 import { cut } from "./network.js";
 
@@ -96,19 +97,16 @@ export class Sentinel extends Topology {
         await this.createUser("a primary behind Sentinel", ...(restartGuard ? ["restart guard"] : []));
 
         for (let index = 0; index < 3; index += 1) {
-            const sentinel = { port: await port(), file: `${folder()}/sentinel.conf` };
-            const lines = [`port ${sentinel.port}`, `bind ${HOST}`, `sentinel monitor main ${HOST} ${this.primary.port} 2`];
-            lines.push(`bind-source-addr ${index === 0 ? FIRST_SITE : SECOND_SITE}`, `sentinel announce-ip ${HOST}`);
+            const lines = [`bind-source-addr ${index === 0 ? FIRST_SITE : SECOND_SITE}`, `sentinel announce-ip ${HOST}`];
             lines.push(`user ${USER} on >watching ${sentinelRights().join(" ")}`);
             // After a split vote, sentinels wait for twice the failover timeout.
             lines.push(`sentinel down-after-milliseconds main ${NEVER_MS}`, "sentinel failover-timeout main 4000");
-            writeFileSync(sentinel.file, `${lines.join("\n")}\n`);
-            this.sentinels.push(this.#launch(sentinel));
+            this.sentinels.push(await startSentinel({ main: this.primary.port }, lines));
         }
         await this.#untilReady();
         if (!restartGuard) return;
 
-        const fresh = await run(`${import.meta.dirname}/../../target/debug/redlatch`, ["declare-fresh", "--config=/dev/null", "--node-timeout=1m", `--node=${this.url()}`]);
+        const fresh = await run(CLI, ["declare-fresh", "--config=/dev/null", "--node-timeout=1m", `--node=${this.url()}`]);
         assert.equal(fresh.code, 0, fresh.log);
     }
 
@@ -163,9 +161,9 @@ export class Sentinel extends Topology {
     }
 
     async "a restart of the sentinels"({ untilAllLock }) {
-        await Promise.all(this.sentinels.map((sentinel) => stop(sentinel.process)));
+        await Promise.all(this.sentinels.map((sentinel) => sentinel.close()));
         await untilAllLock();
-        this.sentinels.forEach((sentinel) => void this.#launch(sentinel));
+        await Promise.all(this.sentinels.map((sentinel) => sentinel.launch()));
         await this.#untilReady();
         // ioredis misses a failover that is announced before it has subscribed again.
         await until("ioredis listens", async () => / sub=1 .* user=default /.test(await this.#send(this.sentinels[0], "CLIENT", "LIST")), 30_000);
@@ -173,11 +171,7 @@ export class Sentinel extends Topology {
     }
 
     async close() {
-        await Promise.all([super.close(), ...this.sentinels.map((sentinel) => stop(sentinel.process))]);
-    }
-
-    #launch(sentinel) {
-        return Object.assign(sentinel, { process: start("redis-server", [sentinel.file, "--sentinel"]) });
+        await Promise.all([super.close(), ...this.sentinels.map((sentinel) => sentinel.close())]);
     }
 
     #ask(sentinel, question, ...args) {
@@ -330,22 +324,21 @@ export class Cluster extends Topology {
 
 /** As with a managed service, new connections reach the primary, and old ones stay as they are. */
 export class MovingAddress extends Topology {
-    #sockets = new Set();
-    #listener = net.createServer({ noDelay: true }, (client) => this.#forward(client));
+    #relay;
 
     async start() {
         this.primary = await this.startServer();
         await this.startReplicas(1);
         await this.createUser();
-        await once(this.#listener.listen(0, HOST), "listening");
+        this.#relay = await new Relay(this.primary.port).listen();
     }
 
     url() {
-        return `redis://${USER}:${this.password}@${HOST}:${this.#listener.address().port}`;
+        return `redis://${USER}:${this.password}@${HOST}:${this.#relay.port}`;
     }
 
     ioredis() {
-        return { documented: ioredisOptions("one address"), place: { host: HOST, port: this.#listener.address().port } };
+        return { documented: ioredisOptions("one address"), place: { host: HOST, port: this.#relay.port } };
     }
 
     async "a crash"() {
@@ -374,21 +367,13 @@ export class MovingAddress extends Topology {
     }
 
     async close() {
-        this.#listener.close();
-        for (const socket of this.#sockets) socket.destroy();
+        this.#relay?.close();
         await super.close();
     }
 
     async #promote() {
         await this.replicas[0].client.replicaof("NO", "ONE");
         [this.primary] = this.replicas;
-    }
-
-    #forward(client) {
-        const server = net.connect({ host: HOST, port: this.primary.port, noDelay: true });
-        for (const [from, to] of [[client, server], [server, client]]) {
-            this.#sockets.add(from);
-            from.on("error", () => to.destroy()).on("close", () => this.#sockets.delete(from)).pipe(to);
-        }
+        this.#relay.target = this.primary.port;
     }
 }

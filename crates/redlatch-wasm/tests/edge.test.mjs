@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { after, test } from "node:test";
-import { startFleet } from "../npm/test/lib/fleet.js";
-import { useVirtualTime } from "../npm/test/lib/time.js";
+import { startFleet } from "../../../tests/kit/fleet.js";
+import { useVirtualTime } from "../../../tests/kit/time.js";
 
 useVirtualTime({ servers: false });
 
@@ -12,6 +12,7 @@ const folder = new URL("../../../target/edge/", import.meta.url);
 const module = new WebAssembly.Module(readFileSync(new URL("core_bg.wasm", folder)));
 const symbols = WebAssembly.Module.exports(module).map((it) => it.name).filter((it) => it.startsWith("__wbgt_"));
 assert.notEqual(symbols.length, 0, "the module exports no tests; has wasm-bindgen-test renamed them?");
+assert.ok(symbols.some((it) => it.includes("real_webdis::")), "the tests with a real Webdis are missing");
 
 const fleet = await startFleet(["webdis"]);
 after(() => fleet.close());

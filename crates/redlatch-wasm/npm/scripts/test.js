@@ -1,13 +1,13 @@
-// Packs the package, installs the tarball in a fresh folder, and runs the tests there.
-// Arguments: flags of `node --test`, then test files, all unless given. `--prepare` runs none, and
-// `--prepared` uses the folder as it is.
+// Packs the package, installs the tarball in a fresh project, and runs the tests against it.
+// Arguments: flags of `node --test`, then test files: unless given, all but those of the folder
+// `nightly`. `--prepare` runs none, and `--prepared` uses the project as it is.
 import { spawn, spawnSync } from "node:child_process";
 import { cpSync, existsSync, mkdirSync, readdirSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { FRESH, NPM_TESTS, fromRoot } from "../../../../tests/kit/paths.js";
+import { EXAMPLES, HASH_FILE, hashSources } from "./sources.js";
 
 const here = join(import.meta.dirname, "..");
-const base = join(here, "../../../target/npm");
-const fresh = join(base, "fresh");
 
 /** A file that takes as long hangs, on however busy a machine. */
 const MAX_TEST_MS = 900_000;
@@ -21,40 +21,51 @@ function run(command, args, options = {}) {
     return stdout;
 }
 
+function link(target, path) {
+    rmSync(path, { force: true });
+    symlinkSync(target, path);
+}
+
 function prepare() {
-    for (const folder of [here, join(here, "test")]) {
+    for (const folder of [here, NPM_TESTS]) {
         if (!existsSync(join(folder, "node_modules"))) {
             console.error(`test: ${folder}/node_modules is not there; run \`just setup\``);
             process.exit(1);
         }
     }
-    rmSync(fresh, { recursive: true, force: true });
-    mkdirSync(fresh, { recursive: true });
-    const [{ filename }] = JSON.parse(run("npm", ["pack", "--json", "--silent", "--pack-destination", base], { cwd: here }));
+    const sources = hashSources();
+    rmSync(FRESH, { recursive: true, force: true });
+    mkdirSync(FRESH, { recursive: true });
+    const [{ filename }] = JSON.parse(run("npm", ["pack", "--json", "--silent", "--pack-destination", join(FRESH, "..")], { cwd: here }));
 
-    // The tests find their other packages one folder up.
-    const modules = join(base, "node_modules");
-    rmSync(modules, { force: true });
-    symlinkSync(join(here, "test/node_modules"), modules);
-    cpSync(join(here, "test"), fresh, { recursive: true, filter: (path) => !path.includes("node_modules") && !/package(-lock)?\.json$/.test(path) });
-    for (const name of ["worker", "self-test"]) {
-        cpSync(join(here, "../../../examples", name), join(fresh, `example-${name}`), { recursive: true, filter: (path) => !/node_modules|\.dev\.vars/.test(path) });
+    writeFileSync(join(FRESH, "package.json"), JSON.stringify({ name: "fresh", private: true, type: "module", dependencies: { redlatch: `file:../${filename}` } }));
+    run("npm", ["install", "--offline", "--no-audit", "--no-fund", "--silent"], { cwd: FRESH });
+
+    // Programs in the project find the tests' packages one folder up, and the tests find its own.
+    const modules = join(NPM_TESTS, "node_modules");
+    link(modules, join(FRESH, "../node_modules"));
+    link(join(FRESH, "node_modules/redlatch"), join(modules, "redlatch"));
+    for (const name of EXAMPLES) {
+        const copy = join(FRESH, `example-${name}`);
+        cpSync(fromRoot(`examples/${name}`), copy, { recursive: true, filter: (path) => !/node_modules|\.dev\.vars/.test(path) });
+        link(copy, join(modules, `example-${name}`));
     }
-    writeFileSync(join(fresh, "package.json"), JSON.stringify({ name: "fresh", private: true, type: "module", dependencies: { redlatch: `file:../${filename}` } }));
-    run("npm", ["install", "--offline", "--no-audit", "--no-fund", "--silent"], { cwd: fresh });
+    writeFileSync(HASH_FILE, sources);
 }
 
 const args = process.argv.slice(2).filter((arg) => arg !== "--prepared");
 if (!process.argv.includes("--prepared")) prepare();
 if (args[0] === "--prepare") process.exit(0);
 
-const files = args.length > 0 ? args : readdirSync(fresh).filter((name) => name.endsWith(".test.js"));
+const isTest = (name) => name.endsWith(".test.js");
+const flags = args.filter((arg) => !isTest(arg));
+const files = (args.some(isTest) ? args : readdirSync(NPM_TESTS)).filter(isTest).map((file) => file.replace(/^.*\btest\//, ""));
 const tests = spawn(
     process.execPath,
-    ["--test", "--test-concurrency=1", "--test-force-exit", `--test-timeout=${MAX_TEST_MS}`, ...files],
+    ["--test", "--test-concurrency=1", "--test-force-exit", `--test-timeout=${MAX_TEST_MS}`, ...flags, ...files],
     // In a group of its own, so that whoever ends this ends every test with the servers that it
     // started.
-    { cwd: fresh, stdio: "inherit", detached: true },
+    { cwd: NPM_TESTS, stdio: "inherit", detached: true },
 );
 for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) process.on(signal, () => process.kill(-tests.pid, signal));
 tests.once("exit", (code) => process.exit(code ?? 1));

@@ -9,10 +9,12 @@ import {
     resp, upstash, webdis,
 } from "redlatch";
 import { createClient } from "redis";
-import { startRedis, taken, useServers } from "./lib/fleet.js";
-import { port, rejection, run, until } from "./lib/processes.js";
-import { listen, close, send, startUpstash, text } from "./lib/stub.js";
-import { block, useVirtualTime } from "./lib/time.js";
+import { startRedis, taken, useServers } from "../../../../tests/kit/fleet.js";
+import { port } from "../../../../tests/kit/ports.js";
+import { rejection, run, until } from "../../../../tests/kit/processes.js";
+import { listen, close, send, startUpstash, text } from "../../../../tests/kit/stub.js";
+import { block, useVirtualTime } from "../../../../tests/kit/time.js";
+import "./installed.js";
 
 useVirtualTime();
 
@@ -520,7 +522,7 @@ async function logOf(source) {
 suite("the end of a process", () => {
     const program = (rest) => logOf(`
         import { Redlatch } from "redlatch";
-        (await import("./lib/time.js")).useVirtualTime({ servers: false });
+        (await import("${import.meta.resolve("../../../../tests/kit/time.js")}")).useVirtualTime({ servers: false });
         // The last node never answers, and heeds no signal.
         let token, isSilent = false, onExtension = () => {};
         const answer = async ([command, text, value]) => {
@@ -584,7 +586,7 @@ suite("what the application throws when it is told something", () => {
     const program = (rest) => logOf(`
         import { Redlatch } from "redlatch";
         import Redlock from "redlatch/redlock";
-        (await import("./lib/time.js")).useVirtualTime({ servers: false });
+        (await import("${import.meta.resolve("../../../../tests/kit/time.js")}")).useVirtualTime({ servers: false });
         process.on("uncaughtException", ({ message }) => console.log("uncaught:", message));
         const raise = () => { throw new Error("of the application"); };
         const silence = () => new Promise(() => {});

@@ -5,8 +5,10 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Redis } from "ioredis";
 import { Redlatch, ioredis } from "redlatch";
 import DropIn from "redlatch/redlock";
-import { startRedis } from "./lib/fleet.js";
-import { port, run } from "./lib/processes.js";
+import { startRedis } from "../../../../tests/kit/fleet.js";
+import { port } from "../../../../tests/kit/ports.js";
+import { run } from "../../../../tests/kit/processes.js";
+import "./installed.js";
 
 const [TTL, WORK_MS] = [30_000, 10];
 const subjects = {

@@ -6,8 +6,10 @@
 import { build } from "esbuild";
 import { readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
-import { startFleet } from "./lib/fleet.js";
-import { ask, startWorkerd } from "./lib/worker.js";
+import { startFleet } from "../../../../tests/kit/fleet.js";
+import { ask, startWorkerd } from "../../../../tests/kit/worker.js";
+import { FRESH } from "../../../../tests/kit/paths.js";
+import "./installed.js";
 
 const ISOLATES = 15;
 const LATER_LOCKS = 10;
@@ -31,7 +33,7 @@ async function measure([imports, body]) {
         export default { async fetch(request, env, ctx) { const id = new URL(request.url).search; if (id) { ${body} } return new Response(); } };`;
     // As wrangler bundles: `keepNames` adds a call to each named function that is created.
     await build({
-        stdin: { contents, resolveDir: "." }, outfile: "bench-worker.js", bundle: true, keepNames: true,
+        absWorkingDir: FRESH, stdin: { contents, resolveDir: FRESH }, outfile: "bench-worker.js", bundle: true, keepNames: true,
         format: "esm", conditions: ["workerd"], external: ["*.wasm", "cloudflare:*", "node:*"], logLevel: "error",
     });
 

@@ -2,10 +2,12 @@
 // `just bench-npm edge`.
 import { writeFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
-import { startProvider } from "./example-worker/provider.js";
-import { startFleet } from "./lib/fleet.js";
-import { limitConnections } from "./lib/stub.js";
-import { startRustWorker, startWorkerd } from "./lib/worker.js";
+import { startProvider } from "example-worker/provider.js";
+import { startFleet } from "../../../../tests/kit/fleet.js";
+import { fromRoot } from "../../../../tests/kit/paths.js";
+import { limitConnections } from "../../../../tests/kit/stub.js";
+import { startRustWorker, startWorkerd } from "../../../../tests/kit/worker.js";
+import "./installed.js";
 
 const [DELAY_MS, WORK_MS, ROUNDS, CROWD] = [30, 20, 11, 50];
 const fleet = await startFleet(["stub", "stub", "stub"]);
@@ -48,7 +50,7 @@ writeFileSync("bench-worker.js", `
         },
     };`);
 const worker = await startWorkerd("bench-worker.js");
-const rust = await startRustWorker("../../worker-rs/module", fleet.config.nodes, { tokenUrl: provider.url });
+const rust = await startRustWorker(fromRoot("target/worker-rs/module"), fleet.config.nodes, { tokenUrl: provider.url });
 
 const median = (numbers) => numbers.toSorted((a, b) => a - b)[numbers.length >> 1];
 let locks = 0;

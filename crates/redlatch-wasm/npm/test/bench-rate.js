@@ -3,8 +3,9 @@
 import { Redlatch, ioredis } from "redlatch";
 import { connect } from "redlatch/connect";
 import Redlock from "redlock";
-import { startRedis } from "./lib/fleet.js";
-import { port } from "./lib/processes.js";
+import { startRedis } from "../../../../tests/kit/fleet.js";
+import { port } from "../../../../tests/kit/ports.js";
+import "./installed.js";
 
 const WARM_UP_LOCKS = 1500;
 

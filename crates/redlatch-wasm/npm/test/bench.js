@@ -1,12 +1,13 @@
-// Numbers of the package, printed and not asserted. Runs in the folder that scripts/test.js makes:
-// `just bench-npm`.
+// Numbers of the package, printed and not asserted: `just bench-npm`.
 import { execFileSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { setTimeout as sleep } from "node:timers/promises";
 import { build } from "esbuild";
 import { Redlatch, upstash, webdis } from "redlatch";
-import { startFleet } from "./lib/fleet.js";
+import { startFleet } from "../../../../tests/kit/fleet.js";
+import { FRESH } from "../../../../tests/kit/paths.js";
+import "./installed.js";
 
 /** On a busy machine a node may need longer to answer than nodes usually get. */
 const patient = { nodeTimeout: 1000 };
@@ -16,7 +17,7 @@ const print = (what, value) => console.log(`${what.padEnd(72)} ${value}`);
 
 async function bundle(contents, options = {}) {
     const { outputFiles } = await build({
-        stdin: { contents, resolveDir: "." }, bundle: true, minify: true, format: "esm", write: false, ...options,
+        absWorkingDir: FRESH, stdin: { contents, resolveDir: FRESH }, bundle: true, minify: true, format: "esm", write: false, ...options,
     });
     return gzip(outputFiles[0].contents);
 }

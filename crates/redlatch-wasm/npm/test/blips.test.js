@@ -3,17 +3,19 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { once as event } from "node:events";
-import net from "node:net";
 import { describe, test } from "node:test";
 import { setTimeout as sleepInRealTime } from "node:timers/promises";
 import { Redis } from "ioredis";
 import { Redlatch, ioredis, isDone, once, upstash } from "redlatch";
 import { connect } from "redlatch/connect";
-import { startRedis } from "./lib/fleet.js";
-import { CUTS, startCutter, startNetwork } from "./lib/network.js";
-import { port, start, until } from "./lib/processes.js";
-import { startUpstash } from "./lib/stub.js";
-import { useVirtualTime } from "./lib/time.js";
+import { startRedis } from "../../../../tests/kit/fleet.js";
+import { CUTS, Relay, startCutter, startRelay } from "../../../../tests/kit/network.js";
+import { CLI } from "../../../../tests/kit/paths.js";
+import { port } from "../../../../tests/kit/ports.js";
+import { start, until } from "../../../../tests/kit/processes.js";
+import { startUpstash } from "../../../../tests/kit/stub.js";
+import { useVirtualTime } from "../../../../tests/kit/time.js";
+import "./installed.js";
 
 useVirtualTime();
 
@@ -29,7 +31,7 @@ const blips = {
         return () => gateway.listen();
     },
     "a forgotten connection"({ gateway }) {
-        for (const socket of gateway.sockets) socket.isForgotten = true;
+        gateway.forget();
         return () => {};
     },
     async LOADING({ server }) {
@@ -86,7 +88,7 @@ const clients = {
                 "--wait=1m",
                 ...(isJob ? ["--once=1h", `${name}@1`] : [`--ttl=${ttl}ms`, name]),
             );
-            const child = start("../../debug/redlatch", [...args, "--", "sh", "-c", "echo; cat"], {
+            const child = start(CLI, [...args, "--", "sh", "-c", "echo; cat"], {
                 stdio: "pipe",
             });
 
@@ -110,7 +112,7 @@ describe("blips", { concurrency: true }, () => {
             const server = await startRedis(await port());
             t.after(server.close);
             const flags = `--config=/dev/null --node=redis://${HOST}:${server.port} --node-timeout=20s`;
-            const child = start("sh", ["-ec", script, "../../debug/redlatch", flags], {
+            const child = start("sh", ["-ec", script, CLI, flags], {
                 stdio: "pipe",
             });
             await event(child.stdout, "data");
@@ -177,7 +179,7 @@ describe("blips", { concurrency: true }, () => {
         test(`${kind}: a stall under steady load leaves no lock`, async (t) => {
             const server = await startRedis(await port());
             t.after(server.close);
-            const network = await startNetwork(t, server.port);
+            const network = await startRelay(t, server.port);
             const redlatch = await open(`redis://${HOST}:${network.port}`);
             t.after(redlatch.close);
 
@@ -227,8 +229,7 @@ describe("blips", { concurrency: true }, () => {
 
 async function play(server, client, begin, moment) {
     const name = `job-at-${moment}`;
-    const gateway = new Gateway(await port(), server.port, name);
-    await gateway.listen();
+    const gateway = await startGateway(server.port, name);
 
     let ended;
     const disturbNextCommand = () => {
@@ -266,42 +267,16 @@ async function play(server, client, begin, moment) {
     assert.equal(await isDone(new Redlatch([ioredis(server.client)]), name, 1), moment === "mark");
 }
 
-/** A proxy that can hold the next command of a lock until a disturbance has begun. */
-class Gateway {
-    sockets = new Set();
-    beforeCommand;
-    hasExited = false;
-    #listener;
-
-    constructor(port, serverPort, name) {
-        this.port = port;
-        this.#listener = net.createServer({ noDelay: true }, (client) => {
-            const server = net.connect({ host: HOST, port: serverPort, noDelay: true });
-            server.on("error", () => {}).pipe(client);
-            this.sockets.add(client.on("error", () => {}));
-            this.#forward(client, server, name)
-                .catch(() => {})
-                .finally(() => server.destroy());
-        });
-    }
-
-    listen() {
-        return event(this.#listener.listen(this.port, HOST), "listening");
-    }
-
-    close() {
-        this.#listener.close();
-        for (const socket of this.sockets) socket.destroy();
-    }
-
-    async #forward(client, server, name) {
-        for await (const bytes of client) {
-            const { beforeCommand } = this;
-            if (beforeCommand && bytes.includes(name)) {
-                this.beforeCommand = undefined;
-                await beforeCommand();
-            }
-            if (!client.destroyed && !client.isForgotten && !this.hasExited) server.write(bytes);
+/** A relay that can hold the next command of a lock until a disturbance has begun. */
+function startGateway(serverPort, name) {
+    const gateway = new Relay(serverPort, { beforeCommand: undefined, hasExited: false });
+    gateway.onRequest = async (bytes, route) => {
+        const { beforeCommand } = gateway;
+        if (beforeCommand && bytes.includes(name)) {
+            gateway.beforeCommand = undefined;
+            await beforeCommand();
         }
-    }
+        if (!route.wasReset && !gateway.hasExited) return bytes;
+    };
+    return gateway.listen();
 }

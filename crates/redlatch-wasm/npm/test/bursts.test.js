@@ -4,8 +4,9 @@ import crypto from "node:crypto";
 import { test } from "node:test";
 import { Redlatch, UnconfirmedError, ioredis } from "redlatch";
 import Redlock from "redlatch/redlock";
-import { useServers } from "./lib/fleet.js";
-import { run, until } from "./lib/processes.js";
+import { useServers } from "../../../../tests/kit/fleet.js";
+import { run, until } from "../../../../tests/kit/processes.js";
+import "./installed.js";
 
 const DAY = 86_400_000;
 

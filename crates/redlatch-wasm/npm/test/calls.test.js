@@ -3,8 +3,9 @@ import assert from "node:assert/strict";
 import { subscribe } from "node:diagnostics_channel";
 import { suite, test } from "node:test";
 import { ContendedError, LostError, NoQuorumError, Redlatch, ioredis, upstash, upstashFromEnv, webdis } from "redlatch";
-import { rejection } from "./lib/processes.js";
-import { useVirtualTime } from "./lib/time.js";
+import { rejection } from "../../../../tests/kit/processes.js";
+import { useVirtualTime } from "../../../../tests/kit/time.js";
+import "./installed.js";
 
 useVirtualTime();
 

@@ -1,7 +1,5 @@
 // Clients with the settings that applications give them.
 import assert from "node:assert/strict";
-import { writeFileSync } from "node:fs";
-import { join } from "node:path";
 import { after, test } from "node:test";
 import { Redis as Upstash } from "@upstash/redis";
 // In this order: both register their messages in protobufjs, where the later one wins.
@@ -17,10 +15,11 @@ import * as redis4 from "redis-4";
 import * as redis6 from "redis-6";
 import { ContendedError, Redlatch, Semaphore, bunRedis, glide, ioredis, nodeRedis, once, revoke } from "redlatch";
 import Redlock, { ExecutionError } from "redlatch/redlock";
-import { startCluster, useServers } from "./lib/fleet.js";
-import { folder, port, run, start, stop, until } from "./lib/processes.js";
-import { useVirtualTime } from "./lib/time.js";
-import { bun } from "./lib/tools.js";
+import { startCluster, startSentinel, useServers } from "../../../../tests/kit/fleet.js";
+import { run, until } from "../../../../tests/kit/processes.js";
+import { useVirtualTime } from "../../../../tests/kit/time.js";
+import { bun } from "../../../../tests/kit/tools.js";
+import "./installed.js";
 
 useVirtualTime();
 
@@ -28,13 +27,10 @@ const HOUR = 3_600_000;
 const patience = { nodeTimeout: 20_000 };
 const host = "127.0.0.1";
 const [server] = await useServers(1);
-const [sentinel, file] = [{ port: await port() }, join(folder(), "sentinel.conf")];
-writeFileSync(file, `bind ${host}\nport ${sentinel.port}\nsentinel monitor main ${host} ${server.port} 1\n`);
-sentinel.process = start("redis-server", [file, "--sentinel"]);
+const sentinel = await startSentinel({ main: server.port });
 const shards = await startCluster(2);
-await until("the sentinel is up", () => sentinel.process.log.includes("+monitor"));
 
-after(() => Promise.all([stop(sentinel.process), ...shards.map((shard) => shard.close())]));
+after(() => Promise.all([sentinel.close(), ...shards.map((shard) => shard.close())]));
 
 const single = (Kind, options) => () => new Kind({ host, port: server.port, ...options });
 const cluster = (Kind, options) => () => new Kind([{ host, port: shards[0].port }], options);

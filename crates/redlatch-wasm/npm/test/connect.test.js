@@ -2,18 +2,28 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
-import net from "node:net";
 import { beforeEach, test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { build } from "esbuild";
 import { ContendedError, InvalidRequestError, NoQuorumError, Redlatch, ioredis } from "redlatch";
 import { connect } from "redlatch/connect";
 import { FakeRedlatch } from "redlatch/testing";
-import { freed, startCluster, startRedis, taken, untilAll, useServers } from "./lib/fleet.js";
-import { serve, startNetwork } from "./lib/network.js";
-import { folder, port, rejection, run, start, stop, until } from "./lib/processes.js";
-import { block, freezeTime, useVirtualTime } from "./lib/time.js";
-import { bun, deno, otherNode } from "./lib/tools.js";
+import {
+    freed,
+    startCluster,
+    startRedis,
+    startSentinel,
+    taken,
+    untilAll,
+    useServers,
+} from "../../../../tests/kit/fleet.js";
+import { serve, startRelay } from "../../../../tests/kit/network.js";
+import { fromRoot } from "../../../../tests/kit/paths.js";
+import { port } from "../../../../tests/kit/ports.js";
+import { folder, rejection, run, until } from "../../../../tests/kit/processes.js";
+import { block, freezeTime, useVirtualTime } from "../../../../tests/kit/time.js";
+import { bun, deno, otherNode } from "../../../../tests/kit/tools.js";
+import "./installed.js";
 
 useVirtualTime({ servers: false });
 
@@ -48,7 +58,7 @@ async function open(t, addresses, options) {
 /** Returns a client that has taken a lock before, its network, and its connection in that. */
 async function openFar(t, scheme = "redis", options = {}) {
     const isTls = scheme === "rediss";
-    const network = await startNetwork(t, isTls ? tlsPort : server.port);
+    const network = await startRelay(t, isTls ? tlsPort : server.port);
     const all = { ...(isTls && { tls }), acceptOtherNodes: true, ...options };
     const redlatch = await open(t, `${scheme}://127.0.0.1:${network.port}`, all);
     await tryLock(redlatch);
@@ -57,11 +67,11 @@ async function openFar(t, scheme = "redis", options = {}) {
 
 test("addresses are read as the Rust client reads them", async () => {
     // From the source, because `connect` would go on to connect to them.
-    const entryPoints = ["../../../crates/redlatch-wasm/npm/src/connect/url.ts"];
-    await build({ entryPoints, bundle: true, format: "esm", outfile: "url.js" });
-    const { parseAddresses } = await import("./url.js");
+    const entryPoints = [fromRoot("crates/redlatch-wasm/npm/src/connect/url.ts")];
+    await build({ entryPoints, bundle: true, format: "esm", outfile: `${files}/url.mjs` });
+    const { parseAddresses } = await import(`${files}/url.mjs`);
 
-    const table = readFileSync("../../../tests/addresses.txt", "utf8");
+    const table = readFileSync(fromRoot("tests/addresses.txt"), "utf8");
     // Only Rust refuses the address of a REST API.
     const rows = table.match(/^(?!#|https:).+/gm).map((row) => row.split(" | "));
     const valid = rows.filter((row) => row.length > 2);
@@ -161,18 +171,11 @@ test("a refusal ends a call at once with its reason, and no command lands in dat
 });
 
 test("errors of TLS and of sentinels name the server and the remedy", async (t) => {
-    const [sentinel, dead] = [await port(), await port()];
-    const lines = [`port ${sentinel}`, "bind 127.0.0.1", "requirepass sesame"];
-    lines.push(
-        `sentinel monitor dead 127.0.0.1 ${dead} 2`,
-        `sentinel monitor main 127.0.0.1 ${server.port} 2`,
-    );
-    writeFileSync(`${files}/sentinel.conf`, lines.join("\n"));
-    const child = start("redis-server", [`${files}/sentinel.conf`, "--sentinel"]);
-    t.after(() => stop(child));
-    await until("the sentinel is up", () => child.log.includes("+monitor"));
+    const dead = await port();
+    const sentinel = await startSentinel({ dead, main: server.port }, ["requirepass sesame"]);
+    t.after(sentinel.close);
 
-    const sentinels = `redis+sentinel://127.0.0.1:${sentinel}`;
+    const sentinels = `redis+sentinel://127.0.0.1:${sentinel.port}`;
     const patient = { nodeTimeout: 60_000 };
     await tryLock(
         await open(t, `${sentinels},127.0.0.1:${dead}/main?sentinel_password=sesame`, patient),
@@ -274,12 +277,13 @@ test("a repeated release reports a loss, unless an earlier one may have run", as
     for (const mayHaveRun of [false, true]) {
         const { redlatch, network, route } = await openFar(t);
         const lock = await redlatch.acquire("a", HOUR);
-        route.losesAnswers = network.isRefusing = true;
+        route.losesAnswers = true;
+        network.refuse = (client) => client.resetAndDestroy();
         await (mayHaveRun ? Promise.race([lock.release(), freed([server], "a")]) : redis.del("a"));
 
         route.client.destroy();
         await sleep(50);
-        setTimeout(() => (network.isRefusing = false), 200);
+        setTimeout(() => (network.refuse = undefined), 200);
         await (mayHaveRun ? lock.release() : assert.rejects(lock.release(), { name: "LostError" }));
     }
 });
@@ -407,7 +411,7 @@ test("after minutes in a frozen process, one try is enough although the connecti
 });
 
 test("150 ms away over TLS, one try is enough, also after the server has closed the connection", async (t) => {
-    const network = await startNetwork(t, tlsPort);
+    const network = await startRelay(t, tlsPort);
     network.roundTrip = 150;
     await redis.script("FLUSH");
     const redlatch = await open(t, `rediss://127.0.0.1:${network.port}/1`, { tls });
@@ -463,12 +467,10 @@ test("a waiter is notified, and `close` ends its subscription", async (t) => {
 });
 
 test("replies that arrive byte by byte are put together", async (t) => {
-    const port = await serve(t, async (client) => {
-        const upstream = client.pipe(net.connect(server.port, "127.0.0.1"));
-        t.after(() => upstream.end());
-        for await (const bytes of upstream) {
+    const { port } = await startRelay(t, server.port, {
+        async onAnswer(bytes, { client }) {
             for (const byte of bytes) await setImmediate(client.write(Uint8Array.of(byte)));
-        }
+        },
     });
     await tryLock(await open(t, url({ port }), { nodeTimeout: 60_000, acceptOtherNodes: true }));
 });
@@ -506,7 +508,7 @@ test("a server that sends garbage only loses its vote", async (t) => {
 });
 
 test("`close` waits for a slow node, releases no lock, and refuses no later command", async (t) => {
-    const network = await startNetwork(t, server.port);
+    const network = await startRelay(t, server.port);
     const redlatch = await connect([network, ...others].map((it) => url(it)));
     const locks = [await redlatch.acquire("a", HOUR), await redlatch.acquire("b", HOUR)];
     await taken([server], "a", "b");

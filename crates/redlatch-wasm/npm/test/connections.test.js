@@ -2,7 +2,6 @@
 import assert from "node:assert/strict";
 import { EventEmitter, once } from "node:events";
 import { inspect } from "node:util";
-import net from "node:net";
 import { describe, test } from "node:test";
 import { GlideClient } from "@valkey/valkey-glide";
 import { Redis } from "ioredis";
@@ -11,10 +10,12 @@ import { Redis as Redis6 } from "ioredis-6";
 import { createClient } from "redis";
 import { Redlatch, adopt, announce, glide, handOver, ioredis, nodeRedis } from "redlatch";
 import Redlock from "redlatch/redlock";
-import { useServers } from "./lib/fleet.js";
-import { port, start, stop, until } from "./lib/processes.js";
-import { block, useVirtualTime } from "./lib/time.js";
-import { bun } from "./lib/tools.js";
+import { useServers } from "../../../../tests/kit/fleet.js";
+import { serve, startRelay } from "../../../../tests/kit/network.js";
+import { start, stop, until } from "../../../../tests/kit/processes.js";
+import { block, useVirtualTime } from "../../../../tests/kit/time.js";
+import { bun } from "../../../../tests/kit/tools.js";
+import { stored } from "./installed.js";
 
 useVirtualTime();
 
@@ -30,43 +31,22 @@ const [replica] = await useServers(1, ["--replicaof", "127.0.0.1", `${primary.po
 
 /** A load balancer. New connections lead to its `target`, and `forget` silences the others. */
 async function startBalancer(t, target = primary) {
-    const links = [];
-    const server = net.createServer((near) => {
-        const far = net.connect(balancer.target.port, "127.0.0.1");
-        const link = { near, isForgotten: false, gates: {} };
-        links.push(link);
-        for (const [from, to, way] of [[near, far, "request"], [far, near, "answer"]]) {
-            from.on("data", async (bytes) => (await link.gates[way], link.isForgotten || to.write(bytes)));
-            from.on("error", () => {}).on("close", () => to.destroy());
-        }
-    });
-    await once(server.listen(await port(), "127.0.0.1"), "listening");
-    t.after(() => {
-        server.close();
-        for (const { near } of links) near.destroy();
-    });
-    const balancer = {
-        target,
-        port: server.address().port,
-        accepted: () => links.length,
-        open: () => links.filter(({ near }) => !near.destroyed).length,
+    const relay = await startRelay(t, target.port);
+    const { routes } = relay;
+    return Object.assign(relay, {
+        accepted: () => routes.length,
+        open: () => routes.filter(({ client }) => !client.destroyed).length,
         /** Holds back one direction of the first connection, as a lost packet does. */
-        delay(way) {
-            return (links[0].gates[way] = sleep(LATE_MS));
-        },
+        delay: (way) => routes[0].hold(way, sleep(LATE_MS)),
         /** Tells the first client to change its connection, as a managed service does. */
         announceMaintenance() {
-            const address = `127.0.0.1:${balancer.port}`;
-            links[0].near.write(`>4\r\n$6\r\nMOVING\r\n:1\r\n:15\r\n$${address.length}\r\n${address}\r\n`);
+            const address = `127.0.0.1:${relay.port}`;
+            routes[0].client.write(`>4\r\n$6\r\nMOVING\r\n:1\r\n:15\r\n$${address.length}\r\n${address}\r\n`);
         },
         loseAnswers() {
-            links.at(-1).gates.answer = new Promise(() => {});
+            routes.at(-1).losesAnswers = true;
         },
-        forget() {
-            for (const link of links) link.isForgotten = true;
-        },
-    };
-    return balancer;
+    });
 }
 
 async function connect(t, { port }, options = {}, Kind = Redis) {
@@ -105,7 +85,7 @@ for (const [version, Kind, options] of versions) {
     test(`ioredis ${version} leaves a former primary`, async (t) => {
         const balancer = await startBalancer(t, replica);
         const redlatch = new Redlatch([ioredis(await connect(t, balancer, options, Kind))]);
-        balancer.target = primary;
+        balancer.target = primary.port;
         await (await redlatch.acquire(t.name, DAY, patience)).release();
     });
 
@@ -308,7 +288,7 @@ const adapters = {
         return [glide(redis, configuration), (...args) => redis.customCommand(args)];
     },
     async Bun(t, { port }) {
-        const child = start(bun(), ["programs/bun-client.js", `redis://127.0.0.1:${port}`], { stdio: ["ignore", "pipe", "inherit", "ipc"] });
+        const child = start(bun(), [stored("bun-client.js"), `redis://127.0.0.1:${port}`], { stdio: ["ignore", "pipe", "inherit", "ipc"] });
         t.after(() => stop(child));
         const [[{ node }], calls] = [await once(child, "message"), []];
         child.on("message", ({ id, reply, error }) => (error ? calls[id].reject(new Error(error)) : calls[id].resolve(reply)));
@@ -395,11 +375,9 @@ test("errors name the node, the holder and a refused login, and show no password
 });
 
 test("the last words of a server are quoted, and are no refused login", async (t) => {
-    const server = net.createServer((socket) => socket.on("error", () => {}).resume().end("-ERR max number of clients reached\r\n"));
-    await once(server.listen(await port(), "127.0.0.1"), "listening");
-    t.after(() => server.close());
+    const port = await serve(t, (socket) => socket.resume().end("-ERR max number of clients reached\r\n"));
     for (const password of [undefined, "sesame"]) {
-        const redis = new Redis({ port: server.address().port, host: "127.0.0.1", password, retryStrategy: () => DAY }).on("error", () => {});
+        const redis = new Redis({ port, host: "127.0.0.1", password, retryStrategy: () => DAY }).on("error", () => {});
         t.after(() => redis.disconnect());
         const redlatch = new Redlatch([ioredis(redis)], patience);
         await new Promise((resolve) => redis.once("close", resolve));

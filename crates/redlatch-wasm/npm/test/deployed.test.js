@@ -2,13 +2,14 @@
 // the clock never passes the next timer. `just test-sockets` runs the same tests with edge Rust.
 import assert from "node:assert/strict";
 import { after, describe, test } from "node:test";
-import { useServers } from "./lib/fleet.js";
-import { startNetwork } from "./lib/network.js";
-import { until } from "./lib/processes.js";
-import { close, listen, startUpstash } from "./lib/stub.js";
-import { ask, startDeployed, startWorkerd } from "./lib/worker.js";
+import { useServers } from "../../../../tests/kit/fleet.js";
+import { startRelay } from "../../../../tests/kit/network.js";
+import { until } from "../../../../tests/kit/processes.js";
+import { close, listen, startUpstash } from "../../../../tests/kit/stub.js";
+import { ask, startDeployed, startWorkerd } from "../../../../tests/kit/worker.js";
+import { stored } from "./installed.js";
 
-const PROGRAM = process.env.REDLATCH_RUST_WORKER ?? "programs/connect-worker.js";
+const PROGRAM = process.env.REDLATCH_RUST_WORKER ?? stored("connect-worker.js");
 /** Only a hang takes as long. */
 const HANG_MS = 120_000;
 
@@ -25,7 +26,7 @@ const WAYS = {
 
 test("a late timer of 1.9 ms advances the deployed clock by 1 ms, and the local one by more", async (t) => {
     async function afterTenTimers(start) {
-        const worker = await start("programs/clock-worker.js");
+        const worker = await start(stored("clock-worker.js"));
         t.after(worker.close);
         return (await ask(worker.url)).json();
     }
@@ -105,7 +106,7 @@ describe("with the deployed clock", { concurrency: true, timeout: HANG_MS }, () 
 
 /** Starts a Worker for one test, so it delays no other. `lock` asks it, and does its `work`. */
 async function setUp(t, { target, address } = WAYS["in database 0"]) {
-    const [worker, network] = await Promise.all([startDeployed(PROGRAM), startNetwork(t, target)]);
+    const [worker, network] = await Promise.all([startDeployed(PROGRAM), startRelay(t, target)]);
     t.after(worker.close);
 
     async function lock(input, work = async () => {}) {

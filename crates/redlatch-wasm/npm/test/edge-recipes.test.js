@@ -4,12 +4,14 @@ import { once } from "node:events";
 import { readFileSync, writeFileSync } from "node:fs";
 import { get } from "node:http";
 import { after, afterEach, test } from "node:test";
-import { useServers } from "./lib/fleet.js";
-import { until } from "./lib/processes.js";
-import { close, listen, startUpstash, text } from "./lib/stub.js";
-import { ask, startMiniflare } from "./lib/worker.js";
+import { useServers } from "../../../../tests/kit/fleet.js";
+import { fromRoot } from "../../../../tests/kit/paths.js";
+import { until } from "../../../../tests/kit/processes.js";
+import { close, listen, startUpstash, text } from "../../../../tests/kit/stub.js";
+import { ask, startMiniflare } from "../../../../tests/kit/worker.js";
+import "./installed.js";
 
-const page = readFileSync("../../../docs/edge.md", "utf8");
+const page = readFileSync(fromRoot("docs/edge.md"), "utf8");
 const codeAfter = (words) => /```js\n([^]*?)```/.exec(page.split(words)[1])[1];
 
 const program = `

@@ -8,15 +8,16 @@ import { Redis } from "@upstash/redis";
 import { AcquireError, ContendedError, InvalidRequestError, LostError, NoQuorumError, Redlatch, Semaphore, adopt, handOver, isDone, once, upstash, upstashFromEnv } from "redlatch";
 import Redlock from "redlatch/redlock";
 import { FakeRedlatch } from "redlatch/testing";
-import { freed, startFleet } from "./lib/fleet.js";
-import { run, until } from "./lib/processes.js";
-import { limitConnections } from "./lib/stub.js";
-import { block, freezeTime, useVirtualTime } from "./lib/time.js";
-import { ask, startWorkerd } from "./lib/worker.js";
+import { freed, startFleet } from "../../../../tests/kit/fleet.js";
+import { CLI } from "../../../../tests/kit/paths.js";
+import { run, until } from "../../../../tests/kit/processes.js";
+import { limitConnections } from "../../../../tests/kit/stub.js";
+import { block, dropTimers, freezeTime, useVirtualTime } from "../../../../tests/kit/time.js";
+import { ask, startWorkerd } from "../../../../tests/kit/worker.js";
+import "./installed.js";
 
 useVirtualTime();
 
-const cli = process.env.REDLATCH_CLI ?? "../../debug/redlatch";
 const [MINUTE, DAY] = [60_000, 86_400_000];
 /** Longer than any test takes. A call that waits for a hung node does not end. */
 const patience = { nodeTimeout: DAY };
@@ -35,7 +36,7 @@ before(async () => {
 });
 
 afterEach(() => link([0, 1, 2], undefined));
-after(() => fleet?.close());
+after(() => fleet?.close().then(dropTimers));
 
 const client = (more) => new Redlatch(access.map((node) => upstash({ ...node, ...more })));
 const link = (nodes, before) => nodes.map((node) => (fleet.nodes[node].stub.link.before = before));
@@ -426,12 +427,12 @@ describe("a lease", () => {
     test("goes to the command and comes from it, in both forms", async () => {
         const name = "deploy 100% é=";
         for (const flags of [[], ["--json"]]) {
-            const acquired = await run(cli, ["acquire", "--ttl", "10m", "--node-timeout", "1m", ...flags, name], { env: env() });
+            const acquired = await run(CLI, ["acquire", "--ttl", "10m", "--node-timeout", "1m", ...flags, name], { env: env() });
             const lock = await adopt(client(), `\ufeff${acquired.out}\r\n`, patience);
             assert.deepEqual(lock.resources, [name]);
             await lock.extend();
             writeFileSync("lease.json", JSON.stringify(handOver(lock)));
-            const { code, log } = await run(cli, ["release", "--node-timeout", "1m", "--lease-file", "lease.json"], { env: env() });
+            const { code, log } = await run(CLI, ["release", "--node-timeout", "1m", "--lease-file", "lease.json"], { env: env() });
             assert.equal(code, 0, log);
         }
     });

@@ -2,9 +2,11 @@
 import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
 import { after, before, test } from "node:test";
-import { freed, startFleet } from "./lib/fleet.js";
-import { until } from "./lib/processes.js";
-import { ask, startMiniflare, startWorkerd } from "./lib/worker.js";
+import { freed, startFleet } from "../../../../tests/kit/fleet.js";
+import { fromRoot } from "../../../../tests/kit/paths.js";
+import { until } from "../../../../tests/kit/processes.js";
+import { ask, startMiniflare, startWorkerd } from "../../../../tests/kit/worker.js";
+import "./installed.js";
 
 const HOUR = 3_600_000;
 let fleet;
@@ -81,7 +83,7 @@ test("the recipe consumes a queue of the runtime", async (t) => {
 });
 
 test("the page shows the code of the recipe", () => {
-    const [, section] = readFileSync("../../../docs/recipes.md", "utf8").split("## Webhooks");
+    const [, section] = readFileSync(fromRoot("docs/recipes.md"), "utf8").split("## Webhooks");
     const [, code] = section.split(/```(?:js)?\n/);
     assert.ok(readFileSync("example-worker/events.js", "utf8").includes(code), "copy it from examples/worker/events.js");
 });

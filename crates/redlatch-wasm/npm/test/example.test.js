@@ -1,19 +1,18 @@
 // The example worker, as a person sees it.
 import assert from "node:assert/strict";
-import { existsSync } from "node:fs";
 import { delimiter, dirname } from "node:path";
 import { after, before, test } from "node:test";
 import { chromium as playwright } from "playwright-core";
-import { testRefresh } from "./lib/refresh.js";
-import { chromium, webdis } from "./lib/tools.js";
+import { testRefresh } from "../../../../tests/kit/refresh.js";
+import { chromium, webdis } from "../../../../tests/kit/tools.js";
+import "./installed.js";
 
 let example;
 let browser;
 
 before(async () => {
-    assert.ok(existsSync("example-worker/start.js"), "scripts/test.js puts the example here");
     process.env.PATH = `${dirname(webdis())}${delimiter}${process.env.PATH}`;
-    const { startExample } = await import("./example-worker/start.js");
+    const { startExample } = await import("example-worker/start.js");
     example = await startExample({ seconds: 3600 });
     browser = await playwright.launch({ executablePath: chromium(), args: ["--no-sandbox", "--disable-gpu"] });
 });

@@ -10,9 +10,10 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import { inspect, isDeepStrictEqual } from "node:util";
 import * as api from "redlatch";
 import { FakeRedlatch } from "redlatch/testing";
-import { firstSeed, howToRepeat } from "../../../tests/simulation/seed.js";
-import { useServers } from "./lib/fleet.js";
-import { freezeTime, serverEnvironment, useVirtualTime } from "./lib/time.js";
+import { firstSeed, howToRepeat } from "../../../../tests/simulation/seed.js";
+import { useServers } from "../../../../tests/kit/fleet.js";
+import { freezeTime, serverEnvironment, useVirtualTime } from "../../../../tests/kit/time.js";
+import "./installed.js";
 
 const SEQUENCES = 40;
 const STEPS = 60;

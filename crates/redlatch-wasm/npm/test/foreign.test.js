@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { NodeError, resp, upstash, webdis } from "redlatch";
+import "./installed.js";
 
 /** `FUZZ_ROUNDS=1000000` looks for longer. */
 const ROUNDS = Number(process.env.FUZZ_ROUNDS ?? 3000);

@@ -1,8 +1,9 @@
 // A server that closes an idle connection can lose a request, and a test would fail by chance.
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { startProvider } from "./example-worker/provider.js";
-import { startFleet } from "./lib/fleet.js";
+import { startProvider } from "example-worker/provider.js";
+import { startFleet } from "../../../../tests/kit/fleet.js";
+import "./installed.js";
 
 test("neither the proxies in Node nor the token server have a timeout for idle connections", async (t) => {
     const [fleet, provider] = await Promise.all([startFleet(["stub", "peer"]), startProvider()]);

@@ -3,7 +3,6 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { readFileSync, readdirSync } from "node:fs";
 import { connect } from "node:net";
-import { resolve } from "node:path";
 import { Duplex } from "node:stream";
 import { after, before, beforeEach, test } from "node:test";
 import { GlideClient } from "@valkey/valkey-glide";
@@ -11,9 +10,11 @@ import { Cluster, Redis } from "ioredis";
 import { RESP_TYPES, createClient, createCluster } from "redis";
 import { Redlatch, bunRedis, glide, ioredis, nodeRedis, resp, upstash } from "redlatch";
 import Redlock from "redlatch/redlock";
-import { freed, startFleet, taken } from "./lib/fleet.js";
-import { run, until } from "./lib/processes.js";
-import { useVirtualTime } from "./lib/time.js";
+import { freed, startFleet, taken } from "../../../../tests/kit/fleet.js";
+import { CLI, fromRoot } from "../../../../tests/kit/paths.js";
+import { run, until } from "../../../../tests/kit/processes.js";
+import { useVirtualTime } from "../../../../tests/kit/time.js";
+import "./installed.js";
 
 useVirtualTime();
 
@@ -37,7 +38,7 @@ const redis = (node) => fleet.nodes[node].redis.client;
 const closed = (client, method) => (closers.push(() => client[method]()), client);
 const io = (node, options) => closed(new Redis({ host, port: portOf(node), ...options }), "disconnect");
 const command = (nodes, ...args) =>
-    run(resolve("../../debug/redlatch"), [args[0], "--node-timeout=20s", ...nodes.map((node) => `--node=redis://${host}:${portOf(node)}`), ...args.slice(1)]);
+    run(CLI, [args[0], "--node-timeout=20s", ...nodes.map((node) => `--node=redis://${host}:${portOf(node)}`), ...args.slice(1)]);
 
 /** The labels are the same for all lists. */
 const kinds = {
@@ -209,8 +210,7 @@ test("independent servers are not refused behind one proxy, or one that repeats 
     for (const [index, nodes] of [proxied, repeated, anonymous].entries()) await new Redlatch(nodes).acquire(`job${index}`, 60_000, patience);
 });
 
-// The tests run in target/npm/fresh.
-const released = resolve("../../../crates/redlatch-core/src/wire/lua/released");
+const released = fromRoot("crates/redlatch-core/src/wire/lua/released");
 for (const releases of [["today"], ["45a02a2"], ["45a02a2", "7a7df3d"], []]) {
     const outcome = releases.length > 0 ? `locks with the scripts of ${releases.at(-1)}` : "is told to load the scripts";
     test(`a user without the right to EVAL ${outcome}`, async () => {

@@ -1,20 +1,20 @@
 // The manual's advice that is no whole program, read from its pages and run on a real server.
 import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
-import { resolve } from "node:path";
 import { test } from "node:test";
 import { transform } from "esbuild";
 import { Redis } from "ioredis";
 import { connect } from "redlatch/connect";
-import { useServers } from "./lib/fleet.js";
-import { run } from "./lib/processes.js";
+import { useServers } from "../../../../tests/kit/fleet.js";
+import { CLI, fromRoot } from "../../../../tests/kit/paths.js";
+import { run } from "../../../../tests/kit/processes.js";
+import "./installed.js";
 
-const cli = resolve(process.env.REDLATCH_CLI ?? "../../debug/redlatch");
 const [server] = await useServers(1);
 const url = `redis://127.0.0.1:${server.port}`;
 const env = { ...process.env, REDIS_URL: url, REDLATCH_NODES: url };
 
-const read = (page) => readFileSync(`../../../docs/${page}.md`, "utf8");
+const read = (page) => readFileSync(fromRoot(`docs/${page}.md`), "utf8");
 
 function blocks(page, language) {
     const [, ...rests] = read(page).split(`\`\`\`${language}\n`);
@@ -23,7 +23,7 @@ function blocks(page, language) {
 
 async function shell(script, expected = 0) {
     const patient = 'redlatch() { verb=$1; shift; "$0" "$verb" --node-timeout 9s "$@"; }';
-    const { code, out, log } = await run("sh", ["-ec", `${patient}\n${script}`, cli], { env });
+    const { code, out, log } = await run("sh", ["-ec", `${patient}\n${script}`, CLI], { env });
     assert.equal(code, expected, log);
     return out;
 }
@@ -101,7 +101,7 @@ test("with a restart guard, the cron line needs the flag that its page names", a
 test("the cron lines for short periods skip an overlap in silence", async () => {
     const lines = read("quick-start").match(/(?<=^\*\/5 .*? \$HOME\/.cargo\/bin\/).*(?= -- )/gm);
     const scripts = lines.map((line) =>
-        line.replace("$HOME/.cargo/bin/redlatch", `${cli}`).replace(" -- ", " --keep-nodes -- "),
+        line.replace("$HOME/.cargo/bin/redlatch", `${CLI}`).replace(" -- ", " --keep-nodes -- "),
     );
     assert.equal(scripts.length, 2);
 

@@ -3,12 +3,14 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
-import net from "node:net";
-import { describe, test } from "node:test";
+import { after, describe, test } from "node:test";
 import { connect } from "redlatch/connect";
-import { useServers } from "./lib/fleet.js";
-import { serve } from "./lib/network.js";
-import { folder, port, run, start, until } from "./lib/processes.js";
+import { startSentinel, useServers } from "../../../../tests/kit/fleet.js";
+import { serve, startRelay } from "../../../../tests/kit/network.js";
+import { CLI } from "../../../../tests/kit/paths.js";
+import { port } from "../../../../tests/kit/ports.js";
+import { folder, run } from "../../../../tests/kit/processes.js";
+import "./installed.js";
 
 const HOST = "127.0.0.1";
 const files = folder();
@@ -38,22 +40,11 @@ const [open, guarded, full, old] = await useServers(4);
 await guarded.client.config("SET", "requirepass", "sesame");
 await full.client.config("SET", "maxmemory", "1");
 
-const sentinel = await port();
-writeFileSync(
-    `${files}/sentinel`,
-    `port ${sentinel}\nbind ${HOST}\nsentinel monitor main ${HOST} ${open.port} 2`,
-);
-const watching = start("redis-server", [`${files}/sentinel`, "--sentinel"]);
-await until("the sentinel is up", () => watching.log.includes("+monitor"));
+const { port: sentinel, close } = await startSentinel({ main: open.port });
+after(close);
 
 const silent = (t) => serve(t, () => {});
-/** Forwards connections with these options of `net.connect`, and changes the requests. */
-const proxy = (t, options, change = (text) => text) =>
-    serve(t, (client) => {
-        const server = net.connect({ host: HOST, ...options }).on("error", () => {});
-        client.on("data", (bytes) => server.write(change(`${bytes}`)));
-        server.unref().pipe(client);
-    });
+const proxy = async (t, server, settings) => (await startRelay(t, server.port, settings)).port;
 
 /** Each has an address and options, the error of both clients, and what else the command says. */
 const mistakes = {
@@ -120,7 +111,7 @@ const mistakes = {
         error: /correct the user and the password/,
     }),
     "protected mode": async (t) => ({
-        address: `redis://${HOST}:${await proxy(t, { port: open.port, localAddress: "127.0.0.2" })}/2`,
+        address: `redis://${HOST}:${await proxy(t, open, { localAddress: "127.0.0.2" })}/2`,
         error: /protected mode.*give the server a password/,
     }),
     "a sentinel's address": () => ({
@@ -151,7 +142,7 @@ const mistakes = {
     }),
     // A server that does not know PXAT stands in for it. The wait would outlast the test.
     "Redis 6.0": async (t) => ({
-        address: `redis://${HOST}:${await proxy(t, { port: old.port }, (it) => it.replaceAll("PXAT", "PXAX"))}`,
+        address: `redis://${HOST}:${await proxy(t, old, { onRequest: (it) => it.toString().replaceAll("PXAT", "PXAX") })}`,
         wait: 3_600_000,
         error: /Redis 6.2 or later.*plain dialect/,
         remedy: { options: { plain: true }, flags: ["--plain"] },
@@ -196,7 +187,7 @@ async function lockInNode(name, { address, options, wait = 0 }) {
 async function lockInShell(name, { address, authority = "ca", wait = 0, flags = [] }) {
     const env = { REDLATCH_NODES: address, SSL_CERT_FILE: `${files}/${authority}` };
     const args = ["run", "--config=/dev/null", "--node-timeout=5s", `--wait=${wait}ms`, ...flags];
-    const { code, log } = await run("../../debug/redlatch", [...args, name, "--", "/bin/true"], {
+    const { code, log } = await run(CLI, [...args, name, "--", "/bin/true"], {
         env,
     });
     return code === 0 ? "locked" : log.trim().split("\n").at(-1);

@@ -7,14 +7,15 @@ import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { Redlatch, ioredis } from "redlatch";
 import NodeRedlock from "redlock";
-import { startFleet } from "./lib/fleet.js";
-import { folder, run } from "./lib/processes.js";
-import { useVirtualTime } from "./lib/time.js";
+import { startFleet } from "../../../../tests/kit/fleet.js";
+import { CLI } from "../../../../tests/kit/paths.js";
+import { folder, run } from "../../../../tests/kit/processes.js";
+import { useVirtualTime } from "../../../../tests/kit/time.js";
 import { Stage } from "./programs/scenario.js";
+import "./installed.js";
 
 useVirtualTime();
 
-const cli = process.env.REDLATCH_CLI ?? "../../debug/redlatch";
 const resource = "shared by all";
 const rounds = 4;
 const patience = { nodeTimeout: 20_000 };
@@ -22,14 +23,14 @@ let fleet;
 let clients;
 
 before(async () => {
-    if (!existsSync(cli)) throw new Error(`the command redlatch is not there: cargo build -p redlatch-cli`);
+    if (!existsSync(CLI)) throw new Error(`the command redlatch is not there: cargo build -p redlatch-cli`);
     fleet = await startFleet(["webdis", "stub", "peer"]);
     clients = fleet.servers.map((server) => server.connect());
 });
 
 after(() => fleet?.close());
 
-const native = (command, ...args) => run(cli, [command, "--node-timeout=20s", ...args], {
+const native = (command, ...args) => run(CLI, [command, "--node-timeout=20s", ...args], {
     env: { ...process.env, REDLATCH_NODES: fleet.config.redis.map((port) => `redis://127.0.0.1:${port}`).join(",") },
 });
 

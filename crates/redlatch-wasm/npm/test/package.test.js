@@ -11,8 +11,11 @@ import { gzipSync, inflateRawSync } from "node:zlib";
 import { checkPackage, createPackageFromTarballData } from "@arethetypeswrong/core";
 import { build, transformSync } from "esbuild";
 import { publint } from "publint";
-import { startRedis } from "./lib/fleet.js";
-import { folder, port, run } from "./lib/processes.js";
+import { startRedis } from "../../../../tests/kit/fleet.js";
+import { FRESH } from "../../../../tests/kit/paths.js";
+import { port } from "../../../../tests/kit/ports.js";
+import { folder, run } from "../../../../tests/kit/processes.js";
+import { stored } from "./installed.js";
 
 const root = "node_modules/redlatch";
 const require = createRequire(import.meta.url);
@@ -21,11 +24,17 @@ const source = (name) => readFileSync(join(root, "dist", name), "utf8");
 
 async function bundle(contents, options = {}) {
     const { outputFiles } = await build({
-        stdin: { contents, resolveDir: "." }, bundle: true, minify: true, format: "esm", write: false, logLevel: "error",
+        absWorkingDir: FRESH, stdin: { contents, resolveDir: FRESH }, bundle: true, minify: true, format: "esm", write: false, logLevel: "error",
         ...options,
     });
     return outputFiles[0].text;
 }
+
+test("each test file makes sure that the package is current", () => {
+    const files = readdirSync(import.meta.dirname).filter((name) => name.endsWith(".test.js"));
+    const unsure = files.filter((name) => !readFileSync(join(import.meta.dirname, name), "utf8").includes('"./installed.js";'));
+    assert.deepEqual([files.length > 30, unsure], [true, []]);
+});
 
 test("publint has nothing to say", async () => {
     const { messages } = await publint({ pkgDir: root, strict: true });
@@ -137,7 +146,7 @@ test("a bundle without the condition `node` has one copy, and opens sockets", as
 test("copies for Node work together, and a job refuses the client of any other copy", async () => {
     const copyOf = async (name, platform) => {
         writeFileSync(`${name}.mjs`, await bundle('export * from "redlatch"; export * from "redlatch/testing"', { platform }));
-        return import(`./${name}.mjs`);
+        return import(`${FRESH}/${name}.mjs`);
     };
     const [installed, bundled] = [await import("redlatch"), await copyOf("node-copy", "node")];
     assert.deepEqual(Object.keys(installed).filter((name) => installed[name] !== bundled[name]), []);
@@ -259,7 +268,7 @@ for (const [resolution, module] of [["nodenext", "nodenext"], ["bundler", "esnex
                     strict: true, exactOptionalPropertyTypes: true, skipLibCheck: false, noEmit: true, target: "es2022",
                     module, moduleResolution: resolution, lib, types: [],
                 },
-                files: [lib.includes("dom") ? "programs/types.ts" : "programs/types-alone.ts"],
+                files: [lib.includes("dom") ? stored("types.ts") : stored("types-alone.ts")],
             }));
             const tsc = join(require.resolve("typescript/package.json"), "../bin/tsc");
             const { code, log } = await run(process.execPath, [tsc, "--project", `${name}.json`]);
@@ -275,7 +284,7 @@ test("the types fit the oldest and the newest version of each Redis client, and 
             strict: true, skipLibCheck: true, noEmit: true, target: "es2022", module: "nodenext", lib: ["es2023", "esnext.disposable"],
             types: ["node"], typeRoots: [join(require.resolve("@types/node/package.json"), "../..")],
         },
-        files: ["programs/types-clients.ts"],
+        files: [stored("types-clients.ts")],
     }));
     const tsc = join(require.resolve("typescript/package.json"), "../bin/tsc");
     const { code, log } = await run(process.execPath, [tsc, "--project", "types.clients.json"]);
@@ -286,7 +295,7 @@ test("the types fit those of Cloudflare Workers", async () => {
     const tsc = join(require.resolve("typescript/package.json"), "../bin/tsc");
     const options = "--strict --noEmit --lib es2022 --target es2022 --module nodenext".split(" ");
     const types = ["--skipLibCheck", "--types", "@cloudflare/workers-types"];
-    const { code, log } = await run(process.execPath, [tsc, ...options, ...types, "programs/types.ts"]);
+    const { code, log } = await run(process.execPath, [tsc, ...options, ...types, stored("types.ts")]);
     assert.equal(code, 0, log);
 });
 

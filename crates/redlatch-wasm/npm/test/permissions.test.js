@@ -1,22 +1,28 @@
 // Each row of docs/permissions.md, on a real server, with a key prefix and a database.
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFileSync, writeFileSync } from "node:fs";
-import { join, resolve } from "node:path";
+import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import Redis4 from "ioredis-4";
 import { createClient } from "redis";
 import { Redlatch, Semaphore, announce, holder, ioredis, nodeRedis, runOnce } from "redlatch";
-import { startCluster, startRedis, useServers } from "./lib/fleet.js";
-import { folder, port, run, start, stop, until } from "./lib/processes.js";
+import {
+    startCluster,
+    startRedis,
+    startSentinel,
+    useServers,
+} from "../../../../tests/kit/fleet.js";
+import { CLI, fromRoot } from "../../../../tests/kit/paths.js";
+import { port } from "../../../../tests/kit/ports.js";
+import { run, until } from "../../../../tests/kit/processes.js";
+import "./installed.js";
 
-const cli = process.env.REDLATCH_CLI ?? "../../debug/redlatch";
 const PREFIX = "job:";
 const DATABASE = 2;
 const TTL = 600_000;
 const patience = { nodeTimeout: 60_000, wait: 120_000 };
 
-const page = readFileSync("../../../docs/permissions.md", "utf8");
+const page = readFileSync(fromRoot("docs/permissions.md"), "utf8");
 // tests/failovers uses the rights on sentinels.
 const [ofServers] = page.split("## Sentinels");
 const rows = [...ofServers.matchAll(/^\| (.*?) \| (`.*) \|$/gm)].map(([, use, cell]) => {
@@ -93,15 +99,14 @@ const uses = {
     },
     "a primary behind Sentinel": {
         async check(user, t) {
-            const config = join(folder(), "sentinel.conf");
-            const at = await port();
-            const monitor = `sentinel monitor locks 127.0.0.1 ${user.server.port} 2`;
-            writeFileSync(config, `bind 127.0.0.1\nport ${at}\n${monitor}\n`);
-            const sentinel = start("redis-server", [config, "--sentinel"]);
-            t.after(() => stop(sentinel));
-            await until("the sentinel runs", () => sentinel.log.includes("+monitor"));
+            const sentinel = await startSentinel({ locks: user.server.port });
+            t.after(sentinel.close);
 
-            await lockInShell(user, [], `redis+sentinel://${login(at)}/locks/${DATABASE}`);
+            await lockInShell(
+                user,
+                [],
+                `redis+sentinel://${login(sentinel.port)}/locks/${DATABASE}`,
+            );
             await user.ran("role");
         },
     },
@@ -196,7 +201,7 @@ function withoutScripts(kind) {
     return {
         base: ["a database"],
         server: async () =>
-            startRedis(await port(), [], resolve(`../../servers/${kind}/${kind}-server`)),
+            startRedis(await port(), [], fromRoot(`target/servers/${kind}/${kind}-server`)),
         check: (user) => lockInShell(user, ["--plain"]),
     };
 }
@@ -236,7 +241,7 @@ async function createUser(t, server, rights, db = DATABASE) {
         },
         async command(args, { node = url, input, codes = [0] } = {}) {
             const flags = [`--node=${node}`, `--key-prefix=${PREFIX}`, "--node-timeout=60s"];
-            const piped = ["-c", 'echo "$0" | "$@"', input ?? "", cli, ...args, ...flags];
+            const piped = ["-c", 'echo "$0" | "$@"', input ?? "", CLI, ...args, ...flags];
             const { code, out, log } = await run("sh", piped);
             assert.ok(codes.includes(code), log);
             return out.trim();

@@ -8,10 +8,12 @@ import { checkServerIdentity } from "node:tls";
 import { Cluster } from "ioredis";
 import { Redlatch, ioredis } from "redlatch";
 import { connect } from "redlatch/connect";
-import { startCluster, useServers } from "./lib/fleet.js";
-import { folder, port, run, until } from "./lib/processes.js";
+import { startCluster, useServers } from "../../../../tests/kit/fleet.js";
+import { CLI, fromRoot } from "../../../../tests/kit/paths.js";
+import { port } from "../../../../tests/kit/ports.js";
+import { folder, run, until } from "../../../../tests/kit/processes.js";
+import "./installed.js";
 
-const cli = process.env.REDLATCH_CLI ?? "../../debug/redlatch";
 const HOST = "localhost";
 const IP = "127.0.0.1";
 const USER = "locker";
@@ -20,7 +22,7 @@ const PASSWORD = "se/sa+me=";
 const TTL = 600_000;
 const patience = { nodeTimeout: 60_000, wait: 120_000 };
 
-const read = (page) => readFileSync(`../../../docs/${page}`, "utf8");
+const read = (page) => readFileSync(fromRoot(`docs/${page}`), "utf8");
 const evaluate = (code) => new Function(`return ${code}`)();
 
 const [section] = read("nodes.md").match(/### Managed services[^]*?(?=\n#|$)/);
@@ -181,7 +183,7 @@ async function lockInNode(address, options) {
 async function lockInShell(address, wait = "2m") {
     const env = { PATH: process.env.PATH, REDLATCH_NODES: address, SSL_CERT_FILE: `${files}/ca` };
     const flags = ["--config=/dev/null", "--ttl=10m", "--node-timeout=60s", `--wait=${wait}`];
-    const { code, log } = await run(cli, ["run", ...flags, "a", "--", "true"], { env });
+    const { code, log } = await run(CLI, ["run", ...flags, "a", "--", "true"], { env });
     assert.equal(code, 0, log);
 }
 

@@ -6,11 +6,13 @@ import { parseEnv } from "node:util";
 import { Redis } from "@upstash/redis";
 import { Redlatch, once, upstashFromEnv } from "redlatch";
 import { connect } from "redlatch/connect";
-import { freed, useServers } from "./lib/fleet.js";
-import { run, start, stop, until } from "./lib/processes.js";
-import { ask, startMiniflare } from "./lib/worker.js";
+import { freed, useServers } from "../../../../tests/kit/fleet.js";
+import { fromRoot } from "../../../../tests/kit/paths.js";
+import { run, start, stop, until } from "../../../../tests/kit/processes.js";
+import { ask, startMiniflare } from "../../../../tests/kit/worker.js";
+import "./installed.js";
 
-const page = readFileSync("../../../docs/quick-start.md", "utf8");
+const page = readFileSync(fromRoot("docs/quick-start.md"), "utf8");
 const [, program] = /^node (\S+) 6379 >> \.dev\.vars$/m.exec(page);
 
 const [server] = await useServers(1);
@@ -39,7 +41,7 @@ for (const [how, url] of Object.entries(addresses)) {
 }
 
 test("the manual's line for REST locks with the variables that the proxy prints", async () => {
-    const [line] = /connect\(env\.UPSTASH.*/.exec(readFileSync("../../../docs/edge.md", "utf8"));
+    const [line] = /connect\(env\.UPSTASH.*/.exec(readFileSync(fromRoot("docs/edge.md"), "utf8"));
     const redlatch = await new Function("connect", "env", `return ${line}`)(connect, env);
     assert.equal(await redlatch.using("rest", 600_000, { nodeTimeout: 20_000 }, () => server.client.exists("lock:rest")), 1);
 });

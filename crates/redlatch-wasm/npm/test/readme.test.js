@@ -5,21 +5,24 @@ import { mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { after, before, test } from "node:test";
-import { openPage } from "./lib/browser.js";
-import { startFleet } from "./lib/fleet.js";
-import { port, run, start, stop, until } from "./lib/processes.js";
-import { bun, deno } from "./lib/tools.js";
-import { startMiniflare, startWorkerd } from "./lib/worker.js";
+import { openPage } from "../../../../tests/kit/browser.js";
+import { startFleet } from "../../../../tests/kit/fleet.js";
+import { FRESH, fromRoot } from "../../../../tests/kit/paths.js";
+import { port } from "../../../../tests/kit/ports.js";
+import { run, start, stop, until } from "../../../../tests/kit/processes.js";
+import { bun, deno } from "../../../../tests/kit/tools.js";
+import { startMiniflare, startWorkerd } from "../../../../tests/kit/worker.js";
+import "./installed.js";
 
-const readmes = ["node_modules/redlatch/README.md", "../../../README.md", "../../../docs/quick-start.md", "../../../docs/node-services.md", "../../../docs/testing.md", "../../../docs/edge.md", "../../../docs/migrating.md"].map((file) => readFileSync(file, "utf8")).join("\n");
+const readmes = ["node_modules/redlatch/README.md", fromRoot("README.md"), fromRoot("docs/quick-start.md"), fromRoot("docs/node-services.md"), fromRoot("docs/testing.md"), fromRoot("docs/edge.md"), fromRoot("docs/migrating.md")].map((file) => readFileSync(file, "utf8")).join("\n");
 // The command's tests run the examples in Python and the shell.
 const examples = [...readmes.matchAll(/<!-- run: (?!python |sh )(\w+) -->\n```\w+\n([\s\S]*?)```/g)].map(([, kind, code]) => ({ kind, code }));
-const [, preamble, ...recipes] = readFileSync("../../../docs/recipes.md", "utf8").split("```js\n").map((rest) => rest.split("```")[0]);
+const [, preamble, ...recipes] = readFileSync(fromRoot("docs/recipes.md"), "utf8").split("```js\n").map((rest) => rest.split("```")[0]);
 const end = "if (typeof db === 'object') await db.quit();\n";
 // An indented block is an excerpt of the Worker that events.test.js runs.
 const programs = recipes.filter((code) => !code.startsWith(" "));
 examples.push(...programs.map((code) => ({ kind: "node", code: preamble + code + end })));
-const [, quickStart] = readFileSync("../../../docs/quick-start.md", "utf8").split("## Node.js\n");
+const [, quickStart] = readFileSync(fromRoot("docs/quick-start.md"), "utf8").split("## Node.js\n");
 /** The three statements of the quick start for Node.js. */
 const [importing, connecting, locking] = /```js\n([^]*?)```/.exec(quickStart)[1].split(/\n+/);
 const hosts = ["a.example.com", "b.example.com", "c.example.com"];
@@ -70,7 +73,7 @@ const sharedInNext = `
         return [await job(), await job(), await globalThis.shared.using(name, 60_000, again)].join();
     }`;
 const probing = 'import { probe } from "../probe.js"; export const dynamic = "force-dynamic";';
-const [, frameworks] = readFileSync("../../../docs/node-services.md", "utf8").split("## Frameworks\n");
+const [, frameworks] = readFileSync(fromRoot("docs/node-services.md"), "utf8").split("## Frameworks\n");
 const [, locks, route] = frameworks.split("```js\n").map((rest) => rest.split("```")[0]);
 
 /** It runs in the edge runtime. */
@@ -125,7 +128,7 @@ const runs = {
         }
         writeFileSync(join(folder, "package.json"), JSON.stringify({ private: true, type: "module" }));
         // Everything that is imported has to lie in it.
-        const root = join(process.cwd(), "../../..");
+        const root = fromRoot("");
         writeFileSync(join(folder, "next.config.js"), `export default { turbopack: { root: ${JSON.stringify(root)} } };\n`);
         const next = fileURLToPath(import.meta.resolve("next/dist/bin/next"));
         const options = { cwd: folder, env: { ...process.env, NEXT_TELEMETRY_DISABLED: "1", REDIS_URL: `redis://127.0.0.1:${proxies.config.redis[0]}` } };
@@ -184,7 +187,7 @@ const runs = {
     async page(file) {
         // With the policy that the README asks for, beside what lets an inline script run.
         const policy = { "content-security-policy": "script-src 'self' 'unsafe-inline' 'wasm-unsafe-eval'" };
-        const { page, log, close } = await openPage(file, policy);
+        const { page, log, close } = await openPage(FRESH, file, policy);
         try {
             await page.waitForFunction(() => /^fence \d+$/.test(document.title)).catch((cause) => {
                 throw new Error(log.join("\n"), { cause });

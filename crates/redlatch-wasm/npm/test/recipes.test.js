@@ -3,12 +3,14 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { after, before, test } from "node:test";
 import { Redlatch, once, upstash } from "redlatch";
-import { startProvider } from "./example-worker/provider.js";
-import { storeOf } from "./example-worker/store.js";
-import { validAccount } from "./example-worker/token.js";
-import { startFleet } from "./lib/fleet.js";
-import { until } from "./lib/processes.js";
-import { freezeTime, useVirtualTime } from "./lib/time.js";
+import { startProvider } from "example-worker/provider.js";
+import { storeOf } from "example-worker/store.js";
+import { validAccount } from "example-worker/token.js";
+import { startFleet } from "../../../../tests/kit/fleet.js";
+import { fromRoot } from "../../../../tests/kit/paths.js";
+import { until } from "../../../../tests/kit/processes.js";
+import { dropTimers, freezeTime, useVirtualTime } from "../../../../tests/kit/time.js";
+import "./installed.js";
 
 useVirtualTime();
 
@@ -21,7 +23,7 @@ before(async () => {
     redis = fleet.nodes[0].redis.client;
 });
 
-after(() => (provider?.close(), fleet?.close()));
+after(() => (provider?.close(), fleet?.close().then(dropTimers)));
 
 /** Does to the locks what 30 s without a renewal would do. */
 const age = () => redis.eval(`for _, key in ipairs(redis.call('KEYS', '*')) do
@@ -50,7 +52,7 @@ async function crashAtEachStep(run, check) {
 
 /** Runs the code under a heading of the docs, with these variables in place of its imports. */
 function runRecipe(page, heading, scope, end = "") {
-    const [, section] = readFileSync(`../../../docs/${page}`, "utf8").split(`## ${heading}\n`);
+    const [, section] = readFileSync(fromRoot(`docs/${page}`), "utf8").split(`## ${heading}\n`);
     const code = section.split(/```(?:js)?\n/)[1].replace(/^import .*/gm, "").replace("export default", "return");
     return new Function(...Object.keys(scope), `return (async () => { ${code}${end} })()`)(...Object.values(scope));
 }

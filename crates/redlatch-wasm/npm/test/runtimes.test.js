@@ -1,33 +1,34 @@
 // The same scenario in every runtime, from the packed tarball.
 import assert from "node:assert/strict";
 import { after, before, suite, test } from "node:test";
-import { openPage } from "./lib/browser.js";
-import { startFleet } from "./lib/fleet.js";
-import { CUTS, startCutter } from "./lib/network.js";
-import { run } from "./lib/processes.js";
-import { faultNames } from "./lib/stub.js";
-import { bun, deno, otherNode } from "./lib/tools.js";
-import { ask, startMiniflare, startWorkerd } from "./lib/worker.js";
+import { openPage } from "../../../../tests/kit/browser.js";
+import { startFleet } from "../../../../tests/kit/fleet.js";
+import { CUTS, startCutter } from "../../../../tests/kit/network.js";
+import { run } from "../../../../tests/kit/processes.js";
+import { faultNames } from "../../../../tests/kit/stub.js";
+import { bun, deno, otherNode } from "../../../../tests/kit/tools.js";
+import { ask, startMiniflare, startWorkerd } from "../../../../tests/kit/worker.js";
+import { stored } from "./installed.js";
 
 const runtimes = {
     async "this Node"(config) {
-        return program(await run(process.execPath, ["programs/node.js", JSON.stringify(config)]));
+        return program(await run(process.execPath, [stored("node.js"), JSON.stringify(config)]));
     },
     async "another Node"(config) {
-        return program(await run(otherNode(), ["programs/node.js", JSON.stringify(config)]));
+        return program(await run(otherNode(), [stored("node.js"), JSON.stringify(config)]));
     },
     async Deno(config) {
         const args = ["run", "--allow-net", "--node-modules-dir=manual", "--no-lock", "--cached-only"];
-        return program(await run(deno(), [...args, "programs/deno.js", JSON.stringify(config)]));
+        return program(await run(deno(), [...args, stored("deno.js"), JSON.stringify(config)]));
     },
     async workerd(config, t) {
-        return worker(await startWorkerd("programs/worker.js"), config, t);
+        return worker(await startWorkerd(stored("worker.js")), config, t);
     },
     async miniflare(config, t) {
-        return worker(await startMiniflare("programs/worker.js"), config, t);
+        return worker(await startMiniflare(stored("worker.js")), config, t);
     },
     async Chromium(config) {
-        const { page, log, close } = await openPage("programs/page.html");
+        const { page, log, close } = await openPage(import.meta.dirname, "programs/page.html");
         try {
             await page.waitForFunction(() => globalThis.play !== undefined);
             return await page.evaluate((config) => globalThis.play(config), config);
@@ -99,7 +100,7 @@ test("each `fetch` reports a broken connection in words that the package knows",
             await Promise.all(fleet.nodes.map(async ({ access, redis }) => {
                 const cutter = await startCutter(t, new URL(access.url).port, resource, cut);
                 const config = JSON.stringify({ ...access, resource, url: `http://127.0.0.1:${cutter.port}` });
-                const { code, log } = await run(runtime, [...args, "programs/steps.js", config]);
+                const { code, log } = await run(runtime, [...args, stored("steps.js"), config]);
                 assert.deepEqual([code, cutter.cuts, await redis.client.exists(resource)], [0, 3, 0], `${runtime}, ${cut}: ${log}`);
             }));
         }

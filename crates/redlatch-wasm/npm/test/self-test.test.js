@@ -4,13 +4,15 @@ import { cpSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { join } from "node:path";
 import { describe, test } from "node:test";
-import { createCall } from "./example-self-test/call.js";
-import { CHECKS, runCheck } from "./example-self-test/checks.js";
-import { startRedis } from "./lib/fleet.js";
-import { startNetwork } from "./lib/network.js";
-import { folder, port, run, until } from "./lib/processes.js";
-import { close, listen, send, startUpstash, text } from "./lib/stub.js";
-import { startDeployed } from "./lib/worker.js";
+import { createCall } from "example-self-test/call.js";
+import { CHECKS, runCheck } from "example-self-test/checks.js";
+import { startRedis } from "../../../../tests/kit/fleet.js";
+import { startRelay } from "../../../../tests/kit/network.js";
+import { port } from "../../../../tests/kit/ports.js";
+import { folder, run, until } from "../../../../tests/kit/processes.js";
+import { close, listen, send, startUpstash, text } from "../../../../tests/kit/stub.js";
+import { startDeployed } from "../../../../tests/kit/worker.js";
+import "./installed.js";
 
 const EXAMPLE = "example-self-test";
 const SECRET = "correct-secret";
@@ -38,7 +40,7 @@ describe("the self-test", { concurrency: true }, () => {
     for (const transport of ["TCP", "REST"]) {
         test(`passes over ${transport}, 80 ms away, and leaves only its own keys`, async (t) => {
             const { redis, stub } = await startDatabase(t);
-            const network = await startNetwork(t, redis.port);
+            const network = await startRelay(t, redis.port);
             network.roundTrip = 80;
             stub.link.delay = 80;
             const tcp = { REDIS_URL: `redis://127.0.0.1:${network.port}` };

@@ -5,10 +5,12 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { build } from "esbuild";
 import { connect } from "redlatch/connect";
-import { useServers } from "./lib/fleet.js";
-import { serve } from "./lib/network.js";
-import { port } from "./lib/processes.js";
-import { useVirtualTime } from "./lib/time.js";
+import { useServers } from "../../../../tests/kit/fleet.js";
+import { serve } from "../../../../tests/kit/network.js";
+import { FRESH, fromRoot } from "../../../../tests/kit/paths.js";
+import { port } from "../../../../tests/kit/ports.js";
+import { useVirtualTime } from "../../../../tests/kit/time.js";
+import "./installed.js";
 
 useVirtualTime({ servers: false });
 
@@ -50,16 +52,17 @@ async function connectBy(t, sentinels) {
 }
 
 test("a primary is chosen as the Rust client chooses it", async () => {
-    const entryPoints = ["../../../crates/redlatch-wasm/npm/src/connect/primary.ts"];
-    await build({ entryPoints, format: "esm", outfile: "primary.js" });
-    const { choose } = await import("./primary.js");
+    const entryPoints = [fromRoot("crates/redlatch-wasm/npm/src/connect/primary.ts")];
+    const outfile = `${FRESH}/primary.js`;
+    await build({ entryPoints, format: "esm", outfile });
+    const { choose } = await import(outfile);
     const parse = ([name, digit, mark]) => {
         const epoch = digit === "?" ? undefined : Number(digit);
         const marks = { isDown: mark === "!", isReplica: mark === "r", hasSwitched: mark === "s" };
         return digit && { name, epoch, ...marks };
     };
 
-    const table = readFileSync("../../../tests/sentinels.txt", "utf8");
+    const table = readFileSync(fromRoot("tests/sentinels.txt"), "utf8");
     for (const row of table.match(/^[^#\n].*/gm)) {
         const [latest, followed, expected] = row.split("|").map((it) => it.trim());
         const chosen = choose(latest.split(" ").map(parse), parse(followed));

@@ -4,10 +4,11 @@ import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { test } from "node:test";
 import { Semaphore, once } from "redlatch";
 import { connect } from "redlatch/connect";
-import { useServers } from "./lib/fleet.js";
-import { useVirtualTime } from "./lib/time.js";
-import { serve, startNetwork } from "./lib/network.js";
-import { until } from "./lib/processes.js";
+import { useServers } from "../../../../tests/kit/fleet.js";
+import { useVirtualTime } from "../../../../tests/kit/time.js";
+import { serve, startRelay } from "../../../../tests/kit/network.js";
+import { until } from "../../../../tests/kit/processes.js";
+import "./installed.js";
 
 const HOUR = 3_600_000;
 const PATIENT = { nodeTimeout: 60_000, wait: 600_000 };
@@ -16,7 +17,7 @@ useVirtualTime();
 const [server] = await useServers(1);
 
 async function setUp(t) {
-    const { port, routes } = await startNetwork(t, server.port);
+    const { port, routes } = await startRelay(t, server.port);
     const open = (options, path = "") =>
         connect(`redis://127.0.0.1:${port}${path}`, { ...PATIENT, ...options });
     const openCount = () => routes.filter(({ client }) => !client.destroyed).length;

@@ -2,8 +2,9 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { Redis } from "@upstash/redis";
-import { useServers } from "./lib/fleet.js";
-import { startUpstash } from "./lib/stub.js";
+import { useServers } from "../../../../tests/kit/fleet.js";
+import { startUpstash } from "../../../../tests/kit/stub.js";
+import "./installed.js";
 
 const [server] = await useServers(1);
 const stub = await startUpstash(server.port, "token");

@@ -5,9 +5,10 @@ import { getEventListeners } from "node:events";
 import { test } from "node:test";
 import { ContendedError, InvalidRequestError, LostError, Redlatch, Semaphore, announce, holder, ioredis, lead, once, revoke } from "redlatch";
 import { FakeRedlatch } from "redlatch/testing";
-import { useServers } from "./lib/fleet.js";
-import { until } from "./lib/processes.js";
-import { freezeTime, useVirtualTime } from "./lib/time.js";
+import { useServers } from "../../../../tests/kit/fleet.js";
+import { until } from "../../../../tests/kit/processes.js";
+import { freezeTime, useVirtualTime } from "../../../../tests/kit/time.js";
+import "./installed.js";
 
 useVirtualTime();
 

@@ -7,10 +7,11 @@ import { ContendedError, Redlatch, Semaphore, glide, ioredis, isDone, once, runO
 import Redlock from "redlatch/redlock";
 import { FakeRedlatch } from "redlatch/testing";
 import NodeRedlock from "redlock";
-import { taken, untilAll, useServers } from "./lib/fleet.js";
-import { run, until } from "./lib/processes.js";
-import { block, useVirtualTime } from "./lib/time.js";
-import { bun } from "./lib/tools.js";
+import { taken, untilAll, useServers } from "../../../../tests/kit/fleet.js";
+import { run, until } from "../../../../tests/kit/processes.js";
+import { block, useVirtualTime } from "../../../../tests/kit/time.js";
+import { bun } from "../../../../tests/kit/tools.js";
+import { stored } from "./installed.js";
 
 useVirtualTime();
 
@@ -29,7 +30,7 @@ for (const kind of ["ioredis-4", "ioredis", "ioredis-6", "redis-4", "redis", "re
         const lock = await client([redis]).acquire(kind, DAY, patience);
         await redis.script("FLUSH");
         const runtime = kind === "bun" ? bun() : process.execPath;
-        const waiter = run(runtime, ["programs/waiter.js", kind, `${port}`]);
+        const waiter = run(runtime, [stored("waiter.js"), kind, `${port}`]);
         const listens = async () => (await redis.pubsub("CHANNELS")).length === 1;
         await queued([servers[0]], kind);
         await until("it listens", listens);

@@ -2,7 +2,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { webdis } from "redlatch";
-import { startFleet } from "./lib/fleet.js";
+import { startFleet } from "../../../../tests/kit/fleet.js";
+import "./installed.js";
 
 test("no answer of an old Webdis counts for another client's request", async (t) => {
     const fleet = await startFleet(["webdis-old"]);

@@ -6,11 +6,13 @@ import { readFileSync } from "node:fs";
 import { after, describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "redlatch/connect";
-import { useServers } from "./lib/fleet.js";
-import { CUTS, serve, startCutter, startNetwork } from "./lib/network.js";
-import { folder, port, until } from "./lib/processes.js";
-import { close, listen, startUpstash } from "./lib/stub.js";
-import { ask, startWorkerd } from "./lib/worker.js";
+import { useServers } from "../../../../tests/kit/fleet.js";
+import { CUTS, serve, startCutter, startRelay } from "../../../../tests/kit/network.js";
+import { port } from "../../../../tests/kit/ports.js";
+import { folder, until } from "../../../../tests/kit/processes.js";
+import { close, listen, startUpstash } from "../../../../tests/kit/stub.js";
+import { ask, startWorkerd } from "../../../../tests/kit/worker.js";
+import { stored } from "./installed.js";
 
 const HOST = "127.0.0.1";
 /** No busy machine reaches these. */
@@ -27,7 +29,7 @@ const ca = readFileSync(`${files}/cert`, "utf8");
 
 const inRust = process.env.REDLATCH_RUST_WORKER;
 const onlyInJavaScript = inRust ? () => {} : test;
-const PROGRAM = inRust ?? "programs/connect-worker.js";
+const PROGRAM = inRust ?? stored("connect-worker.js");
 const sites = await Promise.all([0, 2, 2].map(startSite));
 
 describe("a Worker", { concurrency: true }, () => {
@@ -177,7 +179,7 @@ function testLocks(site) {
 
     test("a failover that has closed the connection during the work is reported", async (t) => {
         const { lock } = await setUp(t, site);
-        const { port, routes } = await startNetwork(t, server.port);
+        const { port, routes } = await startRelay(t, server.port);
         const failOver = async () => {
             await server.database.set(t.name, "another holder", "PX", 600_000);
             routes[0].client.end();
@@ -240,7 +242,7 @@ function testLocks(site) {
             ways.push(["http://:sesame@", new URL(proxy.url).port, "", PATIENT.nodeTimeout]);
 
         for (const [prefix, target, path, nodeTimeout] of ways) {
-            const network = await startNetwork(t, target);
+            const network = await startRelay(t, target);
             const noLockStays = async () => (await redis.client.keys("order*")).length === 0;
             let resume;
             const steps = [
@@ -313,7 +315,7 @@ function testLocks(site) {
 
     test("a stall of the first packet leaves no lock", async (t) => {
         const { lock } = await setUp(t, site);
-        const network = await startNetwork(t, server.port);
+        const network = await startRelay(t, server.port);
         const { port, routes } = network;
         await lock({});
 
@@ -344,7 +346,7 @@ function testSettings(site) {
         const [{ client, port }] = await useServers(1);
         await lock({ address: `redis://${HOST}:${port}` });
 
-        const network = await startNetwork(t, port);
+        const network = await startRelay(t, port);
         const { routes } = network;
         Object.defineProperty(network, "isDown", { get: () => routes.length === 0 });
         const address = `redis://${HOST}:${network.port}`;
@@ -433,7 +435,7 @@ function testSettings(site) {
         "`resp` closes its sockets, and warns of an option that it does not have",
         async (t) => {
             const { lock } = await setUp(t, site);
-            const { port, routes } = await startNetwork(t, server.port);
+            const { port, routes } = await startRelay(t, server.port);
             const areClosed = () => routes.every(({ client }) => client.readyState === "closed");
 
             const closed = async () => void (await until("they are closed", areClosed));
@@ -450,7 +452,7 @@ function testSettings(site) {
         const proxy = await startUpstash(redis.port, "sesame");
         t.after(proxy.close);
         const [first, second] = await Promise.all(
-            times(2, (node) => startNetwork(t, site.servers[node].port)),
+            times(2, (node) => startRelay(t, site.servers[node].port)),
         );
         const services = {
             FIRST: ["tcp", first.port],
@@ -509,7 +511,7 @@ async function startServer(db) {
 /** Puts a network before so many servers. `lock` asks the Worker, and does its `work`. */
 async function setUp(t, { database, servers, worker }, nodes = 1) {
     const networks = await Promise.all(
-        times(nodes, (node) => startNetwork(t, servers[node].tlsPort)),
+        times(nodes, (node) => startRelay(t, servers[node].tlsPort)),
     );
     const address = networks
         .map(({ port }) => `rediss://:sesame@localhost:${port}/${database}`)

@@ -1,9 +1,7 @@
 // Processes that the tests start, all of which are gone when the tests are.
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
-import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
-import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 
@@ -59,23 +57,6 @@ export function folder() {
     const path = mkdtempSync(join(tmpdir(), "redlatch-"));
     folders.add(path);
     return path;
-}
-
-/**
- * Reserves a port until this process ends, also while its server is down. A connection to it stays
- * open, so the kernel picks it for no other socket, but lets a server listen there.
- *
- * Clients repeat releases after their test. On a freed port, those would reach another test.
- */
-export async function port() {
-    const server = net.createServer().listen(0, "127.0.0.1");
-    await once(server, "listening");
-    const { port } = server.address();
-    net.connect(port, "127.0.0.1").unref();
-    const [accepted] = await once(server, "connection");
-    accepted.unref();
-    server.close();
-    return port;
 }
 
 /** Resolves to the error of a promise that must reject. */

@@ -5,16 +5,17 @@ import { after, before, test } from "node:test";
 import { Redis } from "ioredis";
 import { Redlatch, upstash } from "redlatch";
 import NodeRedlock from "redlock";
-import { startProvider } from "./example-worker/provider.js";
-import { freed, startFleet } from "./lib/fleet.js";
-import { run, until } from "./lib/processes.js";
-import { testRefresh } from "./lib/refresh.js";
-import { useVirtualTime } from "./lib/time.js";
-import { ask, startRustWorker, startWorkerd } from "./lib/worker.js";
+import { startProvider } from "example-worker/provider.js";
+import { freed, startFleet } from "../../../../../tests/kit/fleet.js";
+import { CLI, fromRoot } from "../../../../../tests/kit/paths.js";
+import { run, until } from "../../../../../tests/kit/processes.js";
+import { testRefresh } from "../../../../../tests/kit/refresh.js";
+import { useVirtualTime } from "../../../../../tests/kit/time.js";
+import { ask, startRustWorker, startWorkerd } from "../../../../../tests/kit/worker.js";
+import "../installed.js";
 
 useVirtualTime();
 
-const cli = process.env.REDLATCH_CLI ?? "../../debug/redlatch";
 const patience = { nodeTimeout: 20_000, wait: 600_000, retryDelay: [5, 50] };
 let fleet;
 let worker;
@@ -24,7 +25,7 @@ let provider;
 before(async () => {
     fleet = await startFleet(["stub", "peer", "stub"]);
     provider = await startProvider({ seconds: 3600 });
-    worker = await startRustWorker("../../worker-rs/module", fleet.config.nodes, { tokenUrl: provider.url });
+    worker = await startRustWorker(fromRoot("target/worker-rs/module"), fleet.config.nodes, { tokenUrl: provider.url });
     javascript = new Redlatch(fleet.config.nodes.map(({ url, token }) => upstash({ url, token, insecure: true })));
 });
 
@@ -64,6 +65,13 @@ test("a refresh reads from the primary with its fence, and a crash would block i
     const [fence, ...ttls] = atFirstWrite;
     assert.ok(fence > 0 && Math.max(...ttls) <= 30_000, `${atFirstWrite}`);
     assert.ok(!seen.requests.some(({ body }) => body.includes('["HGET"')));
+});
+
+test("it also counts when worker-build has built it", async (t) => {
+    const { url, close } = await startRustWorker(fromRoot("examples/worker-rs/build"), fleet.config.nodes);
+    t.after(close);
+    await until("it has counted", async () => (await ask(`${url}/count/built`, { method: "POST" })).ok);
+    assert.equal(await redis("HGET", "count:built", "json"), "1");
 });
 
 test("requests that count at the same time do not count the same", async () => {
@@ -118,7 +126,7 @@ test("a Worker in Rust, one in JavaScript, node-redlock and a command count toge
         async command() {
             const redis = `redis-cli -p ${fleet.config.redis[0]}`;
             const script = `before=$(${redis} hget ${key} json); ${redis} hset ${key} json $((before + 1)) fence "$REDLATCH_FENCE"`;
-            const { code, log } = await run(cli, ["run", "--wait", "10m", "--node-timeout", "20s", "lock:shared", "--", "sh", "-c", script], {
+            const { code, log } = await run(CLI, ["run", "--wait", "10m", "--node-timeout", "20s", "lock:shared", "--", "sh", "-c", script], {
                 env: { ...process.env, REDLATCH_NODES: fleet.config.redis.map((port) => `redis://127.0.0.1:${port}`).join(",") },
             });
             assert.equal(code, 0, log);
@@ -161,7 +169,7 @@ async function answerOf(url) {
 
 test("the quick start needs only Redis", async (t) => {
     const bindings = { REDIS_URL: `redis://127.0.0.1:${fleet.config.redis[0]}` };
-    const { url, close } = await startRustWorker("../../worker-rs/quick_start", [], { bindings });
+    const { url, close } = await startRustWorker(fromRoot("target/worker-rs/quick_start"), [], { bindings });
     t.after(close);
 
     assert.match(await answerOf(url), /^fence Some/);
@@ -182,7 +190,7 @@ test("the guide locks with a global client over TCP, and through a service bindi
         const answer = await fetch(webdis.url + new URL(request.url).search, { method: "POST", headers, body: await request.text() });
         return new Response(await answer.text(), { status: answer.status });
     }
-    const { url, close } = await startRustWorker("../../worker-rs/guide", [], {
+    const { url, close } = await startRustWorker(fromRoot("target/worker-rs/guide"), [], {
         bindings: { REDIS_URL: `redis://127.0.0.1:${fleet.config.redis[0]}`, ACCESS_ID: "id", ACCESS_SECRET: "secret" },
         serviceBindings: { PROXY: forward },
     });

@@ -1,11 +1,11 @@
 // A program for workers: bundled as their users bundle, and run by workerd itself or by miniflare.
-import { build } from "esbuild";
 import { copyFileSync, existsSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
-import { createRequire } from "node:module";
 import { join, resolve } from "node:path";
-import { folder, port, start, stop, until } from "./processes.js";
+import { FRESH, require } from "./paths.js";
+import { port } from "./ports.js";
+import { folder, start, stop, until } from "./processes.js";
 
-const require = createRequire(import.meta.url);
+const { build } = require("esbuild");
 
 const compatibilityDate = "2026-04-01";
 
@@ -18,20 +18,20 @@ const DEPLOYED = { workerd: "workerd-deployed", date: "2026-01-28", prelude: "Da
 const LOCAL = { workerd: process.env.REDLATCH_WORKERD ?? "workerd", date: compatibilityDate, prelude: "" };
 
 /** Loaded on demand, because `just test` does not install it. */
-async function newMiniflare(options) {
-    const { Miniflare } = await import("miniflare");
+function newMiniflare(options) {
+    const { Miniflare } = require("miniflare");
     return new Miniflare(options);
 }
 
 async function bundle(program, prelude = "") {
     const out = folder();
     await build({
-        entryPoints: [program], outfile: join(out, "worker.js"), bundle: true, format: "esm", conditions: ["workerd"],
+        entryPoints: [resolve(program)], outfile: join(out, "worker.js"), bundle: true, format: "esm", conditions: ["workerd"],
         external: ["*.wasm", "cloudflare:*", "node:*"], banner: { js: prelude }, logLevel: "error",
     });
     // A program in Rust has its own module beside it.
     const own = join(program, "../core_bg.wasm");
-    copyFileSync(existsSync(own) ? own : "node_modules/redlatch/dist/core.wasm", join(out, "core.wasm"));
+    copyFileSync(existsSync(own) ? own : join(FRESH, "node_modules/redlatch/dist/core.wasm"), join(out, "core.wasm"));
     return out;
 }
 
@@ -84,7 +84,7 @@ const config :Workerd.Config = (
 /** By miniflare, as `wrangler dev` does, with more of its `options`. */
 export async function startMiniflare(program, options = {}) {
     const out = await bundle(program);
-    const miniflare = await newMiniflare({
+    const miniflare = newMiniflare({
         modules: [
             { type: "ESModule", path: join(out, "worker.js") },
             { type: "CompiledWasm", path: join(out, "core.wasm"), contents: readFileSync(join(out, "core.wasm")) },
@@ -98,24 +98,29 @@ export async function startMiniflare(program, options = {}) {
     return { url, log: () => "", close: () => miniflare.dispose() };
 }
 
-/**
- * The example in Rust, as just build-worker-rs has built it in this folder; `nodes` are three of
- * the kind `upstash`. Other `options` go to miniflare.
- */
-export async function startRustWorker(folder, nodes, { port = 0, tokenUrl = "", ...options } = {}) {
-    const root = resolve(folder);
-    if (!existsSync(join(root, "core.js"))) throw new Error(`${root} is not there; run just build-worker-rs`);
+/** The modules of a Worker in Rust. The first is its entry point. */
+function modulesIn(root) {
+    const moduleOf = (file) => ({ type: file.endsWith(".wasm") ? "CompiledWasm" : "ESModule", path: join(root, file) });
+    // This is the result of worker-build.
+    if (existsSync(join(root, "index.js"))) return ["index.js", "index_bg.wasm"].map(moduleOf);
+
+    if (!existsSync(join(root, "core.js"))) throw new Error(`${root} is not there; run just test-worker-rs`);
     const scripts = readdirSync(root, { recursive: true }).filter((file) => file.endsWith(".js"));
     const entry = `import module from "./core_bg.wasm";
         import { fetch, initSync } from "./core.js";
         initSync({ module });
         export default { fetch };`;
-    const miniflare = await newMiniflare({
-        modules: [
-            { type: "ESModule", path: join(root, "worker.js"), contents: entry },
-            { type: "CompiledWasm", path: join(root, "core_bg.wasm") },
-            ...scripts.map((file) => ({ type: "ESModule", path: join(root, file) })),
-        ],
+    return [{ ...moduleOf("worker.js"), contents: entry }, ...["core_bg.wasm", ...scripts].map(moduleOf)];
+}
+
+/**
+ * A Worker in Rust that was built in this folder; `nodes` are three of the kind `upstash`. Other
+ * `options` go to miniflare.
+ */
+export async function startRustWorker(folder, nodes, { port = 0, tokenUrl = "", ...options } = {}) {
+    const root = resolve(folder);
+    const miniflare = newMiniflare({
+        modules: modulesIn(root),
         modulesRoot: root,
         compatibilityDate,
         bindings: Object.fromEntries(nodes.flatMap(({ url, token }, index) => [

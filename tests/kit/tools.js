@@ -1,13 +1,11 @@
 // Programs that the tests need. What is absent fails, and says how to get it.
 import { existsSync } from "node:fs";
-import { createRequire } from "node:module";
-import { delimiter, join, resolve } from "node:path";
-
-const require = createRequire(import.meta.url);
+import { delimiter, join } from "node:path";
+import { fromRoot, require } from "./paths.js";
 
 /** A Node of another major version than this one. */
 export function otherNode() {
-    const path = process.env.REDLATCH_OTHER_NODE ?? resolve(`../../tools/node/node_modules/node-${process.platform}-${process.arch}/bin/node`);
+    const path = process.env.REDLATCH_OTHER_NODE ?? fromRoot(`target/tools/node/node_modules/node-${process.platform}-${process.arch}/bin/node`);
     if (!existsSync(path)) throw new Error("set REDLATCH_OTHER_NODE to a Node of another version than this one");
     return path;
 }
@@ -36,9 +34,8 @@ export function chromium() {
  * with the answer to another.
  */
 export function webdis(kind = "webdis") {
-    // The tests run in target/npm/fresh, or in the root of the repository.
-    const path = ["../..", "target"].map((target) => resolve(target, `servers/${kind}/webdis`)).find(existsSync);
-    if (path === undefined) throw new Error(`target/servers/${kind}/webdis is not here; \`just setup\` puts it there`);
+    const path = fromRoot(`target/servers/${kind}/webdis`);
+    if (!existsSync(path)) throw new Error(`target/servers/${kind}/webdis is not here; \`just setup\` puts it there`);
     return path;
 }
 

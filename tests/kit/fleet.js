@@ -2,12 +2,14 @@
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after } from "node:test";
-import { fileURLToPath } from "node:url";
-import { Redis } from "ioredis";
-import { folder, port, start, stop, until } from "./processes.js";
+import { NPM_TESTS, require } from "./paths.js";
+import { port } from "./ports.js";
+import { folder, start, stop, until } from "./processes.js";
 import { close, listen, send, startFaults, startUpstash, text } from "./stub.js";
 import { serverEnvironment, waitForServer } from "./time.js";
 import { webdis } from "./tools.js";
+
+const { Redis } = require("ioredis");
 
 const token = "correct-token";
 const [user, password] = ["locker", "correct-password"];
@@ -54,6 +56,27 @@ export function untilAll(servers, command, expected) {
 export const taken = (servers, ...names) => untilAll(servers, ["EXISTS", ...names], names.length);
 export const freed = (servers, ...names) => untilAll(servers, ["EXISTS", ...names], 0);
 
+/**
+ * Starts a sentinel for these primaries, given as `{ NAME: port }`, with a quorum of two and more
+ * lines of settings. After `close`, `launch` starts it again with what it has learned.
+ */
+export async function startSentinel(primaries, settings = []) {
+    const file = join(folder(), "sentinel.conf");
+    const sentinel = {
+        port: await port(),
+        async launch() {
+            sentinel.process = start("redis-server", [file, "--sentinel"]);
+            await alive(sentinel.process, until("the sentinel is up", () => sentinel.process.log.includes("+monitor")));
+            return sentinel;
+        },
+        close: () => stop(sentinel.process),
+    };
+
+    const monitors = Object.entries(primaries).map(([name, at]) => `sentinel monitor ${name} 127.0.0.1 ${at} 2`);
+    writeFileSync(file, [`port ${sentinel.port}`, "bind 127.0.0.1", ...monitors, ...settings, ""].join("\n"));
+    return sentinel.launch();
+}
+
 /** Starts a cluster of so many primaries, and waits until they know each other. */
 export async function startCluster(count, argsOfShard = () => []) {
     const [shards, firstSlot] = [[], (index) => Math.round((16_384 * index) / count)];
@@ -93,8 +116,8 @@ async function startNode(kind) {
         }
         case "peer": {
             const httpPort = await port();
-            const server = new URL("server.js", import.meta.resolve("@humanwhocodes/upstash-redis-server"));
-            node.process = start(process.execPath, ["--import", import.meta.resolve("./keep-alive.js"), fileURLToPath(server)], {
+            const server = join(NPM_TESTS, "node_modules/@humanwhocodes/upstash-redis-server/dist/server.js");
+            node.process = start(process.execPath, ["--import", import.meta.resolve("./keep-alive.js"), server], {
                 env: { ...process.env, URS_TOKEN: token, PORT: String(httpPort), REDIS_URL: `redis://127.0.0.1:${redisPort}` },
             });
             node.access = { kind: "upstash", url: `http://127.0.0.1:${httpPort}`, token };

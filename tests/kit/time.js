@@ -68,6 +68,11 @@ export function freezeTime(test) {
     return resume;
 }
 
+/** Lets the process end although a test has abandoned a lock, whose timers would keep it alive. */
+export function dropTimers() {
+    for (const handle of timers.keys()) stopTimer(handle);
+}
+
 /** Returns the environment that gives a server this process's time. */
 export function serverEnvironment() {
     if (clockFile === undefined) return process.env;

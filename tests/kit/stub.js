@@ -2,15 +2,12 @@
 // says, and one that answers as no server should. Both allow pages of other origins, so that
 // browsers can be tested.
 import { randomBytes } from "node:crypto";
-import { once } from "node:events";
 import http from "node:http";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Redis } from "ioredis";
-import { port } from "./processes.js";
+import { require } from "./paths.js";
+import { SHARED_HOST, bind } from "./ports.js";
 
-const SHARED_HOST = "127.0.0.1";
-
-const servers = new Set();
+const { Redis } = require("ioredis");
 
 /**
  * An Upstash database with this token, on top of the Redis at this port. Each request first goes to
@@ -157,8 +154,8 @@ export async function startFaults(target) {
     };
 }
 
-/** A test that has a `host` to itself needs no reserved port. */
-export async function listen(handle, host = SHARED_HOST) {
+/** Serves HTTP, also to pages of other origins. */
+export async function listen(handle, host) {
     const server = http.createServer((request, response) => {
         response.setHeader("access-control-allow-origin", "*");
         response.setHeader("access-control-allow-headers", "*, authorization");
@@ -168,14 +165,11 @@ export async function listen(handle, host = SHARED_HOST) {
     });
     // A server that closes an idle connection may meet a request on it.
     server.keepAliveTimeout = 0;
-    servers.add(server);
-    server.listen(host === SHARED_HOST ? await port() : 0, host);
-    await once(server, "listening");
+    await bind(server, host);
     return server;
 }
 
 export function close(server) {
-    servers.delete(server);
     server.closeAllConnections();
     return new Promise((resolve) => server.close(resolve));
 }
