@@ -8,7 +8,7 @@ stages := "python3 -B scripts/run_stages.py " + quote(just_executable())
 with_glue := "export REDLATCH_GLUE=" + quote(justfile_directory() / "target/debug/redlatch-glue") + ";"
 with_newest_workerd := 'REDLATCH_WORKERD="$tools/workerd/node_modules/workerd"'
 npm := "crates/redlatch-wasm/npm"
-node_test := "node --test --test-reporter=./" + npm + "/test/lib/reporter.js"
+node_test := "node --test --test-reporter=./tests/kit/reporter.js"
 # The examples for WASI and for Workers share a folder, and so some dependencies of their macros.
 example_folder := "--target-dir target/wasi --config profile.dev.debug=false"
 wasi_workspace := "--manifest-path examples/wasi/Cargo.toml " + example_folder
@@ -49,13 +49,13 @@ test-stage STAGE TEST="":
 test-job JOB:
     @{{ stages }} {{ quote("job:" + JOB) }}
 
-# Test the protocol, its model and the client's test double, with nothing but Rust
+# Test all that needs only Rust, as `cargo test` does
 test-quick:
-    cargo test --locked --quiet -p redlatch-core -p redlatch-node -p redlatch-types -p redlatch --features redlatch/test-util
+    cargo test --locked --quiet
 
 # Test the packed npm package in every runtime, e.g. `just test-npm redlock.test.js`
-test-npm *ARGS: build-commands build-worker-rs
-    {{ with_glue }} node {{ npm }}/scripts/test.js {{ ARGS }}
+test-npm *ARGS: prepare-npm
+    node {{ npm }}/scripts/test.js --prepared {{ ARGS }}
 
 # Test one table of behaviour with all five clients, e.g. `just test-conformance --test-name-pattern=revoke`
 test-conformance *ARGS: build-edge pack
@@ -86,7 +86,7 @@ test-edge *ARGS: build-edge
     {{ node_test }} --test-force-exit --test-timeout=900000 {{ ARGS }} crates/redlatch-wasm/tests/edge.test.mjs
 
 # Test the example Worker in Rust, and those of the manual, in workerd
-test-worker-rs: (test-npm "worker-rs.test.js")
+test-worker-rs: build-worker-rs run-worker-build (test-npm "nightly/worker-rs.test.js")
     @# With the flag of `worker-build --panic-unwind`, for which wasm-bindgen has stricter types.
     @# The Worker's own crate aborts, because it could not be linked with this std.
     ! has_wasm_target || RUSTFLAGS=-Cpanic=unwind build_for_wasm clippy --manifest-path examples/worker-rs/Cargo.toml \
@@ -157,7 +157,7 @@ bench *ARGS:
 
 # Measure the npm package: its size and speed, or else `rate`, `burst`, `edge` or `cpu`
 bench-npm WHAT="": build-worker-rs pack
-    cd target/npm/fresh && node {{ trim_end_match("bench-" + WHAT, "-") }}.js
+    node {{ npm }}/test/{{ trim_end_match("bench-" + WHAT, "-") }}.js
 
 # Start COUNT Redis servers until Ctrl-C
 start-nodes COUNT="5":
@@ -187,6 +187,9 @@ build-site:
 prepare: (setup "no-runner") build-commands pack
 
 [private]
+prepare-npm: (setup "npm") pack
+
+[private]
 build-commands:
     @scripts/commands.sh
 
@@ -198,7 +201,7 @@ pack: build-commands
 build-edge: build-commands
     {{ with_glue }} scripts/edge-build.sh
 
-# Its users build it with worker-build, which downloads other programs.
+# This needs none of the programs that worker-build would download.
 [private]
 build-worker-rs:
     cd examples/worker-rs && build_for_wasm build --quiet --release --lib --examples --target-dir "$root/target/worker-rs"
@@ -206,6 +209,10 @@ build-worker-rs:
     for name in quick_start guide; do \
         make_glue "target/worker-rs/$wasm_target/release/examples/$name.wasm" "target/worker-rs/$name"; \
     done
+
+[private]
+run-worker-build: (setup "npm")
+    scripts/worker-build.sh
 
 [private]
 build-plugin:
@@ -271,7 +278,7 @@ test-faults: (harness "stress --for 20s --seed 1 --clients 40") \
     (test-driver transport_faults blocking_adapter) \
     (test-driver transport_faults tokio_adapter) \
     (harness "live --scenario calm,late-reply,scripts-flushed --seed 1 -- target/debug/examples/request_adapter") \
-    (harness "rehearse --scenario clock-jump --seed 1 -- cargo test --quiet --locked --workspace --all-features --test service no_item") \
+    (harness "rehearse --scenario clock-jump --seed 1 -- cargo test --quiet --locked --workspace --all-features --test service -- --ignored no_item") \
     (harness "scripted mixed-answers --adapter wasm") \
     (harness "scripted different-lists --adapter wasm") \
     (harness "scripted idle-connection-dropped --adapter wasm") \
@@ -326,7 +333,6 @@ test-more-faults: pack build-plugin (harness "stress --for 1m --seed $(first_see
 [private]
 test-containers: (harness "live --random 10 --backend containers") (harness "live --smoke --backend containers") \
     (harness "live --smoke --backend containers --adapter wasm")
-    cargo test --locked --quiet --workspace --all-features --test containers
 
 # Builds each package as its users get it, and runs a release for this machine in an empty container.
 [private]
@@ -341,7 +347,7 @@ test-sockets: build-edge
     target/debug/redlatch-glue "target/$wasm_target/debug/examples/tcp_worker.wasm" target/tcp-worker
     cp {{ npm }}/test/programs/tcp-worker.js target/tcp-worker
     REDLATCH_RUST_WORKER="$root/target/tcp-worker/tcp-worker.js" node {{ npm }}/scripts/test.js --prepared \
-        "--test-reporter=$root/{{ npm }}/test/lib/reporter.js" worker.test.js deployed.test.js
+        "--test-reporter=$root/tests/kit/reporter.js" worker.test.js deployed.test.js
 
 # Cloudflare updates its runtime almost daily. `test-sockets` has the same tests for edge Rust.
 [private]

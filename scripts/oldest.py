@@ -18,7 +18,7 @@ FEATURES = "--features redlatch-tests/rest,redlatch/test-util"
 TESTS = "--test native --test native_slow --test cli --test fake --test client"
 WASM = "-p redlatch-wasm --target wasm32-unknown-unknown"
 COMMANDS = [
-    f"test --no-fail-fast {PACKAGES} {FEATURES} {TESTS}",
+    f"test --no-fail-fast {PACKAGES} {FEATURES} {TESTS} -- --include-ignored",
     f"test {WASM} --test edge -- --skip real_webdis",
     f"check {WASM} --no-default-features --features npm",
 ]

@@ -31,7 +31,6 @@ from stages import (
     REST,
     ROOT,
     SELECTED,
-    SLOW_TEST,
     STAGES,
     TEST,
     TEST_PROGRAMS,
@@ -133,7 +132,7 @@ class Runner:
 
     def commands(self, stage: str) -> Iterable[tuple[list[str], Path]]:
         if stage in TEST_PROGRAMS:
-            chosen = [self.test] if self.test else ["--skip", SLOW_TEST]
+            chosen = [self.test] if self.test else []
             for program, folder in map(self.programs.__getitem__, TEST_PROGRAMS[stage]):
                 yield [program, *chosen], folder
         else:

@@ -19,7 +19,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 NPM = "crates/redlatch-wasm/npm/scripts/test.js"
-REPORTER = ROOT / "crates/redlatch-wasm/npm/test/lib/reporter.js"
+REPORTER = ROOT / "tests/kit/reporter.js"
 HARNESS = "target/debug/redlatch-harness"
 CARGO_TEST = ["cargo", "test", "--locked", "--workspace", "--all-features", "--no-fail-fast"]
 BASE_SEED = int(os.environ.get("REDLATCH_BASE_SEED") or 0)
@@ -66,7 +66,6 @@ TEST = {
 TEST_PROGRAMS = {
     "core": [
         "rules",
-        "distlock",
         "wire",
         "verdict",
         "transcripts",
@@ -78,40 +77,22 @@ TEST_PROGRAMS = {
     "native": ["native", "fake"],
     "command": ["cli"],
 }
-# `just test-rest` runs these again: with the optimizer, all cases of their properties, and
-# `SLOW_TEST`.
+# `just test-rest` runs these again, with the optimizer and all their cases.
 SHORTENED = {"properties", "embed"}
-SLOW_TEST = "a_node_that_hangs_or_is_down_costs_a_bounded_number_of_locks_and_requests"
 # The other programs that the stages use.
 COMMANDS = {"package": "redlatch-glue", "simulator": "redlatch-harness", "edge": "redlatch"}
 # The packages of all these programs.
 PACKAGES = "redlatch redlatch-cli redlatch-core redlatch-glue redlatch-harness redlatch-tests"
 
-# The nightly stage `test-harness` runs these, each of which takes a minute or more.
-NIGHTLY_TESTS = {
-    "live_runs": [
-        "random_plans_find_a_bug_that_needs_two_faults_and_shrink_to_them",
-        "a_long_run_lists_what_failed_and_how_to_repeat_it",
-    ],
-    "processes": ["the_client_survives_faults"],
-}
+# Part of the name of each test in Rust that only the nightly runs.
+NIGHTLY_MODULE = "nightly::"
 
-# The rows of the table of failovers that the gate runs.
-GATE_FAILOVERS = [
-    "restart of the sentinels",
-    "a cut of the network",
-    "cluster: a silent primary",
-    "without a link",
-]
-# These stages select tests by name, and test runners succeed if a name matches nothing. So a stage
-# fails unless each of these is part of the name of a test that has passed.
+# These stages filter tests, and test runners succeed if a filter matches nothing. So a stage fails
+# unless each of these is part of the name of a test that has passed.
 SELECTED = {
-    "failovers": GATE_FAILOVERS,
-    "test-failovers": GATE_FAILOVERS,
-    "test-edge": ["real_webdis::"],
     "test-all-releases": ["old_and_new_clients"],
     "test-seeds": ["simulated::", "holders::"],
-    "test-harness": [name for names in NIGHTLY_TESTS.values() for name in names],
+    "test-harness": [NIGHTLY_MODULE],
 }
 
 # Their recipes would build what earlier stages have built.
@@ -172,7 +153,7 @@ SLOW_STAGES = {
     "simulate-more-npm": "the npm package with 100,000 seeds, and the faults of an earlier one",
     "test-more-faults": "all drivers in all scenarios, and in random plans",
     "test-containers": "the harness with servers in containers",
-    "test-harness": "all planted bugs of the simulator, and the harness's longest tests",
+    "test-harness": "all planted bugs of the simulator, and Rust's tests of the night",
     "accuracy": "whether the harness finds planted bugs, and spares correct clients",
     "check-crates": "each crate with only its own features and dependencies",
     "fuzz": "random bytes for each parser",
@@ -258,25 +239,20 @@ def commands(stage: str, test: str | None, wanted: Iterable[str], just: str) -> 
     elif stage == "build-tests":
         yield [*CARGO_TEST, "--quiet", "--no-run", *other_tests()]
     elif stage == "other-rust":
-        skipped = [f"--skip={name}" for names in NIGHTLY_TESTS.values() for name in names]
-        yield [*CARGO_TEST, *other_tests(), "--", *skipped]
+        yield [*CARGO_TEST, *other_tests(), "--", "--include-ignored", f"--skip={NIGHTLY_MODULE}"]
         yield [*CARGO_TEST, "--doc"]
     elif stage == "test-harness":
         yield [HARNESS, "bugs"]
-        for program, names in NIGHTLY_TESTS.items():
-            yield [*CARGO_TEST, f"--test={program}", "--", *names]
+        yield [*CARGO_TEST, "--tests", "--", "--ignored", NIGHTLY_MODULE]
     elif stage == "other-seeds":
         yield ["scripts/sim-npm.sh"]
         for file in sorted(ROOT.glob("tests/simulation/*.test.js")):
             yield ["node", reporter, str(file)]
     elif stage == "other-npm":
         # With those of the stage `edge`, which had a module that was not optimized.
-        files = {it.name for it in REPORTER.parents[1].glob("*.test.js")}
-        # The nightly stage `test-worker-rs` runs it.
-        files.remove("worker-rs.test.js")
-        yield ["node", NPM, "--prepared", reporter, *sorted(files)]
+        yield ["node", NPM, "--prepared", reporter]
     elif stage == "failovers":
-        yield [just, "--no-deps", "test-failovers", "|".join(GATE_FAILOVERS)]
+        yield [just, "--no-deps", "test-failovers", "in the gate"]
     elif stage in PREBUILT:
         # Building again would replace the files that other stages are testing.
         yield [just, "--no-deps", stage]
@@ -306,8 +282,6 @@ def other_tests() -> Iterable[str]:
     """Yields the arguments with which cargo selects the tests that `just test` does not run."""
     command = ["cargo", "metadata", "--locked", "--no-deps", "--format-version=1"]
     elsewhere = {name for names in TEST_PROGRAMS.values() for name in names} - SHORTENED
-    # The nightly stage `test-containers` runs it.
-    elsewhere.add("containers")
     packages = json.loads(subprocess.check_output(command, cwd=ROOT))["packages"]
     targets = [it for package in packages for it in package["targets"]]
 

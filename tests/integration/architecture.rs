@@ -209,27 +209,26 @@ fn the_rust_version_is_no_older_than_that_of_any_dependency() {
     }
 }
 
-/// The lines of the dependency table of a manifest that give no reason. Crates of our own need
-/// none.
-fn lines_without_reason(manifest: &str) -> Vec<&str> {
-    let table = manifest.lines().skip_while(|line| *line != "[workspace.dependencies]").skip(1);
-    let lines = table.take_while(|line| !line.starts_with('['));
-    let dependencies = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let others = dependencies.filter(|line| !line.contains("path = \""));
-    others.filter(|line| line.split_once(" # ").is_none_or(|(_, why)| why.len() < 10)).collect()
-}
-
+/// Cargo silently leaves out the tests behind a feature that is off.
 #[test]
-fn every_dependency_has_its_reason_beside_it() {
-    let manifest = fs::read_to_string(root().join("Cargo.toml")).expect("the manifest");
-    assert!(manifest.contains("\n[workspace.dependencies]\n"));
-    assert_eq!(lines_without_reason(&manifest), Vec::<&str>::new());
+fn the_whole_workspace_has_all_features_that_tests_need() {
+    let mut command = MetadataCommand::new();
+    command.manifest_path(root().join("Cargo.toml")).other_options(["--locked".to_owned()]);
+    let metadata = command.exec().expect("the graph of dependencies");
+    let nodes = &metadata.resolve.as_ref().expect("a resolved graph").nodes;
 
-    let canary = "[workspace.dependencies]\na = \"1\"\nb = \"1\" # because we must\n[x]\nc = \"1\"";
-    assert_eq!(lines_without_reason(canary), ["a = \"1\""]);
+    let mut off = Vec::new();
+    for package in metadata.workspace_packages() {
+        let node = nodes.iter().find(|node| node.id == package.id).expect("a node of the graph");
+        let is_off = |name: &&String| !node.features.iter().any(|on| on.as_str() == *name);
+        let names = package.features.keys().filter(is_off);
+        off.extend(names.map(|name| format!("{}/{name}", package.name)));
+    }
+    // The tests of that feature are those of the npm package.
+    assert_eq!(off, ["redlatch-wasm/npm"]);
 }
 
-/// Members name no version of their own: there is one, with its reason, for all of them.
+/// Members name no version of their own: there is one for all of them.
 #[test]
 fn every_dependency_is_inherited_from_the_workspace() {
     let table =
@@ -245,7 +244,8 @@ fn every_dependency_is_inherited_from_the_workspace() {
             if line.starts_with('[') {
                 in_table = table(line);
             } else if in_table && line.contains(" = ") {
-                let inherited = line.contains("workspace = true");
+                // A crate depends on itself to turn on features for its tests.
+                let inherited = line.contains("workspace = true") || line.contains(r#"path = ".""#);
                 assert!(inherited, "{}: {line}", package.manifest_path);
             }
         }

@@ -171,6 +171,7 @@ impl Servers {
 }
 
 #[tokio::test]
+#[ignore = "needs other versions of Redis, and Valkey"]
 async fn everything_works_on_every_server_that_is_here() {
     let mut rows = BTreeSet::new();
     let mut failures = Vec::new();
@@ -215,6 +216,7 @@ async fn everything_works_on_every_server_that_is_here() {
 }
 
 #[tokio::test]
+#[ignore = "needs other versions of Redis, and Valkey"]
 async fn readers_and_writers_take_turns_with_the_documented_rights_on_every_server() {
     let rows = include_str!("../../docs/permissions.md").replace("\\|", "|");
     let uses = ["| scripts |", "| to send the scripts", "| queues,", "| shared locks,"];
@@ -244,6 +246,7 @@ async fn readers_and_writers_take_turns_with_the_documented_rights_on_every_serv
 }
 
 #[tokio::test]
+#[ignore = "needs other versions of Redis, and Valkey"]
 async fn the_documented_user_can_lock_on_every_server() {
     let mut lines = include_str!("../../docs/permissions.md").lines();
     let line = lines.find(|line| line.starts_with("ACL SETUSER")).expect("the line");
@@ -293,6 +296,7 @@ async fn the_documented_user_can_lock_on_every_server() {
 }
 
 #[tokio::test]
+#[ignore = "needs other versions of Redis, and Valkey"]
 async fn the_reason_for_which_a_server_grants_no_lock_is_named() {
     type Configure = fn(Builder) -> Builder;
     let (usual, guarded): (Configure, Configure) = (|it| it, |it| it.restart_guard(FOREVER));
@@ -326,6 +330,7 @@ async fn the_reason_for_which_a_server_grants_no_lock_is_named() {
 
 /// Behind one address, the new connection leads to the new primary.
 #[tokio::test]
+#[ignore = "needs other versions of Redis, and Valkey"]
 async fn a_client_connects_again_when_its_server_is_demoted() {
     for program in programs() {
         let server = RedisServer::builder().program(&program).start();
@@ -348,6 +353,7 @@ async fn problems(redlatch: &Redlatch) -> Vec<Problem> {
 }
 
 #[tokio::test]
+#[ignore = "needs other versions of Redis, and Valkey"]
 async fn a_sentinel_of_every_server_is_recognised() {
     for program in programs() {
         let folder = tempfile::tempdir().expect("a folder");

@@ -287,9 +287,12 @@ fn only_an_outage_fails_the_backlog_of_a_burst() {
 
 #[test]
 fn a_node_that_hangs_or_is_down_costs_a_bounded_number_of_locks_and_requests() {
+    // `just test` has no optimizer. The gate runs this again, with all calls.
+    let calls = if std::env::var_os("REDLATCH_QUICK").is_some() { 1_500 } else { 20_000 };
+
     for (is_down, most) in [(false, 1_000), (true, 4_100)] {
         let mut endpoint = Endpoint::new(&NODES).expect("nodes");
-        for call in 0..20_000 {
+        for call in 0..calls {
             let (now, random) = (after(2 * call), u128::from(call).to_be_bytes());
             endpoint.acquire(now, "report", config(3), random, WALL).expect("a name");
             endpoint.handle_timeout(now);

@@ -2,7 +2,6 @@
 
 mod deployed;
 mod endings;
-#[cfg(feature = "test-util")]
 mod fake;
 mod leases;
 mod world;

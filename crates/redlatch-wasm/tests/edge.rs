@@ -184,6 +184,18 @@ async fn upstash_gets_the_hash_of_the_text_with_its_line_for_key_locking_and_the
     assert_eq!(*hash, sha1_smol::Sha1::from(text).digest().to_string());
 }
 
+#[wasm_bindgen_test]
+async fn upstash_without_key_locking_gets_the_scripts_as_they_are() {
+    let fetch = Fetch::with(|_, _| (400, r#"{"error":"NOSCRIPT No matching script"}"#.to_owned()));
+    let node = Upstash::new("https://one.upstash.io", "token").without_key_locking();
+    Redlatch::new([node]).unwrap().inspect("report").await.unwrap();
+
+    let commands: Vec<_> = fetch.requests.take().iter().map(|it| arguments(&it.1)).collect();
+    let script = redlatch_core::wire::INSPECT;
+    assert_eq!(commands[0][..2], ["EVALSHA", script.sha1]);
+    assert_eq!(commands[1][..2], ["EVAL", script.text]);
+}
+
 /// A value of JavaScript that is `Send` also with the oldest supported wasm-bindgen.
 #[derive(Clone)]
 struct Js(JsValue);

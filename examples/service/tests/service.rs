@@ -270,6 +270,7 @@ fn start_replica(port: &Port, urls: &[String], postgres: &Postgres) -> Process {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_replica_that_was_paused_does_not_overwrite_what_another_wrote() {
     let shop = Shop::open().await;
     let add_milk = async |order| assert_eq!(shop.add(1, order, "milk").await, Some(200));
@@ -286,6 +287,7 @@ async fn a_replica_that_was_paused_does_not_overwrite_what_another_wrote() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn of_two_holders_with_the_same_fence_only_one_writes() {
     /// Far ahead of the clock, so that the nodes count on from the number that they have.
     const FUTURE: i64 = 1 << 52;
@@ -319,6 +321,7 @@ async fn of_two_holders_with_the_same_fence_only_one_writes() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_leader_steps_down_when_another_has_claimed_its_role() {
     let shop = Shop::open().await;
     until("a leader has claimed", async || shop.query("SELECT count(*) > 0 FROM leaders").await)
@@ -333,6 +336,7 @@ async fn a_leader_steps_down_when_another_has_claimed_its_role() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn no_item_is_lost_while_customers_change_one_order() {
     let shop = Shop::open_in_rehearsal().await;
     // A slow database leaves time for a fault between a replica's read and its write.
@@ -359,6 +363,7 @@ async fn no_item_is_lost_while_customers_change_one_order() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn three_exports_run_at_a_time() {
     let shop = Shop::open().await;
     shop.execute("BEGIN; LOCK TABLE orders").await;
@@ -380,6 +385,7 @@ async fn three_exports_run_at_a_time() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_replica_that_is_asked_to_stop_answers_first_and_leaves_no_lock() {
     let shop = Shop::open().await;
     let leader = shop.leader().await;
@@ -405,6 +411,7 @@ async fn a_replica_that_is_asked_to_stop_answers_first_and_leaves_no_lock() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn nothing_is_lost_or_happens_twice_while_replicas_and_nodes_fail() {
     let shop = Shop::open().await;
     // They would hide what happens twice.
@@ -461,6 +468,7 @@ async fn nothing_is_lost_or_happens_twice_while_replicas_and_nodes_fail() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_script_of_the_readme_starts_three_replicas() {
     let mut command = Command::new(format!("{FOLDER}/start.sh"));
     command.arg(SERVICE).env("PORT", "0").stdout(Stdio::piped());

@@ -79,6 +79,7 @@ fn the_native_driver_keeps_to_the_protocol() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn the_example_of_the_page_keeps_to_the_protocol() {
     let (_folder, command) = program(&example());
     let mut words = vec!["--"];
@@ -87,16 +88,19 @@ fn the_example_of_the_page_keeps_to_the_protocol() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn the_plain_lock_keeps_to_the_protocol() {
     assert_passes(&["plain"]);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn rslock_keeps_to_the_protocol() {
     assert_passes(&["rslock"]);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn the_toy_keeps_to_the_protocol_though_its_locks_are_broken() {
     assert_passes(&["toy"]);
 }
@@ -159,18 +163,21 @@ fn assert_marked((mark, code): (&str, i32), rule: &str, told: &str, mistakes: &[
 const LOOP: &str = "for line in sys.stdin:";
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn prints_to_stdout_are_caught() {
     let mistake = (LOOP, "print('connected to redis://me:secret@host')\nfor line in sys.stdin:");
     assert_caught("start", "`connected to redis://***@host`", &[mistake]);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_wrong_id_is_caught() {
     let mistake = ("\"id\": request[\"id\"]", "\"id\": request[\"id\"] + 1");
     assert_caught("start", "a reply with id 2, where the request 1", &[mistake]);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn stdout_that_is_never_flushed_is_caught() {
     // Said so, because the environment may switch buffers off.
     let buffer = ("import redis\n", "import redis\nsys.stdout = open(1, \"w\", 65536)\n");
@@ -178,49 +185,58 @@ fn stdout_that_is_never_flushed_is_caught() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn an_adapter_that_ends_is_caught_and_its_stderr_shown() {
     assert_caught("start", "ModuleNotFoundError", &[("import redis", "import no_such_module")]);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_misspelt_field_is_caught() {
     assert_caught("free", "unknown field `valid`", &[("\"valid_ms\":", "\"valid\":")]);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn no_reply_is_caught() {
     let mistake = ("    print(", "    if request[\"op\"] != \"acquire\": print(");
     assert_caught("free", "no reply to acquire", &[mistake]);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_validity_above_the_ttl_is_caught() {
     assert_caught("free", "valid_ms 2", &[("= ttl_ms -", "= 2 * ttl_ms -")]);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_handle_for_two_locks_is_caught() {
     assert_caught("free", "for two locks", &[("f\"h{count}\"", "\"h\"")]);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_key_that_is_not_where_it_is_said_to_be_is_caught() {
     let mistake = ("\"caps\": []", "\"caps\": [], \"key\": \"lock:{resource}\"");
     assert_caught("key", "no node has the key", &[mistake]);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_key_that_no_adapter_can_declare_is_skipped() {
     let database = ("socket_timeout=0.4", "socket_timeout=0.4, db=1");
     assert_marked(("-", 0), "key", "another database", &[database]);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_key_that_lives_too_long_is_caught() {
     assert_caught("key", "longer than ttl_ms", &[("px=ttl_ms", "px=2 * ttl_ms")]);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_lock_that_is_granted_twice_is_caught() {
     let told = "granted to a second client";
     assert_caught("taken", told, &[("nx=True, ", "")]);
@@ -228,12 +244,14 @@ fn a_lock_that_is_granted_twice_is_caught() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_key_that_release_leaves_is_caught() {
     let mistake = ("redis.call('DEL', KEYS[1])", "1");
     assert_caught("release", "still have the key", &[mistake]);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_command_that_compares_no_token_is_noted() {
     let mistake = ("redis.call('GET', KEYS[1]) == ARGV[1]", "true");
     assert_marked(("note", 0), "stale", "release deletes the key of another", &[mistake]);
@@ -246,6 +264,7 @@ fn a_command_that_compares_no_token_is_noted() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn an_unknown_handle_that_is_released_is_caught() {
     let mistake = ("raise Failure(\"lost\", \"no lock is held under this handle\")", "return {}");
     assert_caught("handle", "`ok` true", &[mistake]);
@@ -269,18 +288,21 @@ fn assert_pretence_marked(mark: (&str, i32), rule: &str, told: &str, cap: &str, 
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn an_extension_that_extends_nothing_is_caught() {
     let op = "\"extend\": lambda request: {\"valid_ms\": 1}, ";
     assert_pretence_caught("extend", "no key lives longer", "extend", op);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn an_extension_that_deletes_the_key_is_not_blamed_on_the_release() {
     let op = r#""extend": lambda it: {"valid_ms": node.delete(locks[it["handle"]][0])}, "#;
     assert_pretence_caught("extend", "the extension has deleted them", "extend", op);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn an_extension_that_counts_no_votes_is_noted() {
     for (mark, told, reply) in [
         ("note", "only a minority has the key", r#"{"valid_ms": 1}"#),
@@ -293,6 +315,7 @@ fn an_extension_that_counts_no_votes_is_noted() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn one_token_for_all_locks_of_a_process_is_noted() {
     let mistake = ("uuid.uuid4().hex", "'the-only-token'");
     assert_marked(("note", 0), "own-next", "the late release deleted the next lock", &[mistake]);
@@ -300,6 +323,7 @@ fn one_token_for_all_locks_of_a_process_is_noted() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_waiter_that_sleeps_through_an_expiry_is_noted() {
     // It sleeps first, so the test does not depend on whether it arrives before the expiry.
     let mistake = ("    while True:", "    time.sleep(request['wait_ms'] / 1000)\n    while True:");
@@ -307,28 +331,33 @@ fn a_waiter_that_sleeps_through_an_expiry_is_noted() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_lock_that_comes_back_after_its_ttl_is_caught() {
     let op = "\"extend\": lambda request: (node.set(*locks[request[\"handle\"]], px=request[\"ttl_ms\"]), {\"valid_ms\": 1})[1], ";
     assert_pretence_caught("revive", "whose keys had expired", "extend", op);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_lock_that_is_said_to_be_held_after_its_ttl_is_caught() {
     let op = "\"check\": lambda request: {\"valid_ms\": 1}, ";
     assert_pretence_caught("check", "whose ttl has passed", "check", op);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_fence_that_is_not_given_is_caught() {
     assert_pretence_caught("fence", "no fence", "fence", "");
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_loss_that_is_not_told_is_caught() {
     assert_pretence_caught("lost", "no event", "lost_event", "");
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_lock_that_does_not_end_is_caught() {
     let right = "locks[handle] = (resource, token)";
     let mistaken = format!("{right}; ttl_ms < 1000 and node.persist(resource)");
@@ -336,18 +365,21 @@ fn a_lock_that_does_not_end_is_caught() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn an_adapter_that_does_not_bear_silent_nodes_is_caught() {
     let mistake = ("except redis.RedisError as error:", "except ZeroDivisionError as error:");
     assert_caught("nobody", "the process ended", &[mistake]);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn an_adapter_that_does_not_bear_an_unknown_op_is_caught() {
     let mistake = ("raise Failure(\"other\", \"this", "sys.exit(\"this");
     assert_caught("unknown", "the process ended", &[mistake]);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn an_adapter_that_leaves_its_process_group_is_caught() {
     let mistake = (
         "import redis\n",
@@ -357,11 +389,13 @@ fn an_adapter_that_leaves_its_process_group_is_caught() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn another_status_than_0_is_caught() {
     assert_caught("quit", "exit status: 3", &[("        break\n", "        sys.exit(3)\n")]);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn an_adapter_that_outlives_its_stdin_is_caught() {
     let mistake = (
         LOOP,
@@ -392,6 +426,7 @@ fn what_is_not_installed_is_told_with_the_command_that_installs_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs the adapters of `just setup`"]
 async fn a_reply_that_is_late_can_be_fetched_and_nothing_else_is_asked_before() {
     let nodes = start(3);
     let (_folder, command) = program(&example());
@@ -418,6 +453,7 @@ async fn a_reply_that_is_late_can_be_fetched_and_nothing_else_is_asked_before() 
 }
 
 #[tokio::test]
+#[ignore = "needs the adapters of `just setup`"]
 async fn a_killed_client_is_dead_and_keeps_its_lock_until_the_ttl() {
     let nodes = start(3);
     let (_folder, command) = program(&example());
@@ -435,6 +471,7 @@ async fn a_killed_client_is_dead_and_keeps_its_lock_until_the_ttl() {
 }
 
 #[tokio::test]
+#[ignore = "needs the adapters of `just setup`"]
 async fn stderr_is_kept_without_secrets() {
     let nodes = start(1);
     let source = example().replacen(

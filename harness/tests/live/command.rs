@@ -39,6 +39,7 @@ pub(crate) fn assert_status(output: &Output, status: i32) {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_client_that_cannot_have_a_false_clock_is_untested_and_keeps_its_baseline() {
     let check = |(before_start, on_release, why): (&str, &str, &str)| {
         let folder = TempDir::new().expect("a folder");
@@ -81,6 +82,7 @@ fn the_list_names_every_scenario() {
 }
 
 #[test]
+#[ignore = "needs Redis 6.2"]
 fn a_server_that_is_too_old_is_named_as_the_cause() {
     let folder = TempDir::new().expect("a folder");
     let old = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/servers/oldest/redis/redis-server");
@@ -134,6 +136,7 @@ fn a_client_that_is_wrong_is_told_with_a_picture_and_a_command_that_does_it_agai
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_scenario_that_needs_a_fence_is_only_named_in_the_closing_lines() {
     let folder = TempDir::new().expect("a folder");
     fs::write(folder.path().join("my_lock.py"), example()).expect("a file");

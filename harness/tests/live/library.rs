@@ -13,9 +13,20 @@ const DOCS: &str = include_str!("../../../docs/harness.md");
 
 #[test]
 fn the_guide_shows_the_tests_of_the_example() {
-    let tests = include_str!("../../../examples/cargo-test/tests/faults/mod.rs");
+    let unindented = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");
+    let tests = include_str!("../../../examples/cargo-test/tests/faults.rs");
+    let adapter = include_str!("../../../examples/cargo-test/src/bin/adapter.rs");
+    let example = unindented(&[tests, adapter].concat());
+
     let guide = include_str!("../../../docs/cargo-test.md");
-    assert!(tests.split("use crate::Servers;").all(|part| guide.contains(part)));
+    let blocks: Vec<_> = guide.split("```rust\n").skip(1).collect();
+    assert!(blocks.len() >= 2, "there are blocks to look at");
+    for (block, _) in blocks.into_iter().filter_map(|rest| rest.split_once("```")) {
+        // Each paragraph, because the guide leaves some lines out.
+        for part in block.split("\n\n") {
+            assert!(example.contains(&unindented(part)), "copy this from the example:\n{part}");
+        }
+    }
 }
 
 #[tokio::test]

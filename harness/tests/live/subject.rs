@@ -48,11 +48,13 @@ fn assert_fails(subject: &Subject, cause: &str) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_client_that_gets_no_lock_does_not_pass() {
     assert_fails(&subject(&[("if node.set(", "if False and node.set(")]), "proved nothing");
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_run_that_proves_nothing_does_not_replace_a_violation() {
     let subject = subject(&[("nx=True, ", "")]);
     assert_fails(&subject, "holder");
@@ -62,12 +64,14 @@ fn a_run_that_proves_nothing_does_not_replace_a_violation() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn the_command_replays_the_folder_of_a_failure() {
     let folder = assert_fails(&subject(&[("nx=True, ", "")]), "holder");
     assert_status(&harness(&folder, &["replay", "."]), 1);
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_slow_first_connection_is_no_grant_of_an_expired_lock() {
     // The adapter counts the validity from the start of its call, so it has none to report.
     let subject = subject(&[
@@ -78,6 +82,7 @@ fn a_slow_first_connection_is_no_grant_of_an_expired_lock() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn calm_warns_of_a_renewal_that_never_runs_and_is_silent_on_abilities_that_are_not_claimed() {
     let subject = subject(&[("OPS = {", "OPS = {\"acquire_renewed\": acquire, ")]);
     let run = subject.check_scenario("calm", 1).expect("only a warning");
@@ -108,6 +113,7 @@ def acquire_renewed(request):
 OPS = {"acquire_renewed": acquire_renewed, "#;
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn calm_fails_a_renewal_that_outlives_a_failed_release() {
     let subject = subject(&[
         ("OPS = {", RENEWAL),
@@ -144,6 +150,7 @@ fn all_scenarios_that_apply_are_run_and_one_that_proves_nothing_does_not_pass() 
 
 /// Rust prints the error of a test with `Debug`.
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn an_error_that_a_test_returns_is_plain_text_with_a_remedy() {
     let error = subject(&[]).check_scenario("node-dwon", 1).expect_err("a typing error");
 
@@ -153,6 +160,7 @@ fn an_error_that_a_test_returns_is_plain_text_with_a_remedy() {
 }
 
 #[tokio::test]
+#[ignore = "needs the adapters of `just setup`"]
 async fn plans_fit_the_client_and_the_servers() {
     let whole_seconds =
         [("px=ttl_ms", "ex=ttl_ms // 1000"), ("\"caps\"", "\"ttl_step_ms\": 1000, \"caps\"")];

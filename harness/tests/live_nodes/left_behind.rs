@@ -34,6 +34,7 @@ enum End {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn nothing_of_processes_is_left_however_we_end() {
     for end in
         [End::Returns, End::Panics, End::Aborts, End::Interrupted, End::Terminated, End::Killed]
@@ -43,6 +44,7 @@ fn nothing_of_processes_is_left_however_we_end() {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn nothing_of_containers_is_left_however_we_end() {
     for end in [End::Panics, End::Interrupted, End::Killed] {
         Victim::start("containers", end).ends(end);
@@ -51,6 +53,7 @@ fn nothing_of_containers_is_left_however_we_end() {
 
 /// Not even somebody who waits for the end is left: the next process does it.
 #[test]
+#[ignore = "needs Docker"]
 fn what_the_heir_could_not_do_the_next_process_does() {
     let mut victim = Victim::start("containers", End::Killed);
     let cleaner = victim.cleaner();

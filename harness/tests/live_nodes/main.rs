@@ -86,6 +86,7 @@ fn processes_conform() {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn containers_conform() {
     can_do_everything(&conforms(&Containers::new()));
 }
@@ -166,6 +167,7 @@ fn a_node_in_quarantine_is_seen_to_give_no_lock() {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn what_is_missing_is_told() {
     let error = Processes::new().program("no-such-server").start(1).expect_err("no such program");
     assert!(error.to_string().contains("no-such-server"), "{error}");

@@ -41,6 +41,7 @@ pub(crate) fn adapter(name: &str) -> AdapterCommand {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_client_that_believes_in_its_lock_for_a_day_is_convicted_and_the_run_ends() {
     // Here, many locks are held until they have expired.
     let run = run_toy("slow-link", 1, &["endless-validity"]);
@@ -88,12 +89,14 @@ fn one_server_that_loses_a_key_has_two_holders_and_a_jump_says_whether_it_was_re
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_client_that_needs_all_nodes_gets_no_lock_to_lose() {
     let why = run_toy("flush", 1, &["all-nodes"]).unknown.expect("an unknown verdict");
     assert!(why.starts_with("c0 got no lock"), "{why}");
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn each_scenario_convicts_a_client_with_a_planted_bug() {
     let _alone = alone();
     let backend: Arc<dyn Backend + Send + Sync> = Arc::new(Processes::new());
@@ -156,6 +159,7 @@ fn readers_convict_a_flock_whose_writers_share() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn different_lists_convict_a_client_that_does_not_compare_them() {
     let _alone = alone();
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
@@ -169,6 +173,7 @@ fn different_lists_convict_a_client_that_does_not_compare_them() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_dropped_connection_convicts_a_client_that_does_not_try_a_new_one() {
     let (_alone, runtime) = (alone(), tokio::runtime::Runtime::new().expect("a runtime"));
     for (name, is_guilty) in [("toy", true), ("native", false)] {
@@ -178,6 +183,7 @@ fn a_dropped_connection_convicts_a_client_that_does_not_try_a_new_one() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn renewal_convicts_a_holder_that_goes_on_believing() {
     let (_alone, toy, native) = (alone(), adapter("toy"), adapter("native"));
     let with = |bug: &str| {
@@ -219,6 +225,7 @@ fn run_plan(adapter: AdapterCommand, plan: Plan) -> Run {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_drifting_clock_does_not_hang_a_client_with_timed_waits() {
     let run = run_toy("clock-drift", 1, &[]);
     assert!(run.judgement.counts.grants > 0);
@@ -226,6 +233,7 @@ fn a_drifting_clock_does_not_hang_a_client_with_timed_waits() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_client_that_waits_half_a_second_for_a_hung_node_is_not_accused() {
     for seed in 1..=3 {
         let run = run_with(adapter("rslock"), "two-hung", seed);
@@ -234,6 +242,7 @@ fn a_client_that_waits_half_a_second_for_a_hung_node_is_not_accused() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_failure_names_the_fault_and_quotes_the_client() {
     // In some runs, another violation comes first.
     let words = ["Faults: n", ": crash", " failed at "];
@@ -246,6 +255,7 @@ fn a_failure_names_the_fault_and_quotes_the_client() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_failure_names_the_mistake_if_it_is_a_usual_one() {
     let cases = [
         // Only this scenario releases an expired lock while another client is sure to hold it.
@@ -259,18 +269,23 @@ fn a_failure_names_the_mistake_if_it_is_a_usual_one() {
     }
 }
 
-#[test]
-fn random_plans_find_a_bug_that_needs_two_faults_and_shrink_to_them() {
-    let (_alone, folder) = (alone(), tempfile::TempDir::new().expect("a folder"));
-    let mut command = Command::new(env!("CARGO_BIN_EXE_redlatch-harness"));
-    command.current_dir(&folder).args(["live", "--random", "200", "--seed", "1", "--"]);
-    let output = command.args([&adapter("toy").argv[0], "fail-open"]).output().expect("a run");
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(output.status.code(), Some(1), "{text}");
-    let replay =
-        text.lines().last().and_then(|it| it.strip_prefix("redlatch-harness live --plan "));
-    let path = replay.and_then(|words| words.split(' ').next()).expect("a command with a plan");
-    let plan = std::fs::read_to_string(folder.path().join(path)).expect("a plan");
-    let plan = Plan::from_json(&plan).expect("a plan");
-    assert!(plan.faults.len() == 2 && plan.has(FaultKind::ReadOnly), "{text}");
+mod nightly {
+    use super::*;
+
+    #[test]
+    #[ignore = "takes a minute or more"]
+    fn random_plans_find_a_bug_that_needs_two_faults_and_shrink_to_them() {
+        let (_alone, folder) = (alone(), tempfile::TempDir::new().expect("a folder"));
+        let mut command = Command::new(env!("CARGO_BIN_EXE_redlatch-harness"));
+        command.current_dir(&folder).args(["live", "--random", "200", "--seed", "1", "--"]);
+        let output = command.args([&adapter("toy").argv[0], "fail-open"]).output().expect("a run");
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(output.status.code(), Some(1), "{text}");
+        let replay =
+            text.lines().last().and_then(|it| it.strip_prefix("redlatch-harness live --plan "));
+        let path = replay.and_then(|words| words.split(' ').next()).expect("a command with a plan");
+        let plan = std::fs::read_to_string(folder.path().join(path)).expect("a plan");
+        let plan = Plan::from_json(&plan).expect("a plan");
+        assert!(plan.faults.len() == 2 && plan.has(FaultKind::ReadOnly), "{text}");
+    }
 }

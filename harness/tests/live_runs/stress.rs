@@ -37,20 +37,25 @@ fn what_is_wrong_on_purpose_is_found() {
     });
 }
 
-#[test]
-fn a_long_run_lists_what_failed_and_how_to_repeat_it() {
-    let _alone = alone();
-    let folder = tempfile::tempdir().expect("a folder");
-    let page = folder.path().join("page.md");
-    let output = Command::new(env!("CARGO_BIN_EXE_redlatch-harness"))
-        .args(["soak", "--for", "30s", "--adapter", "toy", "--out"])
-        .arg(&page)
-        .output()
-        .expect("the command of this package");
-    assert_eq!(output.status.code(), Some(1), "{}", text(&output));
-    let page = fs::read_to_string(&page).expect("a page");
-    assert!(page.contains("Repeat it: `redlatch-harness live --scenario "), "{page}");
-    for check in ["Protocol, simulated", "Scenarios on real servers, toy", "40 clients"] {
-        assert!(page.contains(&format!("| {check}")), "{page}");
+mod nightly {
+    use super::*;
+
+    #[test]
+    #[ignore = "takes a minute or more"]
+    fn a_long_run_lists_what_failed_and_how_to_repeat_it() {
+        let _alone = alone();
+        let folder = tempfile::tempdir().expect("a folder");
+        let page = folder.path().join("page.md");
+        let output = Command::new(env!("CARGO_BIN_EXE_redlatch-harness"))
+            .args(["soak", "--for", "30s", "--adapter", "toy", "--out"])
+            .arg(&page)
+            .output()
+            .expect("the command of this package");
+        assert_eq!(output.status.code(), Some(1), "{}", text(&output));
+        let page = fs::read_to_string(&page).expect("a page");
+        assert!(page.contains("Repeat it: `redlatch-harness live --scenario "), "{page}");
+        for check in ["Protocol, simulated", "Scenarios on real servers, toy", "40 clients"] {
+            assert!(page.contains(&format!("| {check}")), "{page}");
+        }
     }
 }

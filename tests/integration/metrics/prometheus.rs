@@ -81,6 +81,7 @@ fn values(answer: &Value) -> Option<Vec<f64>> {
 }
 
 #[tokio::test]
+#[ignore = "needs Prometheus"]
 async fn prometheus_answers_all_that_the_dashboard_asks() {
     let servers = Cluster::start(3);
     let recorder = Recorder::new();

@@ -112,6 +112,7 @@ async fn exercise(cluster: &Cluster, redlatch: &Redlatch, rival: &Redlatch) {
 // Scripts.
 
 #[tokio::test]
+#[ignore = "needs Redis 8 and Valkey"]
 async fn the_scripts_work_on_every_kind_of_server() {
     for kind in ALL {
         let cluster = kind.cluster();
@@ -131,6 +132,7 @@ async fn the_scripts_work_on_every_kind_of_server() {
 
 /// R16.
 #[tokio::test]
+#[ignore = "needs Redis 8 and Valkey"]
 async fn the_restart_guard_works_on_every_kind_of_server() {
     for kind in ALL {
         let cluster = kind.cluster();
@@ -150,6 +152,7 @@ async fn the_restart_guard_works_on_every_kind_of_server() {
 
 /// For servers and proxies that forbid scripts.
 #[tokio::test]
+#[ignore = "needs Redis 8 and Valkey"]
 async fn on_newer_servers_the_plain_dialect_runs_no_script() {
     for (kind, delete) in newer() {
         let cluster = kind.cluster();
@@ -199,6 +202,7 @@ async fn round_trip(server: &RedisServer) -> Result<(), String> {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis 8 and Valkey"]
 async fn on_newer_servers_a_user_needs_these_rights_and_none_to_run_scripts() {
     for (kind, delete) in newer() {
         let server = kind.server();
@@ -219,6 +223,7 @@ async fn on_newer_servers_a_user_needs_these_rights_and_none_to_run_scripts() {
 
 /// Valkey may pretend to be a Redis that has none of these commands.
 #[tokio::test]
+#[ignore = "needs Redis 8 and Valkey"]
 async fn a_valkey_in_disguise_is_recognised() {
     let disguise = ["--extended-redis-compatibility", "yes"];
     let cluster =
@@ -229,6 +234,7 @@ async fn a_valkey_in_disguise_is_recognised() {
 
 /// The client chooses the commands for each node separately.
 #[tokio::test]
+#[ignore = "needs Redis 8 and Valkey"]
 async fn one_lock_spans_servers_of_all_kinds() {
     let cluster = Cluster::start_with(3, |index, builder| ALL[index].configure(builder));
     exercise(&cluster, &plain(&cluster), &plain(&cluster)).await;
@@ -272,6 +278,7 @@ async fn the_plain_dialect_has_no_fence_and_locks_one_resource_at_a_time() {
 
 /// R13: `SET NX` does not report the key's ttl, but the client can still wait.
 #[tokio::test]
+#[ignore = "needs Redis 8 and Valkey"]
 async fn the_plain_dialect_waits_for_a_lock() {
     for kind in ALL {
         let cluster = kind.cluster();
@@ -307,6 +314,7 @@ async fn the_plain_dialect_adopts_no_lease_that_it_cannot_extend() {
 }
 
 #[tokio::test]
+#[ignore = "needs Redis 8 and Valkey"]
 async fn the_least_rights_of_the_plain_dialect_suffice_for_once_and_revoke() {
     for (kind, delete) in newer() {
         let server = kind.server();

@@ -10,12 +10,14 @@ use redlatch_tests::{RedisServer, in_virtual_time};
 use crate::{COMMANDS, Rng, Server, Step, convert, draw_step, show};
 
 #[test]
+#[ignore = "needs Lua 5.4"]
 fn the_scripts_answer_in_lua_5_4_as_in_redis() {
     compare(str::to_owned);
 }
 
 #[test]
 #[should_panic(expected = "seed ")]
+#[ignore = "needs Lua 5.4"]
 fn a_script_that_answers_a_quotient_is_found() {
     compare(|text| text.replace("math.floor(#", "(#"));
 }

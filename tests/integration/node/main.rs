@@ -446,11 +446,13 @@ fn the_model_answers_as_the_redis_of_this_system() {
 }
 
 #[test]
+#[ignore = "needs Redis 8"]
 fn the_model_answers_as_redis_8() {
     compare(&installed("redis"), Node::execute);
 }
 
 #[test]
+#[ignore = "needs Valkey"]
 fn the_model_answers_as_valkey_9() {
     compare(&installed("valkey"), Node::execute);
 }

@@ -60,27 +60,32 @@ fn browser(tries: &[(&str, Case)]) {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn the_page_shows_what_happened_in_every_light_and_width() {
     browser(&[("shows", unbacked()), ("themes", unbacked()), ("fits", unbacked())]);
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn the_picture_zooms_and_scrolls_and_finds_the_violation_again() {
     browser(&[("moves", unbacked()), ("saves", everything())]);
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn every_event_is_told_in_words_and_linked_with_the_picture() {
     browser(&[("tells", everything()), ("links", unbacked()), ("replaces", unbacked())]);
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn nothing_from_data_runs_and_nothing_may_be_asked_for() {
     let evil = "<script>window.evil=1</script><img src=x onerror=evil()>\u{0}\u{1b}";
     browser(&[("obeys", evil_case(evil)), ("confines", unbacked())]);
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn every_kind_of_page_is_drawn_without_a_complaint() {
     let told = Case { story: vec!["n0 says no".to_owned()], ..Case::default() };
     browser(&[("draws", untimed()), ("draws", long(3_000)), ("says", told)]);
@@ -89,6 +94,7 @@ fn every_kind_of_page_is_drawn_without_a_complaint() {
 /// The checks can fail.
 #[test]
 #[should_panic(expected = "shows on ")]
+#[ignore = "needs Chromium"]
 fn a_page_without_a_violation_does_not_pass_for_one() {
     browser(&[("shows", everything())]);
 }

@@ -27,6 +27,7 @@ pub use protocol::{
     Ability, Failure, FailureKind, Grant, Handle, Hello, Init, Limits, Options, VERSION,
 };
 pub use redact::redact;
+pub(crate) use redact::unique_name;
 
 /// Runs Redlatch's client as an adapter, with the custom transport `T`.
 ///

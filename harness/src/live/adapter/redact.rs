@@ -15,6 +15,13 @@ pub fn redact(text: &str) -> String {
     lines.join("\n")
 }
 
+/// Returns a name that no other run uses, and that [`redact`] leaves readable: its random part has
+/// no letter, and stays a word of its own if more is appended.
+pub(crate) fn unique_name(label: &str) -> String {
+    let (_, random) = uuid::Uuid::new_v4().as_u64_pair();
+    format!("{random}.{label}")
+}
+
 /// Splits `text` into words and the runs of other characters, and replaces the token-like words.
 fn hide_tokens(text: &str) -> String {
     let is_word_char = |c: char| c.is_ascii_alphanumeric() || "+=-_".contains(c);
@@ -39,7 +46,14 @@ fn is_token(word: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::redact;
+    use super::{redact, unique_name};
+
+    #[test]
+    fn the_names_of_the_harness_are_shown() {
+        let text = format!("no lock on {}, or {}-r0", unique_name("check"), unique_name("test"));
+        assert_eq!(redact(&text), text);
+        assert_ne!(unique_name("test"), unique_name("test"));
+    }
 
     #[test]
     fn credentials_and_tokens_are_not_shown() {

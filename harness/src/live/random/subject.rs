@@ -9,7 +9,7 @@ use std::{env, panic, thread};
 use proptest::test_runner::TestCaseError;
 
 use super::plans::{Plans, plans};
-use crate::live::adapter::{self, AdapterCommand};
+use crate::live::adapter::{self, AdapterCommand, unique_name};
 use crate::live::campaign::{Job, run_until_conclusive};
 use crate::live::command_line::{CommandLine, Source};
 use crate::live::node::{self, Backend};
@@ -69,7 +69,7 @@ impl Subject {
         // The pace is the default timing that suits these servers.
         let pace = backend.pace();
         // This keeps the names of concurrent tests apart, such as those of their report folders.
-        let prefix = format!("test-{:x}", fastrand::u32(..));
+        let prefix = unique_name("test");
 
         Ok(Self {
             sizes: Sizes { nodes, clients: CLIENTS, pace },

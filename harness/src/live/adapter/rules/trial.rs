@@ -1,12 +1,12 @@
 //! What the tests of all rules share: their result, their clients, and access to the keys.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use redis::FromRedisValue;
 
 use crate::live::PATIENCE;
 use crate::live::adapter::{
-    Adapter, AdapterCommand, AdapterError, Answer, Grant, Handle, Hello, Init, Options,
+    Adapter, AdapterCommand, AdapterError, Answer, Grant, Handle, Hello, Init, Options, unique_name,
 };
 use crate::live::finding::{Excuse, Harm};
 use crate::live::node::{NodeError, ask};
@@ -301,8 +301,7 @@ pub(super) fn count_lasting(states: &[KeyState], min_ttl: Duration) -> usize {
 
 /// Returns a resource name that has not been used before.
 pub(super) fn fresh_resource() -> String {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    format!("check:{}:{}", std::process::id(), now.as_nanos())
+    unique_name("check")
 }
 
 fn ms(duration: Duration) -> f64 {

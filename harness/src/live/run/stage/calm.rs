@@ -180,7 +180,7 @@ impl Stage<'_> {
 
     async fn attempt(&self, rule: &Rule, number: u32, ttl: Duration) -> RuleResult {
         // The keys of earlier attempts may still exist.
-        let resource = format!("{}-{}-{number}", self.setup.prefix, rule.name);
+        let resource = format!("{}-{}.{number}", self.setup.prefix, rule.name);
         let renewal = Renewal { adapter: &self.setup.adapter, nodes: &self.nodes, resource, ttl };
         match rule.test {
             Test::LostLock(loss) => renewal.inject_loss(loss).await,
