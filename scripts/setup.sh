@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Installs what the tests and checks need, or says exactly what is missing and how to get it.
-# With the argument `basic`, only what `just test` needs; with `npm`, what `just test-npm` needs; and
-# with `worker`, what `just start-worker` needs. With `no-runner`, all but the test runner for wasm,
-# which takes minutes to compile.
+# With the argument `basic`, only what `just test` needs; with `npm`, what `just test-npm` needs;
+# and with `worker`, what `just start-worker` needs. With `no-runner`, all but the test runner for
+# wasm, which takes minutes to compile.
 # Exits 0 only when all is there; changes nothing, and takes a moment, when it already was.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
