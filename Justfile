@@ -65,7 +65,7 @@ test-conformance *ARGS: build-edge pack
 test-failovers ROWS="": build-commands pack
     unshare --map-root-user --net {{ node_test }} --test-force-exit --test-name-pattern={{ quote(ROWS + ".*") }} tests/failovers/failovers.test.js
 
-# Test the command lines and the table of signals in docs/services.md
+# Test the command lines of examples/deploy, and the help's table of signals
 test-services *ARGS: build-commands
     PYTHONPATH=tests/promises python3 -B -m unittest discover --verbose --start-directory tests/services {{ ARGS }}
 
@@ -149,7 +149,7 @@ scorecard: (harness "scorecard --runs 3 --more-servers target/servers/redis/redi
     --out target/scorecard.html --out target/scorecard.json") \
     (harness "scorecard --nodes 1 --adapter native connect redis-py-lock python-redis-lock --out target/one-server.json \
     --artefacts target/redlatch-harness/scorecard-one-server") \
-    (harness "scorecard --from target/scorecard.json --one-server target/one-server.json --out docs/scorecard.md")
+    (harness "scorecard --from target/scorecard.json --one-server target/one-server.json --out harness/SCORECARD.md")
 
 # Measure the driver beside other clients: 20 minutes, or less with `--quick`; see docs/bench.md
 bench *ARGS:

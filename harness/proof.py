@@ -1,11 +1,36 @@
-"""Proves what Redlatch promises, for any number of nodes, clients and steps. See docs/verification.md.
+"""Proves what Redlatch promises, for any number of nodes, clients and steps.
 
 Each promise has an invariant: statements that are true at the beginning, that no step makes false, and that imply the promise. The
 solver z3 looks for a state and a step that contradict this. Then each assumption is left out in turn, and the proof has to fail.
+
+"The number" is a node's last fence, and to seal is to raise it.
+
+| assumption for one holder | who ensures it |
+| --- | --- |
+| two majorities share a node | you, with one list of nodes |
+| a node keeps a key for as long as the client counts on it | Redis, if clock rates differ by at most 1 % |
+| the restart guard lasts as long as a lock | the scripts |
+| a client counts from when it sent the command | the core (R1) |
+| a node does not vote in its quarantine | the scripts (R16) |
+| a client gives the lock up before it sends a release | the core (R12) |
+| a revoked key is kept until it expires | `revoke` without `--now` |
+| the key of readers lasts as long as the last of them | the scripts (R19) |
+
+| assumption for fences | who ensures it |
+| --- | --- |
+| two majorities share a node | as above |
+| no clock of a node is set back by as much as fences are remembered | you: the default is an hour |
+| tokens are never used again | 16 random bytes |
+| the number rises with each owner | the scripts (R15) |
+| the first reader after a writer raises the number | the scripts (R19) |
+| a reader cannot seal after a writer has had the key | the scripts |
+| a node takes no number that is far behind its clock | the scripts: 250 ms |
+| a seal arrives before the number is forgotten | the network |
+| nodes remember a number until their clock is far past it | Redis, without data loss or eviction |
+| only nodes that answered exactly this number count | the core (R15) |
 """
 
 import sys
-from pathlib import Path
 from typing import Any
 
 from z3 import (
@@ -32,8 +57,6 @@ from z3 import (
     sat,
     unsat,
 )
-
-PAGE = Path(__file__).parent.parent / "docs/verification.md"
 
 Node, Token, Majority = (DeclareSort(name) for name in ("Node", "Token", "Majority"))
 n = Const("n", Node)
@@ -411,7 +434,7 @@ class Fences(Proof):
 
 
 def main():
-    page, problems = PAGE.read_text(), []
+    page, problems = __doc__ or "", []
     for theorem in (MutualExclusion, Fences):
         proof = theorem()
         ends = [*proof.open_ends(), *proof.impossible_steps()]
@@ -423,7 +446,7 @@ def main():
             if next(theorem(left_out=name).open_ends(), None) is None:
                 problems.append(f"the proof holds without this assumption: {name}")
             if f"| {name} |" not in page:
-                problems.append(f"docs/verification.md does not list this assumption: {name}")
+                problems.append(f"the top of this file does not list this assumption: {name}")
     sys.exit("\n".join(problems) or 0)
 
 

@@ -4,11 +4,10 @@
 import { copyFileSync, existsSync, mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { basename, dirname, extname, join, posix } from "node:path";
 import { build } from "vitepress";
-import { redirects, sections } from "./pages.js";
+import { sections } from "./pages.js";
 
 const root = join(import.meta.dirname, "../..");
 const staged = join(root, "target/site/pages");
-const html = join(root, "target/site/html");
 
 /** Where a link to the file leads, for every file that has a page. */
 const pages = new Map([["README.md", "index.md"]]);
@@ -120,36 +119,6 @@ ${between(readme, "\n## Run it\n", "\n## Documentation\n").replace(picture, "")}
 `;
 }
 
-/** Turns `nodes#doctor` into `nodes.html#doctor`, which works under any SITE_BASE. */
-const urlOf = (address) => address.replace(/#|$/, ".html$&");
-
-/** Redirects the old addresses of one page. That takes a script: a server never sees the anchor. */
-function addRedirects(name) {
-    const file = join(html, `${name}.html`);
-    const urls = {};
-    for (const [from, to] of Object.entries(redirects)) {
-        if (from.startsWith(`${name}#`)) urls[from.slice(name.length)] = urlOf(to);
-    }
-    if (!redirects[name]) {
-        // The page still exists, and only some of its sections have moved.
-        const script = `<script>{ const url = ${JSON.stringify(urls)}[location.hash]; if (url) location.replace(url); }</script>`;
-        writeFileSync(file, readFileSync(file, "utf8").replace("</head>", `${script}</head>`));
-        return;
-    }
-    if (existsSync(file)) throw new Error(`${name} is both a page and a redirect in docs/site/pages.js`);
-    const url = urlOf(redirects[name]);
-    const [page] = url.split("#");
-    for (const [, id] of readFileSync(join(html, page), "utf8").matchAll(/<h\d id="([^"]+)"/g)) urls[`#${id}`] ??= `${page}#${id}`;
-    writeFileSync(file, `<!doctype html>
-<meta charset="utf-8">
-<title>Redlatch</title>
-<link rel="canonical" href="${page}">
-<script>location.replace(${JSON.stringify(urls)}[location.hash] ?? "${url}");</script>
-<noscript><meta http-equiv="refresh" content="0; url=${url}"></noscript>
-<a href="${url}">This page has moved.</a>
-`);
-}
-
 rmSync(staged, { recursive: true, force: true });
 mkdirSync(staged, { recursive: true });
 // The pages become modules that import Vue.
@@ -160,4 +129,3 @@ for (const [file, page] of pages) {
     if (file !== COPY) write(page, onSite(file === "README.md" ? startPage() : read(file), file));
 }
 await build(import.meta.dirname);
-for (const name of new Set(Object.keys(redirects).map((from) => from.split("#")[0]))) addRedirects(name);

@@ -7,7 +7,6 @@ import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { gzipSync } from "node:zlib";
 import { html, launch, serve } from "./browser.js";
-import { redirects } from "./pages.js";
 
 const PHONE = { width: 390, height: 844 };
 
@@ -23,7 +22,7 @@ async function problemsOf(folder) {
     const anchors = new Map();
     const links = [];
     const context = await browser.newContext({ viewport: PHONE });
-    const pages = readdirSync(folder, { recursive: true }).filter((file) => file.endsWith(".html") && !redirects[file.replace(".html", "")]);
+    const pages = readdirSync(folder, { recursive: true }).filter((file) => file.endsWith(".html"));
     const open = async (file) => {
         const page = await context.newPage();
         const report = (problem) => problems.push(`${file}: ${problem}`);
@@ -70,33 +69,6 @@ test("every page works, on a phone as well", async () => {
     const { pages, problems } = await problemsOf(html);
     assert.ok(pages.includes("index.html") && pages.length > 20, `only ${pages.length} pages`);
     assert.deepEqual(problems, []);
-});
-
-test("old addresses lead to the sections that replace them", async () => {
-    const cases = {
-        ...redirects,
-        // The new page has these anchors.
-        "guide#restart-guard": "nodes#restart-guard",
-        "servers#managed-services": "nodes#managed-services",
-        "rehearse#in-rust-tests": "harness#in-rust-tests",
-        // It lacks this one.
-        "migrating-from-flock#what-changes": "migrating#from-flock",
-        // This section has not moved.
-        "bench#on-the-edge": "bench#on-the-edge",
-    };
-    const { origin, close } = await serve(html);
-    const urlOf = (address) => `${origin}/${address.replace(/#|$/, ".html$&")}`;
-    const page = await browser.newPage();
-    for (const [from, to] of Object.entries(cases)) {
-        await page.goto("about:blank");
-        await page.goto(urlOf(from), { waitUntil: "commit" });
-        // VitePress removes index.html from the address.
-        await page.waitForURL(({ href }) => href.replace("/#", "/index.html#") === urlOf(to));
-        const [, anchor = "app"] = to.split("#");
-        assert.equal(await page.locator(`[id="${anchor}"]`).count(), 1, `${from} leads to ${to}, which does not exist`);
-    }
-    await page.close();
-    close();
 });
 
 test("the search finds a page", async () => {

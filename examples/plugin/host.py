@@ -1,4 +1,4 @@
-"""Hosts the plug-in with wasmtime and redis-py. See docs/embedding.md."""
+"""Hosts the plug-in with wasmtime and redis-py. See README.md."""
 
 import asyncio
 import os

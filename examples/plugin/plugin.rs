@@ -1,5 +1,5 @@
 //! The lock as a WebAssembly plug-in. A call reads its text from the `inbox`, and reports an error
-//! to `fail`. The host makes one call at a time. See `host.py` and `docs/embedding.md`.
+//! to `fail`. The host makes one call at a time. See `host.py` and `README.md`.
 
 use std::cell::RefCell;
 use std::time::Duration;

@@ -75,8 +75,3 @@ mod frames;
 pub mod live;
 #[cfg(any(feature = "embedded", feature = "live"))]
 pub mod port;
-
-/// Runs the examples of `docs/harness.md` as doctests of this crate.
-#[cfg(all(doctest, feature = "embedded"))]
-#[doc = include_str!("../../docs/harness.md")]
-struct Guide;

@@ -26,7 +26,9 @@ async fn first_code_block() -> Result<(), Box<dyn std::error::Error>> {
 let redlatch = Redlatch::builder().node("redis://localhost").key_prefix("lock:").build()?;
 
 redlatch.using("nightly-report", Duration::from_secs(30), async |lock| {
-    println!("fence {:?}", lock.fence());
+    if let Some(fence) = lock.fence() {
+        println!("fence {fence}");
+    }
 }).await?;
 
 Ok(())
@@ -73,10 +75,13 @@ fn the_loop_is_a_doctest_of_the_core() {
 
 #[test]
 fn the_table_of_pages_lists_every_page() {
-    let (_, table) = include_str!("../../README.md").split_once("## Documentation").unwrap();
+    let table = include_str!("../../docs/README.md");
     for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs")).unwrap() {
-        let link = format!("(docs/{})", file.unwrap().file_name().display());
-        assert!(!link.ends_with(".md)") || table.contains(&link), "{link}");
+        let link = format!("({})", file.unwrap().file_name().display());
+        assert!(
+            !link.ends_with(".md)") || link == "(README.md)" || table.contains(&link),
+            "{link}"
+        );
     }
 }
 
@@ -92,8 +97,13 @@ fn assert_blocks(page: &str, count: usize, code: &str) {
     let blocks = page.split("```rust\n").skip(1);
     let blocks: Vec<_> = blocks.filter_map(|rest| Some(rest.split_once("```")?.0)).collect();
     assert_eq!(blocks.len(), count);
+
+    let unindented = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");
     for block in blocks {
-        assert!(code.contains(block), "copy this into the example:\n{block}");
+        assert!(
+            unindented(code).contains(&unindented(block)),
+            "copy this into the example:\n{block}"
+        );
     }
 }
 
@@ -153,12 +163,11 @@ async fn the_recipes_run() {
     cluster.freed("lock:scheduler").await;
 }
 
-/// `just check-edge`, a stage of the gate, builds these examples for wasm.
+/// `just check-edge`, a stage of the gate, builds the example for wasm.
 #[test]
-fn the_page_on_edge_rust_shows_its_examples() {
-    let guide = include_str!("../../examples/worker-rs/examples/guide.rs");
+fn the_page_on_edge_rust_shows_its_example() {
     let quick_start = include_str!("../../examples/worker-rs/examples/quick_start.rs");
-    assert_blocks(include_str!("../../docs/edge-rust.md"), 5, &[quick_start, guide].concat());
+    assert_blocks(include_str!("../../docs/edge-rust.md"), 1, quick_start);
 }
 
 /// Clippy builds the example.

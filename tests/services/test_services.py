@@ -1,4 +1,4 @@
-"""Runs the command lines of docs/services.md, and each cell of its table of signals."""
+"""Runs the command lines of examples/deploy, and each cell of the help's table of signals."""
 
 import itertools
 import json
@@ -18,7 +18,7 @@ from pathlib import Path
 from servers import start_servers, until
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs/services.md").read_text()
+PAGE = "".join((ROOT / it).read_text() for it in ["docs/services.md", "examples/deploy/README.md"])
 REDLATCH = str(ROOT / "target/debug/redlatch")
 PYTHON = [sys.executable, "-S", "-u", "-c"]
 AS_INIT = ["unshare", "--map-root-user", "--pid", "--fork", "--mount-proc", "--kill-child"]
@@ -43,9 +43,11 @@ sys.exit(code if code >= 0 else 128 - code)
 
 def cells(column, has_terminal):
     """Yields each signal of the table, and what this column says of it."""
-    for row in re.findall(r"^\| ([A-Z]{3}.*) \|$", PAGE, re.M):
-        names, *effects = row.split(" | ")
-        effect = effects[column].split("; with a terminal: ")[-1 if has_terminal else 0]
+    rows = re.findall(r"^  ([A-Z]{2}.*)", subprocess.getoutput(f"'{REDLATCH}' run --help"), re.M)
+    assert len(rows) >= 10, "the help has no table of signals"
+    for row in rows:
+        names, *effects = re.split("  +", row)
+        effect = effects[column].split("/")[-1 if has_terminal else 0]
         for name in re.findall(r"[A-Z]\w+", names):
             yield signal.Signals[f"SIG{name}"], effect
 

@@ -3,7 +3,7 @@
 //! A terminal sends Ctrl-C to redlatch and the command alike. Forwarding it would deliver it twice,
 //! so each received signal says whether it came from the terminal.
 //!
-//! `docs/services.md` has all signals as a table, which `tests/services` runs.
+//! `redlatch run --help` has all signals as a table, which `tests/services` runs.
 
 use std::fs;
 use std::future::poll_fn;

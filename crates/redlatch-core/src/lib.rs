@@ -108,6 +108,18 @@
 //! 3. Each message is a nonce in hexadecimal digits. Pass it to [`Session::handle_notification`] of
 //!    the lock that was acquired with it, with the node that it came from.
 //!
+//! If a listening client misses its reservation, the node drops that client's waiters, up to 100 at
+//! a time. So a crashed client delays the others only once. The node also drops a poller that
+//! misses its turn. Live waiters join again.
+//!
+//! A client that has waited longer can take over a poller's reservation.
+//!
+//! No script reads more than 100 listeners and 100 pollers, so a long queue does not slow a node
+//! down.
+//!
+//! A listener also tries about once a second. A poller must renew its position at least every 6 s.
+//! On five nodes, a contended lock costs about 20 commands.
+//!
 //! ## Transient failures
 //!
 //! A driver that can reconnect lets a call outlast a restart or a dead connection (R21):
@@ -118,11 +130,41 @@
 //!   closed or has been idle.
 //! - If a command is a [reminder](Session::reminder), replace a silent connection to send it.
 //!
+//! The session repeats a release to a node that is away every 50 ms until the node timeout, and
+//! then every second. After other errors, and when it cleans up a failed attempt, it doubles the
+//! interval each time.
+//!
+//! ## Late acquires
+//!
+//! An acquire that arrives after its release keeps its key for one ttl, unless its answer reaches
+//! the session (R6). So if it is unanswered on a silent connection, send its release there too, or
+//! wait for the late answer. If redis-rs has dropped that answer after its own timeout, the answer
+//! to a later command on that connection can stand in for it. These cases remain:
+//!
+//! - Over REST, a request stalls for longer than the node timeout. Its release cannot follow it on
+//!   the same connection.
+//! - A stalled connection delivers the acquire after the release has run on another one, and then
+//!   breaks or turns read-only. In a simulation of `Endpoint` where connections fail every few
+//!   seconds, also during stalls, that affects fewer than 1 in 100 calls.
+//! - A connection, or a transport of your own, is closed during a stall, and its bytes arrive
+//!   afterwards.
+//! - The connection breaks after a node has accepted, and the program exits before it can connect
+//!   again.
+//!
 //! ## Clients with other nodes
 //!
 //! To notice a holder whose list of nodes is not yours (R20), keep one [`NodeList`] for the client.
 //! Encode commands [with hints](wire::Wire::with_hints), and call [`Session::acquire_on`] and
 //! [`Session::handle_answer`] in place of `acquire` and `handle_reply`.
+//!
+//! The session then takes these steps:
+//!
+//! 1. Each token identifies its client's list, so a rejection can report the holder's list.
+//! 2. If a node reports another list, the attempt fails. Later attempts wait for that node's
+//!    answer, up to the node timeout.
+//! 3. Each node that reports the other list belongs to both lists. The client accepts that list
+//!    once it has found enough shared nodes for all majorities to overlap.
+//! 4. A new client has seen no other lists yet, so its first acquire waits briefly for all nodes.
 //!
 //! # Test your driver
 //!

@@ -3,7 +3,8 @@
 //     node node_modules/redlatch/proxy.js [REDIS_PORT] >> .dev.vars
 //
 // It prints the variables that `upstashFromEnv` reads. A later line of `.dev.vars` overrides an
-// earlier one.
+// earlier one. The token is random. It serves `connect`, edge Rust's `Upstash` and
+// `@upstash/redis`, but refuses transactions, and replies that are deeply nested or over 64 KiB.
 import { randomBytes, timingSafeEqual } from "node:crypto";
 import { createServer } from "node:http";
 import { connect } from "node:net";

@@ -9,7 +9,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let redlatch = Redlatch::builder().node("redis://localhost").key_prefix("lock:").build()?;
 
     let result = redlatch.using("nightly-report", Duration::from_secs(30), async |lock| {
-        writeln!(io::stdout(), "writing with fence {:?}", lock.fence())?;
+        if let Some(fence) = lock.fence() {
+            writeln!(io::stdout(), "writing with fence {fence}")?;
+        }
         Ok::<_, io::Error>(()) // `?` needs the type of the error
     });
     match result.await {

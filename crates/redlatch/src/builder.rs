@@ -130,6 +130,42 @@ impl Builder {
     /// sentinels may have their own, as `?sentinel_username=…&sentinel_password=…`. Errors and logs
     /// name the node by host and port.
     ///
+    /// The query of an address can have `db`, or else `database`, which overrides the database in
+    /// the path. `tls` or `ssl` turns TLS on, unless its value is empty, `false`, `0`, `no`, `off`,
+    /// `none`, `disable` or `disabled`. `user` and `pass` are the credentials on a Unix socket.
+    /// `protocol` is `resp2` or `resp3`. For a single server, the client reports and ignores other
+    /// parameters.
+    ///
+    /// # Reconnects
+    ///
+    /// The client connects when a command needs it, and again after an answer which shows that the
+    /// server was replaced, such as `READONLY` or `MOVED`. After an outage, it frees a lock whose
+    /// release has failed within 2 s of the node's return; a longer
+    /// [`connect_timeout`](Self::connect_timeout) can add to that.
+    ///
+    /// While a node is down, up to 4,096 finished locks wait to delete their keys there. Further
+    /// keys on such a minority expire by their ttl. Failed attempts that may block a majority have
+    /// room for 4,096 more. A client that is dropped leaves its keys to expire on a minority that
+    /// is down, or slower than the node timeout.
+    ///
+    /// # Sentinels
+    ///
+    /// The client asks the sentinels each second whether the primary has moved. If they disagree:
+    ///
+    /// 1. The highest *epoch*, which is Sentinel's count of failovers, wins. Among equal epochs,
+    ///    the primary that most sentinels name wins. If one sentinel does not show its epoch, all
+    ///    epochs count as equal.
+    /// 2. A majority of the listed sentinels overrules one whose server is a replica, or has been
+    ///    silent for 3 s.
+    /// 3. A running client changes its server only if a majority agrees, or for a live primary with
+    ///    a higher epoch. Without epochs, it also follows sentinels that have just changed their
+    ///    answer.
+    /// 4. Before it connects, a client waits for all sentinels, but at most 200 ms after the first
+    ///    answer, and 20 ms after a majority agrees.
+    ///
+    /// So a leftover sentinel with a higher epoch and no live primary stops locks for 3 s when it
+    /// starts, and those of new clients while the others are no majority.
+    ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
     /// # fn main() -> Done { run(async |redlatch| {
@@ -158,6 +194,10 @@ impl Builder {
     }
 
     /// Adds a node with a client of redis-rs, for example because it has its own TLS configuration.
+    ///
+    /// For client certificates, or the bundled roots of `webpki-roots`, pass the result of
+    /// `redis::Client::build_with_tls`. Such connections get no TCP keepalive and no batches, and
+    /// neither do those with the TLS of your own redis-rs.
     pub fn client(self, client: redis::Client) -> Self {
         #[cfg(feature = "tls-no-provider")]
         if let Err(reason) = node::choose_crypto_provider(client.get_connection_info().addr()) {
@@ -246,7 +286,7 @@ impl Builder {
     }
 
     /// Sets the time for making a connection. Default: 1 s. It delays only locks that have no
-    /// majority without the node.
+    /// majority without the node. If a DNS lookup takes longer, the next attempt uses its result.
     pub fn connect_timeout(self, connect_timeout: Duration) -> Self {
         Self { connect_timeout, ..self }
     }
@@ -406,6 +446,10 @@ impl Builder {
     /// The client notices a proxy that spreads keys over several servers by their hashes. Use this
     /// behind one that chooses the server by the *prefix* of a key and passes `INFO` on: it would
     /// run a batch on the server of its first key.
+    ///
+    /// A batch has up to 64 commands, and the client never waits to fill one. If a node rejects a
+    /// batch, the client resends its commands separately. Your own connections and transports get
+    /// none.
     pub const fn without_batches(mut self) -> Self {
         self.has_batches = false;
         self

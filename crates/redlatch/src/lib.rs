@@ -1,6 +1,6 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
-//! A distributed lock for Redis that stays correct when servers fail.
+//! A distributed lock for Redis: Redlock, with fencing tokens and fair queues.
 //!
 //! You hold a lock when a majority of independent Redis nodes agree that you do.
 //!

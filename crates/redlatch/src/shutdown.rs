@@ -26,6 +26,9 @@ impl Redlatch {
     ///    client then releases these, unless a thread is still inside the work of a call such as
     ///    [`using`](Self::using). Such a lock is released when its work returns, or else expires.
     ///
+    /// Async work that has lost its lock never resumes. For work that blocks its thread, this waits
+    /// up to 5 s more.
+    ///
     /// Returns the resources of the acquires that it has cancelled, of the locks of the last step,
     /// and of those whose release no majority has confirmed.
     ///

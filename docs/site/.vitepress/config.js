@@ -13,7 +13,7 @@ export default {
     outDir: join(target, "html"),
     cacheDir: join(target, "cache"),
     title: "Redlatch",
-    description: "A distributed lock for Redis that stays correct when servers fail.",
+    description: "A distributed lock for Redis: Redlock, with fencing tokens and fair queues.",
     head: [["link", { rel: "icon", href: `${base}logo.svg` }]],
     themeConfig: {
         logo: "/logo.svg",

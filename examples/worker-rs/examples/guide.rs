@@ -1,4 +1,4 @@
-//! One Worker with the recipes of docs/edge-rust.md.
+//! One Worker with several recipes. It needs the features `axum`, `http` and `queue` of `worker`.
 
 use std::cell::RefCell;
 use std::error::Error;
@@ -20,6 +20,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 thread_local!(static CLIENT: RefCell<Option<Redlatch>> = RefCell::default());
 
+/// Returns a global client. `cloudflare_wait_until` serves whichever request is running.
 fn client(env: &Env) -> Result<Redlatch, Box<dyn Error>> {
     if let Some(redlatch) = CLIENT.with_borrow(Option::clone) {
         return Ok(redlatch);
@@ -32,6 +33,9 @@ fn client(env: &Env) -> Result<Redlatch, Box<dyn Error>> {
     Ok(redlatch)
 }
 
+/// A private proxy. `fetch` takes a service binding, the binding of an mTLS certificate, or a
+/// JavaScript function. `header` adds a header, as Cloudflare Access needs, and errors hide its
+/// value. The URL identifies the node, so each node needs a different one, even behind a binding.
 fn private_node(env: &Env) -> worker::Result<Webdis> {
     Ok(Webdis::new("https://webdis.example.com")
         .fetch(env.service("PROXY")?)
@@ -51,6 +55,8 @@ async fn fetch(request: HttpRequest, env: Env, _: Context) -> worker::Result<Res
     Ok(router.with_state(SendWrapper::new(redlatch)).call(request).await?)
 }
 
+/// axum needs `Send`, but the client and its futures are not. So the client is in a `SendWrapper`,
+/// and the handler is marked.
 #[worker::send]
 async fn report(State(redlatch): State<SendWrapper<Redlatch>>) -> (StatusCode, String) {
     match redlatch.using("report", Duration::from_secs(30), async |lock| lock.fence()).await {
@@ -59,6 +65,7 @@ async fn report(State(redlatch): State<SendWrapper<Redlatch>>) -> (StatusCode, S
     }
 }
 
+/// For cron and queues. It boxes its error, because ours do not convert into `worker::Error`.
 async fn run_job(env: &Env, job: &str, run: &str) -> Result<Outcome<()>, Box<dyn Error>> {
     let keep = Options::new(DAY).recover_after(Duration::from_secs(30));
     client(env)?.run_once(job, run, keep, async |lock| Ok(write(lock.fence()).await?)).await

@@ -40,6 +40,7 @@ enum Action {
         adapter_folder: AdapterFolder,
     },
     /// Checks whether an adapter follows the protocol in docs/adapters.md
+    #[command(after_long_help = check::table())]
     Check(Check),
     /// Runs the adapter for Redlatch
     Native,

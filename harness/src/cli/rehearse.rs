@@ -51,11 +51,35 @@ const NO_SECOND_HOLDER: &str = "No second holder came, so this run does not show
     is protected. Let workers compete for one lock, and pause for over a second between read and \
     write: a waiter may try only once a second.";
 
+const DETAILS: &str = "\
+The command runs once for each scenario, with an empty stdin. REDLATCH_NODES has the URLs of the
+nodes, separated by commas, and REDLATCH_SCENARIO names the scenario. Each fault, except a
+failover, repeats until the command ends. The harness then kills any leftover processes.
+
+Scenarios: start with --smoke. Without it, --scenario and --faults, the harness runs those that a
+good lock library hides: locks are still granted, and a single server never fails. So your code
+for a lost or unavailable lock may never run. In the harder ones, the pause between faults
+doubles each time, so that your application can recover. client-paused, client-killed, clock-skew
+and partition-at-start need `live`. clock-jump only shortens all ttls, which spares code that
+reads TIME.
+
+Outages: by default, they begin with your first command and last a few seconds at most, so a call
+that waits sees no error. With --outage or --smoke, they begin when you first ask for a lock. A
+partition then also refuses connections, so that a client without a timeout gets an error. The
+verdict says how long the outage lasted, and whether your command ended before it did. The
+harness cannot see whether one of your calls has failed.
+
+Locks: faults target your locks, but a failing server also affects your other keys. A key counts
+as a lock if a client sets it only when it is free, or deletes it with its token. A lock that
+overwrites its key may need --lock. The harness checks the first 24 lock keys for two holders, for
+each lock's ttl. Each acquire must use a new token, and its release must send that token.";
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The command runs once for each scenario, with the URLs of the nodes in REDLATCH_NODES, separated by \
 commas. Start with --smoke. Without it, --scenario and --faults, these are the scenarios in which \
 locks must still be granted, so your code for a lost or unavailable lock may never run.")]
+#[command(after_long_help = DETAILS)]
 pub(crate) struct Args {
     /// Runs the short set that tests your own code: no fault, a lock that vanishes, long outages
     #[arg(long, conflicts_with_all = ["scenario", "faults"])]

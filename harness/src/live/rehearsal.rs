@@ -1,5 +1,8 @@
 //! Real servers that fail, for tests of one's own code.
 //!
+//! To give Redlatch's client a wrong clock, use `redlatch::clock_faults`, or the option `clock` in
+//! JavaScript.
+//!
 //! A [`Rehearsal`] starts Redis servers, each behind a proxy, and injects faults while your code
 //! uses them.
 //!

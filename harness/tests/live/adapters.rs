@@ -106,10 +106,11 @@ fn the_toy_keeps_to_the_protocol_though_its_locks_are_broken() {
 }
 
 #[test]
-fn the_documentation_has_the_table_of_rules() {
-    let docs = include_str!("../../../docs/adapters.md");
-    let table = format!("<!-- rules -->\n{}<!-- /rules -->", check::table());
-    assert!(docs.contains(&table), "the table in docs/adapters.md has to be:\n{table}");
+fn the_help_lists_every_rule() {
+    let help = text(&try_out(&["--help"]));
+    for (name, _) in check::rules() {
+        assert!(help.contains(&format!("\n  {name} (check")), "{name}: {help}");
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! Each subject runs in a process of its own, which this program starts again for those in Rust.
 //! All are measured in turn, in rounds of changing order, and ratios are taken within a round: what
-//! else the machine does then hits both sides. `docs/bench.md` tells how to read the result.
+//! else the machine does then hits both sides. `README.md` tells how to read the result.
 
 pub mod arena;
 pub mod chart;

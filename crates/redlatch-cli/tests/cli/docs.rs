@@ -44,7 +44,7 @@ fn the_examples_for_the_shell_write_the_report() {
 #[test]
 fn the_example_for_python_and_redlock_py_exclude_each_other() {
     let cluster = Cluster::start(3);
-    let examples = examples(include_str!("../../../../docs/migrating.md"), "python");
+    let examples = examples(include_str!("../../../../examples/python/README.md"), "python");
     let [example] = *examples else { panic!("{examples:?}") };
     let both = format!(
         "{example}

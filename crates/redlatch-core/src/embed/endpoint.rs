@@ -33,6 +33,31 @@ const OVERTIME: Duration = Duration::from_secs(1);
 
 /// Any number of locks with fencing tokens, on one connection for each node and with one timer.
 /// See [the module](super).
+///
+/// # In a busy service
+///
+/// - Calls for the same lock queue locally, and only the first asks the nodes. Each call keeps its
+///   wait and its position among other clients' waiters. Readers and calls with a limit on attempts
+///   skip this queue.
+/// - Bursts queue too. The endpoint runs up to 256 first attempts and 256 retries at a time. With
+///   slow nodes, each limit can fall to 2. Renewals and releases never queue.
+/// - A queued call fails after five minutes, unless its [`Retry`](crate::Retry) allows longer. With
+///   `ending_in_time`, time in the queue always counts towards the wait.
+/// - Calls with a limit on attempts wait neither for other calls' retries nor for the end of an
+///   outage. They queue only when such calls' retries overload the transport.
+///
+/// # When connections fail
+///
+/// With byte streams, the endpoint replaces a connection that has died or stalls, within the call.
+/// An acquire without retries fails if the other side resets the connection. After a failover, it
+/// reconnects on `READONLY` or `MASTERDOWN`, at most once a second. A release waits for a node that
+/// is away, so one to a majority that is down takes the node timeout.
+///
+/// A transport for requests must reconnect itself. A release then waits only if the server answers,
+/// as with `LOADING`. After an error of the transport it fails, and is repeated in the background.
+///
+/// If a restart has lost the key, the release can report that loss only if the connection failed
+/// before `AUTH` or `SELECT` was answered: otherwise an earlier try may have deleted the key.
 pub struct Endpoint {
     nodes: Vec<Node>,
     quorum: Quorum,
@@ -94,6 +119,8 @@ impl Endpoint {
     /// Each node is a URL such as `redis://user:password@host:6379/2` or
     /// `redis+unix:///run/redis.sock?db=2`, or a bare address. They must be different servers, and
     /// all clients should name them alike.
+    ///
+    /// Its query may have only `db`, `user` and `pass`.
     ///
     /// # Errors
     /// If a node is invalid, or there are none or too many.
@@ -280,6 +307,15 @@ impl Endpoint {
     ///
     /// After a call of [`extend`](Self::extend), it returns no event of an earlier extension or
     /// renewal of that lock.
+    ///
+    /// | event | meaning |
+    /// | --- | --- |
+    /// | `Granted`, `Failed` | The acquire has its [`outcome`](Self::outcome). An adopted lock gets no `Granted`. A call that you cancel before its first attempt gets no event. |
+    /// | `Retrying` | An attempt has failed, and another one follows. |
+    /// | `Extended` | An extension or a renewal has succeeded. |
+    /// | `AtRisk` | An extension has failed. The endpoint retries until the lease ends. |
+    /// | `Lost` | You must stop working, and still release the lock. |
+    /// | `Released` | A majority has confirmed the release, or has timed out. Failed and lost locks do not get this event. |
     pub fn poll_event(&mut self) -> Option<(LockId, Event)> {
         loop {
             let Report { lock, extensions, event } = self.events.pop_front()?;

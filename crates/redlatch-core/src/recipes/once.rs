@@ -4,6 +4,15 @@
 //! its [full ttl](lock_ttl) before it works, and [marks](super::mark) the key when it is done. So
 //! the keys of an attempt that failed expire soon, even if its process is frozen before it can
 //! release them, and only a key that outlasts a claim shows a winner.
+//!
+//! A claim lasts 5 s or half of `keep`, whichever is less. The full ttl is `recover_after`, by
+//! default `keep` plus the claim. If too few nodes still have the winner's token at the end, the
+//! lock was lost. During an outage, the winner's call returns after 5 s, and the client keeps
+//! trying to mark the job until the lock expires (25 s over HTTP).
+//!
+//! A replica that finds no winner keeps trying for 5 s beyond its wait, or 10 s if it has seen a
+//! claim, and then fails. In a Worker, a waiting replica checks the job every 0.25 s, and less
+//! often after 4 s (1.5 s with five nodes).
 
 use core::mem;
 use core::time::Duration;

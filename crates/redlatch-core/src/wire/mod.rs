@@ -6,6 +6,35 @@
 //! borrowed, the rest is written into a buffer that the caller lends.
 //!
 //! The [example of `Session`](crate::Session#example) takes and releases a lock with a [`Wire`].
+//!
+//! # The members of a queue
+//!
+//! Times are in ms since 1970. A waiter's *time of arrival* is when it began to wait. Readers add
+//! 0.5 to that time, so that scripts can tell them from writers.
+//!
+//! | member | score | meaning |
+//! | --- | --- | --- |
+//! | `NONCE` | its time of arrival | a waiter that listens for notifications |
+//! | `?` | 10^15 plus a time | a writer is waiting, so new readers are rejected until that time |
+//! | `.NONCE` | 2·10^15 plus its time of arrival | a waiter that polls |
+//! | `~NONCE` | 3·10^15 plus a time | the time at which a polling waiter's position expires |
+//! | `!CLIENT` | `inf` | this client has not used its latest reservation yet |
+//!
+//! # The fields of the settings
+//!
+//! The key `redlatch:settings` holds a list of `name=value` fields, separated by spaces.
+//!
+//! | fields | content |
+//! | --- | --- |
+//! | `id`, `born` | the id of the node, and when it got that id |
+//! | `seen` | a random id for the server, if it reports no `run_id` |
+//! | `nodes`, `ids`, `restart_guard_ms` | the settings of the last client to register: its number of nodes, their ids, and its restart guard |
+//! | `list`, up to 16 times | a registered list of nodes: `COUNT/HASH_OF_NAMES/BY_NAMES/IDS/RENEWED/UNTIL/_CLIENT` |
+//!
+//! In a `list`, `COUNT` is the number of nodes, and `HASH_OF_NAMES` is a hash of their addresses.
+//! `BY_NAMES` is `1` if the nodes' `IDS` are derived from those addresses.
+//! The registration was last renewed at `RENEWED`, and expires at `UNTIL`. Here, `CLIENT` is the
+//! client's name.
 
 mod args;
 mod assemble;

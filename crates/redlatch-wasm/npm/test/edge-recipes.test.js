@@ -1,4 +1,4 @@
-// The short recipes of docs/edge.md, taken from the page and run in one workerd.
+// The short recipes for Workers, taken from their pages and run in one workerd.
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { readFileSync, writeFileSync } from "node:fs";
@@ -11,7 +11,8 @@ import { close, listen, startUpstash, text } from "../../../../tests/kit/stub.js
 import { ask, startMiniflare } from "../../../../tests/kit/worker.js";
 import "./installed.js";
 
-const page = readFileSync(fromRoot("docs/edge.md"), "utf8");
+const pages = ["docs/edge.md", "examples/worker-recipes/README.md"];
+const page = pages.map((file) => readFileSync(fromRoot(file), "utf8")).join("");
 const codeAfter = (words) => /```js\n([^]*?)```/.exec(page.split(words)[1])[1];
 
 const program = `

@@ -14,6 +14,7 @@ const [server] = await useServers(1);
 const url = `redis://127.0.0.1:${server.port}`;
 const env = { ...process.env, REDIS_URL: url, REDLATCH_NODES: url };
 
+const FRAMEWORKS = "../examples/frameworks/README";
 const read = (page) => readFileSync(fromRoot(`docs/${page}.md`), "utf8");
 
 function blocks(page, language) {
@@ -68,7 +69,7 @@ test("each example of the page on using a lock takes its lock, and frees it", as
 
 test("locks.js locks, and lets its process end", async () => {
     const use = 'await (await locks()).using("a", 600_000, () => console.log("held"));';
-    const locks = blocks("node-services", "js").find((code) => code.includes("export const locks"));
+    const locks = blocks(FRAMEWORKS, "js").find((code) => code.includes("export const locks"));
     assert.equal(await node("manual-locks.js", locks + use), "held\n");
 });
 
@@ -78,7 +79,7 @@ test("two replicas of the NestJS module run one job, even if they shut down at o
         let providers;
         const Injectable = () => () => {}, Cron = Injectable, ScheduleModule = { forRoot() {} };
         const Module = (module) => () => void (providers = module.providers);
-        ${blocks("node-services", "ts")[0].replaceAll(/^import .*@nestjs.*/gm, "")}
+        ${blocks(FRAMEWORKS, "ts")[0].replaceAll(/^import .*@nestjs.*/gm, "")}
         for (const _replica of [1, 2]) {
             const reports = new Reports(await providers.at(-1).useFactory());
             reports.nightly();
@@ -90,7 +91,7 @@ test("two replicas of the NestJS module run one job, even if they shut down at o
 });
 
 test("with a restart guard, the cron line needs the flag that its page names", async () => {
-    const page = read("quick-start");
+    const page = read("services");
     const [, line] = /^0 3 .*\/(redlatch run .*) -- /m.exec(page);
     const [, guard, flag] = /With `(--restart-guard .*?)`, add `(.*?)`/.exec(page);
     await shell("redlatch declare-fresh");
@@ -99,7 +100,9 @@ test("with a restart guard, the cron line needs the flag that its page names", a
 });
 
 test("the cron lines for short periods skip an overlap in silence", async () => {
-    const lines = read("quick-start").match(/(?<=^\*\/5 .*? \$HOME\/.cargo\/bin\/).*(?= -- )/gm);
+    const lines = (read("services") + read("../examples/deploy/README")).match(
+        /(?<=^\*\/5 .*? \$HOME\/.cargo\/bin\/).*(?= -- )/gm,
+    );
     const scripts = lines.map((line) =>
         line.replace("$HOME/.cargo/bin/redlatch", `${CLI}`).replace(" -- ", " --keep-nodes -- "),
     );

@@ -14,13 +14,16 @@ import { bun, deno } from "../../../../tests/kit/tools.js";
 import { startMiniflare, startWorkerd } from "../../../../tests/kit/worker.js";
 import "./installed.js";
 
-const readmes = ["node_modules/redlatch/README.md", fromRoot("README.md"), fromRoot("docs/quick-start.md"), fromRoot("docs/node-services.md"), fromRoot("docs/testing.md"), fromRoot("docs/edge.md"), fromRoot("docs/migrating.md")].map((file) => readFileSync(file, "utf8")).join("\n");
+const readmes = ["node_modules/redlatch/README.md", fromRoot("README.md"), fromRoot("docs/quick-start.md"), fromRoot("docs/node-services.md"), fromRoot("docs/testing.md"), fromRoot("examples/worker-recipes/README.md"), fromRoot("docs/migrating.md")].map((file) => readFileSync(file, "utf8")).join("\n");
 // The command's tests run the examples in Python and the shell.
 const examples = [...readmes.matchAll(/<!-- run: (?!python |sh )(\w+) -->\n```\w+\n([\s\S]*?)```/g)].map(([, kind, code]) => ({ kind, code }));
 const [, preamble, ...recipes] = readFileSync(fromRoot("docs/recipes.md"), "utf8").split("```js\n").map((rest) => rest.split("```")[0]);
 const end = "if (typeof db === 'object') await db.quit();\n";
 // An indented block is an excerpt of the Worker that events.test.js runs.
 const programs = recipes.filter((code) => !code.startsWith(" "));
+const frameworks = readFileSync(fromRoot("examples/frameworks/README.md"), "utf8");
+// Its last two examples have the preamble of the recipes.
+programs.push(...frameworks.split("```js\n").slice(-2).map((rest) => rest.split("```")[0]));
 examples.push(...programs.map((code) => ({ kind: "node", code: preamble + code + end })));
 const [, quickStart] = readFileSync(fromRoot("docs/quick-start.md"), "utf8").split("## Node.js\n");
 /** The three statements of the quick start for Node.js. */
@@ -73,7 +76,6 @@ const sharedInNext = `
         return [await job(), await job(), await globalThis.shared.using(name, 60_000, again)].join();
     }`;
 const probing = 'import { probe } from "../probe.js"; export const dynamic = "force-dynamic";';
-const [, frameworks] = readFileSync(fromRoot("docs/node-services.md"), "utf8").split("## Frameworks\n");
 const [, locks, route] = frameworks.split("```js\n").map((rest) => rest.split("```")[0]);
 
 /** It runs in the edge runtime. */

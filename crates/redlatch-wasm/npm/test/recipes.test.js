@@ -52,7 +52,7 @@ async function crashAtEachStep(run, check) {
 
 /** Runs the code under a heading of the docs, with these variables in place of its imports. */
 function runRecipe(page, heading, scope, end = "") {
-    const [, section] = readFileSync(fromRoot(`docs/${page}`), "utf8").split(`## ${heading}\n`);
+    const [, section] = readFileSync(fromRoot(page), "utf8").split(`## ${heading}\n`);
     const code = section.split(/```(?:js)?\n/)[1].replace(/^import .*/gm, "").replace("export default", "return");
     return new Function(...Object.keys(scope), `return (async () => { ${code}${end} })()`)(...Object.values(scope));
 }
@@ -97,7 +97,7 @@ test("a later trigger of a Worker makes up for a crash, and skips a job that is 
     async function trigger(scheduledTime, { node, step } = spawn()) {
         const connect = (_address, options) => new Redlatch([node], { ...options, waitUntil() {} });
         const scope = { connect, once, console: { log: step(() => (runs += 1)) } };
-        const worker = await runRecipe("edge.md", "Run a cron job", scope);
+        const worker = await runRecipe("examples/worker-recipes/README.md", "Run a cron job", scope);
         await worker.scheduled({ scheduledTime }, {});
     }
     await crashAtEachStep((process) => ((runs = 0), trigger(3 * HOUR, process)), async (isCut) => {
@@ -111,7 +111,7 @@ test("a later trigger of a Worker makes up for a crash, and skips a job that is 
 
 /** Fires the scheduler of a replica whose clock shows `now`. */
 const fire = (now, log, { redlatch, step } = spawn()) =>
-    runRecipe("recipes.md", "Use a scheduler that does not say which run is due", { redlatch, once, Date: { now: () => now }, console: { log: step(log) } });
+    runRecipe("examples/frameworks/README.md", "Use a scheduler that does not say which run is due", { redlatch, once, Date: { now: () => now }, console: { log: step(log) } });
 
 test("replicas whose clocks straddle the scheduled time run the job once", async () => {
     // Half past is where rounding to the hour would split them.
@@ -140,7 +140,7 @@ test("duplicates of a request get the first answer that was stored", async () =>
         const db = { get: step((key) => redis.get(key)), set: step((...args) => redis.set(...args)) };
         const scope = { redlatch, Redis: class { get = db.get; set = db.set; }, console: { log() {} } };
         // The listing's own call belongs to the steps that can crash.
-        const answerOnce = await runRecipe("recipes.md", "Give a duplicate request the first answer", scope, "return answerOnce");
+        const answerOnce = await runRecipe("examples/frameworks/README.md", "Give a duplicate request the first answer", scope, "return answerOnce");
         return answerOnce("key", step(async () => `order ${(orders += 1)}`));
     }
     await crashAtEachStep(request, async () => {

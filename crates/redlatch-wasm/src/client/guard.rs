@@ -173,6 +173,11 @@ impl Guard {
     /// In a Worker, it asks a silent majority again for as long as the lease lasts, up to five
     /// minutes. After a computation there, the time that it returns can be too high.
     ///
+    /// It doubles the timeout each time, so one lost request costs about a node timeout. Five
+    /// minutes are the longest that an HTTP request may compute. If most nodes refuse its first
+    /// request, it has only the clock to go by, and can confirm a lost lock. In other runtimes the
+    /// clock can be trusted, so it asks once.
+    ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
     /// # fn main() -> Done { run(async |redlatch| {

@@ -140,7 +140,8 @@ impl Upstash {
     }
 
     /// Leaves out the flag `allow-key-locking`, so that Upstash locks the whole database while a
-    /// script runs. Use this if it refuses a command of the scripts under that flag.
+    /// script runs. Use this if it refuses a command of the scripts under that flag, such as
+    /// `TIME`, or refuses releases when the database is full.
     #[must_use]
     pub fn without_key_locking(self) -> Self {
         Self { locks_keys_only: false, ..self }

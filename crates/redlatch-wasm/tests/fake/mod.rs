@@ -1,7 +1,5 @@
 //! The test double of the feature `test-util`.
 
-mod manual;
-
 use std::future::pending;
 use std::rc::Rc;
 use std::time::Duration;
@@ -19,12 +17,6 @@ fn with_fake(test: impl AsyncFnOnce(&Redlatch, &Fake)) {
     let builder = Redlatch::builder().node(Upstash::new("no URL", "")).key_prefix("lock:");
     let (redlatch, fake) = builder.restart_guard(2 * TTL).build_fake().expect("a client");
     fake.block_on(test(&redlatch, &fake));
-}
-
-#[test]
-fn the_manual_shows_its_example() {
-    let (_, code) = include_str!("manual.rs").split_once("\n\n").unwrap();
-    assert!(include_str!("../../../../docs/testing.md").contains(code));
 }
 
 #[test]

@@ -23,6 +23,9 @@ use crate::{clock, inspect};
 ///
 /// Each permit is a lock, such as `exports#1`. Clients that wait get permits roughly in the order
 /// in which they came.
+///
+/// A waiter finds a free permit with one `MGET`. Without that ACL permission, or on a Redis Cluster
+/// without a hash tag, it tries all permits once a second.
 #[derive(Clone, Debug)]
 pub struct Semaphore {
     redlatch: Redlatch,

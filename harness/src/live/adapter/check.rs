@@ -25,7 +25,7 @@ pub enum Mark {
 /// One line of the report: a rule and its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Point {
-    /// The rule's name, as in `docs/adapters.md`.
+    /// The rule's name, as in `adapter check --help`.
     pub name: &'static str,
     /// The rule: what was expected.
     pub rule: &'static str,

@@ -3,7 +3,7 @@
 //! A scenario has two jobs. Before a run, it draws a `Plan` from a seed. After the run, it decides
 //! which of the judge's findings count against the client, given the abilities that it claims.
 //!
-//! `live --list`, the scorecard and `docs/harness.md` all take their scenarios from `SCENARIOS`.
+//! `live --list` and the scorecard take their scenarios from `SCENARIOS`.
 
 mod builder;
 mod demands;
@@ -190,7 +190,7 @@ pub struct Sizes {
     pub pace: Pace,
 }
 
-/// The table of all scenarios, as it stands in `docs/harness.md`.
+/// Returns a table of all scenarios, in Markdown.
 #[must_use]
 pub fn table() -> String {
     let mut out = String::from("| scenario | kind | what happens |\n");

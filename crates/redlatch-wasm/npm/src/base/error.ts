@@ -148,7 +148,12 @@ export class UnconfirmedError extends RedlatchError {
     }
 }
 
-/** The lock is not held any more: another client may hold it. */
+/**
+ * The lock is not held any more: another client may hold it.
+ *
+ * If the work of `using` throws, the call rejects with that error instead. The timers of Node.js,
+ * for example, throw an `AbortError` whose `cause` is this error.
+ */
 export class LostError extends RedlatchError {
     override readonly name = "LostError";
     /**

@@ -92,7 +92,9 @@ export interface LockOptions {
     /**
      * Makes `using` and `once` resolve as soon as the work is done, and leaves the rest to
      * `waitUntil`. The lock is still taken for one round trip then, and a loss that only the
-     * release finds is not reported. Without `waitUntil`, a client of `connect` waits for the rest.
+     * release finds is not reported. Without `waitUntil`, a client of `connect` waits for the rest,
+     * because the process may be frozen after its response. A long-lived process can pass
+     * `waitUntil: () => {}`.
      */
     readonly releaseInBackground?: boolean;
 }

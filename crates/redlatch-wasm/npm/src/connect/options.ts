@@ -24,9 +24,19 @@ export interface ConnectOptions extends ClientOptions {
      * A VPC or service binding of a Cloudflare Worker, which leads to a private server. `redis://`
      * uses its `connect`, without TLS. A REST address uses its `fetch`, and may begin with `http`.
      * A list has one item for each address, and `undefined` for a public one.
+     *
+     * Pass a list if each binding leads to one server, as a VPC service for REST does, and give the
+     * addresses different hosts. Two bindings never share a connection.
      */
     readonly binding?: Binding | readonly (Binding | undefined)[] | undefined;
-    /** Set this to `false` behind a proxy that chooses the server by the prefix of a key. */
+    /**
+     * Set this to `false` behind a proxy that chooses the server by the prefix of a key.
+     *
+     * A batch is one script for up to 64 simultaneous commands. `connect`, `ioredis` and
+     * `nodeRedis` send them, but not the drop-in for node-redlock. The releases of `using` always
+     * join a batch. `release()` does so only with `connect`, and without TLS: elsewhere, a `QUIT`
+     * or an exit right after it could lose it.
+     */
     readonly allowsBatches?: boolean;
 }
 

@@ -91,6 +91,11 @@ export class Lock {
      * In a Worker, it asks a silent majority again for as long as the lease lasts, up to five
      * minutes. After a computation there, a result above 0 can be too high.
      *
+     * It doubles the timeout each time, so one lost request costs about a node timeout. Five
+     * minutes are the longest that an HTTP request may compute. If most nodes refuse its first
+     * request, it has only the clock to go by, and can confirm a lost lock. In other runtimes the
+     * clock can be trusted, so it asks once.
+     *
      * ```js
      * if ((await lock.check()) === 0) throw await lock.lost;
      * ```

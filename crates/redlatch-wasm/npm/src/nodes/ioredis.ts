@@ -42,6 +42,16 @@ interface Options {
  *
  * Give locks a separate client with a `socketTimeout`. On the application's client, that option
  * can make a write run twice.
+ *
+ * The node makes a client that is not a cluster reconnect in two cases, at most once in 5 s:
+ *
+ * - The server answers as a replica, with `READONLY` or `MASTERDOWN`. Pending commands get up to 2
+ *   s (`disconnectTimeout`) to finish, and ioredis resends those that do not.
+ * - After 30 s without traffic, its commands get no answer for 2 s. It does not reconnect while
+ *   commands of the application are pending.
+ *
+ * After a reconnect, ioredis 4 and 5 take a moment to repeat a `select()`. Meanwhile, the node
+ * counts as unreachable.
  */
 export function ioredis(client: IoredisLike | Ioredis4, name?: string): Node {
     const redis = client as IoredisLike;

@@ -27,13 +27,16 @@ export interface UpstashOptions extends HttpOptions {
     readonly token: string | undefined;
     /**
      * Whether commands that are ready together share a `/pipeline` request. Default: true. With
-     * `false`, each command is a request, which is sent at once.
+     * `false`, as for a proxy without that path, each command is a request, which is sent at once.
+     * On Vercel's edge runtime, calls share requests only if they start together, as in
+     * `Promise.all`.
      */
     readonly batch?: boolean;
     /**
      * Whether scripts for Upstash have the flag `allow-key-locking`. Default: true. Without it,
      * Upstash locks the whole database while a script runs. Turn it off if Upstash refuses a
-     * command of the scripts under that flag.
+     * command of the scripts under that flag, such as `TIME`, or refuses releases when the database
+     * is full. Only hosts of `upstash.io` get the flag.
      */
     readonly keyLocking?: boolean;
 }

@@ -5,23 +5,39 @@
 //! async runtime. Enable the feature `test-util` in your `dev-dependencies`. For a client with your
 //! own settings, use [`Builder::build_fake`]. The nodes do not store the names of holders.
 //!
+//! `Env`, `Request` and `Response` of the crate `worker` need JavaScript, so move the logic of a
+//! handler into a function that takes a `&Redlatch`. Await the client only inside
+//! [`Fake::block_on`]. Whenever the test waits, the clock jumps to the next timer, so replace real
+//! timers by [`Fake::sleep`], and real I/O by stubs.
+//!
 //! ```
-//! use redlatch_wasm::{Error, Redlatch};
 //! use std::time::Duration;
 //!
-//! let (redlatch, fake) = Redlatch::fake()?;
-//! fake.block_on(async {
-//!     let ttl = Duration::from_secs(30);
+//! use redlatch_wasm::fake::Cause;
+//! use redlatch_wasm::{Error, Redlatch};
 //!
+//! async fn report(redlatch: &Redlatch, write: impl AsyncFnOnce()) -> u16 {
+//!     match redlatch.using("report", Duration::from_secs(30), async |_| write().await).await {
+//!         Ok(()) => 200,
+//!         Err(Error::Contended { .. }) => 409,
+//!         Err(Error::Lost { .. }) => 500,
+//!         Err(_) => 503,
+//!     }
+//! }
+//!
+//! let (redlatch, fake) = Redlatch::fake().unwrap();
+//! fake.block_on(async {
 //!     fake.contend("report"); // another client has it
-//!     assert!(matches!(redlatch.acquire("report", ttl).await, Err(Error::Contended { .. })));
+//!     assert_eq!(report(&redlatch, async || {}).await, 409);
 //!     fake.free("report");
 //!
-//!     let guard = redlatch.acquire("report", ttl).await.unwrap();
-//!     fake.sleep(ttl).await; // returns at once
-//!     assert!(!guard.is_valid());
+//!     let slow = async || fake.sleep(Duration::from_secs(600)).await; // returns at once
+//!     assert_eq!(report(&redlatch, slow).await, 200);
+//!     assert_eq!(report(&redlatch, async || assert!(fake.lose("report"))).await, 500);
+//!
+//!     fake.fail(Cause::NoQuorum); // an outage
+//!     assert_eq!(report(&redlatch, async || {}).await, 503);
 //! });
-//! # Ok::<(), Error>(())
 //! ```
 
 mod executor;

@@ -21,6 +21,15 @@ use crate::nodes::Value;
 /// Use it to limit concurrency across processes, for example to three exports at a time.
 ///
 /// Each permit is a lock, such as `exports#1`.
+///
+/// A waiter finds a free permit with one `MGET`. Without that ACL permission, or on a Redis Cluster
+/// without a hash tag, it tries all permits once a second.
+///
+/// Over HTTP, waiters have no order. If other clients beat a waiter to a permit a few times, it
+/// makes one last attempt at the end of its wait, which can fail although another permit is free.
+/// Without `MGET`, it tries all permits only at the start and the end of its wait, and one at least
+/// every 5 s. It does not retry the cleanup after a failed attempt, so if an outage begins just
+/// then, that permit can stay taken until its ttl ends.
 #[derive(Clone)]
 pub struct Semaphore {
     redlatch: Redlatch,
