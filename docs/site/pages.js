@@ -76,6 +76,7 @@ export const sections = [
             { text: "Benchmarks", file: "docs/bench.md" },
             { text: "Benchmarks: methods", file: "tests/bench/README.md", name: "bench-methods" },
             { text: "How it is verified", file: "docs/verification.md" },
+            { text: "The tests", file: "tests/README.md", name: "tests" },
         ],
     },
     {

@@ -1,4 +1,4 @@
-//! A driver with threads, which needs only the standard library. See `docs/embedding.md`.
+//! A driver with threads, which needs only the standard library. See `README.md`.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};

@@ -1,4 +1,4 @@
-//! A driver for tokio. Replace [`talk`] by your transport. See `docs/embedding.md`.
+//! A driver for tokio. Replace [`talk`] by your transport. See `README.md`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

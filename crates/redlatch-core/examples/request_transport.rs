@@ -1,4 +1,4 @@
-//! A driver on requests, with the blocking connections of redis-rs. See `docs/embedding.md`.
+//! A driver on requests, with the blocking connections of redis-rs. See `README.md`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, Weak, mpsc};

@@ -166,6 +166,8 @@ impl Builder {
     /// So a leftover sentinel with a higher epoch and no live primary stops locks for 3 s when it
     /// starts, and those of new clients while the others are no majority.
     ///
+    /// # Example
+    ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
     /// # fn main() -> Done { run(async |redlatch| {

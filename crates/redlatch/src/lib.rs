@@ -47,7 +47,7 @@
 //!
 //! // Or step by step.
 //! let guard = redlatch.acquire("report", Duration::from_secs(30)).await?;
-//! println!("fence {:?}, valid for {:?}", guard.fence(), guard.remaining());
+//! write_report(guard.fence()).await?;
 //! guard.release().await?;
 //!
 //! redlatch.shutdown().await;

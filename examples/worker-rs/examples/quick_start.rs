@@ -13,7 +13,7 @@ async fn fetch(_: Request, env: Env, _: Context) -> Result<Response, Box<dyn Err
 
     let ttl = Duration::from_secs(30);
     match redlatch.using("nightly-report", ttl, async |lock| lock.fence()).await {
-        Ok(fence) => Ok(Response::ok(format!("fence {fence:?}"))?),
+        Ok(fence) => Ok(Response::ok(format!("fence {}", fence.ok_or("fences are off")?))?),
         Err(error) if error.is_contended() => Ok(Response::error("busy", 409)?),
         Err(error) => Err(error.into()),
     }

@@ -1,8 +1,5 @@
 //! Real servers that fail, for tests of one's own code.
 //!
-//! To give Redlatch's client a wrong clock, use `redlatch::clock_faults`, or the option `clock` in
-//! JavaScript.
-//!
 //! A [`Rehearsal`] starts Redis servers, each behind a proxy, and injects faults while your code
 //! uses them.
 //!
@@ -21,6 +18,9 @@
 //! # }).unwrap();
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+//!
+//! To give Redlatch's client a wrong clock, use `redlatch::clock_faults`, or the option `clock` in
+//! JavaScript.
 
 mod activity;
 #[doc(hidden)]

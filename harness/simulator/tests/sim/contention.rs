@@ -24,7 +24,7 @@ fn measured_with(crowd: Workers, seed: u64) -> Measured {
 /// Commands of a section without contention: five acquire, five release.
 const COMMANDS: f64 = 10.0;
 
-/// Checks the promise of docs/verification.md: no time is wasted, and no worker waits longer than
+/// Checks the promise of harness/README.md: no time is wasted, and no worker waits longer than
 /// a round of all workers.
 fn is_good(crowd: Workers, seed: u64, max_commands: f64) -> bool {
     let Measured { share, longest_wait, evenness, commands, .. } = measured_with(crowd, seed);

@@ -172,7 +172,7 @@ test("the quick start needs only Redis", async (t) => {
     const { url, close } = await startRustWorker(fromRoot("target/worker-rs/quick_start"), [], { bindings });
     t.after(close);
 
-    assert.match(await answerOf(url), /^fence Some/);
+    assert.match(await answerOf(url), /^fence \d+/);
     await freed([fleet.servers[0]], "lock:nightly-report");
     await redis("SET", "lock:nightly-report", "of another client", "EX", 3600);
     assert.equal(await answerOf(url), "busy");
