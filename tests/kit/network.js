@@ -141,7 +141,9 @@ class Route {
     }
 
     #queue(direction, step) {
-        this.#queues[direction] = this.#queues[direction].then(step);
+        // A hook may fail after its test has ended. That only ends the connection.
+        const close = () => this.closeServer();
+        this.#queues[direction] = this.#queues[direction].then(step).catch(close);
     }
 
     #forwardRequests() {

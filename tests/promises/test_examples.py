@@ -105,6 +105,8 @@ def javascript(tree):
         found = blocks(text, "js") + added_lines(text)
         found += re.findall(r'(?s)<script type="module">(.*?)</', "".join(blocks(text, "html")))
         if page.name == "recipes.md":
+            # The page on frameworks ends with two more recipes.
+            found += blocks(pages(tree).get(Path("examples/frameworks/README.md"), ""), "js")[-2:]
             # The first block connects for all others. A recipe may open another connection.
             # An indented block is an excerpt of an example.
             start, *recipes = (it for it in found if not it.startswith(" "))

@@ -56,7 +56,7 @@ mod nightly {
     }
 
     #[tokio::test]
-    #[ignore = "needs Docker"]
+    #[ignore = "needs Docker, and runs at night"]
     async fn no_ticket_is_sold_twice_while_a_container_hangs() -> Result<(), Box<dyn Error>> {
         sell_while_a_node_hangs(Containers::new()).await
     }

@@ -1,7 +1,6 @@
 // Tells whether the package that the tests have installed was made of today's sources.
-import { execFileSync } from "node:child_process";
 import { createHash } from "node:crypto";
-import { existsSync, readFileSync } from "node:fs";
+import { readFileSync, readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { FRESH, fromRoot } from "../../../../tests/kit/paths.js";
 
@@ -12,14 +11,23 @@ export const EXAMPLES = ["worker", "self-test"];
 export const HASH_FILE = join(FRESH, "sources.sha256");
 
 const SOURCES = [
+    "Cargo.toml",
+    "Cargo.lock",
+    "crates/redlatch-core/Cargo.toml",
     "crates/redlatch-core/src",
+    "crates/redlatch-wasm/Cargo.toml",
     "crates/redlatch-wasm/src",
     "crates/redlatch-wasm/glue",
     "crates/redlatch-wasm/npm",
-    ":!crates/redlatch-wasm/npm/test",
     "docs/migrating-from-node-redlock.md",
+    "scripts/env.sh",
+    "scripts/wasm.sh",
     ...EXAMPLES.map((name) => `examples/${name}`),
 ];
+
+/** Among them: hidden files, the tests, and what installs and builds write. */
+const NO_SOURCE =
+    /\/\.|\/node_modules$|\/npm\/(test|dist|LICENSE-.*|MIGRATING\.md|.*\.tgz|src\/base\/(constants|glue)\..*)$/;
 
 /**
  * By content, because a build or a checkout changes the times of files.
@@ -27,12 +35,21 @@ const SOURCES = [
  * @returns {string}
  */
 export function hashSources() {
-    const list = ["ls-files", "-z", "--cached", "--others", "--exclude-standard", ...SOURCES];
-    const names = execFileSync("git", list, { cwd: fromRoot(""), encoding: "utf8" }).split("\0");
-
     const hash = createHash("sha256");
-    for (const name of names.filter((it) => it && existsSync(fromRoot(it))).sort()) {
-        hash.update(name).update(readFileSync(fromRoot(name)));
+    for (const file of SOURCES.flatMap(filesOf)) {
+        hash.update(file).update(readFileSync(fromRoot(file)));
     }
     return hash.digest("hex");
+}
+
+/**
+ * @param {string} path
+ * @returns {string[]}
+ */
+function filesOf(path) {
+    if (NO_SOURCE.test(path)) return [];
+    if (!statSync(fromRoot(path)).isDirectory()) return [path];
+
+    const names = readdirSync(fromRoot(path)).sort();
+    return names.flatMap((name) => filesOf(`${path}/${name}`));
 }

@@ -11,7 +11,11 @@ import { close, listen, startUpstash, text } from "../../../../tests/kit/stub.js
 import { ask, startMiniflare } from "../../../../tests/kit/worker.js";
 import "./installed.js";
 
-const pages = ["docs/edge.md", "examples/worker-recipes/README.md"];
+const pages = [
+    "docs/edge.md",
+    "examples/worker-recipes/README.md",
+    "examples/frameworks/README.md",
+];
 const page = pages.map((file) => readFileSync(fromRoot(file), "utf8")).join("");
 const codeAfter = (words) => /```js\n([^]*?)```/.exec(page.split(words)[1])[1];
 
