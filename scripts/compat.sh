@@ -36,4 +36,4 @@ debian backports 7.0 8.0 "bookworm bookworm-backports" || say "compat: without t
 debian trixie 8.0 8.1 trixie || say "compat: without the servers of trixie"
 scripts/newer-servers.sh redis valkey || say "compat: without the newest servers"
 kvrocks || say "compat: without Kvrocks, which needs micromamba or conda"
-cargo test --locked --quiet --workspace --all-features --test compat -- --ignored --nocapture
+cargo test --locked --quiet --workspace --all-features --test compat -- --include-ignored --nocapture

@@ -6,13 +6,14 @@ import { createRequire } from "node:module";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { pathToFileURL } from "node:url";
+import { FRESH } from "../kit/paths.js";
 import { start } from "../kit/processes.js";
 import { withClient, withConnect } from "./javascript.js";
 import { useWorker } from "./worker.js";
 
 const target = join(import.meta.dirname, "../../target");
 /** The package as its users install it. */
-const require = createRequire(join(target, "npm/fresh/"));
+const require = createRequire(`${FRESH}/`);
 const npm = { ...require("redlatch"), ...require("redlatch/connect") };
 const edge = await import(pathToFileURL(join(target, "conformance/core.js")));
 edge.initSync({ module: readFileSync(join(target, "conformance/core_bg.wasm")) });

@@ -3,8 +3,9 @@ import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 import { runInThisContext } from "node:vm";
+import { FRESH } from "../kit/paths.js";
 
-const require = createRequire(`${import.meta.dirname}/../../target/npm/fresh/`);
+const require = createRequire(`${FRESH}/`);
 const { Cluster, Redis } = require("ioredis");
 const { Redlatch, ioredis } = require("redlatch");
 const { connect } = require("redlatch/connect");

@@ -1,11 +1,12 @@
 // The clock of a deployed Worker, and what a lock promises under it.
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
+import { FRESH } from "../kit/paths.js";
 import { createNodes } from "./node.js";
 import { simulated } from "./simulated.js";
 import { at, compute, createInvocation, imitate, sleep, world } from "./world.js";
 
-const require = createRequire(new URL("../../target/npm/fresh/", import.meta.url));
+const require = createRequire(`${FRESH}/`);
 const { Redlatch, adopt, handOver, upstash } = require("redlatch");
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;

@@ -3,13 +3,14 @@
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 import { test } from "node:test";
+import { FRESH } from "../kit/paths.js";
 import { layouts } from "./endings/nodes.js";
 import { Program, calls, endings } from "./endings/program.js";
 import { firstSeed, howToRepeat } from "./seed.js";
 import { simulated } from "./simulated.js";
 import { imitate, pendingEvents, random, run, sleep } from "./world.js";
 
-const require = createRequire(new URL("../../target/npm/fresh/", import.meta.url));
+const require = createRequire(`${FRESH}/`);
 const api = require("redlatch");
 const { FakeRedlatch } = require("redlatch/testing");
 const REPEAT = howToRepeat("node tests/simulation/endings.test.js");

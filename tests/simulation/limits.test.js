@@ -2,11 +2,12 @@
 import assert from "node:assert/strict";
 import { subscribe } from "node:diagnostics_channel";
 import { createRequire } from "node:module";
+import { FRESH } from "../kit/paths.js";
 import { createNodes } from "./node.js";
 import { simulated } from "./simulated.js";
 import { all, at, createInvocation, imitate, sleep, world } from "./world.js";
 
-const { Redlatch, Semaphore, handOver, ioredis, isDone, runOnce, upstash } = createRequire(new URL("../../target/npm/fresh/", import.meta.url))("redlatch");
+const { Redlatch, Semaphore, handOver, ioredis, isDone, runOnce, upstash } = createRequire(`${FRESH}/`)("redlatch");
 const [TTL, HOUR] = [60_000, 3_600_000];
 
 const hanging = (nodes, to = HOUR) => ({ fault: { kind: "hang", nodes, from: 0, to } });

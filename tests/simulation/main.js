@@ -7,6 +7,7 @@
 import { createRequire } from "node:module";
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
+import { FRESH } from "../kit/paths.js";
 import { Application, draw } from "./application.js";
 import { bugs } from "./bugs.js";
 import { createExcuse } from "./rates.js";
@@ -22,7 +23,7 @@ const text = { type: "string" };
 const { values } = parseArgs({ options: { seeds: text, seed: text, package: text } });
 const [first, count] = [Number(values.seed ?? firstSeed), Number(values.seeds ?? (values.seed ? 1 : 3000))];
 if (!Number.isInteger(first + count) || count < 1) throw new Error("--seed and --seeds take whole numbers");
-const require = createRequire(resolve(values.package ?? `${import.meta.dirname}/../../target/npm/fresh`, "package.json"));
+const require = createRequire(resolve(values.package ?? FRESH, "package.json"));
 const api = { ...require("redlatch"), Redlock: require("redlatch/redlock").default };
 // An earlier release may retry a whole burst without end, and a virtual hour of that takes minutes.
 const maxEvents = values.package ? 1_000_000 : Infinity;

@@ -3,11 +3,12 @@ import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
+import { FRESH } from "../kit/paths.js";
 import { createNodes } from "./node.js";
 import { simulated } from "./simulated.js";
 import { all, createInvocation, imitate, sleep, world } from "./world.js";
 
-const require = createRequire(new URL("../../target/npm/fresh/", import.meta.url));
+const require = createRequire(`${FRESH}/`);
 const { Redlatch, Semaphore, ioredis, upstash } = require("redlatch");
 const HOUR = 3_600_000;
 
