@@ -31,6 +31,7 @@ const values = {
 const commands = {
     inspect: /@1\r\n\$1\r\n1\r\n/,
     read: /MGET|@1\r\n\$1\r\n1\r\n/i,
+    extend: /@1\r\n\$40\r\n\w+\r\n\$7\r\n3605000/,
     mark: /@1\r\n\$40\r\n\w+\r\n\$7\r\n(35|3600000)/,
     replace: /[0-9a-f]{32}ffffffff/,
     overwrite: /\$7\r\nKEEPTTL/,

@@ -91,6 +91,10 @@ const passOn = (outcome, { from, to, between, edit = (lease) => lease }) => Obje
 }, { call: { op: "adopt" } });
 /** Takes the step once the client has sent this command twice. */
 const after = (command, step) => (scene) => scene.onCommand(command, () => step(scene));
+/** Takes the step for each node of a majority, before the node gets the extension of a job's claim. */
+const beforeExtension = (step) => (scene) => {
+    for (const node of MAJORITY) scene.beforeCommand("extend", node, async () => step(scene, node));
+};
 
 const times = (count, value) => Array(count).fill(value);
 const all = (content) => times(3, content);
@@ -295,6 +299,13 @@ export const table = {
         "so is a revoked lock": { given: [key("revoked")], call: once, outcome: "blocked", message: "revoked" },
         "an outage is an error": { given: [down(0, 1)], call: { ...once, wait: 0 }, outcome: "outage" },
         "without a wait, a short one is not": { given: [(scene) => scene.failOnce()], call: once, outcome: "ran" },
+        "nor is one between the claim and its extension": {
+            given: [beforeExtension((scene) => scene.failOnce())],
+            call: { ...once, wait: HOUR / 2 },
+            outcome: "ran",
+            except: Object.fromEntries(Object.keys(onBudget).map((client) => [client, "its extensions use up its requests"])),
+        },
+        "nor is a claim that the nodes have lost": { given: [beforeExtension((scene, node) => scene.set("free", [node]))], call: once, outcome: "ran" },
         "the mark reaches a node that the winner did not have": { given: [key("rival", [2])], call: once, work: [(scene) => scene.dropBeforeMark(2)], outcome: "ran", leaves: all("done"), lasts: HOUR },
         "the plain dialect knows the mark": { given: [meanwhile({ ...once, plain: true }, "ran")], call: { ...once, plain: true }, outcome: "done" },
         "a key prefix applies": { given: [meanwhile({ ...once, keyPrefix: "a:" }, "ran")], call: { ...once, keyPrefix: "a:" }, outcome: "done", leaves: all("free") },

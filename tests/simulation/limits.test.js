@@ -192,6 +192,14 @@ for (const [wait, ends] of [[undefined, "ran"], [0, "NoQuorumError"]]) {
     });
 }
 
+for (const [nodes, kind, ends] of [[1, "outage", "ran"], [1, "lost answers", "ran"], [3, "hang", "ran"], [3, "outage", "NoQuorumError"]]) {
+    simulated(`on ${nodes} nodes, a job ends as ${ends} if 6 s of "${kind}" follow its claim, within 45 requests`, async () => {
+        const client = worker(nodesOf({ nodes, trip: 100, fault: { kind, nodes, from: 115, to: 6000 } }), { batch: false });
+        assert.equal(await runOnce(client, "job", 1, HOUR, () => {}).then(({ state }) => state, ({ name }) => name), ends);
+        assert.ok(world.invocation.requests <= 45, `${world.invocation.requests}`);
+    });
+}
+
 simulated("a waiter that takes over a crashed job stays below the 50 requests of a Worker", async () => {
     const nodes = nodesOf({ trip: 30 });
     for (let ttl = 1000; ttl < 15_000; ttl += 1000) {

@@ -3,7 +3,8 @@
 //! An attempt takes the lock of the run with a short ttl, as a [claim]. The winner extends it to
 //! its [full ttl](lock_ttl) before it works, and [marks](super::mark) the key when it is done. So
 //! the keys of an attempt that failed expire soon, even if its process is frozen before it can
-//! release them, and only a key that outlasts a claim shows a winner.
+//! release them, and only a key that outlasts a claim shows a winner. A claim that cannot be
+//! extended is released, and counts as a failed attempt.
 //!
 //! A claim lasts 5 s or half of `keep`, whichever is less. The full ttl is `recover_after`, by
 //! default `keep` plus the claim. If too few nodes still have the winner's token at the end, the
@@ -145,7 +146,8 @@ impl Obstacle {
 /// The next thing for the driver of a [`Contest`] to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// After this time, make one attempt at the [claim]. If it is granted, the contest is over.
+    /// After this time, make one attempt at the [claim], and extend it. If both succeed, the
+    /// contest is over.
     Attempt { after: Duration },
     /// After this time, look at the key on these nodes, until they have had their time or
     /// [`Contest::handle_sighting`] needs no more.
@@ -175,6 +177,8 @@ pub struct Contest {
     last_failure: Instant,
     /// `None` before the first attempt has failed.
     failure: Option<Failure>,
+    /// Whether the latest attempt may have left keys that look like those of a winner.
+    may_look_like_winner: bool,
     /// How long after the wait the contest goes on while it has no winner.
     patience_nanos: u64,
     /// A mark on a minority has expired meanwhile, so a key that is free proves nothing.
@@ -243,6 +247,7 @@ impl Contest {
             first_failure: Instant::MAX,
             last_failure: Instant::ZERO,
             failure: None,
+            may_look_like_winner: false,
             patience_nanos: nanos(MAX_CLAIM),
             is_forgotten: false,
             spare_requests: if is_http { MAX_REQUESTS.saturating_sub(of_winner) } else { u32::MAX },
@@ -262,8 +267,24 @@ impl Contest {
         self
     }
 
-    /// Notes that an attempt has failed.
+    /// Notes that one try to extend a granted claim has failed.
+    pub const fn handle_failed_extension(&mut self) {
+        // The nodes may have extended the keys, and only their answers were lost.
+        self.may_look_like_winner = true;
+
+        self.spend(self.quorum.nodes().len());
+        if self.spare_requests == 0 {
+            // After another attempt, a Worker might lack the requests to mark the job as done.
+            self.outage_until = Instant::ZERO;
+        }
+    }
+
+    /// Notes that an attempt has failed, or that its claim was given up.
     pub fn handle_failure(&mut self, now: Instant, failure: Failure) {
+        // Without claims, an attempt sets the keys of a winner, and its answers may have been lost.
+        let has_claims = self.keep_nanos >= nanos(MIN_KEEP);
+        self.may_look_like_winner |= failure == Failure::Outage && !has_claims;
+
         self.first_failure = self.first_failure.min(now);
         self.last_failure = now;
         self.failure = Some(failure);
@@ -330,6 +351,8 @@ impl Contest {
                 until = self.outage_until;
                 self.outage_at = now;
             }
+            // If the keys are ours, a repeated release removes them when the outage is over.
+            (Evidence::Running(_), _) if self.may_look_like_winner => until = self.outage_until,
             (Evidence::Running(_) | Evidence::Blocked, _) => {}
             (Evidence::Unclear, Failure::Contended) => until = self.decide_by(),
             (Evidence::Free | Evidence::Claimed(_), _) => {
@@ -356,14 +379,13 @@ impl Contest {
         let random = if matches!(evidence, Evidence::Running(_)) { 0 } else { random };
         let pause = self.pause_nanos(left, max_pause, random);
 
-        // Without claims, our own attempt looks like a winner if its answers were lost.
-        let may_be_ours = failure == Failure::Outage && self.keep_nanos < nanos(MIN_KEEP);
         let candidates = match evidence {
-            Evidence::Running(_) if left == 0 && may_be_ours => return Step::Fail,
+            Evidence::Running(_) if left == 0 && self.may_look_like_winner => return Step::Fail,
             Evidence::Running(_) if left == 0 => return Step::Running,
             Evidence::Free if self.is_forgotten => return Step::Blocked(Obstacle::NoWinner),
             _ if left == 0 => return Step::Blocked(self.obstacle()),
             Evidence::Free => {
+                self.may_look_like_winner = false;
                 let after = self.last_failure.plus_nanos(pause).nanos_since(now);
                 return Step::Attempt { after: Duration::from_nanos(after) };
             }

@@ -168,10 +168,14 @@ impl Redlatch {
                 Step::Attempt { after } => {
                     self.pause(after).await?;
                     let cleanup = Some(cleanups.add());
-                    match self.start(name.clone(), options.for_claim(), cleanup, None)?.await {
-                        Ok(claim) => {
-                            return self.prolong(claim, &options, cleanups).await.map(Outcome::Ran);
-                        }
+                    let claim = self.start(name.clone(), options.for_claim(), cleanup, None)?.await;
+                    let guard = match claim {
+                        Ok(claim) => self.prolong(claim, &options, &mut contest, cleanups).await,
+                        Err(error) => Err(error),
+                    };
+
+                    match guard {
+                        Ok(guard) => return Ok(Outcome::Ran(guard)),
                         Err(error) => last_error = error,
                     }
                     contest.handle_failure(clock::now(), last_error.failure());
@@ -195,6 +199,7 @@ impl Redlatch {
         &self,
         claim: Guard,
         options: &Options,
+        contest: &mut Contest,
         cleanups: &Cleanups,
     ) -> Result<Guard, Error> {
         if options.ttl < once::MIN_KEEP {
@@ -204,6 +209,7 @@ impl Redlatch {
         let guard = self.with_options(claim, options, cleanups.add())?;
         let extension = async {
             while let Err(error) = guard.extend().await {
+                contest.handle_failed_extension();
                 if guard.remaining() <= once::LAST_EXTENSION {
                     return Err(error.not_prolonged());
                 }

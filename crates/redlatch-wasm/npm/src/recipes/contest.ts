@@ -6,6 +6,7 @@
 import { sleep } from "../base/clock.js";
 import {
     ASK_TIMEOUT,
+    Failure,
     LAST_EXTENSION,
     MIN_KEEP,
     OBSTACLES,
@@ -13,14 +14,21 @@ import {
     Progress,
     StepKind,
 } from "../base/constants.js";
-import { AcquireError, AtRiskError, BlockedError, OverloadedError, quoted } from "../base/error.js";
+import {
+    AcquireError,
+    AtRiskError,
+    BlockedError,
+    LostError,
+    OverloadedError,
+    quoted,
+} from "../base/error.js";
 import type { LockOptions } from "../base/options.js";
 import { endOfTurn } from "../base/runtime.js";
 import type { Core } from "../base/wasm.js";
 import type { Client } from "../client/client.js";
 import { awaitLastStep } from "../client/work.js";
 import type { Extras } from "../lock/call.js";
-import type { Adopted } from "../lock/hold.js";
+import type { Adopted, Hold } from "../lock/hold.js";
 import { Lock } from "../lock/lock.js";
 import type { Peer } from "../peers/peer.js";
 import type { Context } from "../quorum/context.js";
@@ -45,6 +53,12 @@ export interface Entry {
 /** The state of a run that another client has won. */
 type Skipped = "done" | "running";
 
+/** An attempt that got no claim, or could not extend it. */
+interface FailedAttempt {
+    readonly error: AcquireError | LostError;
+    readonly failedExtensions: number;
+}
+
 /** Takes the lock of a run, unless another client has won it. */
 export async function compete(entry: Entry): Promise<Lock | Skipped> {
     const unset = -1;
@@ -58,8 +72,11 @@ export async function compete(entry: Entry): Promise<Lock | Skipped> {
     return withCore(context, async (contest) => {
         contest.contest(keep, maxWait, clock.performance() - since, context.isHttp);
 
-        while (result instanceof AcquireError) {
-            contest.contest_failure(failureOf(context, result));
+        while (!(result instanceof Lock)) {
+            const { error, failedExtensions } = result;
+            const failure = error instanceof LostError ? Failure.Outage : failureOf(context, error);
+            contest.contest_failure(failure, failedExtensions);
+
             const next = await watch(entry, contest, result);
             if (typeof next === "string") return next;
 
@@ -69,8 +86,8 @@ export async function compete(entry: Entry): Promise<Lock | Skipped> {
     });
 }
 
-/** Makes one attempt for a call that began at `since`. Resolves to its error if it has failed. */
-async function attempt(entry: Entry, since: number, extras: Extras): Promise<Lock | AcquireError> {
+/** Makes one attempt for a call that began at `since`. */
+async function attempt(entry: Entry, since: number, extras: Extras): Promise<Lock | FailedAttempt> {
     const { redlatch, context, name, keep, ttl, maxWait = 0, options } = entry;
     const isClaim = keep >= MIN_KEEP;
 
@@ -91,17 +108,21 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
         // Keep the next read out of the releases' request, so that a single job never needs
         // `/pipeline`.
         if (context.isHttp) await endOfTurn();
-        return error;
+        return { error, failedExtensions: 0 };
     }
 
     return isClaim ? extendClaim(entry, lock) : lock;
 }
 
 /**
- * Watches the run after an attempt has failed with `error`, until another client has won it, or
- * the next attempt is due. In that case, resolves to the number of requests that were spent.
+ * Watches the run after a failed attempt, until another client has won it, or the next attempt is
+ * due. In that case, resolves to the number of requests that were spent.
  */
-async function watch(entry: Entry, contest: Core, error: AcquireError): Promise<Skipped | number> {
+async function watch(
+    entry: Entry,
+    contest: Core,
+    { error }: FailedAttempt,
+): Promise<Skipped | number> {
     const { context, name, options } = entry;
     const { signal } = options;
 
@@ -153,14 +174,14 @@ export async function readStateUntil(
 }
 
 /** Turns a claim into a lock with the full ttl. If that fails, the claim is released. */
-async function extendClaim(entry: Entry, { resources, hold: claim }: Lock): Promise<Lock> {
+async function extendClaim(
+    entry: Entry,
+    { resources, hold: claim }: Lock,
+): Promise<Lock | FailedAttempt> {
     const { redlatch, context, keep, ttl, options } = entry;
     const { token, fence } = claim;
     const remaining = claim.remaining();
-    if (remaining === 0) {
-        await awaitLastStep(claim.release(), options);
-        throw claim.notHeld();
-    }
+    if (remaining === 0) return giveUp(entry, claim, claim.notHeld(), 0);
 
     // An extension that overtook the acquire would leave its node with the claim alone.
     const lease: Adopted = {
@@ -174,22 +195,31 @@ async function extendClaim(entry: Entry, { resources, hold: claim }: Lock): Prom
     const hold = redlatch.adoptHold(context, resources, ttl, options, lease, extras);
     claim.detach();
 
-    for (;;) {
+    for (let tries = 1; ; tries += 1) {
         try {
             await hold.extend();
             return new Lock(resources, hold, options);
         } catch (error) {
             const givesUp = hold.remaining() <= LAST_EXTENSION || options.signal?.aborted;
-            if (givesUp) {
-                await awaitLastStep(hold.release(), options);
-
-                if (options.signal?.aborted) throw options.signal.reason;
-                if (!(error instanceof AtRiskError)) throw error;
-                throw noQuorum(context.core, quoted(resources), error.votes);
-            }
+            if (givesUp) return giveUp(entry, hold, error, tries);
         }
 
         const isAwaited = true;
         await sleep(PAUSE, isAwaited);
     }
+}
+
+/** Releases a claim that was not extended. Rejects if another attempt could not succeed either. */
+async function giveUp(
+    { context, name, options }: Entry,
+    claim: Hold,
+    error: unknown,
+    failedExtensions: number,
+): Promise<FailedAttempt> {
+    await awaitLastStep(claim.release(), options);
+    if (options.signal?.aborted) throw options.signal.reason;
+
+    if (error instanceof LostError) return { error, failedExtensions };
+    if (!(error instanceof AtRiskError)) throw error;
+    return { error: noQuorum(context.core, quoted([name]), error.votes), failedExtensions };
 }

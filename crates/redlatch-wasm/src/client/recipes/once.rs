@@ -156,8 +156,15 @@ impl Redlatch {
                     let slot = self.admit(window, &name, &left, begin_by).await?;
                     window = &inner.retry_window;
 
-                    match self.start_in(slot, name.clone(), &options.for_claim(), spent).await {
-                        Ok(claim) => return self.prolong(claim, &options).await.map(Outcome::Ran),
+                    let claim =
+                        self.start_in(slot, name.clone(), &options.for_claim(), spent).await;
+                    let guard = match claim {
+                        Ok(claim) => self.prolong(claim, &options, &mut contest).await,
+                        Err(error) => Err(error),
+                    };
+
+                    match guard {
+                        Ok(guard) => return Ok(Outcome::Ran(guard)),
                         Err(error) => last_error = error,
                     }
                     contest.handle_failure(inner.now(), last_error.failure());
@@ -176,13 +183,19 @@ impl Redlatch {
     }
 
     /// Turns a claim into a lock with these options. If that fails, the claim is released.
-    async fn prolong(&self, claim: Guard, options: &Options) -> Result<Guard, Error> {
+    async fn prolong(
+        &self,
+        claim: Guard,
+        options: &Options,
+        contest: &mut Contest,
+    ) -> Result<Guard, Error> {
         if options.ttl < once::MIN_KEEP {
             return Ok(claim);
         }
 
         let guard = claim.with_config(self.inner.config(options)?)?;
         while let Err(error) = guard.extend().await {
+            contest.handle_failed_extension();
             if guard.remaining() <= once::LAST_EXTENSION {
                 return Err(guard.fail(error.not_prolonged()).await);
             }

@@ -172,8 +172,11 @@ fn outages_and_fills_neither_cancel_nor_repeat_nor_fake_a_job() {
     let with = |fault| Scenario { fault: Some(fault), ..RACE };
     let duplicate = Scenario { late_ms: 15_000, recover_after: RECOVERY, ..with(Fault::HangAtEnd) };
     let brief = Scenario { keep: Duration::from_secs(4), ..with(Fault::CutOff) };
+    let alone = |fault| Scenario { nodes: 1, replicas: 1, ..with(fault) };
     for (scenario, is_right, bug) in [
         (brief, runs_once, Bug::LongPatience),
+        (alone(Fault::OutageAtClaim), runs_once, Bug::FailsWithClaim),
+        (Scenario { nodes: 3, ..alone(Fault::LostExtension) }, runs_once, Bug::TrustsOwnKeys),
         (
             with(Fault::Stall),
             |it| count(it, End::Ran) == 1 && count(it, End::Error) == 0,
@@ -188,6 +191,15 @@ fn outages_and_fills_neither_cancel_nor_repeat_nor_fake_a_job() {
         }
         let canary = Scenario { bug: Some(bug), ..scenario };
         assert!(seeds(SEEDS).any(|seed| !is_right(&canary.run(seed))), "{bug:?} is not found");
+    }
+}
+
+/// Three nodes that refuse each extension at once leave a Worker too few requests to start again.
+#[test]
+fn a_replica_whose_extensions_have_used_up_its_requests_fails() {
+    let scenario = Scenario { replicas: 1, fault: Some(Fault::OutageAtClaim), ..RACE };
+    for seed in seeds(SEEDS) {
+        assert_eq!(scenario.run(seed).ends, [End::Error], "seed {seed}");
     }
 }
 

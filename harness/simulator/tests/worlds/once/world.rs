@@ -51,6 +51,11 @@ pub(crate) enum Fault {
     JobFails,
     /// The first winner dies as its job begins.
     Crash,
+    /// All nodes are down for 4 s from the first grant of a claim.
+    OutageAtClaim,
+    /// The nodes run the first extension. For 4 s, its answers and the lock's further commands are
+    /// lost, so that the replica sees its own keys.
+    LostExtension,
     /// All nodes are down for a second from the end of the job.
     OutageAtEnd,
     /// All nodes stall for the first 2 s.
@@ -82,6 +87,9 @@ pub(crate) enum Bug {
     NeverPauses,
     /// The winner sends its mark only once.
     MarksOnce,
+    /// A replica that cannot extend its claim fails, or takes its own keys for another winner's.
+    FailsWithClaim,
+    TrustsOwnKeys,
     /// The keys of a winner expire with `keep`.
     NoSurplus,
     /// A call without a wait gives up at once in an outage, or only after 10 s.
@@ -128,6 +136,7 @@ impl Scenario {
             sessions: Vec::new(),
             outcome: Outcome::default(),
             runs: 0,
+            claimed_at: None,
             finished_at: None,
         };
         if self.fault == Some(Fault::Leftover) {
@@ -235,6 +244,8 @@ struct World {
     sessions: Vec<Hold>,
     outcome: Outcome,
     runs: usize,
+    /// When the first claim was granted.
+    claimed_at: Option<u64>,
     finished_at: Option<u64>,
 }
 
@@ -387,6 +398,7 @@ impl World {
             (Stage::Claiming, Event::Granted(_)) => {
                 let lease = session.hand_over(now).expect("it was just granted");
                 self.replicas[replica].won = Some((now.as_nanos(), u64::MAX));
+                self.claimed_at.get_or_insert(now.as_nanos());
                 let mut session = Session::adopt(config, now, &lease);
                 session.extend(now).expect("it is held");
                 self.begin(replica, session, Stage::Prolonging);
@@ -411,25 +423,38 @@ impl World {
                 let work = self.kernel.dice.between(0, 2_000 * MS);
                 self.kernel.after(work, replica, Own::Worked(hold));
             }
-            (Stage::Prolonging, Event::AtRisk { lease, .. })
-                if lease.valid_until > now.saturating_add(once::LAST_EXTENSION) =>
-            {
-                self.kernel.after(nanos(once::PAUSE), replica, Own::Extend(hold));
+            (Stage::Prolonging, Event::AtRisk { lease, .. }) => {
+                self.extension_failed(replica, hold, lease.valid_until);
             }
-            (Stage::Prolonging, Event::AtRisk { .. })
-            | (Stage::Prolonging | Stage::Working, Event::Lost { .. }) => {
-                self.release(replica, hold, End::Error);
-            }
+            (Stage::Prolonging, Event::Lost { .. }) => self.extension_failed(replica, hold, now),
+            (Stage::Working, Event::Lost { .. }) => self.end_with(replica, hold, End::Error),
             (_, _) => {}
+        }
+    }
+
+    fn extension_failed(&mut self, replica: usize, hold: usize, valid_until: Instant) {
+        let now = self.kernel.instant();
+        if self.scenario.bug != Some(Bug::TrustsOwnKeys) {
+            self.replicas[replica].contest.handle_failed_extension();
+        }
+
+        if valid_until > now.saturating_add(once::LAST_EXTENSION) {
+            self.kernel.after(nanos(once::PAUSE), replica, Own::Extend(hold));
+        } else if self.scenario.bug == Some(Bug::FailsWithClaim) {
+            self.end_with(replica, hold, End::Error);
+        } else {
+            self.release(replica, hold);
+            self.replicas[replica].contest.handle_failure(now, Failure::Outage);
+            self.step(replica);
         }
     }
 
     fn finish(&mut self, replica: usize, hold: usize) {
         self.runs += 1;
         if self.runs == 1 && self.scenario.fault == Some(Fault::JobFails) {
-            self.release(replica, hold, End::JobFailed);
+            self.end_with(replica, hold, End::JobFailed);
         } else if self.scenario.bug == Some(Bug::ForgetsRun) {
-            self.release(replica, hold, End::Ran);
+            self.end_with(replica, hold, End::Ran);
         } else {
             let now = self.kernel.instant();
             let lease = self.sessions[hold].session.hand_over(now).expect("it was not lost");
@@ -475,14 +500,18 @@ impl World {
         }
     }
 
-    fn release(&mut self, replica: usize, hold: usize, end: End) {
+    fn end_with(&mut self, replica: usize, hold: usize, end: End) {
+        self.release(replica, hold);
+        self.outcome.ends.push(end);
+    }
+
+    fn release(&mut self, replica: usize, hold: usize) {
         let now = self.kernel.now();
         self.sessions[hold].stage = Stage::Over;
         let _lost = self.sessions[hold].session.release(Instant::from_nanos(now));
         if let Some((_, until)) = &mut self.replicas[replica].won {
             *until = now + self.scenario.round_trip_ms * MS;
         }
-        self.outcome.ends.push(end);
     }
 
     /// The invariant: a skip has a winner. It reads only what the replicas did, not the nodes.
@@ -527,6 +556,10 @@ impl World {
         let is_lost = match self.scenario.fault {
             Some(Fault::Hang) => node.index() == 0,
             Some(Fault::HangAtEnd) => node.index() == 0 && self.has_just_ended(12_000),
+            Some(Fault::LostExtension) if self.has_just_claimed() => match due {
+                Due::Command(_) => self.claimed_at != Some(self.kernel.now()),
+                Due::Own(_) | Due::Input(_) => matches!(due, Due::Own(Own::Reply(..))),
+            },
             Some(Fault::Loss) => self.kernel.dice.chance(100),
             Some(Fault::Frozen) => number == 0 && matches!(due, Due::Own(Own::Reply(..))),
             Some(_) | None => false,
@@ -549,6 +582,10 @@ impl World {
         self.send(replica, id.node(), Own::Reply(hold, id, reply));
     }
 
+    fn has_just_claimed(&self) -> bool {
+        self.claimed_at.is_some_and(|at| self.kernel.now() < at + 4_000 * MS)
+    }
+
     fn has_just_ended(&self, within_ms: u64) -> bool {
         self.finished_at.is_some_and(|at| self.kernel.now() < at + within_ms * MS)
     }
@@ -557,6 +594,7 @@ impl World {
         let is_down = matches!(self.scenario.fault, Some(Fault::Down | Fault::Leftover));
         let wall = self.kernel.wall();
         let is_out = match self.scenario.fault {
+            Some(Fault::OutageAtClaim) => self.has_just_claimed(),
             Some(Fault::OutageAtEnd) => self.has_just_ended(1_000),
             Some(Fault::CutOff) => replica > 0 && self.kernel.now() < 7_000 * MS,
             Some(_) | None => false,
