@@ -197,8 +197,7 @@ export class Application {
         plan.trip = trip;
         await timed(old, "meanwhile", 100, 50);
         const [ofOld, ofNew] = [await timed(old, "old", 300, 0), await timed(this.#client(), "new", 300, 0)];
-        // The answers of a single node scatter more than a window allows for.
-        if (plan.transport === "socket" && plan.nodes > 1 && ofNew > 12 * trip + 100) this.#find("a slow network keeps the window small", `${ofNew} ms`);
+        if (plan.transport === "socket" && ofNew > 12 * trip + 100) this.#find("a slow network keeps the window small", `${ofNew} ms`);
         if (ofOld > 1.2 * ofNew + 4 * trip) this.#find("an old client is slower than a new one", `${ofOld} and ${ofNew} ms`);
     }
 

@@ -93,6 +93,16 @@ simulated("`tryAcquire` waits for a slot, and releases that take long to read ar
     await Promise.all(locks.map((lock) => lock.release()));
 });
 
+simulated("bursts on one distant node fill the window, although its answers scatter", async () => {
+    const BURSTS = 20;
+    for (let burst = 0; burst < BURSTS; burst += 1) {
+        const client = service(nodesOf({ nodes: 1, trip: 340 }));
+        await all(300, (id) => client.using(`job${id}`, TTL, () => {}));
+    }
+    const trips = world.now / BURSTS / 340;
+    assert.ok(trips < 7, `a burst takes ${trips} round trips`);
+});
+
 simulated("a process that stands still fails only the attempts that are under way", async () => {
     const client = service(nodesOf());
     setTimeout(() => (world.now += 2000), 2);

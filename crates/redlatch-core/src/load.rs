@@ -64,7 +64,9 @@ impl WindowSize {
         // Raise the base slowly: the first attempts of a burst are slow even without overload.
         let rise = if self.slots <= usual { took.saturating_sub(self.base_micros) / 32 } else { 0 };
         let base_micros = took.min(self.base_micros + rise);
-        let allowance = (micros(timeout) / 8).min(micros(timeout).saturating_sub(base_micros) / 2);
+        // The base is the quickest attempt, and those to a distant node scatter far above it.
+        let scatter = (micros(timeout) / 8).max(base_micros / 3);
+        let allowance = scatter.min(micros(timeout).saturating_sub(base_micros) / 2);
         let goal = match (took - base_micros < allowance, calls_wait) {
             (true, true) => most,
             (true, false) => self.slots.max(usual),
