@@ -237,6 +237,7 @@ impl Connector {
         self.steps.begin(Step::Connection);
         let connect = |address| Box::pin(TcpStream::connect(address));
         let (stream, _) = select_ok(addresses.into_iter().map(connect)).await?;
+        // Otherwise Nagle's algorithm would delay commands: see `connection_info` in `url.rs`.
         stream.set_nodelay(true)?;
         keep_alive(&stream);
         Ok(stream)

@@ -64,9 +64,10 @@ fn value_of(reply: Reply) -> RedisResult<Value> {
         Reply::Array(items) => {
             Value::Array(items.into_iter().map(value_of).collect::<Result<_, _>>()?)
         }
-        // The only public constructor with a code in redis-rs 1.8.5 is `make_extension_error`
-        // (`errors/redis_error.rs`). It gives known codes, such as `READONLY`, no
-        // `ServerErrorKind`. The parser makes the same error as for a real connection.
+        // The parser splits the text into code and detail, as for a real connection.
+        // `Node::note_answer` needs the code to see a `READONLY`. `make_extension_error` of
+        // redis-rs 1.8.5 (`errors/redis_error.rs`) would also do, if we split the text ourselves:
+        // it leaves out the `ServerErrorKind`, on which no decision here depends.
         Reply::Error(text) => {
             let line = text.trim_start_matches('-').trim_end().replace(['\r', '\n'], " ");
             redis::parse_redis_value(format!("-{line}\r\n").as_bytes())?

@@ -122,6 +122,8 @@ where
 pub(crate) fn display(address: &ConnectionAddr) -> String {
     match address {
         ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } => {
+            // The `Display` of redis-rs 1.8.5 (`connection.rs`) puts no brackets around an IPv6
+            // address, so the port would look like a part of it.
             if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
         }
         ConnectionAddr::Unix(path) => path.display().to_string(),

@@ -82,6 +82,9 @@ impl From<redis::RedisError> for NodeError {
 
 impl From<&redis::RedisError> for NodeError {
     fn from(error: &redis::RedisError) -> Self {
+        // The `Display` of redis-rs 1.8.5 (`errors/server_error.rs`) prints `NoScript:` for
+        // `NOSCRIPT`, and puts quotes around a code that it does not know. Callers that look for
+        // the server's code in the text would miss it.
         let text = match (error.code(), error.detail()) {
             (Some(code), Some(detail)) => format!("{code} {detail}"),
             (_, _) => error.to_string(),

@@ -95,6 +95,15 @@ impl Advisor<'_> {
     }
 
     /// Adds the remedy to an error of this step.
+    ///
+    /// This goes by the text, because redis-rs 1.8.5 gives all failures of a TLS handshake one
+    /// `ErrorKind` (`errors/redis_error.rs`). If a text changes, the user merely gets no advice.
+    /// Most texts come from:
+    ///
+    /// - redis-rs 1.8.5: `connection.rs` and `cluster_handling/async_connection/mod.rs`
+    /// - rustls 0.23.49 and rustls-webpki 0.103.17: `error.rs`
+    /// - tokio-rustls 0.26.6: `common/mod.rs`
+    /// - Redis 7.0.15: `acl.c` and `server.c`
     pub(crate) fn explain(&self, error: NodeError, step: Step) -> NodeError {
         let text = error.text.to_lowercase();
         if text.contains("tls-rustls-insecure") {

@@ -27,7 +27,9 @@ pub(crate) fn choose(latest: &[Option<Answer>], followed: Option<&Answer>) -> Ve
     let epoch = |it: &Answer| it.epoch.filter(|_| has_epochs);
     let rank = |it: &Answer| (epoch(it), votes(latest, &it.address));
 
-    // A sentinel that is left over from an earlier set-up keeps its high epoch for ever.
+    // A sentinel that is left over from an earlier set-up keeps its high epoch for ever, because it
+    // accepts only a higher one (`sentinelProcessHelloMessage` in `sentinel.c` of Redis 7.0.15). By
+    // the epoch alone, its dead primary would win.
     let is_outvoted = |it: &Answer| agreed.is_some_and(|agreed| *agreed != it.address);
     let is_usable = |it: &Answer| !it.is_down && !it.is_replica;
     let credible = latest.iter().flatten().filter(|it| is_usable(it) || !is_outvoted(it));

@@ -218,7 +218,8 @@ impl Server {
     }
 
     fn replica(&self) -> Option<Problem> {
-        // Not `== "slave"`: some servers have other roles, such as `active-replica`.
+        // Not `== "slave"`: KeyDB 5.3.3 reports `active-replica` (Snapchat/KeyDB#165). Such a
+        // server accepts writes, and would pass as a primary.
         (field(&self.replication, "role:")? != "master").then_some(Problem::IsReplica)
     }
 

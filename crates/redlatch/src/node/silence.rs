@@ -138,7 +138,11 @@ impl Node {
     }
 
     /// Opens a second connection if `error` says that redis-rs cannot reach a server of a cluster.
-    /// It may be trying a password that has been rotated since: see [`Self::is_disconnection`].
+    ///
+    /// The error is then `MOVED` or `ASK`: see `explain_redirection` in `connect/cluster.rs`. If
+    /// the password has been rotated, redis-rs 1.8.5 keeps trying the old one (`reconnect_loop` in
+    /// `cluster_handling/async_connection/mod.rs`). Without a new cluster client, the locks on that
+    /// server would keep failing.
     pub(crate) fn note_failed_redirection(self: &Arc<Self>, error: &NodeError) {
         let is_redirection = matches!(error.text.split(' ').next(), Some("MOVED" | "ASK"));
         if !(self.endpoint.is_cluster() && is_redirection) {

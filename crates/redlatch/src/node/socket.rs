@@ -167,7 +167,8 @@ impl Socket {
         login: &RedisConnectionInfo,
         inbox: Inbox,
     ) -> RedisResult<Self> {
-        // When redis-rs has logged in, it has read all answers, so its connection can be dropped.
+        // redis-rs 1.8.5 logs in only as a part of a new connection: `setup_connection` in
+        // `aio/mod.rs` is private. It has then read all answers, so its connection can be dropped.
         drop(MultiplexedConnection::new(login, Limited::new(stream.clone())).await?);
 
         let shared = Shared { stream, queue: Mutex::default(), is_full: Notify::new(), inbox };

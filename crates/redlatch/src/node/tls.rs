@@ -76,14 +76,18 @@ impl Tls {
 pub(crate) fn note_error_of_redis_rs(error: &redis::RedisError) {
     static NEXT_READING: Mutex<Instant> = Mutex::new(Instant::ZERO);
 
-    // redis-rs has this function only if no crate has enabled `tls-native-tls` or
-    // `tls-rustls-webpki-roots`, which no `cfg` of ours can see. If it has it, the import below
-    // hides this one.
+    // redis-rs 1.8.5 has this function only if no crate has enabled `tls-native-tls` or
+    // `tls-rustls-webpki-roots` (`lib.rs`), which no `cfg` of ours can see. If it has it, the
+    // import below hides this one.
     #[expect(dead_code, reason = "our own features leave redis-rs its function")]
     const fn invalidate_cert_bundle() {}
 
     let now = clock::now();
     let mut next_reading = lock(&NEXT_READING);
+    // redis-rs 1.8.5 gives a refused certificate the same `ErrorKind::Io` as a server that is down,
+    // and its `as_io_error` is private (`errors/redis_error.rs`). So match the text of rustls
+    // 0.23.49, "invalid peer certificate" (`Display` in its `error.rs`). If that text changes, a
+    // new CA needs a restart of the process.
     if now >= *next_reading && error.to_string().contains("certificate") {
         // An import by name would not compile if the function is missing.
         use redis::*;

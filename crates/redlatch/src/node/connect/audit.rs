@@ -54,7 +54,8 @@ impl Audit<'_> {
         let compare = |(index, answer)| self.compare(index, answer, &followed);
         let mut differences = join_all(others.map(compare)).await;
 
-        // In a planned failover, both servers are primaries for some seconds.
+        // In a planned failover, both servers are primaries for some seconds (see `FailoverWatch`).
+        // The health check would report that as a second primary.
         let has_two = differences.iter().any(|it| matches!(it, Problem::OtherPrimary { .. }));
         if has_two && is_failing_over(&mut poll).await {
             differences = differences.into_iter().map(excused).collect();

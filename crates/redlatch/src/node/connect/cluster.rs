@@ -78,8 +78,13 @@ fn primaries(slots: &Value) -> BTreeSet<String> {
     slots.as_sequence().into_iter().flatten().filter_map(address).collect()
 }
 
-/// redis-rs follows `MOVED`, and returns it only if that leads nowhere. As it is, the error would
-/// advise the user to use a cluster client.
+/// Rewords a `MOVED` or `ASK` that has led nowhere.
+///
+/// Without a connection to the primary of a slot, redis-rs 1.8.5 sends the command to another
+/// server, which redirects it (`get_connection` in `cluster_handling/async_connection/mod.rs`).
+/// After its retries, it returns only the last error (`choose_response` in `request.rs` there). For
+/// a bare redirection, `Diagnosis::of` would advise the user to use a cluster client. The word
+/// "redirections" prevents that.
 fn explain_redirection(error: RedisError) -> RedisError {
     match (error.code(), error.redirect_node()) {
         (Some(code), Some((address, _))) => {
@@ -130,6 +135,9 @@ impl Connector {
         /// least 1.28 s (`DEFAULT_MIN_RETRY_WAIT_TIME` in `cluster_handling/client.rs`), so the
         /// command would miss its node timeout.
         const RETRY_WAIT_MS: (u64, u64) = (10, 40);
+        // The cluster client of redis-rs 1.8.5 ignores the `TcpSettings` of its seed
+        // (`get_connection_info` in `cluster_handling/mod.rs`). So set `TCP_NODELAY` again, or
+        // Nagle's algorithm would delay commands: see `connection_info` in `url.rs`.
         let tcp = redis::io::tcp::TcpSettings::default().set_nodelay(true);
         // The cluster client of redis-rs 1.8.5 has no `response_timeout` by default, so a hung
         // server would keep it from following a slot. That timeout also limits all retries

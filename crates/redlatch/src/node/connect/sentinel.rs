@@ -88,7 +88,10 @@ impl Connector {
                     return Ok(Connected { watch: Some(watch), ..connected });
                 }
                 Some((Err(error), failed)) => {
-                    // Sentinels do not tell each user that they name a replica.
+                    // Only `SENTINEL MASTER` shows that a sentinel names a replica (`role-reported`
+                    // in `sentinel.c` of Redis 7.0.15), and the user may lack the ACL permission
+                    // for it. Without this mark, `choose` would stay with the replica, and the real
+                    // primary would not be tried.
                     let same =
                         latest.iter_mut().flatten().filter(|it| it.address == failed.address);
                     for answer in same {

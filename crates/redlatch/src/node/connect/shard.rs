@@ -2,8 +2,9 @@
 //!
 //! Some managed clusters announce the IP address of their host, and have only its name in their
 //! certificate. redis-rs 1.8.5 checks the certificate against the announced address, so every
-//! connection would fail. Its `node_address_map` (`cluster_handling/client.rs`) is meant for this,
-//! but needs every port in advance, and dials the name, which can lead to another server.
+//! connection would fail (redis-rs/redis-rs#1963, for Azure Managed Redis). Its `node_address_map`
+//! (`cluster_handling/client.rs`) is meant for this, but needs every port in advance, and dials the
+//! name, which can lead to another server.
 
 use std::cell::OnceCell;
 use std::net::{IpAddr, SocketAddr};
@@ -96,6 +97,9 @@ async fn connect(
     let info = info.into_connection_info()?;
     let error = match MultiplexedConnection::connect_with_config(info.clone(), config.clone()).await
     {
+        // The text is that of rustls, and no `ErrorKind` of redis-rs tells this error apart: see
+        // `note_error_of_redis_rs` in `tls.rs`. If the text changes, the seed's name is never
+        // tried. It is unconfirmed that native-tls has this word on every system.
         Err(error) if error.to_string().contains("certificate") => error,
         result => return result.map(Shard),
     };
