@@ -9,8 +9,9 @@
 //! | other comments | nothing |
 //! | spaces and line breaks | one space where Lua needs it |
 //!
-//! Keys are words that are replaced, and not variables, because some hosts accept only scripts
-//! that pass `KEYS[1]` literally. A mistake in a source is an error of the compiler.
+//! Keys are words that are replaced, and not variables, because Alibaba Cloud accepts only scripts
+//! that pass `KEYS[1]` literally: see the comment above `ACQUIRE_SEVERAL` in `script.rs`. A mistake
+//! in a source is an error of the compiler.
 //!
 //! A part lists the variables and functions of the including file that it reads, and those that it
 //! sets: by assignment, or by defining them for that file. `NAME?` is read only by code that a

@@ -176,7 +176,9 @@ fn is_missing(error: &[u8]) -> bool {
 /// Whether the user may not run the command, or the server or its proxy does not have it. A missing
 /// permission for a key does not count.
 fn is_forbidden(error: &[u8]) -> bool {
-    // Webdis answers with a status alone. Other proxies name the command that they lack.
+    // Webdis answers with a status alone: see `SIGNS` in `diagnosis.rs`. A proxy may name the
+    // command that it lacks in other words than "unknown command", and would then never get `EVAL`.
+    // It is unconfirmed which proxy does so.
     const SIGNS: [&[u8]; 4] = [b"unknown command", b"HTTP 403", b"EVALSHA", b"evalsha"];
     (contains(error, b"NOPERM") || contains(error, b"NoPerm:")) && contains(error, b"command")
         || !is_missing(error) && SIGNS.iter().any(|sign| contains(error, sign))

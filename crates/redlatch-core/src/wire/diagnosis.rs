@@ -131,6 +131,7 @@ const SIGNS: &[(&str, Diagnosis)] = {
         ("Only 0th database", Database),
         // The npm package's words for any other error of `SELECT`.
         ("cannot select database", Database),
+        // `SET` has had `PXAT` only since Redis 6.2 (`t_string.c`), and its error names no option.
         ("ERR syntax error", OldServer),
     ]
 };

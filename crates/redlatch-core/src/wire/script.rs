@@ -58,8 +58,10 @@ pub const RELEASE: Script = script!("release.lua", "7b4f73e35844b1c401ccc46e6c7f
 pub const INSPECT: Script = script!("inspect.lua", "888cd407dda2f2514783f4e99b1043937023bb96");
 
 // The same for several keys. Clusters of Alibaba Cloud reject a script that computes which key it
-// uses, with "bad lua script for redis cluster … KEYS should not be in expression", unless their
-// `script_check_enable` is off. So a lock on one key has scripts of its own. They are also faster.
+// uses, with "bad lua script for redis cluster … KEYS should not be in expression"
+// (redisson/redisson#4221, April 2022), unless their `script_check_enable` is off
+// (<https://help.aliyun.com/document_detail/92942.html>). So a lock on one key has scripts of its
+// own. They are also faster.
 
 /// [`ACQUIRE`] for several keys.
 pub const ACQUIRE_SEVERAL: Script =
