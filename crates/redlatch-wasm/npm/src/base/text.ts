@@ -35,7 +35,10 @@ export function decode(bytes: ArrayBufferView): string {
     return decoder.decode(bytes);
 }
 
-/** Some clients return bytes where others return a string. */
+/**
+ * Returns a reply as a text. GLIDE 2.5 returns bytes with `defaultDecoder: Decoder.Bytes`
+ * (`BaseClient.d.ts`).
+ */
 export function textOf(reply: unknown): string {
     return ArrayBuffer.isView(reply) ? decode(reply) : `${reply ?? ""}`;
 }

@@ -111,9 +111,9 @@ function problemOf(addresses: readonly Address[], options: ConnectOptions): stri
     if (token && overRest.every(({ login }) => login.password)) {
         return "the address has a token already; leave out that, or the option `token`";
     }
-    // In ioredis, the option `tls` alone turns TLS on (`lib/connectors/StandaloneConnector.ts`,
-    // commit 0327ef5), so its users may pass it with redis://. Here only the address turns TLS on,
-    // and ignoring the option would send the password in the clear.
+    // In ioredis 5.11, the option `tls` alone turns TLS on (`connectors/StandaloneConnector.js`),
+    // so its users may pass it with redis://. Here only the address turns TLS on, and ignoring the
+    // option would send the password in the clear.
     if (tls && !addresses.some(({ isTls }) => isTls)) {
         return "the option `tls` needs an address that begins with rediss";
     }

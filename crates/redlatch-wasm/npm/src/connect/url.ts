@@ -147,7 +147,9 @@ function partsOf(text: string, kind: "server" | "socket" | "sentinels", isTls: b
     const hasPasswordInPath = path.includes("@") && kind !== "socket";
     if (hasPasswordInQuery || hasPasswordInPath || fragment.includes("@")) throw new Error(ENCODE);
 
-    // ioredis reads it. To ignore it would give each lock a second key, and so two holders.
+    // ioredis 5.11 takes each parameter for an option (`parseURL` in `utils/index.js`), so its
+    // clients with this address prefix their keys. To ignore the prefix would give each lock a
+    // second key, and so two holders.
     if (query.some(([key]) => key === "keyPrefix")) {
         throw new Error("pass `keyPrefix` as an option of `connect`, and not in the address");
     }

@@ -51,6 +51,8 @@ export function corkOf(client: object): (args: readonly string[]) => void {
     let busyUntil = 0;
 
     return (args) => {
+        // `stream` is the socket of ioredis 5.11 (`Redis.js`), which writes each command separately
+        // (`sendCommand`). A cluster has none. connect/connection.ts passes an imitation.
         const { stream } = client as { stream?: Corked & { cork(): void; encrypted?: boolean } };
         if (!stream || isExiting()) return;
 

@@ -78,6 +78,8 @@ export function commands(client: IoredisLike, name?: string): Node {
     const options: Options = client.options ?? {};
     const { stringNumbers, redisOptions } = options;
     const hasStringNumbers = stringNumbers || redisOptions?.stringNumbers;
+    // In ioredis 4.31 to 6.2, only a client with one connection has the private `commandQueue`
+    // (`Redis.js` of 5.11). A cluster has none, nor the socket that `senderOf` needs.
     const sendOn = "commandQueue" in client ? senderOf(client) : call;
     const cork = corkOf(client);
     const refusal = watchLogin(client);
@@ -154,6 +156,10 @@ function senderOf(client: any): Send {
                 const hasReconnected = stream && stream !== client.stream;
                 if (hasReconnected) throw sendError(error, true);
 
+                // With `enableOfflineQueue: false`, ioredis 4.31 to 6.2 reject a command that they
+                // cannot write. The error has no code, but its text names the option (`sendCommand`
+                // in `Redis.js` of 5.11). Without this match, the command would count as one that
+                // may have run.
                 const wasNeverSent = /enableOfflineQueue/.test(error?.message);
                 throw wasNeverSent ? sendError(error, false) : error;
             },
@@ -161,6 +167,13 @@ function senderOf(client: any): Send {
     };
 }
 
+/**
+ * Whether ioredis is about to get a new connection, so that a failed release is worth repeating
+ * soon. In ioredis 5.11, `status` alone does not tell. It stays `ready` while the socket is
+ * half-closed (see `senderOf`), also after `disconnect()` or `quit()`, which no reconnect follows.
+ * Only the private `manuallyClosing` shows those: see `Redis.js`, and `closeHandler` in
+ * `redis/event_handler.js`.
+ */
 function isReconnecting({ status, stream, manuallyClosing }: any): boolean {
     if (manuallyClosing) return false;
     return status === "ready" ? stream?.writable === false : /^(re)?connect/.test(status);
@@ -212,7 +225,8 @@ function onlyReply([[error, reply]]: [[Error | null, Reply]]): Reply {
 
 /**
  * Undoes ioredis's option `stringNumbers`, which turns integer replies into strings, and so into
- * unexpected answers. A text that looks like a number reads the same afterwards.
+ * unexpected answers. ioredis 5.11 sets it for the parser of a whole connection (`DataHandler.js`),
+ * so a command cannot turn it off. A text that looks like a number reads the same afterwards.
  */
 function withNumbers(reply: Reply): Reply {
     if (Array.isArray(reply)) return reply.map(withNumbers);
@@ -231,6 +245,8 @@ function ioredisAddress(client: object, options: Options): string | undefined {
     const { host, path, db, sentinels, name, Connector } = options;
     if (sentinels) return addressOf(sentinels, db, name);
 
+    // A cluster of ioredis 5.11 has its servers only in this private field (`cluster/index.js`).
+    // Without it, the node would have no `address`.
     const { startupNodes } = client as { startupNodes?: Server[] };
     const hasAddress = (host || path) && !Connector;
     return addressOf(startupNodes ?? (hasAddress ? [options] : undefined), db);
@@ -246,6 +262,9 @@ function ioredisSubscriber(client: any): Subscribe {
             lazyConnect: true,
             retryStrategy: never,
             sentinelRetryStrategy: never,
+            // `disconnect` of ioredis 4.31 to 6.2 closes only our half, and destroys the socket
+            // after this time, 2 s by default (`connectors/AbstractConnector.js`). If the server is
+            // silent, that would keep the process alive for so long.
             disconnectTimeout: 0,
         });
 

@@ -47,7 +47,9 @@ export class Reconnect {
 
     /** Leaves a server that has answered as a replica. */
     leaveReplica(): void {
-        // This closes only our half, so pending commands get their answers, and are not repeated.
+        // With `true`, ioredis 4.31 to 6.2 reconnect afterwards (`Redis.js` of 5.11). They close
+        // only our half at first (`connectors/AbstractConnector.js`), so pending commands get their
+        // answers. After `stream.destroy()`, ioredis would repeat them.
         if (this.#tryBegin()) this.#client.disconnect(true);
     }
 
@@ -78,6 +80,9 @@ export class Reconnect {
         this.#listen();
         if (this.#sent !== sent) return;
 
+        // ioredis 4.31 to 6.2 keep the unanswered commands in the private `commandQueue`
+        // (`sendCommand` in `Redis.js` of 5.11). Without it, we would take a blocking command of
+        // the application, such as `BLPOP`, for a dead connection.
         const pending = this.#client.commandQueue.toArray();
         if (pending.length === 0) {
             // The server owes no answer, so its silence shows nothing. Watch the next command.
@@ -95,6 +100,9 @@ export class Reconnect {
         if (status !== "ready" || performance.now() < this.#allowedAt) return false;
 
         this.#allowedAt = performance.now() + MIN_INTERVAL_MS;
+        // ioredis 4.31 to 6.2 reconnect only if `retryStrategy` returns a number, and pass it 1 for
+        // the first attempt (`closeHandler` in `redis/event_handler.js`). Without this trial call,
+        // we could close the application's client for good.
         return typeof options.retryStrategy?.(1) === "number";
     }
 }

@@ -75,7 +75,9 @@ export function rethrowWithAdvice(error: unknown): never {
 }
 
 /**
- * Closes a connection at the end of its subscription. Some clients throw if it is closed already.
+ * Closes a connection at the end of its subscription, and ignores errors. If the connection is
+ * closed already, node-redis 5.12 throws `ClientClosedError` (`destroy` in `client/socket.js`),
+ * which would be an unhandled rejection.
  */
 export function onEnd({ signal }: Subscription, close: () => unknown): void {
     const quietly = (): void =>
