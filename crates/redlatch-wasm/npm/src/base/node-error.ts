@@ -82,6 +82,8 @@ function redact(text: string, secrets: readonly string[]): string {
         if (secret) text = text.replaceAll(secret, "…");
     }
 
+    // The words of Redis 7.2 (`commandCheckExistence` in `server.c`), and of `UpstashError` in
+    // @upstash/redis 1.39. The arguments that follow may have a token.
     const withoutCommand = text.split(/, with args beginning with|command was:/)[0] ?? "";
     const withoutTokens = withoutCommand.replace(/[0-9a-f]{32,}/gi, "…");
     const line = withoutTokens.replace(/[\s\p{Cc}]+/gu, " ").trim();

@@ -62,6 +62,8 @@ export function withKindOfServer(error: NodeError): NodeError {
     // A provider's address for a cluster looks like that of one server.
     if (error.code === "MOVED") return explained("", error, `; ${CLUSTER}`);
 
+    // A sentinel of Redis 7.2 does not say what it is. It only lacks most commands
+    // (`populateCommandStructure` in `server.c`).
     const mayBeSentinel = /unknown command\W+(EVAL|SET)/i.test(error.message);
     return mayBeSentinel ? explained("", error, ` (if it is a sentinel, ${USE_SENTINELS})`) : error;
 }
@@ -98,6 +100,8 @@ function ofLogin(
         );
     }
 
+    // Redis 7.2 says this if it needs no password (`authCommand` in `acl.c`). A sentinel may need
+    // none although its primary does.
     const mayBeSentinel = !hasSentinels && message.includes("called without any");
     if (mayBeSentinel && !isInWorker) return `if it is a sentinel, ${USE_SENTINELS}`;
 
@@ -105,6 +109,8 @@ function ofLogin(
     if (code === "WRONGPASS" && !credentials) {
         advice.push("in an address, percent-encode the special characters of a password");
     }
+    // Redis 5.0 has no users, and answers "wrong number of arguments" (the arity of `auth` in
+    // `server.c`).
     const mayLackUser =
         (code === "WRONGPASS" && username !== "default") || /wrong number/.test(message);
     if (username && mayLackUser) advice.push(OMIT_USER);
@@ -127,9 +133,10 @@ function ofTransport(
     if (access.isInWorker && access.tls) return isClosed ? WORKER_TLS : undefined;
     if (!access.tls) return isClosed ? otherScheme(access) : undefined;
 
-    // Node.js names a failure of TLS in `code`, and so does Deno 2.8.0. Deno 2.2.12 and 2.5.6 have
-    // only the words of rustls in the message, such as `UnknownIssuer` (measured with `node:tls`;
-    // see also denoland/deno#12951). A match of the code alone would give their users no advice.
+    // Node.js names a failure of TLS in `code`, and so does Deno 2.8.0
+    // (`ext/node/ops/tls_wrap.rs`). Deno 2.2.12 and 2.5.6 have only the words of rustls in the
+    // message, such as `UnknownIssuer`. That was seen by hand, and no test runs these versions; see
+    // also denoland/deno#12951. A match of the code alone would give their users no advice.
     const words = `${code} ${message}`;
     if (/SELF_SIGNED|^UNABLE_TO_|UnknownIssuer/.test(words)) {
         return "to trust its authority, pass that certificate as `tls: { ca }`; if your provider publishes none, pass `tls: { rejectUnauthorized: false }`, which accepts any impostor";
@@ -146,9 +153,10 @@ function ofTransport(
     if (step !== "tls" || /cert/i.test(words)) return undefined;
 
     // Node.js 20 has the code `ECONNRESET` for any end of a handshake (`onConnectEnd` in
-    // `lib/_tls_wrap.js`), so it does not prove a reset. Deno 1.1 says "tls handshake eof"
-    // (denoland/deno#6427), and Deno 2.8.0 has the code of Node.js (measured). Without the match,
-    // the advice would only be to turn TLS off.
+    // `lib/_tls_wrap.js`), so it does not prove a reset. Deno 2.8.0 has the same code
+    // (`ext/node/polyfills/_tls_wrap.js`), but Deno 1.1 says "tls handshake eof"
+    // (denoland/deno#6427). The versions between are unconfirmed. Without the match, the advice
+    // would only be to turn TLS off.
     const hasEnded = isClosed || /\beof\b|reset|closed/i.test(words);
     return hasEnded ? `${CLOSED_HANDSHAKE}; ${otherScheme(access)}` : otherScheme(access);
 }

@@ -73,8 +73,8 @@ export class Connection {
 
         // `onread` is faster than the event `data`, which it replaces, but only Node.js gets it.
         // Bun 1.2 to 1.4.0 never fills the buffer, so we would parse bytes that no server has sent
-        // (oven-sh/bun#33382). Deno 2.4 throws, because it lacks `useUserBuffer` (added by
-        // denoland/deno#34164).
+        // (oven-sh/bun#33382). Deno throws before 2.8.0, which adds `useUserBuffer`
+        // (denoland/deno#34164).
         const usesOnRead = !tlsOptions && isNode();
         const callback = (length: number): void => this.#receive(READ_BUFFER.subarray(0, length));
         this.#socket = net().connect({
@@ -174,6 +174,10 @@ export class Connection {
             if (isOpen) this.#socket.resetAndDestroy();
         } catch {
             // A Unix socket has no reset, and needs none.
+            //
+            // Deno lacks `resetAndDestroy` before 2.7.14 (denoland/deno#33415). Bun before 1.4.0
+            // has it, but closes as usual (oven-sh/bun#31155). So both allow "Late acquires": see
+            // docs/limits.md.
         }
         this.close(error);
     }

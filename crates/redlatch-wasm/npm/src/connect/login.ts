@@ -32,7 +32,8 @@ export function greeting({ username, password }: Login, database: number): strin
 /** Throws unless the connection can be used after this reply. */
 export function checkReply([command, argument]: readonly string[], reply: Reply | NodeError): void {
     const error = reply instanceof NodeError ? reply : undefined;
-    // The rest is a page of advice, most of it to turn the protection off.
+    // In protected mode, Redis 7.2 adds a page of advice, most of it to turn the protection off
+    // (`clientAcceptHandler` in `networking.c`).
     if (error?.code === "DENIED") {
         throw new NodeError(error.message.replace(/ because.*/, ""), "DENIED");
     }

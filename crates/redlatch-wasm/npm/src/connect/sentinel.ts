@@ -109,7 +109,9 @@ function readAnswer([host, port]: readonly Reply[], state: readonly Reply[]): An
     const fields = new Map<unknown, unknown>();
     for (let at = 0; at < state.length; at += 2) fields.set(state[at], state[at + 1]);
 
-    // The leader of a failover has the new epoch, but describes the former primary for a second.
+    // The leader of a failover has the new epoch, but describes the former primary for a second
+    // (`sentinelGetCurrentMasterAddress` in `sentinel.c` of Redis 7.2 names the new one sooner).
+    // Without this check, the new primary would count as down.
     const isDescribed = fields.get("ip") === host && fields.get("port") === port;
     const place = { host: `${host}`, port: Number(port) };
     const epoch = Number(fields.get("config-epoch"));

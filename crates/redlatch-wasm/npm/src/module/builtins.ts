@@ -1,8 +1,8 @@
 // Node's built-in modules, which the Node build uses in place of imports and globals.
 //
 // Either way to load them can throw. A bundle that is an ES module has no `require`. Node.js before
-// 20.16, Deno before 2.1 (denoland/deno#26833) and Bun as of February 2025 (oven-sh/bun#12161) have
-// no `process.getBuiltinModule`. The globals are no alternative: Jest 30's environment jsdom lacks
+// 20.16, Deno before 2.1 (denoland/deno#26833) and Bun before 1.2.6 (oven-sh/bun#12161) have no
+// `process.getBuiltinModule`. The globals are no alternative: Jest 30's environment jsdom lacks
 // `TextEncoder` and `crypto.subtle`. package.test.js has a test for each of these cases.
 
 // biome-ignore lint/suspicious/noExplicitAny: the package is compiled without the types of Node

@@ -36,6 +36,8 @@ export function bunRedis(
         isOrdered: true,
         timeoutHint: PING_HINT,
         send: withHealth(
+            // Bun's code for a lost connection: see "Error Handling" in `docs/runtime/redis.mdx` of
+            // bun-types 1.4. Without it, a release would not outlast a reconnect.
             ({ code }) => code === "ERR_REDIS_CONNECTION_CLOSED",
             ([command = "", ...args]) =>
                 client.send(command, args).catch(rethrowWithAdvice) as Promise<Reply>,

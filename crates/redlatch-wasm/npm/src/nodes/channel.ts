@@ -66,7 +66,9 @@ export function channelOf(connection: Connection & { readonly opened?: unknown }
             if (opened) return void close().then(endStreams, endStreams);
 
             void endStreams();
-            // Where ending the streams has closed the connection, this throws.
+            // In Deno 2.9, cancelling the reader has closed the connection
+            // (`readableStreamForRidUnrefable` in `ext/web/06_streams.js`). This then throws
+            // `BadResource`, which would be an unhandled rejection.
             close().catch(ignore);
         },
     };
