@@ -38,7 +38,7 @@
 //! #     if endpoint.is_quiet() { std::process::exit(0) }
 //! # };
 //! loop {
-//!     endpoint.handle_timeout(now()); // on each turn: a busy service never reaches its timeout
+//!     endpoint.handle_timeout(now()); // on each turn, or steady input starves the timers
 //!     application(&mut endpoint); // acquires and releases any number of locks
 //!     while let Some(action) = endpoint.poll_action() {
 //!         match action {
