@@ -135,8 +135,8 @@ function ofTransport(
 
     // Node.js names a failure of TLS in `code`, and so does Deno 2.8.0
     // (`ext/node/ops/tls_wrap.rs`). Deno 2.2.12 and 2.5.6 have only the words of rustls in the
-    // message, such as `UnknownIssuer`. That was seen by hand, and no test runs these versions; see
-    // also denoland/deno#12951. A match of the code alone would give their users no advice.
+    // message, such as `UnknownIssuer`. That was measured once, but no test runs these versions;
+    // see also denoland/deno#12951. A match of the code alone would give their users no advice.
     const words = `${code} ${message}`;
     if (/SELF_SIGNED|^UNABLE_TO_|UnknownIssuer/.test(words)) {
         return "to trust its authority, pass that certificate as `tls: { ca }`; if your provider publishes none, pass `tls: { rejectUnauthorized: false }`, which accepts any impostor";

@@ -84,7 +84,9 @@ export class Sentinels {
                 errors.set(answer.name, explained(`the primary ${answer.name}: `, error));
                 throw error;
             });
-        // Sentinels do not tell each user that they name a replica.
+        // Only `SENTINEL MASTER` shows that a sentinel names a replica (`role-reported` in
+        // `sentinel.c` of Redis 7.0.15), and the user may lack the ACL permission for it. Without
+        // this correction, `choose` would stay with the replica.
         const corrected = (it: Answer | undefined): Answer | undefined =>
             it && errors.get(it.name)?.code === "READONLY" ? { ...it, isReplica: true } : it;
 

@@ -70,7 +70,8 @@ export function upstash(database: UpstashOptions | UpstashRedisLike): Node {
         );
     }
 
-    // A runtime that refuses a header with a line break quotes it without one at the end.
+    // The `fetch` of Node.js 20 refuses a header with a line break, and quotes it without one at
+    // the end. The whole token would not match that text, and would show in the error.
     const secrets = token.split(/\s+/);
     const headers = { Authorization: `Bearer ${token}`, "Content-Type": "application/json" };
     const proxy = httpProxy(options, headers, secrets, errorOf);
