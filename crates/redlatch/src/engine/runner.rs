@@ -50,7 +50,8 @@ const BUSY_CHECK: Duration = Duration::from_millis(1);
 pub(super) enum CallerKind {
     /// It awaits no result, as when a guard is dropped.
     Returning,
-    /// It goes on to `Engine::wait_for`, unless it has only adopted a lease.
+    /// It goes on to `Engine::wait_for`. One that has only adopted a lease returns instead, and
+    /// leaves a deferred turn to the next caller or to the loop.
     Awaiting,
     /// It is back from the yield of a deferred turn, and changes nothing.
     Yielded,
@@ -112,16 +113,14 @@ impl State {
     fn next_turn(&self, caller: CallerKind) -> Turn {
         let changes = self.scheduler.changes();
         match self.loop_state {
+            // Another thread has taken the turn during the yield.
             _ if changes == 0 && caller == CallerKind::Yielded => Turn::Scheduled,
             _ if changes >= caller.write_threshold() => Turn::Now,
             LoopState::Awake | LoopState::Closed => Turn::Scheduled,
             LoopState::Asleep { .. } if !self.scheduler.is_busy() => Turn::Now,
             LoopState::Asleep { wakes_soon: true, .. } if caller == CallerKind::Awaiting => {
-                if changes == 1 {
-                    Turn::AfterYield
-                } else {
-                    Turn::Scheduled
-                }
+                let is_first_caller = changes == 1;
+                if is_first_caller { Turn::AfterYield } else { Turn::Scheduled }
             }
             LoopState::Asleep { .. } => Turn::WakeLoop,
         }
@@ -211,6 +210,7 @@ impl Runner {
         let result = change(&mut state.scheduler);
         let mut turn = state.next_turn(caller);
         if turn == Turn::Now && is_thread_ending() {
+            // Whatever the table says, this thread cannot enter the runtime for a turn.
             turn = Turn::WakeLoop;
         }
 
@@ -410,6 +410,9 @@ fn unlock_and_flush(mut state: MutexGuard<'_, State>) -> Results {
 
 /// Closes the engine when the loop ends for any reason, or never begins, so that no caller waits
 /// for ever.
+///
+/// It drops all locks, which aborts their tasks, and tells their callers and guards that the client
+/// is closed. It also sends the last turn's results, and unlike a turn, with the mutex locked.
 struct CloseOnDrop(Arc<Runner>);
 
 impl Drop for CloseOnDrop {
