@@ -65,7 +65,7 @@ impl WindowSize {
         let rise = if self.slots <= usual { took.saturating_sub(self.base_micros) / 32 } else { 0 };
         let base_micros = took.min(self.base_micros + rise);
         // The base is the quickest attempt, and those to a distant node scatter far above it.
-        let scatter = (micros(timeout) / 8).max(base_micros / 3);
+        let scatter = (micros(timeout) / 8).max(base_micros / 2);
         let allowance = scatter.min(micros(timeout).saturating_sub(base_micros) / 2);
         let goal = match (took - base_micros < allowance, calls_wait) {
             (true, true) => most,
