@@ -202,11 +202,27 @@ for (const [wait, ends] of [[undefined, "ran"], [0, "NoQuorumError"]]) {
     });
 }
 
-for (const [nodes, kind, ends] of [[1, "outage", "ran"], [1, "lost answers", "ran"], [3, "hang", "ran"], [3, "outage", "NoQuorumError"]]) {
-    simulated(`on ${nodes} nodes, a job ends as ${ends} if 6 s of "${kind}" follow its claim, within 45 requests`, async () => {
-        const client = worker(nodesOf({ nodes, trip: 100, fault: { kind, nodes, from: 115, to: 6000 } }), { batch: false });
-        assert.equal(await runOnce(client, "job", 1, HOUR, () => {}).then(({ state }) => state, ({ name }) => name), ends);
-        assert.ok(world.invocation.requests <= 45, `${world.invocation.requests}`);
+for (const kind of ["outage", "hang", "lost answers"]) {
+    /** Returns the job's result, and its requests until then. The fault follows its claim. */
+    async function runJob(nodes, length, wait) {
+        const from = world.now + 125;
+        const client = worker(nodesOf({ nodes, trip: 100, fault: { kind, nodes, from, to: from + length } }), { batch: false });
+        const result = await runOnce(client, "job", 1, HOUR, { wait }, () => {}).then(({ state }) => state, ({ name }) => name);
+        return [result, world.invocation.requests];
+    }
+
+    simulated(`a job on one node outlasts 6 s of "${kind}" after its claim`, async () => {
+        assert.equal((await runJob(1, 6000))[0], "ran");
+    });
+
+    simulated(`after any length of "${kind}" behind its claim, a job runs within a Worker's requests, or fails`, async () => {
+        for (const nodes of [1, 3]) {
+            for (let length = 500; length < 30_000; length += 500) {
+                const [result, requests] = await runJob(nodes, length, 30_000);
+                assert.match(result, /^(ran|NoQuorumError|LostError)$/);
+                assert.ok(result !== "ran" || requests <= 45, `${nodes} nodes, ${length} ms: ${requests} requests`);
+            }
+        }
     });
 }
 

@@ -4,7 +4,8 @@
 //! its [full ttl](lock_ttl) before it works, and [marks](super::mark) the key when it is done. So
 //! the keys of an attempt that failed expire soon, even if its process is frozen before it can
 //! release them, and only a key that outlasts a claim shows a winner. A claim that cannot be
-//! extended is released, and counts as a failed attempt.
+//! extended is released, and counts as a failed attempt. Over HTTP, the replica then goes on only
+//! while it has requests to spare.
 //!
 //! A claim lasts 5 s or half of `keep`, whichever is less. The full ttl is `recover_after`, by
 //! default `keep` plus the claim. If too few nodes still have the winner's token at the end, the
@@ -21,7 +22,7 @@ use core::time::Duration;
 use super::{Failure, NOT_SHARED};
 use crate::config::Config;
 use crate::inspection::{Content, Sighting};
-use crate::lease::Ttl;
+use crate::lease::{Token, Ttl};
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
 use crate::settings::{MAX_POLL_DELAY, MAX_REQUESTS, Refusal, WAIT};
 use crate::time::{Instant, nanos};
@@ -177,8 +178,8 @@ pub struct Contest {
     last_failure: Instant,
     /// `None` before the first attempt has failed.
     failure: Option<Failure>,
-    /// Whether the latest attempt may have left keys that look like those of a winner.
-    may_look_like_winner: bool,
+    /// The [owner](Key::owner) of the latest attempt's claim, if that could not be extended.
+    failed_claim: Option<u64>,
     /// How long after the wait the contest goes on while it has no winner.
     patience_nanos: u64,
     /// A mark on a minority has expired meanwhile, so a key that is free proves nothing.
@@ -247,7 +248,7 @@ impl Contest {
             first_failure: Instant::MAX,
             last_failure: Instant::ZERO,
             failure: None,
-            may_look_like_winner: false,
+            failed_claim: None,
             patience_nanos: nanos(MAX_CLAIM),
             is_forgotten: false,
             spare_requests: if is_http { MAX_REQUESTS.saturating_sub(of_winner) } else { u32::MAX },
@@ -267,24 +268,14 @@ impl Contest {
         self
     }
 
-    /// Notes that one try to extend a granted claim has failed.
-    pub const fn handle_failed_extension(&mut self) {
-        // The nodes may have extended the keys, and only their answers were lost.
-        self.may_look_like_winner = true;
-
+    /// Notes that one try to extend the claim with this token has failed.
+    pub fn handle_failed_extension(&mut self, token: Token) {
+        self.failed_claim = Some(owner_of(token));
         self.spend(self.quorum.nodes().len());
-        if self.spare_requests == 0 {
-            // After another attempt, a Worker might lack the requests to mark the job as done.
-            self.outage_until = Instant::ZERO;
-        }
     }
 
     /// Notes that an attempt has failed, or that its claim was given up.
     pub fn handle_failure(&mut self, now: Instant, failure: Failure) {
-        // Without claims, an attempt sets the keys of a winner, and its answers may have been lost.
-        let has_claims = self.keep_nanos >= nanos(MIN_KEEP);
-        self.may_look_like_winner |= failure == Failure::Outage && !has_claims;
-
         self.first_failure = self.first_failure.min(now);
         self.last_failure = now;
         self.failure = Some(failure);
@@ -298,12 +289,11 @@ impl Contest {
         let content = sighting.content();
         let remaining = sighting.key.remaining.map_or(0, nanos);
         let outlasts_claim = content == Content::Lock && remaining > claim_nanos(self.keep_nanos);
-        let nonce = sighting.token.map(|token| token.nonce()).unwrap_or_default();
-        let key = Key {
-            content,
-            is_won: outlasts_claim || content == Content::Done,
-            owner: u128::from_be_bytes(nonce) as u64,
-        };
+        let owner = sighting.token.map_or(0, owner_of);
+        // The node may have extended our claim, and only its answer was lost.
+        let is_ours = self.failed_claim == Some(owner);
+        let is_won = (outlasts_claim && !is_ours) || content == Content::Done;
+        let key = Key { content, is_won, owner };
 
         let before = mem::replace(&mut self.keys[node.index()], key);
         self.is_forgotten |= before.content == Content::Done && content == Content::Free;
@@ -344,6 +334,9 @@ impl Contest {
         match (evidence, failure) {
             (Evidence::Done, _) => return Step::Done,
             (_, Failure::Suspended | Failure::Denied | Failure::Invalid) => return Step::Fail,
+            (Evidence::Running(_) | Evidence::Blocked, _) => {}
+            // After another attempt, a Worker might lack the requests to mark the job as done.
+            _ if self.failed_claim.is_some() && self.spare_requests == 0 => return Step::Fail,
             (Evidence::Free | Evidence::Unclear, Failure::Outage) => {
                 if now >= self.outage_until {
                     return Step::Fail;
@@ -351,10 +344,15 @@ impl Contest {
                 until = self.outage_until;
                 self.outage_at = now;
             }
-            // If the keys are ours, a repeated release removes them when the outage is over.
-            (Evidence::Running(_), _) if self.may_look_like_winner => until = self.outage_until,
-            (Evidence::Running(_) | Evidence::Blocked, _) => {}
-            (Evidence::Unclear, Failure::Contended) => until = self.decide_by(),
+            (Evidence::Unclear, Failure::Contended) => {
+                // An outage can also begin after the attempt.
+                let is_outage =
+                    self.outdated.is_empty() && self.known.len() < self.quorum.majority();
+                if is_outage && now < self.outage_until {
+                    self.outage_at = now;
+                }
+                until = self.decide_by();
+            }
             (Evidence::Free | Evidence::Claimed(_), _) => {
                 if evidence != Evidence::Free {
                     // Allow time for these claims to expire, and for the next ones.
@@ -379,13 +377,15 @@ impl Contest {
         let random = if matches!(evidence, Evidence::Running(_)) { 0 } else { random };
         let pause = self.pause_nanos(left, max_pause, random);
 
+        // Without claims, our own attempt looks like a winner if its answers were lost.
+        let may_be_ours = failure == Failure::Outage && self.keep_nanos < nanos(MIN_KEEP);
         let candidates = match evidence {
-            Evidence::Running(_) if left == 0 && self.may_look_like_winner => return Step::Fail,
+            Evidence::Running(_) if left == 0 && may_be_ours => return Step::Fail,
             Evidence::Running(_) if left == 0 => return Step::Running,
             Evidence::Free if self.is_forgotten => return Step::Blocked(Obstacle::NoWinner),
             _ if left == 0 => return Step::Blocked(self.obstacle()),
             Evidence::Free => {
-                self.may_look_like_winner = false;
+                self.failed_claim = None;
                 let after = self.last_failure.plus_nanos(pause).nanos_since(now);
                 return Step::Attempt { after: Duration::from_nanos(after) };
             }
@@ -415,6 +415,11 @@ impl Contest {
 
     fn look(&mut self, after_nanos: u64, nodes: NodeSet) -> Step {
         self.spend(nodes.len());
+        if self.failed_claim.is_some() {
+            // Meanwhile, the claim's session repeats its release.
+            self.spend(self.quorum.nodes().len());
+        }
+
         self.silent = self.silent.union(nodes);
         Step::Look { after: Duration::from_nanos(after_nanos), nodes }
     }
@@ -486,4 +491,8 @@ impl Contest {
         let contents = self.known.iter().map(|node| self.keys[node.index()].content);
         Obstacle::of(contents.max().unwrap_or(Content::Free))
     }
+}
+
+fn owner_of(token: Token) -> u64 {
+    u128::from_be_bytes(token.nonce()) as u64
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use redlatch_core::settings::LATE_TIMER;
-use redlatch_core::{Config, Lease, Loss, Session, Ttl, settings};
+use redlatch_core::{Config, Lease, Loss, Session, Token, Ttl, settings};
 use redlatch_types::{Error, Resources};
 
 use super::host::Host;
@@ -379,8 +379,9 @@ impl Guard {
         client.finish(self.release()).await
     }
 
-    /// Goes on with other parameters, such as a longer ttl for the next extension.
-    pub(super) fn with_config(self, config: Config) -> Result<Self, Error> {
+    /// Goes on with other parameters, such as a longer ttl for the next extension. Returns the new
+    /// guard, and the lock's token.
+    pub(super) fn with_config(self, config: Config) -> Result<(Self, Token), Error> {
         let driver = &self.view.driver;
         let client = driver.host.client();
         let resources = self.resources();
@@ -393,7 +394,7 @@ impl Guard {
 
         let driver = Driver::new(host, target, Session::adopt(config, now, &lease));
         client.note_grant(&driver);
-        Ok(Self::new(driver))
+        Ok((Self::new(driver), lease.token))
     }
 
     /// Takes the lease out. The guard then neither renews nor releases it.

@@ -134,12 +134,17 @@ impl Core {
         contest.replace(Some(new.after(duration(elapsed))));
     }
 
-    /// As [`Contest::handle_failure`], after the attempt's `failed_extensions`.
-    pub fn contest_failure(&self, failure: u32, failed_extensions: u32) {
+    /// As [`Contest::handle_failed_extension`].
+    pub fn contest_failed_extension(&self, token: &[u8]) {
+        let mut contest = self.0.contest.borrow_mut();
+        if let (Some(contest), Ok(token)) = (&mut *contest, Token::from_hex(token)) {
+            contest.handle_failed_extension(token);
+        }
+    }
+
+    /// As [`Contest::handle_failure`].
+    pub fn contest_failure(&self, failure: u32) {
         if let Some(contest) = &mut *self.0.contest.borrow_mut() {
-            for _ in 0..failed_extensions {
-                contest.handle_failed_extension();
-            }
             contest.handle_failure(self.0.now(), failure_of(failure));
         }
     }

@@ -206,10 +206,10 @@ impl Redlatch {
             return Ok(claim);
         }
 
-        let guard = self.with_options(claim, options, cleanups.add())?;
+        let (guard, token) = self.with_options(claim, options, cleanups.add())?;
         let extension = async {
             while let Err(error) = guard.extend().await {
-                contest.handle_failed_extension();
+                contest.handle_failed_extension(token);
                 if guard.remaining() <= once::LAST_EXTENSION {
                     return Err(error.not_prolonged());
                 }

@@ -24,6 +24,7 @@ import {
 } from "../base/error.js";
 import type { LockOptions } from "../base/options.js";
 import { endOfTurn } from "../base/runtime.js";
+import { encode } from "../base/text.js";
 import type { Core } from "../base/wasm.js";
 import type { Client } from "../client/client.js";
 import { awaitLastStep } from "../client/work.js";
@@ -56,7 +57,8 @@ type Skipped = "done" | "running";
 /** An attempt that got no claim, or could not extend it. */
 interface FailedAttempt {
     readonly error: AcquireError | LostError;
-    readonly failedExtensions: number;
+    /** The claim's token, once for each try to extend it. */
+    readonly failedExtensions: readonly string[];
 }
 
 /** Takes the lock of a run, unless another client has won it. */
@@ -74,8 +76,10 @@ export async function compete(entry: Entry): Promise<Lock | Skipped> {
 
         while (!(result instanceof Lock)) {
             const { error, failedExtensions } = result;
+            for (const token of failedExtensions) contest.contest_failed_extension(encode(token));
+
             const failure = error instanceof LostError ? Failure.Outage : failureOf(context, error);
-            contest.contest_failure(failure, failedExtensions);
+            contest.contest_failure(failure);
 
             const next = await watch(entry, contest, result);
             if (typeof next === "string") return next;
@@ -108,7 +112,7 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
         // Keep the next read out of the releases' request, so that a single job never needs
         // `/pipeline`.
         if (context.isHttp) await endOfTurn();
-        return { error, failedExtensions: 0 };
+        return { error, failedExtensions: [] };
     }
 
     return isClaim ? extendClaim(entry, lock) : lock;
@@ -181,7 +185,7 @@ async function extendClaim(
     const { redlatch, context, keep, ttl, options } = entry;
     const { token, fence } = claim;
     const remaining = claim.remaining();
-    if (remaining === 0) return giveUp(entry, claim, claim.notHeld(), 0);
+    if (remaining === 0) return giveUp(entry, claim, claim.notHeld(), []);
 
     // An extension that overtook the acquire would leave its node with the claim alone.
     const lease: Adopted = {
@@ -195,13 +199,16 @@ async function extendClaim(
     const hold = redlatch.adoptHold(context, resources, ttl, options, lease, extras);
     claim.detach();
 
-    for (let tries = 1; ; tries += 1) {
+    const failedExtensions: string[] = [];
+    for (;;) {
         try {
             await hold.extend();
             return new Lock(resources, hold, options);
         } catch (error) {
+            failedExtensions.push(token);
+
             const givesUp = hold.remaining() <= LAST_EXTENSION || options.signal?.aborted;
-            if (givesUp) return giveUp(entry, hold, error, tries);
+            if (givesUp) return giveUp(entry, hold, error, failedExtensions);
         }
 
         const isAwaited = true;
@@ -214,7 +221,7 @@ async function giveUp(
     { context, name, options }: Entry,
     claim: Hold,
     error: unknown,
-    failedExtensions: number,
+    failedExtensions: readonly string[],
 ): Promise<FailedAttempt> {
     await awaitLastStep(claim.release(), options);
     if (options.signal?.aborted) throw options.signal.reason;

@@ -193,9 +193,9 @@ impl Redlatch {
             return Ok(claim);
         }
 
-        let guard = claim.with_config(self.inner.config(options)?)?;
+        let (guard, token) = claim.with_config(self.inner.config(options)?)?;
         while let Err(error) = guard.extend().await {
-            contest.handle_failed_extension();
+            contest.handle_failed_extension(token);
             if guard.remaining() <= once::LAST_EXTENSION {
                 return Err(guard.fail(error.not_prolonged()).await);
             }

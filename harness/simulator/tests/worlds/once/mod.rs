@@ -169,6 +169,8 @@ fn lost_messages_rarely_cost_the_mark_and_then_the_winner_reports_it() {
 #[test]
 fn outages_and_fills_neither_cancel_nor_repeat_nor_fake_a_job() {
     let runs_once: fn(&Outcome) -> bool = |it| count(it, End::Ran) == 1;
+    let fails_nowhere: fn(&Outcome) -> bool =
+        |it| count(it, End::Ran) == 1 && count(it, End::Error) == 0;
     let with = |fault| Scenario { fault: Some(fault), ..RACE };
     let duplicate = Scenario { late_ms: 15_000, recover_after: RECOVERY, ..with(Fault::HangAtEnd) };
     let brief = Scenario { keep: Duration::from_secs(4), ..with(Fault::CutOff) };
@@ -176,10 +178,11 @@ fn outages_and_fills_neither_cancel_nor_repeat_nor_fake_a_job() {
     for (scenario, is_right, bug) in [
         (brief, runs_once, Bug::LongPatience),
         (alone(Fault::OutageAtClaim), runs_once, Bug::FailsWithClaim),
-        (Scenario { nodes: 3, ..alone(Fault::LostExtension) }, runs_once, Bug::TrustsOwnKeys),
+        (alone(Fault::LostExtension), runs_once, Bug::TrustsOwnKeys),
+        (with(Fault::Stall), fails_nowhere, Bug::NoPatience),
         (
-            with(Fault::Stall),
-            |it| count(it, End::Ran) == 1 && count(it, End::Error) == 0,
+            Scenario { late_ms: 3_000, ..with(Fault::CutOffAfterAttempt) },
+            fails_nowhere,
             Bug::NoPatience,
         ),
         (duplicate, runs_once, Bug::FillsAfterMajority),

@@ -9,8 +9,8 @@ use redlatch_core::recipes::once::{self, Contest, Step};
 use redlatch_core::settings::MAX_REQUESTS;
 use redlatch_core::wire::{self, Answer, Dialect, Form, Keys, MARK, Wire};
 use redlatch_core::{
-    Cause, Command, CommandId, Config, Event, Instant, NodeId, Quorum, Renewal, Reply, Session,
-    Token, Ttl,
+    Cause, Command, CommandId, Config, Event, Instant, Lease, NodeId, Quorum, Renewal, Reply,
+    Session, Token, Ttl,
 };
 use redlatch_node::{Key, Node, Value, no_listener};
 
@@ -62,6 +62,8 @@ pub(crate) enum Fault {
     Stall,
     /// All replicas but the first reach no node for 7 s.
     CutOff,
+    /// All replicas but the first reach no node from the end of their first attempt until 10 s.
+    CutOffAfterAttempt,
     /// The last node has a loser's key as the job begins, and the first one hangs for 12 s from its
     /// end.
     HangAtEnd,
@@ -424,21 +426,23 @@ impl World {
                 self.kernel.after(work, replica, Own::Worked(hold));
             }
             (Stage::Prolonging, Event::AtRisk { lease, .. }) => {
-                self.extension_failed(replica, hold, lease.valid_until);
+                self.extension_failed(replica, hold, lease);
             }
-            (Stage::Prolonging, Event::Lost { .. }) => self.extension_failed(replica, hold, now),
+            (Stage::Prolonging, Event::Lost { lease, .. }) => {
+                self.extension_failed(replica, hold, Lease { valid_until: now, ..lease });
+            }
             (Stage::Working, Event::Lost { .. }) => self.end_with(replica, hold, End::Error),
             (_, _) => {}
         }
     }
 
-    fn extension_failed(&mut self, replica: usize, hold: usize, valid_until: Instant) {
+    fn extension_failed(&mut self, replica: usize, hold: usize, lease: Lease) {
         let now = self.kernel.instant();
         if self.scenario.bug != Some(Bug::TrustsOwnKeys) {
-            self.replicas[replica].contest.handle_failed_extension();
+            self.replicas[replica].contest.handle_failed_extension(lease.token);
         }
 
-        if valid_until > now.saturating_add(once::LAST_EXTENSION) {
+        if lease.valid_until > now.saturating_add(once::LAST_EXTENSION) {
             self.kernel.after(nanos(once::PAUSE), replica, Own::Extend(hold));
         } else if self.scenario.bug == Some(Bug::FailsWithClaim) {
             self.end_with(replica, hold, End::Error);
@@ -596,6 +600,10 @@ impl World {
         let is_out = match self.scenario.fault {
             Some(Fault::OutageAtClaim) => self.has_just_claimed(),
             Some(Fault::OutageAtEnd) => self.has_just_ended(1_000),
+            Some(Fault::CutOffAfterAttempt) => {
+                let has_attempted = self.replicas[replica].look > 1;
+                replica > 0 && has_attempted && self.kernel.now() < 10_000 * MS
+            }
             Some(Fault::CutOff) => replica > 0 && self.kernel.now() < 7_000 * MS,
             Some(_) | None => false,
         };
