@@ -21,7 +21,11 @@ export const givingUp = {
 export const givingUpInStall = {
     finding: "ContendedError",
     fits: ({ load, transport, nodes, fault, neighbour }) =>
-        load === "rivals" && transport !== "socket" && nodes > 1 && fault.kind === "none" && neighbour > 0,
+        load === "rivals" &&
+        transport !== "socket" &&
+        nodes > 1 &&
+        fault.kind === "none" &&
+        neighbour > 0,
     limit: (situations) => 1 + situations / 10_000,
 };
 
