@@ -13,8 +13,8 @@
 //! trying to mark the job until the lock expires (25 s over HTTP).
 //!
 //! A replica that finds no winner keeps trying for 5 s beyond its wait, or 10 s if it has seen a
-//! claim, and then fails. In a Worker, a waiting replica checks the job every 0.25 s, and less
-//! often after 4 s (1.5 s with five nodes).
+//! claim, and at least for as long as in an outage. Then it fails. In a Worker, a waiting replica
+//! checks the job every 0.25 s, and less often after 4 s (1.5 s with five nodes).
 
 use core::mem;
 use core::time::Duration;
@@ -344,15 +344,7 @@ impl Contest {
                 until = self.outage_until;
                 self.outage_at = now;
             }
-            (Evidence::Unclear, Failure::Contended) => {
-                // An outage can also begin after the attempt.
-                let is_outage =
-                    self.outdated.is_empty() && self.known.len() < self.quorum.majority();
-                if is_outage && now < self.outage_until {
-                    self.outage_at = now;
-                }
-                until = self.decide_by();
-            }
+            (Evidence::Unclear, Failure::Contended) => until = self.decide_by(),
             (Evidence::Free | Evidence::Claimed(_), _) => {
                 if evidence != Evidence::Free {
                     // Allow time for these claims to expire, and for the next ones.
@@ -432,7 +424,8 @@ impl Contest {
     /// losers of a race do not fail, but before the nodes could have forgotten a winner.
     fn decide_by(&self) -> Instant {
         let from = self.give_up_at.max(self.first_failure).max(self.outage_at);
-        let patient = from.plus_nanos(self.patience_nanos);
+        // An outage can also begin after an attempt was rejected, so that only looks meet it.
+        let patient = from.plus_nanos(self.patience_nanos).max(self.outage_until);
         patient.min(self.first_failure.plus_nanos(self.keep_nanos))
     }
 
