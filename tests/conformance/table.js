@@ -91,7 +91,7 @@ const passOn = (outcome, { from, to, between, edit = (lease) => lease }) => Obje
 }, { call: { op: "adopt" } });
 /** Takes the step once the client has sent this command twice. */
 const after = (command, step) => (scene) => scene.onCommand(command, () => step(scene));
-/** Takes the step for each node of a majority, before the node gets the extension of a job's claim. */
+/** Takes the step for each node of a majority, before it gets the extension of a job's claim. */
 const beforeExtension = (step) => (scene) => {
     for (const node of MAJORITY) scene.beforeCommand("extend", node, async () => step(scene, node));
 };
