@@ -121,7 +121,8 @@ fn each_finding_is_a_row_with_what_to_do() {
     for text in ["allkeys-lru", "maxmemory-policy noeviction", "restart guard", "(all)"] {
         assert!(ended.stdout.contains(text), "no {text}: {ended:?}");
     }
-    for line in ended.stdout.lines() {
+    // The path of the settings stays on one line, and its length depends on the checkout's place.
+    for line in ended.stdout.replace(env!("CARGO_MANIFEST_DIR"), "").lines() {
         assert!(line.chars().count() <= 100, "{line}");
     }
 }
