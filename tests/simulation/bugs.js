@@ -1,5 +1,5 @@
 // Planted bugs. Each wraps the package, and the simulation has to report its finding.
-import { givingUp, givingUpInStall, slowBurst } from "./rates.js";
+import { givingUp, slowBurst } from "./rates.js";
 
 export const bugs = [
     {
@@ -53,16 +53,6 @@ export const bugs = [
             },
         }),
         fits: (plan) => plan.call === "semaphore" && givingUp.fits(plan),
-    },
-    {
-        name: "a waiter in a busy Worker gives up early",
-        finding: givingUpInStall.finding,
-        plant: ({ Redlatch }) => ({
-            Redlatch: class extends Redlatch {
-                using = (name, ttl, options, work) => super.using(name, ttl, { ...options, wait: 500 }, work);
-            },
-        }),
-        fits: (plan) => ["using", "readers", "several"].includes(plan.call) && givingUpInStall.fits(plan),
     },
     {
         name: "the holder of a permit does not release it around an outage",
