@@ -132,6 +132,9 @@ export class Lock {
      *
      * Rejects with `UnconfirmedError` if too few nodes answered, and with `LostError` if the lock
      * was lost before. The lock is not held any more in either case, and the process may exit.
+     *
+     * Await it before `process.exit`. If Redis cannot answer a client that is gone, it drops the
+     * commands that it has not read yet, so their locks stay until they expire.
      */
     release(): Promise<void> {
         return traced(this.#hold.release());
