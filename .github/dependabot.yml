@@ -26,6 +26,7 @@ updates:
     directories:
       - /crates/redlatch-wasm/npm
       - /crates/redlatch-wasm/npm/test
+      - /crates/redlatch-wasm/npm/test/other-node
       - /docs/site
       - /examples/worker
       - /harness/simulator/tests/browser
