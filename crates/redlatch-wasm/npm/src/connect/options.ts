@@ -35,7 +35,7 @@ export interface ConnectOptions extends ClientOptions {
      * A batch is one script for up to 64 simultaneous commands. `connect`, `ioredis` and
      * `nodeRedis` send them, but not the drop-in for node-redlock. The releases of `using` always
      * join a batch. `release()` does so only with `connect`, and without TLS: elsewhere, a `QUIT`
-     * or an exit right after it could lose it.
+     * or an exit right after it could come before the batch is written.
      */
     readonly allowsBatches?: boolean;
 }
