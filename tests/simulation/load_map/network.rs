@@ -1,0 +1,170 @@
+//! The links of the load map and their faults. A fault strikes all nodes together.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::ops::Range;
+use std::time::Duration;
+
+use redlatch_core::wire::all_scripts;
+
+/// The error of a command whose connection is broken or refused.
+pub(crate) const REFUSED: &str = "connection refused";
+
+const FAST_BYTES_PER_SECOND: u32 = 1_000_000;
+/// An acquire has more than 200 bytes, so 512 of them take longer than a node timeout.
+const NARROW_BYTES_PER_SECOND: u32 = 200_000;
+/// A stuttering link alternates between stalling and working for this long.
+const STALL: Duration = Duration::from_millis(400);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Link {
+    round_trip: Duration,
+    nodes: usize,
+    /// The bandwidth to each node.
+    bytes_per_second: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// Commands and replies arrive only after the fault.
+    Hang,
+    /// Connections break and are refused. The nodes keep their keys, and lose their scripts.
+    Restart,
+    /// Six short hangs.
+    Stutter,
+}
+
+/// Computes when each command arrives. A link delivers its commands in order.
+pub(crate) struct Network {
+    link: Link,
+    fault: Option<(Fault, Duration)>,
+    /// When each node's link has delivered all commands so far.
+    free_at: Vec<Duration>,
+    /// The SHAs that each node has cached since its restart.
+    scripts: Vec<BTreeSet<&'static [u8]>>,
+}
+
+/// The fate of one command.
+pub(crate) struct Transit {
+    pub(crate) runs_at: Duration,
+    pub(crate) replies_at: Duration,
+    /// Set if the node does not run the command: [`REFUSED`], or an error reply.
+    pub(crate) error: Option<&'static str>,
+}
+
+impl Link {
+    pub(super) fn all() -> Vec<Self> {
+        let mut links = Vec::new();
+        for round_trip in [1, 80, 300].map(Duration::from_millis) {
+            for nodes in [1, 3] {
+                for bytes_per_second in [FAST_BYTES_PER_SECOND, NARROW_BYTES_PER_SECOND] {
+                    links.push(Self { round_trip, nodes, bytes_per_second });
+                }
+            }
+        }
+        links
+    }
+
+    /// Even in a batch, an acquire and its release have more than 200 bytes.
+    pub(super) fn max_calls_per_second(self) -> f64 {
+        f64::from(self.bytes_per_second) / 200.0
+    }
+}
+
+impl fmt::Display for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let width = if self.bytes_per_second == FAST_BYTES_PER_SECOND { "fast" } else { "narrow" };
+        write!(f, "{}ms {}-node {width}", self.round_trip.as_millis(), self.nodes)
+    }
+}
+
+impl Fault {
+    pub(super) const fn length(self) -> Duration {
+        match self {
+            Self::Hang | Self::Restart => Duration::from_secs(3),
+            Self::Stutter => STALL.saturating_mul(11),
+        }
+    }
+}
+
+impl Network {
+    /// `fault` has its start time.
+    pub(super) fn new(link: Link, fault: Option<(Fault, Duration)>) -> Self {
+        let free_at = vec![Duration::ZERO; link.nodes];
+        Self { link, fault, free_at, scripts: vec![BTreeSet::new(); link.nodes] }
+    }
+
+    pub(crate) const fn nodes(&self) -> usize {
+        self.link.nodes
+    }
+
+    /// Sends a command on the connection that was `opened_at` that time. With `None`, the
+    /// transport reconnects by itself.
+    pub(crate) fn send(
+        &mut self,
+        now: Duration,
+        node: usize,
+        opened_at: Option<Duration>,
+        args: &[&[u8]],
+    ) -> Transit {
+        let Link { round_trip, bytes_per_second, .. } = self.link;
+        let begins_at = self.after_stall(self.free_at[node].max(now + round_trip / 2));
+        let free_at = begins_at + Duration::from_secs(resp_len(args)) / bytes_per_second;
+        // TCP's handshake takes a round trip, in which other connections can use the link.
+        let connected_at = opened_at.map_or(Duration::ZERO, |at| at + round_trip * 3 / 2);
+        let runs_at = free_at.max(self.after_stall(connected_at));
+
+        if let Some(down) = self.downtime()
+            && runs_at >= down.start
+        {
+            if opened_at.unwrap_or(now) + round_trip / 2 < down.end {
+                let replies_at = (now + round_trip).max(down.start + round_trip / 2);
+                return Transit { runs_at: replies_at, replies_at, error: Some(REFUSED) };
+            }
+            self.load_script(node, args);
+        }
+
+        self.free_at[node] = free_at;
+        let error = self.lacks_script(runs_at, node, args).then_some("NOSCRIPT No matching script");
+        Transit { runs_at, replies_at: self.after_stall(runs_at + round_trip / 2), error }
+    }
+
+    fn load_script(&mut self, node: usize, args: &[&[u8]]) {
+        if let [b"EVAL", source, ..] = args {
+            let script = all_scripts().find(|script| script.text.as_bytes() == *source);
+            self.scripts[node].extend(script.map(|script| script.sha1.as_bytes()));
+        }
+    }
+
+    fn lacks_script(&self, at: Duration, node: usize, args: &[&[u8]]) -> bool {
+        let has_restarted = self.downtime().is_some_and(|down| at >= down.start);
+        has_restarted && matches!(args, [b"EVALSHA", sha, ..] if !self.scripts[node].contains(sha))
+    }
+
+    fn downtime(&self) -> Option<Range<Duration>> {
+        let (fault, start) = self.fault.filter(|(fault, _)| *fault == Fault::Restart)?;
+        Some(start..start + fault.length())
+    }
+
+    /// Returns `at`, or the end of the stall in which it lies.
+    fn after_stall(&self, at: Duration) -> Duration {
+        let Some((fault, start)) = self.fault else { return at };
+        if !(start..start + fault.length()).contains(&at) {
+            return at;
+        }
+
+        let phase = (at - start).div_duration_f64(STALL) as u32;
+        match fault {
+            Fault::Hang => start + fault.length(),
+            Fault::Stutter if phase.is_multiple_of(2) => start + STALL * (phase + 1),
+            Fault::Stutter | Fault::Restart => at,
+        }
+    }
+}
+
+/// Returns the size of a command in RESP.
+fn resp_len(args: &[&[u8]]) -> u64 {
+    let header = |len: usize| u64::from(len.max(1).ilog10()) + 4;
+    let bulk_strings = args.iter().map(|arg| header(arg.len()) + arg.len() as u64 + 2);
+    header(args.len()) + bulk_strings.sum::<u64>()
+}
