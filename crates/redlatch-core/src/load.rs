@@ -1,102 +1,77 @@
-//! The limits that keep a busy edge client or endpoint from timing out on its own commands.
+//! Admission control: the limits that keep a busy client from timing out on its own commands.
 //!
-//! A node's timeout runs from the moment at which the state machine hands a command out. If the
-//! command then waits in the client, its attempt fails, and the releases and retries add to the
-//! load. So a client has a *window* of attempts:
+//! A node timeout runs from the moment at which the state machine hands a command out. If the
+//! command then queues in the transport, its attempt fails, and the releases and retries add to the
+//! load. So an attempt needs a slot in its client's window, and other calls queue in the client.
+//! All clients follow one [`Policy`]:
 //!
-//! - An attempt holds a slot until its verdict. Other calls wait in order, before their clock
-//!   starts. Retries have a second window, so that waiters do not hold up calls for free locks.
-//! - Each verdict [moves](WindowSize::after) the number of slots by one.
-//! - An outage begins with an attempt that too few nodes answer. It counts once a later attempt has
-//!   failed too, because a process that was busy misses all answers that were under way.
-//! - Only the time of an outage uses up the `wait` of a call that has no slot yet.
+//! 1. An attempt keeps its slot until a majority has replied or timed out. A cancelled attempt
+//!    keeps it for its release too: see [`SlotUse`].
+//! 2. The queue is FIFO. While callers abandon it, the newest call goes first, for a bounded time.
+//!    Calls for one lock keep their order.
+//! 3. The number of slots follows the link's queueing delay.
+//! 4. Renewals and releases need no slot. In an outage, only a few attempts probe the nodes, and a
+//!    queued call fails when the outage has used up its wait.
+//! 5. A cluster has a window for each primary.
+//!
+//! The Rust clients keep their queued calls in a `Window`. The npm package has its twin in
+//! `quorum/window.ts`.
+
+mod policy;
+mod size;
+#[cfg(feature = "alloc")]
+mod window;
 
 use core::time::Duration;
 
+pub use self::policy::{FRESH, Lane, Link, Next, Policy, Sample, max_overtaken};
+pub use self::size::WindowSize;
+#[cfg(feature = "alloc")]
+pub use self::window::{Slot, Ticket, Window};
 use crate::inspection::WRONG_TYPE;
-use crate::time::nanos;
-use crate::wire::{contains, is_denied};
+use crate::wire::{contains, fingerprint, is_denied};
+use crate::{Response, Session};
 
-/// How a client reaches its nodes.
+/// The state of an attempt that has a slot.
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Link {
-    Sockets,
-    /// HTTP, where commands that are ready together share a request.
-    Pipelines,
-    /// HTTP, with a request for each command.
-    Requests,
+pub enum SlotUse {
+    /// A majority still owes a reply to the attempt, or to the release that undoes it.
+    InFlight,
+    /// A majority has replied, so the slot can be freed. The attempt goes on: it seals its fence,
+    /// or its vote is split and it waits for a node that may hang.
+    Replied,
+    /// The slot can be freed, and has measured nothing.
+    Idle,
 }
 
-/// The size of a window.
-///
-/// A slow network needs a large window, and a process that is slowed by its own attempts a small
-/// one. Only a comparison tells them apart: in the second case, attempts take longer as the window
-/// grows. A window of the usual size keeps measuring, so an earlier, faster network is forgotten.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WindowSize {
-    pub slots: u32,
-    /// How long an attempt took before the window grew.
-    pub base_micros: u32,
-}
-
-impl WindowSize {
-    #[must_use]
-    pub const fn new(link: Link) -> Self {
-        Self { slots: Self::bounds(link)[1], base_micros: u32::MAX }
-    }
-
-    /// Returns the size after an attempt that `took` so long, or that has met an outage. It grows
-    /// beyond the usual only while `calls_wait`.
-    #[must_use]
-    pub fn after(
-        self,
-        link: Link,
-        took: Option<Duration>,
-        timeout: Duration,
-        calls_wait: bool,
-    ) -> Self {
-        let micros = |time| u32::try_from(nanos(time) / 1_000).unwrap_or(u32::MAX);
-        let [fewest, usual, most] = Self::bounds(link);
-        let Some(took) = took.map(micros) else {
-            return Self { slots: fewest.max(self.slots - 1), ..self };
-        };
-        // Raise the base slowly: the first attempts of a burst are slow even without overload.
-        let rise = if self.slots <= usual { took.saturating_sub(self.base_micros) / 32 } else { 0 };
-        let base_micros = took.min(self.base_micros + rise);
-        // The base is the quickest attempt, and those to a distant node scatter far above it.
-        let scatter = (micros(timeout) / 8).max(base_micros / 2);
-        let allowance = scatter.min(micros(timeout).saturating_sub(base_micros) / 2);
-        let goal = match (took - base_micros < allowance, calls_wait) {
-            (true, true) => most,
-            (true, false) => self.slots.max(usual),
-            (false, _) => usual,
-        };
-        Self { slots: goal.max(self.slots - 1).min(self.slots + 1), base_micros }
-    }
-
-    /// The fewest, the usual and the most slots.
-    const fn bounds(link: Link) -> [u32; 3] {
-        match link {
-            Link::Sockets => [8, 32, 256],
-            // The commands of 64 attempts fit into one request.
-            Link::Pipelines => [16, 64, 64],
-            // An invocation of a Cloudflare Worker has at most six connections at a time, so
-            // further requests would spend their node timeout waiting. See "Simultaneous outgoing
-            // connections" in <https://developers.cloudflare.com/workers/platform/limits/>.
-            Link::Requests => [2, 4, 64],
-        }
-    }
+/// Identifies the lock on these resources in a queue. A collision only keeps two calls in order.
+pub fn hash<'a>(names: impl IntoIterator<Item = &'a [u8]>) -> u64 {
+    names.into_iter().fold(0, |hash: u64, name| hash.rotate_left(1) ^ fingerprint(name))
 }
 
 /// Whether an attempt has met an outage. `errors` has a text for each node, which is empty unless
 /// the node has failed or timed out.
 pub fn is_outage(errors: &[impl AsRef<[u8]>]) -> bool {
-    // A denial, or a key of another type, may concern only this lock.
-    let is_out = |error: &&[u8]| {
-        !error.is_empty() && !is_denied(error) && !contains(error, WRONG_TYPE.as_bytes())
+    2 * errors.iter().filter(|error| concerns_all_locks(error.as_ref())).count() >= errors.len()
+}
+
+/// As [`is_outage`], for the latest attempt of a session. `text_of` returns the text of a failure.
+pub fn has_met_outage<E>(session: &Session<E>, text_of: impl Fn(&E) -> &str) -> bool {
+    let is_unavailable = |response: &Response<&E>| match response {
+        Response::Failed(failure) => concerns_all_locks(text_of(failure).as_bytes()),
+        Response::Overdue => true,
+        Response::Accepted
+        | Response::Rejected { .. }
+        | Response::Quarantined { .. }
+        | Response::Pending => false,
     };
-    2 * errors.iter().map(AsRef::as_ref).filter(is_out).count() >= errors.len()
+    2 * session.responses().filter(is_unavailable).count() >= session.responses().len()
+}
+
+/// A denial, or a key of another type, may concern only one lock.
+fn concerns_all_locks(error: &[u8]) -> bool {
+    !error.is_empty() && !is_denied(error) && !contains(error, WRONG_TYPE.as_bytes())
 }
 
 /// How long a call waits for a slot at most.

@@ -124,6 +124,12 @@ impl Attempt {
         })
     }
 
+    /// Returns `true` once a majority has replied with a vote.
+    pub(crate) const fn has_replies(&self, quorum: Quorum) -> bool {
+        let Tally { accepted, rejected, quarantined, .. } = self.round.tally;
+        accepted.union(rejected).union(quarantined).len() >= quorum.majority()
+    }
+
     /// When the attempt has to be looked at again.
     pub(crate) fn timeout(&self, config: &Config) -> Instant {
         let round = if self.round.is_open() { self.round.deadline } else { Instant::MAX };

@@ -1,0 +1,380 @@
+//! The decisions of admission control: how many attempts may be in flight, which queued call goes
+//! next, and how long the nodes have been unavailable.
+
+use core::time::Duration;
+
+use crate::time::{Instant, nanos};
+
+/// Only a call that has been queued for less than this may overtake others. If it were longer,
+/// overtaking would start calls whose callers are about to give up. If it were shorter than a round
+/// trip, a call could age before the next slots come free.
+pub const FRESH: Duration = Duration::from_millis(1000);
+
+/// How many calls may overtake for each call that was abandoned. With fewer, the queue returns to
+/// FIFO before the backlog of a hang has drained at 90 % load, and callers time out again. With
+/// many more, a single cancellation delays a whole burst.
+const OVERTAKES_PER_ABANDONED: u32 = 64;
+
+/// The size up to which a new window doubles. Beyond it, doubling could make hundreds of attempts
+/// time out on a distant link before their latency shows that the link is full.
+const INITIAL_THRESHOLD: u32 = 256;
+
+/// The transport between a client and its nodes.
+#[repr(u32)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Link {
+    Sockets,
+    /// HTTP, where commands that are ready together share a request.
+    Pipelines,
+    /// HTTP, with a request for each command.
+    Requests,
+}
+
+/// A class of queued calls. The lanes share the slots, so that the retries of waiters cannot hold
+/// up calls for free locks, nor new calls starve retries.
+#[repr(u32)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lane {
+    First,
+    Retry,
+}
+
+/// The queued call that gets a free slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Next {
+    Oldest(Lane),
+    /// The newest call of [`Lane::First`].
+    Newest,
+}
+
+/// The measurements of one attempt that had a slot.
+#[derive(Clone, Copy, Debug)]
+pub struct Sample {
+    pub sent_at: Instant,
+    /// The slots that were in use then, including this attempt's.
+    pub in_flight: u32,
+    pub node_timeout: Duration,
+}
+
+/// The admission control of one window. The driver counts the used slots, and keeps the queue.
+///
+/// **Size.** As in TCP Vegas, the size follows the queueing delay: the smoothed latency less the
+/// base latency of an empty link. Each reply moves it by one slot, towards the size that has the
+/// target delay. So the window is large on a distant link, and small on a narrow one or in a busy
+/// process.
+///
+/// **Outages.** A timeout says nothing about the link's capacity. So the size stays, the limit
+/// drops to a few probes, and the first reply restores it.
+///
+/// **Order.** If callers have deadlines, a FIFO queue is metastable: after a hang, it starts only
+/// calls that are about to be cancelled, and never drains (Bronson et al., "Metastable Failures in
+/// Distributed Systems"). Adaptive LIFO prevents that (Maurer, "Fail at Scale").
+#[derive(Clone, Copy, Debug)]
+pub struct Policy {
+    link: Link,
+    /// The number of slots, between `min` and `max` of the link's [`Bounds`].
+    size: u32,
+    /// Below this size, the window doubles in each round trip, as in TCP's slow start. It is at
+    /// least `size`, and falls only slowly, so the window recovers quickly from a stall.
+    threshold: u32,
+    smoothed_nanos: u64,
+    /// The lowest `smoothed_nanos` since the link was last nearly empty.
+    base_nanos: u64,
+    /// Set while each reply is slower than the target.
+    slow_since: Option<Instant>,
+    /// When the newest attempt that got its replies was sent.
+    newest_replied: Instant,
+    /// When the commands of the latest outage have left the link.
+    settled_at: Instant,
+    /// Set from a failed attempt until the next reply.
+    outage: Option<Outage>,
+    /// Set for a node timeout after an attempt has failed although a later one had got through.
+    partial_outage_until: Option<Instant>,
+    /// The total length of the confirmed outages before `outage`.
+    past_outage_nanos: u64,
+    /// How many more calls may overtake. Zero if the queue is empty.
+    overtakes: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Outage {
+    began_at: Instant,
+    /// One failure proves nothing, because a stalled process misses all its deadlines.
+    confirmed_at: Instant,
+    /// From when on the latest failure says nothing about the nodes.
+    stale_at: Instant,
+    /// Whether nodes reply, but late.
+    is_congested: bool,
+}
+
+/// Numbers of slots.
+struct Bounds {
+    /// The limit in an outage.
+    probes: u32,
+    min: u32,
+    initial: u32,
+    max: u32,
+}
+
+impl Policy {
+    #[must_use]
+    pub const fn new(link: Link) -> Self {
+        Self {
+            link,
+            size: link.bounds().initial,
+            threshold: INITIAL_THRESHOLD,
+            smoothed_nanos: 0,
+            base_nanos: u64::MAX,
+            slow_since: None,
+            newest_replied: Instant::ZERO,
+            settled_at: Instant::ZERO,
+            outage: None,
+            partial_outage_until: None,
+            past_outage_nanos: 0,
+            overtakes: 0,
+        }
+    }
+
+    /// Returns how many slots both lanes may use together.
+    #[must_use]
+    pub const fn limit(&self) -> u32 {
+        match self.outage {
+            None => self.size,
+            Some(Outage { is_congested: true, .. }) => 1,
+            Some(_) => self.link.bounds().probes,
+        }
+    }
+
+    /// Returns `true` if `lane` may take a slot, given the slots that each lane has `used`.
+    #[must_use]
+    pub const fn has_room(&self, lane: Lane, used: [u32; 2]) -> bool {
+        let [first, retries] = used;
+        let is_free = first + retries < self.limit();
+        match lane {
+            // Retries may be stuck until their timeout, so they cannot keep all slots.
+            Lane::First => is_free || first < self.limit() / 2,
+            // The retries for a hung shard behind a proxy would otherwise pile up there.
+            Lane::Retry if self.partial_outage_until.is_some() => {
+                is_free && retries < self.link.bounds().initial
+            }
+            Lane::Retry => is_free,
+        }
+    }
+
+    /// Chooses the next call, if there is a slot for it.
+    ///
+    /// `is_queued` says which lanes have calls. `may_overtake` requires that the newest call is
+    /// [`FRESH`] and the first for its lock, and that no call has waited for [`max_overtaken`].
+    pub fn next(
+        &mut self,
+        used: [u32; 2],
+        is_queued: [bool; 2],
+        may_overtake: bool,
+    ) -> Option<Next> {
+        // On a distant link, slots come free in waves. A new call may borrow one between two waves.
+        let may_borrow = used[0] + used[1] < self.limit() + self.limit() / 16;
+        if may_overtake && self.is_lifo() && (may_borrow || self.has_room(Lane::First, used)) {
+            self.overtakes -= 1;
+            return Some(Next::Newest);
+        }
+
+        let lanes = [Lane::Retry, Lane::First].into_iter();
+        let open = lanes.filter(|lane| is_queued[*lane as usize] && self.has_room(*lane, used));
+        open.min_by_key(|lane| used[*lane as usize]).map(Next::Oldest)
+    }
+
+    /// Returns `true` while new calls may overtake the queue.
+    #[must_use]
+    pub const fn is_lifo(&self) -> bool {
+        self.overtakes > 0
+    }
+
+    /// Records that a caller has cancelled a call that was queued, or had just left the queue.
+    pub const fn on_abandoned(&mut self) {
+        self.overtakes = self.overtakes.saturating_add(OVERTAKES_PER_ABANDONED);
+    }
+
+    /// Records that the queue is empty.
+    pub const fn on_drained(&mut self) {
+        self.overtakes = 0;
+    }
+
+    /// Records that a majority has replied to an attempt. `is_limited` says that first attempts are
+    /// queued.
+    pub fn on_reply(&mut self, now: Instant, sample: Sample, is_limited: bool) {
+        if self.outage.is_some() {
+            self.end_outage(now);
+            self.settled_at = now.saturating_add(sample.node_timeout);
+            self.slow_since = None;
+        }
+        self.newest_replied = self.newest_replied.max(sample.sent_at);
+        self.partial_outage_until.take_if(|until| now >= *until);
+
+        let latency = now.nanos_since(sample.sent_at);
+        self.measure(now, sample, latency);
+        self.resize(now, sample, latency, is_limited);
+    }
+
+    fn measure(&mut self, now: Instant, sample: Sample, latency: u64) {
+        // The first attempt of a burst replaces what an earlier burst has measured.
+        let weight = if self.smoothed_nanos == 0 { 1 } else { sample.in_flight.clamp(1, 8).into() };
+        self.smoothed_nanos = self.smoothed_nanos - self.smoothed_nanos / weight + latency / weight;
+
+        // The base rises if the network itself has become slower. That shows with few attempts in
+        // flight, or if a smaller window has not helped for longer than any stall lasts.
+        let Bounds { probes, min, .. } = self.link.bounds();
+        let few = min.max(probes.min(self.size / 2));
+        let is_link_empty = sample.in_flight <= few && sample.sent_at >= self.settled_at;
+        let patience = nanos(sample.node_timeout).saturating_mul(3);
+        let stays_slow = self.slow_since.is_some_and(|since| now.nanos_since(since) > patience);
+
+        if is_link_empty || stays_slow || self.smoothed_nanos < self.base_nanos {
+            self.base_nanos = self.smoothed_nanos;
+        }
+    }
+
+    fn resize(&mut self, now: Instant, sample: Sample, latency: u64, is_limited: bool) {
+        let Bounds { min, initial, max, .. } = self.link.bounds();
+
+        // The smoothed latency lags, so it counts only if this sample agrees with it.
+        let (base, target) = (self.base_nanos, self.target_nanos(sample.node_timeout));
+        let lower = latency.min(self.smoothed_nanos);
+        let upper = latency.max(self.smoothed_nanos);
+        self.slow_since = (lower > target).then(|| self.slow_since.unwrap_or(now));
+
+        if lower > target {
+            // Close to the timeout, jitter alone exceeds the target. It must not empty the window.
+            let floor = if base > nanos(sample.node_timeout) / 3 * 2 { initial } else { min };
+            if self.size > floor.max(fitting_size(sample, target, lower)) {
+                self.size -= 1;
+            }
+            self.threshold -= 1;
+        } else if upper <= target && is_limited {
+            if self.size < self.threshold.max(fitting_size(sample, target, upper)) {
+                self.size = max.min(self.size + 1);
+            }
+        } else if upper <= base + (target - base) / 4 {
+            // Keep free slots beyond those that have proved harmless. Behind a proxy that shards,
+            // calls for a hung shard would otherwise fill the window.
+            self.size = self.size.max(sample.in_flight + initial).min(max);
+        }
+        self.threshold = self.threshold.max(self.size);
+    }
+
+    /// Records that an attempt has failed because too few nodes replied: see
+    /// [`is_outage`](super::is_outage).
+    pub fn on_failure(&mut self, now: Instant, sample: Sample) {
+        // A later attempt has got through, so only this attempt's key or request was affected.
+        let later = now.saturating_add(sample.node_timeout);
+        if sample.sent_at < self.newest_replied {
+            self.partial_outage_until = Some(later);
+            return;
+        }
+
+        let new = Outage {
+            began_at: sample.sent_at,
+            confirmed_at: later,
+            stale_at: later,
+            is_congested: false,
+        };
+        self.outage.get_or_insert(new).stale_at = later;
+    }
+
+    /// Records a reply that has missed its node timeout. In an outage, the nodes may then only be
+    /// working off this client's own commands, which even the probes can keep up on a very slow
+    /// transport. So one probe remains, and the outage is confirmed up to ten timeouts later.
+    pub fn on_late_reply(&mut self, now: Instant, node_timeout: Duration) {
+        let Some(outage) = &mut self.outage else { return };
+        // Before a hang, replies are fast. Before a congestion, they approach the timeout.
+        outage.is_congested = self.smoothed_nanos > self.base_nanos.midpoint(nanos(node_timeout));
+
+        if now < outage.confirmed_at {
+            let latest = outage.began_at.saturating_add(node_timeout.saturating_mul(10));
+            outage.confirmed_at = now.saturating_add(node_timeout).min(latest);
+        }
+    }
+
+    /// Records that a call has found the window empty. It has then not seen whether the nodes are
+    /// back, so an outage ends unless an attempt has just failed.
+    pub fn on_idle(&mut self, now: Instant) {
+        if self.outage.is_some_and(|outage| now >= outage.stale_at) {
+            self.end_outage(now);
+        }
+    }
+
+    fn end_outage(&mut self, now: Instant) {
+        // A whole window at once would queue on the link until it times out.
+        if self.is_outage(now) {
+            self.size = self.size.min(self.link.bounds().initial).max(self.size / 2);
+        }
+
+        self.past_outage_nanos = nanos(self.outage_time(now));
+        self.outage = None;
+    }
+
+    /// Returns the time from which the current outage counts, unless a reply comes first.
+    #[must_use]
+    pub fn outage_confirmed_at(&self) -> Option<Instant> {
+        self.outage.map(|outage| outage.confirmed_at)
+    }
+
+    /// Returns `true` during a confirmed outage.
+    #[must_use]
+    pub fn is_outage(&self, now: Instant) -> bool {
+        self.outage_confirmed_at().is_some_and(|at| now >= at)
+    }
+
+    /// Returns the total length of all confirmed outages so far.
+    #[must_use]
+    pub fn outage_time(&self, now: Instant) -> Duration {
+        let confirmed = self.outage.filter(|_| self.is_outage(now));
+        let current = confirmed.map_or(0, |outage| now.nanos_since(outage.began_at));
+        Duration::from_nanos(self.past_outage_nanos.saturating_add(current))
+    }
+
+    /// Returns the latency above which the window shrinks.
+    fn target_nanos(&self, node_timeout: Duration) -> u64 {
+        let (base, timeout) = (self.base_nanos, nanos(node_timeout));
+
+        // Most of the time until the timeout stays in reserve, because the size overshoots for a
+        // round trip. With a third of it, a queue 300 ms away delays proposals so much that the
+        // nodes replace them, and each fence needs a seal.
+        let reserve_limit = timeout.saturating_sub(base) / 4;
+        base.saturating_add((timeout / 8).max(base / 2).min(reserve_limit))
+    }
+}
+
+/// Returns the size that would have the `target` latency if the link is full, by Little's law.
+///
+/// It starts from the attempts that were in flight with the sample. The current size has moved on
+/// since, and correcting that again for each sample would make it oscillate.
+fn fitting_size(sample: Sample, target_nanos: u64, latency_nanos: u64) -> u32 {
+    let size = u64::from(sample.in_flight).saturating_mul(target_nanos) / latency_nanos.max(1);
+    size.try_into().unwrap_or(u32::MAX)
+}
+
+impl Link {
+    const fn bounds(self) -> Bounds {
+        match self {
+            // A node runs 512 acquires in 10 ms.
+            Self::Sockets => Bounds { probes: 8, min: 4, initial: 32, max: 512 },
+            // The commands of 64 attempts fit into one request.
+            Self::Pipelines => Bounds { probes: 16, min: 64, initial: 64, max: 64 },
+            // An invocation of a Cloudflare Worker has at most six connections at a time, so
+            // further requests would spend their node timeout waiting. See "Simultaneous outgoing
+            // connections" in <https://developers.cloudflare.com/workers/platform/limits/>.
+            Self::Requests => Bounds { probes: 2, min: 4, initial: 4, max: 64 },
+        }
+    }
+}
+
+/// Returns how long newer calls may overtake a queued call with this `wait`: three quarters of it,
+/// so that the rest remains for its attempts.
+///
+/// A wait counts as at least 10 s, or callers with a short wait and a deadline would keep the queue
+/// FIFO. It counts as at most 40 s, because only the oldest call of a lane is checked.
+#[must_use]
+pub fn max_overtaken(wait: Duration) -> Duration {
+    const SECOND: u64 = 1_000_000_000;
+    Duration::from_nanos(nanos(wait).clamp(10 * SECOND, 40 * SECOND) / 4 * 3)
+}

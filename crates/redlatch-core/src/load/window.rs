@@ -1,0 +1,211 @@
+//! The slots of a client, and the calls that are queued for them.
+
+use alloc::collections::btree_map::Entry;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::policy::{FRESH, Lane, Link, Next, Policy, Sample, max_overtaken};
+use crate::Instant;
+
+/// Applies a [`Policy`] to a queue of calls, each of which the driver knows as a `T`.
+pub struct Window<T> {
+    policy: Policy,
+    /// The slots in use, for each lane. Each [`Slot`] counts until it is [freed](Self::free).
+    used: [u32; 2],
+    /// The queued calls of each lane, by the numbers of their tickets, which increase.
+    lanes: [BTreeMap<u64, Queued<T>>; 2],
+    last_number: u64,
+    /// The number of queued first attempts for each lock that has any.
+    per_lock: BTreeMap<u64, u32>,
+    /// The first attempts that may overtake, oldest first. Some may have left the queue.
+    fresh: VecDeque<(Instant, u64)>,
+}
+
+struct Queued<T> {
+    call: T,
+    lock: u64,
+    /// From this time on, no other call may overtake it.
+    due_at: Instant,
+}
+
+/// Identifies a queued call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ticket {
+    lane: Lane,
+    number: u64,
+}
+
+/// The permission for one attempt.
+#[derive(Debug)]
+#[must_use]
+pub struct Slot {
+    lane: Lane,
+    in_flight: u32,
+    sent_at: Instant,
+}
+
+impl<T> Window<T> {
+    #[must_use]
+    pub const fn new(link: Link) -> Self {
+        Self {
+            policy: Policy::new(link),
+            used: [0; 2],
+            lanes: [BTreeMap::new(), BTreeMap::new()],
+            last_number: 0,
+            per_lock: BTreeMap::new(),
+            fresh: VecDeque::new(),
+        }
+    }
+
+    #[must_use]
+    pub const fn policy(&self) -> &Policy {
+        &self.policy
+    }
+
+    /// Returns the number of slots in use.
+    #[must_use]
+    pub const fn in_flight(&self) -> u32 {
+        self.used[0] + self.used[1]
+    }
+
+    #[must_use]
+    pub fn has_queue(&self) -> bool {
+        self.lanes.iter().any(|lane| !lane.is_empty())
+    }
+
+    /// Returns the tickets of the queued calls that match, oldest first in each lane.
+    pub fn tickets_where(&self, matches: impl Fn(&T) -> bool) -> Vec<Ticket> {
+        let tickets = [Lane::First, Lane::Retry].into_iter().flat_map(|lane| {
+            let calls = self.lanes[lane as usize].iter().filter(|(_, it)| matches(&it.call));
+            calls.map(move |(&number, _)| Ticket { lane, number })
+        });
+        tickets.collect()
+    }
+
+    /// Takes a slot if one is free and no call is queued.
+    pub fn try_take(&mut self, now: Instant, lane: Lane) -> Option<Slot> {
+        if self.has_queue() {
+            return None;
+        }
+
+        if self.in_flight() == 0 {
+            self.policy.on_idle(now);
+        }
+        self.policy.has_room(lane, self.used).then(|| self.take(now, lane))
+    }
+
+    /// Takes a slot even if none is free, for a call that cannot wait any longer.
+    pub const fn take(&mut self, now: Instant, lane: Lane) -> Slot {
+        self.used[lane as usize] += 1;
+        Slot { lane, in_flight: self.in_flight(), sent_at: now }
+    }
+
+    /// Queues a call. `lock` is a hash of its resources, and `wait` the rest of its wait.
+    pub fn push(&mut self, now: Instant, lane: Lane, lock: u64, wait: Duration, call: T) -> Ticket {
+        self.last_number += 1;
+        let number = self.last_number;
+        let due_at = now.saturating_add(max_overtaken(wait));
+        self.lanes[lane as usize].insert(number, Queued { call, lock, due_at });
+
+        if lane == Lane::First {
+            let count = self.per_lock.entry(lock).or_default();
+            *count += 1;
+            if *count == 1 && self.policy.is_lifo() {
+                self.fresh.push_back((now, number));
+            }
+            self.forget_stale(now);
+        }
+        Ticket { lane, number }
+    }
+
+    /// Returns a queued call for which a slot is free.
+    pub fn pop(&mut self, now: Instant) -> Option<(T, Slot)> {
+        if !self.has_queue() {
+            return None;
+        }
+
+        self.forget_stale(now);
+        let oldest = self.lanes.each_ref().map(BTreeMap::first_key_value);
+        let is_any_due = oldest.iter().flatten().any(|(_, queued)| now >= queued.due_at);
+        let may_overtake = !self.fresh.is_empty() && !is_any_due;
+
+        let ticket =
+            match self.policy.next(self.used, oldest.map(|it| it.is_some()), may_overtake)? {
+                Next::Oldest(lane) => Ticket { lane, number: *oldest[lane as usize]?.0 },
+                Next::Newest => Ticket { lane: Lane::First, number: self.fresh.pop_back()?.1 },
+            };
+        Some((self.remove(ticket)?, self.take(now, ticket.lane)))
+    }
+
+    /// Takes a call out of the queue, if it is still there.
+    pub fn remove(&mut self, Ticket { lane, number }: Ticket) -> Option<T> {
+        let Queued { call, lock, .. } = self.lanes[lane as usize].remove(&number)?;
+        if lane == Lane::First
+            && let Entry::Occupied(mut count) = self.per_lock.entry(lock)
+        {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+
+        if !self.has_queue() {
+            self.policy.on_drained();
+        }
+        Some(call)
+    }
+
+    /// Records that a caller has cancelled its acquire.
+    pub fn on_abandoned(&mut self) {
+        if self.has_queue() {
+            self.policy.on_abandoned();
+        }
+    }
+
+    /// Frees the slot of an attempt to which a majority has replied.
+    pub fn on_reply(&mut self, now: Instant, slot: Slot, node_timeout: Duration) {
+        let is_limited = !self.lanes[Lane::First as usize].is_empty();
+        self.policy.on_reply(now, slot.sample(node_timeout), is_limited);
+        self.free(slot);
+    }
+
+    /// Frees the slot of an attempt that has met [an outage](super::is_outage).
+    pub fn on_failure(&mut self, now: Instant, slot: Slot, node_timeout: Duration) {
+        self.policy.on_failure(now, slot.sample(node_timeout));
+        self.free(slot);
+    }
+
+    /// As [`Policy::on_late_reply`].
+    pub fn on_late_reply(&mut self, now: Instant, node_timeout: Duration) {
+        self.policy.on_late_reply(now, node_timeout);
+    }
+
+    /// Frees a slot that has measured nothing.
+    pub const fn free(&mut self, slot: Slot) {
+        self.used[slot.lane as usize] -= 1;
+    }
+
+    /// Makes sure that the last entry of `fresh` is a queued call that may still overtake.
+    fn forget_stale(&mut self, now: Instant) {
+        while self.fresh.front().is_some_and(|(at, _)| now >= at.saturating_add(FRESH)) {
+            self.fresh.pop_front();
+        }
+
+        let queued = &self.lanes[Lane::First as usize];
+        while self.fresh.back().is_some_and(|(_, number)| !queued.contains_key(number)) {
+            self.fresh.pop_back();
+        }
+    }
+}
+
+impl Slot {
+    /// Restarts the measurement, for an attempt that is sent some time after it got its slot.
+    pub const fn restart(&mut self, now: Instant) {
+        self.sent_at = now;
+    }
+
+    const fn sample(&self, node_timeout: Duration) -> Sample {
+        Sample { sent_at: self.sent_at, in_flight: self.in_flight, node_timeout }
+    }
+}
