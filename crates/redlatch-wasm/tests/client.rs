@@ -4,6 +4,7 @@ mod deployed;
 mod endings;
 mod fake;
 mod leases;
+mod load;
 mod recovery;
 mod world;
 

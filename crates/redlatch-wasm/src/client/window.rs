@@ -1,203 +1,209 @@
-//! Bounds the attempts that a client has under way. [`redlatch_core::load`] has the rules.
+//! Lets futures wait for a slot of a [`load::Window`]. All times use the steady clock.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
 use std::mem;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures_channel::oneshot;
-use redlatch_core::load::{Link, SWEEP_INTERVAL, WindowSize};
-use redlatch_types::Votes;
+use redlatch_core::Instant;
+use redlatch_core::load::{self, Lane, Link, SWEEP_INTERVAL, Ticket};
+use redlatch_types::{Resources, Votes};
 
 use super::runtime::Runtime;
 
-/// Limits concurrent attempts. All times use the steady clock.
 pub(super) struct Window {
     runtime: Rc<dyn Runtime>,
-    link: Link,
-    size: Cell<WindowSize>,
-    state: RefCell<State>,
+    slots: RefCell<load::Window<Waiter>>,
+    /// The offers since the last sweep.
+    offers: RefCell<Vec<Offer>>,
+    is_sweeping: Cell<bool>,
+    /// The replies to the latest attempt that met an outage.
+    outage_votes: RefCell<Option<Votes>>,
 }
 
-/// The right to make one attempt. Dropping it lets the next call in.
+/// The permission for one attempt. Dropping it admits the next call.
 pub(super) struct Slot {
     window: Rc<Window>,
-    taken_at: Duration,
-    /// The sweep count when the slot was offered, or `None` once the caller has taken it.
-    offered_after: Option<u64>,
+    slot: Option<load::Slot>,
     /// How much of the wait for this slot fell within an outage.
     pub(super) outage: Duration,
 }
 
-/// A slot; or, if the reason for having none is an outage, the answers to the latest attempt.
+/// A slot; or, if an outage has ended the wait for one, the replies to the latest attempt.
 pub(super) type Admission = Result<Slot, Option<Votes>>;
 
-#[derive(Default)]
-struct State {
-    used: u32,
-    /// The used slots that their callers do not have yet.
-    offered: u32,
-    sweeps: u64,
-    waiters: VecDeque<Waiter>,
-    is_sweeping: bool,
-    outage: Option<Outage>,
-    past_outages: Duration,
-}
+/// Holds the slot of a queued call until its future is polled.
+type Offer = Rc<Cell<Option<load::Slot>>>;
 
 struct Waiter {
-    /// The window's total outage time when the call arrived.
-    outage_before: Duration,
-    max_outage: Duration,
+    /// The total outage time at which the call fails.
+    max_outage_time: Duration,
     deadline: Duration,
-    caller: oneshot::Sender<Admission>,
+    offer: Offer,
+    caller: oneshot::Sender<Result<(), Option<Votes>>>,
 }
 
-struct Outage {
-    since: Duration,
-    noticed_at: Duration,
-    /// Set once a later attempt has confirmed the outage.
-    votes: Option<Votes>,
+/// Leaves the queue if the future of a queued call is dropped.
+struct Queued<'a> {
+    window: &'a Window,
+    ticket: Ticket,
+    lane: Lane,
+    offer: Offer,
 }
 
 impl Window {
     pub(super) fn new(runtime: Rc<dyn Runtime>, link: Link) -> Self {
-        Self { runtime, link, size: Cell::new(WindowSize::new(link)), state: RefCell::default() }
+        Self {
+            runtime,
+            slots: RefCell::new(load::Window::new(link)),
+            offers: RefCell::default(),
+            is_sweeping: Cell::new(false),
+            outage_votes: RefCell::default(),
+        }
     }
 
-    /// Takes a slot. Waits for one until the `deadline`, or until the nodes have been out for
-    /// `max_outage`.
+    /// Takes a slot. Waits for one until the `deadline`, or until an outage has used up the `wait`.
     pub(super) async fn enter(
         self: Rc<Self>,
-        max_outage: Duration,
+        lane: Lane,
+        resources: &Resources,
+        wait: Duration,
         deadline: Duration,
     ) -> Admission {
+        let now = self.now();
+        let slot = self.slots.borrow_mut().try_take(now, lane);
+        if slot.is_some() {
+            return Ok(Slot { window: self, slot, outage: Duration::ZERO });
+        }
+
         let (caller, admission) = oneshot::channel();
-        let outage_before = self.state.borrow().outage_time(self.runtime.steady());
-        self.state.borrow_mut().waiters.push_back(Waiter {
-            outage_before,
-            max_outage,
-            deadline,
-            caller,
-        });
+        let offer = Offer::default();
+        let outage_before = self.outage_time();
+        let max_outage_time = outage_before.saturating_add(wait);
+        let waiter = Waiter { max_outage_time, deadline, offer: offer.clone(), caller };
+        let lock = load::hash(resources.names());
+        let ticket = self.slots.borrow_mut().push(now, lane, lock, wait, waiter);
+        let queued = Queued { window: &self, ticket, lane, offer };
 
         self.admit();
-        let has_to_wait = !self.state.borrow().waiters.is_empty();
-        if has_to_wait && !self.state.borrow().is_sweeping {
-            self.state.borrow_mut().is_sweeping = true;
+        if !self.is_sweeping.replace(true) {
             self.runtime.spawn(Box::pin(self.clone().sweep()));
         }
+        admission.await.unwrap_or(Err(None))?;
 
-        let mut slot = admission.await.unwrap_or(Err(None))?;
-        slot.take();
-        Ok(slot)
+        // If the offer was withdrawn, the window has one slot too many for a while.
+        let now = self.now();
+        let mut slot =
+            queued.offer.take().unwrap_or_else(|| self.slots.borrow_mut().take(now, lane));
+        slot.restart(now);
+
+        let outage = self.outage_time().saturating_sub(outage_before);
+        Ok(Slot { window: self.clone(), slot: Some(slot), outage })
     }
 
-    /// Gives the free slots to the first waiters.
-    fn admit(self: &Rc<Self>) {
-        let now = self.runtime.steady();
-        let mut state = self.state.borrow_mut();
-        while state.used < self.size.get().slots
-            && let Some(waiter) = state.waiters.pop_front()
-        {
-            if !waiter.caller.is_canceled() {
-                state.used += 1;
-                state.offered += 1;
-                let outage = state.outage_time(now).saturating_sub(waiter.outage_before);
-                // The receiver exists, so no `Slot` is dropped while `state` is borrowed.
-                let _sent = waiter.caller.send(Ok(Slot {
-                    window: self.clone(),
-                    taken_at: now,
-                    offered_after: Some(state.sweeps),
-                    outage,
-                }));
-            }
+    /// Records that a caller has cancelled an acquire.
+    pub(super) fn on_abandoned(&self) {
+        self.slots.borrow_mut().on_abandoned();
+    }
+
+    /// Records a reply that has missed its node timeout.
+    pub(super) fn on_late_reply(&self, node_timeout: Duration) {
+        self.slots.borrow_mut().on_late_reply(self.now(), node_timeout);
+    }
+
+    /// Offers the free slots to queued calls.
+    fn admit(&self) {
+        let now = self.now();
+        loop {
+            let Some((waiter, slot)) = self.slots.borrow_mut().pop(now) else { return };
+            waiter.offer.set(Some(slot));
+            self.offers.borrow_mut().push(waiter.offer);
+            let _gone = waiter.caller.send(Ok(()));
         }
     }
 
-    /// Ends the waits whose time is over. One timer serves all, of which there may be 100,000.
+    /// Fails the calls whose time is over. One timer serves all, of which there may be 100,000.
     async fn sweep(self: Rc<Self>) {
-        while self.state.borrow().is_sweeping {
+        while self.is_sweeping.get() {
             self.runtime.sleep(SWEEP_INTERVAL).await;
-            self.withdraw_offers();
 
-            let now = self.runtime.steady();
-            let mut state = self.state.borrow_mut();
-            let votes = state.outage.as_ref().and_then(|outage| outage.votes.clone());
-            for waiter in mem::take(&mut state.waiters) {
-                let outage = state.outage_time(now).saturating_sub(waiter.outage_before);
-                let is_outage_too_long = votes.is_some() && outage >= waiter.max_outage;
-                if now >= waiter.deadline || is_outage_too_long {
-                    let _gone = waiter.caller.send(Err(votes.clone()));
-                } else {
-                    state.waiters.push_back(waiter);
-                }
+            // Some futures are not being polled, such as those in a buffered stream whose consumer
+            // waits for another lock. They must not keep their slots.
+            for offer in mem::take(&mut *self.offers.borrow_mut()) {
+                self.withdraw(&offer);
             }
+            self.fail_overdue();
+            self.admit();
 
-            state.is_sweeping = !state.waiters.is_empty();
+            self.is_sweeping.set(self.slots.borrow().has_queue());
         }
     }
 
-    /// Frees the slots of futures that are not being polled, such as those of a buffered stream
-    /// whose consumer waits for another lock.
-    fn withdraw_offers(self: &Rc<Self>) {
-        let mut state = self.state.borrow_mut();
-        state.used -= mem::take(&mut state.offered);
-        state.sweeps += 1;
-        drop(state);
-        self.admit();
+    fn withdraw(&self, offer: &Offer) {
+        if let Some(slot) = offer.take() {
+            self.slots.borrow_mut().free(slot);
+        }
+    }
+
+    fn fail_overdue(&self) {
+        let (now, outage_time) = (self.runtime.steady(), self.outage_time());
+        let mut slots = self.slots.borrow_mut();
+        let is_outage = slots.policy().is_outage(self.now());
+        let votes = self.outage_votes.borrow().clone().filter(|_| is_outage);
+
+        let is_overdue = |waiter: &Waiter| {
+            now >= waiter.deadline || (is_outage && outage_time >= waiter.max_outage_time)
+        };
+        for ticket in slots.tickets_where(is_overdue) {
+            if let Some(waiter) = slots.remove(ticket) {
+                let _gone = waiter.caller.send(Err(votes.clone()));
+            }
+        }
+    }
+
+    fn outage_time(&self) -> Duration {
+        self.slots.borrow().policy().outage_time(self.now())
+    }
+
+    fn now(&self) -> Instant {
+        Instant::from_duration(self.runtime.steady())
+    }
+}
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        let was_queued = self.window.slots.borrow_mut().remove(self.ticket).is_some();
+        // A retry also leaves the queue when its timer is replaced.
+        if was_queued && self.lane == Lane::First {
+            self.window.on_abandoned();
+        }
+
+        self.window.withdraw(&self.offer);
+        self.window.admit();
     }
 }
 
 impl Slot {
-    /// Accepts the offer of this slot. If that was withdrawn, the window has one slot too many.
-    fn take(&mut self) {
-        let Some(sweeps) = self.offered_after.take() else { return };
-        let mut state = self.window.state.borrow_mut();
-        if sweeps == state.sweeps {
-            state.offered -= 1;
+    /// Ends the attempt. It has `outage_votes` if too few nodes replied.
+    pub(super) fn end(mut self, node_timeout: Duration, outage_votes: Option<Votes>) {
+        let Some(slot) = self.slot.take() else { return };
+        let (now, mut slots) = (self.window.now(), self.window.slots.borrow_mut());
+
+        if outage_votes.is_some() {
+            slots.on_failure(now, slot, node_timeout);
+            self.window.outage_votes.replace(outage_votes);
         } else {
-            state.used += 1;
-        }
-
-        self.taken_at = self.window.runtime.steady();
-    }
-
-    /// Ends the attempt. It has `outage_votes` if too few nodes answered.
-    pub(super) fn end(self, node_timeout: Duration, outage_votes: Option<Votes>) {
-        let Window { runtime, link, size, state } = &*self.window;
-        let now = runtime.steady();
-        let mut state = state.borrow_mut();
-
-        let took = outage_votes.is_none().then(|| now.saturating_sub(self.taken_at));
-        size.update(|size| size.after(*link, took, node_timeout, !state.waiters.is_empty()));
-
-        match (outage_votes, &mut state.outage) {
-            (None, _) => {
-                state.past_outages = state.outage_time(now);
-                state.outage = None;
-            }
-            (Some(_), None) => {
-                state.outage = Some(Outage { since: self.taken_at, noticed_at: now, votes: None });
-            }
-            // Only a later attempt confirms the outage: one stall fails all that are under way.
-            (votes, Some(outage)) if self.taken_at >= outage.noticed_at => outage.votes = votes,
-            (Some(_), Some(_)) => {}
+            slots.on_reply(now, slot, node_timeout);
         }
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.take();
-        self.window.state.borrow_mut().used -= 1;
+        if let Some(slot) = self.slot.take() {
+            self.window.slots.borrow_mut().free(slot);
+        }
         self.window.admit();
-    }
-}
-
-impl State {
-    fn outage_time(&self, now: Duration) -> Duration {
-        let outage = self.outage.as_ref().filter(|outage| outage.votes.is_some());
-        self.past_outages + outage.map_or(Duration::ZERO, |outage| now.saturating_sub(outage.since))
     }
 }

@@ -1,12 +1,12 @@
 //! Redis nodes in memory, and a runtime in which time passes when nothing else can happen.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::future::{Future, pending};
+use std::mem;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
@@ -16,10 +16,13 @@ use redlatch_wasm::{Builder, Node, NodeError, Redlatch, Runtime, Task, Value};
 
 #[path = "../../../../tests/simulation/seed.rs"]
 #[expect(dead_code, reason = "this world takes only one seed")]
-mod seed;
+pub(crate) mod seed;
 
 /// The wall clock begins in 2027.
 const START: Duration = Duration::from_secs(1_800_000_000);
+
+/// The number of the future that `run` was given.
+const MAIN: u64 = 0;
 
 /// A fault of a simulated node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,16 +37,15 @@ pub(crate) enum Fault {
     Congested(Duration),
 }
 
-/// A task with the flag that its waker sets.
-type FlaggedTask = (Task, Arc<Flag>);
-
 #[derive(Clone, Default)]
 pub(crate) struct World {
     now: Rc<Cell<Duration>>,
     /// The time of a computation, which the clock shows only at the next event.
     lag: Rc<Cell<Duration>>,
     timers: Rc<RefCell<BTreeMap<(Duration, u64), Waker>>>,
-    tasks: Rc<RefCell<Vec<FlaggedTask>>>,
+    tasks: Rc<RefCell<BTreeMap<u64, Task>>>,
+    spawned: Rc<Cell<u64>>,
+    woken: Arc<Mutex<BTreeSet<u64>>>,
     nodes: Rc<[RefCell<redlatch_node::Node>]>,
     faults: Rc<[Cell<Fault>]>,
     texts: Rc<RefCell<HashMap<Vec<u8>, Vec<u8>>>>,
@@ -145,24 +147,35 @@ impl World {
 
     /// Polls everything until all wait for a timer.
     fn settle<T>(&self, mut main: Option<Pin<&mut dyn Future<Output = T>>>) -> Option<T> {
-        let main_flag = Flag::raised();
+        self.waker(MAIN).wake();
         loop {
-            if let Some(main) = &mut main
-                && let Poll::Ready(output) = main_flag.poll_if_raised(main.as_mut())
-            {
-                return Some(output);
-            }
-
-            let mut left = self.tasks.take();
-            left.retain_mut(|(task, flag)| flag.poll_if_raised(task.as_mut()).is_pending());
-            let mut tasks = self.tasks.borrow_mut();
-            tasks.extend(left);
-
-            let is_main_due = main.is_some() && main_flag.is_raised();
-            if !is_main_due && !tasks.iter().any(|(_, flag)| flag.is_raised()) {
+            let woken = mem::take(&mut *self.woken.lock().expect("no panic"));
+            if woken.is_empty() {
                 return None;
             }
+
+            for number in woken {
+                let waker = self.waker(number);
+                let context = &mut Context::from_waker(&waker);
+                let task = self.tasks.borrow_mut().remove(&number);
+                if let Some(mut task) = task {
+                    if task.as_mut().poll(context).is_pending() {
+                        self.tasks.borrow_mut().insert(number, task);
+                    }
+                } else if number == MAIN
+                    && let Some(main) = &mut main
+                    && let Poll::Ready(output) = main.as_mut().poll(context)
+                {
+                    // The other tasks of this pass are still due.
+                    self.tasks.borrow().keys().for_each(|number| self.waker(*number).wake());
+                    return Some(output);
+                }
+            }
         }
+    }
+
+    fn waker(&self, number: u64) -> Waker {
+        Arc::new(TaskWaker { number, woken: self.woken.clone() }).into()
     }
 
     /// Moves the clock to the next timer, unless it is later than `end`.
@@ -176,8 +189,8 @@ impl World {
         true
     }
 
-    fn execute(&self, index: usize, args: &[&[u8]]) -> Reply {
-        let now = self.wall().as_millis() as u64;
+    pub(crate) fn execute_at(&self, time: Duration, index: usize, args: &[&[u8]]) -> Reply {
+        let now = (START + time).as_millis() as u64;
         let mut node = self.nodes[index].borrow_mut();
         match *args {
             // What is no part of the protocol: names of clients, and revoking.
@@ -206,28 +219,14 @@ impl World {
     }
 }
 
-struct Flag(AtomicBool);
-
-impl Flag {
-    fn raised() -> Arc<Self> {
-        Arc::new(Self(AtomicBool::new(true)))
-    }
-
-    fn is_raised(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    fn poll_if_raised<T>(self: &Arc<Self>, future: Pin<&mut dyn Future<Output = T>>) -> Poll<T> {
-        if !self.0.swap(false, Ordering::Relaxed) {
-            return Poll::Pending;
-        }
-        future.poll(&mut Context::from_waker(&Waker::from(self.clone())))
-    }
+struct TaskWaker {
+    number: u64,
+    woken: Arc<Mutex<BTreeSet<u64>>>,
 }
 
-impl Wake for Flag {
+impl Wake for TaskWaker {
     fn wake(self: Arc<Self>) {
-        self.0.store(true, Ordering::Relaxed);
+        self.woken.lock().expect("no panic").insert(self.number);
     }
 }
 
@@ -269,7 +268,9 @@ impl Runtime for World {
     }
 
     fn spawn(&self, task: Task) {
-        self.tasks.borrow_mut().push((task, Flag::raised()));
+        self.spawned.update(|count| count + 1);
+        self.tasks.borrow_mut().insert(self.spawned.get(), task);
+        self.waker(self.spawned.get()).wake();
     }
 
     fn random(&self, bytes: &mut [u8]) -> Result<(), String> {
@@ -313,7 +314,7 @@ impl Node for Memory {
                 Fault::Denied => return Err(NodeError::new("NOPERM this user may not lock")),
             }
             let args: Vec<&[u8]> = command.iter().map(|arg| &**arg).collect();
-            let reply = world.execute(index, &args);
+            let reply = world.execute_at(world.now(), index, &args);
             world.sleep(LATENCY).await;
             value(reply)
         }
@@ -324,7 +325,7 @@ impl Node for Memory {
     }
 }
 
-fn value(reply: Reply) -> Result<Value, NodeError> {
+pub(crate) fn value(reply: Reply) -> Result<Value, NodeError> {
     Ok(match reply {
         Reply::Nil => Value::Nil,
         Reply::Int(int) => Value::Int(int),

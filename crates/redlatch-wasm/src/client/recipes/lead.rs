@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{Either, FusedFuture, FutureExt, select};
+use redlatch_core::load::Lane;
 use redlatch_core::recipes::lead::{self, Candidacy};
 use redlatch_types::{Error, Options, Resources};
 
@@ -88,8 +89,7 @@ impl Redlatch {
         loop {
             self.inner.pause(pause).await;
             let campaign = async {
-                let slot =
-                    self.admit(&self.inner.first_window, role, options, Duration::MAX).await?;
+                let slot = self.admit(Lane::First, role, options, Duration::MAX).await?;
                 let options = options.clone().after(slot.outage);
                 let (lock, granted) = self.send_acquire(slot, role.clone(), &options, 0).await?;
                 *latest = Some(lock);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use redlatch_core::inspection::Sighting;
+use redlatch_core::load::Lane;
 use redlatch_core::recipes::once::{self, Contest, Step};
 use redlatch_core::{NodeId, NodeSet};
 use redlatch_types::{Error, Options, Outcome, Resources};
@@ -143,7 +144,7 @@ impl Redlatch {
         let begun_at = inner.runtime.steady();
         let begin_by = begun_at.saturating_add(keep.ttl / 2 + wait.unwrap_or_default() / 2);
 
-        let mut window = &inner.first_window;
+        let mut lane = Lane::First;
         let mut last_error = Error::Closed;
         loop {
             match contest.next(inner.now(), inner.random_byte()?) {
@@ -153,8 +154,8 @@ impl Redlatch {
                     let spent = contest.spent_requests();
                     let left =
                         options.clone().after(inner.runtime.steady().saturating_sub(begun_at));
-                    let slot = self.admit(window, &name, &left, begin_by).await?;
-                    window = &inner.retry_window;
+                    let slot = self.admit(lane, &name, &left, begin_by).await?;
+                    lane = Lane::Retry;
 
                     let claim =
                         self.start_in(slot, name.clone(), &options.for_claim(), spent).await;

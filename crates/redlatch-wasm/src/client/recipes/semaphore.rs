@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::vec::Vec;
 
 use redlatch_core::NodeId;
+use redlatch_core::load::Lane;
 use redlatch_core::recipes::semaphore::{self, Search};
 use redlatch_core::settings::MAX_REQUESTS;
 use redlatch_types::{Error, Options, Permits, Resources, find_permit};
@@ -84,7 +85,7 @@ impl Semaphore {
         let explain = |error: Error| error.of_semaphore(&permits.name);
 
         let longest = permits.lock(permits.count);
-        let slot = redlatch.admit(&inner.first_window, &longest, &options, Duration::MAX).await;
+        let slot = redlatch.admit(Lane::First, &longest, &options, Duration::MAX).await;
         let slot = slot.map_err(explain)?;
         self.compare_permits();
 
@@ -98,7 +99,7 @@ impl Semaphore {
             let options = options.clone().after(options.waited());
             match first_slot.take() {
                 Some(slot) => redlatch.start_in(slot, lock, &options, others).await,
-                None => redlatch.start(&inner.retry_window, lock, &options, others).await,
+                None => redlatch.start(Lane::Retry, lock, &options, others).await,
             }
         };
 
