@@ -409,7 +409,9 @@ impl Endpoint {
         now: Instant,
         lock: LockId,
     ) -> Option<Result<Lease, Error>> {
-        self.owned(lock)?;
+        if self.owned(lock)?.outcome.is_none() {
+            self.admission.window.on_abandoned();
+        }
         self.cancel_call(lock);
         let cold = self.cold_nodes(now);
         let begun = self.input(now, lock, |session, now| {
@@ -539,10 +541,7 @@ impl Endpoint {
     /// Collects the output of a lock, and lets the acquires go on for which that makes room.
     fn advance(&mut self, lock: LockId) {
         self.drain(lock);
-        // Between two attempts, a slot lasts only until the next input.
-        if self.locks.get(&lock).is_some_and(|entry| entry.session.is_waiting()) {
-            self.admission.free_slot(lock);
-        }
+        self.admission.settle(self.now, lock, self.locks.get(&lock).map(Box::as_ref));
         self.admit();
     }
 

@@ -23,7 +23,6 @@ mod requests;
 #[doc(hidden)]
 pub mod resp;
 mod streams;
-mod window;
 
 #[expect(deprecated, reason = "released programs use it")]
 pub use self::client::Client;

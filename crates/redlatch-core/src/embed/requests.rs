@@ -8,7 +8,7 @@ use core::time::Duration;
 
 use super::ids::{LockId, RequestId};
 use crate::wire::ScriptCall;
-use crate::{Command, Instant, NodeId, NodeSet, Op, Quorum};
+use crate::{Command, CommandId, Instant, NodeId, NodeSet, Op, Quorum};
 
 /// A request that is overdue for this long is forgotten.
 pub(super) const MAX_LATE: Duration = Duration::from_secs(30);
@@ -46,6 +46,8 @@ pub(super) struct Pending {
     /// For how long a late reply is useful.
     pub(super) late: Duration,
     pub(super) is_reminder: bool,
+    /// An identical release that was not sent, and shares this one's reply.
+    pub(super) merged: Option<CommandId>,
 }
 
 impl Pending {
@@ -81,6 +83,8 @@ struct NodeRequests {
     releases: usize,
     /// One node timeout after its latest answer.
     healthy_until: Option<Instant>,
+    /// The latest request that has carried the source of each script, by the script's SHA.
+    sources: BTreeMap<Vec<u8>, RequestId>,
 }
 
 impl Requests {
@@ -150,9 +154,45 @@ impl Requests {
         owing.filter_map(|node| node.healthy_until).filter(|until| now < *until).max()
     }
 
-    /// Whether nodes that are needed for a majority answer, but only requests that are overdue.
-    pub(super) fn is_swamped(&self, now: Instant) -> bool {
-        self.nodes.iter().any(|it| it.has_backlog(now)) && !self.has_majority(now)
+    /// Lets `command` share the reply of the request `id`, if that is the same release and not
+    /// overdue. Returns `false` if `command` has to be sent.
+    ///
+    /// The session repeats a release if a node accepts the acquire after the release was sent (R6).
+    /// The slowest node would thus get half again as many commands, and fall further behind.
+    pub(super) fn merge(&mut self, now: Instant, id: RequestId, command: &Command) -> bool {
+        let node = &mut self.nodes[command.id.node().index()];
+        let Some(first) = node.pending.get_mut(&id.0) else { return false };
+
+        // The release of a later attempt may have deleted only an earlier attempt's key.
+        let is_first_release =
+            matches!(command.op, Op::Release { token, position: None } if token.attempt() == 1);
+        let can_share =
+            first.command.op == command.op && first.merged.is_none() && now < first.due();
+        if is_first_release && can_share {
+            first.merged = Some(command.id);
+        }
+        is_first_release && can_share
+    }
+
+    /// Returns `true` if the request `failed`, which got `NOSCRIPT`, has to be sent with the source
+    /// of its script, as the request `next`. If a later request has carried the source, the SHA
+    /// suffices.
+    ///
+    /// After a restart, all requests in flight get `NOSCRIPT`. With a source in each, they would
+    /// fill a narrow link for seconds.
+    pub(super) fn claim_source(
+        &mut self,
+        node: NodeId,
+        sha: &[u8],
+        failed: RequestId,
+        next: RequestId,
+    ) -> bool {
+        let latest = self.nodes[node.index()].sources.entry(sha.into()).or_insert(failed);
+        let is_needed = latest.0 <= failed.0;
+        if is_needed {
+            *latest = next;
+        }
+        is_needed
     }
 
     /// Whether the same command still waits as the request `id`, in a backlog that moves.

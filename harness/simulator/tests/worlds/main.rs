@@ -5,6 +5,9 @@ mod blips;
 mod endpoint;
 mod kernel;
 mod lists;
+mod load;
+#[path = "../../../../tests/simulation/load_map/mod.rs"]
+mod load_map;
 mod once;
 mod queues;
 #[path = "../../../../tests/simulation/seed.rs"]

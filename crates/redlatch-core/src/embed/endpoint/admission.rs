@@ -1,33 +1,36 @@
-//! Decides when an acquire may ask the nodes.
+//! Decides when an acquire may send its attempts. [`crate::load`] has the rules.
 //!
 //! ```text
-//!             ┌──────────────────────────▶ window of first attempts ──▶ attempt ──▶ outcome
-//!   acquire ──┤                                                          ▲   │
-//!             └──▶ behind other waiters ──▶ window of retries ───────────┘   │ a timer
-//!                  for its key                      ▲────────────────────────┘
+//!             ┌──────────────────────────▶ lane of first attempts ──▶ attempt ──▶ outcome
+//!   acquire ──┤                                                        ▲   │
+//!             └──▶ behind other waiters ──▶ lane of retries ───────────┘   │ a timer
+//!                  for its key                    ▲────────────────────────┘
 //! ```
 //!
-//! A call that counts its attempts skips the line and the window of retries, because it may have
-//! no wait that would end its time there. Its retries have a third window, which only protects a
-//! slow transport, and so holds nothing back in an outage.
+//! A call that counts its attempts skips the line, because it may have no wait that would end its
+//! time there. For the same reason, its retries do not wait for the end of an outage.
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Endpoint, Entry, note_cold};
-use crate::embed::error::{Error, Failure, SILENT};
+use crate::embed::error::{Error, Failure};
 use crate::embed::ids::LockId;
 use crate::embed::lines::Lines;
-use crate::embed::window::{Outages, Window};
-use crate::{Cause, Config, Event, Instant, Proposal, Response, Session, Tally, load};
+use crate::load::{self, Lane, Link, SWEEP_INTERVAL, Slot, SlotUse, Ticket, Window};
+use crate::{Cause, Config, Event, Instant, Proposal, Session, Tally};
 
 pub(super) struct Admission {
     lines: Lines,
-    first_attempts: Window,
-    retries: Window,
-    counted_retries: Window,
-    outages: Outages,
+    pub(super) window: Window<LockId>,
+    /// The locks that are queued in the window, and those that have one of its slots.
+    tickets: BTreeMap<LockId, Ticket>,
+    slots: BTreeMap<LockId, Slot>,
+    /// The earliest time to look again for queued calls whose wait an outage has used up.
+    sweep_at: Instant,
+    /// The locks that the window has admitted, which have yet to use their slot.
+    admitted: VecDeque<LockId>,
     /// The first waiters for keys that this endpoint has just released.
     woken: VecDeque<LockId>,
 }
@@ -65,10 +68,11 @@ impl Admission {
     pub(super) fn new() -> Self {
         Self {
             lines: Lines::default(),
-            first_attempts: Window::new(),
-            retries: Window::new(),
-            counted_retries: Window::new(),
-            outages: Outages::default(),
+            window: Window::new(Link::Sockets),
+            tickets: BTreeMap::new(),
+            slots: BTreeMap::new(),
+            sweep_at: Instant::ZERO,
+            admitted: VecDeque::new(),
             woken: VecDeque::new(),
         }
     }
@@ -80,84 +84,88 @@ impl Admission {
                 Some(entry.session.config().retry().give_up_at(arrived_at))
             }
             Some(Call { place: Place::BeforeWindow { until, .. }, .. }) => Some(until),
-            None if entry.session.is_waiting() => self
-                .retries_of(entry.session.config())
-                .is_queued(lock)
-                .then(|| entry.session.give_up_at()),
+            None if entry.session.is_waiting() => {
+                self.tickets.contains_key(&lock).then(|| entry.session.give_up_at())
+            }
             None => {
                 // It was woken for a reservation, which is too short to wait for a slot.
-                self.retries_of(entry.session.config()).dequeue(lock);
+                self.dequeue(lock);
                 None
             }
         }
     }
 
-    /// Notes an answer to a waiter between two attempts, such as that to a peek.
-    pub(super) fn note_answer(&mut self, now: Instant, lock: LockId, session: &Session<Failure>) {
-        if session.is_waiting() {
-            self.note_speed(now, lock, session.config());
+    /// Frees the slot of a lock that has had an input, unless it still needs the slot.
+    pub(super) fn settle(&mut self, now: Instant, lock: LockId, entry: Option<&Entry>) {
+        let Some(entry) = entry else { return self.free_slot(lock) };
+        match entry.session.slot_use() {
+            SlotUse::Replied => self.on_reply(now, lock, entry),
+            SlotUse::Idle if !self.admitted.contains(&lock) => self.free_slot(lock),
+            SlotUse::InFlight | SlotUse::Idle => {}
         }
     }
 
-    /// Frees the slot of an attempt whose majority has answered, but does not agree. It may wait
-    /// for a node that hangs, and a few such attempts would hold up all other calls.
-    pub(super) fn note_split(&mut self, now: Instant, lock: LockId, session: &Session<Failure>) {
-        if !session.is_waiting() && is_split(session) {
-            self.note_speed(now, lock, session.config());
-            self.free_slot(lock);
-        }
-    }
-
-    pub(super) fn free_slot(&mut self, lock: LockId) {
-        for window in self.windows() {
-            window.free_slot(lock);
-        }
-    }
-
-    /// Lets the first waiter for a key try at once, instead of at its next peek.
+    /// Lets the first waiter for a key try immediately, instead of at its next peek.
     pub(super) fn wake_first(&mut self, key: &str) {
         if let Some(first) = self.lines.first(key) {
             self.woken.push_back(first);
         }
     }
 
-    const fn windows(&mut self) -> [&mut Window; 3] {
-        [&mut self.first_attempts, &mut self.retries, &mut self.counted_retries]
+    fn enqueue(&mut self, now: Instant, lane: Lane, lock: LockId, entry: &Entry) {
+        self.free_slot(lock);
+        self.dequeue(lock);
+
+        if let Some(slot) = self.window.try_take(now, lane) {
+            self.slots.insert(lock, slot);
+            return self.admitted.push_back(lock);
+        }
+
+        let hash = load::hash([entry.key.as_bytes()]);
+        let wait = entry.session.config().retry().wait();
+        self.tickets.insert(lock, self.window.push(now, lane, hash, wait, lock));
     }
 
-    const fn retries_of(&mut self, config: &Config) -> &mut Window {
-        if config.retry().is_counted() { &mut self.counted_retries } else { &mut self.retries }
-    }
-
-    /// Tells the window in which a lock has its slot that the nodes have answered.
-    fn note_speed(&mut self, now: Instant, lock: LockId, config: &Config) {
-        for window in self.windows() {
-            window.note_answer(now, lock, config.node_timeout());
+    fn dequeue(&mut self, lock: LockId) {
+        if let Some(ticket) = self.tickets.remove(&lock) {
+            self.window.remove(ticket);
         }
     }
 
     /// Returns a lock that has got a slot.
-    fn next(&mut self, now: Instant, is_swamped: impl Fn() -> bool) -> Option<LockId> {
-        if self.outages.is_suspected()
-            && !is_swamped()
-            && let Some(lock) = self.counted_retries.admit_beyond_size(now)
-        {
-            return Some(lock);
+    fn next(&mut self, now: Instant) -> Option<LockId> {
+        self.admitted.pop_front().or_else(|| {
+            let (lock, slot) = self.window.pop(now)?;
+            self.tickets.remove(&lock);
+            self.slots.insert(lock, slot);
+            Some(lock)
+        })
+    }
+
+    fn on_reply(&mut self, now: Instant, lock: LockId, entry: &Entry) {
+        if let Some(slot) = self.slots.remove(&lock) {
+            self.window.on_reply(now, slot, entry.session.config().node_timeout());
         }
-        self.windows().into_iter().find_map(|window| window.admit(now, &is_swamped))
+    }
+
+    fn free_slot(&mut self, lock: LockId) {
+        if let Some(slot) = self.slots.remove(&lock) {
+            self.window.free(slot);
+        }
     }
 
     fn place_before_window(&self, now: Instant, config: &Config, wait: Duration) -> Place {
         let patience = wait.min(time_of_attempts(config)).max(load::MAX_ADMISSION);
         let patience = if config.retry().ends_in_time() { patience.min(wait) } else { patience };
         let until = now.saturating_add(patience);
-        Place::BeforeWindow { wait, outages_before: self.outages.total(now), until }
+        Place::BeforeWindow { wait, outages_before: self.window.policy().outage_time(now), until }
     }
 
     /// Returns what outages have left of the wait of a call before a window.
     fn wait_left(&self, now: Instant, call: &Call, limit: Duration) -> Duration {
         let Place::BeforeWindow { wait, outages_before, .. } = call.place else { return limit };
-        wait.min(limit).saturating_sub(self.outages.total(now).saturating_sub(outages_before))
+        wait.min(limit)
+            .saturating_sub(self.window.policy().outage_time(now).saturating_sub(outages_before))
     }
 }
 
@@ -166,14 +174,9 @@ impl Endpoint {
     pub(super) fn enter(&mut self, lock: LockId, random: [u8; 16]) {
         let Some(entry) = self.locks.get_mut(&lock) else { return };
         let admission = &mut self.admission;
-        // Without attempts, the endpoint has not seen whether an outage has ended.
-        if admission.windows().iter().all(|window| window.is_idle()) {
-            admission.outages.end(self.now);
-        }
-
         let config = entry.session.config();
         let place = if skips_line(config) || admission.lines.enter(&entry.key, lock) {
-            admission.first_attempts.enqueue(lock);
+            admission.enqueue(self.now, Lane::First, lock, entry);
             admission.place_before_window(self.now, config, config.retry().wait())
         } else {
             Place::InLine
@@ -183,12 +186,9 @@ impl Endpoint {
         self.advance(lock);
     }
 
-    /// Takes an acquire that is decided or cancelled out of the windows and its line.
+    /// Takes an acquire that is decided or cancelled out of the queue and its line.
     pub(super) fn withdraw(&mut self, lock: LockId, key: &str) {
-        for window in self.admission.windows() {
-            window.dequeue(lock);
-        }
-        self.admission.free_slot(lock);
+        self.admission.dequeue(lock);
 
         if let Some(next) = self.admission.lines.leave(key, lock) {
             self.move_before_window(next);
@@ -213,7 +213,7 @@ impl Endpoint {
                 }
             }
         } else if is_retry {
-            self.admission.retries_of(config).enqueue(lock);
+            self.admission.enqueue(self.now, Lane::Retry, lock, entry);
         } else {
             self.input(self.now, lock, Session::handle_timeout);
         }
@@ -223,10 +223,9 @@ impl Endpoint {
     /// Lets all locks go on that were woken, or for which there is a slot.
     pub(super) fn admit(&mut self) {
         loop {
-            let is_swamped = || self.requests.is_swamped(self.now);
             if let Some(lock) = self.admission.woken.pop_front() {
                 self.notify(lock);
-            } else if let Some(lock) = self.admission.next(self.now, is_swamped) {
+            } else if let Some(lock) = self.admission.next(self.now) {
                 self.use_slot(lock);
             } else {
                 return;
@@ -237,36 +236,33 @@ impl Endpoint {
     /// Ends an attempt, which has failed for this `cause` or was granted.
     pub(super) fn note_verdict(&mut self, lock: LockId, entry: &Entry, cause: Option<Cause>) {
         let admission = &mut self.admission;
-        let timeout = entry.session.config().node_timeout();
-
         match cause {
-            // The attempt was cut short, so it says nothing about the nodes.
+            // An attempt that was cut short measures nothing, and keeps its slot for its release.
             Some(Cause::Cancelled | Cause::DeadlineExceeded) => {}
-            Some(Cause::NoQuorum) if has_met_outage(&entry.session) => {
+            Some(Cause::NoQuorum) if load::has_met_outage(&entry.session, Failure::text) => {
                 admission.lines.set_held(&entry.key, false);
-                let asked_at =
-                    admission.windows().into_iter().find_map(|it| it.note_outage(lock, timeout));
+                if let Some(slot) = admission.slots.remove(&lock) {
+                    admission.window.on_failure(
+                        self.now,
+                        slot,
+                        entry.session.config().node_timeout(),
+                    );
+                }
 
-                // Nodes that answer late may only be working off this endpoint's own backlog.
-                let timeouts = if self.requests.is_swamped(self.now) { 10 } else { 1 };
-                let min_length = timeout.saturating_mul(timeouts);
-                if let Some(asked_at) = asked_at
-                    && admission.outages.note(self.now, asked_at, min_length)
-                {
-                    self.refuse_for_outage(entry);
+                if admission.window.policy().is_outage(self.now) && self.now >= admission.sweep_at {
+                    admission.sweep_at = self.now.saturating_add(SWEEP_INTERVAL);
+                    self.sweep(entry);
                 }
             }
             None | Some(_) => {
                 let is_held = matches!(cause, None | Some(Cause::Contended { .. }));
                 admission.lines.set_held(&entry.key, is_held);
-                admission.note_speed(self.now, lock, entry.session.config());
-                admission.outages.end(self.now);
+                admission.on_reply(self.now, lock, entry);
             }
         }
-        self.admission.free_slot(lock);
     }
 
-    /// Moves a call from its line to the window of retries, with the rest of its wait.
+    /// Moves a call from its line to the lane of retries, with the rest of its wait.
     fn move_before_window(&mut self, lock: LockId) {
         let Some(entry) = self.locks.get_mut(&lock) else { return };
         let Some(call) = &mut entry.call else { return };
@@ -277,7 +273,7 @@ impl Endpoint {
             config,
             call.rest_of_wait(self.now, config),
         );
-        self.admission.retries.enqueue(lock);
+        self.admission.enqueue(self.now, Lane::Retry, lock, entry);
         // This replaces the timer that it had in the line.
         self.drain(lock);
     }
@@ -299,25 +295,27 @@ impl Endpoint {
         }
     }
 
-    /// Fails the calls before the windows whose wait the outage has used up. Otherwise their
-    /// timeouts would add up.
-    fn refuse_for_outage(&mut self, witness: &Entry) {
-        let Admission { first_attempts, retries, .. } = &self.admission;
-        let error_if_over = |lock| {
-            let entry = self.locks.get(&lock)?;
+    /// Fails the queued calls whose wait the outage has used up. Otherwise their timeouts would add
+    /// up. The `witness` is an attempt that has just met the outage.
+    fn sweep(&mut self, witness: &Entry) {
+        for lock in self.admission.tickets.keys().copied().collect::<Vec<_>>() {
+            let Some(entry) = self.locks.get(&lock) else { continue };
+            let config = entry.session.config();
+
+            let Some(call) = &entry.call else {
+                if config.retry().is_counted() {
+                    self.admission.dequeue(lock);
+                    self.admission.admitted.push_back(lock);
+                }
+                continue;
+            };
+
             // The nodes may be fast enough for a call that gives them more time.
-            if entry.session.config().node_timeout() > witness.session.config().node_timeout() {
-                return None;
+            let is_affected = config.node_timeout() <= witness.session.config().node_timeout();
+            let wait_left = self.admission.wait_left(self.now, call, time_of_attempts(config));
+            if is_affected && wait_left.is_zero() {
+                self.refuse(lock, self.error_of(entry, witness, Cause::NoQuorum));
             }
-
-            let limit = time_of_attempts(entry.session.config());
-            let is_over = self.admission.wait_left(self.now, &entry.call?, limit).is_zero();
-            is_over.then(|| (lock, self.error_of(entry, witness, Cause::NoQuorum)))
-        };
-
-        let queued = first_attempts.queued().chain(retries.queued());
-        for (lock, error) in queued.filter_map(error_if_over).collect::<Vec<_>>() {
-            self.refuse(lock, error);
         }
     }
 
@@ -404,28 +402,4 @@ fn time_of_attempts(config: &Config) -> Duration {
     let retry = config.retry();
     let (_, max_delay) = retry.delays();
     config.node_timeout().saturating_add(max_delay).saturating_mul(retry.max_attempts() - 1)
-}
-
-/// Whether a majority has voted, but no majority has accepted.
-fn is_split(session: &Session<Failure>) -> bool {
-    let accepted = session.responses().filter(|it| matches!(it, Response::Accepted)).count();
-    let is_against =
-        |it: &_| matches!(it, Response::Rejected { .. } | Response::Quarantined { .. });
-    let against = session.responses().filter(is_against).count();
-
-    let majority = session.config().quorum().majority();
-    accepted < majority && accepted + against >= majority
-}
-
-fn has_met_outage(session: &Session<Failure>) -> bool {
-    let errors = session.responses().map(|response| {
-        if let Response::Failed(failure) = response {
-            failure.text()
-        } else if let Response::Overdue = response {
-            SILENT
-        } else {
-            ""
-        }
-    });
-    load::is_outage(&errors.collect::<Vec<_>>())
 }
