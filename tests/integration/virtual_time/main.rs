@@ -1,8 +1,14 @@
 //! The client in simulated time: a paused runtime, nodes in memory, and a network that takes its
 //! time.
 
+mod load;
+#[path = "../../simulation/load_map/mod.rs"]
+mod load_map;
 mod network;
 mod recovery;
+#[path = "../../simulation/seed.rs"]
+#[expect(dead_code, reason = "the load map takes only one seed")]
+mod seed;
 
 use std::future::poll_fn;
 use std::task::{Context, Poll};

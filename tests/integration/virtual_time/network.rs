@@ -187,7 +187,7 @@ impl ConnectionLike for Connection {
     }
 }
 
-fn arguments(command: &Cmd) -> Vec<&[u8]> {
+pub(crate) fn arguments(command: &Cmd) -> Vec<&[u8]> {
     let args = command.args_iter().filter_map(|arg| match arg {
         Arg::Simple(arg) => Some(arg),
         Arg::Cursor | _ => None,
@@ -195,7 +195,7 @@ fn arguments(command: &Cmd) -> Vec<&[u8]> {
     args.collect()
 }
 
-fn convert(value: redlatch_node::Value) -> Value {
+pub(crate) fn convert(value: redlatch_node::Value) -> Value {
     match value {
         redlatch_node::Value::Nil => Value::Nil,
         redlatch_node::Value::Int(int) => Value::Int(int),

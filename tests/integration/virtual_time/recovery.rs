@@ -146,16 +146,16 @@ async fn a_client_comes_back_if_its_callers_give_up_after_a_second() {
     let call = |number| {
         let redlatch = redlatch.clone();
         async move {
-            sleep(STEADY.gap * number).await;
+            sleep(ms(1) * number / 2).await;
             let call = redlatch.using(STEADY.name(number), TTL, async |_| ());
             (number, timeout(ms(1_000), call).await.is_ok_and(|result| result.is_ok()))
         }
     };
-    let results = (0..12_000).map(call).collect::<JoinSet<_>>().join_all().await;
+    let results = (0..24_000).map(call).collect::<JoinSet<_>>().join_all().await;
 
-    // The calls from 8,000 on begin a second after the hang.
+    // The calls from 16,000 on begin a second after the hang.
     let last_failed = results.iter().filter(|(_, is_ok)| !is_ok).map(|(number, _)| *number).max();
-    assert!(last_failed < Some(8_000), "{last_failed:?}, after {} commands", network.commands());
+    assert!(last_failed < Some(16_000), "{last_failed:?}, after {} commands", network.commands());
 }
 
 #[tokio::test(start_paused = true)]

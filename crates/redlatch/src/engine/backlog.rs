@@ -1,120 +1,99 @@
-//! Decides when the call of a lock may start.
+//! The calls that are queued in the client. [`redlatch_core::load`] has the rules.
+//!
+//! Each entry belongs to a future or a guard of the application, which bounds their number.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::hash::{DefaultHasher, Hash, Hasher};
 
-use redlatch_types::Resources;
+use redlatch_core::load::{Link, Slot, Window};
+use redlatch_types::Votes;
 
+use crate::clock;
 use crate::node::LockId;
 
-/// The [`Load`] at which further calls of a lane wait: 512 calls, which a node answers in 10 ms.
-const MAX_LOAD: usize = 512 * Load::Majority as usize;
+/// The most extensions and releases in flight. It exceeds the largest window, whose releases would
+/// otherwise hold up the next acquires. With many more, they would time out on a narrow link.
+const MAX_HOLDERS: usize = 600;
 /// The maximum number of local waiters for one lock that contact the nodes. The others join the
 /// nodes' queues as these leave, early enough to keep their queue positions.
 const MAX_ASKING: usize = 16;
 
-/// The weight of a lock, by how many nodes owe it an answer. A minority counts a little, so that
-/// slow nodes cannot fall behind without limit.
-#[derive(Clone, Copy)]
-pub(crate) enum Load {
-    None = 0,
-    Minority = 1,
-    Majority = 16,
-    /// An attempt in an outage. Its commands only add to what the nodes have to work off when they
-    /// are back, so a lane has room for no more than 32.
-    Stalled = 256,
-}
-
-/// A kind of call, with its own limit on load. Acquires that the nodes do not answer fill only
-/// their own lanes, so they hold up no holder.
-#[derive(Clone, Copy)]
-pub(crate) enum Lane {
-    /// Extensions and releases.
-    Holder,
-    /// The further attempts of acquires that too few nodes have answered. Without a limit, all
-    /// calls of an outage would ask at once after it, and time out on each other again and again.
-    Retry,
-    /// All other attempts.
-    Acquire,
-}
-
-/// Calls that wait in the client, while the nodes are busy or behind other waiters for one lock.
-/// Each entry belongs to a future or a guard of the application, which bounds their number.
-#[derive(Default)]
+/// The calls that wait until the nodes have capacity.
 pub(super) struct Backlog {
-    /// The calls that wait in each [`Lane`].
-    queues: [VecDeque<LockId>; 3],
-    /// The sum of the loads in each lane.
-    loads: [usize; 3],
-    /// The waiters of each line, in the order in which they came.
-    lines: BTreeSet<(u64, LockId)>,
+    pub(super) window: Window<LockId>,
+    /// The replies to the latest attempt that met an outage.
+    pub(super) outage_votes: Option<Votes>,
+    /// The locks that may have an extension or a release to start.
+    pub(super) holders: VecDeque<LockId>,
+    /// How many extensions and releases are in flight.
+    pub(super) busy_holders: usize,
 }
 
-/// Identifies the line for these resources.
-pub(super) fn line_of(resources: &Resources) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    resources.names().for_each(|name| name.hash(&mut hasher));
-    hasher.finish()
-}
+/// The local waiters for each lock, in order of arrival.
+#[derive(Default)]
+pub(super) struct Lines(BTreeSet<(u64, LockId)>);
 
 impl Backlog {
-    pub(super) fn push(&mut self, lane: Lane, lock: LockId) {
-        self.queues[lane as usize].push_back(lock);
+    pub(super) const fn new() -> Self {
+        let window = Window::new(Link::Sockets);
+        Self { window, outage_votes: None, holders: VecDeque::new(), busy_holders: 0 }
     }
 
-    /// Returns the next lock whose call may start. Holders come first, because their leases are
-    /// running out, and new acquires leave room for them.
-    pub(super) fn pop(&mut self) -> Option<LockId> {
-        let [holders, retries, acquires] = self.loads;
-        let loads = [holders, retries, holders + acquires];
+    /// Returns the next lock whose call may start, with a slot if it is an acquire. Holders go
+    /// first, because their leases are running out.
+    pub(super) fn pop(&mut self) -> Option<(LockId, Option<Slot>)> {
+        if self.is_full() {
+            return None;
+        }
 
-        let mut open = self.queues.iter_mut().zip(loads).filter(|(_, load)| *load < MAX_LOAD);
-        open.find_map(|(queue, _)| queue.pop_front())
+        let holder = self.holders.pop_front().map(|lock| (lock, None));
+        if holder.is_some() || !self.window.has_queue() {
+            return holder;
+        }
+        self.window.pop(clock::now()).map(|(lock, slot)| (lock, Some(slot)))
     }
 
-    /// Adds an acquire, behind the other waiters of its line if it has one.
-    pub(super) fn join(&mut self, line: Option<u64>, lock: LockId) {
-        if line.is_none_or(|line| self.last_asking(line).is_none()) {
-            self.push(Lane::Acquire, lock);
-        }
-        if let Some(line) = line {
-            self.lines.insert((line, lock));
-        }
+    /// Returns `true` while the holders alone keep the nodes busy.
+    pub(super) const fn is_full(&self) -> bool {
+        self.busy_holders >= MAX_HOLDERS
     }
 
-    pub(super) fn leave(&mut self, line: u64, lock: LockId) {
-        self.lines.remove(&(line, lock));
+    /// Returns `true` if enough requests are in flight to make larger batches worthwhile.
+    pub(super) const fn is_busy(&self) -> bool {
+        self.busy_holders + self.window.in_flight() as usize > 2
+    }
+}
 
-        // If the lock was among those that ask the nodes, the next waiter has moved up.
-        if let Some(last) = self.last_asking(line)
-            && lock < last
-        {
-            self.push(Lane::Acquire, last);
-        }
+impl Lines {
+    /// Adds a waiter. Returns `true` if it may contact the nodes.
+    pub(super) fn join(&mut self, line: u64, lock: LockId) -> bool {
+        let has_room = self.last_asking(line).is_none();
+        self.0.insert((line, lock));
+        has_room
+    }
+
+    /// Removes a waiter. Returns the one that may contact the nodes in its place.
+    pub(super) fn leave(&mut self, line: u64, lock: LockId) -> Option<LockId> {
+        self.0.remove(&(line, lock));
+        self.last_asking(line).filter(|last| lock < *last)
     }
 
     fn last_asking(&self, line: u64) -> Option<LockId> {
-        self.lines.range((line, 0)..=(line, LockId::MAX)).nth(MAX_ASKING - 1).map(|(_, lock)| *lock)
-    }
-
-    pub(super) const fn change_load(&mut self, old: (Lane, Load), new: (Lane, Load)) {
-        self.loads[old.0 as usize] -= old.1 as usize;
-        self.loads[new.0 as usize] += new.1 as usize;
-    }
-
-    /// Whether enough requests are pending to make larger batches worthwhile.
-    pub(super) fn is_busy(&self) -> bool {
-        self.loads.iter().sum::<usize>() > 2 * Load::Majority as usize
+        self.0.range((line, 0)..=(line, LockId::MAX)).nth(MAX_ASKING - 1).map(|(_, lock)| *lock)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use redlatch_core::Instant;
+    use redlatch_core::load::Lane;
+
     #[test]
     fn a_holder_does_not_wait_for_a_burst_of_acquires() {
-        let mut backlog = super::Backlog::default();
-        backlog.join(None, 2);
-        backlog.push(super::Lane::Holder, 1);
-        assert_eq!([(); 3].map(|()| backlog.pop()), [Some(1), Some(2), None]);
+        let mut backlog = super::Backlog::new();
+        backlog.window.push(Instant::ZERO, Lane::First, 0, Default::default(), 2);
+        backlog.holders.push_back(1);
+
+        let order = [(); 3].map(|()| backlog.pop().map(|(lock, _)| lock));
+        assert_eq!(order, [Some(1), Some(2), None]);
     }
 }

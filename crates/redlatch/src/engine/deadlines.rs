@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use redlatch_core::{Command, Instant, NodeId};
 
-use super::backlog::Load;
 use super::request::Requests;
 use crate::node::Node;
 
@@ -51,21 +50,11 @@ impl AnswerDeadlines {
         }
     }
 
-    /// Whether an answer is owed, and the nodes that owe none and still work are no majority.
-    pub(super) fn lacks_majority(&self, nodes: &[Arc<Node>]) -> bool {
-        let nodes = nodes.iter().zip(&self.due);
-        let missing = nodes.filter(|(it, due)| due.is_some() || it.is_silent() || it.is_down());
-        self.earliest().is_some() && 2 * missing.count() >= self.due.len()
-    }
-
-    /// Returns the load that this lock puts on the nodes. Silent nodes do not count, because a
-    /// silent minority delays no lock.
-    pub(super) fn load(&self, nodes: &[Arc<Node>]) -> Load {
-        let nodes = nodes.iter().zip(&self.due);
-        match nodes.filter(|(node, due)| due.is_some() && !node.is_silent()).count() {
-            0 => Load::None,
-            asked if 2 * asked < self.due.len() => Load::Minority,
-            _ => Load::Majority,
-        }
+    /// Returns `true` if at least half of the nodes owe a reply. Unresponsive nodes do not count,
+    /// so that an outage queues no renewal or release.
+    pub(super) fn is_load(&self, nodes: &[Arc<Node>]) -> bool {
+        let owing =
+            nodes.iter().zip(&self.due).filter(|(it, due)| due.is_some() && !it.is_silent());
+        2 * owing.count() >= self.due.len()
     }
 }

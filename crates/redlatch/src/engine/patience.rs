@@ -22,6 +22,11 @@ pub(super) enum Step {
 }
 
 impl Patience {
+    /// Returns the time until the call has to start.
+    pub(super) const fn time_left(&self, now: Instant) -> std::time::Duration {
+        self.start_by.saturating_duration_since(now)
+    }
+
     /// The patience of a lock that is not being acquired.
     pub(super) const ENDLESS: Self =
         Self { start_by: Instant::MAX, give_up_at: Instant::MAX, check_at: Instant::MAX };

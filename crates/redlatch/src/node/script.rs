@@ -8,9 +8,10 @@ use redlatch_core::Instant;
 use redlatch_core::settings::SCRIPT_RECHECK;
 use redlatch_core::wire::{ScriptCall, ScriptFailure, VERSIONS};
 
-use super::{Connection, Node, NodeError, NodeErrorKind, Socket};
+use super::{Connection, Node, NodeError, NodeErrorKind};
 use crate::clock;
 use crate::diagnostic::Problem;
+use crate::sync::lock;
 
 /// Runs the `EVALSHA` of a script, in whatever way the node allows.
 pub(crate) async fn run_script(
@@ -62,20 +63,20 @@ impl ScriptAttempt {
         }
     }
 
-    /// As [`failed`](Self::failed), for a command that was `sent` on a socket that keeps order.
+    /// As [`failed`](Self::failed), for a command that was `sent` on this connection.
     ///
     /// After a restart, all commands of a burst miss their script together. With a text for each,
     /// they would fill a narrow link with megabytes, and time out. So only the first carries the
     /// text, and the others repeat their hash behind it.
     pub(crate) fn failed_on(
         &mut self,
-        socket: &Socket,
+        connection: &Connection,
         sent: Instant,
         command: &redis::Cmd,
         error: NodeError,
     ) -> Result<(), NodeError> {
         let may_follow = self.is_usual() && !self.has_followed && error.text.contains("NOSCRIPT");
-        if may_follow && !socket.claim_text(sha1(&args(command)), sent) {
+        if may_follow && !connection.claim_source(sha1(&args(command)), sent) {
             self.has_followed = true;
             return Ok(());
         }
@@ -162,6 +163,20 @@ fn sha1<'a>(args: &[&'a [u8]]) -> &'a [u8] {
 }
 
 impl Connection {
+    /// Returns `true` if a command that was `sent` then and got `NOSCRIPT` has to carry the source
+    /// of its script. Otherwise another command has carried it since.
+    fn claim_source(&self, sha1: &[u8], sent: Instant) -> bool {
+        // Behind a cluster or a proxy, that other command may have gone to another server.
+        let Some(sources) = &self.sources else { return true };
+
+        let mut sources = lock(sources);
+        let is_needed = sources.get(sha1).is_none_or(|claimed| *claimed <= sent);
+        if is_needed {
+            sources.insert(sha1.to_vec(), clock::now());
+        }
+        is_needed
+    }
+
     /// Fails if the server runs no version of our scripts for this user. Writes nothing.
     pub(crate) async fn check_scripts(&self) -> Result<(), NodeError> {
         let sha1 = redlatch_core::wire::EXTEND.sha1;

@@ -39,11 +39,6 @@ impl Node {
         self.silent_at.load(Ordering::Relaxed) > self.answered_at.load(Ordering::Relaxed)
     }
 
-    /// Whether the node has not answered since an attempt to connect has failed.
-    pub(crate) fn is_down(&self) -> bool {
-        self.failed_at.load(Ordering::Relaxed) > self.answered_at.load(Ordering::Relaxed)
-    }
-
     /// Whether nothing has lately shown if the connection works.
     pub(crate) fn is_idle(&self, now: Instant) -> bool {
         let is_old = |at: &AtomicU64| elapsed(at, now) >= MIN_IDLE;
@@ -92,7 +87,6 @@ impl Node {
         let was_silent = self.is_silent();
         if !was_silent {
             trace::silent(&self.name);
-            self.silent_since.store(clock::now().as_nanos(), Ordering::Relaxed);
         }
         let is_first = !was_silent
             || self.replaced_at.load(Ordering::Relaxed) > self.silent_at.load(Ordering::Relaxed);
@@ -233,24 +227,6 @@ impl Node {
 
 fn elapsed(since: &AtomicU64, now: Instant) -> Duration {
     now.saturating_duration_since(Instant::from_nanos(since.load(Ordering::Relaxed)))
-}
-
-/// Whether so many nodes have missed a deadline `within` this time that the others are no majority.
-pub(crate) fn is_majority_late(nodes: &[Arc<Node>], within: Duration) -> bool {
-    let now = clock::now();
-    let is_late = |it: &Node| it.is_silent() || elapsed(&it.silent_at, now) <= within;
-    2 * nodes.iter().filter(|it| is_late(it) || it.is_down()).count() >= nodes.len()
-}
-
-/// Returns since when so many nodes are silent that the others are no majority, if that is so.
-pub(crate) fn majority_silent_since(nodes: &[Arc<Node>]) -> Option<Instant> {
-    let silent = nodes.iter().filter(|node| node.is_silent());
-    let mut times: Vec<_> = silent.map(|node| node.silent_since.load(Ordering::Relaxed)).collect();
-    times.sort_unstable();
-
-    // Nodes that are down leave fewer to fall silent. Alone, they delay no call.
-    let down = nodes.iter().filter(|node| node.is_down() && !node.is_silent()).count();
-    times.get((nodes.len().div_ceil(2) - 1).saturating_sub(down)).copied().map(Instant::from_nanos)
 }
 
 /// Whether new connections give a majority to a call that started at `begun` and lacked one.

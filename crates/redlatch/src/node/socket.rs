@@ -15,8 +15,7 @@ use std::task::{Context, Poll, ready};
 use futures_util::future::BoxFuture;
 use redis::aio::{ConnectionLike, MultiplexedConnection};
 use redis::{RedisConnectionInfo, RedisResult, Value};
-use redlatch_core::{CommandId, Instant};
-use rustc_hash::FxHashMap;
+use redlatch_core::CommandId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
@@ -25,7 +24,6 @@ use super::batch::{Batcher, Parts};
 use super::error::NodeError;
 use super::resp::{self, Rest, frame_len, unexpected};
 use super::{Inbox, LockId, Message, Progress};
-use crate::clock;
 use crate::stream::Stream;
 use crate::sync::lock;
 use crate::transport::Messages;
@@ -116,8 +114,6 @@ struct Queue {
     /// How many commands wait for an answer, also in batches.
     in_flight: usize,
     batcher: Batcher,
-    /// When the text of a missing script was last queued, by its hash.
-    texts: FxHashMap<Vec<u8>, Instant>,
     is_broken: bool,
 }
 
@@ -210,17 +206,6 @@ impl Socket {
             queue.waiting.push_back(recipient);
         }
         is_first
-    }
-
-    /// Returns whether a command that was `sent` then, and has missed its script, has to queue the
-    /// script's text now. If not, another command has done so since.
-    pub(super) fn claim_text(&self, sha1: &[u8], sent: Instant) -> bool {
-        let texts = &mut lock(&self.0.shared.queue).texts;
-        let is_needed = texts.get(sha1).is_none_or(|queued| *queued <= sent);
-        if is_needed {
-            texts.insert(sha1.to_vec(), clock::now());
-        }
-        is_needed
     }
 
     /// Returns a key of the next commands that are enough for a batch. The channel closes with the

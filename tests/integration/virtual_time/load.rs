@@ -1,0 +1,147 @@
+//! The load map for the native client, on connections from a connector.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use redis::aio::ConnectionLike;
+use redis::{Cmd, Pipeline, RedisError, RedisFuture, RedisResult, Value};
+use redlatch::{Options, Redlatch, clock_faults};
+use redlatch_node::{Node, no_listener};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::load_map::{self, CALL_TTL, Caller, DEADLINE, HOLDER_TTL, Network, Outcome, Plan};
+use crate::network::{arguments, convert};
+use crate::seed::first_seed;
+
+#[test]
+fn the_client_passes_the_load_map() {
+    load_map::check(first_seed(), |plan| {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime.enable_all().start_paused(true).build().expect("a runtime").block_on(run(plan))
+    });
+}
+
+async fn run(Plan { network, calls, wait, end }: Plan) -> Vec<Outcome> {
+    clock_faults::follow_tokio();
+    let start = Instant::now();
+    let redlatch = client(start, network);
+
+    let mut tasks = Vec::new();
+    for (number, (at, caller)) in calls.into_iter().enumerate() {
+        if Instant::now() < start + at {
+            sleep_until(start + at).await;
+        }
+
+        let redlatch = redlatch.clone();
+        let options = match caller {
+            Caller::Patient | Caller::Impatient => Options::new(CALL_TTL).wait(wait),
+            Caller::NotWaiting => Options::new(CALL_TTL).wait(Duration::ZERO),
+            Caller::Holder => Options::new(HOLDER_TTL),
+        };
+        tasks.push(tokio::spawn(async move {
+            let mut granted_at = None;
+            let call = redlatch.using(format!("order:{number}"), options, async |_| {
+                granted_at = Some(start.elapsed());
+                if caller == Caller::Holder {
+                    sleep_until(start + end).await;
+                }
+            });
+
+            let is_ok = match caller {
+                Caller::Impatient => {
+                    drop(timeout(DEADLINE, call).await);
+                    granted_at.is_some()
+                }
+                Caller::Patient | Caller::NotWaiting | Caller::Holder => call.await.is_ok(),
+            };
+            Outcome { decided_at: granted_at.unwrap_or_else(|| start.elapsed()), is_ok }
+        }));
+    }
+
+    let mut outcomes = Vec::new();
+    for task in tasks {
+        outcomes.push(task.await.expect("no call panics"));
+    }
+    outcomes
+}
+
+fn client(start: Instant, network: Network) -> Redlatch {
+    let count = network.nodes();
+    let network = Arc::new(Mutex::new(network));
+
+    let mut builder = Redlatch::builder().runtime(Handle::current()).accept_other_nodes();
+    for index in 0..count {
+        let node = Arc::new(Mutex::new(Node::new(index as u64 + 1)));
+        let link = Connection { network: network.clone(), node, index, start, opened_at: start };
+        let connect = move || {
+            std::future::ready(Ok(Connection { opened_at: Instant::now(), ..link.clone() }))
+        };
+        builder = builder.connector(format!("node {index}"), connect);
+    }
+    builder.build().expect("a client")
+}
+
+#[derive(Clone)]
+struct Connection {
+    network: Arc<Mutex<Network>>,
+    node: Arc<Mutex<Node>>,
+    index: usize,
+    start: Instant,
+    opened_at: Instant,
+}
+
+impl Connection {
+    /// Runs the command immediately. The link keeps their order, and no other client can tell.
+    fn send(&self, command: &Cmd) -> (Instant, RedisResult<Value>) {
+        let args = arguments(command);
+        let opened_at = Some(self.opened_at - self.start);
+        let mut network = self.network.lock().expect("no panic");
+        let transit = network.send(self.start.elapsed(), self.index, opened_at, &args);
+
+        let reply = match transit.error {
+            Some(load_map::REFUSED) => Err(io::Error::from(io::ErrorKind::BrokenPipe).into()),
+            Some(error) => Err(error_reply(error)),
+            None => {
+                let now = transit.runs_at.as_millis() as u64;
+                let mut node = self.node.lock().expect("no panic");
+                let reply = node.execute(now, &args, &mut no_listener);
+                if let redlatch_node::Value::Error(text) = &reply {
+                    Err(error_reply(text))
+                } else {
+                    Ok(convert(reply))
+                }
+            }
+        };
+        (self.start + transit.replies_at, reply)
+    }
+}
+
+fn error_reply(text: &str) -> RedisError {
+    let (code, detail) = text.split_once(' ').unwrap_or((text, ""));
+    redis::make_extension_error(code.to_owned(), Some(detail.to_owned()))
+}
+
+impl ConnectionLike for Connection {
+    fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
+        let (replies_at, reply) = self.send(command);
+        Box::pin(async move {
+            sleep_until(replies_at).await;
+            reply
+        })
+    }
+
+    fn req_packed_commands<'a>(
+        &'a mut self,
+        _: &'a Pipeline,
+        _: usize,
+        _: usize,
+    ) -> RedisFuture<'a, Vec<Value>> {
+        unreachable!("the client sends no pipelines")
+    }
+
+    fn get_db(&self) -> i64 {
+        0
+    }
+}
