@@ -149,6 +149,7 @@ SLOW_STAGES = {
     "test-failovers": "each failover of each topology, with each client",
     "test-all-releases": "clients of all releases side by side",
     "test-seeds": "the simulated tests with the seeds of this night",
+    "test-load-map": "each cell of the load map, with each client",
     "simulate-more": "a million seeds, larger models and more properties",
     "simulate-more-npm": "the npm package with 100,000 seeds, and the faults of an earlier one",
     "test-more-faults": "all drivers in all scenarios, and in random plans",

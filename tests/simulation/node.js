@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { at, note, random, wallClock, world } from "./world.js";
 
 const module = readFileSync(new URL("../../target/wasm/model.wasm", import.meta.url));
-const model = new WebAssembly.Instance(new WebAssembly.Module(module)).exports;
+export const model = new WebAssembly.Instance(new WebAssembly.Module(module)).exports;
 
 export function createNodes(plan) {
     model.reset();
@@ -35,12 +35,12 @@ class Node {
      * Returns the reply, or an object with an `error`. With `scripts`, the node has only the
      * scripts whose hashes are in this set, and adds those that it gets.
      */
-    execute(args, scripts) {
+    execute(args, scripts, time = world.now) {
         if (args[0] === "EVAL") scripts?.add(createHash("sha1").update(args[1]).digest("hex"));
         if (args[0] === "EVALSHA" && scripts?.has(args[1]) === false) return { error: "NOSCRIPT No matching script." };
         const text = `${[...this.#channels.keys()]}\0${args.join("\0")}`;
         bytes(text.length).latin1Write(text);
-        const [reply, ...notified] = JSON.parse(bytes(model.execute(this.index, wallClock())).latin1Slice());
+        const [reply, ...notified] = JSON.parse(bytes(model.execute(this.index, wallClock(time))).latin1Slice());
         note(() => `n${this.index} ${args.map((arg) => arg.replace(/^(.{6}).{20,}(.{12})$/s, "$1…$2")).join(" ")} → ${JSON.stringify(reply)}`);
         const token = args[3 + Number(args[2])];
         if (reply?.length === 1) this.#followedTokens.add(token);
@@ -123,7 +123,8 @@ class Node {
     }
 }
 
-function bytes(length) {
+/** Returns the module's buffer, with this length. */
+export function bytes(length) {
     // This may grow the memory.
     const start = model.buffer(length);
     return Buffer.from(model.memory.buffer, start, length);

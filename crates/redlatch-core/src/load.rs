@@ -18,14 +18,12 @@
 //! `quorum/window.ts`.
 
 mod policy;
-mod size;
 #[cfg(feature = "alloc")]
 mod window;
 
 use core::time::Duration;
 
 pub use self::policy::{FRESH, Lane, Link, Next, Policy, Sample, max_overtaken};
-pub use self::size::WindowSize;
 #[cfg(feature = "alloc")]
 pub use self::window::{Slot, Ticket, Window};
 use crate::inspection::WRONG_TYPE;

@@ -27,12 +27,12 @@ macro_rules! enums {
 /// The source of `constants.ts`. Bundles drop the constants that they do not use.
 pub(crate) fn source() -> String {
     let listed = constants! {
-        module: FREE SCRIPT_FAILED SCRIPT_MISSING SLOTS_MODULUS UNDECIDED;
+        module: FREE SCRIPT_FAILED SCRIPT_MISSING UNDECIDED;
         names: ANY_TEXT ANY_TOKEN CLIENT_KEY DONE_MARK NOTIFY_CHANNEL PERMIT_COUNT PERMIT_SEPARATOR
             QUEUE READER_DIGIT READERS_MARK REVOKED_MARK RUN_SEPARATOR SETTINGS_KEY TOKEN_DIGITS;
         settings: ABOVE_GUARD ASK_TIMEOUT LATE_TIMER MAX_COMPUTATION MAX_HOLD MAX_REQUESTS
             REPLICA_PAUSE SCRIPT_RECHECK WAIT;
-        load: ASSUMED_TRIP MAX_ADMISSION MAX_BACKLOG MAX_BODY_KIB MAX_FULL_REQUESTS MAX_INVOCATIONS
+        load: ASSUMED_TRIP FRESH MAX_ADMISSION MAX_BACKLOG MAX_BODY_KIB MAX_FULL_REQUESTS MAX_INVOCATIONS
             MAX_OPEN_REQUESTS MAX_PIPELINE MAX_PIPELINE_KIB NO_PIPELINE_STATUSES OVERLOADED
             PIPELINE_PAUSE SWEEP_INTERVAL WAITING_TRIPS;
         inspection: FOREIGN_HOLDER FOREIGN_TEXT LATE_TEXT QUARANTINE_TEXT RECORD_HOLDER RECORD_TEXT
@@ -67,7 +67,9 @@ pub(crate) fn source() -> String {
         ("BATCH_KINDS", batch::KINDS.literal()),
     ];
     let enums = enums! {
+        load::Lane: First Retry;
         load::Link: Sockets Pipelines Requests;
+        load::SlotUse: InFlight Replied Idle;
         inspection::Content: Free Reserved Lock Done Readers Revoked Foreign Record;
         recipes::Failure: Contended Outage Suspended Denied Invalid;
         mark::MarkEnd: Stored Lost Unconfirmed;

@@ -12,6 +12,3 @@ pub(super) const UNDECIDED: i32 = -2;
 pub(super) const SCRIPT_FAILED: i32 = -1;
 /// The node lacks the script, and the user may not send it.
 pub(super) const SCRIPT_MISSING: i32 = -2;
-
-/// More than the slots of any window.
-pub(super) const SLOTS_MODULUS: u32 = 1_024;

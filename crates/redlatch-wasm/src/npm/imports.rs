@@ -42,5 +42,8 @@ extern "C" {
     #[wasm_bindgen(method, js_name = wakeAfter)]
     pub fn wake_after(this: &Loop, ms: f64);
     #[wasm_bindgen(method, js_name = afterInput)]
-    pub fn after_input(this: &Loop, is_quiet: bool, is_over: bool);
+    pub fn after_input(this: &Loop, is_quiet: bool, is_over: bool, slot_use: u32);
+    /// Reports a reply that has missed this node timeout.
+    #[wasm_bindgen(method, js_name = lateReply)]
+    pub fn late_reply(this: &Loop, node_timeout: f64);
 }

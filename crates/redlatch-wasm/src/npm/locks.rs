@@ -129,6 +129,11 @@ impl Core {
 
         let mut items = [Value::Nil; MAX_ITEMS];
         let response = driver.answer(&command, &value(answer, &mut items), || JsValue::UNDEFINED);
+
+        let node_timeout = driver.session().config().node_timeout();
+        if self.0.clock.latest() >= command.id.sent().saturating_add(node_timeout) {
+            driver.host.this.late_reply(millis(node_timeout));
+        }
         Answer::of(&response) as u32
     }
 

@@ -1,7 +1,7 @@
 //! The driver as the TypeScript of the npm package sees it: a client with numbered locks, which
 //! calls back an object for each. All times are in milliseconds.
 //!
-//! The methods of [`host::Core`] are in [`locks`], [`nodes`] and [`recipes`].
+//! The methods of [`host::Core`] are in [`locks`], [`nodes`], [`recipes`] and [`window`].
 
 mod constants;
 mod events;
@@ -14,6 +14,7 @@ mod problem;
 mod recipes;
 mod settings;
 mod values;
+mod window;
 
 #[global_allocator]
 #[cfg(target_arch = "wasm32")]

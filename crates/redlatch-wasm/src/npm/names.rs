@@ -168,3 +168,37 @@ pub enum Shape {
     /// The text `OK`.
     Ok,
 }
+
+/// An event of a window, for its [`Policy`](redlatch_core::load::Policy).
+#[wasm_bindgen]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WindowInput {
+    /// A majority has replied to an attempt.
+    Reply,
+    /// The same, while first attempts are queued.
+    LimitedReply,
+    /// An attempt has met an outage.
+    Failure,
+    /// A reply has missed its node timeout.
+    LateReply,
+    /// A caller has cancelled its acquire.
+    Abandoned,
+    /// The queue is empty.
+    Drained,
+    /// A call has found no slot in use.
+    Idle,
+}
+
+/// The queued call that gets a slot, as [`Next`](redlatch_core::load::Next).
+#[wasm_bindgen]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pick {
+    /// No slot is free.
+    Nothing,
+    /// The oldest first attempt.
+    OldestFirst,
+    /// The oldest retry.
+    OldestRetry,
+    /// The newest first attempt.
+    Newest,
+}

@@ -3,17 +3,17 @@
 use core::time::Duration;
 
 use redlatch_core::lists::{self, Comparison, Registration};
-use redlatch_core::load::{self, WindowSize};
+use redlatch_core::load;
 use redlatch_core::recipes::Failure;
 use redlatch_core::wire::{Diagnosis, Dialect, KeyState, LISTS, ScriptCall, ScriptFailure};
 use redlatch_core::{Agreement, MAX_NODES, NodeId, NodeList};
 use wasm_bindgen::prelude::*;
 
-use super::constants::{FREE, SCRIPT_FAILED, SCRIPT_MISSING, SLOTS_MODULUS, UNDECIDED};
+use super::constants::{FREE, SCRIPT_FAILED, SCRIPT_MISSING, UNDECIDED};
 use super::host::Core;
 use super::imports::Output;
 use super::problem::Invalid;
-use super::values::{bit, duration, link_of, or_negative, texts, write};
+use super::values::{bit, duration, or_negative, texts, write};
 use crate::driver::{Question, Target};
 
 #[wasm_bindgen]
@@ -66,19 +66,6 @@ impl Core {
     /// As [`load::is_outage`].
     pub fn is_outage(&self, errors: &[u8]) -> bool {
         load::is_outage(&texts(errors))
-    }
-
-    /// As [`WindowSize::after`]; `took` is negative after an outage. A size is one number, which
-    /// has the slots below [`SLOTS_MODULUS`]. A new window follows from the size 0.
-    pub fn window_size(&self, link: u32, size: f64, took: f64, timeout: f64, waits: bool) -> f64 {
-        let (link, size, modulus) = (link_of(link), size as u64, u64::from(SLOTS_MODULUS));
-        let old =
-            WindowSize { slots: (size % modulus) as u32, base_micros: (size / modulus) as u32 };
-        let WindowSize { slots, base_micros } = match size {
-            0 => WindowSize::new(link),
-            _ => old.after(link, (took >= 0.0).then(|| duration(took)), duration(timeout), waits),
-        };
-        (u64::from(base_micros) * modulus + u64::from(slots)) as f64
     }
 
     /// Passes JavaScript the command that asks a node who holds a lock. Returns a `Problem`.

@@ -1,5 +1,7 @@
 //! The model of a node, for `../node.js`. Commands and replies pass through one buffer as text.
 
+mod load;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
@@ -38,7 +40,7 @@ extern "C" fn execute(node: u32, now_ms: f64) -> usize {
     let input = BUFFER.take();
     let parts: Vec<_> = input.split(|byte| *byte == 0).collect();
     let Some((channels, args)) = parts.split_first() else { return 0 };
-    let mut output = Vec::new();
+    let mut values = Vec::new();
     let reply = NODES.with_borrow_mut(|nodes| {
         let node = nodes.entry(node).or_insert_with(|| Node::new(u64::from(node) + 1));
         node.execute(now_ms as u64, args, &mut |nonce| {
@@ -46,13 +48,19 @@ extern "C" fn execute(node: u32, now_ms: f64) -> usize {
             if !channels.windows(16).any(|client| digits.starts_with(client)) {
                 return Notified::NoListener;
             }
-            output.push(Value::Bytes(digits[..32].into()));
+            values.push(Value::Bytes(digits[..32].into()));
             Notified::Delivered
         })
     });
-    output.insert(0, reply);
-    BUFFER.set(json(&Value::Array(output)).into_bytes());
-    BUFFER.with_borrow(Vec::len)
+    values.insert(0, reply);
+    output(json(&Value::Array(values)))
+}
+
+/// Puts JSON into the buffer, and returns its length.
+fn output(json: String) -> usize {
+    let len = json.len();
+    BUFFER.set(json.into_bytes());
+    len
 }
 
 /// The texts are ASCII, for which a string literal of Rust is also one of JSON.

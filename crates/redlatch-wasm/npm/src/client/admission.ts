@@ -7,7 +7,7 @@
 // Time spent waiting for a slot counts against the call's `wait` only while too few nodes answer.
 // `outage` is that time, in ms.
 import { ignore } from "../base/abort.js";
-import { OVERLOADED, Setting, WAIT } from "../base/constants.js";
+import { Lane, OVERLOADED, Setting, WAIT } from "../base/constants.js";
 import { OverloadedError, type Vote, quoted } from "../base/error.js";
 import type { Signal } from "../base/node.js";
 import { hasIsolatedRequests } from "../base/runtime.js";
@@ -32,7 +32,7 @@ export async function admit(call: Call): Promise<Hold> {
     let admission = await ticket.takeSlot();
     if (!ticket.tryPassLine(admission)) {
         // A call in the line sends nothing, so it must not keep a slot from calls for other locks.
-        admission.window?.leave();
+        admission.slot?.window.leave(admission.slot);
 
         const isFirst = await ticket.waitInLine(admission.outage);
         ticket.endWaitInLine(isFirst);
@@ -84,15 +84,15 @@ class Ticket {
 
     takeSlot(): Admission | Promise<Admission> {
         const { context, extras } = this.#call;
-        const windows = extras.isRetry ? context.retryWindow : context.firstWindow;
+        const lane = extras.isRetry ? Lane.Retry : Lane.First;
         const maxOutage = extras.maxOutage ?? this.#maxOutage();
-        return windows.current.enter(maxOutage, extras.beginBy, this.#signal);
+        return context.windows.current.enter(lane, this.#lineKey, maxOutage, extras.beginBy, this.#signal);
     }
 
     /** Returns `false` if the call has to wait behind another one. */
-    tryPassLine({ window }: Admission): boolean {
+    tryPassLine({ slot }: Admission): boolean {
         const usesLine = this.since !== undefined && !skipsLine(this.#call);
-        if (!usesLine || !window) return true;
+        if (!usesLine || !slot) return true;
 
         this.#isFirst = this.#call.context.lines.tryEnter(this.#lineKey);
         return this.#isFirst;
@@ -114,7 +114,9 @@ class Ticket {
 
     /** Takes a slot after the wait in the line, without waiting behind new calls. */
     retakeSlot(): Admission | Promise<Admission> {
-        return this.#call.context.retryWindow.current.enter(
+        return this.#call.context.windows.current.enter(
+            Lane.Retry,
+            this.#lineKey,
             this.#remainingWait,
             undefined,
             this.#signal,
@@ -122,10 +124,10 @@ class Ticket {
     }
 
     /** Leaves the rest of the wait to the module. Returns `undefined` if the call got no slot. */
-    beginAttempts({ window, outage }: Admission): Attempts | undefined {
+    beginAttempts({ slot, outage }: Admission): Attempts | undefined {
         const { context, settings } = this.#call;
         settings[Setting.Wait] = Math.max(this.#remainingWait - outage, 0);
-        return window && new Attempts(context, window, this.#maxOutage() - outage);
+        return slot && new Attempts(context, slot, this.#maxOutage() - outage);
     }
 
     leaveLine(): void {

@@ -116,7 +116,7 @@ export class Acquisition implements Waiter {
                 this.hold.registerList();
                 return this.#noteContention();
             case EventKind.Cancelled:
-                attempts.end();
+                attempts.cancel();
                 // Rejects only after the releases: the caller may exit, or ask for the lock again.
                 this.#afterCleanup = () =>
                     this.#stopListening().reject(this.#call.options.signal?.reason);
@@ -124,7 +124,11 @@ export class Acquisition implements Waiter {
         }
 
         const error = this.#errorOf(kind, votes, time);
-        if (error) this.#fail(error);
+        if (!error) return;
+
+        // An attempt that was cut short measures nothing.
+        if (kind !== EventKind.FailedDeadline) this.#noteVerdict(votes);
+        this.#fail(error);
     }
 
     /** Rejects an acquire that has failed, and leaves its releases to the background. */
@@ -189,7 +193,6 @@ export class Acquisition implements Waiter {
     /** Rejects the acquire: at once, or after its releases if the caller needs that. */
     #fail(error: AcquireError): void {
         const { context, lifetime } = this.hold;
-        this.#noteVerdict(error.votes);
         this.attempts.end();
         this.#afterCleanup = () => this.#stopListening().reject(error);
 

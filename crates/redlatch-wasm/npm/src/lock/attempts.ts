@@ -3,15 +3,17 @@
 // A *window* bounds the attempts that a client has under way. An attempt takes one of its *slots*,
 // and gives it back with its result. The wasm module knows nothing of that: it starts a retry when
 // its timer fires, so this class delays the timer until a slot is free.
+import { Lane, SlotUse } from "../base/constants.js";
 import type { Vote } from "../base/error.js";
 import type { Context } from "../quorum/context.js";
-import type { Admission, Window } from "../quorum/window.js";
+import type { Admission, Slot, Window } from "../quorum/window.js";
 
 export class Attempts {
     readonly #context: Context;
     readonly #giveUpAt: number;
-    /** The window in which the acquire has a slot. */
-    #window: Window | undefined;
+    /** The window of the latest slot. */
+    #window: Window;
+    #slot: Slot | undefined;
     /** Set while an attempt is under way. */
     #begunAt: number | undefined;
     #nodeTimeout = 0;
@@ -20,9 +22,10 @@ export class Attempts {
     #isOver = false;
 
     /** Takes over the slot for the first attempt. */
-    constructor(context: Context, window: Window, wait: number) {
+    constructor(context: Context, slot: Slot, wait: number) {
         this.#context = context;
-        this.#window = window;
+        this.#window = slot.window;
+        this.#slot = slot;
         this.#giveUpAt = context.clock.performance() + wait;
     }
 
@@ -38,19 +41,34 @@ export class Attempts {
 
     /** Ends an attempt. It has `outageVotes` if too few nodes answered. */
     noteVerdict(outageVotes?: readonly Vote[]): void {
-        if (this.#begunAt !== undefined) {
-            this.#window?.noteVerdict(this.#begunAt, this.#nodeTimeout, outageVotes);
+        if (this.#slot && this.#begunAt !== undefined) {
+            this.#window.noteVerdict(this.#slot, this.#begunAt, this.#nodeTimeout, outageVotes);
         }
 
         this.#begunAt = undefined;
         this.#freeSlot();
     }
 
-    /** Ends the acquire. */
+    /** Frees the slot of an attempt without a verdict, unless it still needs the slot. */
+    settle(use: SlotUse): void {
+        if (use === SlotUse.InFlight || this.#begunAt === undefined) return;
+        if (use === SlotUse.Replied && this.#slot) {
+            this.#window.noteVerdict(this.#slot, this.#begunAt, this.#nodeTimeout);
+        }
+        this.#freeSlot();
+    }
+
+    /** Ends the acquire, because its caller has cancelled it. */
+    cancel(): void {
+        this.#window.noteAbandoned();
+        this.end();
+    }
+
+    /** Ends the acquire. An attempt that is cut short keeps its slot until it is settled. */
     end(): void {
         this.#isOver = true;
         this.#wakeWithoutSlot();
-        this.#freeSlot();
+        if (this.#begunAt === undefined) this.#freeSlot();
     }
 
     /**
@@ -61,21 +79,22 @@ export class Attempts {
         const needsNoSlot = this.#isOver || this.#begunAt !== undefined;
         if (needsNoSlot) return wake();
 
-        const proceed = ({ window }: Admission): void => {
+        const proceed = ({ slot }: Admission): void => {
             // The timer may have been delivered or replaced during the wait.
             const isStale = this.#delayedWake !== wake;
-            if (isStale) return window?.leave();
+            if (isStale) return slot?.window.leave(slot);
 
             this.#delayedWake = undefined;
-            this.#window = window;
+            this.#window = slot?.window ?? this.#window;
+            this.#slot = slot;
             wake();
 
-            const isSlotUnused = this.#isOver || this.#begunAt === undefined;
+            const isSlotUnused = this.#begunAt === undefined;
             if (isSlotUnused) this.#freeSlot();
         };
 
         this.#delayedWake = wake;
-        const admission = this.#context.retryWindow.current.enter(Infinity, this.#giveUpAt);
+        const admission = this.#context.windows.current.enter(Lane.Retry, "", Infinity, this.#giveUpAt);
         if (admission instanceof Promise) void admission.then(proceed);
         else proceed(admission);
     }
@@ -87,7 +106,8 @@ export class Attempts {
     }
 
     #freeSlot(): void {
-        this.#window?.leave();
-        this.#window = undefined;
+        const slot = this.#slot;
+        this.#slot = undefined;
+        slot?.window.leave(slot);
     }
 }

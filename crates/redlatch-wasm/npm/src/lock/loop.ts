@@ -2,7 +2,7 @@
 // and this passes each decision to the part that carries it out: the `Acquisition` until the lock
 // is granted, and the `Hold` from then on.
 import { keepProcess } from "../base/clock.js";
-import { type Answer, EventKind, Input, Op } from "../base/constants.js";
+import { type Answer, EventKind, Input, Op, type SlotUse } from "../base/constants.js";
 import type { NodeError, Vote } from "../base/error.js";
 import { throwIfProblem } from "../base/problem.js";
 import { decode, encodeAll } from "../base/text.js";
@@ -70,6 +70,10 @@ export class LockLoop implements Output {
         warnOfOtherList(this.hold.context, count, common);
     }
 
+    lateReply(nodeTimeout: number): void {
+        this.hold.context.windows.current.noteLateReply(nodeTimeout);
+    }
+
     /** Replaces the lock's timer. A busy client may delay the timer of an acquire. */
     wakeAfter(ms: number): void {
         const { context, lifetime } = this.hold;
@@ -83,9 +87,10 @@ export class LockLoop implements Output {
     }
 
     /** Runs after all commands and events of an input. `isQuiet` if no node owes an answer. */
-    afterInput(isQuiet: boolean, isOver: boolean): void {
+    afterInput(isQuiet: boolean, isOver: boolean, slotUse: SlotUse): void {
         const { hold } = this;
         hold.sender.round = undefined;
+        this.acquisition?.attempts.settle(slotUse);
 
         if (isQuiet || isOver) {
             this.acquisition?.endCleanup();

@@ -35,6 +35,8 @@ export class ScriptCalls {
      * too, and the second try of a release could come after the application's QUIT.
      */
     #loaded: Set<string> | undefined;
+    /** For each script, the value of `retries` when its source was last sent after `NOSCRIPT`. */
+    readonly #sources = new Map<string, number>();
     /** When to ask whether the node has got the current scripts, if it lacks them. */
     #recheckAt = 0;
 
@@ -58,6 +60,7 @@ export class ScriptCalls {
 
         const sha1 = args[1] as string;
         const call = retry ?? this.#firstCall(sha1);
+        const retriesBefore = this.retries;
         const sent = args.slice();
         if (call !== BY_HASH) sent.splice(0, 2, ...this.#head(call, sha1));
 
@@ -79,11 +82,24 @@ export class ScriptCalls {
                 }
 
                 this.retries += 1;
-                const again = this.run(args, options, isWanted, next);
+                const isFirstMiss = retry === undefined && call === BY_HASH && /NOSCRIPT/.test(message);
+                const follows = isFirstMiss && !this.#claimSource(sha1, retriesBefore);
+                const again = this.run(args, options, isWanted, follows ? BY_HASH : next);
                 // A server can restart with its data and without its scripts, after a release.
                 return mayHaveRun && options.isRelease ? afterRelease(again) : again;
             },
         );
+    }
+
+    /**
+     * Returns `true` if a command that got `NOSCRIPT` has to carry its script's source. Otherwise
+     * a later command has carried it. After a restart, all commands in flight get `NOSCRIPT`, and
+     * with a source in each, they would fill a narrow link for seconds.
+     */
+    #claimSource(sha1: string, retriesBefore: number): boolean {
+        if (this.#node.isOrdered && (this.#sources.get(sha1) ?? 0) > retriesBefore) return false;
+        this.#sources.set(sha1, this.retries);
+        return true;
     }
 
     /** A node of the application may throw, or answer without a promise. */
@@ -107,7 +123,12 @@ export class ScriptCalls {
 
     #firstCall(sha1: string): number {
         const call = this.#remembered;
-        if (call === BY_HASH) return this.#loaded?.has(sha1) === false ? BY_TEXT : call;
+        if (call === BY_HASH) {
+            if (this.#loaded?.has(sha1) !== false) return call;
+            // Later commands run after this one, so they need not wait for its reply.
+            if (this.#node.isOrdered) this.#loaded.add(sha1);
+            return BY_TEXT;
+        }
 
         if (this.#core.script_is_released(call) && performance.now() >= this.#recheckAt) {
             this.#recheck();

@@ -3,13 +3,13 @@ import { type TimeSource, systemTime } from "../base/clock.js";
 import { Link } from "../base/constants.js";
 import type { Node } from "../base/node.js";
 import type { ClientOptions } from "../base/options.js";
-import { PerInvocation, type Platform, hasIsolatedRequests } from "../base/runtime.js";
+import { type Platform, hasIsolatedRequests } from "../base/runtime.js";
 import { encodeAll } from "../base/text.js";
 import { type Core, createCore } from "../base/wasm.js";
 import { type Peer, peerOf } from "../peers/peer.js";
 import { Lines } from "./line.js";
 import { Notifications } from "./notify.js";
-import { Window } from "./window.js";
+import { Windows } from "./windows.js";
 
 /** The state that all locks of a client share. @internal */
 export interface Context {
@@ -41,9 +41,7 @@ export interface Context {
     readonly nodes: readonly Peer[];
     readonly isHttp: boolean;
     readonly link: Link;
-    /** The windows for first attempts, and for retries. */
-    readonly firstWindow: PerInvocation<Window>;
-    readonly retryWindow: PerInvocation<Window>;
+    readonly windows: Windows;
     readonly keyPrefix: string;
     /** The client's id, which is the prefix of all its tokens. */
     readonly id: Uint8Array;
@@ -70,7 +68,6 @@ export function createContext(
     const sharesRequests = nodes.every((node) => !node.isHttp || node.sharesRequests);
     const ofHttp = sharesRequests ? Link.Pipelines : Link.Requests;
     const link = isHttp ? ofHttp : Link.Sockets;
-    const newWindow = (): Window => new Window(clock, core, link);
 
     return {
         core,
@@ -92,8 +89,7 @@ export function createContext(
         nodes: nodes.map((node, index) => peerOf(core, node, names[index] as string)),
         isHttp,
         link,
-        firstWindow: new PerInvocation(newWindow),
-        retryWindow: new PerInvocation(newWindow),
+        windows: new Windows(clock, core, link),
         keyPrefix,
         id,
     };

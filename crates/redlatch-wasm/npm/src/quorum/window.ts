@@ -1,23 +1,44 @@
-// Bounds the attempts that a client has under way. `load.rs` of the core has the rules.
+// The slots of a client, and the calls that are queued for them. The module's `Policy` makes the
+// decisions: `load.rs` of the core has the rules, and `load/window.rs` is this file's twin.
 import { onAbort } from "../base/abort.js";
 import { type TimeSource, type Timer, wakeAfter } from "../base/clock.js";
-import { type Link, MAX_ADMISSION, SLOTS_MODULUS, SWEEP_INTERVAL } from "../base/constants.js";
+import {
+    FRESH,
+    Lane,
+    type Link,
+    MAX_ADMISSION,
+    Pick,
+    SWEEP_INTERVAL,
+    WindowInput,
+} from "../base/constants.js";
 import type { Vote } from "../base/error.js";
 import type { Signal } from "../base/node.js";
 import type { Core } from "../base/wasm.js";
 
+/** The permission for one attempt, which has to be given back to its window. @internal */
+export interface Slot {
+    readonly window: Window;
+    readonly lane: Lane;
+    /** The slots that were in use when it was taken, including itself. */
+    readonly inFlight: number;
+}
+
 /** The end of a wait for a slot. @internal */
 export interface Admission {
-    /** Set if the call has a slot, which it must give back to this window. */
-    readonly window?: Window;
-    /** For how many ms of the wait the nodes were out. */
+    readonly slot?: Slot;
+    /** For how many ms of the wait the nodes were unavailable. */
     readonly outage: number;
-    /** The responses to the latest attempt, if an outage ended the wait. */
+    /** The replies to the latest attempt, if an outage ended the wait. */
     readonly votes?: readonly Vote[];
 }
 
 /** @internal */
 interface Waiter {
+    readonly lane: Lane;
+    readonly lock: string;
+    readonly queuedAt: number;
+    /** From this time on, no other call may overtake it. */
+    readonly dueAt: number;
     /** The window's total outage time when the call arrived. */
     readonly outageBefore: number;
     readonly maxOutage: number;
@@ -26,135 +47,227 @@ interface Waiter {
     forgetSignal(): void;
 }
 
-/** @internal */
-interface Outage {
-    readonly begunAt: number;
-    readonly noticedAt: number;
-    /** Set once a later attempt has confirmed the outage. */
-    votes?: readonly Vote[];
+/** The waiters of one lane, oldest first. */
+class Queue extends Set<Waiter> {
+    /** This iterator is reused, because a new one would have to skip all deleted waiters. */
+    readonly #order = this.values();
+    #oldest: Waiter | undefined;
+
+    get oldest(): Waiter | undefined {
+        if (this.size === 0) return undefined;
+        if (!this.has(this.#oldest as Waiter)) this.#oldest = this.#order.next().value;
+        return this.#oldest;
+    }
 }
 
 export class Window {
     readonly #clock: TimeSource;
     readonly #core: Core;
-    readonly #link: Link;
+    /** The number of its policy in the module. */
+    readonly #id: number;
+    /** A copy of the policy's limit, so that a free slot takes no call of the module. */
+    #limit: number;
+    readonly #used: [number, number] = [0, 0];
 
-    /** As the module encodes it: modulo `SLOTS_MODULUS`, it is the number of slots. */
-    #size: number;
-    #used = 0;
-
-    readonly #waiters = new Set<Waiter>();
-    /** This iterator is reused, because a new one would have to skip all deleted waiters. */
-    readonly #order = this.#waiters.values();
+    readonly #lanes = [new Queue(), new Queue()] as const;
+    /** The number of queued first attempts for each lock that has any. */
+    readonly #perLock = new Map<string, number>();
+    /** The first attempts that may overtake, oldest first. Some may have left the queue. */
+    #fresh: Waiter[] = [];
+    /** Whether a caller has abandoned the queue since it was last empty. */
+    #isAbandoned = false;
     #timer: Timer | undefined;
+    /** The replies to the latest attempt that met an outage. */
+    #outageVotes: readonly Vote[] | undefined;
+    /** Whether the latest attempt met an outage. */
+    #hasFailed = false;
 
-    #outage: Outage | undefined;
-    /** The total length of the outages that have ended, in ms. */
-    #pastOutages = 0;
-
-    constructor(clock: TimeSource, core: Core, link: Link) {
+    constructor(clock: TimeSource, core: Core, id: number, link: Link) {
         this.#clock = clock;
         this.#core = core;
-        this.#link = link;
-        this.#size = core.window_size(link, 0, 0, 0, false);
+        this.#id = id;
+        this.#limit = core.open_window(id, link);
     }
 
     get isIdle(): boolean {
-        return this.#used === 0;
+        return this.#inFlight === 0;
     }
 
     /**
-     * Takes a slot. Waits for one until the `deadline`, until the nodes have been out for
-     * `maxOutage` ms, or until the signal aborts.
+     * Takes a slot for a call of this `lock`. Waits for one until the `deadline`, until the nodes
+     * have been unavailable for `maxOutage` ms, or until the signal aborts.
      */
-    enter(maxOutage: number, deadline = Infinity, signal?: Signal): Admission | Promise<Admission> {
+    enter(
+        lane: Lane,
+        lock: string,
+        maxOutage: number,
+        deadline = Infinity,
+        signal?: Signal,
+    ): Admission | Promise<Admission> {
         if (signal?.aborted) return { outage: 0 };
-
-        if (this.#hasRoom()) {
-            // Without attempts, the client has not seen whether an outage has ended.
-            if (this.#used === 0) this.#outage = undefined;
-
-            this.#used += 1;
-            return { window: this, outage: 0 };
-        }
+        if (!this.#hasQueue && this.#hasRoom(lane)) return { slot: this.#take(lane), outage: 0 };
 
         return new Promise((resolve) => {
+            const now = this.#clock.performance();
             const waiter: Waiter = {
-                outageBefore: this.#outageTime(),
+                lane,
+                lock,
+                queuedAt: now,
+                dueAt: now + this.#core.max_overtaken(Math.min(maxOutage, deadline - now)),
+                outageBefore: this.#core.outage_time(this.#id, now),
                 maxOutage,
-                deadline: Math.min(deadline, this.#clock.performance() + MAX_ADMISSION),
+                deadline: Math.min(deadline, now + MAX_ADMISSION),
                 resolve,
-                forgetSignal: onAbort(signal, () => this.#dismiss(waiter, { outage: 0 })),
+                forgetSignal: onAbort(signal, () => {
+                    this.#dismiss(waiter, { outage: 0 });
+                    this.noteAbandoned();
+                }),
             };
 
-            if (this.#waiters.size === 0) this.#sweepSoon();
-            this.#waiters.add(waiter);
+            this.#push(waiter);
+            this.#admit();
         });
     }
 
-    /** Notes the verdict of an attempt. It has `outageVotes` if too few nodes answered. */
-    noteVerdict(begunAt: number, nodeTimeout: number, outageVotes?: readonly Vote[]): void {
+    /** Records the result of an attempt. It has `outageVotes` if too few nodes replied. */
+    noteVerdict(
+        { inFlight }: Slot,
+        sentAt: number,
+        nodeTimeout: number,
+        outageVotes?: readonly Vote[],
+    ): void {
+        const isLimited = this.#lanes[Lane.First].size > 0;
+        const reply = isLimited ? WindowInput.LimitedReply : WindowInput.Reply;
+
+        this.#hasFailed = outageVotes !== undefined;
+        this.#outageVotes = outageVotes ?? this.#outageVotes;
+        this.#input(outageVotes ? WindowInput.Failure : reply, nodeTimeout, sentAt, inFlight);
+    }
+
+    /** Records a reply that has missed its node timeout. */
+    noteLateReply(nodeTimeout: number): void {
+        if (this.#hasFailed) this.#input(WindowInput.LateReply, nodeTimeout);
+    }
+
+    /** Records that a caller has cancelled its acquire. */
+    noteAbandoned(): void {
+        if (!this.#hasQueue) return;
+        this.#isAbandoned = true;
+        this.#input(WindowInput.Abandoned);
+    }
+
+    /** Gives a slot back, and passes the free slots to queued calls. */
+    leave({ lane }: Slot): void {
+        this.#used[lane] -= 1;
+        this.#admit();
+    }
+
+    get #inFlight(): number {
+        return this.#used[Lane.First] + this.#used[Lane.Retry];
+    }
+
+    get #hasQueue(): boolean {
+        return this.#lanes[Lane.First].size + this.#lanes[Lane.Retry].size > 0;
+    }
+
+    #hasRoom(lane: Lane): boolean {
+        if (this.#hasFailed && this.isIdle) this.#input(WindowInput.Idle);
+
+        const isFirst = lane === Lane.First;
+        if (isFirst && this.#inFlight < this.#limit) return true;
+        return this.#core.next_call(this.#id, ...this.#used, isFirst, !isFirst, false) !== Pick.Nothing;
+    }
+
+    #take(lane: Lane): Slot {
+        this.#used[lane] += 1;
+        return { window: this, lane, inFlight: this.#inFlight };
+    }
+
+    #input(input: WindowInput, nodeTimeout = 0, sentAt = 0, inFlight = 0): void {
         const now = this.#clock.performance();
-
-        // An outage counts once an attempt that began after the first failure has failed too.
-        if (!outageVotes) {
-            this.#pastOutages = this.#outageTime();
-            this.#outage = undefined;
-        } else if (!this.#outage) {
-            this.#outage = { begunAt, noticedAt: now };
-        } else if (begunAt >= this.#outage.noticedAt) {
-            this.#outage.votes = outageVotes;
-        }
-
-        const took = outageVotes ? -1 : now - begunAt;
-        const hasWaiters = this.#waiters.size > 0;
-        this.#size = this.#core.window_size(this.#link, this.#size, took, nodeTimeout, hasWaiters);
+        this.#limit = this.#core.window_input(this.#id, input, now, nodeTimeout, sentAt, inFlight);
     }
 
-    /** Gives a slot back, and passes the free slots to the first waiters. */
-    leave(): void {
-        this.#used -= 1;
+    #push(waiter: Waiter): void {
+        if (!this.#hasQueue) this.#sweepSoon();
+        this.#lanes[waiter.lane].add(waiter);
+        if (waiter.lane !== Lane.First) return;
 
-        while (this.#hasRoom() && this.#waiters.size > 0) {
-            const waiter = this.#order.next().value as Waiter;
-            const outage = this.#outageTime() - waiter.outageBefore;
-            this.#dismiss(waiter, { window: this, outage });
-            this.#used += 1;
+        const ahead = this.#perLock.get(waiter.lock) ?? 0;
+        this.#perLock.set(waiter.lock, ahead + 1);
+        if (ahead === 0 && this.#isAbandoned) this.#fresh.push(waiter);
+    }
+
+    #admit(): void {
+        while (this.#hasQueue) {
+            const now = this.#clock.performance();
+            const waiter = this.#next(now);
+            if (!waiter) return;
+
+            const outage = this.#core.outage_time(this.#id, now) - waiter.outageBefore;
+            this.#dismiss(waiter, { slot: this.#take(waiter.lane), outage });
         }
     }
 
-    #hasRoom(): boolean {
-        return this.#used < this.#size % SLOTS_MODULUS;
+    /** Returns a queued call for which a slot is free. */
+    #next(now: number): Waiter | undefined {
+        const [first, retry] = [this.#lanes[Lane.First].oldest, this.#lanes[Lane.Retry].oldest];
+        const isAnyDue = now >= Math.min(first?.dueAt ?? Infinity, retry?.dueAt ?? Infinity);
+
+        const fresh = this.#fresh;
+        while (fresh.length > 0 && !this.#isFresh(fresh.at(-1) as Waiter, now)) fresh.pop();
+        const mayOvertake = fresh.length > 0 && !isAnyDue;
+
+        switch (this.#core.next_call(this.#id, ...this.#used, !!first, !!retry, mayOvertake)) {
+            case Pick.OldestFirst:
+                return first;
+            case Pick.OldestRetry:
+                return retry;
+            case Pick.Newest:
+                return fresh.pop();
+        }
     }
 
-    /** Returns the total length of all confirmed outages until now, in ms. */
-    #outageTime(): number {
-        const outage = this.#outage;
-        const current = outage?.votes ? this.#clock.performance() - outage.begunAt : 0;
-        return current + this.#pastOutages;
+    #isFresh(waiter: Waiter, now: number): boolean {
+        return now < waiter.queuedAt + FRESH && this.#lanes[Lane.First].has(waiter);
     }
 
     #dismiss(waiter: Waiter, admission: Admission): void {
-        this.#waiters.delete(waiter);
-        if (this.#waiters.size === 0) clearTimeout(this.#timer);
+        const { lane, lock } = waiter;
+        this.#lanes[lane].delete(waiter);
+        if (lane === Lane.First) {
+            const others = (this.#perLock.get(lock) as number) - 1;
+            if (others > 0) this.#perLock.set(lock, others);
+            else this.#perLock.delete(lock);
+        }
+
+        if (!this.#hasQueue) {
+            clearTimeout(this.#timer);
+            if (this.#isAbandoned) this.#input(WindowInput.Drained);
+            this.#isAbandoned = false;
+            this.#fresh = [];
+        }
 
         waiter.forgetSignal();
         waiter.resolve(admission);
     }
 
-    /** One timer serves all waiters, of which there may be 100,000. */
+    /** Fails the calls whose time is over. One timer serves all, of which there may be 100,000. */
     #sweepSoon(): void {
         this.#timer = wakeAfter(SWEEP_INTERVAL, () => {
             this.#sweepSoon();
 
             const now = this.#clock.performance();
-            const totalOutage = this.#outageTime();
-            const votes = this.#outage?.votes;
+            const totalOutage = this.#core.outage_time(this.#id, now);
+            const votes = this.#core.is_in_outage(this.#id, now) ? this.#outageVotes : undefined;
+            this.#fresh = this.#fresh.filter((waiter) => this.#isFresh(waiter, now));
 
-            for (const waiter of this.#waiters) {
-                const outage = totalOutage - waiter.outageBefore;
-                const isOver = now >= waiter.deadline || (votes && outage >= waiter.maxOutage);
-                if (isOver) this.#dismiss(waiter, { outage, ...(votes && { votes }) });
+            for (const lane of this.#lanes) {
+                for (const waiter of lane) {
+                    const outage = totalOutage - waiter.outageBefore;
+                    const isOver = now >= waiter.deadline || (votes && outage >= waiter.maxOutage);
+                    if (isOver) this.#dismiss(waiter, { outage, ...(votes && { votes }) });
+                }
             }
         });
     }

@@ -1,0 +1,97 @@
+//! The [`Policy`] of each `Window` in `quorum/window.ts`, which JavaScript knows by a number. The
+//! methods that can change the number of slots return the new limit.
+
+use redlatch_core::Instant;
+use redlatch_core::load::{self, Lane, Link, Next, Policy, Sample};
+use wasm_bindgen::prelude::*;
+
+use super::host::Core;
+use super::names::{Pick, WindowInput};
+use super::values::{duration, link_of, millis};
+
+#[wasm_bindgen]
+impl Core {
+    /// Starts a policy under this number, which replaces an earlier one.
+    pub fn open_window(&self, window: usize, link: u32) -> u32 {
+        let policy = Policy::new(link_of(link));
+        let mut policies = self.0.policies.borrow_mut();
+        match policies.get_mut(window) {
+            Some(earlier) => *earlier = policy,
+            None => policies.push(policy),
+        }
+        policy.limit()
+    }
+
+    /// Passes a [`WindowInput`] to a policy. The last arguments are a [`Sample`].
+    pub fn window_input(
+        &self,
+        window: usize,
+        input: u32,
+        now: f64,
+        node_timeout: f64,
+        sent_at: f64,
+        in_flight: u32,
+    ) -> u32 {
+        let (now, node_timeout) = (instant(now), duration(node_timeout));
+        let sample = Sample { sent_at: instant(sent_at), in_flight, node_timeout };
+        let is = |kind: WindowInput| input == kind as u32;
+
+        self.with_policy(window, |policy| {
+            match () {
+                () if is(WindowInput::Failure) => policy.on_failure(now, sample),
+                () if is(WindowInput::LateReply) => policy.on_late_reply(now, node_timeout),
+                () if is(WindowInput::Abandoned) => policy.on_abandoned(),
+                () if is(WindowInput::Drained) => policy.on_drained(),
+                () if is(WindowInput::Idle) => policy.on_idle(now),
+                () => policy.on_reply(now, sample, is(WindowInput::LimitedReply)),
+            }
+            policy.limit()
+        })
+    }
+
+    /// As [`Policy::next`]. Returns a [`Pick`].
+    pub fn next_call(
+        &self,
+        window: usize,
+        used_by_first: u32,
+        used_by_retries: u32,
+        has_first: bool,
+        has_retry: bool,
+        may_overtake: bool,
+    ) -> u32 {
+        let used = [used_by_first, used_by_retries];
+        let next = |policy: &mut Policy| policy.next(used, [has_first, has_retry], may_overtake);
+        (match self.with_policy(window, next) {
+            Some(Next::Oldest(Lane::First)) => Pick::OldestFirst,
+            Some(Next::Oldest(Lane::Retry)) => Pick::OldestRetry,
+            Some(Next::Newest) => Pick::Newest,
+            None => Pick::Nothing,
+        }) as u32
+    }
+
+    /// As [`Policy::is_outage`].
+    pub fn is_in_outage(&self, window: usize, now: f64) -> bool {
+        self.with_policy(window, |policy| policy.is_outage(instant(now)))
+    }
+
+    /// As [`Policy::outage_time`].
+    pub fn outage_time(&self, window: usize, now: f64) -> f64 {
+        millis(self.with_policy(window, |policy| policy.outage_time(instant(now))))
+    }
+
+    /// As [`load::max_overtaken`].
+    pub fn max_overtaken(&self, wait: f64) -> f64 {
+        millis(load::max_overtaken(duration(wait)))
+    }
+}
+
+impl Core {
+    fn with_policy<T>(&self, window: usize, change: impl FnOnce(&mut Policy) -> T) -> T {
+        let mut policies = self.0.policies.borrow_mut();
+        change(policies.get_mut(window).unwrap_or(&mut Policy::new(Link::Sockets)))
+    }
+}
+
+fn instant(millis: f64) -> Instant {
+    Instant::from_duration(duration(millis))
+}

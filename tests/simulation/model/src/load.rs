@@ -1,0 +1,88 @@
+//! The load map, for `../load.test.js`. Times are in ms.
+
+#[path = "../../load_map/map.rs"]
+mod map;
+#[path = "../../load_map/network.rs"]
+mod network;
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use self::map::{CALL_TTL, DEADLINE, HOLDER_TTL, Map, Outcome, Plan};
+use self::network::{Network, Transit};
+use crate::{BUFFER, output};
+
+thread_local! {
+    static MAP: RefCell<Option<Map>> = RefCell::default();
+    /// The state of the running plan.
+    static NETWORK: RefCell<Option<Network>> = RefCell::default();
+    static OUTCOMES: RefCell<Vec<Outcome>> = RefCell::default();
+}
+
+/// Selects the cells that the buffer names.
+#[unsafe(no_mangle)]
+extern "C" fn start_map(seed: f64) {
+    MAP.set(Some(Map::new(seed as u64, &String::from_utf8_lossy(&BUFFER.take()))));
+}
+
+/// Outputs the next plan, or `null`.
+#[unsafe(no_mangle)]
+extern "C" fn next_plan() -> usize {
+    let Some(Plan { network, calls, wait, end }) = MAP.with_borrow(|map| map.as_ref()?.plan())
+    else {
+        return output("null".into());
+    };
+
+    let nodes = network.nodes();
+    NETWORK.set(Some(network));
+    OUTCOMES.set(vec![Outcome::default(); calls.len()]);
+
+    let calls = calls.iter().map(|(at, caller)| format!(r#"[{},"{caller:?}"]"#, millis(*at)));
+    let calls = calls.collect::<Vec<_>>().join(",");
+    let [call_ttl, holder_ttl, deadline, wait, end] =
+        [CALL_TTL, HOLDER_TTL, DEADLINE, wait, end].map(millis);
+    output(format!(
+        r#"{{"nodes":{nodes},"calls":[{calls}],"callTtl":{call_ttl},"holderTtl":{holder_ttl},
+            "deadline":{deadline},"wait":{wait},"end":{end}}}"#
+    ))
+}
+
+/// Sends the command in the buffer, whose arguments are separated by zero bytes. Outputs its fate.
+#[unsafe(no_mangle)]
+extern "C" fn transmit(node: usize, now: f64) -> usize {
+    let command = BUFFER.take();
+    let args: Vec<_> = command.split(|byte| *byte == 0).collect();
+    let send = |network: &mut Network| network.send(duration(now), node, None, &args);
+    let transit = NETWORK.with_borrow_mut(|network| network.as_mut().map(send));
+    let Some(Transit { runs_at, replies_at, error }) = transit else { return 0 };
+
+    let [runs_at, replies_at] = [runs_at, replies_at].map(millis);
+    let error = error.unwrap_or_default();
+    output(format!(r#"{{"runsAt":{runs_at},"repliesAt":{replies_at},"error":"{error}"}}"#))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn note_outcome(call: usize, decided_at: f64, is_ok: bool) {
+    let outcome = Outcome { decided_at: duration(decided_at), is_ok };
+    OUTCOMES.with_borrow_mut(|outcomes| outcomes[call] = outcome);
+}
+
+/// Outputs the verdict on the running plan.
+#[unsafe(no_mangle)]
+extern "C" fn judge_plan() -> usize {
+    let verdict = MAP.with_borrow_mut(|map| Some(map.as_mut()?.judge(&OUTCOMES.take())));
+    output(format!("{:?}", verdict.unwrap_or_default()))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn failed_cells() -> usize {
+    output(format!("{:?}", MAP.take().map(|map| map.failed).unwrap_or_default()))
+}
+
+fn millis(time: Duration) -> f64 {
+    time.as_secs_f64() * 1_000.0
+}
+
+fn duration(millis: f64) -> Duration {
+    Duration::from_secs_f64(millis / 1_000.0)
+}
