@@ -7,7 +7,9 @@ import { createNodes } from "./node.js";
 import { simulated } from "./simulated.js";
 import { all, at, createInvocation, imitate, sleep, world } from "./world.js";
 
-const { Redlatch, Semaphore, handOver, ioredis, isDone, runOnce, upstash } = createRequire(`${FRESH}/`)("redlatch");
+const require = createRequire(`${FRESH}/`);
+const { Redlatch, Semaphore, handOver, ioredis, isDone, nodeRedis, runOnce, upstash } = require("redlatch");
+const Redlock = require("redlatch/redlock").default;
 const [TTL, HOUR] = [60_000, 3_600_000];
 
 const hanging = (nodes, to = HOUR) => ({ fault: { kind: "hang", nodes, from: 0, to } });
@@ -288,4 +290,36 @@ for (const way of ["ioredis", "REST"]) {
             assert.deepEqual([...errors.keys()].filter((id) => keys.filter((it) => it[id]).length >= 2), []);
         });
     }
+}
+
+/** A client of a cluster, of whose slots only that of `{zähler}` is on a primary that hangs. */
+function cluster(library, keyPrefix = "") {
+    imitate("node");
+    const { call } = nodesOf({ nodes: 1 })[0].connect();
+    const send = (args) => (args.some((arg) => `${keyPrefix}${arg}`.includes("{zähler}")) ? new Promise(() => {}) : call(...args));
+    const slots = Array.from({ length: 16_384 }, (_, slot) => (slot === 15500 ? "db:7002" : "db:7001"));
+    if (library === "ioredis") return { options: { keyPrefix }, slots: slots.map((address) => [address]), call: (...args) => send(args) };
+    return { masters: [], slots: slots.map((address) => ({ master: { address } })), sendCommand: (_key, _isReadOnly, args) => send(args) };
+}
+
+const clusterCalls = {
+    ioredis: (client = new Redlatch([ioredis(cluster("ioredis"))])) => (tag, id) => client.acquire(`{${tag}}${id}`, TTL),
+    "node-redis": (client = new Redlatch([nodeRedis(cluster("node-redis"))])) => (tag, id) => client.acquire(`{${tag}}${id}`, TTL),
+    "a key prefix": (client = new Redlatch([ioredis(cluster("ioredis"))], { keyPrefix: "{z" })) => (tag, id) => client.acquire(`${tag.slice(1)}}${id}`, TTL),
+    "the drop-in": (client = new Redlock([cluster("ioredis")])) => (tag, id) => client.acquire([`{${tag}}${id}`, `{${tag}}other${id}`], TTL),
+    "the key prefix of ioredis": (client = new Redlock([cluster("ioredis", "{z")])) => (tag, id) => client.acquire([`${tag.slice(1)}}${id}`], TTL),
+};
+for (const [name, create] of Object.entries(clusterCalls)) {
+    simulated(`a burst for a hung shard holds up no call for another, with ${name}`, async () => {
+        const acquire = create();
+        const stalled = outcomes(2000, (id) => acquire("zähler", id));
+        await sleep(100);
+
+        while (world.now < 8000) {
+            const began = world.now;
+            await (await acquire("zahl", 0)).release();
+            assert.ok(world.now - began < 100, `${world.now - began} ms, after ${began} ms`);
+        }
+        assert.ok(!(await stalled).has("ok"));
+    });
 }

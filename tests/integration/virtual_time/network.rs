@@ -14,7 +14,9 @@ use tokio::time::{Instant, sleep_until};
 
 const ROUND_TRIP: Duration = Duration::from_millis(1);
 /// No node answers a command whose key begins with this, as if a shard of a cluster hung.
-pub(crate) const DEAD_SHARD: &str = "dead:";
+pub(crate) const DEAD_SHARD: &str = "{a}";
+/// The first slot, the last slot and the port of each shard. `DEAD_SHARD` is in the last one.
+const SHARDS: [[i64; 3]; 2] = [[0, 15_000, 7_001], [15_001, 16_383, 7_002]];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Fault {
@@ -40,6 +42,7 @@ struct State {
     /// A connection breaks when this changes.
     restarts: u32,
     lost_node: Option<usize>,
+    is_cluster: bool,
     commands: u64,
 }
 
@@ -60,6 +63,7 @@ impl Network {
             refuses_until: began,
             restarts: 0,
             lost_node: None,
+            is_cluster: false,
             commands: 0,
         };
         let network = Arc::new(Self { began, command_time, state: Mutex::new(state) });
@@ -89,6 +93,11 @@ impl Network {
                 state.restarts += 1;
             }
         }
+    }
+
+    /// Lets each node say that it is a cluster. Otherwise its shards are hidden, as by a proxy.
+    pub(crate) fn reveal_shards(&self) {
+        self.state().is_cluster = true;
     }
 
     /// Counts the commands that all nodes have run.
@@ -138,6 +147,12 @@ impl Network {
     }
 
     fn run(&self, node: usize, command: &Cmd) -> RedisResult<Value> {
+        if self.state().is_cluster
+            && let Some(reply) = describe_cluster(&arguments(command))
+        {
+            return Ok(reply);
+        }
+
         let error = |text| RedisError::from((ErrorKind::Client, text));
         let command = Command::parse(&arguments(command)).map_err(error)?;
 
@@ -184,6 +199,18 @@ impl ConnectionLike for Connection {
 
     fn get_db(&self) -> i64 {
         0
+    }
+}
+
+fn describe_cluster(command: &[&[u8]]) -> Option<Value> {
+    let range = |[first, last, port]: [i64; 3]| {
+        let primary = Value::Array(vec![Value::BulkString("db".into()), Value::Int(port)]);
+        Value::Array(vec![Value::Int(first), Value::Int(last), primary])
+    };
+    match command {
+        [b"INFO", b"server"] => Some(Value::BulkString("redis_mode:cluster".into())),
+        [b"CLUSTER", b"SLOTS"] => Some(Value::Array(SHARDS.map(range).into())),
+        _ => None,
     }
 }
 

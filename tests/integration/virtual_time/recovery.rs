@@ -171,15 +171,28 @@ async fn a_pause_of_less_than_two_node_timeouts_fails_no_queued_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_for_a_shard_that_hangs_hold_up_no_extension_and_no_release_and_few_acquires() {
+async fn steady_calls_for_a_hung_shard_behind_a_proxy_hold_up_no_other() {
     let (redlatch, _network) = Network::start(1, Duration::ZERO);
     let _stalled = Load { prefix: DEAD_SHARD, calls: 3_000, gap: ms(5), ..STEADY }.start(&redlatch);
+    use_healthy_shard(&redlatch).await;
+}
 
+#[tokio::test(start_paused = true)]
+async fn a_burst_for_a_hung_shard_of_a_cluster_holds_up_no_other() {
+    for nodes in [1, 3] {
+        let (redlatch, network) = Network::start(nodes, Duration::ZERO);
+        network.reveal_shards();
+        let _stalled = Load { prefix: DEAD_SHARD, ..BURST }.start(&redlatch);
+        use_healthy_shard(&redlatch).await;
+    }
+}
+
+async fn use_healthy_shard(redlatch: &Redlatch) {
     let began = Instant::now();
     while began.elapsed() < ms(15_000) {
         sleep(ms(70)).await;
         let asked = Instant::now();
-        let guard = redlatch.try_acquire("healthy", TTL).await.expect("a free lock");
+        let guard = redlatch.try_acquire("{b}healthy", TTL).await.expect("a free lock");
         guard.extend().await.expect("an extension");
         guard.release().await.expect("a release");
         assert!(asked.elapsed() < ms(20), "{:?} after {:?}", asked.elapsed(), began.elapsed());

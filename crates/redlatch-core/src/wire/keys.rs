@@ -135,8 +135,10 @@ fn hash_tag(key: &[u8]) -> Option<&[u8]> {
     (len > 0).then(|| &key[start..start + len])
 }
 
-/// The Redis Cluster slot of `key`.
-fn slot(key: &[u8]) -> u16 {
+/// Returns the Redis Cluster slot of `key`.
+#[doc(hidden)]
+#[must_use]
+pub fn slot(key: &[u8]) -> u16 {
     crc16(hash_tag(key).unwrap_or(key)) % 16_384
 }
 

@@ -57,7 +57,7 @@ pub use diagnosis::{Diagnosis, STALE_CONNECTION, is_denied, is_passing};
 pub use dialect::{Compare, Dialect};
 pub use encode::{Form, Wire, encode_declare_fresh};
 pub use error::WireError;
-pub use keys::{CLIENT_NAME_RETENTION, Keys, KeysError};
+pub use keys::{CLIENT_NAME_RETENTION, Keys, KeysError, slot};
 pub use script::{
     ACQUIRE, ACQUIRE_SEVERAL, BATCH, DECLARE_FRESH, EXTEND, EXTEND_SEVERAL, INSPECT,
     INSPECT_SEVERAL, LISTS, MARK, PEEK, RELEASE, RELEASE_45A02A2, RELEASE_SEVERAL, REPLACE,

@@ -17,7 +17,7 @@ const MAX_HOLDERS: usize = 600;
 /// nodes' queues as these leave, early enough to keep their queue positions.
 const MAX_ASKING: usize = 16;
 
-/// The calls that wait until the nodes have capacity.
+/// The calls that wait until the nodes, or one shard of a cluster, have capacity.
 pub(super) struct Backlog {
     pub(super) window: Window<LockId>,
     /// The replies to the latest attempt that met an outage.
@@ -57,9 +57,9 @@ impl Backlog {
         self.busy_holders >= MAX_HOLDERS
     }
 
-    /// Returns `true` if enough requests are in flight to make larger batches worthwhile.
-    pub(super) const fn is_busy(&self) -> bool {
-        self.busy_holders + self.window.in_flight() as usize > 2
+    /// Returns the number of attempts, extensions and releases in flight.
+    pub(super) const fn in_flight(&self) -> usize {
+        self.busy_holders + self.window.in_flight() as usize
     }
 }
 

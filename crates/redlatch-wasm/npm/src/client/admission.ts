@@ -83,10 +83,10 @@ class Ticket {
     }
 
     takeSlot(): Admission | Promise<Admission> {
-        const { context, extras } = this.#call;
+        const { context, names, extras } = this.#call;
         const lane = extras.isRetry ? Lane.Retry : Lane.First;
         const maxOutage = extras.maxOutage ?? this.#maxOutage();
-        return context.windows.current.enter(lane, this.#lineKey, maxOutage, extras.beginBy, this.#signal);
+        return context.windows.of(names).enter(lane, this.#lineKey, maxOutage, extras.beginBy, this.#signal);
     }
 
     /** Returns `false` if the call has to wait behind another one. */
@@ -114,7 +114,8 @@ class Ticket {
 
     /** Takes a slot after the wait in the line, without waiting behind new calls. */
     retakeSlot(): Admission | Promise<Admission> {
-        return this.#call.context.windows.current.enter(
+        const { context, names } = this.#call;
+        return context.windows.of(names).enter(
             Lane.Retry,
             this.#lineKey,
             this.#remainingWait,
@@ -125,9 +126,8 @@ class Ticket {
 
     /** Leaves the rest of the wait to the module. Returns `undefined` if the call got no slot. */
     beginAttempts({ slot, outage }: Admission): Attempts | undefined {
-        const { context, settings } = this.#call;
-        settings[Setting.Wait] = Math.max(this.#remainingWait - outage, 0);
-        return slot && new Attempts(context, slot, this.#maxOutage() - outage);
+        this.#call.settings[Setting.Wait] = Math.max(this.#remainingWait - outage, 0);
+        return slot && new Attempts(this.#call, slot, this.#maxOutage() - outage);
     }
 
     leaveLine(): void {

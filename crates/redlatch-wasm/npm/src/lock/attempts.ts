@@ -1,15 +1,14 @@
-// Limits the attempts of one acquire to the slots in its client's windows.
+// Holds the slots of one acquire. Each attempt takes a slot in its client's window.
 //
-// A *window* bounds the attempts that a client has under way. An attempt takes one of its *slots*,
-// and gives it back with its result. The wasm module knows nothing of that: it starts a retry when
-// its timer fires, so this class delays the timer until a slot is free.
+// The state machine knows nothing of slots: it starts a retry when its timer fires. So this class
+// delays the timer until a slot is free.
 import { Lane, SlotUse } from "../base/constants.js";
 import type { Vote } from "../base/error.js";
-import type { Context } from "../quorum/context.js";
 import type { Admission, Slot, Window } from "../quorum/window.js";
+import type { Call } from "./call.js";
 
 export class Attempts {
-    readonly #context: Context;
+    readonly #call: Call;
     readonly #giveUpAt: number;
     /** The window of the latest slot. */
     #window: Window;
@@ -22,11 +21,11 @@ export class Attempts {
     #isOver = false;
 
     /** Takes over the slot for the first attempt. */
-    constructor(context: Context, slot: Slot, wait: number) {
-        this.#context = context;
+    constructor(call: Call, slot: Slot, wait: number) {
+        this.#call = call;
         this.#window = slot.window;
         this.#slot = slot;
-        this.#giveUpAt = context.clock.performance() + wait;
+        this.#giveUpAt = call.context.clock.performance() + wait;
     }
 
     /**
@@ -34,7 +33,7 @@ export class Attempts {
      * it has no slot: the node reserves the lock too briefly to wait for one.
      */
     noteSent(nodeTimeout: number): void {
-        this.#begunAt ??= this.#context.clock.performance();
+        this.#begunAt ??= this.#call.context.clock.performance();
         this.#nodeTimeout = nodeTimeout;
         this.#wakeWithoutSlot();
     }
@@ -94,7 +93,8 @@ export class Attempts {
         };
 
         this.#delayedWake = wake;
-        const admission = this.#context.windows.current.enter(Lane.Retry, "", Infinity, this.#giveUpAt);
+        const { context, names } = this.#call;
+        const admission = context.windows.of(names).enter(Lane.Retry, "", Infinity, this.#giveUpAt);
         if (admission instanceof Promise) void admission.then(proceed);
         else proceed(admission);
     }

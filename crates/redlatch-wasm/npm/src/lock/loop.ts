@@ -18,12 +18,14 @@ export class LockLoop implements Output {
     readonly hold: Hold;
     /** Set from the start of an acquire until its grant. */
     acquisition: Acquisition | undefined;
+    readonly #names: readonly string[];
     /** The nodes' responses, collected for the next event. */
     #votes: Vote[] = [];
 
     /** Opens the lock in the module, which checks its names and settings. */
     constructor(call: Call) {
         const { context, names, settings } = call;
+        this.#names = names;
         this.hold = new Hold(call);
         const { sender } = this.hold;
 
@@ -71,7 +73,7 @@ export class LockLoop implements Output {
     }
 
     lateReply(nodeTimeout: number): void {
-        this.hold.context.windows.current.noteLateReply(nodeTimeout);
+        this.hold.context.windows.of(this.#names).noteLateReply(nodeTimeout);
     }
 
     /** Replaces the lock's timer. A busy client may delay the timer of an acquire. */

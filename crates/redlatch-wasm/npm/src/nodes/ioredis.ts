@@ -8,6 +8,7 @@ import { refuseLibrary } from "./library.js";
 import { watchLogin } from "./login.js";
 import { Reconnect } from "./reconnect.js";
 import { type Subscribe, afterRepetition, isOfReplica, nameIfAny, onEnd } from "./shared.js";
+import { slotOf } from "./slot.js";
 
 /** The part of an ioredis client or cluster that this package uses. */
 export interface IoredisLike {
@@ -105,11 +106,18 @@ export function commands(client: IoredisLike, name?: string): Node {
         // counts only the subscribers on the same server, so a subscription on another server would
         // be useless. These waiters poll. See https://redis.io/commands/pubsub-numsub/.
         ...(isSingleServer && { isOrdered: true, subscribe: ioredisSubscriber(client) }),
+        ...(isCluster && { shardOf: (key) => primaryOf(client, key) }),
         ...(!(redisOptions ?? options).socketTimeout && {
             timeoutHint: `if connections get dropped, give locks a separate ioredis client with \`${timeoutOption}\``,
         }),
         send,
     };
+}
+
+/** In ioredis 4.31 to 6.2, `slots` has the `HOST:PORT` of each slot's servers, the primary first. */
+function primaryOf({ slots, options }: any, key: string): string | undefined {
+    const keyPrefix = options?.keyPrefix ?? options?.redisOptions?.keyPrefix ?? "";
+    return slots?.[slotOf(keyPrefix + key)]?.[0];
 }
 
 /** Whether it is a client of ioredis-mock, which has a method for each command, but no `call`. */

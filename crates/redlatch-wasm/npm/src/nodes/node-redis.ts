@@ -13,6 +13,7 @@ import {
     rethrowWithAdvice,
     withHealth,
 } from "./shared.js";
+import { slotOf } from "./slot.js";
 
 /** The part of a node-redis client that this package uses. */
 export interface NodeRedisLike {
@@ -46,6 +47,7 @@ export function nodeRedis(client: NodeRedisLike | NodeRedisRouter, name?: string
                 isOrdered: true,
                 subscribe: nodeRedisSubscriber(client),
             }),
+        ...("masters" in client && { shardOf: (key) => primaryOf(client, key) }),
         // node-redis cannot replace a connection without failing the application's commands.
         ...(!hasPings(client) && {
             timeoutHint: "if idle connections get dropped, set `pingInterval` of node-redis",
@@ -106,6 +108,10 @@ function sendCommand(client: any, args: string[], abortSignal: Signal): Promise<
         return client.sendCommand(false, args, options);
     }
     return client.sendCommand(args, options);
+}
+
+function primaryOf({ slots }: any, key: string): string | undefined {
+    return slots?.[slotOf(key)]?.master?.address;
 }
 
 function isReconnecting({ isOpen, isReady }: any): boolean {

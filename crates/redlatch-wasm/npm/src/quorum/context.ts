@@ -89,7 +89,7 @@ export function createContext(
         nodes: nodes.map((node, index) => peerOf(core, node, names[index] as string)),
         isHttp,
         link,
-        windows: new Windows(clock, core, link),
+        windows: new Windows(clock, core, link, nodes, keyPrefix),
         keyPrefix,
         id,
     };

@@ -1,6 +1,8 @@
-// Finds the window of a call. In a Worker, each invocation has its own.
+// Finds the window of a call. Each shard of a cluster has its own, so that a hung shard holds up
+// no other. In a Worker, each invocation has its own.
 import type { TimeSource } from "../base/clock.js";
 import type { Link } from "../base/constants.js";
+import type { Node } from "../base/node.js";
 import { PerInvocation } from "../base/runtime.js";
 import type { Core } from "../base/wasm.js";
 import { Window } from "./window.js";
@@ -12,16 +14,36 @@ import { Window } from "./window.js";
 const MAX_POLICIES = 256;
 
 export class Windows {
-    readonly #windows: PerInvocation<Window>;
+    readonly #open: () => Window;
+    readonly #clusters: readonly Node[];
+    readonly #keyPrefix: string;
+    /** By the names of the primaries that have a key. Without a cluster, the only name is "". */
+    readonly #byShard = new Map<string, PerInvocation<Window>>();
 
-    constructor(clock: TimeSource, core: Core, link: Link) {
+    constructor(clock: TimeSource, core: Core, link: Link, nodes: readonly Node[], keyPrefix: string) {
         let opened = 0;
-        const open = (): Window => new Window(clock, core, opened++ % MAX_POLICIES, link);
-        this.#windows = new PerInvocation(open);
+        this.#open = () => new Window(clock, core, opened++ % MAX_POLICIES, link);
+        this.#clusters = nodes.filter((node) => node.shardOf);
+        this.#keyPrefix = keyPrefix;
     }
 
-    /** Returns the window for a call of the running invocation. */
-    get current(): Window {
-        return this.#windows.current;
+    /** Returns the window for a lock of the running invocation. All its names are in one slot. */
+    of(names: readonly string[]): Window {
+        let shard = "";
+        for (const node of this.#clusters) shard += node.shardOf?.(this.#keyPrefix + names[0]);
+        return (this.#byShard.get(shard) ?? this.#add(shard)).current;
+    }
+
+    #add(shard: string): PerInvocation<Window> {
+        // Each failover can bring a new name, so forget the idle windows now and then.
+        if (this.#byShard.size >= MAX_POLICIES) {
+            for (const [name, { current }] of this.#byShard) {
+                if (current.isIdle) this.#byShard.delete(name);
+            }
+        }
+
+        const windows = new PerInvocation(this.#open);
+        this.#byShard.set(shard, windows);
+        return windows;
     }
 }
