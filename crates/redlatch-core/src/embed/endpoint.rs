@@ -39,12 +39,12 @@ const OVERTIME: Duration = Duration::from_secs(1);
 /// - Calls for the same lock queue locally, and only the first asks the nodes. Each call keeps its
 ///   wait and its position among other clients' waiters. Readers and calls with a limit on attempts
 ///   skip this queue.
-/// - Bursts queue too. The endpoint runs up to 256 first attempts and 256 retries at a time. With
-///   slow nodes, each limit can fall to 2. Renewals and releases never queue.
+/// - Bursts queue too. The endpoint runs 4 to 512 attempts at a time, as many as its link carries
+///   without delay. The oldest call goes first, but the newest while callers cancel queued calls.
+///   Renewals and releases never queue.
 /// - A queued call fails after five minutes, unless its [`Retry`](crate::Retry) allows longer. With
 ///   `ending_in_time`, time in the queue always counts towards the wait.
-/// - Calls with a limit on attempts wait neither for other calls' retries nor for the end of an
-///   outage. They queue only when such calls' retries overload the transport.
+/// - Calls with a limit on attempts do not wait for the end of an outage.
 ///
 /// # When connections fail
 ///

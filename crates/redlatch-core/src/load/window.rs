@@ -209,3 +209,66 @@ impl Slot {
         Sample { sent_at: self.sent_at, in_flight: self.in_flight, node_timeout }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WAIT: Duration = Duration::from_secs(20);
+
+    /// A window without a free slot. Its calls are the numbers of their locks.
+    struct Full {
+        window: Window<u64>,
+        slots: Vec<Slot>,
+    }
+
+    impl Full {
+        fn new() -> Self {
+            let mut window = Window::new(Link::Requests);
+            let slots = core::iter::from_fn(|| window.try_take(at(0), Lane::First)).collect();
+            Self { window, slots }
+        }
+
+        fn push(&mut self, millis: u64, locks: &[u64]) {
+            for lock in locks {
+                self.window.push(at(millis), Lane::First, *lock, WAIT, *lock);
+            }
+        }
+
+        /// Frees a slot, and returns the call that gets it.
+        fn next(&mut self, millis: u64) -> u64 {
+            self.window.free(self.slots.pop().expect("the window is full"));
+            let (call, slot) = self.window.pop(at(millis)).expect("a call is queued");
+            self.slots.push(slot);
+            call
+        }
+    }
+
+    fn at(millis: u64) -> Instant {
+        Instant::from_nanos(millis * 1_000_000)
+    }
+
+    #[test]
+    fn the_newest_call_goes_first_only_after_a_cancellation_and_never_before_one_for_its_lock() {
+        let mut full = Full::new();
+        full.push(0, &[1, 2, 3, 4]);
+        assert_eq!(full.next(0), 1);
+
+        full.window.on_abandoned();
+        full.push(0, &[5, 6, 4]);
+        assert_eq!([(); 6].map(|()| full.next(0)), [6, 5, 2, 3, 4, 4]);
+    }
+
+    #[test]
+    fn steady_cancellations_delay_a_patient_call_for_three_quarters_of_its_wait() {
+        let mut full = Full::new();
+        full.push(0, &[0]);
+
+        let started = (1..20_000).find(|&millis| {
+            full.window.on_abandoned();
+            full.push(millis, &[millis]);
+            full.next(millis) == 0
+        });
+        assert_eq!(started, Some(15_000));
+    }
+}

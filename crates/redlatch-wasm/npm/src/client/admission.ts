@@ -1,6 +1,6 @@
 // Decides when a call for a lock may start to ask the nodes. It passes two gates in its client:
 //
-// - The *window* limits the attempts that are under way. Each attempt takes one of its *slots*.
+// - The *window* limits the attempts in flight. Each attempt takes one of its *slots*.
 // - The *line* orders the client's calls for the same lock. Only the first asks the nodes.
 //   Readers, calls that do not wait or have `maxAttempts`, and calls in Workers skip it.
 //
@@ -86,7 +86,9 @@ class Ticket {
         const { context, names, extras } = this.#call;
         const lane = extras.isRetry ? Lane.Retry : Lane.First;
         const maxOutage = extras.maxOutage ?? this.#maxOutage();
-        return context.windows.of(names).enter(lane, this.#lineKey, maxOutage, extras.beginBy, this.#signal);
+        return context.windows
+            .of(names)
+            .enter(lane, this.#lineKey, maxOutage, extras.beginBy, this.#signal);
     }
 
     /** Returns `false` if the call has to wait behind another one. */
@@ -115,13 +117,9 @@ class Ticket {
     /** Takes a slot after the wait in the line, without waiting behind new calls. */
     retakeSlot(): Admission | Promise<Admission> {
         const { context, names } = this.#call;
-        return context.windows.of(names).enter(
-            Lane.Retry,
-            this.#lineKey,
-            this.#remainingWait,
-            undefined,
-            this.#signal,
-        );
+        return context.windows
+            .of(names)
+            .enter(Lane.Retry, this.#lineKey, this.#remainingWait, undefined, this.#signal);
     }
 
     /** Leaves the rest of the wait to the module. Returns `undefined` if the call got no slot. */

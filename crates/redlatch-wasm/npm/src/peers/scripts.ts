@@ -82,7 +82,8 @@ export class ScriptCalls {
                 }
 
                 this.retries += 1;
-                const isFirstMiss = retry === undefined && call === BY_HASH && /NOSCRIPT/.test(message);
+                const isFirstMiss =
+                    retry === undefined && call === BY_HASH && /NOSCRIPT/.test(message);
                 const follows = isFirstMiss && !this.#claimSource(sha1, retriesBefore);
                 const again = this.run(args, options, isWanted, follows ? BY_HASH : next);
                 // A server can restart with its data and without its scripts, after a release.

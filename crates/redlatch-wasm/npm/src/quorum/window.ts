@@ -175,7 +175,9 @@ export class Window {
 
         const isFirst = lane === Lane.First;
         if (isFirst && this.#inFlight < this.#limit) return true;
-        return this.#core.next_call(this.#id, ...this.#used, isFirst, !isFirst, false) !== Pick.Nothing;
+        return (
+            this.#core.next_call(this.#id, ...this.#used, isFirst, !isFirst, false) !== Pick.Nothing
+        );
     }
 
     #take(lane: Lane): Slot {

@@ -20,7 +20,13 @@ export class Windows {
     /** By the names of the primaries that have a key. Without a cluster, the only name is "". */
     readonly #byShard = new Map<string, PerInvocation<Window>>();
 
-    constructor(clock: TimeSource, core: Core, link: Link, nodes: readonly Node[], keyPrefix: string) {
+    constructor(
+        clock: TimeSource,
+        core: Core,
+        link: Link,
+        nodes: readonly Node[],
+        keyPrefix: string,
+    ) {
         let opened = 0;
         this.#open = () => new Window(clock, core, opened++ % MAX_POLICIES, link);
         this.#clusters = nodes.filter((node) => node.shardOf);
