@@ -14,6 +14,9 @@
 //! - [`Cell::wait`] covers the fault, the backlog at that rate, and the time to recover.
 //! - A lock has at least 6.5 s left when a fault begins, and the longest fault lasts 4.4 s. A
 //!   connection, a `NOSCRIPT` and a renewal take four round trips, so at most 1.2 s.
+//!
+//! The cells with [`Fault::Stalls`] come on top. Their fault outlasts every wait and ttl, so calls
+//! and renewals have to succeed between the stalls.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -158,6 +161,12 @@ impl Cell {
                     cells.extend(callers.map(|callers| Self { load, link, fault, callers }));
                 }
             }
+
+            // A client must not take stalls for congestion, or it starves its own retries.
+            if link.is_fast() {
+                let (load, fault) = (Load::Steady(18), Fault::Stalls);
+                cells.push(Self { load, link, fault, callers: &[Patient] });
+            }
         }
         cells
     }
@@ -181,6 +190,11 @@ impl Cell {
 
     /// Returns a wait that covers the fault, the recovery and the backlog of both.
     fn wait(&self) -> Duration {
+        // Attempts succeed between the stalls, so the default wait has to do.
+        if self.fault == Fault::Stalls {
+            return Duration::from_secs(10);
+        }
+
         let share = self.load.share();
         let down = self.fault.length() + RECOVERY;
         // The backlog, as the time that it takes at full capacity.

@@ -32,6 +32,8 @@ pub(super) enum Fault {
     Restart,
     /// Six short hangs.
     Stutter,
+    /// Twenty short hangs, 0.2 to 0.6 s apart. On a distant link, half of all attempts time out.
+    Stalls,
 }
 
 /// Computes when each command arrives. A link delivers its commands in order.
@@ -65,6 +67,10 @@ impl Link {
         links
     }
 
+    pub(super) const fn is_fast(self) -> bool {
+        self.bytes_per_second == FAST_BYTES_PER_SECOND
+    }
+
     /// Even in a batch, an acquire and its release have more than 200 bytes.
     pub(super) fn max_calls_per_second(self) -> f64 {
         f64::from(self.bytes_per_second) / 200.0
@@ -73,7 +79,7 @@ impl Link {
 
 impl fmt::Display for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let width = if self.bytes_per_second == FAST_BYTES_PER_SECOND { "fast" } else { "narrow" };
+        let width = if self.is_fast() { "fast" } else { "narrow" };
         write!(f, "{}ms {}-node {width}", self.round_trip.as_millis(), self.nodes)
     }
 }
@@ -83,6 +89,7 @@ impl Fault {
         match self {
             Self::Hang | Self::Restart => Duration::from_secs(3),
             Self::Stutter => STALL.saturating_mul(11),
+            Self::Stalls => Duration::from_secs(16),
         }
     }
 }
@@ -157,6 +164,14 @@ impl Network {
         match fault {
             Fault::Hang => start + fault.length(),
             Fault::Stutter if phase.is_multiple_of(2) => start + STALL * (phase + 1),
+            Fault::Stalls => {
+                let gaps = [200, 400, 600, 300, 500].map(Duration::from_millis).into_iter().cycle();
+                let mut ends = gaps.scan(start, |end, gap| {
+                    *end += gap + STALL;
+                    Some(*end)
+                });
+                ends.find(|end| at < *end).filter(|end| at + STALL >= *end).unwrap_or(at)
+            }
             Fault::Stutter | Fault::Restart => at,
         }
     }

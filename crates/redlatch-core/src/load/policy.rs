@@ -64,7 +64,9 @@ pub struct Sample {
 /// process.
 ///
 /// **Outages.** A timeout says nothing about the link's capacity. So the size stays, the limit
-/// drops to a few probes, and the first reply restores it.
+/// drops to a few probes, and the first reply restores it. On a link that stutters, that would stop
+/// the attempts just when they can succeed. So after a spurious outage, the next one has to be
+/// confirmed before the limit drops.
 ///
 /// **Order.** If callers have deadlines, a FIFO queue is metastable: after a hang, it starts only
 /// calls that are about to be cancelled, and never drains (Bronson et al., "Metastable Failures in
@@ -74,8 +76,8 @@ pub struct Policy {
     link: Link,
     /// The number of slots, between `min` and `max` of the link's [`Bounds`].
     size: u32,
-    /// Below this size, the window doubles in each round trip, as in TCP's slow start. It is at
-    /// least `size`, and falls only slowly, so the window recovers quickly from a stall.
+    /// Below this size, the window doubles in each round trip, as in TCP's slow start. It falls only
+    /// slowly, and never below `size` or the initial size, so the window recovers from a stall.
     threshold: u32,
     smoothed_nanos: u64,
     /// The lowest `smoothed_nanos` since the link was last nearly empty.
@@ -88,6 +90,8 @@ pub struct Policy {
     settled_at: Instant,
     /// Set from a failed attempt until the next reply.
     outage: Option<Outage>,
+    /// Whether the latest outage ended before it was confirmed.
+    was_spurious: bool,
     /// Set for a node timeout after an attempt has failed although a later one had got through.
     partial_outage_until: Option<Instant>,
     /// The total length of the confirmed outages before `outage`.
@@ -105,6 +109,8 @@ struct Outage {
     stale_at: Instant,
     /// Whether nodes reply, but late.
     is_congested: bool,
+    /// Whether the limit has dropped.
+    is_throttled: bool,
 }
 
 /// Numbers of slots.
@@ -129,6 +135,7 @@ impl Policy {
             newest_replied: Instant::ZERO,
             settled_at: Instant::ZERO,
             outage: None,
+            was_spurious: false,
             partial_outage_until: None,
             past_outage_nanos: 0,
             overtakes: 0,
@@ -139,8 +146,8 @@ impl Policy {
     #[must_use]
     pub const fn limit(&self) -> u32 {
         match self.outage {
-            None => self.size,
             Some(Outage { is_congested: true, .. }) => 1,
+            None | Some(Outage { is_throttled: false, .. }) => self.size,
             Some(_) => self.link.bounds().probes,
         }
     }
@@ -250,7 +257,8 @@ impl Policy {
             }
             self.threshold -= 1;
         } else if upper <= target && is_limited {
-            if self.size < self.threshold.max(fitting_size(sample, target, upper)) {
+            // The fitting size is rounded down, so a small window would never exceed itself.
+            if self.size < self.threshold || self.size <= fitting_size(sample, target, upper) {
                 self.size = max.min(self.size + 1);
             }
         } else if upper <= base + (target - base) / 4 {
@@ -258,7 +266,7 @@ impl Policy {
             // calls for a hung shard would otherwise fill the window.
             self.size = self.size.max(sample.in_flight + initial).min(max);
         }
-        self.threshold = self.threshold.max(self.size);
+        self.threshold = self.threshold.max(self.size).max(initial);
     }
 
     /// Records that an attempt has failed because too few nodes replied: see
@@ -276,8 +284,13 @@ impl Policy {
             confirmed_at: later,
             stale_at: later,
             is_congested: false,
+            is_throttled: !self.was_spurious,
         };
-        self.outage.get_or_insert(new).stale_at = later;
+        let outage = self.outage.get_or_insert(new);
+        outage.stale_at = later;
+        // This attempt was sent after the first one had failed.
+        outage.is_throttled |=
+            sample.sent_at >= outage.began_at.saturating_add(sample.node_timeout);
     }
 
     /// Records a reply that has missed its node timeout. In an outage, the nodes may then only be
@@ -303,8 +316,9 @@ impl Policy {
     }
 
     fn end_outage(&mut self, now: Instant) {
+        self.was_spurious = !self.is_outage(now);
         // A whole window at once would queue on the link until it times out.
-        if self.is_outage(now) {
+        if !self.was_spurious {
             self.size = self.size.min(self.link.bounds().initial).max(self.size / 2);
         }
 
@@ -377,4 +391,33 @@ impl Link {
 pub fn max_overtaken(wait: Duration) -> Duration {
     const SECOND: u64 = 1_000_000_000;
     Duration::from_nanos(nanos(wait).clamp(10 * SECOND, 40 * SECOND) / 4 * 3)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_window_that_jitter_has_emptied_grows_again_on_a_distant_link() {
+        let (mut policy, mut now) = (Policy::new(Link::Sockets), Instant::ZERO);
+        let node_timeout = Duration::from_millis(500);
+        // Fills the window, and returns its size after all replies.
+        let mut round_trip = |millis| {
+            let sample = Sample { sent_at: now, in_flight: policy.limit(), node_timeout };
+            now = now.saturating_add(Duration::from_millis(millis));
+            for _ in 0..sample.in_flight {
+                policy.on_reply(now, sample, true);
+            }
+            policy.limit()
+        };
+
+        for _ in 0..30 {
+            for millis in [300, 460, 460, 460] {
+                round_trip(millis);
+            }
+        }
+        let sizes = [300; 15].map(round_trip);
+        // 300 calls a second need 90 slots.
+        assert!(sizes[14] >= 90, "{sizes:?}");
+    }
 }
