@@ -436,16 +436,18 @@ test("10,000 calls at once are granted in batches, beside a node that hangs", as
         t,
         [network, ...others].map((it) => url(it)),
     );
-    await tryLock(redlatch);
+    const scriptsOfBurst = async (length) => {
+        await others[0].client.config("RESETSTAT");
+        await Promise.all(Array.from({ length }, (_, at) => redlatch.using(`n:${at}`, HOUR, () => {})));
+        return /evalsha:calls=(\d+)/.exec(await others[0].client.info("commandstats"))[1];
+    };
+    // A server without the script for batches gets it only after a pause, which a burst may not last.
+    await until("the client sends batches", async () => (await scriptsOfBurst(100)) < 100);
     network.isDown = network.routes.at(-1).isStalled = true;
-    await others[0].client.config("RESETSTAT");
 
-    await Promise.all(
-        Array.from({ length: 10_000 }, (_, at) => redlatch.using(`n:${at}`, HOUR, () => {})),
-    );
-    const [, scripts] = /evalsha:calls=(\d+)/.exec(await others[0].client.info("commandstats"));
+    const scripts = await scriptsOfBurst(10_000);
     assert.deepEqual(await others[0].client.keys("n:*"), []);
-    assert.ok(scripts < 20_000, `${scripts} scripts`);
+    assert.ok(scripts < 10_000, `${scripts} scripts`);
 });
 
 test("a waiter is notified, and `close` ends its subscription", async (t) => {

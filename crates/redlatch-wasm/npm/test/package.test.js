@@ -198,9 +198,9 @@ test("both forms of the module are the same", async () => {
 
 /** Alarms, in bytes with gzip: what there is, and about 5 % more. See CONTRIBUTING.md. */
 const bundles = [
-    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 73_800],
-    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 22_300],
-    ["all that there is", 'export * from "redlatch"', {}, 86_400],
+    ["a client of Upstash", 'export { Redlatch, upstash } from "redlatch"', {}, 77_800],
+    ["its JavaScript, without the module", 'export { Redlatch, upstash } from "redlatch"', { conditions: ["workerd"], external: ["*.wasm"] }, 23_800],
+    ["all that there is", 'export * from "redlatch"', {}, 90_800],
     ["the drop-in face", 'export { default } from "redlatch/redlock"', { external: ["events"] }, 79_400],
 ];
 
