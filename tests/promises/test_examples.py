@@ -35,6 +35,7 @@ STUBS = "report.sh export.sh backup.sh scheduler report backup python3 sleep a b
 UNRUNNABLE = {
     "upstash(": "a handler for Workers or Next.js, with Upstash",
     "upstashFromEnv(": "a handler or a program, with Upstash",
+    'connect("https://': "a handler for Next.js, with a REST API",
     "connect(env.REDIS_URL": "a handler for Workers",
     "connect(env.UPSTASH": "a handler for Workers, with Upstash",
     "extends DurableObject": "a Durable Object of Workers",
