@@ -114,7 +114,7 @@ export function commands(client: IoredisLike, name?: string): Node {
     };
 }
 
-/** In ioredis 4.31 to 6.2, `slots` has the `HOST:PORT` of each slot's servers, the primary first. */
+/** In ioredis 4.31 to 6.2, `slots` lists the `HOST:PORT` of each slot's servers, primary first. */
 function primaryOf({ slots, options }: any, key: string): string | undefined {
     const keyPrefix = options?.keyPrefix ?? options?.redisOptions?.keyPrefix ?? "";
     return slots?.[slotOf(keyPrefix + key)]?.[0];
