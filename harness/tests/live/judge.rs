@@ -513,6 +513,54 @@ fn a_loss_is_not_told_while_a_majority_keeps_the_key() {
 }
 
 #[test]
+fn a_repaired_node_makes_a_loss_false_only_after_it_has_accepted_an_extension() {
+    let false_loss = [(Invariant::NoFalseLoss, Problem::Violated)];
+    for (extended_at, expected) in [(&[200][..], &NOTHING[..]), (&[200, 250], &false_loss)] {
+        let extension = |&at: &u64| Extension {
+            asked: ms(at),
+            at: ms(at + 2),
+            until: Some(ms(at + 380)),
+            knew: None,
+        };
+        let mut record = record_of(vec![with(granted(0, 100, 480, 310), |hold| {
+            hold.extensions = extended_at.iter().map(extension).collect();
+            hold.lost = Some(ms(300));
+        })]);
+
+        // n0 is repaired after the first extension. Then n1 loses the key.
+        record.kept = vec![
+            kept(0, 150, 199, Content::Free),
+            kept(0, 205, 310, key(0, 203)),
+            kept(1, 100, 280, key(0, 203)),
+            kept(1, 285, 310, Content::Free),
+            kept(2, 100, 310, key(0, 203)),
+        ];
+        assert_eq!(found(&record), expected, "{extended_at:?}");
+    }
+}
+
+#[test]
+fn a_repair_is_legal_but_the_revival_of_an_expired_lock_is_not() {
+    let revival = [(Invariant::Api, Problem::Violated)];
+    for (at, emptied, expected) in [(300, 1, &NOTHING[..]), (600, 2, &revival)] {
+        let until = Some(ms(at + 380));
+        let extension = Extension { asked: ms(at), at: ms(at + 2), until, knew: None };
+        let extend = |hold: &mut Hold| hold.extensions = vec![extension];
+        let mut record = record_of(vec![with(granted(0, 100, 480, 650), extend)]);
+
+        for node in 0..emptied {
+            record.kept.extend([
+                kept(node, 100, at - 100, key(0, 650)),
+                kept(node, at - 95, at, Content::Free),
+                kept(node, at + 5, 650, key(0, 650)),
+            ]);
+        }
+        record.kept.extend((emptied..3).map(|node| kept(node, 100, 650, key(0, 650))));
+        assert_eq!(found(&record), expected, "{emptied} nodes");
+    }
+}
+
+#[test]
 fn a_key_from_an_earlier_acquire_does_not_make_a_loss_false() {
     let lost = with(granted(0, 100, 480, 300), |hold| hold.lost = Some(ms(250)));
     let mut record = record_of(vec![Acquire { number: 2, ..lost }]);

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::check::Invariant;
 use crate::live::adapter::{Ability, FailureKind};
-use crate::live::record::{Acquire, End, Hold};
+use crate::live::record::{Acquire, End, Hold, Kept};
 
 /// Adds the violations of all liveness rules to `findings`.
 pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
@@ -181,8 +181,11 @@ fn find_false_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) 
     }
 
     // A report before the expiry is right if the keys were gone, for example through a fault.
-    let nodes_with_key =
-        record.count_nodes_with(|key| key.is_key_of(acquire) && key.during.contains(&reported_at));
+    let nodes_with_key = record.count_nodes_with(|key| {
+        key.is_key_of(acquire)
+            && key.during.contains(&reported_at)
+            && !may_be_repaired(record, acquire, grant, key)
+    });
     if nodes_with_key < record.majority() {
         return None;
     }
@@ -200,6 +203,24 @@ fn find_false_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) 
             ms(expiry)
         ),
     })
+}
+
+/// Whether the holder may have written `key` again after `grant`, as a *repair* of a node that had
+/// rejected that extension.
+///
+/// The holder is right not to count this node until it has accepted another extension, because a
+/// delayed repair can land after another client has held the lock.
+fn may_be_repaired(record: &ScaledRecord<'_>, acquire: &Acquire, grant: Grant, key: &Kept) -> bool {
+    let is_extension = grant.requested_at > acquire.asked;
+
+    // The key's state is unknown from the extension to the next poll, which may follow the repair.
+    let states = record.key_states(key.node).filter(|it| it.resource == acquire.resource);
+    let (before, since): (Vec<_>, Vec<_>) = states
+        .filter(|it| it.during.start <= key.during.start)
+        .partition(|it| it.during.start < grant.requested_at);
+    let was_missing = before.last().into_iter().chain(&since).any(|it| !it.is_key_of(acquire));
+
+    is_extension && was_missing
 }
 
 /// Returns the last successful extension up to `time`, or else the original grant.

@@ -341,7 +341,7 @@ impl Token<'_> {
         // The appearances on the nodes are sorted by time, so this one completes the majority.
         let granted_at = self.stored.appearances.get(majority - 1)?.at;
         // The release cannot be found without commands, or if several acquires share the value.
-        if self.is_reused() || self.commands.is_empty() {
+        if self.is_reused(majority) || self.commands.is_empty() {
             return None;
         }
 
@@ -381,9 +381,27 @@ impl Token<'_> {
         self.stored.removals.first().map(|removal| removal.between.start)
     }
 
-    /// Whether the program uses this value for several acquires: it appeared twice on some node.
-    fn is_reused(&self) -> bool {
-        self.node_count() < self.stored.appearances.len()
+    /// Whether the program uses this value for several acquires: it returned to some node, other
+    /// than by a repair.
+    fn is_reused(&self, majority: usize) -> bool {
+        self.stored.removals.iter().any(|removal| {
+            let returned_at = self.stored.returned_at(removal);
+            returned_at.is_some_and(|at| !self.is_repair(removal, at, majority))
+        })
+    }
+
+    /// Whether the token returned by a *repair*: a holder that still has a majority writes its
+    /// token again on a node that has lost it.
+    ///
+    /// A delayed repair can land after the release. So the majority counts at the holder's next
+    /// command to that node, which is the renewal that reveals the loss.
+    fn is_repair(&self, removal: &Removal, returned_at: Duration, majority: usize) -> bool {
+        let to_node = self.commands.iter().filter(|logged| logged.node == removal.node);
+        let next_command_at =
+            to_node.map(|logged| logged.seen).find(|at| *at >= removal.between.end);
+        let noticed_at = next_command_at.unwrap_or(returned_at).min(returned_at);
+
+        self.stored.count_other_nodes(removal.node, noticed_at) >= majority
     }
 
     /// Returns how many nodes have had this value.
@@ -480,6 +498,21 @@ struct StoredValue<'a> {
     /// When the value expires, by node. Nodes on which the key has no ttl are left out.
     expiries: HashMap<usize, Duration>,
     removals: Vec<Removal>,
+}
+
+impl StoredValue<'_> {
+    /// Returns when the value was next seen on the node from which it was removed.
+    fn returned_at(&self, removal: &Removal) -> Option<Duration> {
+        let on_node = self.appearances.iter().filter(|it| it.node == removal.node);
+        on_node.map(|it| it.at).find(|at| *at > removal.between.end)
+    }
+
+    /// Counts the nodes, apart from `node`, whose latest poll up to `at` found the value.
+    fn count_other_nodes(&self, node: usize, at: Duration) -> usize {
+        let gained = self.appearances.iter().filter(|it| it.node != node && it.at <= at);
+        let lost = self.removals.iter().filter(|it| it.node != node && it.between.end <= at);
+        gained.count().saturating_sub(lost.count())
+    }
 }
 
 struct Appearance {

@@ -6,10 +6,12 @@
 //! A node *protects* the holder if its lock key contains the holder's token, or if it grants no
 //! locks at all. A check has three steps:
 //!
-//! 1. Poll all nodes twice. They answer at different times, but a removed token never returns. So
-//!    all nodes that lack it in both answers lacked it at the same moment, between the polls.
-//! 2. Find the holder's token. The test knows only its fence.
-//!    A key on a node with that fence is the holder's: a later owner would have raised it.
+//! 1. Poll all nodes twice. They reply at different times, but a removed token returns only by a
+//!    repair, which lasts far longer than the two polls. So all nodes that lack it in both replies
+//!    lacked it at the same moment, between the polls.
+//! 2. Find the holder's token. The test knows only its fence. A key on a node with that fence is
+//!    the holder's, since an acquire would have raised it. But the late repair of an earlier holder
+//!    raises no fence, so if there are several such tokens, the best protected one counts.
 //! 3. Count the nodes that certainly do not protect the holder. The others must be a majority.
 
 use std::time::Duration;
@@ -52,6 +54,12 @@ enum NodeState {
 }
 
 impl NodeState {
+    /// Returns the token, if the node stores it along with the holder's fence.
+    fn token_with_fence(&self, holder_fence: u64) -> Option<&str> {
+        let Self::Locked { token, fence } = self else { return None };
+        (*fence == holder_fence).then_some(token)
+    }
+
     /// Whether it is certain that this node does not protect the holder from other clients.
     fn is_unprotected(&self, holder_token: Option<&str>) -> bool {
         match self {
@@ -65,24 +73,15 @@ impl NodeState {
 
 /// Counts the nodes that certainly lack the lock with this fence in both polls.
 fn count_unprotected(fence: u64, first_poll: &[NodeState], second_poll: &[NodeState]) -> usize {
-    let token = find_token(fence, first_poll).or_else(|| find_token(fence, second_poll));
+    let count = |token| {
+        let replies = first_poll.iter().zip(second_poll);
+        replies
+            .filter(|(first, second)| first.is_unprotected(token) && second.is_unprotected(token))
+            .count()
+    };
 
-    let answers = first_poll.iter().zip(second_poll);
-    answers
-        .filter(|(first, second)| first.is_unprotected(token) && second.is_unprotected(token))
-        .count()
-}
-
-/// Returns the holder's token, if a node stores it along with the holder's fence.
-fn find_token(holder_fence: u64, poll: &[NodeState]) -> Option<&str> {
-    for state in poll {
-        if let NodeState::Locked { token, fence } = state
-            && *fence == holder_fence
-        {
-            return Some(token);
-        }
-    }
-    None
+    let tokens = first_poll.iter().chain(second_poll).filter_map(|it| it.token_with_fence(fence));
+    tokens.map(|token| count(Some(token))).min().unwrap_or_else(|| count(None))
 }
 
 /// Checks the resources' locks in turn, until the task is aborted.
@@ -190,6 +189,8 @@ mod tests {
         assert_eq!(twice(&[token("a", 7), token("a", 9), token("a", 3)]), 0);
         assert_eq!(twice(&[token("a", 7), token("b", 8), token("b", 8)]), 2);
         assert_eq!(twice(&[nothing(), nothing(), nothing()]), 3);
+        // The late repair of an earlier holder has taken a node on which the key had expired.
+        assert_eq!(twice(&[token("old", 7), token("a", 7), token("a", 7)]), 1);
         // No node stores the holder's fence, so only the node without a key counts.
         assert_eq!(twice(&[token("b", 8), token("b", 8), nothing()]), 1);
         // A token that appears between two polls may have been in flight.

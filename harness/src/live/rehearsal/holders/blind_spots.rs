@@ -7,6 +7,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::{Hold, Holders, Token, names_key};
 use crate::live::proxy::{Answer, LoggedCommand};
+use crate::live::rehearsal::guess::is_script;
 
 const REMEDY: &str = "can delete the next holder's lock. Give each acquire a new token, and \
                       delete the key only if it still has that token.";
@@ -88,9 +89,11 @@ impl Lock<'_> {
         let is_watched = self.commands.iter().any(|it| it.command.is("WATCH"));
         let unless_watched = |it| if is_watched { BlindSpot::Transaction } else { it };
 
+        let is_reused = self.tokens.iter().any(|token| token.is_reused(self.majority));
+
         if self.is_released_by_plain_delete(&grants) {
             Some(unless_watched(BlindSpot::PlainDelete))
-        } else if self.tokens.iter().any(|token| token.is_reused()) || self.repeats_value(&grants) {
+        } else if is_reused || self.repeats_value() {
             Some(BlindSpot::SameValue)
         } else if self.holds.iter().any(|hold| self.may_outlast_next_grant(hold)) {
             Some(unless_watched(BlindSpot::NoRelease))
@@ -117,10 +120,24 @@ impl Lock<'_> {
     }
 
     /// Whether a majority of the nodes has granted the lock twice with one value.
-    fn repeats_value(&self, grants: &[&LoggedCommand]) -> bool {
+    ///
+    /// Over time, a holder may repair every node with `SET NX`, but only a minority after each
+    /// renewal. So the count starts again at each script that has the value.
+    fn repeats_value(&self) -> bool {
         let mut seen = HashSet::new();
-        let repeats = grants.iter().filter(|grant| !seen.insert((grant.node, value_of(grant))));
-        self.has_majority(repeats.copied())
+        let mut repeats: Vec<&LoggedCommand> = Vec::new();
+        for &logged in &self.commands {
+            if is_script(&logged.command) {
+                repeats
+                    .retain(|grant| !logged.command.args().iter().any(|it| it == value_of(grant)));
+            } else if is_grant(logged) && !seen.insert((logged.node, value_of(logged))) {
+                repeats.push(logged);
+                if self.has_majority(repeats.iter().copied()) {
+                    return true;
+                }
+            }
+        }
+        false
     }
 
     /// Whether the next token came while the holder may still have relied on its lock.
@@ -161,14 +178,14 @@ impl Token<'_> {
 
     /// Whether `logged` calls the script that has stored this token, on a node that had lost it.
     fn is_lost_before_acquire(&self, logged: &LoggedCommand) -> bool {
-        let is_script = logged.command.is("EVAL") || logged.command.is("EVALSHA");
+        let is_eval = logged.command.is("EVAL") || logged.command.is("EVALSHA");
         let is_lost = self.stored.removals.iter().any(|removal| {
             removal.node == logged.node && logged.answered >= Some(removal.between.start)
         });
 
         let script = logged.command.args().get(1);
         let mut acquires = self.commands.iter().take_while(|it| it.seen <= self.first_seen());
-        is_script && is_lost && acquires.any(|it| it.command.args().get(1) == script)
+        is_eval && is_lost && acquires.any(|it| it.command.args().get(1) == script)
     }
 }
 
@@ -238,5 +255,69 @@ mod tests {
             let found = holders.find_blind_spot(&keys, &log, 1).map(|(blind_spot, _)| blind_spot);
             assert_eq!(found, expected, "{history}");
         }
+    }
+
+    #[test]
+    fn a_repair_is_no_second_acquire_but_a_revival_is() {
+        // As above, but each step begins with the nodes that it affects, of three.
+        let renew = "012 EVAL renew 1 k a";
+        let free = "012 EVAL free 1 k a > -";
+        for take in ["SET k a NX", "EVAL take 1 k a"] {
+            let repair = |node| format!("{node} LOSE > -; {renew}; {node} {take} > a");
+            for (history, expected) in [
+                (format!("{}; {free}", repair("0")), None),
+                (format!("{}; {}; {}; {free}", repair("0"), repair("1"), repair("2")), None),
+                // The repair lands after the release.
+                (format!("0 LOSE > -; {renew}; {free}; 0 {take} > a"), None),
+                (format!("{}; {free}", repair("01")), Some(SameValue)),
+                (format!("{}; {free}", repair("012")), Some(SameValue)),
+                (format!("0 LOSE > -; {renew}; {}; {free}", repair("1")), Some(SameValue)),
+                (format!("{free}; 012 {take} > a; {free}"), Some(SameValue)),
+            ] {
+                let history = format!("012 {take} > a; {history}");
+                let (log, sightings) = on_three_nodes(&history);
+
+                let keys = ["k".to_owned()];
+                let holders = Holders::infer(&keys, &sightings, &log, 2, Duration::from_secs(1));
+                let found = holders.find_blind_spot(&keys, &log, 2).map(|(it, _)| it);
+                assert_eq!(found, expected, "{history}");
+                assert_eq!(holders.holds.len(), usize::from(expected.is_none()), "{history}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_constant_value_shows_in_the_log_although_the_polls_miss_the_release() {
+        let history = "012 SET k a NX > a; 012 EVAL free 1 k a; 012 SET k a NX";
+        let (log, sightings) = on_three_nodes(history);
+
+        let keys = ["k".to_owned()];
+        let holders = Holders::infer(&keys, &sightings, &log, 2, Duration::from_secs(1));
+        assert_eq!(holders.find_blind_spot(&keys, &log, 2), Some((SameValue, 0)));
+    }
+
+    fn on_three_nodes(history: &str) -> (Vec<LoggedCommand>, Vec<Sighting>) {
+        let ms = Duration::from_millis;
+        let mut log = Vec::new();
+        let mut sightings = Vec::new();
+        for (step, text) in (1..).zip(history.split("; ")) {
+            let sent_at = ms(10 * step);
+            let (nodes, text) = text.split_once(' ').expect("nodes and a command");
+            let (command, value) = text.split_once(" > ").unwrap_or((text, ""));
+
+            for node in nodes.bytes().map(|digit| usize::from(digit - b'0')) {
+                let answer = Some(Answer::Status("OK".to_owned()));
+                log.push(LoggedCommand { node, answer, ..LoggedCommand::passed(sent_at, command) });
+
+                let seen = match value {
+                    "" => continue,
+                    "-" => Seen::Nobody,
+                    _ => Seen::Value { value: value.into(), remaining: Some(ms(500)) },
+                };
+                let at = sent_at + ms(1);
+                sightings.push(Sighting { node, key: 0, at, until: at, since: sent_at, seen });
+            }
+        }
+        (log, sightings)
     }
 }
