@@ -115,6 +115,11 @@ pub trait Request: Copy + Debug {
     fn is_poll(&self) -> bool {
         false
     }
+    /// Whether this acquire is a holder's repair of a node that has lost its key.
+    #[doc(hidden)]
+    fn is_repair(&self) -> bool {
+        false
+    }
 }
 
 /// One client's side of a lock: no I/O, no clock, no randomness; equal inputs give equal outputs.

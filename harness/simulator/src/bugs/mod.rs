@@ -5,8 +5,9 @@
 //! invariant finds each of them, and at which [`Place`]; [`run_one`] shows it.
 //!
 //! The letter of an id names the area: M for the protocol, L for liveness, Q for queues, S for
-//! sessions, and W for readers and writers. The X bugs give every invariant a bug that no other
-//! invariant finds in the same place ([`Seen::Once`]), so that no check can be removed unnoticed.
+//! sessions, W for readers and writers, and P for repair and probation. The X bugs give every
+//! invariant a bug that no other invariant finds in the same place ([`Seen::Once`]), so that no
+//! check can be removed unnoticed.
 //!
 //! There is no bug for an acquire that takes a key which is reserved for another client. It breaks
 //! no promise, because a reservation is no lock; it only makes waiting unfair.
@@ -18,6 +19,7 @@ mod node;
 mod planted_lock;
 mod planted_node;
 mod registry;
+mod repair;
 mod results;
 mod runner;
 mod session;
@@ -39,9 +41,9 @@ use self::registry::Entry;
 use crate::system::{CoreRequest, Environment, System};
 
 /// The first letters of ids, in the order of [`BUGS`].
-const AREAS: &str = "MLQSWX";
+const AREAS: &str = "MLQSWPX";
 
-/// All planted bugs: M01, M02 and so on, then L, Q, S, W and X.
+/// All planted bugs: M01, M02 and so on, then L, Q, S, W, P and X.
 pub static BUGS: LazyLock<Vec<PlantedBug>> = LazyLock::new(|| {
     let mut bugs: Vec<_> = entries().map(Entry::to_public).collect();
 
@@ -56,7 +58,8 @@ pub static BUGS: LazyLock<Vec<PlantedBug>> = LazyLock::new(|| {
 
 /// Returns the rows of all tables of bugs.
 fn entries() -> impl Iterator<Item = Entry> {
-    let tables = [lock::BUGS, node::BUGS, session::BUGS, shared::BUGS, environment::BUGS];
+    let tables =
+        [lock::BUGS, node::BUGS, session::BUGS, shared::BUGS, repair::BUGS, environment::BUGS];
     tables.into_iter().flatten().copied()
 }
 

@@ -6,7 +6,7 @@
 
 use super::{LockBug, NodeBug, Planted};
 use crate::check::Invariant;
-use crate::model::Bounds;
+use crate::model::{Bounds, RepairBug, RepairModel};
 use crate::plan::Profile;
 use crate::system::Environment;
 use crate::system::session::SessionBug;
@@ -19,8 +19,8 @@ pub struct PlantedBug {
     pub id: &'static str,
     /// A description in one line.
     pub description: &'static str,
-    /// The system that has the bug; [`Planted::NONE`] for a bug in sessions, in reader-writer locks
-    /// or in the bounds of a model, which this type cannot express.
+    /// The system that has the bug; [`Planted::NONE`] for a bug in sessions, in reader-writer locks,
+    /// in repairs or in the bounds of a model, which this type cannot express.
     pub system: Planted,
     /// The invariant that finds it.
     pub found_by: Invariant,
@@ -82,6 +82,8 @@ pub(super) enum FaultySystem {
     Shared(SharedBug),
     /// A session: the layer around a lock that cleans up after it, and explains its errors.
     Session(SessionBug),
+    /// A lock that is renewed and repaired, and its nodes and opponents in this model.
+    Repair(RepairModel, RepairBug),
 }
 
 impl Entry {
@@ -89,7 +91,9 @@ impl Entry {
         let Self { id, description, found_by, seen, place, .. } = self;
         let system = match self.system {
             FaultySystem::Exclusive(system) => system,
-            FaultySystem::Shared(_) | FaultySystem::Session(_) => Planted::NONE,
+            FaultySystem::Shared(_) | FaultySystem::Session(_) | FaultySystem::Repair(..) => {
+                Planted::NONE
+            }
         };
         PlantedBug { id, description, system, found_by, seen, place }
     }
@@ -132,6 +136,10 @@ impl EntryBuilder {
 
     pub(super) const fn in_session(self, bug: SessionBug) -> Self {
         Self { system: FaultySystem::Session(bug), ..self }
+    }
+
+    pub(super) const fn in_repair(self, model: RepairModel, bug: RepairBug) -> Self {
+        Self { system: FaultySystem::Repair(model, bug), ..self }
     }
 
     /// Requires that `invariant` finds the bug in `place`. Other invariants may find it too.

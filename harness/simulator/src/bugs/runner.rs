@@ -10,10 +10,10 @@ use std::time::Instant;
 use super::registry::{Entry, FaultySystem, Place, Seen};
 use super::{BUGS, Evidence, Finding, Row, Verdict, entries};
 use crate::check::Invariants;
-use crate::model::{Bounds, Budget, explore};
+use crate::model::{Bounds, BoundsError, Budget, Outcome, explore};
 use crate::plan::{Plan, Profile};
 use crate::sim::{Campaign, Failure, check_only};
-use crate::system::{ModelClient, ModelNode, Sessions, Shared, Shipped, System};
+use crate::system::{Sessions, Shared, Shipped, System};
 
 /// The value of `Campaign::jobs` that lets the campaign choose its number of threads.
 const AUTOMATIC_JOBS: usize = 0;
@@ -65,11 +65,14 @@ fn search(bug: &Entry, scope: Scope, budget: Budget) -> Verdict {
 
 fn search_in_model(system: FaultySystem, bounds: &Bounds, budget: Budget) -> Verdict {
     match system {
-        FaultySystem::Exclusive(system) => explore_model(&system, bounds, budget),
+        FaultySystem::Exclusive(system) => judge_search(explore(&system, bounds, &budget)),
         FaultySystem::Shared(bug) => {
             // The model checker runs bare locks, without the sessions that the simulator adds.
             let system = Shared { clients: Shipped, bug: Some(bug) };
-            explore_model(&system, bounds, budget)
+            judge_search(explore(&system, bounds, &budget))
+        }
+        FaultySystem::Repair(model, bug) => {
+            judge_search(model.explore_with(Some(bug), bounds, &budget))
         }
         FaultySystem::Session(_) => {
             Verdict::Unknown { why: "the model checker cannot run sessions".to_owned() }
@@ -85,16 +88,15 @@ fn search_in_simulator(system: FaultySystem, campaign: &Campaign, profile: Profi
             simulate(&system, campaign, profile)
         }
         FaultySystem::Session(bug) => simulate(&Sessions { bug }, campaign, profile),
+        FaultySystem::Repair(..) => {
+            Verdict::Unknown { why: "only the model checker has this bug".to_owned() }
+        }
     }
 }
 
-/// Tries every interleaving within `bounds`, until one violates an invariant or the budget is used.
-fn explore_model(
-    system: &impl System<Client: ModelClient, Node: ModelNode>,
-    bounds: &Bounds,
-    budget: Budget,
-) -> Verdict {
-    let outcome = match explore(system, bounds, &budget) {
+/// Turns the result of the model checker into a verdict.
+fn judge_search(result: Result<Outcome, BoundsError>) -> Verdict {
+    let outcome = match result {
         Ok(outcome) => outcome,
         Err(error) => return Verdict::Unknown { why: error.to_string() },
     };

@@ -193,6 +193,7 @@ impl SessionView {
         }
 
         match answer.asked {
+            Asked::Acquire if answer.is_repair => {}
             Asked::Acquire | Asked::Seal | Asked::Extend => self.denied.insert(node),
             // A node that denies only these commands may still accept an acquire.
             Asked::Release | Asked::Connect => {}

@@ -4,7 +4,7 @@
 //! its lock counted. It *inspects* a lock by reading the key on each node. Each node's answer is a
 //! *sighting*, and the client must conclude what a majority of them shows.
 
-use redlatch_core::{Agreement, Cause, Event, NodeSet, Tally, Token};
+use redlatch_core::{Agreement, Cause, Event, NodeId, NodeSet, Tally, Token};
 
 use crate::check::{Checker, Invariant};
 use crate::clock::TrueTime;
@@ -71,6 +71,13 @@ impl Checker {
         let is_extension = matches!(event, Event::AtRisk { .. });
         if !is_extension && view.attempt.has_sealed {
             changed = changed.union(tally.accepted);
+        }
+
+        // R22: a node on probation has no vote, but the client reports its reply.
+        if is_extension {
+            let is_on_probation =
+                |node: &NodeId| view.attempt.promises.is_on_probation(node.index());
+            changed = changed.union(tally.unknown.iter().filter(is_on_probation).collect());
         }
 
         // An acquire that ends between two attempts has the tally of the last attempt. Slow nodes

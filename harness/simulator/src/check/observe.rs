@@ -4,7 +4,7 @@
 //! files. For each input to a client's lock, the simulator calls, in this order:
 //!
 //! 1. `observe_input`, with the input;
-//! 2. `observe_request`, for each request that the lock sends to a node;
+//! 2. `observe_request` or `observe_repair`, for each request that the lock sends to a node;
 //! 3. `observe_event` (in `operation`), for each event that it reports to the application;
 //! 4. `observe_state`, with the lease and the timer that it is left with.
 
@@ -23,8 +23,12 @@ pub(crate) struct Answer {
     pub(crate) token: Token,
     /// The kind of the request.
     pub(crate) asked: Asked,
+    /// Whether the request is a repair, which has the kind of an acquire.
+    pub(crate) is_repair: bool,
     /// The kind of the reply.
     pub(crate) answered: Answered,
+    /// The number of the request's message. Later requests have larger numbers.
+    pub(crate) number: u32,
     /// When the request was sent, on the client's clock.
     pub(crate) sent: u64,
     /// Whether the request was duplicated. The client may ignore the second answer.
@@ -113,7 +117,9 @@ impl Checker {
             }
             Handled::Answer { answer, is_taken } => {
                 // Even an answer that the lock does not take shows what the node has done.
-                view.attempt.note_answer(client_time, answer);
+                if !answer.is_repair {
+                    view.attempt.note_answer(client_time, answer);
+                }
                 view.late_acceptances.note_answer(client_time, answer, &view.limits);
                 if *is_taken {
                     self.note_taken_answer(client, answer);
@@ -161,6 +167,24 @@ impl Checker {
             Asked::Connect => self.charge_to_budget(client, now, token),
             Asked::Seal => self.observe_seal(client, client_time, token),
             Asked::Extend => {}
+        }
+    }
+
+    /// Records a repair (R22). It is no attempt and costs no budget, but its key has to be released.
+    pub(crate) fn observe_repair(
+        &mut self,
+        client: usize,
+        client_time: u64,
+        node: usize,
+        token: &Token,
+    ) {
+        let view = &mut self.clients[client];
+        view.cleanup.note_acquire(node, token, client_time);
+
+        // A client that has to connect can send the extensions of one renewal at different times,
+        // so the checker cannot tell when a probation ends. Its promises stay an upper bound.
+        if view.attempt.token == Some(*token) && !view.limits.must_connect {
+            view.attempt.promises.begin_probation(node);
         }
     }
 

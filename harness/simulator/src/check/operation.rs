@@ -99,6 +99,7 @@ impl Checker {
             }
             (Event::Extended(_), Operation::Held { .. }) => {
                 self.cover(Situation::Extended);
+                self.clients[client].attempt.promises.note_extended(limits.validity);
                 self.check_extended(client, now);
                 Some(operation)
             }

@@ -3,8 +3,12 @@
 //! A node that accepts an acquire or an extension *promises* to keep the key for a time. While the
 //! promises of a majority stand, the client must not report a loss (invariant I12). Once rejections
 //! have taken that majority away, it must (I13).
+//!
+//! A node that is sent a repair is *on probation*, and promises nothing (R22). First it has to reply
+//! that it has the token. It counts again when it accepts an extension that began after this reply,
+//! and that extension succeeds.
 
-use redlatch_core::Loss;
+use redlatch_core::{Loss, Token};
 
 use crate::check::limits::ROUNDING_SLACK;
 use crate::check::{Answer, Checker, ClientView, Invariant, Situation, format_ms};
@@ -25,9 +29,49 @@ struct Promise {
     kept_until: Option<u64>,
     /// When the node last reported that the key is gone.
     withdrawn_at: Option<u64>,
+    /// The message number of the latest extension that was sent to the node.
+    latest_extension: u32,
+    probation: Option<Probation>,
+}
+
+/// The progress of a node on probation.
+#[derive(Clone, Copy, Debug, Default)]
+struct Probation {
+    /// Whether the node has replied that it has the token.
+    has_token: bool,
+    /// The latest extension, if it began after that reply.
+    trial: Option<Trial>,
+}
+
+/// An extension that can end a probation.
+#[derive(Clone, Copy, Debug, Default)]
+struct Trial {
+    /// When it was sent; `None` until the node has accepted it.
+    sent_at: Option<u64>,
+    has_succeeded: bool,
 }
 
 impl Checker {
+    /// Records that the lock sends an extension to `node`, as the message with this `number`.
+    pub(crate) fn observe_extension(
+        &mut self,
+        client: usize,
+        node: usize,
+        token: &Token,
+        number: u32,
+    ) {
+        let attempt = &mut self.clients[client].attempt;
+        if attempt.token != Some(*token) {
+            return;
+        }
+
+        let promise = &mut attempt.promises.by_node[node];
+        promise.latest_extension = number;
+        if let Some(probation) = &mut promise.probation {
+            probation.trial = probation.has_token.then(Trial::default);
+        }
+    }
+
     /// Records a reply that has reached the lock, after the events that it caused.
     pub(crate) fn observe_reply(
         &mut self,
@@ -43,7 +87,11 @@ impl Checker {
         }
 
         let promise = &mut view.attempt.promises.by_node[answer.node];
+        let is_on_probation = promise.probation.is_some();
+        promise.advance_probation(answer, view.limits.validity);
+
         match (answer.asked, answer.answered) {
+            (_, Answered::Accepted) if is_on_probation || answer.is_repair => {}
             (Asked::Acquire | Asked::Extend, Answered::Accepted) => {
                 promise.renew(answer.sent, view.limits.validity);
             }
@@ -134,6 +182,24 @@ impl ClientView {
 }
 
 impl Promises {
+    pub(super) fn begin_probation(&mut self, node: usize) {
+        self.by_node[node].probation.get_or_insert_default();
+    }
+
+    /// Records that the latest extension has succeeded.
+    pub(super) fn note_extended(&mut self, validity: u64) {
+        for promise in &mut self.by_node {
+            if let Some(Probation { trial: Some(trial), .. }) = &mut promise.probation {
+                trial.has_succeeded = true;
+            }
+            promise.end_probation_if_passed(validity);
+        }
+    }
+
+    pub(super) const fn is_on_probation(&self, node: usize) -> bool {
+        self.by_node[node].probation.is_some()
+    }
+
     /// Returns for how much longer a majority keeps the key. If three nodes keep it for 90, 70 and
     /// 40 ms, then two of them keep it for 70 ms.
     fn time_left(&self, majority: usize, client_time: u64) -> u64 {
@@ -161,6 +227,35 @@ impl Promise {
             return;
         }
         self.kept_until = self.kept_until.max(Some(sent_at + validity));
+    }
+
+    fn advance_probation(&mut self, answer: &Answer, validity: u64) {
+        let Some(probation) = &mut self.probation else { return };
+        // R7: once the next extension has begun, a reply may be from before the key was lost again.
+        if answer.number < self.latest_extension {
+            return;
+        }
+
+        match (answer.asked, answer.answered) {
+            (Asked::Acquire, Answered::Accepted) if answer.is_repair => probation.has_token = true,
+            (Asked::Extend, Answered::Accepted) => {
+                probation.has_token = true;
+                if let Some(trial) = &mut probation.trial {
+                    trial.sent_at = Some(answer.sent);
+                }
+            }
+            (Asked::Extend, Answered::Rejected) => *probation = Probation::default(),
+            _ => {}
+        }
+        self.end_probation_if_passed(validity);
+    }
+
+    fn end_probation_if_passed(&mut self, validity: u64) {
+        let trial = self.probation.and_then(|probation| probation.trial);
+        if let Some(Trial { sent_at: Some(sent_at), has_succeeded: true }) = trial {
+            self.probation = None;
+            self.renew(sent_at, validity);
+        }
     }
 
     const fn withdraw(&mut self, client_time: u64) {

@@ -90,6 +90,10 @@ impl Request for Command {
     fn is_poll(&self) -> bool {
         matches!(&self.kind, Kind::Lock(op) if is_poll(op))
     }
+
+    fn is_repair(&self) -> bool {
+        matches!(&self.kind, Kind::Lock(op) if op.is_repair())
+    }
 }
 
 /// A command of the client.

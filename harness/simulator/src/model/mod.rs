@@ -9,6 +9,7 @@
 //!
 //! The modules build on each other: `client` and `node` define what one process does, `space`
 //! combines them into states and steps, `explore` searches those, and `story` explains a violation.
+//! `repair` is a narrower model with its own search, for a lock that is renewed and repaired.
 //!
 //! # Time without clocks
 //!
@@ -49,6 +50,7 @@ mod explore;
 mod interner;
 mod node;
 mod presets;
+mod repair;
 mod space;
 mod story;
 mod visited;
@@ -60,4 +62,8 @@ pub use explore::{Budget, Outcome, explore, explore_shipped};
 pub use presets::{every_commit, nightly, with_readers};
 #[cfg(feature = "bugs")]
 pub(crate) use presets::{only_readers, poller_and_reader, reader_and_writer};
+#[cfg(feature = "bugs")]
+pub(crate) use repair::RepairBug;
+#[doc(hidden)]
+pub use repair::RepairModel;
 pub use story::{STEP, Story};

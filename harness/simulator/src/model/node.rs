@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use redlatch_core::{Op, Proposal, QueuePosition, Reply, Token, Ttl, Waiting};
-use redlatch_node::{Nonce, Notified, WallMillis, is_reservation, no_listener, reservation};
+use redlatch_node::{Cell, Nonce, Notified, WallMillis, is_reservation, no_listener, reservation};
 
 use super::bounds::{FOR_GOOD, Keep, MARGIN_MS, MAX_CLIENTS, TICK_MS};
 use super::dissect::{Dissector, NODE_EPOCH, TimeFrame};
@@ -195,6 +195,15 @@ impl<Node: ModelNode> NodeState<Node> {
         self.cell.hash(&mut canonical);
         canonical.scalars.push(self.quarantine.into());
         canonical.scalars
+    }
+}
+
+impl<const WAITERS: usize> NodeState<Cell<WAITERS>> {
+    /// Replaces the token in the key, if there is one, and keeps its expiry.
+    pub(crate) const fn replace_token(&mut self, token: Token) {
+        if let Some(key) = &mut self.cell.key {
+            key.token = token;
+        }
     }
 }
 

@@ -86,7 +86,8 @@ impl<S: System> World<'_, S> {
         out: &Outbox<S::Request>,
     ) {
         let mut requests = out.requests.iter().map(|(_, request)| request);
-        let new_attempt = requests.find(|request| request.asked() == Asked::Acquire);
+        let new_attempt =
+            requests.find(|request| request.asked() == Asked::Acquire && !request.is_repair());
 
         let process = &mut self.clients[client];
         match (handled, new_attempt) {
@@ -108,14 +109,22 @@ impl<S: System> World<'_, S> {
         for (node, request) in &out.requests {
             let node = usize::from(*node);
             let token = request.token();
-            self.checker.observe_request(
-                client,
-                now,
-                latest_reading,
-                (node, request.asked()),
-                &token,
-                lease,
-            );
+            let asked = request.asked();
+            if request.is_repair() {
+                self.checker.observe_repair(client, latest_reading, node, &token);
+            } else {
+                self.checker.observe_request(
+                    client,
+                    now,
+                    latest_reading,
+                    (node, asked),
+                    &token,
+                    lease,
+                );
+            }
+            if asked == Asked::Extend {
+                self.checker.observe_extension(client, node, &token, self.next_message);
+            }
             if request.is_poll() {
                 self.checker.observe_poll(client, latest_reading, &token);
             }

@@ -248,7 +248,17 @@ impl<S: System> World<'_, S> {
         // A client may discard a response, such as a duplicate, or one on a closed connection.
         let is_taken = self.clients[client].lock.got_reply();
 
-        let answer = Answer { node, token, asked, answered, sent, is_duplicated, is_denied };
+        let answer = Answer {
+            node,
+            token,
+            asked,
+            is_repair: request.is_repair(),
+            answered,
+            number: message.number,
+            sent,
+            is_duplicated,
+            is_denied,
+        };
         self.handle_lock_output(client, &Handled::Answer { answer, is_taken });
         if is_taken {
             self.check_taken_answer(client, &answer);

@@ -79,6 +79,10 @@ impl Request for CoreRequest {
     fn is_poll(&self) -> bool {
         is_poll(&self.op)
     }
+
+    fn is_repair(&self) -> bool {
+        self.op.is_repair()
+    }
 }
 
 /// Returns the kind of request that `op` is for the checker and the history.

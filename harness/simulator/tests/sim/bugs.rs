@@ -51,6 +51,11 @@ fn bugs_of_locks_nodes_readers_and_pollers_are_found_by_the_model() {
 }
 
 #[test]
+fn bugs_of_repair_are_found_by_the_model() {
+    ["P1", "P2", "P3", "P4", "P5"].into_iter().for_each(is_found);
+}
+
+#[test]
 fn there_is_no_verdict_on_a_bug_that_does_not_exist() {
     assert!(run_one("M99", Budget::default()).is_none());
 }

@@ -133,6 +133,10 @@ impl Request for Sent {
     fn is_poll(&self) -> bool {
         matches!(self.waiting(), Some(Waiting::Polls(_) | Waiting::Peeks))
     }
+
+    fn is_repair(&self) -> bool {
+        self.op.is_repair()
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

@@ -6,6 +6,7 @@ mod determinism;
 mod embed;
 mod model;
 mod planted;
+mod repair;
 #[path = "../../../../tests/simulation/seed.rs"]
 mod seed;
 mod shipped;

@@ -44,10 +44,10 @@ pub(crate) enum Output {
     Event(Event),
 }
 
-/// The state of one resource on one node, with room for `R` readers.
+/// The state of one resource on one node, with room for `R` readers and `W` waiters.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Node<const R: usize = 1> {
-    pub(crate) cell: Cell<64>,
+pub(crate) struct Node<const R: usize = 1, const W: usize = 64> {
+    pub(crate) cell: Cell<W>,
     pub(crate) readers: Readers<R>,
 }
 
@@ -154,9 +154,9 @@ impl<E> Kernel<E> {
     }
 
     /// Runs a command on a node. Returns its answer, and the sessions that it notifies.
-    pub(crate) fn execute<const R: usize>(
+    pub(crate) fn execute<const R: usize, const W: usize>(
         &self,
-        Node { cell, readers }: &mut Node<R>,
+        Node { cell, readers }: &mut Node<R, W>,
         wall: u64,
         id: CommandId,
         op: &Op,

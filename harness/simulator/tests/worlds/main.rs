@@ -10,6 +10,7 @@ mod load;
 mod load_map;
 mod once;
 mod queues;
+mod reboots;
 #[path = "../../../../tests/simulation/seed.rs"]
 mod seed;
 mod semaphore;

@@ -4,6 +4,7 @@
 
 mod world;
 
+use redlatch_core::names::MAX_STEPS;
 use world::Kind::{Http, Listener, Poller, Released, Unreachable};
 use world::{Bug, Call, Fault, Group, Kind, Scenario};
 
@@ -262,6 +263,35 @@ fn a_reader_comes_in_unless_a_live_writer_is_ahead() {
         let groups = [writers(2, kind), readers(4, kind), writers(1, Listener), readers(1, Http)];
         let scenario = Scenario { busy_ms: 5_000, ..far(&groups) };
         assert!(measure(&format!("{kind:?}: readers and writers"), scenario).is_flawless());
+    }
+}
+
+/// A script looks at only `MAX_STEPS` waiters, so it cannot see whether a writer is behind them.
+#[test]
+fn more_readers_than_a_script_sees_follow_the_last_writer_and_starve_no_other() {
+    // Returns when the last client of the first group gets the lock for the first time.
+    let last_grant_ms = |groups: &[Group], busy_ms, seed| {
+        let outcome = Scenario { busy_ms, ..far(groups) }.run_with_capacity::<256, 128>(seed);
+        assert_eq!(outcome.overlaps, 0, "seed {seed}");
+        let calls = outcome.calls.iter().filter(|call| call.group == 0);
+        let grants = calls.take(groups[0].clients as usize).map(|call| call.granted);
+        grants.map(|at| at.map_or(u64::MAX, |at| at / MS)).max().expect("a client")
+    };
+    let many = Group { start_ms: 500, hold_ms: 300, ..readers(MAX_STEPS + 15, Listener) };
+    let reading = Group { is_reader: true, ..holder(9_000) };
+
+    for seed in seeds(3) {
+        let [leaves, stays] = [1_000, 10_000].map(|wait_ms| {
+            last_grant_ms(&[many, reading, Group { wait_ms, ..writers(1, Listener) }], 0, seed)
+        });
+
+        // The readers overlap each other for 8 s, so the lock never becomes free by itself.
+        let second = Group { start_ms: 800, ..writers(1, Listener) };
+        let later = Group { start_ms: 900, step_ms: 40, ..Group { clients: 8, ..many } };
+        let writer = last_grant_ms(&[second, holder(1_000), many, later], 8_000, seed);
+
+        println!("readers: {leaves} ms, or {stays} ms if the writer stays; writer: {writer} ms");
+        assert!(leaves <= 3_000 && stays >= 9_000 && writer <= 5_000, "seed {seed}");
     }
 }
 

@@ -131,7 +131,12 @@ pub(crate) struct Outcome {
 
 impl Scenario<'_> {
     pub(crate) fn run(&self, seed: u64) -> Outcome {
-        let mut world = World {
+        self.run_with_capacity::<32, 64>(seed)
+    }
+
+    /// Runs on nodes with room for `R` readers and `W` waiters. Larger nodes are slower.
+    pub(crate) fn run_with_capacity<const R: usize, const W: usize>(&self, seed: u64) -> Outcome {
+        let mut world = World::<R, W> {
             scenario: *self,
             quorum: Quorum::of(self.nodes).expect("1 to 5 nodes"),
             kernel: Kernel::new(seed),
@@ -180,11 +185,11 @@ struct Client {
     is_subscribed: bool,
 }
 
-struct World<'a> {
+struct World<'a, const R: usize, const W: usize> {
     scenario: Scenario<'a>,
     quorum: Quorum,
     kernel: Kernel<Own>,
-    nodes: [Node<32>; MAX_NODES],
+    nodes: [Node<R, W>; MAX_NODES],
     clients: Vec<Client>,
     outcome: Outcome,
     /// When the lock was released, if it was not granted since.
@@ -192,7 +197,7 @@ struct World<'a> {
     last_command: u64,
 }
 
-impl World<'_> {
+impl<const R: usize, const W: usize> World<'_, R, W> {
     fn handle(&mut self, number: usize, due: Due<Own>) {
         match due {
             Due::Command(command) => self.run_command(number, command),

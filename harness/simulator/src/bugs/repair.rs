@@ -1,0 +1,28 @@
+//! Lists the bugs that can be planted in the repair of a held lock (R22 in `docs/protocol.md`).
+//!
+//! `model::repair` implements them.
+
+use super::registry::Place::Model;
+use super::registry::{Entry, bug};
+use crate::check::Invariant;
+use crate::model::RepairBug;
+use crate::model::RepairModel::{Alone, Guarded, Revoked, Unguarded};
+
+pub(super) const BUGS: &[Entry] = &[
+    // A second repair finds the token of the first, and does not extend its key.
+    bug("P1", "the reply to a repair counts as a promise")
+        .in_repair(Alone, RepairBug::ReplyIsPromise)
+        .found_by(Invariant::Witness, Model(|| Alone.bounds())),
+    bug("P2", "without probation, a repair hides that a rival has held the lock")
+        .in_repair(Unguarded, RepairBug::NoProbation)
+        .found_by(Invariant::Api, Model(|| Unguarded.bounds())),
+    bug("P3", "without probation, a repair undoes a revocation")
+        .in_repair(Revoked, RepairBug::NoProbation)
+        .found_by(Invariant::Api, Model(|| Revoked.bounds())),
+    bug("P4", "a revoker looks only once, and misses a repaired node")
+        .in_repair(Revoked, RepairBug::RevokerLooksOnce)
+        .found_by(Invariant::Api, Model(|| Revoked.bounds())),
+    bug("P5", "a repair takes another client's key")
+        .in_repair(Guarded, RepairBug::TakesAnyKey)
+        .found_by(Invariant::Witness, Model(|| Guarded.bounds())),
+];

@@ -1,0 +1,637 @@
+//! The model of a lock that is renewed and repaired (R22 in `docs/protocol.md`).
+//!
+//! In the general model, any message can be in flight forever. A renewal sends a command to each
+//! node on each tick, so that model has too many states before the first probation ends. This one
+//! runs the same [`Lock`] on the same nodes, and is narrower in other ways:
+//!
+//! - It begins with a grant by all nodes but the last, whose acquire is lost.
+//! - A repair and its reply can be delayed for any time. An extension gets its reply within its
+//!   tick or is lost, except for a bounded number of *late* ones.
+//! - A rival takes a majority in one step, and releases it in one step.
+//! - Time ends after `Bounds::extensions` ticks, each of which has at most one renewal.
+//!
+//! A revocation breaks exclusion on purpose, and so does a crash without a quarantine. There, the
+//! holder only has to notice: a renewal must fail if it begins after a rival's grant, or after a
+//! completed revocation. That is reported as [`Invariant::Api`].
+
+use std::fmt;
+use std::hash::Hash;
+use std::time::Duration;
+
+use redlatch_core::{
+    CommandId, Config, Event, Instant, Lock, NodeId, NodeSet, Op, Renewal, Reply, Token,
+};
+use redlatch_node::Cell;
+use rustc_hash::FxHashSet;
+
+use super::bounds::{Bounds, BoundsError, MAX_CLIENTS, TICK_MS, TICK_NANOS};
+use super::client::nonce;
+use super::dissect::{CLIENT_EPOCH, Dissector, TimeFrame, digest, mix};
+use super::explore::{Budget, Outcome};
+use super::node::{NodeState, Subscriber};
+use super::story::{STEP, Story};
+use crate::check::{Coverage, Invariant, Situation};
+use crate::history::{History, Process, What};
+
+const NODES: usize = 3;
+/// The node that lacks the key at first.
+const LAST_NODE: usize = NODES - 1;
+const HOLDER: u8 = 0;
+/// The rival or the revoker.
+const OPPONENT: u8 = 1;
+const CLIENT_NAMES: [u8; MAX_CLIENTS] = [0, 1, 2];
+
+/// A model of renewal and repair.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RepairModel {
+    /// The holder is alone, and one extension or its reply may be late.
+    Alone,
+    /// A rival wants the lock, and a node that crashes is quarantined.
+    Guarded,
+    /// A rival wants the lock, and a node that crashes votes immediately.
+    Unguarded,
+    /// An operator revokes the lock, and cannot reach one of the nodes.
+    Revoked,
+}
+
+/// A planted bug.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "bugs"), expect(dead_code, reason = "only `bugs` plants them"))]
+pub(crate) enum RepairBug {
+    /// The reply to a repair is a promise.
+    ReplyIsPromise,
+    /// A repaired node counts as soon as it accepts an extension.
+    NoProbation,
+    /// The revoker looks at each node only once.
+    RevokerLooksOnce,
+    /// A repair replaces another client's key.
+    TakesAnyKey,
+}
+
+impl RepairModel {
+    /// All models. Together they take seconds.
+    pub const ALL: [Self; 4] = [Self::Alone, Self::Guarded, Self::Unguarded, Self::Revoked];
+
+    /// Returns the usual bounds. A search reads only `extensions`, `validity_ticks`, `crashes`,
+    /// `keep`, `quarantine_ticks` and `invariants`.
+    #[must_use]
+    pub fn bounds(self) -> Bounds {
+        let exclusion = Bounds {
+            extensions: 4,
+            invariants: vec![Invariant::Witness, Invariant::Mutex, Invariant::Api],
+            ..Bounds::exclusion(NODES, 2)
+        };
+        let final_loss = Bounds { invariants: vec![Invariant::Api], ..exclusion.clone() };
+
+        match self {
+            Self::Alone => Bounds { clients: 1, validity_ticks: 3, extensions: 5, ..exclusion },
+            Self::Guarded => Bounds { crashes: 1, ..exclusion },
+            Self::Unguarded => Bounds { crashes: 1, quarantine_ticks: 0, ..final_loss },
+            Self::Revoked => final_loss,
+        }
+    }
+
+    /// Explores every interleaving of Redlatch's lock within `bounds`, on one thread.
+    ///
+    /// # Errors
+    /// [`BoundsError`] if the bounds are invalid.
+    pub fn explore(self, bounds: &Bounds, budget: &Budget) -> Result<Outcome, BoundsError> {
+        self.explore_with(None, bounds, budget)
+    }
+
+    pub(crate) fn explore_with(
+        self,
+        bug: Option<RepairBug>,
+        bounds: &Bounds,
+        budget: &Budget,
+    ) -> Result<Outcome, BoundsError> {
+        let config = Bounds { nodes: NODES, invariants: Vec::new(), ..bounds.clone() }.config(0)?;
+        let config = config.with_renewal(Renewal::up_to(Duration::MAX));
+        Ok(Search { model: self, bug, bounds, config, reached: Reached::default() }.run(budget))
+    }
+}
+
+#[derive(Clone, Debug)]
+struct State {
+    ticks: u8,
+    lock: Lock,
+    nodes: [NodeState<Cell<1>>; NODES],
+    messages: Vec<Message>,
+    opponent: Opponent,
+    tenure: Tenure,
+    crashes_left: u8,
+    late_left: u8,
+    /// The nodes that a planted bug has repaired since the latest renewal began.
+    repaired_secretly: NodeSet,
+}
+
+/// A command of the holder that is in flight, or its reply.
+#[derive(Clone, Copy, Debug)]
+struct Message {
+    id: CommandId,
+    op: Op,
+    reply: Option<Reply>,
+    /// Whether it outlasts the current tick.
+    is_late: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Opponent {
+    Waiting,
+    /// The rival holds the lock until this tick.
+    Holding {
+        until: u8,
+    },
+    /// The revoker is in a pass over the nodes that it reaches.
+    Revoking {
+        reached: NodeSet,
+        seen: NodeSet,
+        has_found_token: bool,
+    },
+    Done,
+}
+
+/// Whether the holder may still renew its lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Tenure {
+    Unbroken,
+    /// A rival was granted the lock, or a revocation is complete.
+    Broken,
+    /// A renewal has begun since then, and must fail.
+    RenewingInVain,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    /// The holder gets the reply to a message, which its node first runs if it has not yet.
+    Deliver(usize),
+    /// A node runs a message, and its reply is late.
+    Execute(usize),
+    /// Time passes. Messages that are not late are lost, except for this one, which becomes late.
+    Tick(Option<usize>),
+    Expire(NodeId),
+    Crash(NodeId),
+    RivalAcquires {
+        without: NodeId,
+    },
+    RivalReleases,
+    RevokerBegins {
+        without: NodeId,
+    },
+    RevokerVisits(NodeId),
+}
+
+/// The coverage of a search.
+#[derive(Debug, Default)]
+struct Reached {
+    coverage: Coverage,
+    has_repaired: bool,
+    /// Whether the vote of a repaired node has decided a renewal.
+    has_counted_again: bool,
+    /// Whether a renewal has begun after a rival's grant or a revocation.
+    has_renewed_in_vain: bool,
+}
+
+struct Search<'a> {
+    model: RepairModel,
+    bug: Option<RepairBug>,
+    bounds: &'a Bounds,
+    config: Config,
+    reached: Reached,
+}
+
+impl Search<'_> {
+    /// Searches breadth first, so that the story of a violation is as short as possible.
+    fn run(mut self, budget: &Budget) -> Outcome {
+        let started = std::time::Instant::now();
+        let mut visited = FxHashSet::default();
+        // The predecessor of each state, and the step from there. The initial state has no entry.
+        let mut trail: Vec<(Option<usize>, Step)> = Vec::new();
+        let mut level = vec![(None, self.initial())];
+        let mut violation = None;
+        let (mut transitions, mut depth, mut widest) = (0, 0, 1);
+
+        'search: while !level.is_empty() && trail.len() < budget.max_states {
+            depth += 1;
+            for (number, state) in std::mem::take(&mut level) {
+                for step in self.steps(&state) {
+                    transitions += 1;
+                    let mut next = state.clone();
+                    if let Err(invariant) = self.take(&mut next, step) {
+                        trail.push((number, step));
+                        violation = Some(self.story(&trail, invariant));
+                        break 'search;
+                    }
+                    if !next.is_final() && visited.insert(next.fingerprint()) {
+                        level.push((Some(trail.len()), next));
+                        trail.push((number, step));
+                    }
+                }
+            }
+            widest = widest.max(level.len());
+        }
+
+        Outcome {
+            name: format!("repair, {:?}: {}", self.model, self.bounds.name()).to_lowercase(),
+            states: trail.len() + 1,
+            transitions,
+            depth,
+            widest,
+            // Clients and nodes are not interned here.
+            parts: (0, 0),
+            threads: 1,
+            elapsed: started.elapsed(),
+            complete: violation.is_none() && level.is_empty(),
+            coverage: self.reached.coverage,
+            missing: self.missing(),
+            violation,
+        }
+    }
+
+    fn missing(&self) -> Vec<&'static str> {
+        let must_notice = matches!(self.model, RepairModel::Unguarded | RepairModel::Revoked);
+        [
+            ("repaired", self.reached.has_repaired),
+            ("counted-again", self.reached.has_counted_again),
+            ("renewed-in-vain", self.reached.has_renewed_in_vain || !must_notice),
+        ]
+        .into_iter()
+        .filter_map(|(name, is_reached)| (!is_reached).then_some(name))
+        .collect()
+    }
+
+    fn initial(&mut self) -> State {
+        let mut state = State {
+            ticks: 0,
+            lock: Lock::new(self.config),
+            nodes: [NodeState::new(Cell::default(), 0, &[]); NODES],
+            messages: Vec::new(),
+            opponent: Opponent::Waiting,
+            tenure: Tenure::Unbroken,
+            crashes_left: self.bounds.crashes,
+            late_left: u8::from(self.model == RepairModel::Alone),
+            repaired_secretly: NodeSet::EMPTY,
+        };
+
+        let now = state.now();
+        _ = state.lock.acquire(now, nonce(HOLDER, 1), None);
+        let acquires: Vec<_> = std::iter::from_fn(|| state.lock.poll_command()).collect();
+        for command in acquires.iter().filter(|command| command.id.node().index() != LAST_NODE) {
+            let reply = self.execute(&mut state, command.id.node(), &command.op);
+            state.lock.handle_reply(now, command.id, reply);
+        }
+
+        if let Some(Event::Granted(_)) = state.lock.poll_event() {
+            self.reached.coverage.insert(Situation::Granted);
+        }
+        state
+    }
+
+    /// Returns the steps that are possible in `state`.
+    fn steps(&self, state: &State) -> Vec<Step> {
+        let mut steps = Vec::new();
+        let has_time = state.ticks < self.bounds.extensions;
+        if has_time {
+            steps.push(Step::Tick(None));
+        }
+
+        for (index, message) in state.messages.iter().enumerate() {
+            steps.push(Step::Deliver(index));
+            if message.reply.is_none() && (message.is_late || state.late_left > 0) {
+                steps.push(Step::Execute(index));
+            }
+            if has_time && !message.is_late && state.late_left > 0 {
+                steps.push(Step::Tick(Some(index)));
+            }
+        }
+
+        for node in all_nodes() {
+            if state.nodes[node.index()].expired(true).is_some() {
+                steps.push(Step::Expire(node));
+            }
+            if state.crashes_left > 0 {
+                steps.push(Step::Crash(node));
+            }
+        }
+
+        match (state.opponent, self.model) {
+            (Opponent::Done, _) | (Opponent::Waiting, RepairModel::Alone) => {}
+            (Opponent::Waiting, RepairModel::Guarded | RepairModel::Unguarded) => {
+                let is_free = |node: NodeId| {
+                    let node = &state.nodes[node.index()];
+                    node.owner().is_none() && !node.is_quarantined()
+                };
+                let choices = all_nodes().iter().filter(|it| all_but(*it).iter().all(is_free));
+                steps.extend(choices.map(|without| Step::RivalAcquires { without }));
+            }
+            (Opponent::Waiting, RepairModel::Revoked) => {
+                steps.extend(all_nodes().iter().map(|without| Step::RevokerBegins { without }));
+            }
+            (Opponent::Holding { .. }, _) => steps.push(Step::RivalReleases),
+            (Opponent::Revoking { reached, seen, .. }, _) => {
+                steps.extend(reached.minus(seen).iter().map(Step::RevokerVisits));
+            }
+        }
+        steps
+    }
+
+    /// Takes `step`, or fails with the invariant that it violates.
+    fn take(&mut self, state: &mut State, step: Step) -> Result<(), Invariant> {
+        match step {
+            Step::Deliver(index) => self.deliver(state, index)?,
+            Step::Execute(index) => {
+                let Message { id, op, .. } = state.messages[index];
+                state.messages[index].reply = Some(self.execute(state, id.node(), &op));
+                state.make_late(index);
+            }
+            Step::Tick(late) => {
+                state.tick(late);
+                state.lock.handle_timeout(state.now());
+                self.drain(state)?;
+            }
+            Step::Expire(node) => {
+                let node = &mut state.nodes[node.index()];
+                *node = node.expired(true).unwrap_or(*node);
+            }
+            Step::Crash(node) => {
+                let node = &mut state.nodes[node.index()];
+                *node = node.crashed(self.bounds.keep, self.bounds.quarantine_ticks);
+                state.crashes_left -= 1;
+                self.reached.coverage.insert(Situation::NodeCrashed);
+            }
+            Step::RivalAcquires { without } => {
+                let ttl = self.config.ttl();
+                let acquire = Op::Acquire { token: opponent_token(), ttl, proposal: None };
+                for node in all_but(without) {
+                    self.execute(state, node, &acquire);
+                }
+                let until = state.ticks.saturating_add(self.bounds.validity_ticks);
+                state.opponent = Opponent::Holding { until };
+                state.tenure = Tenure::Broken;
+            }
+            Step::RivalReleases => {
+                let release = Op::Release { token: opponent_token(), position: None };
+                for node in all_nodes() {
+                    self.execute(state, node, &release);
+                }
+                state.opponent = Opponent::Done;
+            }
+            Step::RevokerBegins { without } => state.opponent = new_pass(all_but(without)),
+            Step::RevokerVisits(node) => self.revoke_on(state, node),
+        }
+        self.check_exclusion(state)
+    }
+
+    fn execute(&self, state: &mut State, node: NodeId, op: &Op) -> Reply {
+        let node = &mut state.nodes[node.index()];
+        if self.bug == Some(RepairBug::TakesAnyKey) && op.is_repair() {
+            node.replace_token(op.token());
+        }
+
+        let Some((next, reply)) = node.apply(op, Subscriber::Absent) else { return Reply::Unknown };
+        *node = next;
+        reply
+    }
+
+    fn deliver(&mut self, state: &mut State, index: usize) -> Result<(), Invariant> {
+        let Message { id, op, reply, .. } = state.messages.remove(index);
+        let reply = reply.unwrap_or_else(|| self.execute(state, id.node(), &op));
+        self.reached.has_repaired |= op.is_repair() && matches!(reply, Reply::Accepted { .. });
+
+        state.lock.handle_reply(state.now(), id, reply);
+        let is_extended = self.drain(state)?;
+        self.reached.has_counted_again |= is_extended && id.node().index() == LAST_NODE;
+        Ok(())
+    }
+
+    /// Sends the lock's commands, and checks its event. Returns whether that is an extension.
+    fn drain(&mut self, state: &mut State) -> Result<bool, Invariant> {
+        if state.lock.lease().is_none() {
+            // Releases are left out, so that only the repairs in flight can still change a node.
+            state.lock = Lock::new(self.config);
+            state.messages.retain(|message| message.op.is_repair() && message.reply.is_none());
+            return Ok(false);
+        }
+
+        self.send_commands(state);
+        let is_extended = matches!(state.lock.poll_event(), Some(Event::Extended(_)));
+        if is_extended {
+            self.reached.coverage.insert(Situation::Extended);
+            self.require(Invariant::Api, state.tenure != Tenure::RenewingInVain)?;
+        }
+        Ok(is_extended)
+    }
+
+    fn send_commands(&mut self, state: &mut State) {
+        let skips_probation =
+            matches!(self.bug, Some(RepairBug::ReplyIsPromise | RepairBug::NoProbation));
+
+        let mut fork = state.lock;
+        while let Some(command) = fork.poll_command() {
+            let (mut id, op) = (command.id, command.op);
+
+            if !op.is_repair() {
+                state.repaired_secretly = NodeSet::EMPTY;
+                if state.tenure == Tenure::Broken {
+                    state.tenure = Tenure::RenewingInVain;
+                    self.reached.has_renewed_in_vain = true;
+                }
+            }
+
+            // Probation begins when the lock hands out the repair, so a bug lets only the fork do
+            // that. The lock then offers the same repair again after each input.
+            if op.is_repair() && skips_probation {
+                if state.repaired_secretly.contains(id.node()) {
+                    continue;
+                }
+                state.repaired_secretly.insert(id.node());
+                if self.bug == Some(RepairBug::ReplyIsPromise) {
+                    id = self.forge_extension(state, id.node()).unwrap_or(id);
+                }
+            } else {
+                state.lock = fork;
+            }
+            state.messages.push(Message { id, op, reply: None, is_late: op.is_repair() });
+        }
+    }
+
+    /// Returns the id of an extension that is sent to `node` now. It has the round number of the
+    /// acquire, so its reply is a promise, but no vote.
+    fn forge_extension(&self, state: &State, node: NodeId) -> Option<CommandId> {
+        let mut twin = Lock::adopt(self.config, state.now(), &state.lock.lease()?);
+        twin.extend(state.now()).ok()?;
+        std::iter::from_fn(|| twin.poll_command()).map(|it| it.id).find(|id| id.node() == node)
+    }
+
+    /// Lets the revoker replace the holder's token on `node`. It repeats its pass until it finds
+    /// the token nowhere.
+    fn revoke_on(&self, state: &mut State, node: NodeId) {
+        let Opponent::Revoking { reached, mut seen, mut has_found_token } = state.opponent else {
+            return;
+        };
+
+        seen.insert(node);
+        let node = &mut state.nodes[node.index()];
+        if node.owner().is_some_and(|owner| owner != opponent_token()) {
+            node.replace_token(opponent_token());
+            has_found_token = true;
+        }
+
+        if seen != reached {
+            state.opponent = Opponent::Revoking { reached, seen, has_found_token };
+        } else if has_found_token && self.bug != Some(RepairBug::RevokerLooksOnce) {
+            state.opponent = new_pass(reached);
+        } else {
+            state.opponent = Opponent::Done;
+            state.tenure = Tenure::Broken;
+        }
+    }
+
+    fn check_exclusion(&self, state: &State) -> Result<(), Invariant> {
+        let lease = state.lock.lease().filter(|lease| state.now() < lease.valid_until);
+        let holder = lease.map(|lease| lease.token);
+        let is_rival_valid =
+            matches!(state.opponent, Opponent::Holding { until } if state.ticks < until);
+        let rival = is_rival_valid.then(opponent_token);
+        self.require(Invariant::Mutex, holder.is_none() || rival.is_none())?;
+
+        for token in holder.iter().chain(&rival) {
+            let backers = state.nodes.iter().filter(|it| it.has(token) || it.is_quarantined());
+            self.require(Invariant::Witness, backers.count() > NODES / 2)?;
+        }
+        Ok(())
+    }
+
+    fn require(&self, invariant: Invariant, holds: bool) -> Result<(), Invariant> {
+        if holds || !self.bounds.invariants.contains(&invariant) { Ok(()) } else { Err(invariant) }
+    }
+
+    /// Replays the steps that lead to the last entry of `trail`, and describes them.
+    fn story(&mut self, trail: &[(Option<usize>, Step)], invariant: Invariant) -> Story {
+        let entries = std::iter::successors(trail.last(), |(from, _)| trail.get((*from)?));
+        let path: Vec<Step> = entries.map(|(_, step)| *step).collect();
+
+        let mut state = self.initial();
+        let mut history = History::recording();
+        let mut steps = Vec::new();
+        for step in path.into_iter().rev() {
+            steps.push(self.describe(&state, step));
+            _ = self.take(&mut state, step);
+        }
+        history.note(steps.len() as u64 * STEP, Process::Harness, What::Violated { invariant });
+
+        let end = match (invariant, self.model) {
+            (Invariant::Api, RepairModel::Revoked) => "c0 renews its lock after it was revoked",
+            (Invariant::Api, _) => "c0 renews its lock after c1 was granted it",
+            (Invariant::Mutex, _) => "c0 and c1 believe at once that they hold the lock",
+            _ => "a client believes that it holds the lock, but only a minority backs it",
+        };
+        Story { invariant, end: end.to_owned(), steps, history }
+    }
+
+    fn describe(&self, state: &State, step: Step) -> String {
+        let run = |index: usize| {
+            let message = state.messages[index];
+            let node = message.id.node();
+            let reply = self.execute(&mut state.clone(), node, &message.op);
+            let is_accepted = matches!(reply, Reply::Accepted { .. });
+            let verb = if is_accepted { "accepts" } else { "rejects" };
+            format!("n{} {verb} {message}", node.index())
+        };
+
+        match step {
+            Step::Deliver(index) if state.messages[index].reply.is_some() => {
+                let message = state.messages[index];
+                format!("c0 gets the reply of n{} to {message}", message.id.node().index())
+            }
+            Step::Deliver(index) => format!("{}, and c0 gets the reply", run(index)),
+            Step::Execute(index) => format!("{}, and its reply is delayed", run(index)),
+            Step::Tick(_) => format!("{TICK_MS} ms passes"),
+            Step::Expire(node) => format!("the key of n{} expires", node.index()),
+            Step::Crash(node) => format!("n{} crashes, and is back", node.index()),
+            Step::RivalAcquires { without } => {
+                format!("c1 is granted the lock by all nodes but n{}", without.index())
+            }
+            Step::RivalReleases => "c1 releases the lock".to_owned(),
+            Step::RevokerBegins { without } => {
+                format!("c1 begins to revoke the lock, and cannot reach n{}", without.index())
+            }
+            Step::RevokerVisits(node) => {
+                format!("c1 replaces the token on n{}, if it is there", node.index())
+            }
+        }
+    }
+}
+
+impl State {
+    const fn now(&self) -> Instant {
+        Instant::from_nanos(CLIENT_EPOCH + self.ticks as u64 * TICK_NANOS)
+    }
+
+    /// Returns `true` if the holder can have no further effect.
+    fn is_final(&self) -> bool {
+        self.lock.is_idle() && self.messages.is_empty()
+    }
+
+    fn tick(&mut self, late: Option<usize>) {
+        if let Some(index) = late {
+            self.make_late(index);
+        }
+        self.messages.retain(|message| message.is_late);
+        self.nodes = self.nodes.map(|node| node.tick());
+        self.ticks += 1;
+    }
+
+    fn make_late(&mut self, index: usize) {
+        if !std::mem::replace(&mut self.messages[index].is_late, true) {
+            self.late_left -= 1;
+        }
+    }
+
+    /// Hashes the state. States that differ only in the order of nodes get the same hash.
+    fn fingerprint(&self) -> u64 {
+        let now = self.now().as_nanos();
+        let frame = TimeFrame { epoch: CLIENT_EPOCH, now, max_age: u64::MAX };
+        let mut form = Dissector::new(frame, CLIENT_NAMES);
+        (&self.lock, self.opponent, self.tenure, self.repaired_secretly).hash(&mut form);
+        (self.ticks, self.crashes_left, self.late_left).hash(&mut form);
+
+        let mut nodes: [u64; NODES] = std::array::from_fn(|node| {
+            mix(digest(&form.nodes[node]), digest(&self.nodes[node].canonical_form(CLIENT_NAMES)))
+        });
+        for Message { id, op, reply, is_late } in &self.messages {
+            let fields = Dissector::without_node_id(frame, CLIENT_NAMES, &(id, op, reply));
+            // A sum, because the order of messages does not matter.
+            let node = &mut nodes[id.node().index()];
+            *node = node.wrapping_add(mix(digest(&fields), u64::from(*is_late)));
+        }
+
+        nodes.sort_unstable();
+        nodes.into_iter().fold(digest(&form.scalars), mix)
+    }
+}
+
+impl fmt::Display for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if self.op.is_repair() { "repair" } else { "extension" };
+        let sent_ms = (self.id.sent().as_nanos() - CLIENT_EPOCH) / TICK_NANOS * TICK_MS;
+        write!(f, "the {kind} sent at {sent_ms} ms")
+    }
+}
+
+const fn opponent_token() -> Token {
+    Token::new(nonce(OPPONENT, 1), 1)
+}
+
+const fn new_pass(reached: NodeSet) -> Opponent {
+    Opponent::Revoking { reached, seen: NodeSet::EMPTY, has_found_token: false }
+}
+
+const fn all_nodes() -> NodeSet {
+    NodeSet::first(NODES)
+}
+
+fn all_but(node: NodeId) -> NodeSet {
+    all_nodes().minus(NodeSet::from_iter([node]))
+}
