@@ -23,18 +23,27 @@ fn the_models_of_repair_hold() {
     }
 }
 
-/// A limit of the protocol. A repair can still be in flight when a later one has passed its
-/// probation. Like a late acquire, it then hides that the node has lost the key in between.
+/// These are limits of the protocol, which show with one more crash than in the usual bounds.
 #[test]
-fn a_repair_that_outlasts_the_probation_can_hide_a_rival_or_undo_a_revocation() {
-    use RepairModel::{Revoked, Unguarded};
-    for (model, crashes) in [(Unguarded, 2), (Revoked, 1)] {
+fn a_stale_repair_can_hide_a_rival_and_a_slow_revoker_can_miss_the_token() {
+    for (model, crashes, accepted_repairs) in [
+        // A repair is still in flight when a later one has passed its probation. Like a late
+        // acquire, it then hides that the node has lost the key in between.
+        (RepairModel::Unguarded, 2, 2),
+        // During one pass of the revoker, a node that it has seen passes its probation, and the
+        // next one crashes. So the pass finds the token nowhere.
+        (RepairModel::Revoked, 1, 1),
+    ] {
         let outcome = model.explore(&Bounds { crashes, ..model.bounds() }, &Budget::default());
         let story = outcome.expect("a model").violation.expect("a violation");
         println!("{story}");
 
         let repairs = story.steps.iter().filter(|step| step.contains("accepts the repair"));
-        assert_eq!((story.invariant, repairs.count()), (Invariant::Api, 2), "{story}");
+        assert_eq!(
+            (story.invariant, repairs.count()),
+            (Invariant::Api, accepted_repairs),
+            "{story}"
+        );
     }
 }
 
