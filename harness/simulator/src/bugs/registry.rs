@@ -19,8 +19,8 @@ pub struct PlantedBug {
     pub id: &'static str,
     /// A description in one line.
     pub description: &'static str,
-    /// The system that has the bug; [`Planted::NONE`] for a bug in sessions, in reader-writer locks,
-    /// in repairs or in the bounds of a model, which this type cannot express.
+    /// The system that has the bug; [`Planted::NONE`] for a bug in sessions, in reader-writer
+    /// locks, in repairs or in the bounds of a model, which this type cannot express.
     pub system: Planted,
     /// The invariant that finds it.
     pub found_by: Invariant,

@@ -170,7 +170,7 @@ impl Checker {
         }
     }
 
-    /// Records a repair (R22). It is no attempt and costs no budget, but its key has to be released.
+    /// Records a repair (R22). It is no attempt and costs no budget, but its key needs a release.
     pub(crate) fn observe_repair(
         &mut self,
         client: usize,

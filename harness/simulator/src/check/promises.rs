@@ -4,9 +4,9 @@
 //! promises of a majority stand, the client must not report a loss (invariant I12). Once rejections
 //! have taken that majority away, it must (I13).
 //!
-//! A node that is sent a repair is *on probation*, and promises nothing (R22). First it has to reply
-//! that it has the token. It counts again when it accepts an extension that began after this reply,
-//! and that extension succeeds.
+//! A node that is sent a repair is *on probation*, and promises nothing (R22). First it has to
+//! reply that it has the token. It counts again when it accepts an extension that began after this
+//! reply, and that extension succeeds.
 
 use redlatch_core::{Loss, Token};
 

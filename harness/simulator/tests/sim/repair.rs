@@ -31,7 +31,8 @@ fn a_stale_repair_can_hide_a_rival_and_a_slow_revoker_can_miss_the_token() {
         // acquire, it then hides that the node has lost the key in between.
         (RepairModel::Unguarded, 2, 2),
         // During one pass of the revoker, a node that it has seen passes its probation, and the
-        // next one crashes. So the pass finds the token nowhere.
+        // next one loses its key. So the pass finds the token nowhere. Without a crash, that takes
+        // a pass that outlasts the key.
         (RepairModel::Revoked, 1, 1),
     ] {
         let outcome = model.explore(&Bounds { crashes, ..model.bounds() }, &Budget::default());
