@@ -117,6 +117,17 @@ export class Scene {
         return until(`${key} is there`, async () => (await count()) >= nodes);
     }
 
+    /** Waits until this node has run an extension. */
+    async untilRenewed(node) {
+        const left = () => this.#servers[node].client.pttl(this.#name);
+        let before = await left();
+        await until("the lock is renewed", async () => {
+            const earlier = before;
+            before = await left();
+            return before > earlier;
+        });
+    }
+
     /** Waits until a client has waited for the name, or for its permit with this suffix. */
     untilWaiter(suffix = "*") {
         // Over HTTP or in a Worker, a client does not queue for permits, but reads them.

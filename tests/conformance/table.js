@@ -41,6 +41,9 @@ const hang = () => "hang";
 const withoutScripts = (scene) => scene.forgetScripts();
 /** The nodes lose the key of the first work, which then returns. */
 const firstKeyVanishes = (scene) => scene.works.fences.length === 1 && onAllNodes(scene).then(() => scene.set("free"));
+/** The node loses the key, and the holder writes it again. */
+const repaired = (node) => (scene) => scene.set("free", [node]).then(() => onAllNodes(scene));
+const renewed = (node) => (scene) => scene.untilRenewed(node);
 const untilWaiter = (scene) => scene.untilWaiter();
 const untilInside = (count) => (scene) => until(`${count} have worked at a time`, () => scene.works.most >= count);
 const beside = (step) => (scene) => scene.begin(step);
@@ -131,6 +134,12 @@ export const table = {
         "two may not": { given: [down(0, 1)], call: lock, outcome: "outage", leaves: all("free") },
         "a wrong password ends the wait": { given: [wrongPassword], call: { ...lock, wait: HOUR }, outcome: "denied" },
         "a lock that the nodes have lost is reported": { call: lock, work: [key("free")], outcome: "lost" },
+        "a renewed lock outlasts nodes that lose it one after the other": {
+            call: { ...lock, ttl: 12_000, renewUpTo: HOUR },
+            work: [onAllNodes, repaired(2), renewed(2), repaired(0)],
+            outcome: "ran",
+            leaves: all("free"),
+        },
         "the plain dialect locks": { call: { ...lock, plain: true }, work: [meanwhile(lock, "contended")], outcome: "ran", leaves: all("free") },
         "a node that accepted is no reason": { given: [key("lock", [1]), down(2)], call: lock, outcome: "contended", message: /^(?![^]*(accepted|: yes))/ },
         "a record is not blamed on a client": { given: [key("record")], call: lock, outcome: "contended", message: /by a key that never expires.*key prefix/, leaves: all("record") },
@@ -402,6 +411,12 @@ export const table = {
         "a lock is revoked until it expires": { given: [key("lock")], call: revoke, outcome: "revoked", leaves: all("revoked") },
         "its holder learns that": { call: lock, work: [meanwhile(revoke, "revoked"), meanwhile(lock, "contended")], outcome: "lost" },
         "with `now` it is free at once": { given: [key("lock")], call: { ...revoke, now: true }, outcome: "revoked", leaves: all("free") },
+        "a key that its holder repairs after the look is revoked too": {
+            given: [key("lock", MAJORITY), (scene) => scene.beforeCommand("replace", 0, () => scene.set("lock", [2]))],
+            call: revoke,
+            outcome: "revoked",
+            leaves: all("revoked"),
+        },
         "readers are revoked": { given: [key("readers")], call: revoke, outcome: "revoked", leaves: all("revoked") },
         "a record on one node stops it on all": {
             given: [key("lock", MAJORITY), key("hash", [2])],

@@ -63,6 +63,7 @@ impl CommandId {
             Kind::Acquire | Kind::Seal => (Kind::Acquire, 0),
             // Each extension of a token is a separate vote.
             Kind::Extend => (Kind::Extend, self.round),
+            Kind::Repair => (Kind::Repair, self.round),
             Kind::Release => (Kind::Release, 0),
             Kind::Peek => (Kind::Peek, self.round),
         };
@@ -91,6 +92,8 @@ pub(crate) enum Kind {
     Acquire,
     Seal,
     Extend,
+    /// Has the round number of the renewal that caused it.
+    Repair,
     Release,
     /// Sent by a session; a lock never sees it.
     Peek,
@@ -100,7 +103,8 @@ pub(crate) enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Op {
     /// If the key is free, raise the fence number and put the token into the key for the ttl. If
-    /// the token is there already, change nothing and say yes.
+    /// the token is there already, change nothing and say yes. A holder sends this too, as a
+    /// [repair](Self::is_repair).
     Acquire {
         /// The value for the key.
         token: Token,
@@ -140,6 +144,23 @@ pub enum Op {
 }
 
 impl Op {
+    /// Creates a [repair](Self::is_repair).
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn repair(token: Token, ttl: Ttl) -> Self {
+        Self::Acquire { token, ttl: ttl.of_repair(), proposal: None }
+    }
+
+    /// Returns `true` if the holder of a lock writes its token again on a node that has lost it
+    /// (R22).
+    ///
+    /// A repair is an acquire without a fence, which also takes a key that is reserved for a
+    /// waiter. It is safe to run it as any other acquire. Do not count it as an attempt.
+    #[must_use]
+    pub const fn is_repair(&self) -> bool {
+        matches!(self, Self::Acquire { ttl, .. } if ttl.is_of_repair())
+    }
+
     /// The token that it is about.
     #[must_use]
     pub const fn token(&self) -> Token {

@@ -106,13 +106,13 @@ impl Sighting {
 }
 
 /// A new value for a lock's key, and the values that it may replace.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replacement {
     pub token: Token,
     old: Old,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Old {
     /// This token, or its mark.
     Token(Token),
@@ -133,6 +133,18 @@ impl Replacement {
     pub const fn revoke(nonce: [u8; 16], is_foreign: bool) -> Self {
         let old = if is_foreign { Old::AnyText } else { Old::AnyToken };
         Self { token: Token::revoking(nonce), old }
+    }
+
+    /// Returns the replacement for only the writer that was seen, if a writer was seen.
+    ///
+    /// Its repair can land on a node that was free, and pass probation before the other nodes are
+    /// revoked (R22). So a revocation sends this to the nodes that had no key, until none accepts.
+    /// Any other token there belongs to a later attempt.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_writer(self, sighting: &Sighting) -> Option<Self> {
+        let writer = sighting.token.filter(|_| sighting.content() == Content::Lock)?;
+        Some(Self { token: self.token, old: Old::Token(writer) })
     }
 
     /// Passes on the command with which a node checks and replaces `key` in one step.

@@ -291,6 +291,10 @@ impl core::error::Error for ProposalError {}
 pub struct Ttl(u64);
 
 impl Ttl {
+    /// Marks the ttl of a [repair](crate::Op::is_repair). `Op` is exhaustive and released, so only
+    /// an opaque value in it can carry more. The bit is above [`Ttl::LIMIT`].
+    const REPAIR: u64 = 1 << 48;
+
     /// The longest time to live, 100 years. Instants are nanoseconds in 64 bits.
     pub const LIMIT: Self = Self(36_525 * Self::MAX.0);
     /// 24 h. Not the [limit](Self::LIMIT): programs use it as a ttl and as a restart guard.
@@ -320,20 +324,28 @@ impl Ttl {
     /// Milliseconds.
     #[must_use]
     pub const fn millis(self) -> u64 {
-        self.0
+        self.0 & !Self::REPAIR
+    }
+
+    pub(crate) const fn of_repair(self) -> Self {
+        Self(self.0 | Self::REPAIR)
+    }
+
+    pub(crate) const fn is_of_repair(self) -> bool {
+        self.0 & Self::REPAIR != 0
     }
 
     /// Milliseconds, but at most `u32::MAX`, which is 49 days. Send [`millis`](Self::millis) to
     /// nodes.
     #[must_use]
     pub const fn as_millis(self) -> u32 {
-        if self.0 > u32::MAX as u64 { u32::MAX } else { self.0 as u32 }
+        if self.millis() > u32::MAX as u64 { u32::MAX } else { self.millis() as u32 }
     }
 
     /// As a duration.
     #[must_use]
     pub const fn as_duration(self) -> Duration {
-        Duration::from_millis(self.0)
+        Duration::from_millis(self.millis())
     }
 }
 
@@ -397,7 +409,7 @@ impl Drift {
     /// Milliseconds times parts per million are nanoseconds, so nothing is rounded, and the largest
     /// product, 1.6e18, does not overflow.
     const fn margin_nanos(self, ttl: Ttl) -> u64 {
-        ttl.0 * self.parts_per_million as u64 + Self::GRANULARITY_NANOS
+        ttl.millis() * self.parts_per_million as u64 + Self::GRANULARITY_NANOS
     }
 
     /// How long a promise of `ttl` may be relied on, counted from before its command was sent (R1).
@@ -407,13 +419,13 @@ impl Drift {
     }
 
     pub(crate) const fn validity_nanos(self, ttl: Ttl) -> u64 {
-        (ttl.0 * NANOS_PER_MILLI).saturating_sub(self.margin_nanos(ttl))
+        (ttl.millis() * NANOS_PER_MILLI).saturating_sub(self.margin_nanos(ttl))
     }
 
     /// How long it takes, on the holder's clock, until a key of `ttl` has expired on every node.
     #[must_use]
     pub(crate) const fn expiry_nanos(self, ttl: Ttl) -> u64 {
-        ttl.0 * NANOS_PER_MILLI + self.margin_nanos(ttl)
+        ttl.millis() * NANOS_PER_MILLI + self.margin_nanos(ttl)
     }
 }
 

@@ -35,6 +35,12 @@ pub struct Key {
 }
 
 impl Key {
+    /// Returns `true` if this key, which has not expired, rejects the acquire `op`.
+    pub(crate) fn rejects(&self, now: WallMillis, op: &Op) -> bool {
+        // R22: a repair overrides a reservation.
+        self.keeps_out(now, &op.token()) && !(op.is_repair() && is_reservation(&self.token))
+    }
+
     /// Whether an acquire of `token` is rejected while this key has not expired.
     pub(crate) fn keeps_out(&self, now: WallMillis, token: &Token) -> bool {
         // Ignore a reservation that lasts too long: the clock was set back since.
@@ -155,9 +161,9 @@ pub fn apply<const W: usize>(
     }
     let is_held_by = |token| cells.iter().all(|cell| cell.owner(now) == Some(token));
     match *op {
-        Op::Acquire { token, ttl, proposal } => {
+        Op::Acquire { ttl, proposal, .. } => {
             let proposal = proposal.map_or(0, |proposal| proposal.fence().get());
-            acquire(cells, now, token, ttl.millis(), proposal)
+            acquire(cells, now, op, ttl.millis(), proposal)
         }
         Op::Seal { token, fence } if is_held_by(token) => {
             Reply::Accepted { fence: Fence::new(raise_fences(cells, fence.get())) }
@@ -170,10 +176,10 @@ pub fn apply<const W: usize>(
         }
         Op::Seal { .. } | Op::Extend { .. } => reply(false),
         Op::Release { token, position } => {
-            let mut is_done = false;
+            let mut is_done = true;
             for cell in cells {
-                is_done |= cell.undo(&token);
-                is_done |= cell.join(now, &token, position).0;
+                let is_deleted = cell.undo(&token);
+                is_done &= cell.join(now, &token, position).0 || is_deleted;
                 cell.hand_over(now, notify);
             }
             reply(is_done)
@@ -185,12 +191,13 @@ pub fn apply<const W: usize>(
 fn acquire<const W: usize>(
     cells: &mut [Cell<W>],
     now: WallMillis,
-    token: Token,
+    op: &Op,
     ttl: u64,
     proposal: u64,
 ) -> Reply {
+    let token = op.token();
     let mine = cells.iter().filter(|cell| cell.owner(now) == Some(token)).count();
-    let taken = |cell: &&Cell<W>| cell.key.is_some_and(|key| key.keeps_out(now, &token));
+    let taken = |cell: &&Cell<W>| cell.key.is_some_and(|key| key.rejects(now, op));
     let remaining = cells.iter().filter(taken).map(|cell| cell.remaining(now)).max();
     let is_mine = mine == cells.len();
     let latest = cells.iter().map(|cell| cell.fence).max().unwrap_or(0);

@@ -197,7 +197,11 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
                 0 => None,
                 micros => Some(Proposal::from_unix_micros(micros).map_err(|_| MALFORMED)?),
             };
-            let op = Op::Acquire { token: parse_token(token)?, ttl: parse_ttl(ttl)?, proposal };
+            let (token, ttl) = (parse_token(token)?, parse_ttl(ttl)?);
+            let op = match *expiry {
+                b"0" => Op::repair(token, ttl),
+                _ => Op::Acquire { token, ttl, proposal },
+            };
             run(op, n, retention_ms, number(max_ttl)?)
         }
         (SEAL | SEAL_SEVERAL, [token, fence, n, retention]) => {

@@ -13,8 +13,9 @@ use crate::guard::Guard;
 use crate::queue::{Notify, WaitQueue};
 use crate::readers::Readers;
 
-/// The capacity of one queue. Further waiters poll.
-const WAITERS: usize = 64;
+/// The capacity of one queue. Further waiters poll. It exceeds the scripts' limit on steps, so that
+/// the model shows what that limit does.
+const WAITERS: usize = 128;
 /// The maximum number of readers of one lock. Further readers wait.
 const READERS: usize = 256;
 
@@ -120,7 +121,7 @@ impl Node {
         let args: Vec<&[u8]> = member.alone().collect();
         let Ok(command) = Command::parse(&args) else { return Value::Int(ALONE) };
         if let Command::Op {
-            op: op @ Op::Acquire { ttl, proposal, token },
+            op: op @ Op::Acquire { ttl, proposal, .. },
             names,
             own_keys,
             guard,
@@ -133,7 +134,7 @@ impl Node {
                     && self.guard(marker).check(now, run_id, ttl_max_ms).is_ok()
             });
             let held = names.first().and_then(|name| self.key(now, name));
-            if may_vote && held.is_some_and(|key| key.keeps_out(now, token)) {
+            if may_vote && held.is_some_and(|key| key.rejects(now, op)) {
                 return self.run_with_hints(now, &command, notify);
             }
             let stored = own_keys.first().map_or(0, |fence| self.read_fence(now, fence));
@@ -207,7 +208,7 @@ impl Node {
         let had_token =
             keys.clone().any(|key| key.token == token.in_key()) && names.iter().all(is_reader);
         // For a rejected reader, any value in the key counts as the holder.
-        let holder = keys.find(|key| token.is_shared() || key.keeps_out(now, &token));
+        let holder = keys.find(|key| token.is_shared() || key.rejects(now, op));
         let mut answer = self.run(now, command, notify);
         if let Value::Array(items) = &mut answer {
             match items.first() {

@@ -249,13 +249,24 @@ impl<const W: usize> WaitQueue<W> {
         })
     }
 
-    pub(crate) fn first_writer(&self) -> Option<Waiter> {
-        self.waiters().find(|waiter| waiter.role == Role::Writer)
+    /// Returns the waiters that one script looks at.
+    fn visible(&self) -> impl Iterator<Item = Waiter> {
+        self.waiters().take(MAX_STEPS as usize)
     }
 
-    /// The readers that are ahead of all writers.
+    /// Returns the first writer, unless too many readers are ahead of it.
+    pub(crate) fn first_writer(&self) -> Option<Waiter> {
+        self.visible().find(|waiter| waiter.role == Role::Writer)
+    }
+
+    /// Returns `true` if a writer waits, or if too many readers wait to rule that out.
+    pub(crate) fn may_have_writer(&self) -> bool {
+        self.first_writer().is_some() || self.visible().count() == MAX_STEPS as usize
+    }
+
+    /// Returns the readers that are ahead of all writers, as far as one script looks.
     pub(crate) fn first_readers(&self) -> impl Iterator<Item = Waiter> {
-        self.waiters().take_while(|waiter| waiter.role == Role::Reader)
+        self.visible().take_while(|waiter| waiter.role == Role::Reader)
     }
 
     /// How many live waiters are ahead of a poller, without the `holder`, and whether it has a

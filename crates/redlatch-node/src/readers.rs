@@ -84,7 +84,7 @@ impl<const R: usize> Readers<R> {
                     false => self.release_writer(cell, now, token, position),
                 };
                 // Leave the key free for a writer outside the queue, or readers would starve it.
-                if self.wanted(now).is_none() || cell.queue.first_writer().is_some() {
+                if self.wanted(now).is_none() || cell.queue.may_have_writer() {
                     cell.hand_over(now, notify);
                 }
                 reply(is_done)
@@ -145,7 +145,7 @@ impl<const R: usize> Readers<R> {
         }
         cell.queue.leave(&reader.token.nonce());
         let writer = cell.queue.first_writer();
-        if is_first || writer.is_some() || self.wanted(now).is_none() {
+        if is_first || cell.queue.may_have_writer() || self.wanted(now).is_none() {
             self.bring_in(cell, now, notify);
         }
         if let Some(writer) = writer.filter(|_| is_first) {
@@ -194,7 +194,7 @@ impl<const R: usize> Readers<R> {
     /// Whether no waiting writer is ahead of `reader`. A writer outside the queue is always ahead.
     fn may_read<const W: usize>(&self, cell: &Cell<W>, now: WallMillis, reader: &Token) -> bool {
         let is_ahead = || cell.queue.first_readers().any(|waiter| waiter.nonce == reader.nonce());
-        self.wanted(now).is_none() || cell.queue.first_writer().is_some() && is_ahead()
+        self.wanted(now).is_none() || cell.queue.may_have_writer() && is_ahead()
     }
 
     /// Reserves places for the readers that are ahead of all writers.
@@ -204,7 +204,7 @@ impl<const R: usize> Readers<R> {
         now: WallMillis,
         notify: Notify<'_>,
     ) {
-        loop {
+        for _ in 0..cell.queue.first_readers().count() {
             let Some(reader) = cell.queue.first_readers().next() else { return };
             cell.queue.take(&reader.nonce);
             if reader.deadline().is_some() || notify(&reader.nonce) == Notified::Delivered {
@@ -249,7 +249,8 @@ impl<const R: usize> Readers<R> {
         // An earlier release's poller sends no position. A second attempt shows that it waits.
         let seems_to_wait = (position.is_none() && token.attempt() > 1).then_some(WANTED_MS);
         if waits.is_none() && (was_queued || was_undone) {
-            // Only the last writer to leave lets readers in.
+            // Only the last writer to leave lets readers in. A writer that is too far back to be
+            // seen keeps them out again when it next joins.
             if self.wanted(now).is_some() && cell.queue.first_writer().is_none() {
                 self.wanted_until = None;
             }

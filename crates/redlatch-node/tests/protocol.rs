@@ -191,7 +191,7 @@ fn several_keys_change_together_or_not_at_all() {
     assert_eq!(run(&mut cells, extend(token(1, 1), 60_000)), REJECTED);
     assert_eq!(run(&mut cells, acquire(token(2, 1), None)), taken(TTL, 0));
     assert_eq!(cells, before);
-    assert_eq!(run(&mut cells, release(token(1, 1))), ACCEPTED);
+    assert_eq!(run(&mut cells, release(token(1, 1))), REJECTED);
     assert_eq!(cells.map(|cell| cell.owner(NOW)), [None; 2]);
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use redlatch_core::names::{PERMIT_COUNT, PERMIT_SEPARATOR};
 use redlatch_core::recipes::semaphore::{self, Search, Step};
+use redlatch_core::wire::Dialect;
 use redlatch_core::{Cause, NodeId, NodeSet};
 
 use crate::{Error, Options, Resources, Vote, Votes};
@@ -43,10 +44,14 @@ impl Permits {
 
     /// The command that stores the number of permits, and returns that of the client before. Only
     /// the first call gets it.
-    pub fn comparison(&self, key_prefix: &[u8]) -> Option<[Vec<u8>; 6]> {
+    pub fn comparison(&self, key_prefix: &[u8], dialect: Dialect) -> Option<[Vec<u8>; 6]> {
+        let retention = match dialect {
+            Dialect::Scripts { fence_retention, .. } => fence_retention,
+            Dialect::Plain { .. } => Dialect::FENCE_RETENTION,
+        };
         let key = self.key(key_prefix, PERMIT_COUNT);
         let count = self.count.to_string();
-        let seconds = semaphore::COUNT_RETENTION.as_secs().to_string();
+        let seconds = semaphore::COUNT_RETENTION.min(retention).as_secs().to_string();
 
         let command = ["SET".into(), key, count.into(), "EX".into(), seconds.into(), "GET".into()];
         (!self.is_compared.swap(true, Ordering::Relaxed)).then_some(command)

@@ -263,6 +263,8 @@ mod on {
 
     const fn command_of(op: &Op) -> usize {
         match op {
+            // A repair belongs to a renewal, and is no attempt.
+            Op::Acquire { .. } if op.is_repair() => 2,
             Op::Acquire { .. } => 0,
             Op::Seal { .. } => 1,
             Op::Extend { .. } => 2,

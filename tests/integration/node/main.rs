@@ -144,6 +144,7 @@ fn draw_op(rng: &mut Rng) -> Op {
     let number = if rng.bool() { micros + off } else { micros - off };
     let proposal = Proposal::from_unix_micros(number).ok().filter(|_| rng.bool());
     match rng.u8(..13) {
+        0 if proposal.is_none() && !token.is_shared() => Op::repair(token, ttl),
         0..=4 => Op::Acquire { token, ttl, proposal },
         5 => Op::Seal { token, fence: Fence::new(number).expect("a fence") },
         6 => Op::Extend { token, ttl },

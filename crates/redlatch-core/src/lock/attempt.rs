@@ -151,7 +151,7 @@ impl Attempt {
         match id.kind {
             Kind::Acquire => self.on_acquire_reply(id.node, reply),
             Kind::Seal => self.sealing.on_reply(id, reply),
-            Kind::Extend | Kind::Release | Kind::Peek => return,
+            Kind::Extend | Kind::Repair | Kind::Release | Kind::Peek => return,
         }
 
         self.seal_where_needed(config, now);

@@ -25,6 +25,10 @@ pub(crate) struct Cleanup {
     unsent: NodeSet,
     /// Nodes whose last release had no usable answer.
     unknown: NodeSet,
+    /// Nodes that have not replied to a repair, which may land after their release (R22).
+    repairing: NodeSet,
+    /// Nodes in `repairing` whose release has found no key.
+    empty: NodeSet,
     /// When the nodes in `owed` are asked again; each interval is twice the one before.
     ask_again_at: Instant,
     interval_nanos: u64,
@@ -62,6 +66,8 @@ impl Cleanup {
             counts_since: [0; MAX_NODES],
             unsent: NodeSet::EMPTY,
             unknown: NodeSet::EMPTY,
+            repairing: NodeSet::EMPTY,
+            empty: NodeSet::EMPTY,
             ask_again_at: now,
             interval_nanos: node_timeout_nanos,
             expires_at,
@@ -69,6 +75,12 @@ impl Cleanup {
         };
         cleanup.ask(now, rounds);
         cleanup
+    }
+
+    /// Lets a release that finds no key on these nodes count only once they have replied to their
+    /// repair.
+    pub(crate) const fn after_repairs(self, repairing: NodeSet) -> Self {
+        Self { repairing, ..self }
     }
 
     pub(crate) const fn token(&self) -> Token {
@@ -135,18 +147,36 @@ impl Cleanup {
         }
 
         match reply {
-            // A rejection means that the key was already gone.
-            Reply::Accepted { .. } | Reply::Rejected { .. } => {
-                self.owed.remove(id.node);
-                self.unsent.remove(id.node);
-                self.unknown.remove(id.node);
+            Reply::Rejected { .. } if self.repairing.contains(id.node) => {
+                self.empty.insert(id.node);
             }
+            // A rejection means that the key was already gone.
+            Reply::Accepted { .. } | Reply::Rejected { .. } => self.mark_released(id.node),
             // R5: a node without an answer never counts as released.
             Reply::Unknown | Reply::Quarantined { .. } if self.owed.contains(id.node) => {
                 self.unknown.insert(id.node);
             }
             Reply::Unknown | Reply::Quarantined { .. } => {}
         }
+    }
+
+    /// Takes the reply to a repair. The caller handles an acceptance as any late one (R6).
+    pub(crate) fn on_repair_reply(&mut self, node: NodeId, reply: &Reply) {
+        match reply {
+            Reply::Unknown => return,
+            Reply::Rejected { .. } | Reply::Quarantined { .. } if self.empty.contains(node) => {
+                self.mark_released(node);
+            }
+            Reply::Accepted { .. } | Reply::Rejected { .. } | Reply::Quarantined { .. } => {}
+        }
+        self.repairing.remove(node);
+        self.empty.remove(node);
+    }
+
+    const fn mark_released(&mut self, node: NodeId) {
+        self.owed.remove(node);
+        self.unsent.remove(node);
+        self.unknown.remove(node);
     }
 
     /// R6: `node` accepted a command of the dead token after all, so it is asked (once more) to

@@ -1,6 +1,7 @@
 //! A lock that is held: the nodes' promises, and their extension.
 
 use super::attempt::Attempt;
+use super::repair::Repairs;
 use super::round::Round;
 use crate::command::{Command, CommandId, Kind, Op, Reply};
 use crate::config::Config;
@@ -25,6 +26,7 @@ pub(crate) struct Hold {
     expires_at: Instant,
     extension: Extension,
     long: Option<LongExtension>,
+    repairs: Repairs,
 }
 
 /// The latest extension by more than the lock's ttl.
@@ -101,6 +103,7 @@ impl Hold {
             expires_at,
             extension: Extension::Resting,
             long: None,
+            repairs: Repairs::default(),
         };
         hold.schedule_renewal(config, now);
         hold
@@ -112,6 +115,15 @@ impl Hold {
 
     pub(crate) const fn asked(&self) -> NodeSet {
         self.asked
+    }
+
+    /// Returns the nodes that may have the token only from a repair (R22).
+    pub(crate) const fn on_probation(&self) -> NodeSet {
+        self.repairs.on_probation()
+    }
+
+    pub(crate) const fn repairs_in_flight(&self) -> NodeSet {
+        self.repairs.in_flight()
     }
 
     pub(crate) const fn expires_at(&self) -> Instant {
@@ -146,15 +158,32 @@ impl Hold {
     pub(crate) const fn has_commands(&self) -> bool {
         match &self.extension {
             Extension::Running(round) => !round.unsent.is_empty(),
-            Extension::Resting | Extension::Due(_) => false,
+            Extension::Resting | Extension::Due(_) => {
+                !self.repairs.due().intersection(self.rejected).is_empty()
+            }
         }
     }
 
-    pub(crate) fn poll_command(&mut self, config: &Config) -> Option<Command> {
+    pub(crate) fn poll_command(&mut self, config: &Config, now: Instant) -> Option<Command> {
         let ttl = config.key_ttl(self.wanted_ttl(config));
-        let Extension::Running(round) = &mut self.extension else { return None };
+        let Extension::Running(round) = &mut self.extension else {
+            return self.poll_repair(config, now);
+        };
         let op = Op::Extend { token: self.token, ttl };
         round.poll(self.token, Kind::Extend, op)
+    }
+
+    fn poll_repair(&mut self, config: &Config, now: Instant) -> Option<Command> {
+        let (node, round) = self.repairs.pop_due(self.rejected)?;
+        let expiry_nanos = config.drift().expiry_nanos(config.ttl());
+        self.expires_at = self.expires_at.max(now.plus_nanos(expiry_nanos));
+
+        let token = self.token;
+        Some(Command {
+            id: CommandId { token, sent: now, round, node, kind: Kind::Repair, joins: false },
+            op: Op::repair(token, config.ttl()),
+            deadline: now.plus_nanos(config.node_timeout_nanos()),
+        })
     }
 
     /// When the lease has to be looked at again.
@@ -167,17 +196,25 @@ impl Hold {
         extension.min(self.valid_until(config))
     }
 
-    /// Starts an extension, or does nothing if one is running.
-    pub(crate) fn extend(&mut self, config: &Config, now: Instant, number: u32) {
+    /// Starts an extension, or does nothing if one is running. `is_due` says that the timer starts
+    /// it, and not the application.
+    pub(crate) fn extend(&mut self, config: &Config, now: Instant, number: u32, is_due: bool) {
         if matches!(self.extension, Extension::Running(_)) {
             return;
         }
 
         let deadline = now.plus_nanos(config.node_timeout_nanos()).min(self.valid_until(config));
         let mut round = Round::new(number, now, deadline, self.asked);
-        // Nodes that were never asked for the lock have no key to extend.
-        round.tally.unknown = config.quorum().nodes().minus(self.asked);
+        // Nodes that were never asked have no key, and nodes on probation do not vote (R22).
+        round.tally.unknown = config.quorum().nodes().minus(self.asked).union(self.on_probation());
         self.extension = Extension::Running(round);
+
+        // Readers do not repair: a waiting writer rejects them, and their acquire raises the fence.
+        if config.renewal().is_some() && !self.token.is_shared() {
+            // The timer also repeats the application's long extension, which a hand-over may follow.
+            let is_renewal = is_due && self.wanted_ttl(config) == config.ttl();
+            self.repairs.on_extension(now, number, is_renewal);
+        }
 
         if let Some(long) = &mut self.long
             && long.is_pending
@@ -208,6 +245,7 @@ impl Hold {
 
     /// Abandons the extension that is running or due. Only its end would schedule another one.
     pub(crate) const fn stop_renewing(&mut self) {
+        self.repairs.stop();
         self.extension = Extension::Resting;
     }
 
@@ -223,7 +261,13 @@ impl Hold {
         id: &CommandId,
         reply: &Reply,
     ) {
+        self.repairs.on_reply(id, reply);
+
         match (id.kind, reply) {
+            // R22: a node on probation promises nothing.
+            (_, Reply::Accepted { .. }) if self.on_probation().contains(id.node) => {
+                self.end_probation(config);
+            }
             // R1: each acceptance is a promise that counts from when its command was sent, even if
             // it is late or belongs to an earlier round.
             (Kind::Acquire | Kind::Extend, Reply::Accepted { .. }) => {
@@ -244,18 +288,36 @@ impl Hold {
                 self.rejected.insert(id.node);
                 self.promises.end(id.node, now);
             }
-            (Kind::Acquire | Kind::Extend | Kind::Seal | Kind::Release | Kind::Peek, _) => {}
+            (
+                Kind::Acquire
+                | Kind::Extend
+                | Kind::Repair
+                | Kind::Seal
+                | Kind::Release
+                | Kind::Peek,
+                _,
+            ) => {}
         }
 
         let Extension::Running(round) = &mut self.extension else { return };
-        // R7: as a vote, a reply counts only for its own round.
-        if id.kind == Kind::Extend && id.round == round.number {
+        // R7: as a vote, a reply counts only for its own round. R22: and not during a probation.
+        let may_vote = !self.repairs.on_probation().contains(id.node);
+        if id.kind == Kind::Extend && id.round == round.number && may_vote {
             let vote = match reply {
                 Reply::Accepted { .. } => Vote::Accepted,
                 Reply::Rejected { .. } => Vote::Rejected,
                 Reply::Unknown | Reply::Quarantined { .. } => Vote::Unknown,
             };
             round.tally.record(id.node, vote);
+        }
+    }
+
+    /// Counts the promises of the nodes that have passed their probation (R22).
+    fn end_probation(&mut self, config: &Config) {
+        let Some((passed, sent)) = self.repairs.take_passed() else { return };
+        for node in passed {
+            self.rejected.remove(node);
+            self.promises.extend(node, sent.plus_nanos(config.validity_nanos()));
         }
     }
 
@@ -272,6 +334,8 @@ impl Hold {
                 if let Some(long) = &mut self.long {
                     long.is_pending = false;
                 }
+                self.repairs.on_won();
+                self.end_probation(config);
                 self.schedule_renewal(config, now);
                 Some(Event::Extended(self.lease(config)))
             }

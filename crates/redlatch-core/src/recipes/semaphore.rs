@@ -30,7 +30,7 @@ use crate::time::nanos;
 
 pub const MAX_PERMITS: usize = permits::MAX_PERMITS;
 pub const PERMITS_OUT_OF_RANGE: Refusal = "a semaphore has 1 to 100 permits";
-/// How long the nodes remember the number of permits.
+/// How long the nodes remember the number of permits, at most. They forget it with the fences.
 pub const COUNT_RETENTION: Duration = Duration::from_secs(86_400);
 /// In native Rust and in Node, at most 4 × permits + 16 calls for a semaphore search at once.
 /// Further ones wait in the client, or thousands of calls would spend their time on asking.

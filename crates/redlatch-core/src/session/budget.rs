@@ -21,7 +21,7 @@ impl Budget {
 
     /// Counts a command, or returns `false` if it is a release that can be left out.
     pub(crate) fn allows(&mut self, id: &CommandId, is_acquiring: bool) -> bool {
-        if self.max == u32::MAX || id.kind == Kind::Extend {
+        if self.max == u32::MAX || matches!(id.kind, Kind::Extend | Kind::Repair) {
             return true;
         }
 

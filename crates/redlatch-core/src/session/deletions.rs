@@ -17,9 +17,11 @@ pub(super) struct Deletions {
 }
 
 impl Deletions {
-    pub(super) const fn before(valid_until: Instant) -> Self {
-        let none = NodeSet::EMPTY;
-        Self { valid_until, unanswered: [0; MAX_NODES], deleted: none, missing: none }
+    /// Nodes `on_probation` count as missing, because a repaired key does not show that the lock
+    /// was held throughout (R22).
+    pub(super) const fn before(valid_until: Instant, on_probation: NodeSet) -> Self {
+        let unanswered = [0; MAX_NODES];
+        Self { valid_until, unanswered, deleted: NodeSet::EMPTY, missing: on_probation }
     }
 
     /// Notes a release. Of two that overlap, one finds no key in any case, so they prove nothing

@@ -152,7 +152,10 @@ impl<'a> Wire<'a> {
                 guard.iter().for_each(|key| w.guard_key(key, self.application));
                 w.token(&token);
                 let number = proposal.map_or(0, |proposal| proposal.fence().get());
-                let expiry_ms = number / 1_000 + retention_ms;
+                // A repair has no fence, so an expiry of 0 is free to mark it. Released scripts
+                // ignore that, and run it as an acquire.
+                let expiry_ms = (number / 1_000 + retention_ms).max(1);
+                let expiry_ms = if op.is_repair() { 0 } else { expiry_ms };
                 let guard_ms = restart_guard.map_or(0, Ttl::millis);
                 w.numbers(&[ttl.millis(), n, number, expiry_ms, guard_ms]);
                 if self.wants_hints {

@@ -47,13 +47,13 @@ macro_rules! released {
 //   waiter would lose its turn, so it becomes a poller.
 
 /// Takes the key for a token and raises its fence number.
-pub const ACQUIRE: Script = script!("acquire.lua", "599d4f1261656936d14a8130890bb964cb672ff1");
+pub const ACQUIRE: Script = script!("acquire.lua", "2f3eb6cb720d190eb7273fdad7f9d520e742c134");
 /// Raises the fence number of a key that holds a token.
 pub const SEAL: Script = script!("seal.lua", "f8d3430479c85d6458ffdb0bd1565509de94df80");
 /// Lets a key that holds a token live longer.
 pub const EXTEND: Script = script!("extend.lua", "5ff0837103e3bcc54d13b83e8dff6fc73f4ba7e1");
 /// Deletes a key that holds a token.
-pub const RELEASE: Script = script!("release.lua", "7b4f73e35844b1c401ccc46e6c7f1c150a769163");
+pub const RELEASE: Script = script!("release.lua", "46981448638edf8db03bc43d54940a34a0f57071");
 /// Reads who holds a key, and for how long still.
 pub const INSPECT: Script = script!("inspect.lua", "888cd407dda2f2514783f4e99b1043937023bb96");
 
@@ -65,7 +65,7 @@ pub const INSPECT: Script = script!("inspect.lua", "888cd407dda2f2514783f4e99b10
 
 /// [`ACQUIRE`] for several keys.
 pub const ACQUIRE_SEVERAL: Script =
-    script!("acquire_several.lua", "6127670b7fd67d57966239590309238e640f9f2f");
+    script!("acquire_several.lua", "e9e4092a54a29c20e85963c0661b3332e985d83f");
 /// [`SEAL`] for several keys.
 pub const SEAL_SEVERAL: Script =
     script!("seal_several.lua", "16003061287fc54ca798b6a96b5003895d13d881");
@@ -74,7 +74,7 @@ pub const EXTEND_SEVERAL: Script =
     script!("extend_several.lua", "c118a4ff8d4c5a9c6c7370963ecc054b5e8e8a4a");
 /// [`RELEASE`] for several keys.
 pub const RELEASE_SEVERAL: Script =
-    script!("release_several.lua", "838d5993a14663900d69e210849ac4ade26288ca");
+    script!("release_several.lua", "4b690c99037bda89c1da68a218ccc380f90f366d");
 /// [`INSPECT`] for several keys.
 pub const INSPECT_SEVERAL: Script =
     script!("inspect_several.lua", "48722e01b00911ef59015dd2ff2e9ab63e1b01d3");
@@ -83,7 +83,7 @@ pub const INSPECT_SEVERAL: Script =
 pub const PEEK: Script = script!("peek.lua", "94a0c9058a18c4c61eecb19ad3f57a8a7091b4ab");
 
 /// Every command of a reader (R19).
-pub const SHARED: Script = script!("shared.lua", "4af366ec1ed1b1b0fbaacd6faa017053bb351e7b");
+pub const SHARED: Script = script!("shared.lua", "fb717ae213b05b1d2acfbae385a0ccee7ef730c7");
 
 /// Replaces the value of a lock, to revoke it or to note that its job is done.
 #[doc(hidden)]
@@ -95,7 +95,7 @@ pub const MARK: Script = script!("mark.lua", "9c731ed56b86abcd674466c0bfb23c59a5
 
 /// [`RELEASE`], [`EXTEND`] and the usual cases of [`ACQUIRE`], for several locks at once.
 #[doc(hidden)]
-pub const BATCH: Script = script!("batch.lua", "12b6846db4ccc77447aff56e9ee8450f8c2f4422");
+pub const BATCH: Script = script!("batch.lua", "901d7e3d87e8b614cbab0829a90a6fe1ad32633b");
 
 /// Puts a node that is known to be new out of quarantine (R16).
 pub const DECLARE_FRESH: Script =
@@ -109,9 +109,12 @@ pub const LISTS: Script = script!("lists.lua", "82d3cf7503a6afb967b8b934912a25b5
 pub const RELEASE_45A02A2: Script =
     released!("45a02a2/release.lua", "9772260308e329349600b825eae12d5cf077808d");
 
-/// [`BATCH`] as commit d5ddf26 has it.
-pub(super) const BATCH_D5DDF26: Script =
-    released!("d5ddf26/batch.lua", "61b4ef292f6d1b523be1af0e3e0acec116695ff4");
+/// [`BATCH`], and its released versions.
+pub(super) const BATCHES: [Script; 3] = [
+    BATCH,
+    released!("f9afa440/batch.lua", "12b6846db4ccc77447aff56e9ee8450f8c2f4422"),
+    released!("d5ddf26/batch.lua", "61b4ef292f6d1b523be1af0e3e0acec116695ff4"),
+];
 
 /// A script, and those of earlier releases that take the same arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,49 +142,54 @@ macro_rules! versions {
         /// send scripts call them by their hashes.
         pub fn all_scripts() -> impl Iterator<Item = Script> {
             // `BATCH` is optional, so it stays out of `VERSIONS` and the bundles of edge workers.
-            [$($current, $($released,)*)+ BATCH, BATCH_D5DDF26].into_iter()
+            [$($current, $($released,)*)+].into_iter().chain(BATCHES)
         }
     };
 }
 
 versions! {
-    "acquire": ACQUIRE, 1
-        => released!("d5ddf26/acquire.lua", "686fab4d5c3eb079220f21bd754903b2ce2d0c43"),
+    "acquire": ACQUIRE, 0
+        => released!("f9afa440/acquire.lua", "599d4f1261656936d14a8130890bb964cb672ff1"),
+           released!("d5ddf26/acquire.lua", "686fab4d5c3eb079220f21bd754903b2ce2d0c43"),
            released!("45a02a2/acquire.lua", "cd02c3f57ec9e6c0dd6e0096f81fa3dfd8ce39d0");
-    "seal": SEAL, 2
+    "seal": SEAL, 3
         => released!("45a02a2/seal.lua", "ea093289f575a40b3e8e7edc98e8961c4516ebfb");
-    "extend": EXTEND, 2
+    "extend": EXTEND, 3
         => released!("45a02a2/extend.lua", "c3028851cd9718089b74507e739418f13038a43a");
-    "release": RELEASE, 1
-        => released!("d5ddf26/release.lua", "49cd042ee6e2c39a04b1b4ad388bb632bc52432c"),
+    "release": RELEASE, 0
+        => released!("f9afa440/release.lua", "7b4f73e35844b1c401ccc46e6c7f1c150a769163"),
+           released!("d5ddf26/release.lua", "49cd042ee6e2c39a04b1b4ad388bb632bc52432c"),
            released!("7a7df3d/release.lua", "e11b0eb45f741b18c08949e094c43445cf590c5c"),
            RELEASE_45A02A2;
-    "inspect": INSPECT, 2
+    "inspect": INSPECT, 3
         => released!("45a02a2/inspect.lua", "c31a2dda29f7437b6cc8de9418df2a4de1f6d54e");
-    "acquire_several": ACQUIRE_SEVERAL, 1
-        => released!("d5ddf26/acquire_several.lua", "7499c17c805e5e3ce90518d376c31a1dfaf22531"),
+    "acquire_several": ACQUIRE_SEVERAL, 0
+        => released!("f9afa440/acquire_several.lua", "6127670b7fd67d57966239590309238e640f9f2f"),
+           released!("d5ddf26/acquire_several.lua", "7499c17c805e5e3ce90518d376c31a1dfaf22531"),
            released!("45a02a2/acquire_several.lua", "19a6a5c1fac42b0c180ab94a1ce0387eff3645b6");
-    "seal_several": SEAL_SEVERAL, 2
+    "seal_several": SEAL_SEVERAL, 3
         => released!("45a02a2/seal_several.lua", "98ba4fe2a955efa21106194724bda62809c1ce10");
-    "extend_several": EXTEND_SEVERAL, 2
+    "extend_several": EXTEND_SEVERAL, 3
         => released!("45a02a2/extend_several.lua", "45198baf56bcacf73ec1626c16a0616e1c872bc9");
-    "release_several": RELEASE_SEVERAL, 1
-        => released!("d5ddf26/release_several.lua", "e4e586dad0e67e0d73ea147baa344ab93768a974"),
+    "release_several": RELEASE_SEVERAL, 0
+        => released!("f9afa440/release_several.lua", "838d5993a14663900d69e210849ac4ade26288ca"),
+           released!("d5ddf26/release_several.lua", "e4e586dad0e67e0d73ea147baa344ab93768a974"),
            released!("45a02a2/release_several.lua", "014f8f85c822fd7cce666e26e0808006795e0cc9");
-    "inspect_several": INSPECT_SEVERAL, 2
+    "inspect_several": INSPECT_SEVERAL, 3
         => released!("45a02a2/inspect_several.lua", "f2772eb7f79499f1febc4ae40675ac8f98180b82");
-    "declare_fresh": DECLARE_FRESH, 1
+    "declare_fresh": DECLARE_FRESH, 2
         => released!("d5ddf26/declare_fresh.lua", "4a0cf7a24d2e9dd14e82da68f156f0e764368399"),
            released!("45a02a2/declare_fresh.lua", "c0cd3e8ef2819ac5f0e888c4a5ad997c54ea3d8e");
-    "peek": PEEK, 1
+    "peek": PEEK, 2
         => released!("d5ddf26/peek.lua", "c6fa47ed36d3ae6b8f30fbaefbe9a4cdc6c6a11a");
-    "replace": REPLACE, 2 =>;
-    "mark": MARK, 1 =>;
+    "replace": REPLACE, 3 =>;
+    "mark": MARK, 2 =>;
     "shared": SHARED, 0
-        => released!("04acbc6/shared.lua", "6382fa930fc32e6def254772b9b76543cfad437e"),
+        => released!("f9afa440/shared.lua", "4af366ec1ed1b1b0fbaacd6faa017053bb351e7b"),
+           released!("04acbc6/shared.lua", "6382fa930fc32e6def254772b9b76543cfad437e"),
            released!("d5ddf26/shared.lua", "1efeaf2ff24e8b5c27d3b96415e52c868b810130"),
            released!("7a7df3d/shared.lua", "4c26d1e2235b945eee32d86a42c8afdf2aabec00");
-    "lists": LISTS, 2
+    "lists": LISTS, 3
         => released!("7a7df3d/lists.lua", "6b78554251c03d9f94c8268f3f8b002f5ead0957");
 }
 

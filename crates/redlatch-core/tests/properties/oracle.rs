@@ -84,6 +84,8 @@ pub(crate) struct History {
     extension: Option<Extension>,
     /// The one before, if the same input ended it.
     before: Option<Extension>,
+    /// The replies to each extension, however late (R22).
+    rounds: Vec<[Ballot; MAX_NODES]>,
     /// When its lease was granted.
     granted: Option<u64>,
     /// It can never be valid (again).
@@ -113,6 +115,22 @@ struct Node {
     number: u64,
     /// It said, when it was asked to seal, that the token is not in its key.
     gone: bool,
+    /// It was sent a repair. From then on, the oracle only bounds what it may count for (R22).
+    was_repaired: bool,
+    is_on_probation: bool,
+    /// It has replied that it has the token, since its latest repair.
+    has_shown_token: bool,
+}
+
+/// The part of one node in one extension.
+#[derive(Clone, Copy, Debug, Default)]
+struct Ballot {
+    /// These two are the node's state when the extension began.
+    was_on_probation: bool,
+    had_shown_token: bool,
+    /// The promise, if it has accepted.
+    promise: Option<u64>,
+    is_rejected: bool,
 }
 
 /// One extension and its votes.
@@ -279,7 +297,22 @@ impl Oracle {
         if let Op::Acquire { ttl, .. } | Op::Extend { ttl, .. } = command.op {
             ensure!(u64::from(ttl.as_millis()) == self.setup.ttl_ms, "{command:?}: another ttl");
         }
+        let (majority, is_renewed) = (self.setup.majority(), self.setup.max_hold.is_some());
         match command.op {
+            Op::Acquire { token, .. } if command.op.is_repair() => {
+                let held = is_renewed && lease.is_some_and(|lease| lease.token == token);
+                ensure!(held, "{command:?}, but no such lease is being renewed (R22)");
+                let Some(history) = self.of(&token) else { return Ok(()) };
+                let round = history.rounds.last().copied().unwrap_or_default();
+                ensure!(round[index].is_rejected, "{command:?}: it has not rejected (R22)");
+                ensure!(votes_for(&round) >= majority, "{command:?} without a majority (R22)");
+
+                let node = &mut history.nodes[index];
+                node.sets_key(lives_until);
+                node.was_repaired = true;
+                node.is_on_probation = true;
+                node.has_shown_token = false;
+            }
             Op::Acquire { token, proposal, .. } => {
                 ensure!(lease.is_none(), "{command:?} while the lock is held");
                 if self.of(&token).is_none() {
@@ -323,6 +356,11 @@ impl Oracle {
                 }
                 let extension = history.extension.get_or_insert_with(|| {
                     history.extensions += 1;
+                    history.rounds.push(history.nodes.each_ref().map(|node| Ballot {
+                        was_on_probation: node.is_on_probation,
+                        had_shown_token: node.has_shown_token,
+                        ..Ballot::default()
+                    }));
                     Extension { deadline, asked: [false; MAX_NODES], said: [None; MAX_NODES] }
                 });
                 extension.asked[index] = true;
@@ -364,14 +402,19 @@ impl Oracle {
         let promise = handed.at.saturating_add(self.setup.validity());
         let index = handed.command.id.node().index();
         let is_accepted = matches!(reply, Reply::Accepted { .. });
+        let majority = self.setup.majority();
         match handed.command.op {
+            Op::Acquire { token, .. } if handed.command.op.is_repair() => {
+                let Some(history) = self.of(&token) else { return };
+                history.nodes[index].has_shown_token |= is_accepted;
+            }
             Op::Acquire { token, .. } => {
                 let Some(history) = self.of(&token) else { return };
                 let node = &mut history.nodes[index];
                 let is_without = matches!(reply, Reply::Accepted { fence: None });
                 let says = if is_without && history.fenced { Said::Unknown } else { said(reply) };
                 let counts = vote(&mut node.said, says);
-                if is_accepted && handed.at >= node.rejected_at {
+                if is_accepted && handed.at >= node.rejected_at && !node.is_on_probation {
                     node.promised_at_most = node.promised_at_most.max(promise);
                     if counts || history.granted.is_some() {
                         node.promised_at_least = node.promised_at_least.max(promise);
@@ -393,14 +436,25 @@ impl Oracle {
                     vote(&mut extension.said[index], said(reply));
                 }
                 let node = &mut history.nodes[index];
-                if is_accepted && handed.at >= node.rejected_at {
+                node.has_shown_token |= is_accepted;
+                if is_accepted && handed.at >= node.rejected_at && !node.is_on_probation {
                     node.promised_at_most = node.promised_at_most.max(promise);
-                    node.promised_at_least = node.promised_at_least.max(promise);
+                    if !node.was_repaired {
+                        node.promised_at_least = node.promised_at_least.max(promise);
+                    }
                 }
                 if matches!(reply, Reply::Rejected { .. }) {
                     node.rejected_at = now;
                     node.promised_at_most = now;
                     node.promised_at_least = now;
+                }
+
+                if let Some(round) = history.rounds.get_mut(handed.extensions.wrapping_sub(1)) {
+                    round[index].promise = round[index].promise.or(is_accepted.then_some(promise));
+                    round[index].is_rejected |= matches!(reply, Reply::Rejected { .. });
+                    if votes_for(round) >= majority {
+                        history.nodes.iter_mut().zip(*round).for_each(|(node, it)| node.pass(it));
+                    }
                 }
             }
             Op::Release { token, .. } => {
@@ -506,17 +560,22 @@ impl Oracle {
             ensure!(ended.is_none(), "{event:?}, and nothing was extended");
             return Ok(());
         };
-        let count = |says| extension.said[..nodes].iter().filter(|&&said| said == says).count();
+        let votes = || extension.said.iter().zip(&history.nodes[..nodes]);
+        let at_most = |says| votes().filter(|(said, _)| **said == says).count();
+        let count = |says| votes().filter(|(said, it)| **said == says && !it.was_repaired).count();
         let (yes, silent) = (count(Some(Said::Accepted)), count(None));
+        let (most_yes, most_silent) = (at_most(Some(Said::Accepted)), at_most(None));
+        let round = history.rounds.iter().nth_back(usize::from(is_earlier));
+        let counted = round.map_or(0, votes_for).min(most_yes);
         let in_time = now < extension.deadline;
         match ended {
-            Some(true) => ensure!(yes >= majority, "{event:?} by {yes} nodes (R7)"),
+            Some(true) => ensure!(counted >= majority, "{event:?} by {counted} nodes (R7, R22)"),
             Some(false) => {
                 let missed = !in_time || yes + silent < majority;
                 ensure!(missed, "{event:?}, and {silent} nodes may still make it (R8)");
             }
             None => {
-                let pending = in_time && yes < majority && yes + silent >= majority;
+                let pending = in_time && yes < majority && most_yes + most_silent >= majority;
                 ensure!(pending, "an extension is decided and goes on (R8)");
             }
         }
@@ -639,6 +698,7 @@ impl History {
             extensions: 0,
             extension: None,
             before: None,
+            rounds: Vec::new(),
             granted: None,
             over: false,
         }
@@ -658,6 +718,16 @@ impl Node {
         self.freed = false;
     }
 
+    /// Ends its probation, if it has passed it in an extension that a majority has accepted (R22).
+    fn pass(&mut self, ballot: Ballot) {
+        if let (true, true, Some(promise)) =
+            (ballot.was_on_probation, ballot.had_shown_token, ballot.promise)
+        {
+            self.is_on_probation = false;
+            self.promised_at_most = self.promised_at_most.max(promise);
+        }
+    }
+
     fn hear(&mut self, reply: &Reply, counts: bool) {
         if let Reply::Accepted { fence: Some(fence) } = reply {
             self.reports.push(*fence);
@@ -666,6 +736,11 @@ impl Node {
             }
         }
     }
+}
+
+/// Counts the nodes that have accepted an extension, and were not on probation.
+fn votes_for(round: &[Ballot; MAX_NODES]) -> usize {
+    round.iter().filter(|it| it.promise.is_some() && !it.was_on_probation).count()
 }
 
 fn count(nodes: &[bool]) -> usize {

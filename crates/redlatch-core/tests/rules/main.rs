@@ -1,4 +1,4 @@
-//! Every rule of the protocol, by name: the tests of R1 to R21, by life cycle, through the public
+//! Every rule of the protocol, by name: the tests of R1 to R22, by life cycle, through the public
 //! API. The stories in `tests/transcripts` are not repeated here.
 
 mod acquire;
@@ -11,6 +11,7 @@ mod lists;
 mod poller;
 mod queue;
 mod release;
+mod repair;
 mod retry;
 mod session;
 mod shared;

@@ -39,8 +39,8 @@ fn a_call_finds_the_way_that_a_node_allows_and_remembers_it() {
         // The node keeps the script that it was sent.
         (ScriptCall::HASH, BOTH, &[], 2, hash),
         (ScriptCall::HASH, &["EVAL"], &[], 2, text),
-        (ScriptCall::HASH, &["EVALSHA"], &[earlier, later], 4, ["EVALSHA", later]),
-        (ScriptCall::HASH, &["EVALSHA"], &[earlier], 5, ["EVALSHA", earlier]),
+        (ScriptCall::HASH, &["EVALSHA"], &[earlier, later], 5, ["EVALSHA", later]),
+        (ScriptCall::HASH, &["EVALSHA"], &[earlier], 6, ["EVALSHA", earlier]),
         (ScriptCall::TEXT, BOTH, &[], 1, text),
         (ScriptCall::TEXT, &["EVALSHA"], &[RELEASE.sha1], 2, hash),
     ] {
@@ -66,7 +66,7 @@ fn a_remembered_way_serves_other_scripts_and_gives_way_when_the_node_changes() {
 fn a_script_that_the_loaded_release_has_unchanged_keeps_its_hints() {
     let (call, tries) = run(ScriptCall::HASH, RELEASE, &["EVALSHA"], &[RELEASE_D5DDF26]).unwrap();
     let head = call.remembered().head(EXTEND.sha1.as_bytes());
-    assert_eq!((tries, head), (3, Some(["EVALSHA", EXTEND.sha1])));
+    assert_eq!((tries, head), (4, Some(["EVALSHA", EXTEND.sha1])));
 }
 
 #[test]

@@ -60,6 +60,7 @@ pub(crate) fn source() -> String {
         ("MIN_MARGIN", min_margin.literal()),
         ("MAX_RETRY_DELAY", Retry::MAX_DELAY.literal()),
         ("MAX_TTL", Ttl::LIMIT.as_duration().literal()),
+        ("FENCE_RETENTION", wire::Dialect::FENCE_RETENTION.literal()),
         ("MAX_NODES", MAX_NODES.literal()),
         ("LISTS_TIMEOUT", lists::TIMEOUT.literal()),
         ("LISTS_GRACE", lists::GRACE.literal()),

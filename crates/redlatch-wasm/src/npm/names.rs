@@ -39,11 +39,14 @@ pub enum Op {
     Release,
     /// A release of a client that goes on waiting, or a peek. Each of them has its own answer.
     Wait,
+    /// Put the holder's token into a key that a node has lost.
+    Repair,
 }
 
 impl Op {
     pub(super) const fn of(command: &Command) -> Self {
         match command {
+            Command::Acquire { .. } if command.is_repair() => Self::Repair,
             Command::Acquire { .. } => Self::Acquire,
             Command::Seal { .. } => Self::Seal,
             Command::Extend { .. } => Self::Extend,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redlatch_core::inspection::{Content, Replacement};
+use redlatch_core::inspection::{Content, Replacement, Sighting};
 use redlatch_core::wire::Compare;
 use redlatch_types::{Error, Found, Resources, Vote, Votes};
 
@@ -16,6 +16,8 @@ use crate::{clock, inspect};
 
 /// Enough time to release the lock.
 const RELEASE_TTL: Duration = Duration::from_secs(60);
+/// The vote of a node that has no key to revoke.
+const FREE: Vote = Vote::Rejected { remaining: None };
 
 impl Redlatch {
     /// Takes the lock on `resources` away from its holder. Returns `false` if the lock is free.
@@ -92,18 +94,26 @@ impl Redlatch {
         let nodes = self.inner.nodes.clone();
         let keys = self.keys(&resources);
         let revoke = async move {
-            let contents = join_all(nodes.iter().map(|node| look_at(&keys, node))).await;
-            Found::check(contents.iter().flatten().copied(), is_foreign)?;
+            let looks = join_all(nodes.iter().map(|node| look_at(&keys, node))).await;
+            let sightings = || looks.iter().flatten().flatten();
+            Found::check(sightings().map(Sighting::content), is_foreign)?;
 
-            let votes = nodes.iter().zip(contents).map(async |(node, content)| {
-                let vote = match content {
-                    Ok(Content::Free) => Vote::Rejected { remaining: None },
-                    Ok(_) => replace(node, &keys, revocation).await,
-                    Err(error) => Vote::Failed(error.to_string()),
-                };
-                (node.name().clone(), vote)
+            let votes = nodes.iter().zip(&looks).map(async |(node, look)| match look {
+                Ok(seen) if seen.iter().all(|it| it.content() == Content::Free) => FREE,
+                Ok(_) => replace(node, &keys, revocation).await,
+                Err(error) => Vote::Failed(error.to_string()),
             });
-            Ok(Votes::new(join_all(votes).await))
+            let mut votes = join_all(votes).await;
+
+            let mut writers: Vec<_> =
+                sightings().filter_map(|it| revocation.of_writer(it)).collect();
+            writers.dedup();
+            for writer in writers {
+                revoke_repairs(&nodes, &keys, writer, &mut votes).await;
+            }
+
+            let names = nodes.iter().map(|node| node.name().clone());
+            Ok(Votes::new(names.zip(votes).collect()))
         };
         let is_revoked = match self.spawn(revoke).await? {
             Ok(votes) => votes.revoked(&resources)?,
@@ -127,18 +137,37 @@ impl Redlatch {
     }
 }
 
-/// Returns the content of these keys on a node, or the worst content if they differ.
-async fn look_at(keys: &[Arc<LockContext>], node: &Arc<Node>) -> Result<Content, NodeError> {
-    let mut worst = Content::Free;
+/// Reads these keys on a node.
+async fn look_at(keys: &[Arc<LockContext>], node: &Arc<Node>) -> Result<Vec<Sighting>, NodeError> {
+    let mut sightings = Vec::new();
     for key in keys {
-        worst = worst.max(inspect::inspect_node(key, node).await?.content());
+        sightings.push(inspect::inspect_node(key, node).await?);
     }
-    Ok(worst)
+    Ok(sightings)
+}
+
+/// Revokes a writer's token on the nodes that had no key: see [`Replacement::of_writer`].
+async fn revoke_repairs(
+    nodes: &[Arc<Node>],
+    keys: &[Arc<LockContext>],
+    writer: Replacement,
+    votes: &mut [Vote],
+) {
+    loop {
+        let free = nodes.iter().zip(&mut *votes).filter(|(_, vote)| **vote == FREE);
+        let replaced = free.map(async |(node, vote)| {
+            *vote = replace(node, keys, writer).await;
+            *vote == Vote::Accepted
+        });
+        if !join_all(replaced).await.contains(&true) {
+            return;
+        }
+    }
 }
 
 /// Replaces the values of those keys that the `replacement` applies to.
 async fn replace(node: &Arc<Node>, keys: &[Arc<LockContext>], replacement: Replacement) -> Vote {
-    let mut vote = Vote::Rejected { remaining: None };
+    let mut vote = FREE;
     for key in keys {
         let replace = |connection| replace_key(node, connection, key, replacement);
         match inspect::ask(node, replace).await {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use redlatch_core::NodeId;
 use redlatch_core::load::Link;
 use redlatch_core::recipes::semaphore::{self, EXTRA_SEARCHES, SEARCHES_PER_PERMIT, Search};
+use redlatch_core::wire::Compare;
 use redlatch_types::{Error, Options, Permits, find_permit};
 use tokio::sync::Semaphore as Line;
 
@@ -21,8 +22,8 @@ use crate::{clock, inspect};
 ///
 /// Use it to limit concurrency across processes, for example to three exports at a time.
 ///
-/// Each permit is a lock, such as `exports#1`. Clients that wait get permits roughly in the order
-/// in which they came.
+/// Each permit is a lock, such as `exports#1`. Waiters have no strict order: with a few more
+/// workers than permits, new calls can overtake a waiter until its wait ends.
 ///
 /// A waiter finds a free permit with one `MGET`. Without that ACL permission, or on a Redis Cluster
 /// without a hash tag, it tries all permits once a second.
@@ -161,7 +162,9 @@ impl Semaphore {
 
     /// Compares the number of permits with that of other clients, once and in the background.
     fn compare_permits(&self) {
-        let Some(args) = self.permits.comparison(&self.redlatch.inner.key_prefix) else { return };
+        let inner = &self.redlatch.inner;
+        let dialect = inner.dialect.with(Compare::Script);
+        let Some(args) = self.permits.comparison(&inner.key_prefix, dialect) else { return };
         let semaphore = self.permits.name.clone();
         let ours = self.permits.count;
 

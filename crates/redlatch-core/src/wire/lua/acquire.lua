@@ -12,6 +12,8 @@
 --@ MAX_TTL       ARGV[6]  the restart guard, in ms; 0 without one
 --@ HINTS         ARGV[7]  if the client reads longer answers
 --
+--@ IS_REPAIR     (FENCE_EXPIRY=='0')  the holder writes its key again (R22)
+--
 -- Returns {ACCEPTED, fence}, and this node's time if that counts instead of the proposal;
 -- {REJECTED, ms until the key is free (-1: never), fence, time}; or {QUARANTINED, ms}. With hints,
 -- the first has the time or 0, and whether it had the token; the second adds the holder's digest.

@@ -11,6 +11,8 @@
 --@ FENCE_EXPIRY  ARGV[5]  when to forget that number, in ms
 --@ MAX_TTL       ARGV[6]  the restart guard, in ms; 0 without one
 --@ HINTS         ARGV[7]  if the client reads longer answers
+--
+--@ IS_REPAIR     (FENCE_EXPIRY=='0')  the holder writes its keys again (R22)
 
 --@include restart_guard
 local count, proposal = tonumber(COUNT), tonumber(PROPOSAL)

@@ -17,6 +17,7 @@
 --@ FENCE_EXPIRY  ARGV[at+3]
 --@ MAX_TTL       ARGV[at+4]   with a restart guard
 --
+--@ IS_REPAIR     (FENCE_EXPIRY=='0')
 --@ HINTS         true
 --@ WAIT          false        no release in a batch joins a queue
 --@ SINCE         false

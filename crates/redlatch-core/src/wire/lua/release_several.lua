@@ -7,12 +7,15 @@
 --@ COUNT  ARGV[2]  the number of locks
 --
 --@ NOW    clock()
+--
+-- Returns {ACCEPTED} if it has deleted all keys. Otherwise another client may have had one.
 
-local count, nonce, done = tonumber(COUNT), string.sub(TOKEN, 1, NONCE_DIGITS), REJECTED
+local count, nonce, answer = tonumber(COUNT), string.sub(TOKEN, 1, NONCE_DIGITS), ACCEPTED
 --@include clock
 for i = 1, count do
-  local held = redis.call('GET', LOCK)
+  local held, done = redis.call('GET', LOCK), REJECTED
   --@include undo
+  if done == REJECTED then answer = REJECTED end
   if QUEUE and redis.call('ZRANGE', QUEUE, '0', '0')[1] then
     --@include queue
     --@include queue_writes
@@ -24,4 +27,4 @@ for i = 1, count do
     end
   end
 end
-return {done}
+return {answer}

@@ -18,6 +18,7 @@
 --
 --@ IS_LISTENER  (number>0)
 --@ IS_READER    true
+--@ IS_REPAIR    false
 --@ ROLE_SCORE   READER_SCORE
 --@ NOW          now
 --
@@ -99,12 +100,13 @@ sweep()
 -- A reader for which the key or a place among the readers is reserved comes in, whoever waits.
 if not is_in and held ~= reservation and redis.call('ZREM', READERS, reservation) == 0 then
   local left = held and redis.call('PTTL', LOCK) or wanted()
-  local is_kept_out = not may_read()
+  local is_kept_out = false
   if held and held ~= READERS_TOKEN then
     --@include is_taken
-    is_kept_out = is_kept_out or is_taken
+    is_kept_out = is_taken
   end
-  if is_kept_out then
+  -- `may_read` comes last, because it may walk through the queue.
+  if is_kept_out or not may_read() then
     --@include reject
   end
 end

@@ -114,7 +114,7 @@ export class Scripts {
             }
         }
 
-        return [own.length > 0 ? ACCEPTED : REJECTED];
+        return [own.length === locks.length ? ACCEPTED : REJECTED];
     }
 
     #keepReadersOut(lock: string, token: string, ms: number): void {

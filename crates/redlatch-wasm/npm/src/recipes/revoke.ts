@@ -79,6 +79,11 @@ export async function revoke(
         context.nodes.map((node, index) => revokeOn(node, index).catch(() => undefined)),
     );
 
+    const writers = keys.flat().filter((key) => key && contentOf(context, key) === Content.Lock);
+    for (const writer of new Set(writers.map((key) => key?.holder?.slice(0, 2 * nonceBytes)))) {
+        await revokeRepairs(context, names, token, writer as string, votes);
+    }
+
     const unanswered = votes.filter((vote) => vote === undefined).length;
     const lacksMajority = 2 * unanswered >= votes.length;
     if (lacksMajority) {
@@ -97,6 +102,31 @@ export async function revoke(
         await hold.release().catch((error) => hold.loss ?? Promise.reject(error));
     }
     return true;
+}
+
+/**
+ * Revokes a writer's token on the nodes that had no key, until none has it, and updates their
+ * `votes`. The core's `Replacement::of_writer` has the reason.
+ */
+async function revokeRepairs(
+    context: Context,
+    names: readonly string[],
+    token: string,
+    writer: string,
+    votes: (boolean | undefined)[],
+): Promise<void> {
+    const revokeOn = async (node: Peer, index: number): Promise<boolean | undefined> => {
+        if (votes[index] !== false) return false;
+
+        const replaced = Promise.all(names.map((it) => replace(context, node, it, token, writer)));
+        votes[index] = await replaced.then((all) => all.includes(true)).catch(() => undefined);
+        return votes[index];
+    };
+
+    let replaced: (boolean | undefined)[];
+    do {
+        replaced = await Promise.all(context.nodes.map(revokeOn));
+    } while (replaced.includes(true));
 }
 
 /** Replaces the value of a lock on one node if it matches, as `replace.lua` says. @internal */

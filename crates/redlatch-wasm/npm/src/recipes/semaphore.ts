@@ -128,7 +128,8 @@ export class Semaphore {
         const semaphore = this.#name;
         const ours = this.#locks.length;
         const key = context.keyPrefix + semaphore + PERMIT_SEPARATOR + constants.PERMIT_COUNT;
-        const seconds = constants.COUNT_RETENTION / 1000;
+        const { fenceRetention = constants.FENCE_RETENTION } = context.options;
+        const seconds = Math.floor(Math.min(fenceRetention, constants.COUNT_RETENTION) / 1000);
 
         const previous = await askAll(context, ["SET", key, `${ours}`, "EX", `${seconds}`, "GET"]);
         const theirs = previous.map(Number).find((count) => count && count !== ours);

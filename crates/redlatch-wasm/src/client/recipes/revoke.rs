@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redlatch_core::inspection::{Content, Replacement};
+use redlatch_core::inspection::{Content, Replacement, Sighting};
 use redlatch_core::{Lease, Response, Session};
 use redlatch_types::{Error, Found, Options, Resources, Vote, Votes};
 
@@ -14,6 +14,8 @@ use crate::nodes::{NodeError, Value};
 
 /// Enough time to release the lock.
 const RELEASE_TTL: Duration = Duration::from_secs(60);
+/// The vote of a node that has no key to revoke.
+const FREE: Vote = Vote::Rejected { remaining: None };
 
 impl Redlatch {
     /// Takes the lock on `resources` away from its holder. Returns `false` if the lock is free.
@@ -89,26 +91,28 @@ impl Redlatch {
         let target = inner.target(&resources)?;
 
         let nodes = 0..inner.nodes.len();
-        let contents = join_all(nodes.clone().map(|node| inner.look_at(node, &resources))).await;
-        if let Err(found) = Found::check(contents.iter().flatten().copied(), is_foreign) {
+        let looks = join_all(nodes.map(|node| inner.look_at(node, &resources))).await;
+        let sightings = || looks.iter().flatten().flatten();
+        if let Err(found) = Found::check(sightings().map(Sighting::content), is_foreign) {
             return Err(Error::NotALock { resources, found });
         }
 
         let revocation = Replacement::revoke(inner.nonce()?, is_foreign);
-        let votes = nodes.zip(contents).map(async |(node, content)| {
-            let replaced = match content {
-                Ok(Content::Free) => Ok(false),
-                Ok(_) => inner.replace(node, &resources, revocation).await,
-                Err(error) => Err(error),
-            };
-            let vote = match replaced {
-                Ok(true) => Vote::Accepted,
-                Ok(false) => Vote::Rejected { remaining: None },
-                Err(error) => Vote::of(Response::Failed(error)),
-            };
-            (inner.nodes[node].name.clone(), vote)
+        let votes = looks.iter().enumerate().map(async |(node, look)| match look {
+            Ok(seen) if seen.iter().all(|it| it.content() == Content::Free) => FREE,
+            Ok(_) => vote_of(inner.replace(node, &resources, revocation).await),
+            Err(error) => vote_of(Err(error.clone())),
         });
-        let is_revoked = Votes::new(join_all(votes).await).revoked(&resources)?;
+        let mut votes = join_all(votes).await;
+
+        let mut writers: Vec<_> = sightings().filter_map(|it| revocation.of_writer(it)).collect();
+        writers.dedup();
+        for writer in writers {
+            inner.revoke_repairs(&resources, writer, &mut votes).await;
+        }
+
+        let names = inner.nodes.iter().map(|node| node.name.clone());
+        let is_revoked = Votes::new(names.zip(votes).collect()).revoked(&resources)?;
 
         if is_revoked && now {
             // The keys have our token now, so a normal release frees them and notifies waiters.
@@ -132,13 +136,31 @@ impl Redlatch {
 }
 
 impl Inner {
-    /// Returns the content of these keys on one node. If they differ, returns the worst.
-    async fn look_at(&self, node: usize, resources: &Resources) -> Result<Content, NodeError> {
-        let mut worst = Content::Free;
+    /// Reads these keys on one node.
+    async fn look_at(
+        &self,
+        node: usize,
+        resources: &Resources,
+    ) -> Result<Vec<Sighting>, NodeError> {
+        let mut sightings = Vec::new();
         for name in resources.names() {
-            worst = worst.max(self.inspect_node(node, &self.key(name)?).await?.content());
+            sightings.push(self.inspect_node(node, &self.key(name)?).await?);
         }
-        Ok(worst)
+        Ok(sightings)
+    }
+
+    /// Revokes a writer's token on the nodes that had no key: see [`Replacement::of_writer`].
+    async fn revoke_repairs(&self, resources: &Resources, writer: Replacement, votes: &mut [Vote]) {
+        loop {
+            let free = votes.iter_mut().enumerate().filter(|(_, vote)| **vote == FREE);
+            let replaced = free.map(async |(node, vote)| {
+                *vote = vote_of(self.replace(node, resources, writer).await);
+                *vote == Vote::Accepted
+            });
+            if !join_all(replaced).await.contains(&true) {
+                return;
+            }
+        }
     }
 
     /// Replaces the values of those keys that the `replacement` applies to. Returns `false` if it
@@ -167,5 +189,13 @@ impl Inner {
 
     fn key(&self, name: &[u8]) -> Result<Target, NodeError> {
         self.target(&name.into()).map_err(|error| NodeError::new(error.to_string()))
+    }
+}
+
+fn vote_of(replaced: Result<bool, NodeError>) -> Vote {
+    match replaced {
+        Ok(true) => Vote::Accepted,
+        Ok(false) => FREE,
+        Err(error) => Vote::of(Response::Failed(error)),
     }
 }

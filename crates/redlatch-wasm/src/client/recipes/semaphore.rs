@@ -162,7 +162,9 @@ impl Semaphore {
     /// Compares the number of permits with that of other clients, once and in the background.
     fn compare_permits(&self) {
         let inner = self.redlatch.inner.clone();
-        let Some(command) = self.permits.comparison(&inner.key_prefix) else { return };
+        let Some(command) = self.permits.comparison(&inner.key_prefix, inner.dialect) else {
+            return;
+        };
         let Permits { name, count, .. } = self.permits.clone();
 
         self.redlatch.inner.runtime.spawn(Box::pin(async move {

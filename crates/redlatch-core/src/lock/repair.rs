@@ -1,0 +1,151 @@
+//! Writes a held lock's token again on the nodes that have lost it (R22).
+//!
+//! ```text
+//!   counts ──── rejects a renewal that a majority accepts ────▶ on probation, and is repaired
+//!     ▲                                                             │ replies that it has the token
+//!     │                                                             ▼
+//!     └── accepts a later extension, as a majority without it does ─ restored
+//! ```
+//!
+//! The reply to a repair proves too little to count. A delayed repair can land after another client
+//! has held the lock, and a repeated one does not extend the key. But a majority that has had the
+//! token throughout shows that no other client has held the lock.
+
+use crate::command::{CommandId, Kind, Reply};
+use crate::quorum::{NodeId, NodeSet};
+use crate::time::Instant;
+
+/// The repairs of one lease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Repairs {
+    /// The nodes that were sent a repair, and neither promise nor vote yet. Always a minority.
+    on_probation: NodeSet,
+    /// The nodes on probation that have replied that they have the token.
+    restored: NodeSet,
+    /// The nodes on probation on which the latest repair may still land.
+    in_flight: NodeSet,
+    /// `None` before the first extension, and always for a lock that is not repaired.
+    latest: Option<Extension>,
+}
+
+/// The latest extension. It outlives its round, because the majority often replies first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Extension {
+    round: u32,
+    sent: Instant,
+    is_renewal: bool,
+    is_won: bool,
+    /// The nodes that were `restored` before it began.
+    candidates: NodeSet,
+    accepted: NodeSet,
+    rejected: NodeSet,
+    /// The nodes in `rejected` that were sent a repair.
+    repaired: NodeSet,
+}
+
+impl Repairs {
+    pub(super) const fn on_probation(&self) -> NodeSet {
+        self.on_probation
+    }
+
+    pub(super) const fn in_flight(&self) -> NodeSet {
+        self.in_flight
+    }
+
+    /// Records the start of an extension. Only an automatic renewal leads to repairs.
+    pub(super) const fn on_extension(&mut self, now: Instant, round: u32, is_renewal: bool) {
+        self.latest = Some(Extension {
+            round,
+            sent: now,
+            is_renewal,
+            is_won: false,
+            candidates: self.restored,
+            accepted: NodeSet::EMPTY,
+            rejected: NodeSet::EMPTY,
+            repaired: NodeSet::EMPTY,
+        });
+    }
+
+    /// Records that a majority without the nodes on probation has accepted the latest extension.
+    pub(super) const fn on_won(&mut self) {
+        if let Some(latest) = &mut self.latest {
+            latest.is_won = true;
+        }
+    }
+
+    /// Lets the latest extension cause no further repair.
+    pub(super) const fn stop(&mut self) {
+        if let Some(latest) = &mut self.latest {
+            latest.is_renewal = false;
+        }
+    }
+
+    pub(super) fn on_reply(&mut self, id: &CommandId, reply: &Reply) {
+        // R7: an earlier acceptance may be from before the node lost the key.
+        let Some(latest) = self.latest.as_mut().filter(|it| it.round == id.round) else { return };
+        let node = id.node;
+
+        match (id.kind, reply) {
+            (Kind::Extend, Reply::Rejected { .. }) => {
+                latest.rejected.insert(node);
+                latest.candidates.remove(node);
+                self.restored.remove(node);
+            }
+            // This also restores a node whose reply to the repair was lost.
+            (Kind::Extend, Reply::Accepted { .. }) if !latest.rejected.contains(node) => {
+                if self.on_probation.contains(node) {
+                    latest.accepted.insert(node);
+                    self.in_flight.remove(node);
+                    self.restored.insert(node);
+                }
+            }
+            (Kind::Repair, Reply::Accepted { .. }) => {
+                self.in_flight.remove(node);
+                self.restored.insert(node);
+            }
+            (Kind::Repair, Reply::Rejected { .. } | Reply::Quarantined { .. }) => {
+                self.in_flight.remove(node);
+            }
+            (
+                Kind::Acquire
+                | Kind::Seal
+                | Kind::Extend
+                | Kind::Repair
+                | Kind::Release
+                | Kind::Peek,
+                _,
+            ) => {}
+        }
+    }
+
+    /// Ends the probation of the nodes that have passed it. Returns them, and the time from which
+    /// their promises count.
+    pub(super) fn take_passed(&mut self) -> Option<(NodeSet, Instant)> {
+        let latest = self.latest.as_mut().filter(|latest| latest.is_won)?;
+        let passed = latest.candidates.intersection(latest.accepted);
+
+        latest.candidates = latest.candidates.minus(passed);
+        self.on_probation = self.on_probation.minus(passed);
+        self.restored = self.restored.minus(passed);
+        Some((passed, latest.sent))
+    }
+
+    /// Returns the nodes whose repair has yet to be sent.
+    pub(super) const fn due(&self) -> NodeSet {
+        match self.latest {
+            Some(it) if it.is_renewal && it.is_won => it.rejected.minus(it.repaired),
+            Some(_) | None => NodeSet::EMPTY,
+        }
+    }
+
+    /// Puts a node whose repair is due on probation. Returns it, and the round of its repair.
+    pub(super) fn pop_due(&mut self, among: NodeSet) -> Option<(NodeId, u32)> {
+        let node = self.due().intersection(among).pop()?;
+        let latest = self.latest.as_mut()?;
+
+        latest.repaired.insert(node);
+        self.in_flight.insert(node);
+        self.on_probation.insert(node);
+        Some((node, latest.round))
+    }
+}

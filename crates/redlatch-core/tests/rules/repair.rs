@@ -1,0 +1,111 @@
+//! The repair of nodes that have lost a held lock's key, and their probation (R22).
+
+use redlatch_core::{Config, Event, Loss, Renewal, Reply};
+
+use crate::support::{NO, Rig, UNKNOWN, YES, config, millis, quarantined, set, targets, token};
+
+fn renewed() -> Config {
+    config(3).with_renewal(Renewal::up_to(millis(3_600_000)))
+}
+
+/// Waits for the next renewal, and lets the nodes reply to it in turn.
+fn renew(rig: &mut Rig, replies: [Reply; 3]) -> Option<Event> {
+    rig.sleep();
+    assert_eq!(targets(&rig.commands()), set(0..3));
+    rig.answer_in_turn(&replies);
+    rig.event()
+}
+
+/// Returns a held lock whose repair of node 2 is in flight.
+fn repairing() -> Rig {
+    let mut rig = Rig::held(renewed());
+    renew(&mut rig, [YES, YES, NO]);
+
+    let commands = rig.commands();
+    assert_eq!(targets(&commands), set([2]));
+    assert!(commands[0].op.is_repair() && commands[0].op.token() == token(1));
+    rig
+}
+
+#[test]
+fn only_a_renewal_that_a_majority_has_accepted_repairs_and_only_where_it_was_rejected() {
+    for replies in [[YES, YES, YES], [YES, YES, UNKNOWN], [YES, UNKNOWN, NO]] {
+        let mut rig = Rig::held(renewed());
+        renew(&mut rig, replies);
+        assert_eq!(rig.commands(), [], "{replies:?}");
+    }
+
+    let mut rig = Rig::extending(renewed(), 10);
+    rig.commands();
+    rig.answer_in_turn(&[YES, YES, NO]);
+    assert_eq!(rig.commands(), [], "the application has extended it");
+}
+
+#[test]
+fn a_repaired_node_does_not_count_before_it_has_passed_its_probation() {
+    for order in [[0, 1, 2], [2, 1, 0], [1, 2, 0]] {
+        let mut rig = repairing();
+        rig.answer(2, YES);
+
+        rig.sleep();
+        let renewal = rig.commands();
+        for node in order {
+            rig.reply(&renewal[node], if node == 0 { NO } else { YES });
+        }
+        assert_eq!(rig.lost().1, Loss::Rejected, "{order:?}");
+    }
+}
+
+#[test]
+fn a_lock_outlasts_the_loss_of_each_node_in_turn_and_keeps_its_fence() {
+    let mut rig = Rig::held(renewed());
+    let fence = rig.lock.lease().expect("it is held").fence;
+
+    for node in (0..3).cycle().take(9) {
+        let mut replies = [YES; 3];
+        replies[node] = NO;
+        renew(&mut rig, replies);
+        assert_eq!(targets(&rig.commands()), set([node]));
+        rig.answer(node, YES);
+
+        let event = renew(&mut rig, [YES; 3]);
+        assert!(matches!(event, Some(Event::Extended(it)) if it.fence == fence), "{event:?}");
+    }
+}
+
+#[test]
+fn a_quarantined_node_is_repaired_again_after_each_renewal() {
+    let mut rig = repairing();
+    rig.answer(2, quarantined(500));
+
+    renew(&mut rig, [YES, YES, NO]);
+    assert_eq!(targets(&rig.commands()), set([2]));
+}
+
+#[test]
+fn a_node_whose_reply_to_the_repair_was_lost_needs_one_more_renewal() {
+    for (renewals, is_held) in [(1, false), (2, true)] {
+        let mut rig = repairing();
+        rig.answer(2, UNKNOWN);
+        for _ in 0..renewals {
+            renew(&mut rig, [YES; 3]);
+        }
+
+        renew(&mut rig, [NO, YES, YES]);
+        assert_eq!(rig.lock.lease().is_some(), is_held, "after {renewals} renewals");
+    }
+}
+
+#[test]
+fn a_repair_that_lands_after_the_release_is_released_too() {
+    let mut rig = repairing();
+    let repair = rig.last_to(2);
+    renew(&mut rig, [YES, YES, UNKNOWN]);
+    rig.release().expect("it is held");
+    rig.assert_releases(1, 0..3);
+    rig.answer_in_turn(&[YES, YES, NO]);
+    assert!(!rig.lock.is_idle());
+
+    rig.reply(&repair, YES);
+    rig.assert_releases(1, [2]);
+}
