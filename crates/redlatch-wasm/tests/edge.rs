@@ -11,6 +11,7 @@ use js_sys::{Array, Function, JSON, Object, Promise, Reflect};
 use redlatch_node::{Node as Server, Value as Reply, no_listener};
 use redlatch_wasm::{Error, Loss, Node, NodeError, Redlatch, Upstash, Value, Webdis};
 use wasm_bindgen::prelude::*;
+use wasm_bindgen_futures::JsFuture;
 use wasm_bindgen_test::wasm_bindgen_test;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -477,4 +478,39 @@ mod real_webdis {
         let error = redlatch.acquire("denied", options()).await.unwrap_err();
         assert!(error.to_string().contains("HTTP 403"), "{error}");
     }
+}
+
+/// Replaces a global function with one that throws, until it is dropped.
+struct Forbidden(&'static str, JsValue);
+
+impl Forbidden {
+    fn new(name: &'static str) -> Self {
+        let original = Reflect::get(&js_sys::global(), &name.into()).unwrap();
+        let refuse = Function::new_no_args("throw new Error('Disallowed operation')");
+        Reflect::set(&js_sys::global(), &name.into(), &refuse).unwrap();
+        Self(name, original)
+    }
+}
+
+impl Drop for Forbidden {
+    fn drop(&mut self) {
+        Reflect::set(&js_sys::global(), &self.0.into(), &self.1).unwrap();
+    }
+}
+
+/// A Worker's garbage collector drops the guard of an evicted Durable Object.
+#[wasm_bindgen_test]
+async fn a_guard_that_is_dropped_outside_a_request_throws_nothing() {
+    let _fetch = upstash_servers();
+    let guard = client().acquire("report", 600 * SECOND).await.unwrap();
+
+    let forbidden = ["setTimeout", "clearTimeout", "AbortController", "fetch"].map(Forbidden::new);
+    drop(guard);
+    // The release runs in microtasks.
+    for _ in 0..100 {
+        JsFuture::from(Promise::resolve(&JsValue::NULL)).await.unwrap();
+    }
+    drop(forbidden);
+
+    client().acquire("other", 600 * SECOND).await.unwrap().release().await.unwrap();
 }

@@ -1,6 +1,11 @@
-//! The timeouts of the nodes. Each clears its timer, because a pending `setTimeout` keeps a Durable
-//! Object from hibernating, and Cloudflare charges for that time. See "Lifecycle of a Durable
-//! Object" in Cloudflare's documentation.
+//! Timeouts. Each clears its timer, because a pending `setTimeout` keeps a Durable Object from
+//! hibernating, and Cloudflare charges for that time. See "Lifecycle of a Durable Object" in
+//! Cloudflare's documentation.
+//!
+//! The garbage collector drops the guard of an evicted Durable Object outside of any request. There
+//! workerd 1.20260426 throws "Disallowed operation called within global scope" for timers and I/O
+//! (`IoContext::current` in `io/io-context.c++`), and an exception that passes through Rust aborts
+//! the instance. So each such import that a `Drop` can reach needs `catch`.
 
 use std::cell::Cell;
 use std::panic::AssertUnwindSafe;
@@ -14,14 +19,14 @@ use wasm_bindgen_futures::JsFuture;
 
 #[wasm_bindgen]
 extern "C" {
-    #[wasm_bindgen(js_name = setTimeout)]
-    fn set_timeout(wake: &JsValue, ms: u32) -> JsValue;
-    #[wasm_bindgen(js_name = clearTimeout)]
-    pub(super) fn clear_timeout(timer: &JsValue);
+    #[wasm_bindgen(catch, js_name = setTimeout)]
+    fn set_timeout(wake: &JsValue, ms: u32) -> Result<JsValue, JsValue>;
+    #[wasm_bindgen(catch, js_name = clearTimeout)]
+    fn try_clear_timeout(timer: &JsValue) -> Result<(), JsValue>;
 }
 
 /// Returns `None` if `future` takes longer than this.
-pub(super) async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
+pub(crate) async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
     // With `-Cpanic=unwind`, wasm-bindgen demands this of whatever a closure borrows.
     let wake = AssertUnwindSafe(Cell::new(None));
     let over = Promise::new(&mut |resolve, _| wake.set(Some(resolve)));
@@ -40,9 +45,21 @@ pub(super) async fn within<T>(timeout: Duration, future: impl Future<Output = T>
     }
 }
 
+/// Calls `wake` after `delay`. Outside of a request, it never does.
 pub(super) fn start_timer(wake: &Function, delay: Duration) -> JsValue {
-    let ms = i32::try_from(delay.as_micros().div_ceil(1_000)).unwrap_or(i32::MAX);
-    set_timeout(wake, ms.unsigned_abs())
+    // workerd drops the fraction of a delay, and a deployed Worker's clock advances by exactly the
+    // rest. Without rounding up, a lock whose deadline is 0.3 ms away would spin for ever. See
+    // `IoContext::setTimeoutImpl` in `io/io-context.c++` of workerd 1.20260426.
+    let ms = delay.as_nanos().div_ceil(1_000_000);
+
+    // Node.js 20 fires a timer with a longer delay after 1 ms: see `TIMEOUT_MAX` in its
+    // `lib/internal/timers.js`. Waking up at this limit does no harm.
+    let ms = i32::try_from(ms).unwrap_or(i32::MAX);
+    set_timeout(wake, ms.unsigned_abs()).unwrap_or_default()
+}
+
+pub(super) fn clear_timeout(timer: &JsValue) {
+    drop(try_clear_timeout(timer));
 }
 
 /// Runs a cleanup even if its future is dropped, as `check` does once a majority has answered.

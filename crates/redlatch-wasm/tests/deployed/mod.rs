@@ -1,6 +1,6 @@
 //! The clock of a Worker, beside that of any other runtime.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -14,6 +14,8 @@ use crate::world::{Fault, World};
 
 /// As many as a lock can have.
 const RESOURCES: [&str; 8] = ["{a}0", "{a}1", "{a}2", "{a}3", "{a}4", "{a}5", "{a}6", "{a}7"];
+
+thread_local!(static WARNINGS: RefCell<Vec<String>> = RefCell::default());
 
 /// A runtime whose two clocks are behind those of its world by `lag`.
 struct Lagging {
@@ -41,6 +43,10 @@ impl Runtime for Lagging {
 
     fn random(&self, bytes: &mut [u8]) -> Result<(), String> {
         self.world.random(bytes)
+    }
+
+    fn warn(&self, message: &str) {
+        WARNINGS.with_borrow_mut(|warnings| warnings.push(message.into()));
     }
 
     fn has_worker_clock(&self) -> bool {
@@ -210,4 +216,43 @@ fn all_clients_share_the_cap_on_finished_locks_and_cancelled_requests_do_not_kee
     assert!((0..MAX_LINGERING).all(|_| lingers(Duration::ZERO)));
     assert!(!lingers(Duration::ZERO));
     assert!(lingers(600 * SECOND));
+}
+
+#[test]
+fn only_a_worker_without_wait_until_warns_and_only_once() {
+    let world = World::of(1);
+    client(&world, false);
+    client_of(&world, world.http_builder().wait_until(drop), true);
+    assert!(WARNINGS.take().is_empty());
+
+    client(&world, true);
+    client(&world, true);
+    assert!(matches!(&*WARNINGS.take(), [warning] if warning.contains("cloudflare_wait_until")));
+}
+
+#[test]
+fn a_worker_ends_its_cleanup_within_the_limit_of_wait_until_unless_it_blocks_a_majority() {
+    for (is_worker, down, has_ended) in [(true, 1, true), (true, 2, false), (false, 1, false)] {
+        let world = World::of(3);
+        let is_done = Rc::new(Cell::new(false));
+        let (platform, done) = (world.clone(), is_done.clone());
+        let builder = world.builder().wait_until(move |task| {
+            let done = done.clone();
+            done.set(false);
+            platform.spawn(Box::pin(task.map(move |()| done.set(true))));
+        });
+        let redlatch = client_of(&world, builder.accept_other_nodes(), is_worker);
+
+        let guard = world.run(redlatch.acquire("report", 600 * SECOND)).unwrap();
+        world.pass(SECOND);
+        (0..down).for_each(|node| world.fault(node, Fault::Down));
+        drop(guard);
+        world.pass(29 * SECOND);
+        assert_eq!((is_done.get(), world.timers() == 0), (has_ended, has_ended));
+
+        (0..down).for_each(|node| world.fault(node, Fault::None));
+        world.pass(300 * SECOND);
+        let left = world.tokens("report").len();
+        assert!(left < 2, "{left} keys block the lock");
+    }
 }

@@ -146,6 +146,10 @@ impl Node for Tcp {
         true
     }
 
+    fn keeps_connection(&self) -> bool {
+        true
+    }
+
     fn shares_requests(&self) -> bool {
         true
     }

@@ -34,12 +34,12 @@ extern "C" {
     fn writer(this: &Stream) -> Result<Writer, JsValue>;
 
     type Reader;
-    #[wasm_bindgen(method)]
-    fn read(this: &Reader) -> Thenable;
+    #[wasm_bindgen(method, catch)]
+    fn read(this: &Reader) -> Result<Thenable, JsValue>;
 
     type Writer;
-    #[wasm_bindgen(method)]
-    fn write(this: &Writer, bytes: &Uint8Array) -> Thenable;
+    #[wasm_bindgen(method, catch)]
+    fn write(this: &Writer, bytes: &Uint8Array) -> Result<Thenable, JsValue>;
 
     /// A promise whose callbacks are functions of JavaScript.
     type Thenable;
@@ -109,7 +109,9 @@ impl Socket {
 
         // If a connection cannot be written to, reading fails too, and reports the error.
         let ignore = method(&Array::new(), "push");
-        writer.write(&bytes.into()).then(&ignore, &ignore);
+        if let Ok(written) = writer.write(&bytes.into()) {
+            written.then(&ignore, &ignore);
+        }
     }
 
     pub(super) async fn next_frame(&self) -> Result<Frame, String> {
@@ -119,7 +121,8 @@ impl Socket {
                 return Ok(frame);
             }
 
-            let read = self.idle_read.take().map_or_else(|| reader.read(), |(read, _)| read);
+            let read = self.idle_read.take().map_or_else(|| reader.read(), |(read, _)| Ok(read));
+            let read = read.map_err(|error| failure(&error))?;
             let chunk = get(&settled(read.into()).await?, "value");
             if chunk.is_undefined() {
                 return Err("the server has closed the connection".into());
@@ -137,7 +140,7 @@ impl Socket {
 
         let results = Array::new();
         let note = method(&results, "push");
-        let read = reader.read();
+        let Ok(read) = reader.read() else { return };
         read.then(&note, &note);
         self.idle_read.replace(Some((read, results)));
     }
