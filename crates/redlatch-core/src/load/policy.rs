@@ -64,9 +64,9 @@ pub struct Sample {
 /// process.
 ///
 /// **Outages.** A timeout says nothing about the link's capacity. So the size stays, the limit
-/// drops to a few probes, and the first reply restores it. On a link that stutters, that would stop
-/// the attempts just when they can succeed. So after a spurious outage, the next one has to be
-/// confirmed before the limit drops.
+/// drops to a few probes, and the first reply restores it. On a distant link that stutters, that
+/// would stop the attempts just when they can succeed. So there, after a spurious outage, the next
+/// one has to be confirmed before the limit drops.
 ///
 /// **Order.** If callers have deadlines, a FIFO queue is metastable: after a hang, it starts only
 /// calls that are about to be cancelled, and never drains (Bronson et al., "Metastable Failures in
@@ -76,12 +76,15 @@ pub struct Policy {
     link: Link,
     /// The number of slots, between `min` and `max` of the link's [`Bounds`].
     size: u32,
-    /// Below this size, the window doubles in each round trip, as in TCP's slow start. It falls only
-    /// slowly, and never below `size` or the initial size, so the window recovers from a stall.
+    /// Below this size, the window doubles in each round trip, as in TCP's slow start. It is at
+    /// least `size`, and falls only slowly, so the window recovers quickly from a stall.
     threshold: u32,
     smoothed_nanos: u64,
     /// The lowest `smoothed_nanos` since the link was last nearly empty.
     base_nanos: u64,
+    /// Set once more than the initial window has got through with a base latency above half the
+    /// node timeout. The base alone would not show distance: a very slow transport has one as high.
+    is_distant: bool,
     /// Set while each reply is slower than the target.
     slow_since: Option<Instant>,
     /// When the newest attempt that got its replies was sent.
@@ -131,6 +134,7 @@ impl Policy {
             threshold: INITIAL_THRESHOLD,
             smoothed_nanos: 0,
             base_nanos: u64::MAX,
+            is_distant: false,
             slow_since: None,
             newest_replied: Instant::ZERO,
             settled_at: Instant::ZERO,
@@ -229,7 +233,7 @@ impl Policy {
 
         // The base rises if the network itself has become slower. That shows with few attempts in
         // flight, or if a smaller window has not helped for longer than any stall lasts.
-        let Bounds { probes, min, .. } = self.link.bounds();
+        let Bounds { probes, min, initial, .. } = self.link.bounds();
         let few = min.max(probes.min(self.size / 2));
         let is_link_empty = sample.in_flight <= few && sample.sent_at >= self.settled_at;
         let patience = nanos(sample.node_timeout).saturating_mul(3);
@@ -238,6 +242,8 @@ impl Policy {
         if is_link_empty || stays_slow || self.smoothed_nanos < self.base_nanos {
             self.base_nanos = self.smoothed_nanos;
         }
+        self.is_distant |=
+            sample.in_flight > initial && self.base_nanos > nanos(sample.node_timeout) / 2;
     }
 
     fn resize(&mut self, now: Instant, sample: Sample, latency: u64, is_limited: bool) {
@@ -266,7 +272,10 @@ impl Policy {
             // calls for a hung shard would otherwise fill the window.
             self.size = self.size.max(sample.in_flight + initial).min(max);
         }
-        self.threshold = self.threshold.max(self.size).max(initial);
+
+        // On a distant link, a small window grows by only a few slots a second.
+        let floor = if self.is_distant { initial } else { min };
+        self.threshold = self.threshold.max(self.size).max(floor);
     }
 
     /// Records that an attempt has failed because too few nodes replied: see
@@ -279,12 +288,13 @@ impl Policy {
             return;
         }
 
+        // On a nearby link, a probe restores the limit so quickly that throttling costs little.
         let new = Outage {
             began_at: sample.sent_at,
             confirmed_at: later,
             stale_at: later,
             is_congested: false,
-            is_throttled: !self.was_spurious,
+            is_throttled: !(self.was_spurious && self.is_distant),
         };
         let outage = self.outage.get_or_insert(new);
         outage.stale_at = later;
