@@ -1,5 +1,6 @@
 // A correct application on a bad day. Its one fault is far shorter than its waits and ttls, or
-// strikes only a minority, so every error is a finding.
+// strikes only a minority, so every error is a finding. The one exception is a call over REST in a
+// Worker that has spent its request budget, and says so.
 import { subscribe } from "node:diagnostics_channel";
 import { createNodes } from "./node.js";
 import { all, at, compute, createInvocation, imitate, note, pick, random, sleep, world } from "./world.js";
@@ -11,6 +12,8 @@ const [DEFAULT_WAIT, MAX_REQUESTS] = [10_000, 40];
 const [FREE_PLAN, NODE_TIMEOUT] = [50, 1500];
 /** How many calls that came clearly later may be served before a waiter, without a fault. */
 const MAX_OVERTAKEN = 4;
+/** A crowd's callers, the work of each, and their wait, which leaves time for all. */
+const [CROWD, CROWD_WORK, CROWD_WAIT] = [20, 1000, 30_000];
 
 const FAILURE = new Error("the job has failed");
 
@@ -50,6 +53,7 @@ const calls = {
  * Draws a situation. Its `load` is one of these:
  *
  * rivals  a few calls for one lock, some of which give up
+ * crowd   20 calls for one lock, each with its own client
  * stream  workers that take one lock again and again, beside a call that waits for it
  * burst   many calls of one client at once, for different locks
  * ending  two such bursts on the global client of a worker; one of their invocations ends half-way
@@ -60,22 +64,22 @@ const calls = {
  * checks  a Worker that checks its lock at a random moment, after a computation or a lost request
  */
 export function draw() {
-    const load = random() < 0.04 ? pick("later", "later", "crash", "together") : random() < 0.1 ? "checks" : random() < 0.9 ? "rivals" : random() < 0.8 ? "stream" : pick("burst", "burst", "ending", "lists");
+    const load = random() < 0.04 ? pick("later", "later", "crash", "together", "crowd") : random() < 0.1 ? "checks" : random() < 0.9 ? "rivals" : random() < 0.8 ? "stream" : pick("burst", "burst", "ending", "lists");
     const transport = ["lists", "together"].includes(load) || (!["ending", "crash", "checks"].includes(load) && pick(true, false)) ? "socket" : pick("pipelines", "pipelines", "requests");
     const isSocket = transport === "socket";
     const nodes = load === "lists" ? 5 : pick(1, 3, 3, isSocket ? 5 : 3);
     const from = random() * 1200;
     const kind = ["rivals", "burst", "ending"].includes(load) ? pick("none", "outage", "hang", "lost answers") : "none";
     // Over HTTP, waiters for a permit have no order.
-    const fitting = { later: ["using"], checks: ["acquire"], crash: ["once"], together: ["semaphore"], stream: isSocket ? ["using", "semaphore"] : ["using"] };
+    const fitting = { crowd: ["using", "semaphore", "once"], later: ["using"], checks: ["acquire"], crash: ["once"], together: ["semaphore"], stream: isSocket ? ["using", "semaphore"] : ["using"] };
     return {
         load,
         transport,
         nodes,
         call: pick(...(fitting[load] ?? Object.keys(calls).filter((it) => isSocket || it !== "drop-in"))),
-        runtime: isSocket || load === "later" ? "node" : load === "ending" ? pick("workerd", "other edge") : "workerd",
-        trip: load === "stream" ? pick(2, 20) : pick(2, 30, 100),
-        wait: load === "stream" ? pick(DEFAULT_WAIT, WAIT) : WAIT,
+        runtime: isSocket || load === "later" ? "node" : load === "ending" ? pick("workerd", "other edge") : load === "crowd" ? pick("workerd", "node") : "workerd",
+        trip: ["stream", "crowd"].includes(load) ? pick(2, 20) : pick(2, 30, 100),
+        wait: load === "stream" ? pick(DEFAULT_WAIT, WAIT) : load === "crowd" ? CROWD_WAIT : WAIT,
         // A slow client needs few calls to be overloaded.
         cost: load === "burst" && isSocket ? 1.5 / nodes : 0.02,
         fault: { kind, nodes: pick(nodes, 1), from, to: from + pick(300, 1000) },
@@ -135,6 +139,10 @@ export class Application {
             if (random() < 0.15) setTimeout(() => controller.abort(), random() * 600);
             return this.#call(common ?? this.#client(), "job", ms(), controller.signal);
         }));
+    }
+
+    crowd() {
+        return all(CROWD, () => this.#invoke(random() * 500, () => this.#call(this.#client(), "job", CROWD_WORK)));
     }
 
     async stream() {
@@ -263,7 +271,7 @@ export class Application {
 
     /** Runs `handler` after `ms`. In a worker, its invocation ends when `waitUntil` has no work. */
     #invoke(ms, handler) {
-        const invocation = this.#plan.runtime === "node" ? null : createInvocation();
+        const invocation = this.#plan.transport === "socket" ? null : createInvocation();
         return new Promise((resolve) => at(world.now + ms, async () => {
             resolve(await handler());
             if (!invocation) return;
@@ -305,9 +313,16 @@ export class Application {
             resource.isDone ||= outcome?.state === "ran";
             if (outcome?.state && resource.runs !== 1 && !signal?.aborted) this.#find(`the job ran ${resource.runs} times`);
         } catch (error) {
-            if (error !== signal?.reason && error !== FAILURE) this.#find(error.name, error.message);
+            const isExpected = error === signal?.reason || error === FAILURE || this.#namesSpentBudget(error, invocation);
+            if (!isExpected) this.#find(error.name, error.message);
         }
         this.#waiters.delete(caller);
+    }
+
+    /** Whether the error names a budget that applies, and the invocation has used much of it. */
+    #namesSpentBudget(error, invocation) {
+        const isMetered = this.#plan.runtime !== "node" && this.#plan.transport !== "socket";
+        return isMetered && error.message.includes("spent its request budget") && invocation.requests > MAX_REQUESTS / 2;
     }
 
     #enter(resource, caller, lock) {

@@ -323,3 +323,50 @@ for (const [name, create] of Object.entries(clusterCalls)) {
         assert.ok(!(await stalled).has("ok"));
     });
 }
+
+/** Returns the errors of 20 callers with their own clients, who each work for a second. */
+async function crowd(runtime, count, call, { options, ofNode } = {}) {
+    imitate(runtime);
+    const nodes = nodesOf({ nodes: count });
+    const node = ({ index, fetch }) => ({ ...upstash({ url: `https://n${index}.test`, token: "secret", fetch }), ...ofNode });
+    const run = () => call(new Redlatch(nodes.map(node)), { wait: 30_000, ...options }, () => sleep(1000));
+
+    const errors = [];
+    await all(20, (index) => new Promise((resolve) => at(world.now + 20 * index, () => run().catch((error) => errors.push(error)).then(resolve), createInvocation())));
+    return errors;
+}
+
+const waits = {
+    lock: (client, options, work) => client.using("report", TTL, options, work),
+    permit: (client, options, work) => new Semaphore(client, "exports", 2).using(TTL, options, work),
+    job: (client, options, work) => runOnce(client, "report", 1, HOUR, options, work),
+};
+
+for (const [kind, call] of Object.entries(waits)) {
+    for (const count of [1, 3, 5]) {
+        for (const [where, runtime, settings] of [
+            ["outside of Workers", "node"],
+            ["on a Worker's connection", "workerd", { ofNode: { keepsConnection: true } }],
+            ["with `retryDelay` in a Worker", "workerd", { options: { retryDelay: [250, 250] } }],
+        ]) {
+            simulated(`none of 20 waiters for a ${kind} on ${count} nodes fails ${where}`, async () => {
+                assert.deepEqual(await crowd(runtime, count, call, settings), []);
+            });
+        }
+
+        simulated(`a Worker's wait for a ${kind} on ${count} nodes covers an outage to its end`, async () => {
+            const client = worker(nodesOf({ nodes: count, fault: { kind: "outage", nodes: count, from: 0, to: 9400 } }));
+            await call(client, { wait: 10_000 }, () => {});
+            assert.ok(world.invocation.requests <= 50, `${world.invocation.requests}`);
+        });
+    }
+
+    simulated(`only over REST in a Worker does a wait for a ${kind} name its spent budget`, async () => {
+        const nodes = nodesOf({ fault: { kind: "outage", nodes: 3, from: 0, to: HOUR } });
+        const failure = (options) => call(worker(nodes), { wait: 30_000, ...options }, () => {}).catch((error) => error.message);
+
+        assert.match(await failure({}), /spent its request budget.*`retryDelay`/);
+        assert.doesNotMatch(await failure({ retryDelay: [250, 250] }), /budget/);
+        assert.doesNotMatch(await failure({ wait: 0 }), /budget/);
+    });
+}

@@ -26,6 +26,8 @@ pub struct Retry {
     max_delay_nanos: u64,
     first: First,
     is_exact: bool,
+    /// Whether a delay ends early if the last attempt would otherwise miss the wait.
+    covers_wait: bool,
 }
 
 /// When the first attempt ends.
@@ -44,6 +46,9 @@ const CEILING_MIN_NANOS: u64 = 1_000_000;
 const QUEUED_MAX_NANOS: u64 = 30_000_000_000;
 /// How many times longer a queued waiter sleeps. It retries only in case a notification is lost.
 const QUEUED_FACTOR: u64 = 5;
+/// How long before the end of a wait the last of a few attempts begins. With less, a distant node
+/// has no time to connect and reply. With more, the attempt misses the end of more outages.
+pub(crate) const LAST_ATTEMPT_NANOS: u64 = 500_000_000;
 
 impl Retry {
     /// The default for the shortest delay before the next attempt: a few round trips.
@@ -72,6 +77,7 @@ impl Retry {
             max_delay_nanos: nanos(Self::MAX_DELAY),
             first: First::InFull,
             is_exact: false,
+            covers_wait: false,
         }
     }
 
@@ -124,6 +130,16 @@ impl Retry {
     #[must_use]
     pub const fn exactly(self) -> Self {
         Self { is_exact: true, ..self.with_free_attempts(0) }
+    }
+
+    /// Spreads `attempts` evenly over `wait`. The last one begins shortly before the wait ends,
+    /// however long the earlier ones took.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn spread(wait: Duration, attempts: NonZeroU32) -> Self {
+        let delay = wait / (attempts.get() - 1).max(1);
+        let retry = Self::within(wait).with_max_attempts(attempts).with_delays(delay, delay);
+        Self { covers_wait: true, ..retry }
     }
 
     #[cfg(feature = "alloc")]
@@ -204,6 +220,10 @@ impl Retry {
     ) -> Option<Instant> {
         let own = self.own_delay(tries, jitter(token));
         let at = now.plus_nanos(useful_delay(own, jitter(token), useful));
+
+        let margin = LAST_ATTEMPT_NANOS.min(self.wait_nanos / u64::from(self.max_attempts));
+        let last = give_up_at.minus_nanos(margin);
+        let at = if self.covers_wait && now < last { at.min(last) } else { at };
         (at < give_up_at).then_some(at)
     }
 

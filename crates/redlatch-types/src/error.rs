@@ -343,6 +343,21 @@ impl Error {
         self
     }
 
+    /// Adds to the error of an acquire that the call has spent its request budget.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_spent_budget(mut self) -> Self {
+        if let Self::Contended { votes, .. }
+        | Self::NoQuorum { votes, .. }
+        | Self::TooLate { votes, .. }
+        | Self::Quarantined { votes, .. }
+        | Self::DeadlineExceeded { votes: Some(votes), .. } = &mut self
+        {
+            votes.has_spent_budget = true;
+        }
+        self
+    }
+
     /// Why the lock was lost, if this is [`Error::Lost`].
     #[must_use]
     pub const fn loss(&self) -> Option<Loss> {
@@ -426,7 +441,15 @@ impl fmt::Display for Error {
             Self::Closed => f.write_str("the client was closed"),
             Self::Invalid(input) => input.fmt(f),
             Self::System(error) => f.write_str(error),
+        }?;
+
+        if self.votes().is_some_and(|votes| votes.has_spent_budget) {
+            f.write_str(
+                "; the call has spent its request budget: if your plan allows more subrequests, \
+                 set `retry_delay` to lift it",
+            )?;
         }
+        Ok(())
     }
 }
 

@@ -253,6 +253,12 @@ impl Options {
         self.delays.is_some_and(|delays| delays != (Retry::MIN_DELAY, Retry::MAX_DELAY))
     }
 
+    /// The shortest delay between attempts, if the application [has set it](Self::has_delays).
+    #[doc(hidden)]
+    pub fn min_delay(&self) -> Option<Duration> {
+        self.delays.filter(|_| self.has_delays()).map(|(min, _)| min)
+    }
+
     /// Makes one attempt.
     #[doc(hidden)]
     pub fn once(self) -> Self {

@@ -113,8 +113,8 @@ where
                     break result?;
                 }
             }
-            Step::Full => return Err(all_taken(refusal)),
-            Step::Fail => return Err(refusal.unwrap_or(Error::Closed)),
+            Step::Full => return Err(explain(all_taken(refusal), &search)),
+            Step::Fail => return Err(explain(refusal.unwrap_or(Error::Closed), &search)),
         }
     };
     Ok((granted, search.max_requests(true)))
@@ -196,6 +196,10 @@ where
 }
 
 /// The latest `refusal` may be of an outage that has ended since.
+fn explain(error: Error, search: &Search) -> Error {
+    if search.has_spent_budget() { error.with_spent_budget() } else { error }
+}
+
 fn all_taken(refusal: Option<Error>) -> Error {
     let contended = refusal.filter(|error| matches!(error, Error::Contended { .. }));
     let cause = Cause::Contended { retry_after: None };

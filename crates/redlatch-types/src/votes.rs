@@ -102,6 +102,8 @@ pub struct Votes {
     pub(crate) are_on_permit: bool,
     /// So many nodes deny access that the others are no majority.
     pub(crate) is_denied: bool,
+    /// The call has spent the requests that it may make in a Worker.
+    pub(crate) has_spent_budget: bool,
     /// As [`Session::rejected_by`].
     pub(crate) content: Content,
 }
@@ -131,6 +133,7 @@ impl Votes {
             overdue: Box::default(),
             are_on_permit: false,
             is_denied: false,
+            has_spent_budget: false,
             content: Content::Lock,
         }
     }

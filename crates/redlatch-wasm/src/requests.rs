@@ -3,30 +3,62 @@
 //! Cloudflare's free plan allows an invocation 50 subrequests. A waiter that used them up could
 //! neither do its work nor release its lock. See "Subrequests" in
 //! <https://developers.cloudflare.com/workers/platform/limits/>.
+//!
+//! Those requests are *metered*. Commands on an open TCP connection are not, and neither are
+//! requests outside of Workers. There, the budget grows with the wait.
 
 use core::num::NonZeroU32;
 use core::time::Duration;
 
 use redlatch_core::Retry;
-use redlatch_core::settings::{MAX_POLL_DELAY, MAX_REQUESTS};
+use redlatch_core::settings::{MAX_POLL_DELAY, MAX_REQUESTS, WAIT};
+
+/// The growth of an unmetered budget for each second of waiting. With half of this, some waiters in
+/// a queue of 20 run out of peeks before their turn.
+const REQUESTS_PER_SECOND: u32 = 8;
+/// That growth ends here. A waiter spends what it has, so a standby of `lead`, which waits for
+/// hours, would multiply the bill of a provider that charges for each command.
+const MAX_GROWING_WAIT: Duration = Duration::from_secs(120);
+/// Keeps sums of requests from overflowing.
+const MAX_EXTRA: u32 = 1 << 30;
+
+/// Returns how many requests a call may make beyond the default budget, or `None` if that budget
+/// applies. `delay` is the application's shortest delay between attempts.
+pub(crate) fn extra(
+    wait: Duration,
+    nodes: u32,
+    delay: Option<Duration>,
+    is_metered: bool,
+) -> Option<u32> {
+    match delay {
+        Some(delay) => Some((for_delay(wait, nodes, delay, false) - MAX_REQUESTS).min(MAX_EXTRA)),
+        None if is_metered => None,
+        None => {
+            let seconds = wait.min(MAX_GROWING_WAIT).as_secs().saturating_sub(WAIT.as_secs());
+            Some(REQUESTS_PER_SECOND * seconds as u32)
+        }
+    }
+}
 
 /// Returns retries that are spread evenly over `wait`, and the maximum number of commands,
-/// including cleanup. By default, the attempts use [`MAX_REQUESTS`] minus the `others` that the
-/// call needs elsewhere. A lock with a queue position spends them on peeks instead.
+/// including cleanup. By default, the attempts use the budget minus the `others` that the call
+/// needs elsewhere. A lock with a queue position spends them on peeks instead.
 pub(crate) fn spread(
     wait: Duration,
     nodes: u32,
     max_attempts: Option<NonZeroU32>,
     others: u32,
+    is_metered: bool,
 ) -> (Retry, u32) {
     // No delays: after a split vote, a single attempt must be repeated at once.
     if wait.is_zero() || max_attempts == Some(NonZeroU32::MIN) {
         return (Retry::never(), MAX_REQUESTS.saturating_sub(others));
     }
-    let attempts = max_attempts.unwrap_or_else(|| attempts(wait, nodes, others));
-    let delay = wait / attempts.get();
-    let retry = Retry::within(wait).with_max_attempts(attempts).with_delays(delay, delay);
-    (retry, commands(attempts.get(), nodes).max(MAX_REQUESTS.saturating_sub(others)))
+
+    let extra = extra(wait, nodes, None, is_metered).unwrap_or(0);
+    let budget = (MAX_REQUESTS + extra).saturating_sub(others);
+    let attempts = max_attempts.unwrap_or_else(|| attempts(wait, nodes, budget));
+    (Retry::spread(wait, attempts), commands(attempts.get(), nodes).max(budget))
 }
 
 /// Returns the command budget for attempts with a custom `delay`. There is no limit if the
@@ -41,9 +73,9 @@ const fn commands(attempts: u32, nodes: u32) -> u32 {
     attempts.saturating_mul(2 * nodes).saturating_add(nodes)
 }
 
-/// How many attempts fit into [`MAX_REQUESTS`] beside so many `others`.
-fn attempts(wait: Duration, nodes: u32, others: u32) -> NonZeroU32 {
-    let affordable = MAX_REQUESTS.saturating_sub(others).saturating_sub(nodes) / (2 * nodes);
+/// Returns how many attempts fit into the `budget`, but at least one per [`MAX_POLL_DELAY`].
+fn attempts(wait: Duration, nodes: u32, budget: u32) -> NonZeroU32 {
+    let affordable = budget.saturating_sub(nodes) / (2 * nodes);
     let useful =
         u32::try_from(wait.as_secs().div_ceil(MAX_POLL_DELAY.as_secs())).unwrap_or(u32::MAX);
     NonZeroU32::new(affordable.max(useful)).unwrap_or(NonZeroU32::MIN)

@@ -24,6 +24,7 @@ use crate::config::Config;
 use crate::inspection::{Content, Sighting};
 use crate::lease::{Token, Ttl};
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
+use crate::retry::LAST_ATTEMPT_NANOS;
 use crate::settings::{MAX_POLL_DELAY, MAX_REQUESTS, Refusal, WAIT};
 use crate::time::{Instant, nanos};
 
@@ -268,6 +269,14 @@ impl Contest {
         self
     }
 
+    /// Adds `requests` to the budget of a contest over HTTP.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_extra_requests(mut self, requests: u32) -> Self {
+        self.spare_requests = self.spare_requests.saturating_add(requests);
+        self
+    }
+
     /// Notes that one try to extend the claim with this token has failed.
     pub fn handle_failed_extension(&mut self, token: Token) {
         self.failed_claim = Some(owner_of(token));
@@ -368,6 +377,17 @@ impl Contest {
         // Only competing replicas need jitter. Those that watch a winner save requests instead.
         let random = if matches!(evidence, Evidence::Running(_)) { 0 } else { random };
         let pause = self.pause_nanos(left, max_pause, random);
+
+        // Looks that are far apart would miss the end of an outage. So the last one that can still
+        // lead to an attempt comes shortly before the end of the wait, and goes to all nodes.
+        let is_outage = (evidence, failure) == (Evidence::Unclear, Failure::Outage);
+        if is_outage
+            && self.spare_requests <= SPREAD_REQUESTS
+            && let Some(until_last) = left.checked_sub(LAST_ATTEMPT_NANOS)
+            && (1..=pause).contains(&until_last)
+        {
+            return self.look(until_last, self.quorum.nodes());
+        }
 
         // Without claims, our own attempt looks like a winner if its answers were lost.
         let may_be_ours = failure == Failure::Outage && self.keep_nanos < nanos(MIN_KEEP);

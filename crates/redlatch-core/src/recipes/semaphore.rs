@@ -117,6 +117,23 @@ impl Search {
         }
     }
 
+    /// Lifts the default budget of a search over HTTP, by this many `requests`.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_extra_requests(mut self, requests: Option<u32>) -> Self {
+        if let Some(requests) = requests {
+            self.waiting.add_requests(requests);
+        }
+        self
+    }
+
+    /// Whether the default budget allowed no more polling when the last pause began.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn has_spent_budget(&self) -> bool {
+        self.waiting.is_spent()
+    }
+
     /// The most HTTP requests of an attempt: it asks each node, and releases once. If it
     /// `is_granted`, it gets all that are left, to repeat its release.
     #[must_use]

@@ -40,7 +40,8 @@ pub trait Runtime: 'static {
     }
     /// Whether the clocks behave as in a Cloudflare Worker: each invocation has its own time, which
     /// stands still during a computation. The client's clock may then go back between invocations,
-    /// and [`check`](crate::Guard::check) waits longer. Default: `false`.
+    /// and [`check`](crate::Guard::check) waits longer. Over HTTP, a waiter also keeps to the
+    /// request budget of a Worker. Default: `false`.
     fn has_worker_clock(&self) -> bool {
         false
     }

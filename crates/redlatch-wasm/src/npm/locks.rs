@@ -137,6 +137,11 @@ impl Core {
         Answer::of(&response) as u32
     }
 
+    /// As [`Session::has_spent_budget`].
+    pub fn has_spent_budget(&self, lock: usize) -> bool {
+        self.0.lock(lock).is_some_and(|driver| driver.session().has_spent_budget())
+    }
+
     /// As [`Session::note_cold`].
     pub fn note_cold(&self, lock: usize, node: usize, overtime: f64) {
         if let Some(driver) = self.0.lock(lock)

@@ -19,6 +19,7 @@ use super::host::{Client, Core};
 use super::imports::{Output, Steps};
 use super::names::{Progress, StepKind};
 use super::values::{bit, duration, link_of, millis, or_negative, texts, write};
+use crate::requests;
 
 #[wasm_bindgen]
 impl Core {
@@ -84,10 +85,23 @@ impl Core {
         Marking { stored, rejected, ..new }.may_fill(is_round_over)
     }
 
-    /// Begins the one [`Search`] of this object.
-    pub fn search(&self, link: u32, permits: usize, wait: f64, seed: u32) {
+    /// Returns how many requests a recipe may make beyond the default budget, or -1 if that budget
+    /// applies. A negative `delay` stands for none.
+    pub fn extra_requests(&self, wait: f64, delay: f64, is_metered: bool) -> i32 {
+        let nodes = self.0.quorum.nodes().len() as u32;
+        let delay = (delay >= 0.0).then(|| duration(delay));
+        requests::extra(duration(wait), nodes, delay, is_metered).map_or(-1, |it| it as i32)
+    }
+
+    /// Begins the one [`Search`] of this object. `extra` is from [`Self::extra_requests`].
+    pub fn search(&self, link: u32, permits: usize, wait: f64, seed: u32, extra: i32) {
         let search = Search::new(self.0.quorum, link_of(link), permits, duration(wait), seed);
-        self.0.search.replace(Some(search));
+        self.0.search.replace(Some(search.with_extra_requests(extra.try_into().ok())));
+    }
+
+    /// As [`Search::has_spent_budget`].
+    pub fn search_has_spent_budget(&self) -> bool {
+        self.0.search.borrow().as_ref().is_some_and(Search::has_spent_budget)
     }
 
     /// As [`Search::max_requests`].
@@ -126,11 +140,12 @@ impl Core {
     }
 
     /// Begins the one [`Contest`] of this object, for a call that has taken `elapsed` so far. A
-    /// negative `wait` stands for none.
-    pub fn contest(&self, keep: f64, wait: f64, elapsed: f64, is_http: bool) {
+    /// negative `wait` stands for none. `extra` is from [`Self::extra_requests`].
+    pub fn contest(&self, keep: f64, wait: f64, elapsed: f64, is_http: bool, extra: i32) {
         let Client { quorum, contest, .. } = &*self.0;
         let wait = (wait >= 0.0).then(|| duration(wait));
         let new = Contest::new(self.0.now(), *quorum, duration(keep), wait, is_http);
+        let new = new.with_extra_requests(extra.try_into().unwrap_or(0));
         contest.replace(Some(new.after(duration(elapsed))));
     }
 

@@ -55,6 +55,8 @@ pub enum Setting {
     IsWinner,
     /// 1 for a single attempt that is not repeated after a split vote.
     IsOnlyAttempt,
+    /// 1 if the platform counts the HTTP requests.
+    IsMetered,
 }
 
 /// The options of a lock.
@@ -115,7 +117,8 @@ impl Settings<'_> {
         let delays = self.duration(Setting::MinDelay).zip(self.duration(Setting::MaxDelay));
         let other_requests = self.value(Setting::IsHttp);
         if let (Some(others), None) = (other_requests, delays) {
-            return requests::spread(wait, nodes, max_attempts, others as u32);
+            let is_metered = self.value(Setting::IsMetered).is_some();
+            return requests::spread(wait, nodes, max_attempts, others as u32, is_metered);
         }
         let mut retry = if wait.is_zero() { Retry::never() } else { Retry::within(wait) };
         if let Some(max_attempts) = max_attempts {

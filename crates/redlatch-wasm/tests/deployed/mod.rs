@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
 use redlatch_core::load::MAX_LINGERING;
-use redlatch_wasm::{Builder, Redlatch, Runtime, Task};
+use redlatch_wasm::{Builder, Error, Options, Redlatch, Runtime, Task};
 
 use crate::SECOND;
 use crate::world::{Fault, World};
@@ -254,5 +254,61 @@ fn a_worker_ends_its_cleanup_within_the_limit_of_wait_until_unless_it_blocks_a_m
         world.pass(300 * SECOND);
         let left = world.tokens("report").len();
         assert!(left < 2, "{left} keys block the lock");
+    }
+}
+
+/// Takes a lock, a permit or a job, and works for a second.
+async fn take(world: &World, client: Redlatch, kind: &str, options: &Options) -> Result<(), Error> {
+    let work = async |_| world.sleep(SECOND).await;
+    let job = async |lease| {
+        work(lease).await;
+        Ok(())
+    };
+    match kind {
+        "lock" => client.using("report", options, work).await,
+        "permit" => client.semaphore("exports", 2)?.using(options, work).await,
+        _ => client.once("report", 1, options, job).await.map(drop),
+    }
+}
+
+#[test]
+fn twenty_waiters_are_served_unless_they_spend_the_budget_of_a_worker_and_say_so() {
+    let default = Options::new(600 * SECOND).wait(30 * SECOND);
+    let lifted = default.clone().retry_delay(SECOND / 4, SECOND / 4);
+
+    for kind in ["lock", "permit", "job"] {
+        for (is_worker, options) in [(false, &default), (true, &lifted), (true, &default)] {
+            let world = &World::of(3);
+            let call = async |index: u32| {
+                world.sleep(index * SECOND / 50).await;
+                take(world, client(world, is_worker).0, kind, options).await.err()
+            };
+
+            let errors = world.run(join_all((0..20).map(call)));
+            for error in errors.into_iter().flatten() {
+                assert!(is_worker && !options.has_delays(), "{kind}: {error}");
+                assert!(error.to_string().contains("`retry_delay`"), "{kind}: {error}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_wait_covers_an_outage_to_its_end() {
+    for kind in ["lock", "permit", "job"] {
+        for nodes in [1, 3, 5] {
+            let world = &World::of(nodes);
+            let set_all = |fault| (0..nodes).for_each(|node| world.fault(node, fault));
+            set_all(Fault::Down);
+            let restart = async {
+                world.sleep(Duration::from_millis(9_400)).await;
+                set_all(Fault::None);
+            };
+
+            let options = Options::new(600 * SECOND).wait(10 * SECOND);
+            let call = take(world, client(world, true).0, kind, &options);
+            let (result, ()) = world.run(join(call, restart));
+            assert_eq!(result, Ok(()), "a {kind} on {nodes} nodes");
+        }
     }
 }

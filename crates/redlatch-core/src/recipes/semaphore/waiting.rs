@@ -11,6 +11,8 @@ use crate::time::nanos;
 const MILLI: u64 = 1_000_000;
 /// A wait of up to this time keeps to [`MAX_REQUESTS`].
 const SHORT_WAIT_NANOS: u64 = 30_000 * MILLI;
+/// With a lifted budget, the backoff ends here, so that a free permit does not stay unused.
+const MAX_BACKOFF_NANOS: u64 = 1_000 * MILLI;
 /// For each of the two queues. The second one is for jobs that are all long.
 const READS_BEFORE_LEAVING: [u32; 2] = [2, 8];
 
@@ -37,6 +39,10 @@ pub(super) struct Budget {
     spare: u32,
     /// Without spare requests the call sleeps until its wait ends, unless this lets it poll on.
     has_overdraft: bool,
+    /// Whether the call is exempt from the default budget.
+    is_lifted: bool,
+    /// Whether no read was affordable when the call turned to its reserve.
+    is_spent: bool,
     /// Lets calls begin their reads at different nodes.
     first_turn: usize,
 }
@@ -63,6 +69,8 @@ impl Waiting {
             round,
             spare,
             has_overdraft: false,
+            is_lifted: false,
+            is_spent: false,
             first_turn: (seed >> 24) as usize,
         })
     }
@@ -83,7 +91,9 @@ impl Waiting {
 
         // Pauses that double from here on reach the end of the wait.
         let least = left / ((1 << reads.min(32)) - 1);
-        let pause = least.max(elapsed / 2).max(50 * MILLI);
+        let backoff =
+            if budget.is_lifted { MAX_BACKOFF_NANOS.min(elapsed / 2) } else { elapsed / 2 };
+        let pause = least.max(backoff).max(50 * MILLI);
         (pause / 256).saturating_mul(128 + jitter).min(nanos(MAX_POLL_DELAY))
     }
 
@@ -125,6 +135,17 @@ impl Waiting {
         matches!(self, Self::Polls(_))
     }
 
+    pub(super) const fn add_requests(&mut self, requests: u32) {
+        if let Self::Polls(budget) = self {
+            budget.spare = budget.spare.saturating_add(requests);
+            budget.is_lifted = true;
+        }
+    }
+
+    pub(super) const fn is_spent(&self) -> bool {
+        matches!(self, Self::Polls(Budget { is_spent: true, is_lifted: false, .. }))
+    }
+
     pub(super) fn max_requests(&self, is_granted: bool) -> u32 {
         match self {
             Self::InQueues { .. } => MAX_REQUESTS,
@@ -153,6 +174,7 @@ impl Waiting {
     /// Frees the requests for the last read and attempt.
     pub(super) const fn use_reserve(&mut self) {
         if let Self::Polls(budget) = self {
+            budget.is_spent = budget.spare <= 2 * budget.round;
             budget.spare += 1 + 2 * budget.round;
         }
     }

@@ -53,12 +53,13 @@ export interface LockOptions {
     /**
      * The most attempts within `wait`. By default, nodes behind HTTP get about 40 requests in all,
      * which is 6 attempts with three nodes. If `wait` is longer than half a minute, there is an
-     * attempt every 5 s.
+     * attempt every 5 s. Except over REST in a Worker, a wait of over 10 s gets more requests.
      */
     readonly maxAttempts?: number;
     /**
      * Limits of the random delay between attempts, which grows from the first to the second.
-     * Default: 10 ms and 200 ms. With nodes behind HTTP, the attempts are spread over `wait`.
+     * Default: 10 ms and 200 ms. With nodes behind HTTP, the attempts are spread over `wait`,
+     * and setting this option lifts the budget of requests.
      */
     readonly retryDelay?: readonly [min: number, max: number];
     /**

@@ -16,7 +16,13 @@ import {
 import { throwIfProblem } from "../base/problem.js";
 import { hex } from "../base/text.js";
 import type { Waiter } from "../quorum/notify.js";
-import { deadlineExceeded, isOutage, mayHaveKey, noQuorum } from "../quorum/votes.js";
+import {
+    deadlineExceeded,
+    isOutage,
+    mayHaveKey,
+    noQuorum,
+    noteSpentBudget,
+} from "../quorum/votes.js";
 import type { Attempts } from "./attempts.js";
 import type { Call } from "./call.js";
 import type { Hold, Resolvers } from "./hold.js";
@@ -125,6 +131,7 @@ export class Acquisition implements Waiter {
 
         const error = this.#errorOf(kind, votes, time);
         if (!error) return;
+        if (this.#hasSpentDefaultBudget()) noteSpentBudget(error);
 
         // An attempt that was cut short measures nothing.
         if (kind !== EventKind.FailedDeadline) this.#noteVerdict(votes);
@@ -188,6 +195,12 @@ export class Acquisition implements Waiter {
             case EventKind.FailedDeadline:
                 return deadlineExceeded(context, names, votes, this.#isContended);
         }
+    }
+
+    #hasSpentDefaultBudget(): boolean {
+        const { context, sender } = this.hold;
+        const hasDefaultBudget = context.isMetered && !this.#call.options.retryDelay;
+        return hasDefaultBudget && context.core.has_spent_budget(sender.lock as number);
     }
 
     /** Rejects the acquire: at once, or after its releases if the caller needs that. */

@@ -40,6 +40,8 @@ export interface Context {
     readonly notifications: Notifications;
     readonly nodes: readonly Peer[];
     readonly isHttp: boolean;
+    /** Whether the platform counts the requests to the nodes: see `requests.rs`. */
+    readonly isMetered: boolean;
     readonly link: Link;
     readonly windows: Windows;
     readonly keyPrefix: string;
@@ -57,6 +59,7 @@ export function createContext(
     const { restartGuard, acceptOtherNodes, keyPrefix = "", clock = systemTime } = options;
     const core = createCore(clock, nodes.length);
     const isHttp = nodes.some((node) => node.isHttp);
+    const makesSubrequests = nodes.some((node) => node.isHttp && !node.keepsConnection);
 
     const id = platform.random(8);
     const addresses = nodes.flatMap(({ address }) => address || []);
@@ -88,6 +91,7 @@ export function createContext(
         notifications: new Notifications(nodes),
         nodes: nodes.map((node, index) => peerOf(core, node, names[index] as string)),
         isHttp,
+        isMetered: makesSubrequests && hasIsolatedRequests(),
         link,
         windows: new Windows(clock, core, link, nodes, keyPrefix),
         keyPrefix,

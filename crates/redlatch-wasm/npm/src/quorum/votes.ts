@@ -140,6 +140,13 @@ export function deadlineExceeded(
     return withAdvice(core, new DeadlineExceededError(hint ? `${text} (${hint})` : text, votes));
 }
 
+/** Adds to an error that its call has spent the requests that it may make in a Worker. */
+export function noteSpentBudget(error: Error): void {
+    error.message +=
+        "; the call has spent its request budget: if your plan allows more subrequests, " +
+        "set `retryDelay` to lift it";
+}
+
 /** Warns that a client with `count` nodes holds a lock on the nodes in the bit mask `common`. */
 export function warnOfOtherList(context: Context, count: number, common: number): void {
     const nodes = context.nodes.filter((_, index) => (common >> index) & 1);

@@ -8,11 +8,13 @@ import {
     ASK_TIMEOUT,
     Failure,
     LAST_EXTENSION,
+    MAX_REQUESTS,
     MIN_KEEP,
     OBSTACLES,
     PAUSE,
     Progress,
     StepKind,
+    WAIT,
 } from "../base/constants.js";
 import {
     AcquireError,
@@ -34,8 +36,8 @@ import { Lock } from "../lock/lock.js";
 import type { Peer } from "../peers/peer.js";
 import type { Context } from "../quorum/context.js";
 import { inspectNodes, keyOf } from "../quorum/inspect.js";
-import { noQuorum } from "../quorum/votes.js";
-import { failureOf, keyIn, nextStep, pause, withCore } from "./shared.js";
+import { noQuorum, noteSpentBudget } from "../quorum/votes.js";
+import { extraRequests, failureOf, keyIn, nextStep, pause, withCore } from "./shared.js";
 
 /** One replica's call for a run. @internal */
 export interface Entry {
@@ -72,7 +74,8 @@ export async function compete(entry: Entry): Promise<Lock | Skipped> {
     if (result instanceof Lock) return result;
 
     return withCore(context, async (contest) => {
-        contest.contest(keep, maxWait, clock.performance() - since, context.isHttp);
+        const extra = extraRequests(context, entry.maxWait ?? WAIT, entry.options);
+        contest.contest(keep, maxWait, clock.performance() - since, context.isHttp, extra);
 
         while (!(result instanceof Lock)) {
             const { error, failedExtensions } = result;
@@ -142,10 +145,14 @@ async function watch(
         if (kind === StepKind.Attempt) return spentRequests;
         if (kind === StepKind.Done) return "done";
         if (kind === StepKind.Running) return "running";
-        if (kind === StepKind.Fail) throw error;
+        if (kind === StepKind.Fail) {
+            const hasDefaultBudget = context.isMetered && !options.retryDelay;
+            if (hasDefaultBudget && spentRequests === MAX_REQUESTS) noteSpentBudget(error);
+            throw error;
+        }
         if (kind === StepKind.Blocked) {
             throw new BlockedError(
-                `job \`${name}\` was not run: ${OBSTACLES[obstacle]}`,
+                `job ${quoted([name])} was not run: ${OBSTACLES[obstacle]}`,
                 error.votes,
             );
         }

@@ -104,7 +104,7 @@ export async function isDone(
     const context = await redlatch.ready();
     const progress = await withCore(context, (contest) => {
         // This contest only judges the keys. It makes no attempt, and so has no wait.
-        contest.contest(FOREVER, 0, 0, false);
+        contest.contest(FOREVER, 0, 0, false, 0);
         return readStateUntil(Progress.NotDone, context, contest, nameOf(job, run), context.nodes);
     });
     return progress === Progress.Done;

@@ -7,7 +7,13 @@ import * as constants from "../base/constants.js";
 import { onAbort } from "../base/abort.js";
 import { checkNumber, formatValue } from "../base/arguments.js";
 import { Failure, PERMITS_OUT_OF_RANGE, PERMIT_SEPARATOR, StepKind } from "../base/constants.js";
-import { AcquireError, ContendedError, InvalidRequestError, traced } from "../base/error.js";
+import {
+    AcquireError,
+    ContendedError,
+    InvalidRequestError,
+    quoted,
+    traced,
+} from "../base/error.js";
 import { publish } from "../base/events.js";
 import type { LockOptions } from "../base/options.js";
 import { hasIsolatedRequests } from "../base/runtime.js";
@@ -18,7 +24,16 @@ import type { Extras } from "../lock/call.js";
 import type { Lock } from "../lock/lock.js";
 import { ask, askAll } from "../peers/ask.js";
 import type { Context } from "../quorum/context.js";
-import { FOREVER, failureOf, nextStep, pause, refuseShared, withCore } from "./shared.js";
+import { noteSpentBudget } from "../quorum/votes.js";
+import {
+    FOREVER,
+    extraRequests,
+    failureOf,
+    nextStep,
+    pause,
+    refuseShared,
+    withCore,
+} from "./shared.js";
 
 /** The application sees only a call's first attempt, and whichever is granted. */
 const LATER_ATTEMPT: Extras = { isRetry: true, isInternal: true };
@@ -81,19 +96,27 @@ export class Semaphore {
         }
 
         // A call whose wait has ended in the line still looks for a free permit once.
-        const found = withCore(context, (core) => {
+        const found = withCore(context, async (core) => {
             const call = { ...options, wait };
             const search = new Search(this.#redlatch, context, core, this.#locks, ttl, call);
             const waited = clock.performance() - arrival;
 
-            return search.run(waited, () => {
-                this.#comparison ??= this.#comparePermitCounts(context);
-            });
+            try {
+                return await search.run(waited, () => {
+                    this.#comparison ??= this.#comparePermitCounts(context);
+                });
+            } catch (error) {
+                if (!(error instanceof AcquireError)) throw error;
+
+                this.#relabelError(error);
+                if (core.search_has_spent_budget()) noteSpentBudget(error);
+                throw error;
+            }
         }).finally(() => {
             if (mustLeaveLine) lines.leave(line);
         });
 
-        return traced(found.catch((error) => Promise.reject(this.#relabelError(error))));
+        return traced(found);
     }
 
     /** Acquires a permit if there is one. */
@@ -114,13 +137,12 @@ export class Semaphore {
     }
 
     /** Names the semaphore in an error, instead of one of its locks. */
-    #relabelError(error: unknown): unknown {
-        if (!(error instanceof AcquireError)) return error;
-
+    #relabelError(error: AcquireError): void {
         // The message begins with the name of the permit's lock, in backticks.
-        const afterName = error.message.slice(error.message.indexOf("` ", this.#name.length) + 1);
+        const name = quoted([this.#name]);
+        const afterName = error.message.slice(error.message.indexOf("` ", name.length - 1) + 1);
         const problem = error instanceof ContendedError ? " has no free permit" : afterName;
-        return Object.assign(error, { message: `semaphore \`${this.#name}\`${problem}` });
+        error.message = `semaphore ${name}${problem}`;
     }
 
     /** Publishes `redlatch:other-permits` if another client has another number. */
@@ -184,7 +206,8 @@ class Search {
         };
 
         const seed = 2 ** 32 * Math.random();
-        core.search(context.link, this.locks.length, wait, seed);
+        const extra = extraRequests(context, wait, this.options);
+        core.search(context.link, this.locks.length, wait, seed, extra);
 
         try {
             await this.#takeSteps({ maxOutage: wait - waited, onAttempt });

@@ -105,3 +105,9 @@ export function pause(ms: number, signal: Signal | undefined): Promise<void> {
         const forgetSignal = onAbort(signal, end);
     });
 }
+
+/** Returns how many requests a call may make beyond the default budget, or -1 if that applies. */
+export function extraRequests(context: Context, wait: number, options: LockOptions): number {
+    const unset = -1;
+    return context.core.extra_requests(wait, options.retryDelay?.[0] ?? unset, context.isMetered);
+}

@@ -8,6 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use redlatch_core::inspection::Sighting;
 use redlatch_core::load::Lane;
 use redlatch_core::recipes::once::{self, Contest, Step};
+use redlatch_core::settings::MAX_REQUESTS;
 use redlatch_core::{NodeId, NodeSet};
 use redlatch_types::{Error, Options, Outcome, Resources};
 
@@ -137,7 +138,9 @@ impl Redlatch {
         let inner = &self.inner;
         let options = keep.clone().for_run(&inner.defaults, inner.dialect)?;
         let wait = keep.job_wait();
-        let mut contest = Contest::new(inner.now(), inner.quorum, keep.ttl, wait, inner.is_http);
+        let extra = inner.extra_requests(wait.unwrap_or(Options::WAIT), &options);
+        let mut contest = Contest::new(inner.now(), inner.quorum, keep.ttl, wait, inner.is_http)
+            .with_extra_requests(extra.unwrap_or(0));
 
         // An attempt that begins after `keep` would find the mark expired, and repeat the job. Use
         // only half of that margin, because this replica may have started late.
@@ -178,6 +181,9 @@ impl Redlatch {
                 Step::Done => return Ok(Outcome::DoneElsewhere),
                 Step::Running => return Ok(Outcome::RunningElsewhere),
                 Step::Blocked(obstacle) => return Err(last_error.blocked(name, obstacle)),
+                Step::Fail if extra.is_none() && contest.spent_requests() == MAX_REQUESTS => {
+                    return Err(last_error.with_spent_budget());
+                }
                 Step::Fail => return Err(last_error),
             }
         }

@@ -104,7 +104,9 @@ impl Semaphore {
         };
 
         let seed = u128::from_be_bytes(inner.nonce()?) as u32;
-        let search = Search::new(inner.quorum, inner.link, permits.count, options.max_wait(), seed);
+        let wait = options.max_wait();
+        let search = Search::new(inner.quorum, inner.link, permits.count, wait, seed)
+            .with_extra_requests(inner.extra_requests(wait, &options));
         let found = find_permit(search, &options, elapsed, acquire, |it, at| self.read(it, at));
         let (guard, max_requests) = found.await.map_err(explain)?;
 
