@@ -8,27 +8,32 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{Response, StatusCode};
 use axum::{Router, routing};
-use redlatch_wasm::{Options, Outcome, Redlatch, Tcp, Webdis};
+use redlatch_wasm::{Guard, Options, Outcome, Redlatch, Tcp, Webdis};
 use tower_service::Service as _;
 use worker::send::SendWrapper;
 use worker::{
-    Context, Env, HttpRequest, MessageBatch, MessageExt as _, ScheduleContext, ScheduledEvent,
-    console_error, console_log, event,
+    Context, DurableObject, Env, HttpRequest, MessageBatch, MessageExt as _, ScheduleContext,
+    ScheduledEvent, console_error, console_log, durable_object, event, wasm_bindgen,
 };
 
 const DAY: Duration = Duration::from_secs(86_400);
 
 thread_local!(static CLIENT: RefCell<Option<Redlatch>> = RefCell::default());
 
+/// Converts an error of Redlatch, for which `worker::Error` has no `From`.
+fn to_worker_error(error: impl Error) -> worker::Error {
+    worker::Error::RustError(error.to_string())
+}
+
 /// Returns a global client. `cloudflare_wait_until` serves whichever request is running.
-fn client(env: &Env) -> Result<Redlatch, Box<dyn Error>> {
+fn client(env: &Env) -> worker::Result<Redlatch> {
     if let Some(redlatch) = CLIENT.with_borrow(Option::clone) {
         return Ok(redlatch);
     }
 
-    let node = Tcp::new(env.var("REDIS_URL")?.to_string())?;
+    let node = Tcp::new(env.var("REDIS_URL")?.to_string()).map_err(to_worker_error)?;
     let builder = Redlatch::builder().node(node).key_prefix("lock:");
-    let redlatch = builder.cloudflare_wait_until().build()?;
+    let redlatch = builder.cloudflare_wait_until().build().map_err(to_worker_error)?;
     CLIENT.set(Some(redlatch.clone()));
     Ok(redlatch)
 }
@@ -46,10 +51,12 @@ fn private_node(env: &Env) -> worker::Result<Webdis> {
 #[event(fetch)]
 async fn fetch(request: HttpRequest, env: Env, _: Context) -> worker::Result<Response<Body>> {
     let redlatch = match request.uri().query() {
-        Some("private") => Redlatch::new([private_node(&env)?]).map_err(Box::from),
-        _ => client(&env),
+        Some("private") => {
+            let builder = Redlatch::builder().node(private_node(&env)?);
+            builder.cloudflare_wait_until().build().map_err(to_worker_error)?
+        }
+        _ => client(&env)?,
     };
-    let redlatch = redlatch.map_err(|error| error.to_string())?;
 
     let router = Router::new().route("/", routing::post(report));
     Ok(router.with_state(SendWrapper::new(redlatch)).call(request).await?)
@@ -65,7 +72,7 @@ async fn report(State(redlatch): State<SendWrapper<Redlatch>>) -> (StatusCode, S
     }
 }
 
-/// For cron and queues. It boxes its error, because ours do not convert into `worker::Error`.
+/// For cron and queues. A boxed error holds both ours and a `worker::Error`.
 async fn run_job(env: &Env, job: &str, run: &str) -> Result<Outcome<()>, Box<dyn Error>> {
     let keep = Options::new(DAY).recover_after(Duration::from_secs(30));
     client(env)?.run_once(job, run, keep, async |lock| Ok(write(lock.fence()).await?)).await
@@ -93,6 +100,37 @@ async fn queue(batch: MessageBatch<String>, env: Env, _: Context) -> worker::Res
         }
     }
     Ok(())
+}
+
+/// A Durable Object that keeps a lock between requests.
+///
+/// Cloudflare can evict the object at any time. That ends the renewals, and the lock expires after
+/// its ttl. The next request creates a new object, which has to acquire the lock again.
+#[durable_object]
+pub struct Leader {
+    env: Env,
+    guard: RefCell<Option<Guard>>,
+}
+
+impl DurableObject for Leader {
+    fn new(_: worker::State, env: Env) -> Self {
+        Self { env, guard: RefCell::default() }
+    }
+
+    async fn fetch(&self, _: worker::Request) -> worker::Result<worker::Response> {
+        if !self.guard.borrow().as_ref().is_some_and(Guard::is_valid) {
+            let options = Options::new(Duration::from_secs(30)).renew_up_to(DAY);
+            match client(&self.env)?.try_acquire("leader", options).await {
+                Ok(guard) => drop(self.guard.replace(Some(guard))),
+                Err(error) if error.is_contended() => return worker::Response::error("busy", 409),
+                Err(error) => return Err(to_worker_error(error)),
+            }
+        }
+
+        let fence = self.guard.borrow().as_ref().and_then(Guard::fence);
+        write(fence).await?;
+        worker::Response::ok(format!("leading with fence {fence:?}"))
+    }
 }
 
 async fn write(fence: Option<u64>) -> worker::Result<()> {
