@@ -1,5 +1,6 @@
 //! All that `redlatch` prints: messages on standard error, and results on standard output.
 
+use std::env;
 use std::fmt;
 use std::io::{self, Write};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -55,7 +56,7 @@ impl Log {
     /// Writes a message if the verbosity is at least `min_level`. With `Quiet`, it always does.
     fn write(self, min_level: Self, message: impl fmt::Display) {
         if self >= min_level {
-            let line = format!("redlatch: {message}\n");
+            let line = without_passwords(format!("redlatch: {message}\n"));
             match &*lock_writer() {
                 // If the queue is full, drop the line instead of blocking.
                 Some(Writer { lines, .. }) => drop(lines.try_send(line)),
@@ -63,6 +64,28 @@ impl Log {
             }
         }
     }
+}
+
+/// Hides the password of each address that the user gave, in a text for standard error.
+///
+/// An address can be anywhere by mistake: in the place of a lock's name, a file or the command.
+/// Other addresses in the text are examples, and stay as they are.
+pub(crate) fn without_passwords(mut text: String) -> String {
+    let variables =
+        env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"REDLATCH"));
+    let inputs = env::args_os().chain(variables.map(|(_, value)| value));
+
+    for input in inputs {
+        let input = input.to_string_lossy();
+        let Some(address) = input.find("://").map(|at| &input[at..]) else { continue };
+        // `redact` takes a space for the end of an address.
+        let word = address.replace(' ', "%20");
+        let safe = redlatch::redact(&word);
+        if safe != word {
+            text = text.replace(address, &safe);
+        }
+    }
+    text
 }
 
 /// A thread that writes the messages.

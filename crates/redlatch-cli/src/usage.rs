@@ -90,6 +90,7 @@ pub(crate) fn describe(mut error: clap::Error, args: &[OsString]) -> String {
         Some(reason) => format!("redlatch: {reason}"),
         None => text,
     };
+    let text = crate::output::without_passwords(text);
     text.lines().map(|line| redlatch::redact(line) + "\n").collect()
 }
 

@@ -19,6 +19,7 @@ use rustix::process::{Pid, Signal, getpid, getppid, kill_process, kill_process_g
 
 use super::process::Process;
 use crate::exit::Exit;
+use crate::output::without_passwords;
 use crate::signals::Terminal;
 
 /// The `argv[0]` that makes redlatch act as the launcher, which execs the command.
@@ -193,6 +194,7 @@ pub(super) fn report_start_failure(program: &OsStr, error: &io::Error) -> Exit {
     const NOT_FOUND: u8 = 127;
     const NOT_EXECUTABLE: u8 = 126;
 
-    eprintln!("redlatch: cannot run {}: {error}", program.display());
+    let message = format!("redlatch: cannot run {}: {error}", program.display());
+    eprintln!("{}", without_passwords(message));
     Exit::Command(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE })
 }

@@ -63,6 +63,24 @@ fn an_address_that_does_not_work_is_told_without_its_password() {
 }
 
 #[test]
+fn an_address_in_the_wrong_place_is_shown_without_its_password() {
+    let cluster = Cluster::start(1);
+    for url in
+        ["redis://user:sesame@host", "redis://user:open sesame@host", "redis://h?pass=sesame"]
+    {
+        for args in [
+            &["status", "--config", url, "report"][..],
+            &["run", "report", "--", url],
+            &["run", "--verbose", url, "--", "true"],
+            &["release", url],
+        ] {
+            let ended = run(&cluster.urls(), args);
+            assert!(!ended.stderr.contains("sesame") && !ended.stderr.is_empty(), "{ended:?}");
+        }
+    }
+}
+
+#[test]
 fn no_form_of_address_shows_its_password() {
     // Nobody listens on port 1.
     for url in [

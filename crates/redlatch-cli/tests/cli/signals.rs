@@ -104,6 +104,15 @@ fn a_wait_for_a_lock_is_ended_by_a_signal_and_leaves_nothing() {
 
 #[cfg(target_os = "linux")]
 #[test]
+fn the_end_of_the_command_is_noticed_with_sigchld_blocked() {
+    let cluster = Cluster::start(1);
+    let args =
+        ["--block-signal=CHLD", crate::support::REDLATCH, "run", "job", "--", "sleep", "0.1"];
+    start(program("env", &cluster.urls(), args)).end().with_code(0);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
 fn a_signal_that_is_ignored_from_the_start_stays_so() {
     let cluster = Cluster::start(3);
     let script = format!(
