@@ -22,7 +22,7 @@ const endings = {
 for (const [ending, code] of Object.entries(endings)) {
     // A signal gives the process no chance to send what it has held back.
     const count = ending.includes("signal") ? 8 : 100;
-    test(`${count} releases just before ${ending} reach the node`, async () => {
+    test(`${count} releases just before ${ending} are each written`, async () => {
         await server.client.flushall();
         const { log } = await run(process.execPath, ["--input-type=module", "-e", `
             import { Redis } from "ioredis";

@@ -5,7 +5,14 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { beforeEach, test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { build } from "esbuild";
-import { ContendedError, InvalidRequestError, NoQuorumError, Redlatch, ioredis } from "redlatch";
+import {
+    ContendedError,
+    InvalidRequestError,
+    NoQuorumError,
+    Redlatch,
+    Semaphore,
+    ioredis,
+} from "redlatch";
 import { connect } from "redlatch/connect";
 import { FakeRedlatch } from "redlatch/testing";
 import {
@@ -423,6 +430,30 @@ test("150 ms away over TLS, one try is enough, also after the server has closed 
     assert.equal(network.routes.length, 2);
 });
 
+test("a distant server gets no second connection while it replies in time", async (t) => {
+    const network = await startRelay(t, server.port);
+    network.roundTrip = 350;
+    const redlatch = await open(t, url(network), { acceptOtherNodes: true, nodeTimeout: 5000 });
+    for (let call = 0; call < 6; call += 1) await tryLock(redlatch);
+    assert.equal(network.routes.length, 1);
+});
+
+test("a name cannot forge a line in an error", async (t) => {
+    const redlatch = await open(t, url(server));
+    const name = "a` b\nINFO\x1b[2J";
+    for (const acquire of [
+        () => redlatch.tryAcquire(name, HOUR),
+        () => new Semaphore(redlatch, name, 1).tryAcquire(HOUR),
+    ]) {
+        const lock = await acquire();
+        assert.match(
+            (await rejection(acquire())).message,
+            /^(semaphore )?`a` b\\u\{a\}INFO\\u\{1b\}\[2J` (is|has) \P{Cc}*$/u,
+        );
+        await lock.release();
+    }
+});
+
 test("a network that gets slower keeps its connection", async (t) => {
     const { redlatch, network, route } = await openFar(t, "redis", { nodeTimeout: 5000 });
     network.roundTrip = 1200;
@@ -438,7 +469,9 @@ test("10,000 calls at once are granted in batches, beside a node that hangs", as
     );
     const scriptsOfBurst = async (length) => {
         await others[0].client.config("RESETSTAT");
-        await Promise.all(Array.from({ length }, (_, at) => redlatch.using(`n:${at}`, HOUR, () => {})));
+        await Promise.all(
+            Array.from({ length }, (_, at) => redlatch.using(`n:${at}`, HOUR, () => {})),
+        );
         return /evalsha:calls=(\d+)/.exec(await others[0].client.info("commandstats"))[1];
     };
     // A server without the script for batches gets it only after a pause, which a burst may not last.

@@ -214,7 +214,9 @@ interface V8ErrorConstructor {
 
 /** The names of resources, for a message. @internal */
 export function quoted(names: readonly string[]): string {
-    return `\`${names.join("`, `")}\``;
+    // A control character could forge a line in a log, or manipulate the terminal.
+    const escaped = (control: string): string => `\\u{${control.charCodeAt(0).toString(16)}}`;
+    return `\`${names.join("`, `").replace(/\p{Cc}/gu, escaped)}\``;
 }
 
 /** Formats a vote for a message, such as `redis-2 rejected (for 1.5 s)`. */

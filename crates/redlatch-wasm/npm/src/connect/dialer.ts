@@ -44,6 +44,11 @@ export class Dialer {
         this.#onResult = onResult;
     }
 
+    /** How long the latest connection took to open, which is at least one round trip. */
+    get handshakeMs(): number {
+        return this.patienceMs - MARGIN_MS;
+    }
+
     /** The step that the oldest attempt has reached. */
     get step(): Step | undefined {
         return this.#attempts[0]?.step;
