@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_channel::oneshot;
 use redlatch_core::connecting::{
-    WORKER_HELD_IDLE, WORKER_IDLE, WORKER_MAX_PAUSE, WORKER_MIN_PAUSE,
+    WORKER_HANDSHAKES, WORKER_HELD_IDLE, WORKER_IDLE, WORKER_MAX_PAUSE, WORKER_MIN_PAUSE,
 };
 use redlatch_core::embed::node::Server;
 use redlatch_core::embed::resp::{Frame, Item, encode};
@@ -21,6 +21,9 @@ use super::socket::Socket;
 use crate::invocation::steady;
 use crate::nodes::timer::{OnDrop, within};
 use crate::nodes::{NodeError, Purpose, Value};
+
+/// The longest pause near the end of a wait. Shorter, it lets quick retries connect too often.
+const LAST_PAUSE: Duration = WORKER_MIN_PAUSE.saturating_mul(4);
 
 /// The least time for all handshakes. They go on after a shorter timeout, for the next attempt.
 const HANDSHAKES: Duration = Duration::from_secs(6);
@@ -130,8 +133,13 @@ impl Link {
         if self.failed_at.get().is_some() { doubled } else { Duration::ZERO }
     }
 
-    pub(super) fn takes(&self, purpose: Purpose) -> bool {
-        if self.failed_at.get().is_some_and(|at| steady() >= *at + self.pause) {
+    pub(super) fn takes(&self, purpose: Purpose, timeout: Duration) -> bool {
+        // The end of a wait shortens the timeout of its last attempt. During a long pause, that
+        // attempt would fail although the node is back.
+        let is_unreachable = self.error.get().is_some() && self.refusal.get().is_none();
+        let is_last_chance = purpose == Purpose::Acquire && timeout < WORKER_HANDSHAKES;
+        let max_pause = if is_unreachable && is_last_chance { LAST_PAUSE } else { self.pause };
+        if self.failed_at.get().is_some_and(|at| steady() >= *at + self.pause.min(max_pause)) {
             return false;
         }
 

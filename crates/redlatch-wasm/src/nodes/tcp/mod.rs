@@ -74,7 +74,7 @@ impl Tcp {
         crate::engine::check().map_err(|why| NodeError::new(why).denied())?;
 
         let invocation = Invocation::current(&self.previous);
-        let link = self.link(&invocation, purpose)?;
+        let link = self.link(&invocation, purpose, timeout)?;
         let answer = link.send(purpose, &command, timeout).await;
 
         // Only now: a release that ran after its copy would report a lost lock.
@@ -96,13 +96,18 @@ impl Tcp {
     }
 
     /// Returns the invocation's link to this server, or a new one in its place.
-    fn link(&self, invocation: &Invocation, purpose: Purpose) -> Result<Rc<Link>, NodeError> {
+    fn link(
+        &self,
+        invocation: &Invocation,
+        purpose: Purpose,
+        timeout: Duration,
+    ) -> Result<Rc<Link>, NodeError> {
         let known = self.known_link(invocation);
         let mut links = invocation.links.borrow_mut();
 
         let mut old = None;
         if let Some((index, link)) = known {
-            if link.takes(purpose) {
+            if link.takes(purpose, timeout) {
                 return Ok(link);
             }
             old = Some(link);
