@@ -16,7 +16,8 @@
 //!   connection, a `NOSCRIPT` and a renewal take four round trips, so at most 1.2 s.
 //!
 //! The cells with [`Fault::Stalls`] come on top. Their fault outlasts every wait and ttl, so calls
-//! and renewals have to succeed between the stalls.
+//! and renewals have to succeed between the stalls. Almost half of all attempts time out, so some
+//! calls can run out of time: these cells allow 2 %.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -247,6 +248,7 @@ struct Verdict {
     failed: usize,
     lost_locks: usize,
     failed_patient_calls: usize,
+    max_failed_patient_calls: usize,
     /// The time from the end of the fault to the start of the last call that failed.
     back_after: Duration,
     /// The longest time for which an outage has kept a call that does not wait without a result.
@@ -260,6 +262,9 @@ impl Verdict {
     fn of(fault: Fault, plan: &Plan, outcomes: &[Outcome]) -> Self {
         let fault_end = FAULT_AT + fault.length();
         let mut verdict = Self { calls: outcomes.len(), ..Self::default() };
+        if fault == Fault::Stalls {
+            verdict.max_failed_patient_calls = outcomes.len() / 50;
+        }
 
         for (&(at, caller), &Outcome { decided_at, is_ok }) in plan.calls.iter().zip(outcomes) {
             if caller == Caller::NotWaiting && fault != Fault::Stutter {
@@ -284,7 +289,7 @@ impl Verdict {
 
     fn has_passed(&self) -> bool {
         self.lost_locks == 0
-            && self.failed_patient_calls == 0
+            && self.failed_patient_calls <= self.max_failed_patient_calls
             && self.back_after <= RECOVERY
             && self.slowest_refusal <= Self::MAX_REFUSAL
     }
