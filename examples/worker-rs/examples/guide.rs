@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::error::Error;
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -109,12 +110,13 @@ async fn queue(batch: MessageBatch<String>, env: Env, _: Context) -> worker::Res
 #[durable_object]
 pub struct Leader {
     env: Env,
-    guard: RefCell<Option<Guard>>,
+    /// `worker-build --panic-unwind` demands an object that is unwind safe.
+    guard: AssertUnwindSafe<RefCell<Option<Guard>>>,
 }
 
 impl DurableObject for Leader {
     fn new(_: worker::State, env: Env) -> Self {
-        Self { env, guard: RefCell::default() }
+        Self { env, guard: AssertUnwindSafe(RefCell::default()) }
     }
 
     async fn fetch(&self, _: worker::Request) -> worker::Result<worker::Response> {
