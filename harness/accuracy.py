@@ -262,6 +262,7 @@ BUGS: list[tuple[str, str, tuple[str, ...], str]] = [
     ("no-ttl", f"client-killed {STALLS}", ("had no ttl",), "as above"),
     ("one-server from-reply", LONG_TTL, UNSAFE, "as validity-from-reply"),
     ("one-server cannot-release", "calm", ("release deletes the lock",), "as no-cleanup"),
+    ("stale-reply", "calm", ("took its late reply",), "redis/redis-py#2624"),
 ]
 # The same for bugs that are only warnings, because a correct client can look the same.
 WARNINGS: list[tuple[str, str, tuple[str, ...], str]] = [
@@ -292,6 +293,7 @@ TWINS = [
     ("no-wait busy-is-error", "node-down,node-read-only,node-hung,two-hung"),
     ("one-server extends", f"calm {STALLS}"),
     ("one-server extends", LONG_TTL),
+    ("one-server waits-for-ever", "calm"),
 ]
 
 

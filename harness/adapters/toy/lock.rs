@@ -1,10 +1,12 @@
 //! A plain Redlock client in which bugs can be planted.
 
 use std::collections::{HashMap, HashSet};
+use std::io::Write;
+use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use redis::{Client, Cmd, Connection, FromRedisValue, RedisError, RedisResult};
+use redis::{Client, Cmd, Connection, FromRedisValue, Parser, RedisError, RedisResult};
 
 use crate::traits::{Bug, Style, Traits};
 
@@ -46,6 +48,8 @@ pub(crate) struct Redlock {
 struct Node {
     client: Client,
     connection: Option<Connection>,
+    /// Replaces `connection` for `Bug::StaleReply`, because redis-rs skips late replies.
+    socket: Option<(TcpStream, Parser)>,
     was_connected: bool,
     /// Whether this command has no timeout.
     is_patient: bool,
@@ -83,6 +87,7 @@ impl Redlock {
             Ok(Node {
                 client,
                 connection: None,
+                socket: None,
                 was_connected: false,
                 is_patient: false,
                 error: None,
@@ -104,6 +109,7 @@ impl Redlock {
         let twin = |node: &Node| Node {
             client: node.client.clone(),
             connection: None,
+            socket: None,
             was_connected: false,
             is_patient: false,
             error: None,
@@ -386,6 +392,10 @@ impl Node {
     }
 
     fn ask<T: FromRedisValue>(&mut self, cmd: &Cmd) -> RedisResult<T> {
+        if self.has(Bug::StaleReply) {
+            return self.ask_on_socket(cmd);
+        }
+
         let timeout = self.timeout.filter(|_| !self.is_patient);
         let mut connection = match (self.connection.take(), timeout) {
             (Some(connection), _) => connection,
@@ -400,6 +410,24 @@ impl Node {
         let reply = cmd.query(&mut connection)?;
         self.connection = Some(connection);
         Ok(reply)
+    }
+
+    /// Sends a command, and returns the next reply, even if that belongs to an earlier command.
+    fn ask_on_socket<T: FromRedisValue>(&mut self, cmd: &Cmd) -> RedisResult<T> {
+        let (mut socket, mut parser) = if let Some(open) = self.socket.take() {
+            open
+        } else {
+            let address = self.client.get_connection_info().addr().to_string();
+            (TcpStream::connect(address)?, Parser::new())
+        };
+        socket.set_read_timeout(self.timeout)?;
+        socket.write_all(&cmd.get_packed_command())?;
+
+        let reply = parser.parse_value(&socket);
+        if reply.as_ref().err().is_none_or(RedisError::is_timeout) {
+            self.socket = Some((socket, parser));
+        }
+        Ok(T::from_redis_value(reply?.extract_error()?)?)
     }
 }
 

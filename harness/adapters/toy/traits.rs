@@ -46,6 +46,8 @@ pub(crate) enum Bug {
     NoTimeout,
     /// A connection that broke is not replaced.
     NoReconnect,
+    /// A connection is reused after a timeout, so the next command reads the late reply.
+    StaleReply,
     /// Scripts are loaded once, and NOSCRIPT is an error.
     NoRetryOnNoscript,
     /// Claims `cleanup`, but does not remove the keys of a failed attempt.

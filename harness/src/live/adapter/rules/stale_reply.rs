@@ -1,0 +1,147 @@
+//! Tests that a client does not take the late reply to one command for the reply to the next.
+//!
+//! Redis replies carry no id, so a client that abandons a command has to close its connection, or
+//! skip the reply. The asyncio client of redis-py 4.5.1 did neither (redis/redis-py#2624).
+
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use redis::{ConnectionAddr, IntoConnectionInfo};
+use tokio::time::timeout;
+
+use super::trial::{
+    Client, LONG_TTL, Outcome, RuleError, RuleResult, Trial, fresh_resource, require_conclusive,
+};
+use crate::live::adapter::{AdapterError, Failure, Grant, Options};
+use crate::live::finding::{Excuse, Harm};
+use crate::live::proxy::{Fault, Link, Match, Rule};
+
+impl Trial<'_> {
+    /// Holds back the grant of a free lock until the call fails, and delivers it when the client
+    /// has requested a lock that another client holds.
+    pub(super) async fn test_stale_reply(&mut self) -> RuleResult {
+        // Other rules run concurrently on `servers`, so the fault needs separate links.
+        let links: Result<Vec<_>, _> = self.servers.iter().map(|url| link_to(url)).collect();
+        let links = links?;
+        let (mut holder, mut client) =
+            tokio::try_join!(self.start_client(), self.start_client_behind(&links))?;
+
+        let taken = fresh_resource();
+        let key = holder.hello.key_of(&taken);
+        let held = holder.acquire(&taken, LONG_TTL).await?;
+        let uses_declared_key = self.is_on_majority(&key)?;
+        self.warm_up(&mut client, &taken).await?;
+
+        let holds: Vec<_> = links.iter().map(hold_replies).collect();
+        self.abandon_acquire(&mut client).await?;
+        if uses_declared_key && !self.is_on_majority(&key)? {
+            return Err(RuleError::Skipped("the holder's keys have expired early".to_owned()));
+        }
+
+        let (while_in_flight, _) = tokio::join!(
+            try_once(&mut client, &taken),
+            join_all(holds.iter().map(|hold| self.release_after_next_command(hold))),
+        );
+        let mut outcome = while_in_flight?;
+        if outcome.is_err() {
+            // That call may have timed out too, which leaves the stale reply to the next one.
+            outcome = try_once(&mut client, &taken).await?;
+        }
+        if outcome.is_ok() {
+            let seen = "after an acquire had timed out, the client took its late reply for the \
+                        grant of a lock that another client held. Close a connection whose \
+                        command has timed out or was cancelled";
+            return Ok(Outcome::LibraryBug(Harm::TwoHolders, Excuse::Never, seen.to_owned()));
+        }
+
+        // A release that fails breaks another rule.
+        holder.try_release(&held.handle).await?;
+        require_conclusive("acquire", &outcome)?;
+        Ok(Outcome::Passed)
+    }
+
+    /// Starts a client whose node timeout, if it has that setting, ends well within `max_hold`.
+    async fn start_client_behind(&self, links: &[Link]) -> Result<Client, RuleError> {
+        let urls: Vec<_> = links.iter().map(Link::url).collect();
+        // A client may query five nodes in sequence, and then again to clean up.
+        let node_timeout = Some(self.max_hold() / 12);
+        let options = Options { max_ttl: LONG_TTL, node_timeout, ..Options::default() };
+        let client =
+            Client::start(self.command, "check", &urls, options, self.start_timeout).await?;
+        Ok(Client { reply_timeout: self.reply_timeout, ..client })
+    }
+
+    /// Opens the client's connections and loads its scripts, so that its next reply is a grant.
+    async fn warm_up(&self, client: &mut Client, taken: &str) -> Result<(), RuleError> {
+        if try_once(client, taken).await?.is_ok() {
+            let why = "the client gets another client's lock even without a late reply";
+            return Err(RuleError::Skipped(why.to_owned()));
+        }
+
+        let grant = client.acquire_short(&fresh_resource(), self.short_ttl).await;
+        client.try_release(&grant.map_err(untested)?.handle).await.map_err(untested)?;
+        Ok(())
+    }
+
+    /// Requests a free lock while replies are held. A client that reconnects may still get it.
+    async fn abandon_acquire(&self, client: &mut Client) -> Result<(), RuleError> {
+        // The ttl is short, because many clients derive their timeout from it.
+        let (free, ttl) = (fresh_resource(), self.short_ttl);
+        match client.adapter.acquire(&free, ttl, Duration::ZERO, self.max_hold()).await {
+            Ok(_) => Ok(()),
+            Err(AdapterError::Hung { after, .. }) => Err(RuleError::Skipped(format!(
+                "an acquire without a reply did not time out within {:.1} s",
+                after.as_secs_f64()
+            ))),
+            Err(error) => Err(untested(error)),
+        }
+    }
+
+    /// Delivers the held replies once another command is in flight behind them. Any earlier, a pool
+    /// would notice the unread data, and discard the connection.
+    async fn release_after_next_command(&self, hold: &Rule) {
+        // No command follows if the client has reconnected, or waits for the pending reply first.
+        let _ = timeout(self.max_hold() / 4, hold.wait_struck(hold.struck() + 1)).await;
+        hold.release();
+    }
+
+    /// Returns how long a call may take to time out. A longer time tests more clients, but delays
+    /// each run of a client without a timeout.
+    fn max_hold(&self) -> Duration {
+        self.reply_timeout / 2
+    }
+}
+
+fn link_to(url: &str) -> Result<Link, RuleError> {
+    let Some(addr) = tcp_address(url) else {
+        return Err(RuleError::Skipped("it needs servers on TCP without TLS".to_owned()));
+    };
+    Ok(Link::alone(url, addr)?)
+}
+
+fn tcp_address(url: &str) -> Option<SocketAddr> {
+    let server = url.into_connection_info().ok()?;
+    let ConnectionAddr::Tcp(host, port) = server.addr() else { return None };
+    // `localhost` may resolve to `::1` first, while the server listens only on IPv4.
+    (host.as_str(), *port).to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6)
+}
+
+/// Holds back the replies on existing connections. New connections work.
+fn hold_replies(link: &Link) -> Rule {
+    let newest = link.log().commands.iter().map(|command| command.connection).max().unwrap_or(0);
+    link.inject(Match::any().when(move |command| command.connection() <= newest), Fault::HoldReply)
+}
+
+async fn try_once(
+    client: &mut Client,
+    resource: &str,
+) -> Result<Result<Grant, Failure>, RuleError> {
+    let answer = client.try_acquire(resource, LONG_TTL, Duration::ZERO).await.map_err(untested)?;
+    Ok(answer.outcome)
+}
+
+/// Only a grant breaks this rule. The scenarios report a client that hangs or crashes in a fault.
+fn untested(error: impl Into<RuleError>) -> RuleError {
+    RuleError::Skipped(error.into().to_string())
+}
