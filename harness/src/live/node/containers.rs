@@ -89,7 +89,7 @@ impl Containers {
         Self::default()
     }
 
-    /// Sets the image, as `name:tag`.
+    /// Sets the image, as `name:tag`, `name@digest` or `name:tag@digest`.
     ///
     /// Its `PATH` must contain a `redis-server` that accepts the options of Redis 7.0.
     #[must_use]
@@ -678,10 +678,40 @@ fn flatten_timeout<T>(result: io::Result<Result<T, String>>) -> Result<T, String
 }
 
 /// Splits `redis:8` into `redis` and `8`. The tag defaults to `latest`.
+///
+/// testcontainers joins the two with a colon, so `redis@sha256:ab` becomes `redis@sha256` and `ab`.
 fn name_and_tag(image: &str) -> (String, String) {
+    // Docker ignores the tag in `redis:8@sha256:ab`, and stores the image without it.
+    if let Some((tagged, digest)) = image.split_once('@')
+        && let Some((algorithm, hash)) = digest.split_once(':')
+    {
+        let (name, _) = name_and_tag(tagged);
+        return (format!("{name}@{algorithm}"), hash.to_owned());
+    }
+
     match image.rsplit_once(':') {
         // A colon before a slash belongs to the registry's port, as in `localhost:5000/redis`.
         Some((name, tag)) if !tag.contains('/') => (name.to_owned(), tag.to_owned()),
         Some(_) | None => (image.to_owned(), "latest".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::name_and_tag;
+
+    #[test]
+    fn a_digest_replaces_the_tag_of_an_image() {
+        for (image, expected) in [
+            ("redis:8", "redis:8"),
+            ("host:5000/redis", "host:5000/redis:latest"),
+            ("redis@sha256:ab", "redis@sha256:ab"),
+            ("redis:8@sha256:ab", "redis@sha256:ab"),
+            ("host:5000/redis@sha256:ab", "host:5000/redis@sha256:ab"),
+            ("host:5000/redis:8@sha256:ab", "host:5000/redis@sha256:ab"),
+        ] {
+            let (name, tag) = name_and_tag(image);
+            assert_eq!(format!("{name}:{tag}"), expected);
+        }
     }
 }
