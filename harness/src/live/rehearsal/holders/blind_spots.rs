@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::{Hold, Holders, Token, names_key};
 use crate::live::proxy::{Answer, LoggedCommand};
-use crate::live::rehearsal::guess::is_script;
+use crate::live::rehearsal::guess::{Arguments, Role, Scripts, is_script};
 
 const REMEDY: &str = "can delete the next holder's lock. Give each acquire a new token, and \
                       delete the key only if it still has that token.";
@@ -17,6 +17,7 @@ const REMEDY: &str = "can delete the next holder's lock. Give each acquire a new
 pub(in crate::live::rehearsal) enum BlindSpot {
     PlainDelete,
     SameValue,
+    ScriptWithoutToken,
     NoRelease,
     Transaction,
     NoToken,
@@ -32,9 +33,15 @@ impl BlindSpot {
             Self::SameValue => format!(
                 "{key:?} got the same value more than once. With a constant value, a release {REMEDY}"
             ),
+            Self::ScriptWithoutToken => {
+                format!(
+                    "{key:?} is released by a script that gets no token. Such a release {REMEDY}"
+                )
+            }
+            // A correct holder may stop when its renewal is rejected, so this gives no advice.
             Self::NoRelease => format!(
-                "A holder lost {key:?}, and did not release it with its token. A release without \
-                 the token {REMEDY}"
+                "A holder lost {key:?} and sent no release with its token, so the harness does not \
+                 know when its work ended."
             ),
             Self::NoToken => format!("No command contains the value of {key:?} as a token."),
             Self::Transaction => {
@@ -53,6 +60,11 @@ impl Holders<'_> {
         log: &[LoggedCommand],
         majority: usize,
     ) -> Option<(BlindSpot, usize)> {
+        let mut scripts = Scripts::default();
+        for logged in log {
+            scripts.record(&logged.command);
+        }
+
         let mut found = Vec::new();
         for (index, key) in keys.iter().enumerate() {
             let is_of_key = |token: &&Token<'_>| token.stored.key_index == index;
@@ -63,6 +75,7 @@ impl Holders<'_> {
                 tokens: granted.collect(),
                 holds: self.holds.iter().filter(|hold| is_of_key(&&hold.token)).collect(),
                 commands: log.iter().filter(|logged| names_key(&logged.command, key)).collect(),
+                scripts: &scripts,
                 majority,
             };
             found.extend(lock.blind_spot().map(|blind_spot| (blind_spot, index)));
@@ -77,6 +90,7 @@ struct Lock<'a> {
     tokens: Vec<&'a Token<'a>>,
     holds: Vec<&'a Hold<'a>>,
     commands: Vec<&'a LoggedCommand>,
+    scripts: &'a Scripts,
     majority: usize,
 }
 
@@ -96,7 +110,10 @@ impl Lock<'_> {
         } else if is_reused || self.repeats_value() {
             Some(BlindSpot::SameValue)
         } else if self.holds.iter().any(|hold| self.may_outlast_next_grant(hold)) {
-            Some(unless_watched(BlindSpot::NoRelease))
+            let lacks_token = self.commands.iter().any(|it| self.is_script_without_token(it));
+            let cause =
+                if lacks_token { BlindSpot::ScriptWithoutToken } else { BlindSpot::NoRelease };
+            Some(unless_watched(cause))
         } else if self.tokens.iter().any(|token| token.commands.is_empty()) {
             Some(BlindSpot::NoToken)
         } else if self.holds.iter().any(|hold| self.has_rival(hold, &grants)) {
@@ -117,6 +134,13 @@ impl Lock<'_> {
             logged.seen >= first && (logged.command.is("DEL") || logged.command.is("UNLINK"))
         };
         self.commands.iter().any(is_delete) && !self.tokens.iter().any(|it| it.has_known_end())
+    }
+
+    /// Whether `logged` calls a script that deletes keys, and passes it nothing but keys.
+    fn is_script_without_token(&self, logged: &LoggedCommand) -> bool {
+        let command = &logged.command;
+        let removes = is_script(command) && Role::of(command, self.scripts) == Role::Removes;
+        removes && Arguments::of(command).values.is_empty()
     }
 
     /// Whether a majority of the nodes has granted the lock twice with one value.
@@ -206,7 +230,9 @@ fn value_of(grant: &LoggedCommand) -> &[u8] {
 mod tests {
     use std::time::Duration;
 
-    use super::BlindSpot::{BriefHolder, NoRelease, NoToken, PlainDelete, SameValue, Transaction};
+    use super::BlindSpot::{
+        BriefHolder, NoRelease, NoToken, PlainDelete, SameValue, ScriptWithoutToken, Transaction,
+    };
     use super::*;
     use crate::live::observe::{Seen, Sighting};
 
@@ -227,6 +253,8 @@ mod tests {
             ("SET k a NX > a; LOSE; SET k a NX; EVAL free 1 k a > -", Some(SameValue)),
             ("SET k a NX > a; LOSE > -; SET k b NX > b", Some(NoRelease)),
             ("SET k a NX > a; LOSE > -; SET k b NX > b; EVAL free 1 k > -", Some(NoRelease)),
+            ("SET k a NX > a; LOSE > -; SET k b NX > b; EVAL del 1 k b > -", Some(NoRelease)),
+            ("SET k a NX > a; LOSE > -; SET k b NX > b; EVAL del 1 k", Some(ScriptWithoutToken)),
             ("EVAL take 1 k > a; LOSE > -; EVAL take 1 k > b", Some(NoToken)),
             ("SET k a NX > a; LOSE > -; SET k b NX; EVAL free 1 k a", Some(BriefHolder)),
             ("EVAL take 1 k a > a; LOSE > -; EVAL take 1 k b; EVAL free 1 k a", Some(BriefHolder)),
@@ -255,6 +283,14 @@ mod tests {
             let found = holders.find_blind_spot(&keys, &log, 1).map(|(blind_spot, _)| blind_spot);
             assert_eq!(found, expected, "{history}");
         }
+    }
+
+    #[test]
+    fn only_a_lock_that_lacks_tokens_is_told_to_use_them() {
+        for blind_spot in [PlainDelete, SameValue, ScriptWithoutToken] {
+            assert!(blind_spot.describe("k").contains(REMEDY), "{blind_spot:?}");
+        }
+        assert!(!NoRelease.describe("k").contains(REMEDY));
     }
 
     #[test]
