@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::plan::Plan;
 use super::scale::Scale;
+use super::secrets::hide_secrets;
 
 /// Where `live` finds a plan again.
 #[derive(Clone, Copy, Debug)]
@@ -77,7 +78,8 @@ impl CommandLine {
     /// Appends `--` and the user's own command, quoted. No flag can follow it.
     pub fn user_command(&mut self, command: &[String]) {
         self.arg("--");
-        self.arguments.extend(command.iter().map(quote));
+        // The user's shell may have expanded `$DB_PASSWORD` in an argument.
+        self.arguments.extend(command.iter().map(|argument| quote(hide_secrets(argument))));
     }
 
     #[must_use]

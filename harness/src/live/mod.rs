@@ -44,6 +44,7 @@ pub mod scenario;
 pub mod scorecard;
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub mod scripted;
+mod secrets;
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub mod stress;
 #[doc(hidden)]

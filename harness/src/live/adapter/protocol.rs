@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::redact::redact;
+use crate::live::secrets::hide_secrets;
 
 /// The version of the protocol that this harness speaks.
 #[cfg_attr(not(all_promised), doc(hidden))]
@@ -296,7 +297,9 @@ impl Line {
                 "not a JSON object: stdout is for the protocol alone, print to stderr".into()
             );
         }
-        let fields: Fields = serde_json::from_str(line).map_err(|error| error.to_string())?;
+        // serde's errors quote the value that they reject.
+        let fields: Fields =
+            serde_json::from_str(line).map_err(|error| redact(&error.to_string()))?;
 
         if let Some(event) = &fields.event {
             return match (event.as_str(), &fields) {
@@ -348,7 +351,7 @@ impl Fields {
         if !key.contains("{resource}") {
             return Err("`key` has `{resource}` where the resource's name stands".into());
         }
-        Ok(Hello { name, abilities, key })
+        Ok(Hello { name: hide_secrets(&name), abilities, key })
     }
 
     pub(super) fn grant(self) -> Result<Grant, Flaw> {

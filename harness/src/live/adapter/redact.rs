@@ -1,9 +1,8 @@
 //! Removes secrets from the output of other programs.
 
+use crate::live::secrets::{PLACEHOLDER, hide_secrets};
 use crate::live::text::{shorten, without_ansi};
 
-/// The placeholder for a secret.
-const PLACEHOLDER: &str = "***";
 /// Lock tokens and API tokens are at least this long, so shorter words are kept.
 const MIN_TOKEN: usize = 16;
 /// The length of a number that can end a part of a name.
@@ -16,6 +15,9 @@ const MAX_LINE_CHARS: usize = 1_000;
 /// A word looks like a token if it is long, has a digit and a letter, and uses only the characters
 /// of hexadecimal, base64 and UUIDs. A long name with digits is hidden too, unless it is in snake
 /// case, as those of tests are.
+///
+/// It also hides the values of environment variables such as `DB_PASSWORD` and `API_KEY`, unless
+/// they are shorter than 8 bytes or as common as `postgres`.
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn redact(text: &str) -> String {
     text.lines().map(redact_line).collect::<Vec<_>>().join("\n")
@@ -24,7 +26,9 @@ pub fn redact(text: &str) -> String {
 fn redact_line(line: &str) -> String {
     // A color could split a secret, so that it would not be recognized.
     let line = without_ansi(line);
-    let safe = hide(&redlatch::redact(&line), "+=/", is_padded_base64);
+    // Known secrets go before the guesses, which could hide one part of a secret and leave another.
+    let safe = hide_secrets(&redlatch::redact(&line));
+    let safe = hide(&safe, "+=/", is_padded_base64);
     let safe = hide(&safe, "+=-_", is_token);
 
     if line.chars().count() <= MAX_LINE_CHARS {

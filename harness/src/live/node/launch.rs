@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use super::{ask, clock};
 use crate::live::process::Process;
+use crate::live::secrets::hide_secrets;
 use crate::live::{PATIENCE, POLL_INTERVAL, workspace};
 
 /// How many lines of a server's output an error quotes.
@@ -62,7 +63,7 @@ fn cannot_run(program: &str, error: &io::Error) -> io::Error {
 
 /// Returns the end of a server's output, to quote in an error, with advice if it is too old.
 pub(super) fn last_lines(output: &[u8]) -> String {
-    let output = String::from_utf8_lossy(output);
+    let output = hide_secrets(&String::from_utf8_lossy(output));
     let lines: Vec<_> = output.lines().collect();
     let quoted = lines[lines.len().saturating_sub(MAX_QUOTED_LINES)..].join("\n");
 

@@ -32,6 +32,7 @@ use crate::live::proxy::Log;
 use crate::live::record::Recorder;
 use crate::live::run::{RunError, judged, nodes};
 use crate::live::scenario::{Breaks, Pace, Scenario};
+use crate::live::secrets::hide_secrets;
 use crate::plan::{FaultKind, Keep, Target};
 use crate::report::{Case, Shape};
 
@@ -258,20 +259,22 @@ impl FinishedRun<'_> {
         let blind_spot = self.describe_blind_spot(&holders, &keys, &roles, &log);
 
         let case = self.report_case(holders, keys.len());
-        let first_hit = self.rounds.log.hit_keys.first();
+        // The program chooses its keys, and may build one from a secret, such as an API key.
+        let shown = |keys: &[String]| keys.iter().map(|key| hide_secrets(key)).collect();
+        let first_hit = self.rounds.log.hit_keys.first().map(|key| hide_secrets(key));
         Rehearsed {
             status: self.exit.status,
             has_used_nodes: self.activity.has_any_command(),
             rounds: self.effective_rounds(),
             servers: self.rounds.log.describe(&self.rounds.faults, self.exit.at),
             time_since_first_fault: self.time_since_first_round(),
-            keys,
+            keys: shown(&keys),
             has_missed_likeliest_locks: self.has_missed_likeliest_locks(&roles),
-            locks: roles.locks(),
+            locks: shown(&roles.locks()),
             first_hit: first_hit
                 .map(|key| format!("The fault first struck while {key:?} was held.")),
             is_lock_bug: overlap.as_ref().is_some_and(|overlap| overlap.is_lock_bug),
-            overlap: overlap.map(|overlap| overlap.description),
+            overlap: overlap.map(|overlap| hide_secrets(&overlap.description)),
             blind_spot,
             output: output.finish(),
             case,
@@ -292,7 +295,7 @@ impl FinishedRun<'_> {
 
         let majority = self.activity.majority();
         if let Some((blind_spot, index)) = holders.find_blind_spot(keys, &log.commands, majority) {
-            return Some(blind_spot.describe(&keys[index]));
+            return Some(blind_spot.describe(&hide_secrets(&keys[index])));
         }
 
         let (polled, all) = (keys.len(), roles.locks().len());

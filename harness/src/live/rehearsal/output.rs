@@ -69,18 +69,31 @@ impl Output {
         let mut buffer = [0; READ_BYTES];
 
         let copy = move || {
+            // Keep whole lines, or the other pipe's output could land in the middle of a secret.
+            let mut pending = Vec::new();
             while let Ok(length @ 1..) = from.read(&mut buffer) {
                 // Ignore write errors, so that the command keeps running if our output is closed.
                 let _ = to.write_all(&buffer[..length]).and_then(|()| to.flush());
 
-                let mut tail = tail.lock().unwrap_or_else(PoisonError::into_inner);
-                tail.extend(&buffer[..length]);
-                let surplus = tail.len().saturating_sub(MAX_TAIL_BYTES);
-                tail.drain(..surplus);
+                pending.extend_from_slice(&buffer[..length]);
+                if pending.len() > MAX_TAIL_BYTES {
+                    append(&tail, pending.drain(..));
+                } else if let Some(newline) = pending.iter().rposition(|byte| *byte == b'\n') {
+                    append(&tail, pending.drain(..=newline));
+                }
             }
+            append(&tail, pending);
         };
         thread::Builder::new().name("output".into()).spawn(copy).map(drop)
     }
+}
+
+/// Appends to the tail, and drops its oldest bytes beyond the limit.
+fn append(tail: &Mutex<VecDeque<u8>>, bytes: impl IntoIterator<Item = u8>) {
+    let mut tail = tail.lock().unwrap_or_else(PoisonError::into_inner);
+    tail.extend(bytes);
+    let surplus = tail.len().saturating_sub(MAX_TAIL_BYTES);
+    tail.drain(..surplus);
 }
 
 /// Returns a line as a terminal would show it, without colors and secrets.

@@ -1,0 +1,177 @@
+//! Hides the secrets of the environment, which child processes inherit and may print.
+//!
+//! A secret is the value of a variable such as `DB_PASSWORD`. Programs often print only a part of
+//! one: pytest elides the middle of a long string, and a private key spans several lines. So the
+//! search is for fragments.
+
+use std::collections::HashSet;
+use std::env;
+use std::path::Path;
+use std::sync::LazyLock;
+
+/// The placeholder for a secret.
+pub(super) const PLACEHOLDER: &str = "***";
+
+/// Shorter values, such as `true` or `redis`, also occur in ordinary text.
+const MIN_SECRET_BYTES: usize = 8;
+/// A part of a secret is hidden from this length on. Shorter parts would match ordinary words, and
+/// longer ones would miss the 12 characters that pytest keeps before an ellipsis.
+const FRAGMENT_BYTES: usize = 12;
+
+/// The words of a name that mark a secret. `PWD` alone is the working directory, hence a path.
+const SECRET_WORDS: [&str; 6] = ["AUTH", "KEY", "KEYS", "PASS", "PWD", "SSHPASS"];
+/// These also count at the end of a word, as in `PGPASSWORD`, and in the plural.
+const SECRET_SUFFIXES: [&str; 7] =
+    ["APIKEY", "CREDENTIAL", "PASSPHRASE", "PASSWD", "PASSWORD", "SECRET", "TOKEN"];
+/// The last words of settings that only describe a secret, such as `TOKEN_FILE`.
+const SETTING_WORDS: [&str; 7] = ["DIR", "FILE", "NAME", "PATH", "PREFIX", "TIMEOUT", "TTL"];
+/// The endings of names in which a key is no secret. Reports have to name the keys of locks.
+const PUBLIC_KEYS: [&str; 3] = ["CACHE_KEY", "LOCK_KEY", "PUBLIC_KEY"];
+/// Default passwords and settings that are also ordinary words of an error message.
+const COMMON_VALUES: [&str; 8] = [
+    "changeme",
+    "database",
+    "disabled",
+    "localhost",
+    "password",
+    "postgres",
+    "redlatch",
+    "required",
+];
+
+static SECRETS: LazyLock<Secrets> = LazyLock::new(|| {
+    let mut secrets = Secrets::default();
+    // `env::vars` would panic on a variable that is not UTF-8.
+    for (name, value) in env::vars_os() {
+        secrets.add_variable(&name.to_string_lossy(), &value.to_string_lossy());
+    }
+    secrets
+});
+
+/// Replaces the secrets of the environment in `text`, and changes nothing else.
+pub(super) fn hide_secrets(text: &str) -> String {
+    SECRETS.hide(text)
+}
+
+#[derive(Default)]
+struct Secrets {
+    /// Each has a length from `MIN_SECRET_BYTES` to `FRAGMENT_BYTES`.
+    fragments: HashSet<Vec<u8>>,
+}
+
+impl Secrets {
+    fn add_variable(&mut self, name: &str, value: &str) {
+        if !is_secret_name(name) || is_ordinary_value(value) {
+            return;
+        }
+
+        for line in value.lines().map(str::trim).filter(|line| line.len() >= MIN_SECRET_BYTES) {
+            self.add_fragments(line);
+
+            // String literals escape the backslash, and the quote that delimits them.
+            let escaped = line.replace('\\', r"\\");
+            self.add_fragments(&escaped.replace('"', "\\\""));
+            self.add_fragments(&escaped.replace('\'', "\\'"));
+        }
+    }
+
+    fn add_fragments(&mut self, secret: &str) {
+        let fragments = secret.as_bytes().windows(secret.len().min(FRAGMENT_BYTES));
+        self.fragments.extend(fragments.map(<[u8]>::to_vec));
+    }
+
+    fn hide(&self, text: &str) -> String {
+        if self.fragments.is_empty() {
+            return text.to_owned();
+        }
+
+        // Mark all matches before replacing any, because secrets may overlap.
+        let mut is_secret = vec![false; text.len()];
+        for length in MIN_SECRET_BYTES..=FRAGMENT_BYTES {
+            for (start, window) in text.as_bytes().windows(length).enumerate() {
+                if self.fragments.contains(window) {
+                    is_secret[start..start + length].fill(true);
+                }
+            }
+        }
+
+        let mut safe = String::with_capacity(text.len());
+        let mut follows_secret = false;
+        for (at, c) in text.char_indices() {
+            if !is_secret[at] {
+                safe.push(c);
+            } else if !follows_secret {
+                safe.push_str(PLACEHOLDER);
+            }
+            follows_secret = is_secret[at];
+        }
+        safe
+    }
+}
+
+fn is_secret_name(name: &str) -> bool {
+    let name = name.to_ascii_uppercase();
+    let words: Vec<_> = name.split(|c: char| !c.is_ascii_alphabetic()).collect();
+
+    let is_setting = words.last().is_some_and(|last| SETTING_WORDS.contains(last));
+    let is_public_key = PUBLIC_KEYS.iter().any(|ending| name.ends_with(ending));
+    if is_setting || is_public_key {
+        return false;
+    }
+
+    words.iter().any(|word| {
+        let singular = word.trim_end_matches('S');
+        SECRET_WORDS.contains(word) || SECRET_SUFFIXES.iter().any(|it| singular.ends_with(it))
+    })
+}
+
+/// Whether hiding this value would garble a report.
+fn is_ordinary_value(value: &str) -> bool {
+    // The path in `GOOGLE_APPLICATION_CREDENTIALS` shares its folders with those of a stack trace.
+    let is_path = value.starts_with('/') && Path::new(value).exists();
+    is_path || COMMON_VALUES.iter().any(|common| value.eq_ignore_ascii_case(common))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hide(name: &str, value: &str, text: &str) -> String {
+        let mut secrets = Secrets::default();
+        secrets.add_variable(name, value);
+        secrets.hide(text)
+    }
+
+    #[test]
+    fn the_name_of_a_variable_decides_whether_it_is_secret() {
+        for name in ["PGPASSWORD", "db_pass", "MYSQL_PWD", "API_KEY_2", "REDISCLI_AUTH", "SECRETS"]
+        {
+            assert_eq!(hide(name, "made-up!", "a made-up! b"), "a *** b", "{name}");
+        }
+        for name in ["HOME", "LOCK_KEY", "KEY_PREFIX", "TOKEN_FILE", "GIT_AUTHOR", "BYPASS"] {
+            assert_eq!(hide(name, "made-up!", "a made-up! b"), "a made-up! b", "{name}");
+        }
+    }
+
+    #[test]
+    fn a_secret_is_hidden_even_if_it_is_escaped_or_cut() {
+        for (value, text, expected) in [
+            ("madeupword\n", "é madeupword é", "é *** é"),
+            ("geheim-größe", "(geheim-größe)", "(***)"),
+            (r#"a"b\c'd-e"#, r#""a\"b\\c'd-e" 'a"b\\c\'d-e'"#, r#""***" '***'"#),
+            ("MadeUpFirstHalf/MadeUpOtherHalf", "'MadeUpFirstH...eUpOtherHalf'", "'***...***'"),
+            ("made-up line\nanother line", "> another line", "> ***"),
+        ] {
+            assert_eq!(hide("TOKEN", value, text), expected);
+        }
+    }
+
+    #[test]
+    fn a_short_or_common_value_does_not_garble_the_text() {
+        let folder = env!("CARGO_MANIFEST_DIR");
+        let text = format!("{folder}/a.py:1: the password of redis or postgres is not true");
+        for value in ["", "1", "true", "redis", "postgres", "password", "my-password-1", folder] {
+            assert_eq!(hide("TOKEN", value, &text), text, "{value}");
+        }
+    }
+}
