@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use clap::Parser;
 use redlatch_harness::check::Invariants;
 use redlatch_harness::client::Native;
-use redlatch_harness::plan::{Plan, Profile, parse_seed};
+use redlatch_harness::live::plan::check_target;
+use redlatch_harness::plan::{FaultKind, Plan, Profile, Target, parse_seed};
 use redlatch_harness::report::Case;
 use redlatch_harness::sim::{Counterexample, Sessions as StateMachine, replay};
 use redlatch_harness::system::Shared;
@@ -127,6 +128,8 @@ fn run_plan(args: &Args, subject: Subject, plan: &Plan, command: &str) -> Result
     let name = format!("replay-{}-{:#x}", plan.profile, plan.seed);
     let Some(violation) = outcome.violation else {
         args.output.write(&name, &Case::of_run(plan, &history, "sim", command))?;
+        // Only a pass needs this check: a shrunk counterexample may keep a fault without a target.
+        check_targets(plan)?;
         say!("everything holds");
         return Ok(Verdict::Valid);
     };
@@ -136,4 +139,16 @@ fn run_plan(args: &Args, subject: Subject, plan: &Plan, command: &str) -> Result
     args.output.write(&name, &Case::of(&found, "sim", command))?;
     say!("{command}");
     Ok(Verdict::Violation)
+}
+
+/// Fails if a fault names a node or a client that does not exist, which the simulator ignores.
+fn check_targets(plan: &Plan) -> Result<(), Error> {
+    let (nodes, clients) = (plan.shape.nodes, plan.shape.clients);
+    for fault in &plan.faults {
+        check_target(fault.target, nodes, clients)?;
+        if let FaultKind::Bridge { node, .. } = fault.kind {
+            check_target(Target::Node(node), nodes, clients)?;
+        }
+    }
+    Ok(())
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::count;
 use crate::plan::{FaultKind, PlanError, Target, Tier, check_version, from_hex, to_hex};
 
 /// The version of the JSON form.
@@ -150,7 +151,10 @@ impl Plan {
         if nodes == 0 || clients == 0 || resources == 0 {
             return Err(PlanError::new("the plan has no nodes, clients or resources"));
         }
-        plan.faults.iter().try_for_each(|fault| fault.kind.check(Tier::Live))?;
+        for fault in &plan.faults {
+            fault.kind.check(Tier::Live)?;
+            check_target(fault.target, nodes, clients)?;
+        }
         Ok(plan)
     }
 
@@ -208,6 +212,30 @@ impl Plan {
         let nodes = 0..usize::from(self.shape.nodes);
         nodes.filter(|node| self.faults.iter().any(|fault| fault.may_restore_key(*node))).collect()
     }
+}
+
+/// Checks that a fault's target exists in a plan with these numbers of nodes and clients.
+///
+/// # Errors
+/// [`PlanError`] if it does not, because the fault would do nothing.
+#[doc(hidden)]
+pub fn check_target(target: Target, nodes: u8, clients: u8) -> Result<(), PlanError> {
+    let exists = match target {
+        Target::Node(node) => node < nodes,
+        Target::Client(client) => client < clients,
+        Target::Link(client, node) => client < clients && node < nodes,
+        Target::All => true,
+    };
+    if exists {
+        return Ok(());
+    }
+
+    Err(PlanError::new(format!(
+        "a fault targets {target}, which does not exist: the plan has {} and {}, numbered from 0. \
+         Change the target, or remove the fault",
+        count(nodes.into(), "node"),
+        count(clients.into(), "client")
+    )))
 }
 
 impl Shape {

@@ -228,6 +228,9 @@ fn a_key_that_is_not_where_it_is_said_to_be_is_caught() {
 fn a_key_that_no_adapter_can_declare_is_skipped() {
     let database = ("socket_timeout=0.4", "socket_timeout=0.4, db=1");
     assert_marked(("-", 0), "key", "another database", &[database]);
+    for rule in ["refused", "stale", "own-next"] {
+        assert_marked(("-", 0), rule, "no node has the lock's key", &[database]);
+    }
 }
 
 #[test]
@@ -325,10 +328,65 @@ fn one_token_for_all_locks_of_a_process_is_noted() {
 
 #[test]
 #[ignore = "needs the adapters of `just setup`"]
+fn a_late_reply_that_grants_the_next_acquire_is_noted() {
+    let connect =
+        ("    global node\n", "    global node, link\n    link = connect(request['nodes'][0])\n");
+    let helpers = "def connect(url):
+    return redis.ConnectionPool.from_url(url, socket_timeout=0.4).make_connection()
+
+def take(resource, token, nx, px):
+    link.send_command('SET', resource, token, 'NX', 'PX', px)
+    return link.read_response(disconnect_on_error=False)
+
+OPS = {";
+    let mistakes = [connect, ("node.set(", "take("), ("OPS = {", helpers)];
+    assert_marked(("note", 0), "own-reply", "took its late reply", &mistakes);
+    assert_marked(("ok", 0), "own-reply", "", &[]);
+}
+
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn a_client_that_cannot_read_a_stale_reply_is_not_accused() {
+    let no_timeout = ("socket_timeout=0.4", "socket_timeout=None");
+    assert_marked(("-", 0), "own-reply", "did not time out", &[no_timeout]);
+
+    let reconnects = ("if node.set(", "if node.connection_pool.disconnect() or node.set(");
+    assert_marked(("ok", 0), "own-reply", "", &[no_timeout, reconnects]);
+}
+
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
 fn a_waiter_that_sleeps_through_an_expiry_is_noted() {
     // It sleeps first, so the test does not depend on whether it arrives before the expiry.
     let mistake = ("    while True:", "    time.sleep(request['wait_ms'] / 1000)\n    while True:");
     assert_marked(("note", 0), "wake", "try again when the holder's ttl ends", &[mistake]);
+}
+
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn a_key_that_waiters_keep_alive_is_not_called_free() {
+    // The waiter writes the holder's token again, so it need not arrive before the expiry.
+    let token = ("uuid.uuid4().hex", "'the-only-token'");
+    let reset = "    while request['wait_ms'] and time.monotonic() < until:
+        node.set(resource, token, px=ttl_ms)
+        time.sleep(0.05)
+    while True:";
+    assert_marked(("note", 0), "wake", "was still there", &[token, ("    while True:", reset)]);
+}
+
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn a_call_that_is_unavailable_or_times_out_proves_nothing() {
+    for (rule, op, kind) in [
+        ("long-wait", "extend", "unavailable"),
+        ("revive", "extend", "timeout"),
+        ("stale", "extend", "unavailable"),
+        ("stale", "check", "timeout"),
+    ] {
+        let reply = format!(r#"{{"ok": False, "kind": "{kind}", "error": "slow"}}"#);
+        let handler = format!(r#""{op}": lambda it: {reply}, "#);
+        assert_pretence_marked(("-", 0), rule, "says nothing about the lock", op, &handler);
+    }
 }
 
 #[test]

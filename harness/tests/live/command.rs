@@ -157,6 +157,36 @@ fn a_scenario_that_needs_a_fence_is_only_named_in_the_closing_lines() {
 }
 
 #[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn a_plan_is_rejected_if_its_faults_miss_the_only_server_of_a_client() {
+    use redlatch_harness::live::scenario::{Pace, Scenario, Sizes};
+
+    let folder = TempDir::new().expect("a folder");
+    let sizes = Sizes { nodes: 3, clients: 2, pace: Pace::Quick };
+    let mut plan = Scenario::named("node-hung").expect("a scenario").plan(7, sizes);
+    plan.faults[0].target = redlatch_harness::plan::Target::Node(1);
+    fs::write(folder.path().join("plan.json"), plan.to_json_pretty()).expect("a file");
+
+    let args = ["live", "--plan=plan.json", "--", &python(), "-c", &example()];
+    let output = harness(folder.path(), &args);
+    assert_status(&output, 2);
+    assert!(text(&output).contains("the client uses only n0"), "{}", text(&output));
+}
+
+#[test]
+#[ignore = "needs the adapters of `just setup`"]
+fn a_client_that_does_not_start_without_nodes_leaves_nobody_untested() {
+    let folder = TempDir::new().expect("a folder");
+    let connect = "socket_timeout=0.4)\n";
+    let block = "    try: node.ping()\n    except redis.ConnectionError: time.sleep(600)\n";
+    let source = example().replace(connect, &format!("{connect}{block}"));
+
+    let args = ["live", "--smoke", "--scenario=calm", "--", &python(), "-c", &source];
+    let text = text(&harness(folder.path(), &args));
+    assert!(text.contains("\nuntested  The rule `nobody` was skipped"), "{text}");
+}
+
+#[test]
 fn what_cannot_be_run_is_not_known() {
     let folder = TempDir::new().expect("a folder");
     let unknown = |args: &[&str], told: &str| {

@@ -122,6 +122,35 @@ fn each_scenario_draws_the_same_plan_from_the_same_seed_and_it_comes_back_from_j
 }
 
 #[test]
+fn a_plan_is_rejected_if_the_target_of_a_fault_does_not_exist() {
+    use redlatch_harness::live::plan::Plan;
+    use redlatch_harness::plan::Target::{Client, Link, Node};
+
+    let sizes = Sizes { nodes: 3, clients: 2, pace: Pace::Quick };
+    let mut plan = Scenario::named("node-hung").expect("a scenario").plan(7, sizes);
+    for (target, exists) in [
+        (Node(2), true),
+        (Node(3), false),
+        (Client(2), false),
+        (Link(1, 2), true),
+        (Link(2, 2), false),
+        (Link(1, 3), false),
+    ] {
+        plan.faults[0].target = target;
+        assert_eq!(Plan::from_json(&plan.to_json_pretty()).is_ok(), exists, "{target}");
+    }
+
+    // The harness must still read each plan that it saves, even for the smallest sizes.
+    for (nodes, clients) in [(1, 1), (2, 1), (3, 2)] {
+        let fitting = SCENARIOS.iter().filter(|it| nodes > 1 || it.name != "two-hung");
+        let plans = fitting.map(|it| it.plan(7, Sizes { nodes, clients, ..sizes }));
+        for plan in plans.filter(|plan| plan.shape.nodes > 0) {
+            assert_eq!(Plan::from_json(&plan.to_json_pretty()), Ok(plan));
+        }
+    }
+}
+
+#[test]
 fn the_scorecard_tells_what_was_seen_twice() {
     let mut cell = Cell { scenario: "calm".to_owned(), runs: 2, ..Cell::default() };
     assert_eq!(cell.text(), "✅");

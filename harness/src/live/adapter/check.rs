@@ -59,6 +59,7 @@ pub async fn check(
         servers,
         reply_timeout: patience,
         start_timeout: patience,
+        start_time: Duration::ZERO,
         // A release has to delete its key on every node.
         max_leftover_keys: 0,
         nodes: Nodes::connect(servers)?,

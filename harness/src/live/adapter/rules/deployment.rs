@@ -15,7 +15,10 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::trial::{Client, LONG_TTL, MAX_START, NODES, Outcome, RESOURCE, RuleError, RuleResult};
+use super::trial::{
+    Client, LONG_TTL, MAX_START, NODES, Outcome, RESOURCE, RuleError, RuleResult,
+    require_conclusive,
+};
 use crate::live::PATIENCE;
 use crate::live::adapter::{Ability, AdapterCommand, Options};
 use crate::live::finding::{Excuse, Harm};
@@ -42,6 +45,7 @@ pub(crate) async fn different_lists(adapter: &AdapterCommand) -> RuleResult {
 
     let mut second = start(adapter, "c1", &urls[shared_server..], NODE_TIMEOUT).await?;
     let outcome = second.try_acquire(RESOURCE, TTL, Duration::ZERO).await?.outcome;
+    require_conclusive("the acquire of c1", &outcome)?;
     if outcome.is_err() {
         return Ok(Outcome::Passed);
     }
@@ -127,10 +131,16 @@ pub(crate) async fn mixed_answers(adapter: &AdapterCommand) -> RuleResult {
     // Dropping this set stops the proxies, and with them the servers.
     let mut proxies = JoinSet::new();
     let mut proxy_urls = Vec::new();
+    let has_replayed = Arc::new(AtomicBool::new(false));
     for node in Processes::new().without_clocks().start(NODES)? {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         proxy_urls.push(format!("http://{}", listener.local_addr()?));
-        let proxy = Proxy { node, is_replaying: is_replaying.clone(), recorded: Mutex::default() };
+        let proxy = Proxy {
+            node,
+            is_replaying: is_replaying.clone(),
+            has_replayed: has_replayed.clone(),
+            recorded: Mutex::default(),
+        };
         proxies.spawn(Arc::new(proxy).serve(listener));
     }
 
@@ -146,6 +156,10 @@ pub(crate) async fn mixed_answers(adapter: &AdapterCommand) -> RuleResult {
     is_replaying.store(true, Ordering::Relaxed);
     let outcome = second.try_acquire(RESOURCE, TTL, Duration::ZERO).await?.outcome;
     if outcome.is_err() {
+        // A client that discards the replayed responses rightly reports `unavailable`.
+        if !has_replayed.load(Ordering::Relaxed) {
+            return Err(RuleError::Skipped("c1 failed before it reached a proxy".to_owned()));
+        }
         return Ok(Outcome::Passed);
     }
 
@@ -168,6 +182,8 @@ async fn start(
 struct Proxy {
     node: Arc<dyn Node>,
     is_replaying: Arc<AtomicBool>,
+    /// Whether any proxy has handled a request since `is_replaying` was set.
+    has_replayed: Arc<AtomicBool>,
     /// The recorded answers, which the proxy replays once `is_replaying` is set.
     recorded: Mutex<VecDeque<String>>,
 }
@@ -188,6 +204,7 @@ impl Proxy {
 
         let mut recorded = self.recorded.lock().await;
         if self.is_replaying.load(Ordering::Relaxed) {
+            self.has_replayed.store(true, Ordering::Relaxed);
             // Once the recorded answers are used up, the client gets the real ones.
             answer = recorded.pop_front().unwrap_or(answer);
         } else {

@@ -105,7 +105,7 @@ impl Renewal<'_> {
         let key = holder.hello.key_of(&self.resource);
 
         // The last step relies on keys that expire within a ttl unless they are renewed.
-        if !self.has_expiring_key(&key) {
+        if !self.has_expiring_key(&key)? {
             return Err(RuleError::Skipped("the keys of c0 do not have their ttl".to_owned()));
         }
 
@@ -124,7 +124,7 @@ impl Renewal<'_> {
 
         // A key that outlives its ttl has been renewed.
         sleep(self.max_reaction_time()).await;
-        if !self.has_expiring_key(&key) {
+        if !self.has_expiring_key(&key)? {
             return Ok(Outcome::Passed);
         }
         Ok(Outcome::LibraryBug(
@@ -176,11 +176,12 @@ impl Renewal<'_> {
     }
 
     /// Whether some node has the key, with an expiry that is at most a ttl away.
-    fn has_expiring_key(&self, key: &str) -> bool {
-        let answers = self.nodes.iter().filter_map(|node| node.query::<i64>(&["PTTL", key]).ok());
-        // A negative answer means that the key is missing, or never expires.
-        let mut remaining_ms = answers.filter_map(|answer| u64::try_from(answer).ok());
-        remaining_ms.any(|millis| Duration::from_millis(millis) <= self.ttl)
+    fn has_expiring_key(&self, key: &str) -> Result<bool, RuleError> {
+        let replies = self.nodes.iter().map(|node| node.query::<i64>(&["PTTL", key]));
+        let replies = replies.collect::<Result<Vec<_>, _>>()?;
+        // A negative reply means that the key is missing, or never expires.
+        let mut remaining_ms = replies.into_iter().filter_map(|reply| u64::try_from(reply).ok());
+        Ok(remaining_ms.any(|millis| Duration::from_millis(millis) <= self.ttl))
     }
 
     /// Runs `HIDE_KEY` or `RESTORE_KEY` on each node.

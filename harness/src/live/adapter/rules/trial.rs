@@ -6,7 +6,8 @@ use redis::FromRedisValue;
 
 use crate::live::PATIENCE;
 use crate::live::adapter::{
-    Adapter, AdapterCommand, AdapterError, Answer, Grant, Handle, Hello, Init, Options, unique_name,
+    Adapter, AdapterCommand, AdapterError, Answer, Failure, FailureKind, Grant, Handle, Hello,
+    Init, Options, unique_name,
 };
 use crate::live::finding::{Excuse, Harm};
 use crate::live::node::{NodeError, ask};
@@ -56,6 +57,9 @@ pub(crate) enum RuleError {
     /// The test could not set up the situation that it needs.
     #[error("{0}")]
     Skipped(String),
+    /// The deciding call was `unavailable` or timed out, which a busy machine can cause.
+    #[error("{op} failed with an error that says nothing about the lock: {failure}")]
+    Inconclusive { op: &'static str, failure: Failure },
     /// The test needs the key of a lock, and found none.
     #[error("{0}")]
     NoKey(&'static str),
@@ -152,6 +156,21 @@ pub(super) fn client_bug(
     RuleError::Broken { seen: seen.into(), advice, bug: Some((harm, excuse)) }
 }
 
+/// Returns `Inconclusive` if `op` was `unavailable` or timed out. Such a failure shows neither that
+/// the lock is gone, nor that the library would have noticed.
+pub(super) fn require_conclusive<T>(
+    op: &'static str,
+    outcome: &Result<T, Failure>,
+) -> Result<(), RuleError> {
+    let Err(failure) = outcome else { return Ok(()) };
+    match failure.kind {
+        FailureKind::Unavailable | FailureKind::Timeout => {
+            Err(RuleError::Inconclusive { op, failure: failure.clone() })
+        }
+        FailureKind::Contended | FailureKind::Lost | FailureKind::Other => Ok(()),
+    }
+}
+
 /// Tests rules against one adapter.
 #[derive(Clone)]
 pub(crate) struct Trial<'a> {
@@ -162,6 +181,8 @@ pub(crate) struct Trial<'a> {
     pub(crate) reply_timeout: Duration,
     /// How long a process may take to start and to reply to `init`.
     pub(crate) start_timeout: Duration,
+    /// How long that took on healthy nodes. The rule `start` measures it.
+    pub(crate) start_time: Duration,
     /// On how many nodes a release may leave its key.
     pub(crate) max_leftover_keys: usize,
     /// Direct access to the servers that the client really uses.
@@ -407,7 +428,9 @@ impl Client {
 
     /// Verifies that the client does not report an expired lock as valid.
     pub(super) async fn check_expired(&mut self, handle: &Handle) -> RuleResult {
-        match self.adapter.check(handle, self.reply_timeout).await?.outcome {
+        let outcome = self.adapter.check(handle, self.reply_timeout).await?.outcome;
+        require_conclusive("check", &outcome)?;
+        match outcome {
             Ok(Duration::ZERO) | Err(_) => Ok(Outcome::Passed),
             Ok(valid) => Err(client_bug(
                 Harm::ExpiredGrant,
@@ -486,6 +509,11 @@ impl Nodes {
             ms => KeyState::ExpiresIn(Duration::from_millis(u64::try_from(ms).unwrap_or(0))),
         };
         Ok(self.ask_all(&["PTTL", key])?.into_iter().map(state).collect())
+    }
+
+    /// Reads the serialized value of `key` from each node. Unlike `GET`, `DUMP` also reads a hash.
+    pub(super) fn dump(&self, key: &str) -> Result<Vec<Option<Vec<u8>>>, CheckError> {
+        self.ask_all(&["DUMP", key])
     }
 
     /// Whether some node has a key whose name contains `part`.

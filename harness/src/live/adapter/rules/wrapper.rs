@@ -72,8 +72,10 @@ fn orphan_overlaps_next_holder(
         ParentEnd::Sigterm => "wait",
     };
 
+    let began = Instant::now();
     let mut first = scripts.start(wrapper, &format!("{SPAWN_CHILD} {last_step}"))?;
     scripts.wait_for("beat", "first command")?;
+    let start_time = began.elapsed();
     if parent_end == ParentEnd::Sigterm {
         let pid = Pid::from_child(first.child());
         kill_process(pid, Signal::TERM).map_err(std::io::Error::from)?;
@@ -82,7 +84,7 @@ fn orphan_overlaps_next_holder(
     // Give a faulty wrapper time to run the second command. A correct one waits for the child, so
     // this wait may time out.
     let _second = scripts.start(wrapper, DETECT_CHILD)?;
-    scripts.appears_within("done", ORPHAN_LIFETIME);
+    scripts.appears_within("done", start_time + ORPHAN_LIFETIME);
 
     // End the child. Now every wrapper has to run the second command.
     scripts.touch("stop")?;
@@ -114,8 +116,11 @@ pub(crate) fn readers(reader: &[String]) -> RuleResult {
     };
 
     // Two readers share the lock, although a node dies between their acquires.
+    let began = Instant::now();
     let _first = start(reader, "first")?;
     scripts.wait_for("first", "first reader")?;
+    // A wrapper that is still starting would look like one that waits for the lock.
+    let watch_time = began.elapsed() + WATCH_TIME;
     scripts.nodes[0].kill()?;
     let _second = start(reader, "second")?;
     scripts.wait_for("second", "second reader beside the first")?;
@@ -123,7 +128,7 @@ pub(crate) fn readers(reader: &[String]) -> RuleResult {
     // The writer must wait until both have ended.
     let _writer = start(&writer, "writer")?;
     for name in ["first", "second"] {
-        if scripts.appears_within("writer", WATCH_TIME) {
+        if scripts.appears_within("writer", watch_time) {
             return Ok(Outcome::LibraryBug(
                 Harm::TwoHolders,
                 Excuse::Never,
@@ -136,7 +141,7 @@ pub(crate) fn readers(reader: &[String]) -> RuleResult {
 
     // A new reader must wait for the writer.
     let _third = start(reader, "third")?;
-    if scripts.appears_within("third", WATCH_TIME) {
+    if scripts.appears_within("third", watch_time) {
         return Ok(Outcome::LibraryBug(
             Harm::TwoHolders,
             Excuse::Never,

@@ -66,10 +66,14 @@ impl Stage<'_> {
         record: &Record,
         context: &mut Context,
     ) -> Result<(), RunError> {
+        // A failed warm-up already makes the run inconclusive.
+        if !self.is_calm() || context.warm_up_error.is_some() {
+            return Ok(());
+        }
         // A plan file can add faults to any scenario.
-        let is_setup_healthy = self.plan.faults.is_empty() && context.warm_up_error.is_none();
-        let should_check = self.is_calm() && is_setup_healthy;
-        if !should_check {
+        if !self.plan.faults.is_empty() {
+            let reason = "they need healthy nodes, but the plan has faults.";
+            context.skipped_trials.push(Skipped::new("The rules of `calm` were skipped", reason));
             return Ok(());
         }
 
@@ -114,6 +118,7 @@ impl Stage<'_> {
             servers,
             reply_timeout: short_ttl * REPLY_TTLS + REPLY_MARGIN,
             start_timeout: self.max_start(),
+            start_time: Duration::ZERO,
             // Leftover keys do not block the next holder as long as a majority is free.
             max_leftover_keys: record.nodes - nodes.majority(),
             nodes,
@@ -133,7 +138,7 @@ impl Stage<'_> {
             }
 
             let harm = result.as_ref().err().and_then(RuleError::harm);
-            if rule.only_for.is_some() && rule.only_for != harm {
+            if rule.only_for.zip(harm).is_some_and(|(counted, seen)| counted != seen) {
                 continue;
             }
             entries.extend(judge_protocol(rule, result));
@@ -313,6 +318,16 @@ mod tests {
             panic!("the error is not reported")
         };
         assert_eq!(format!("{title}: {why}"), "Renewal in the background: a typo");
+    }
+
+    #[test]
+    fn a_call_that_timed_out_is_retried_and_then_untested() {
+        use crate::live::adapter::{Failure, FailureKind};
+
+        let failure = Failure { kind: FailureKind::Timeout, text: String::new() };
+        let result = Err(RuleError::Inconclusive { op: "extend", failure });
+        assert!(rule("revive").should_retry(&result));
+        assert!(matches!(judge_protocol(rule("revive"), result), Some(Entry::Untested(..))));
     }
 
     #[test]
