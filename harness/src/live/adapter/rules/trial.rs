@@ -58,7 +58,10 @@ pub(crate) enum RuleError {
     #[error("{0}")]
     Skipped(String),
     /// The deciding call was `unavailable` or timed out, which a busy machine can cause.
-    #[error("{op} failed with an error that says nothing about the lock: {failure}")]
+    #[error(
+        "{op} failed with an error that says nothing about the lock: {failure}. If the library \
+         can tell that the nodes rejected it, use the kind `contended` or `lost`"
+    )]
     Inconclusive { op: &'static str, failure: Failure },
     /// The test needs the key of a lock, and found none.
     #[error("{0}")]
