@@ -69,6 +69,7 @@ const config :Workerd.Config = (
         ${externals.join("")}
         (name = "internet", network = (allow = ["private", "public", "local"], tlsOptions = (trustedCertificates = ${JSON.stringify(authorities)}))),
     ],
+    v8Flags = ["--expose-gc"],
     sockets = [(name = "http", address = "127.0.0.1:${httpPort}", http = (), service = "main")],
 );
 `);

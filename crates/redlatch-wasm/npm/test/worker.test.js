@@ -447,6 +447,16 @@ function testSettings(site) {
         },
     );
 
+    onlyInJavaScript("only the sockets of recent invocations stay in memory", async (t) => {
+        const { lock } = await setUp(t, site);
+        const input = { scenario: "liveSockets", workUrl: "" };
+        for (let count = 0; count < 100; count += 1) await lock(input);
+
+        // A Worker remembers 64 invocations.
+        const live = await lock({ ...input, collects: true });
+        assert.ok(live > 0 && live < 80, `${live} sockets`);
+    });
+
     test("a binding leads to a private server, on a connection of its own", async (t) => {
         const [redis] = await useServers(1);
         const proxy = await startUpstash(redis.port, "sesame");

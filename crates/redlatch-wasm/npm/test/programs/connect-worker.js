@@ -6,6 +6,7 @@ import { connect } from "redlatch/connect";
 
 const TTL = 600_000;
 const globalClients = new Map();
+const streams = [];
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 /** Lets the test do the work, which has ended when it answers. */
 const work = async ({ workUrl }) => (await fetch(workUrl)).text();
@@ -108,6 +109,20 @@ const scenarios = {
             redlatch.using("beside", TTL, { nodeTimeout: 200 }, () => {}),
         ]);
         return work(input);
+    },
+
+    /** Resolves to the number of this scenario's sockets that survive a garbage collection. */
+    async liveSockets(redlatch, { name, collects }) {
+        const { getReader } = ReadableStream.prototype;
+        ReadableStream.prototype.getReader = function () {
+            streams.push(new WeakRef(this));
+            return getReader.call(this);
+        };
+        await redlatch.using(name, TTL, () => {});
+        ReadableStream.prototype.getReader = getReader;
+
+        for (let round = 0; collects && round < 4; round += 1) await sleep(10).then(() => gc());
+        return streams.filter((stream) => stream.deref()).length;
     },
 
     denial: (redlatch, input) => scenarios.using(redlatch, input).catch((error) => error.isDenied),
