@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use redlatch::{LeaseView, Options, Redlatch};
 
-/// Stands for the work. The real one stores the fence with the data, and rejects writes with a
-/// lower one.
+/// A placeholder for the work. Real work stores the fence with the data, and rejects writes with a
+/// lower fence.
 async fn work(what: &str, fence: Option<u64>) {
     println!("{what} with fence {}", fence.unwrap_or_default());
 }
@@ -78,7 +78,7 @@ async fn who(redlatch: &Redlatch) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Does all of it, and leads until `stop`.
+/// Runs all recipes, and leads until `stop` completes.
 pub(crate) async fn run(
     nodes: &str,
     stop: impl Future<Output = ()> + Send + 'static,

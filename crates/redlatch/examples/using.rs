@@ -60,13 +60,13 @@ pub(crate) async fn run(redlatch: &Redlatch) -> Result<(), Error> {
     Ok(())
 }
 
-/// Stands for the work, and returns a number of pages.
+/// A placeholder for the work. Returns a number of pages.
 async fn write(fence: Option<u64>) -> usize {
     println!("writing with fence {fence:?}");
     1
 }
 
-/// Stands for a database, and returns the number of changed rows.
+/// A placeholder for a database. Returns the number of changed rows.
 async fn execute(sql: &str, fence: Option<u64>) -> usize {
     println!("{sql} with {fence:?}");
     1

@@ -158,7 +158,7 @@ impl Redlatch {
         block_on(self.0.once(job, run, keep, async move |lease| work(lease)))
     }
 
-    /// Like [`once`](Self::once), but says whether a job that was skipped is done or still running.
+    /// Like [`once`](Self::once), but reports whether a skipped job is done or still running.
     ///
     /// # Errors
     /// The error of `work`, or an [`Error`].
@@ -172,7 +172,8 @@ impl Redlatch {
         block_on(self.0.run_once(job, run, keep, async move |lease| work(lease)))
     }
 
-    /// Whether a client has finished `job` for this `run`, like [`crate::Redlatch::is_done`].
+    /// Returns `true` if a client has finished `job` for this `run`, like
+    /// [`crate::Redlatch::is_done`].
     ///
     /// # Errors
     /// [`Error::Invalid`] if the names cannot be locked.
@@ -180,8 +181,8 @@ impl Redlatch {
         block_on(self.0.is_done(job, run))
     }
 
-    /// Runs `work` on this thread whenever this client is elected, until `work` returns while it
-    /// still is the leader. Otherwise like [`crate::Redlatch::lead`].
+    /// Runs `work` on this thread whenever this client is elected, until `work` returns while the
+    /// client is still the leader. Otherwise like [`crate::Redlatch::lead`].
     ///
     /// Long work should check [`LeaseView::is_valid`] between its steps, and return when the lock
     /// is lost. Call [`shutdown`](Self::shutdown) on another thread to end the candidacy.
@@ -225,7 +226,7 @@ impl Redlatch {
         block_on(self.0.revoke(resources))
     }
 
-    /// Like [`revoke`](Self::revoke), but other clients can get the lock at once: see
+    /// Like [`revoke`](Self::revoke), but other clients can get the lock immediately: see
     /// [`crate::Redlatch::revoke_now`].
     ///
     /// # Errors
@@ -234,7 +235,7 @@ impl Redlatch {
         block_on(self.0.revoke_now(resources))
     }
 
-    /// Takes a lock away that another library may have made, like
+    /// Revokes a lock that another library may have created, like
     /// [`crate::Redlatch::revoke_foreign`].
     ///
     /// # Errors
@@ -263,7 +264,8 @@ impl Redlatch {
         block_on(self.0.release(parts))
     }
 
-    /// Asks all nodes who holds the lock on `resources`, like [`crate::Redlatch::inspect`].
+    /// Queries all nodes for the holder of the lock on `resources`, like
+    /// [`crate::Redlatch::inspect`].
     ///
     /// # Errors
     /// [`Error::Invalid`] if the resources cannot be locked.
@@ -279,7 +281,7 @@ impl Redlatch {
         block_on(self.0.check_health(options))
     }
 
-    /// Lets new nodes vote at once, like [`crate::Redlatch::declare_fresh`].
+    /// Lets new nodes vote immediately, like [`crate::Redlatch::declare_fresh`].
     #[must_use = "it returns the nodes that vote now"]
     pub fn declare_fresh(&self) -> Vec<Arc<str>> {
         block_on(self.0.declare_fresh())
@@ -336,7 +338,7 @@ impl Semaphore {
         block_on(self.0.acquire(options)).map(Guard)
     }
 
-    /// Acquires a permit if there is one.
+    /// Acquires a permit if one is free.
     ///
     /// # Errors
     /// See [`Error`].
@@ -365,37 +367,37 @@ impl Semaphore {
 pub struct Guard(crate::Guard);
 
 impl Guard {
-    /// The locked resources, without the client's key prefix.
+    /// Returns the locked resources, without the client's key prefix.
     #[must_use]
     pub fn resources(&self) -> &Resources {
         self.0.resources()
     }
 
-    /// The fencing token.
+    /// Returns the fencing token.
     #[must_use]
     pub fn fence(&self) -> Option<u64> {
         self.0.fence()
     }
 
-    /// Whether the lock is held.
+    /// Returns `true` if the lock is held.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         self.0.is_valid()
     }
 
-    /// How long the lock is still held if it is not extended.
+    /// Returns how long the lock remains valid if it is not extended.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.0.remaining()
     }
 
-    /// When the lock ends if it is not extended.
+    /// Returns when the lock expires if it is not extended.
     #[must_use]
     pub fn valid_until(&self) -> Instant {
         self.0.valid_until()
     }
 
-    /// Whether too few nodes accepted the last extension.
+    /// Returns `true` if too few nodes accepted the last extension.
     #[must_use]
     pub fn is_at_risk(&self) -> bool {
         self.0.is_at_risk()
@@ -459,9 +461,10 @@ impl Guard {
 
 /// Runs `call` on this thread, without the cooperative budget of tokio.
 ///
-/// tokio gives a task a budget of 128 operations. Then its channels return `Pending` until the task
-/// yields, which a caller of this API never does, so the call would hang. See `unconstrained` in
-/// `task/coop/mod.rs` of tokio 1.54, and the test `the_blocking_api_outlasts_the_budget_of_a_task`.
+/// tokio gives a task a budget of 128 operations. Once the budget is spent, tokio's channels return
+/// `Pending` until the task yields, which a caller of this API never does, so the call would hang.
+/// See `unconstrained` in `task/coop/mod.rs` of tokio 1.54, and the test
+/// `the_blocking_api_outlasts_the_budget_of_a_task`.
 fn block_on<T>(call: impl Future<Output = T>) -> T {
     pollster::block_on(tokio::task::unconstrained(call))
 }

@@ -82,8 +82,8 @@ impl Redlatch {
 ///
 /// # Ways to add a node
 ///
-/// Take the first that fits. **Prefer the address, even if you have a pool:** all locks share one
-/// connection to each node, and your other commands cannot delay a renewal on it.
+/// Use the first method that fits. **Prefer the address, even if you have a pool:** all locks share
+/// one connection to each node, and your other commands cannot delay a renewal on that connection.
 ///
 /// | method | use it for | replaces a dead connection |
 /// | --- | --- | --- |
@@ -125,10 +125,10 @@ impl Builder {
     /// | `redis+sentinel://HOST:PORT,HOST:PORT/NAME` | the primary that these sentinels call `NAME` |
     /// | `redis+cluster://HOST:PORT,HOST:PORT` | a Redis Cluster, as one node (feature `cluster`) |
     ///
-    /// The last two also exist as `rediss+…` with TLS. A node behind sentinels, or a cluster, may
-    /// forget locks in a failover. `USER:PASSWORD@` before the host is the login of the servers;
-    /// sentinels may have their own, as `?sentinel_username=…&sentinel_password=…`. Errors and logs
-    /// name the node by host and port.
+    /// The last two schemes also exist as `rediss+…` with TLS. A node behind sentinels, or a
+    /// cluster, may forget locks in a failover. `USER:PASSWORD@` before the host gives the
+    /// credentials for the servers; sentinels may have their own, as
+    /// `?sentinel_username=…&sentinel_password=…`. Errors and logs name the node by host and port.
     ///
     /// The query of an address can have `db`, or else `database`, which overrides the database in
     /// the path. `tls` or `ssl` turns TLS on, unless its value is empty, `false`, `0`, `no`, `off`,
@@ -138,33 +138,35 @@ impl Builder {
     ///
     /// # Reconnects
     ///
-    /// The client connects when a command needs it, and again after an answer which shows that the
-    /// server was replaced, such as `READONLY` or `MOVED`. After an outage, it frees a lock whose
-    /// release has failed within 2 s of the node's return; a longer
-    /// [`connect_timeout`](Self::connect_timeout) can add to that.
+    /// The client connects when a command needs a connection, and reconnects after a reply which
+    /// shows that the server was replaced, such as `READONLY` or `MOVED`. If a release failed
+    /// during an outage, the client frees the lock within 2 s of the node's recovery; a longer
+    /// [`connect_timeout`](Self::connect_timeout) can add to that time.
     ///
-    /// While a node is down, up to 4,096 finished locks wait to delete their keys there. Further
-    /// keys on such a minority expire by their ttl. Failed attempts that may block a majority have
-    /// room for 4,096 more. A client that is dropped leaves its keys to expire on a minority that
-    /// is down, or slower than the node timeout.
+    /// While a node is down, up to 4,096 finished locks wait to delete their keys there. Beyond
+    /// that limit, keys on an unavailable minority are left to expire by their ttl. Another 4,096
+    /// entries are reserved for failed attempts that may block a majority. A client that is dropped
+    /// leaves its keys to expire on a minority that is down, or slower than the node timeout.
     ///
     /// # Sentinels
     ///
-    /// The client asks the sentinels each second whether the primary has moved. If they disagree:
+    /// The client polls the sentinels each second to find out whether the primary has moved. If
+    /// they disagree:
     ///
     /// 1. The highest *epoch*, which is Sentinel's count of failovers, wins. Among equal epochs,
     ///    the primary that most sentinels name wins. If one sentinel does not show its epoch, all
     ///    epochs count as equal.
-    /// 2. A majority of the listed sentinels overrules one whose server is a replica, or has been
-    ///    silent for 3 s.
+    /// 2. A majority of the listed sentinels overrules a sentinel whose server is a replica, or has
+    ///    been unresponsive for 3 s.
     /// 3. A running client changes its server only if a majority agrees, or for a live primary with
-    ///    a higher epoch. Without epochs, it also follows sentinels that have just changed their
-    ///    answer.
+    ///    a higher epoch. Without epochs, it also follows sentinels that have just switched to
+    ///    another primary.
     /// 4. Before it connects, a client waits for all sentinels, but at most 200 ms after the first
-    ///    answer, and 20 ms after a majority agrees.
+    ///    reply, and 20 ms after a majority agrees.
     ///
-    /// So a leftover sentinel with a higher epoch and no live primary stops locks for 3 s when it
-    /// starts, and those of new clients while the others are no majority.
+    /// So a leftover sentinel with a higher epoch and no live primary blocks locking for 3 s when
+    /// that sentinel starts. It also blocks new clients for as long as the other sentinels are not
+    /// a majority.
     ///
     /// # Example
     ///
@@ -199,7 +201,7 @@ impl Builder {
     ///
     /// For client certificates, or the bundled roots of `webpki-roots`, pass the result of
     /// `redis::Client::build_with_tls`. Such connections get no TCP keepalive and no batches, and
-    /// neither do those with the TLS of your own redis-rs.
+    /// neither do connections that use a TLS backend that you enabled in redis-rs.
     pub fn client(self, client: redis::Client) -> Self {
         #[cfg(feature = "tls-no-provider")]
         if let Err(reason) = node::choose_crypto_provider(client.get_connection_info().addr()) {
@@ -225,15 +227,16 @@ impl Builder {
         self.add(name.into(), Endpoint::Connection(Arc::new(connection)))
     }
 
-    /// Adds a node with a function that connects to it. The client calls the function, on its own
-    /// thread, when it has no connection or the last one broke or went silent. Errors and logs name
-    /// the node `name`.
+    /// Adds a node with a function that connects to it.
+    ///
+    /// The client calls the function, on its own thread, when it has no connection, or the last
+    /// connection broke or became unresponsive. Errors and logs name the node `name`.
     ///
     /// Turn off the response timeout of redis-rs with `set_response_timeout(None)`, as Redlatch
-    /// does for an address: the client has the node timeout for that. By default, redis-rs drops
-    /// each answer that takes more than 500 ms. That counts as silence, so a slower node cannot
-    /// confirm a lock, even with a longer node timeout. The client still removes the key of an
-    /// acquire that arrives late, with a few more commands.
+    /// does for an address: the client applies its node timeout instead. By default, redis-rs drops
+    /// each reply that takes more than 500 ms. The node then counts as unresponsive, so a slower
+    /// node cannot confirm a lock, even with a longer node timeout. The client still removes the
+    /// key of an acquire that arrives late, with a few more commands.
     pub fn connector<C, F>(
         self,
         name: impl Into<Arc<str>>,
@@ -252,12 +255,15 @@ impl Builder {
     }
 
     /// Sets a function that returns the credentials for each new connection, for passwords and
-    /// tokens that change. It gets the name of the node, and overrides the login in the node's URL.
-    /// Existing connections stay open, as they do when a password is changed in Redis. It is not
-    /// called for nodes that were added with a connection, a connector or a transport.
+    /// tokens that change.
     ///
-    /// If Redis refuses the login, the client calls it once more. Its time counts towards the
-    /// connect timeout. Its error appears in error messages, so it must not contain a secret.
+    /// The function receives the name of the node, and overrides the credentials in the node's URL.
+    /// Existing connections stay open, as they do when a password is changed in Redis. The function
+    /// is not called for nodes that were added with a connection, a connector or a transport.
+    ///
+    /// If authentication fails, the client calls the function once more. The time that the function
+    /// takes counts towards the connect timeout. Its error appears in error messages, so it must
+    /// not contain a secret.
     ///
     /// ```
     /// use redlatch::{Credentials, Redlatch};
@@ -287,8 +293,9 @@ impl Builder {
         self
     }
 
-    /// Sets the time for making a connection. Default: 1 s. It delays only locks that have no
-    /// majority without the node. If a DNS lookup takes longer, the next attempt uses its result.
+    /// Sets the connect timeout. Default: 1 s. A slow connection delays only locks that have no
+    /// majority without that node. If a DNS lookup outlasts the timeout, the next attempt uses its
+    /// result.
     pub fn connect_timeout(self, connect_timeout: Duration) -> Self {
         Self { connect_timeout, ..self }
     }
@@ -300,10 +307,11 @@ impl Builder {
         Self { is_plain: true, ..self }
     }
 
-    /// Keeps a node from voting for `max_ttl` after it has restarted or was flushed,
-    /// because it may have forgotten locks. Default: off. Set it to the longest ttl that any client
-    /// uses; all clients must set the same. A new node is kept from voting once, unless you
-    /// [declare it fresh](Redlatch::declare_fresh).
+    /// Keeps a node from voting for `max_ttl` after it has restarted or was flushed, because it may
+    /// have forgotten locks. Default: off.
+    ///
+    /// Set it to the longest ttl that any client uses; all clients must set the same value. A new
+    /// node is kept from voting once, unless you [declare it fresh](Redlatch::declare_fresh).
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -326,7 +334,8 @@ impl Builder {
     }
 
     /// Sets how long nodes remember the last fence of a lock. Default: 1 h after the grant, by the
-    /// clock of the node. Fences stay in order as long as no clock is set back by more than that.
+    /// clock of the node. Fences stay in order as long as no clock is set back by more than the
+    /// retention.
     pub fn fence_retention(self, retention: Duration) -> Self {
         Self { fence_retention: Some(retention), ..self }
     }
@@ -354,10 +363,12 @@ impl Builder {
         Self { key_prefix: prefix.into(), ..self }
     }
 
-    /// Sets defaults for the options of all locks, as in `.defaults(|it| it.wait(wait))`. An option
-    /// of a call wins. `shared` and the ttl have no default, and `once` and `lead` keep their own
-    /// `wait` and `renew_up_to`. With `renew_up_to` as a default, `acquire` and `try_acquire` renew
-    /// their locks too.
+    /// Sets defaults for the options of all locks, as in `.defaults(|it| it.wait(wait))`. Options
+    /// passed to a call take precedence.
+    ///
+    /// `shared` and the ttl have no default, and `once` and `lead` keep their own `wait` and
+    /// `renew_up_to`. With `renew_up_to` as a default, `acquire` and `try_acquire` renew their
+    /// locks too.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -378,34 +389,37 @@ impl Builder {
         Self { defaults: set(self.defaults), ..self }
     }
 
-    /// Uses `runtime`, with time and I/O enabled, instead of a thread of the client's own. This can
-    /// double the number of locks per second that tasks on this runtime take, because nothing
-    /// passes from one thread to another.
+    /// Uses `runtime`, with time and I/O enabled, instead of a dedicated thread.
     ///
-    /// In return, the client depends on the runtime. While that is blocked, locks are neither
-    /// renewed nor released, and losses are reported late. Call [`shutdown`](Redlatch::shutdown)
-    /// before it ends, or locks stay until they expire. [`is_valid`](crate::Guard::is_valid) and
-    /// fences are always right. Use the [`blocking`](crate::blocking) API only on threads that do
-    /// not drive this runtime.
+    /// This can double the number of locks per second that tasks on this runtime take, because
+    /// there are no handoffs between threads.
+    ///
+    /// In return, the client depends on the runtime. While the runtime is blocked, locks are
+    /// neither renewed nor released, and losses are reported late. Call
+    /// [`shutdown`](Redlatch::shutdown) before the runtime shuts down, or locks stay until they
+    /// expire. [`is_valid`](crate::Guard::is_valid) and fences are always right. Use the
+    /// [`blocking`](crate::blocking) API only on threads that do not drive this runtime.
     pub fn runtime(self, runtime: tokio::runtime::Handle) -> Self {
         Self { runtime: Some(runtime), ..self }
     }
 
-    /// Sets the name of this client. Others see it when it holds a lock or waits for one: in
+    /// Sets the name of this client.
+    ///
+    /// Other clients see the name when this client holds a lock or waits for one: in
     /// [`Error::Contended`], [`Redlatch::inspect`] and `redlatch status`. Default: host name and
     /// process id, as in `worker-7 (pid 4211)`.
     pub fn client_name(self, name: impl Into<String>) -> Self {
         Self { client_name: Some(name.into()), ..self }
     }
 
-    /// Lets a majority of this client's nodes decide alone, even if one of them has the key of a
-    /// client with another list of nodes. The client does not register its list either.
+    /// Lets a majority of this client's nodes decide alone, even if one node has a key from a
+    /// client with a different node list. The client does not register its list either.
     pub fn accept_other_nodes(self) -> Self {
         Self { accepts_other_nodes: true, ..self }
     }
 
-    /// Sets how long a node may take to answer an inspection, a health check, or another question
-    /// that no lock depends on. Default: 1 s.
+    /// Sets the timeout for an inspection, a health check, or any other query that no lock depends
+    /// on. Default: 1 s.
     #[doc(hidden)]
     pub fn ask_timeout(self, ask_timeout: Duration) -> Self {
         Self { ask_timeout, ..self }
@@ -418,15 +432,16 @@ impl Builder {
         Self { first_wait, ..self }
     }
 
-    /// Does not tell others the name of this client.
+    /// Does not publish this client's name to other clients.
     pub fn anonymous(self) -> Self {
         Self { client_name: None, ..self }
     }
 
-    /// Sets a function that gets problems with nodes when they are first noticed: a node has
-    /// replicas, may evict keys, forgets them when it restarts, or is listed twice. It runs on its
-    /// own thread. The feature `tracing` logs the same. [`Redlatch::check_health`] checks more, on
-    /// demand.
+    /// Sets a callback that receives each node problem when it is first noticed: a node has
+    /// replicas, may evict keys, forgets them when it restarts, or is listed twice.
+    ///
+    /// The callback runs on its own thread. The feature `tracing` logs the same problems.
+    /// [`Redlatch::check_health`] checks more, on demand.
     ///
     /// ```
     /// # fn alert(_: &str) {}
@@ -442,16 +457,16 @@ impl Builder {
         Self { listener: Some(Arc::new(listener)), ..self }
     }
 
-    /// Sends each command alone. By default, the commands of locks that are ready at the same
-    /// moment go to a standalone server in one script.
+    /// Disables batching. By default, the commands of locks that are ready at the same moment go to
+    /// a standalone server in one script.
     ///
-    /// The client notices a proxy that spreads keys over several servers by their hashes. Use this
-    /// behind one that chooses the server by the *prefix* of a key and passes `INFO` on: it would
-    /// run a batch on the server of its first key.
+    /// The client notices a proxy that spreads keys over several servers by their hashes. Disable
+    /// batching behind a proxy that chooses the server by the *prefix* of a key and forwards
+    /// `INFO`: that proxy would run a batch on the server of its first key.
     ///
     /// A batch has up to 64 commands, and the client never waits to fill one. If a node rejects a
-    /// batch, the client resends its commands separately. Your own connections and transports get
-    /// none.
+    /// batch, the client resends its commands separately. Your own connections and transports never
+    /// get batches.
     pub const fn without_batches(mut self) -> Self {
         self.has_batches = false;
         self
@@ -564,7 +579,7 @@ impl Builder {
     }
 }
 
-/// Shows the names of the nodes, because their URLs may have passwords.
+/// Shows only the names of the nodes, because their URLs may have passwords.
 impl fmt::Debug for Builder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = self.nodes.iter().map(|node| node.as_ref().map_or("invalid", |it| &it.name));

@@ -6,17 +6,17 @@ use redlatch_core::Instant;
 
 use crate::environment::{self, Sleep};
 
-/// The clock that the validity of locks is measured with.
+/// Reads the clock that measures the validity of locks.
 pub(crate) fn now() -> Instant {
     environment::with(|it| it.now())
 }
 
-/// Microseconds, the unit of wall clock times in the protocol.
+/// Converts to microseconds, the unit of wall clock times in the protocol.
 pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The wall clock: the time since 1970.
+/// Returns the wall clock time since 1970.
 pub(crate) fn wall() -> Duration {
     environment::with(|it| it.wall())
 }
@@ -25,7 +25,7 @@ pub(crate) fn system_time() -> SystemTime {
     SystemTime::UNIX_EPOCH + wall()
 }
 
-/// The time until `at`.
+/// Returns the time until `at`.
 pub(crate) fn until(at: Instant) -> Duration {
     at.saturating_duration_since(now())
 }
@@ -46,12 +46,12 @@ pub(crate) async fn timeout<F: Future>(
     }
 }
 
-/// The time of a [`timeout`] is over.
+/// The error of a [`timeout`] that has elapsed.
 #[derive(Debug)]
 pub(crate) struct Elapsed;
 
-/// A reusable timer for a loop that checks the clock whenever it wakes up. It may ring too early:
-/// that is cheaper than resetting it each time.
+/// A reusable timer for a loop that checks the clock whenever it wakes up. It may fire early, which
+/// is cheaper than resetting the timer each time.
 #[derive(Default)]
 pub(crate) struct Alarm(Option<(Instant, Sleep)>);
 

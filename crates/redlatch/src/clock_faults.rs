@@ -1,5 +1,5 @@
-//! Makes the clock of all clients in this process wrong, for tests: it can run fast or slow, or
-//! jump.
+//! Injects clock faults into all clients in this process, for tests: the clock can run fast or
+//! slow, or jump.
 //!
 //! Needs the feature `clock-faults`. It changes nothing until one of these functions is called.
 //!
@@ -27,7 +27,7 @@ use crate::sync::lock;
 
 const MILLION: i128 = 1_000_000;
 
-/// Since `since`, the clock runs at another rate. It showed `read` then.
+/// The clock's current rate, in effect since `since`. At that instant the clock showed `read`.
 #[derive(Clone, Copy, Debug)]
 struct Course {
     since: Instant,
@@ -67,7 +67,7 @@ pub fn follow_tokio() {
     FOLLOWS_TOKIO.store(true, Ordering::SeqCst);
 }
 
-/// The time of tokio's timers, if the clock uses them.
+/// Returns tokio's time, if the clock follows tokio.
 fn tokio_time() -> Option<Instant> {
     static ORIGIN: OnceLock<tokio::time::Instant> = OnceLock::new();
     FOLLOWS_TOKIO.load(Ordering::Relaxed).then(|| {
@@ -77,7 +77,7 @@ fn tokio_time() -> Option<Instant> {
     })
 }
 
-/// The real system with a wrong clock.
+/// The real system, but with a faulty clock.
 struct WrongClock;
 
 impl Environment for WrongClock {

@@ -1,4 +1,4 @@
-//! The names that commit c9ff9eb had.
+//! Deprecated aliases for the names that the API had at commit c9ff9eb.
 
 use std::time::Duration;
 

@@ -15,7 +15,7 @@ use redlatch_types::{Resources, Vote};
 /// [`Builder::on_diagnostic`](crate::Builder::on_diagnostic).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
-    /// The name of the node; `None` if the problem is about all of them.
+    /// The name of the node; `None` if the problem concerns all nodes.
     pub node: Option<Arc<str>>,
     /// The problem that was found.
     pub problem: Problem,
@@ -40,14 +40,14 @@ pub enum Severity {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Problem {
-    /// The client gets no usable connection to the node, or no answer in time.
+    /// The client gets no usable connection to the node, or no reply in time.
     Unreachable {
         /// The reason.
         error: String,
     },
     /// The node rejects the user or the password.
     Denied {
-        /// The answer of the node.
+        /// The node's error reply.
         error: String,
     },
     /// The node is the same server as another one, so its vote would count twice.
@@ -55,9 +55,9 @@ pub enum Problem {
         /// The name of the other node.
         other: Arc<str>,
     },
-    /// The node has replicas. One that takes over may have forgotten locks (R16).
+    /// The node has replicas. A replica that is promoted may have forgotten locks (R16).
     HasReplicas {
-        /// How many are connected.
+        /// The number of connected replicas.
         count: u64,
     },
     /// The node is a replica: it rejects writes, or its primary overwrites them.
@@ -70,7 +70,7 @@ pub enum Problem {
     /// The node has no append-only file, and there is no restart guard: after a crash it has
     /// forgotten locks.
     NotPersistent,
-    /// The node answers before it has synced its append-only file, and there is no restart guard:
+    /// The node replies before it has synced its append-only file, and there is no restart guard:
     /// after a crash it has forgotten the latest locks.
     SyncsLater {
         /// Its `appendfsync`.
@@ -83,59 +83,60 @@ pub enum Problem {
     },
     /// The node does not run scripts for this user.
     ScriptsForbidden {
-        /// The answer of the node.
+        /// The node's error reply.
         error: String,
     },
-    /// The clock of the node differs from that of another one by more than the allowance for drift.
+    /// The node's clock differs from another node's clock by more than the allowance for drift.
     ClockDiffers {
-        /// By how much at least.
+        /// A lower bound for the difference.
         by: Duration,
         /// The name of the other node.
         from: Arc<str>,
-        /// The allowance.
+        /// The allowance for drift.
         allowance: Duration,
     },
-    /// Another client of the node has other nodes, so that two majorities need not share a node.
-    /// While both run, two clients can hold one lock.
+    /// Another client of the node has a different node list, so two majorities need not share a
+    /// node. While both run, two clients can hold one lock.
     OtherNodes {
         /// How many nodes this client has.
         ours: usize,
-        /// How many the other one has.
+        /// How many nodes the other client has.
         theirs: usize,
         /// How many nodes both have.
         common: usize,
     },
-    /// Another client of the node has another restart guard. The shorter one protects both.
+    /// Another client of the node has a different restart guard. Both clients get only the
+    /// protection of the shorter guard.
     OtherRestartGuard {
         /// The guard of this client; zero if it has none.
         ours: Duration,
-        /// The guard of the other one.
+        /// The guard of the other client.
         theirs: Duration,
     },
-    /// Another client of a semaphore has another number of permits.
+    /// Another client of a semaphore has a different number of permits.
     OtherPermits {
         /// The name of the semaphore.
         semaphore: Arc<str>,
         /// How many permits this client has.
         ours: usize,
-        /// How many the other one has.
+        /// How many permits the other client has.
         theirs: usize,
     },
     /// The node's median latency is too close to the node timeout.
     Slow {
-        /// The median of several answers.
+        /// The median latency of several replies.
         latency: Duration,
-        /// The time that the node has to answer.
+        /// The node timeout.
         node_timeout: Duration,
     },
-    /// Parts of the node's address have no effect. Clients in other languages may heed them.
+    /// Parts of the node's address have no effect. Clients in other languages may use them.
     UnusedAddressParts {
         /// The parts, such as `` `timeout` ``.
         parts: Vec<String>,
     },
-    /// The number of nodes is even. One node less would tolerate as many failures.
+    /// The number of nodes is even. One node fewer would tolerate as many failures.
     EvenCount {
-        /// How many there are.
+        /// The number of nodes.
         nodes: usize,
     },
     /// There is only one node. If it fails, there are no locks.
@@ -146,36 +147,36 @@ pub enum Problem {
         properties: Vec<Property>,
         /// The command that reports them.
         command: &'static str,
-        /// The error of the node; `None` if its answer leaves the properties out.
+        /// The node's error; `None` if its reply omits the properties.
         error: Option<String>,
     },
-    /// The node answers, but does not grant locks: its memory or its disk is full, it lacks
-    /// replicas, or the user lacks a right.
+    /// The node replies, but does not grant locks: its memory or its disk is full, it lacks
+    /// replicas, or the user lacks an ACL permission.
     RejectsLocks {
-        /// The answer of the node.
+        /// The node's error reply.
         error: String,
     },
     /// The user may not lock the resource that the health check uses.
     NotTried {
-        /// Its name, with the key prefix.
+        /// The name of the resource, with the key prefix.
         resource: String,
     },
     /// Scripts cannot read the identity of the server, so it grants no lock with a restart guard.
     NoRestartGuard {
-        /// The answer of the node.
+        /// The node's error reply.
         error: String,
     },
     /// The node does not sync its append-only file while it saves in the background, and there is
     /// no restart guard.
     NoSyncOnRewrite,
-    /// The node lacks scripts of this version, and the user may not send them. The client calls
-    /// those of an earlier release in their place, if the node has them.
+    /// The node lacks scripts of this version, and the user may not send them. The client falls
+    /// back to the scripts of an earlier release, if the node has them.
     MissingScripts {
         /// Their names, such as `acquire`.
         scripts: Vec<&'static str>,
     },
-    /// A job of `once` has run, but too few nodes have confirmed its mark within 5 s. The client
-    /// keeps trying until the lock expires.
+    /// A job of `once` has run, but too few nodes have confirmed its done marker within 5 s. The
+    /// client keeps trying until the lock expires.
     #[non_exhaustive]
     NotMarked {
         /// The lock of the run.
@@ -185,30 +186,31 @@ pub enum Problem {
     },
     /// The node is one of several primaries of a Redis Cluster, but is listed as a single server.
     PartOfCluster,
-    /// A sentinel of the node does not answer, refuses the login, or does not know the primary.
+    /// A sentinel of the node does not reply, rejects the credentials, or does not know the
+    /// primary.
     #[non_exhaustive]
     SentinelFails {
         /// The sentinel's address, and the reason.
         error: String,
     },
-    /// A sentinel names another server than the client follows, but that is not known to be a
-    /// second primary.
+    /// A sentinel reports a different server from the one that the client follows, but that server
+    /// is not known to be a second primary.
     #[non_exhaustive]
     SentinelDiffers {
         /// The sentinel's address.
         sentinel: String,
-        /// The address that it names.
+        /// The address that the sentinel reports.
         named: String,
-        /// Why the difference may be harmless, such as a failover that is under way.
+        /// Why the difference may be harmless, such as a failover that is in progress.
         reason: &'static str,
     },
-    /// A sentinel names another live primary than the client follows. A client that believes this
-    /// sentinel locks on that server, so two clients can hold one lock.
+    /// A sentinel reports a live primary other than the one that the client follows. A client that
+    /// trusts this sentinel locks on that server, so two clients can hold one lock.
     #[non_exhaustive]
     OtherPrimary {
         /// The sentinel's address.
         sentinel: String,
-        /// The address that it names.
+        /// The address that the sentinel reports.
         named: String,
         /// The address that the client follows.
         followed: String,
@@ -231,7 +233,7 @@ pub enum Property {
     Eviction,
     /// Whether it has an append-only file.
     Persistence,
-    /// Whether it syncs that file before it answers.
+    /// Whether it syncs its append-only file before it replies.
     Sync,
     /// Its clock.
     Clock,
@@ -251,7 +253,7 @@ impl fmt::Display for Property {
     }
 }
 
-/// All that there is to say about a problem.
+/// The kind, severity and texts of a problem.
 struct Description {
     kind: &'static str,
     severity: Severity,
@@ -260,13 +262,13 @@ struct Description {
 }
 
 impl Problem {
-    /// A stable name for programs, such as `has_replicas`.
+    /// Returns a stable name for programs, such as `has_replicas`.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         self.describe().kind
     }
 
-    /// How serious it is.
+    /// Returns how serious the problem is.
     #[must_use]
     pub fn severity(&self) -> Severity {
         self.describe().severity

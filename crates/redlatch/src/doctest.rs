@@ -18,7 +18,7 @@ fn run_blocking(example: fn(redlatch::blocking::Redlatch) -> Done) -> Done {
     Ok(())
 }
 
-/// Lets an example show URLs and `build`, and never connect to these URLs.
+/// Lets an example show URLs and `build`, without ever connecting to those URLs.
 trait InMemory {
     fn in_memory(self) -> FakeBuilder;
 }

@@ -1,4 +1,4 @@
-//! The signals with which calls end: the client closes, work stops, and cleanups finish.
+//! Signals that end calls: client shutdown, interrupted work, and finished cleanups.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -52,7 +52,7 @@ pub(crate) struct HolderState {
     work: Mutex<Work>,
 }
 
-/// The work under a lock, as far as the client can see it.
+/// The state of the work that runs under a lock, as far as the client can observe it.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Work {
     /// The application has the guard, or the work has not begun.
@@ -60,7 +60,7 @@ pub(crate) enum Work {
     Unseen,
     /// A thread is inside the work, and cannot be stopped.
     Running,
-    /// The work is at an `await`, and goes on only if its lease is still valid.
+    /// The work is at an `await`, and resumes only if its lease is still valid.
     Suspended,
 }
 
@@ -77,7 +77,7 @@ impl HolderState {
 /// Why the work under a lock has no output.
 pub(crate) enum Interruption {
     Lost,
-    /// The mutex makes the payload `Sync`, which the future of a call has to be.
+    /// The mutex makes the payload `Sync`, because the future of a call has to be `Sync`.
     Panicked(Mutex<Box<dyn Any + Send>>),
 }
 
@@ -85,11 +85,12 @@ pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, Interruption
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| Interruption::Panicked(Mutex::new(panic)))
 }
 
-/// Lets a call that makes several acquires wait for their releases, and for no other call's.
+/// Lets a call that makes several acquires wait for their releases, without waiting for the
+/// releases of other calls.
 #[derive(Default)]
 pub(crate) struct Cleanups(watch::Sender<()>);
 
-/// A lock keeps this until each node has answered its releases, or timed out.
+/// A lock keeps this handle until each node has replied to its releases, or timed out.
 pub(crate) type PendingCleanup = watch::Receiver<()>;
 
 impl Cleanups {
@@ -97,12 +98,13 @@ impl Cleanups {
         self.0.subscribe()
     }
 
-    /// Waits for all of them. The call must have dropped its guards and acquires.
+    /// Waits for all pending cleanups. The call must have dropped its guards and acquires.
     pub(crate) async fn finished(&self) {
         self.0.closed().await;
     }
 
-    /// Returns the result of the call, but after its cleanups if `shutdown` has stopped it.
+    /// Returns the result of the call. If `shutdown` has stopped the call, first waits for its
+    /// cleanups.
     pub(crate) async fn conclude<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         if let Err(Error::Closed) = result {
             self.finished().await;

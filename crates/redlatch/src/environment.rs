@@ -1,7 +1,7 @@
 //! Everything that clients get from the system: clocks, timers, connections and random numbers.
 //!
-//! Programs need nothing of this. A simulator implements [`Environment`], creates a client with
-//! [`Builder::runtime`](crate::Builder::runtime), and drives both within [`enter`].
+//! Applications do not need this module. A simulator implements [`Environment`], creates a client
+//! with [`Builder::runtime`](crate::Builder::runtime), and drives both within [`enter`].
 
 #[cfg(feature = "test-util")]
 pub(crate) mod virtual_time;
@@ -41,7 +41,7 @@ pub trait Environment: Send + Sync {
         None
     }
 
-    /// Draws a number that no other client can guess.
+    /// Returns a random number that no other client can guess.
     ///
     /// # Errors
     /// If the system has no random bytes.
@@ -49,7 +49,7 @@ pub trait Environment: Send + Sync {
         getrandom::u64().map_err(|error| io::Error::other(error.to_string()))
     }
 
-    /// Gets each event of each lock.
+    /// Is called with each event of each lock.
     fn observe(&self, _event: &Event) {}
 }
 
@@ -93,8 +93,8 @@ fn of_thread() -> &'static dyn Environment {
     OF_PROCESS.get().copied().unwrap_or(&System)
 }
 
-/// Monotonic, and counts the time in which the machine was suspended, so that a lock is lost when a
-/// laptop wakes up.
+/// Reads a monotonic clock that counts the time in which the machine was suspended, so that a lock
+/// is lost when a laptop wakes up.
 ///
 /// Rust 1.95 does not promise that for `std::time::Instant` (see its documentation). On Linux,
 /// `CLOCK_MONOTONIC` stops during a suspend, and `CLOCK_BOOTTIME` does not: see `clock_gettime(2)`.
@@ -110,7 +110,7 @@ pub(crate) fn machine() -> Instant {
     Instant::ZERO.saturating_add(Duration::new(seconds, nanos))
 }
 
-/// The performance counter, which counts suspended time.
+/// Reads the performance counter, which counts suspended time.
 #[cfg(not(unix))]
 pub(crate) fn machine() -> Instant {
     static ORIGIN: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();

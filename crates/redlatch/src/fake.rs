@@ -32,11 +32,9 @@
 //! migrate(&redlatch, async |step| steps.push(step)).await?;
 //! assert_eq!(steps, [1, 2, 3]);
 //!
-//! // Another client holds it. This returns at once instead of waiting for 10 s.
-//! fake.contend("migration");
-//! let result = migrate(&redlatch, async |_| panic!("without the lock")).await;
-//! assert!(matches!(result, Err(Error::Contended { .. })));
-//! fake.free("migration");
+//! // Another client holds it. This returns immediately instead of waiting for 10 s.
+//! fake.contend("migration"); let result = migrate(&redlatch, async |_| panic!("without the
+//! lock")).await; assert!(matches!(result, Err(Error::Contended { .. }))); fake.free("migration");
 //!
 //! // The lock is lost in the middle. The work stops at its next await.
 //! let mut steps = Vec::new();
@@ -91,11 +89,11 @@ impl Redlatch {
 
 impl Builder {
     /// Creates a client like [`build_fake`](Self::build_fake) that runs on the current runtime and
-    /// by its clock. If that is paused, locks are granted, renewed and lost in virtual time.
+    /// uses its clock. If the clock is paused, locks are granted, renewed and lost in virtual time.
     ///
-    /// The other fakes answer from their own thread, so a paused clock jumps past their answers.
-    /// Use no other kind of client on this runtime. For the blocking API, use `build_fake`: a
-    /// paused clock stands still while `spawn_blocking` runs, so a wait there would never end.
+    /// The other fakes reply from their own thread, so a paused clock jumps past their replies. Use
+    /// no other kind of client on this runtime. For the blocking API, use `build_fake`: a paused
+    /// clock does not advance while `spawn_blocking` runs, so a wait there would never end.
     ///
     /// ```
     /// use redlatch::Redlatch;
@@ -196,7 +194,8 @@ impl Fake {
     }
 
     /// Makes the holder of the lock on `resource` lose it, as if its machine had been suspended for
-    /// too long. The holder knows it when this returns. Returns `false` if there was no holder.
+    /// too long. The holder has seen the loss by the time this returns. Returns `false` if there
+    /// was no holder.
     pub fn lose(&self, resource: impl AsRef<[u8]>) -> bool {
         self.cluster.lose(&self.cluster.key(resource.as_ref()))
     }
@@ -252,7 +251,7 @@ impl Cluster {
         lock(&self.nodes).set_keys(node::now(), resources.names(), token);
     }
 
-    /// Notifies a waiter of the client. Returns `false` if it does not wait.
+    /// Notifies a waiter of the client. Returns `false` if no such waiter exists.
     fn notify(&self, node: NodeId, message: &[u8]) -> bool {
         self.client.get().is_some_and(|(notifications, _)| notifications.notify(node, message))
     }

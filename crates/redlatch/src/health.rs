@@ -19,17 +19,18 @@ use crate::node::{
 
 /// The time limit for checking one node, as a multiple of the timeout for one request.
 const MAX_TIMEOUTS: u32 = 10;
-/// For how long a node's clock is read at most.
+/// The maximum time spent on reading a node's clock.
 const MAX_READING: Duration = Duration::from_secs(1);
 /// The ttl of the lock that the check takes.
 const TRIAL_TTL: Duration = Duration::from_secs(10);
-/// How many locks the check takes for each primary of a cluster. Their names are random, and so
-/// many miss a primary with an even share of the slots less than once in a million checks.
+/// How many locks the check takes for each primary of a cluster. The names are random. With this
+/// many, all locks miss a primary with an even share of the slots less than once in a million
+/// checks.
 const TRIALS_PER_PRIMARY: usize = 16;
-/// How often the clock of a node is read: enough for a median.
+/// How many times the clock of a node is read: enough for a median.
 const READINGS: usize = 7;
-/// The share of the node timeout that the median answer may take. The slowest answers take twice
-/// the median and more.
+/// The fraction of the node timeout that the median latency may reach, as a divisor. The slowest
+/// replies take twice the median and more.
 const MAX_LATENCY_SHARE: u32 = 2;
 
 /// The result of [`Redlatch::check_health`](crate::Redlatch::check_health).
@@ -39,7 +40,7 @@ const MAX_LATENCY_SHARE: u32 = 2;
 pub struct HealthReport {
     /// All nodes, in the order in which they were listed.
     pub nodes: Vec<NodeHealth>,
-    /// The problems of each node, followed by those of all nodes together.
+    /// The problems of each node, followed by the problems of the nodes as a whole.
     pub diagnostics: Vec<Diagnostic>,
 }
 
@@ -52,13 +53,13 @@ pub struct NodeHealth {
     pub node: Arc<str>,
     /// The name and version of the server, if it reports them.
     pub server: Option<String>,
-    /// The median of several answers, if it answered.
+    /// The median latency of several replies, if the node replied.
     pub latency: Option<Duration>,
     /// The node's clock, if the node reports its time.
     pub clock: Option<ClockReading>,
 }
 
-/// The clock of a node, compared with that of this machine.
+/// The clock of a node, compared with this machine's clock.
 ///
 /// Use it to monitor clock skew between the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,14 +70,14 @@ pub struct ClockReading {
     pub uncertainty: Duration,
 }
 
-/// All answers of a node.
+/// The results of checking one node.
 struct Answers {
     info: ServerInfo,
     latency: Duration,
     clock: Result<ClockReading, NodeError>,
     /// Whether the scripts have taken, extended and released a lock.
     runs_scripts: bool,
-    /// The problems that were found by trying.
+    /// The problems that the check's trial commands revealed.
     problems: Vec<Problem>,
 }
 
@@ -154,8 +155,8 @@ fn unreachable_problem(error: &NodeError) -> Problem {
     }
 }
 
-/// Finds an earlier node with a server of the node at `index`. Single servers are compared when the
-/// client connects, but a cluster has no one `run_id`.
+/// Finds an earlier node that shares a server with the node at `index`. Single servers are compared
+/// when the client connects, but a cluster has no single `run_id`.
 fn same_cluster_problem(
     index: usize,
     nodes: &[Arc<Node>],
@@ -175,7 +176,8 @@ fn count_problem(nodes: usize) -> Option<Problem> {
     }
 }
 
-/// The clocks that differ from the median by more than the readings can explain.
+/// Returns diagnostics for the clocks that differ from the median by more than the uncertainty of
+/// the readings can explain.
 fn differing_clocks(
     mut clocks: Vec<(Arc<str>, ClockReading)>,
     allowance: Duration,
@@ -229,12 +231,12 @@ async fn ask_all(node: &Arc<Node>, trial: &Trial) -> Result<Answers, NodeError> 
         answers.unwrap_or_else(|_| Err(node.timed_out()))
     };
 
-    // Only a connection from before the check can have died while it was idle.
+    // Only a connection opened before the check can have died while it was idle.
     let was_connected = node.generation().is_some();
     if was_connected { node.retry_after_silence(attempt).await } else { attempt().await }
 }
 
-/// Asks one node on one connection.
+/// Runs the checks on one node, over one connection.
 struct Prober<'a> {
     node: &'a Arc<Node>,
     connection: Connection,
@@ -273,7 +275,8 @@ impl Prober<'_> {
         Ok(text.is_some_and(|text| !text.lines().any(|line| line == "cluster_size:1")))
     }
 
-    /// Sends one command, with a time limit. An error that the node answers with is an answer too.
+    /// Sends one command, with a timeout. An error reply from the node counts as a reply, and is
+    /// returned in the inner result.
     async fn send(
         &self,
         command: redis::Cmd,
@@ -286,8 +289,8 @@ impl Prober<'_> {
         }
     }
 
-    /// Returns the median latency, and the clock reading from the fastest answer. A permission
-    /// error still measures the latency.
+    /// Returns the median latency, and the clock reading from the fastest reply. A permission error
+    /// still measures the latency.
     async fn read_clock(&self) -> Result<(Duration, Result<ClockReading, NodeError>), NodeError> {
         let (begin, wall) = (clock::now(), clock::wall());
         let mut latencies = Vec::with_capacity(READINGS);
@@ -337,7 +340,8 @@ impl Prober<'_> {
         Ok(())
     }
 
-    /// Takes locks on all of the node's `servers`: each has its own rights, scripts and memory.
+    /// Takes locks on all of the node's `servers`: each has its own ACL permissions, scripts and
+    /// memory.
     async fn try_locks(&self, trial: &Trial, servers: usize) -> Result<(), NodeError> {
         self.try_lock(trial).await?;
         if servers == 1 {
@@ -349,7 +353,8 @@ impl Prober<'_> {
         join_all(trials.iter().map(|it| self.try_lock(it))).await.into_iter().collect()
     }
 
-    /// Lets a script read the identity of the server as the restart guard does, into another key.
+    /// Runs a script that reads the server's identity, as the restart guard does, but stores it
+    /// under another key.
     async fn try_guard(&self, trial: &Trial) -> Result<(), NodeError> {
         let key = trial.context.resources.names().next();
         let command = redis::cmd("EVALSHA").arg(DECLARE_FRESH.sha1).arg(1).arg(key).clone();
@@ -366,7 +371,7 @@ impl Prober<'_> {
         (!scripts.is_empty()).then_some(Problem::MissingScripts { scripts })
     }
 
-    /// Finds why the node would not grant locks.
+    /// Returns the reason why the node would not grant locks.
     async fn lock_problem(&self, trial: &Trial, servers: usize) -> Option<Problem> {
         if let Dialect::Scripts { .. } = trial.context.dialect.with(self.connection.compare)
             && let Err(error) = self.connection.check_scripts().await
@@ -378,9 +383,9 @@ impl Prober<'_> {
                 return Some(unreachable_problem(&error));
             }
 
-            // The denial of a command names the user, who may be called `valkey`, so the word "key"
-            // alone does not show that a key was denied. See `getAclErrorMessage` in `acl.c` of
-            // Redis 7.2.4.
+            // The error for a denied command names the user, who may be called `valkey`, so the
+            // word "key" alone does not show that a key was denied. See `getAclErrorMessage` in
+            // `acl.c` of Redis 7.2.4.
             let names_key = error.text.contains("key") && !error.text.contains(" to run ");
             let is_about_key = error.text.starts_with("NOPERM") && names_key;
             let error = error.to_string();
@@ -400,7 +405,7 @@ impl Prober<'_> {
         Some(Problem::NoRestartGuard { error: error.to_string() })
     }
 
-    /// Finds whether a server of the node may answer before it has synced its append-only file.
+    /// Checks whether a server of the node may reply before it has synced its append-only file.
     async fn sync_problem(&self) -> Result<Option<Problem>, NodeError> {
         let command = redis::cmd("CONFIG").arg("GET").arg("*appendfsync*").clone();
         let answers =
@@ -413,7 +418,7 @@ impl Prober<'_> {
     }
 }
 
-/// Finds the problem in one server's answer to `CONFIG GET`.
+/// Finds the problem in one server's reply to `CONFIG GET`.
 fn sync_problem_of(answer: redis::Value) -> Option<Problem> {
     let settings: HashMap<String, String> = match answer.extract_error() {
         Ok(value) => redis::from_redis_value(value).unwrap_or_default(),
@@ -432,8 +437,8 @@ fn unknown_sync(error: &NodeError) -> Problem {
     unverified(Property::Sync, "CONFIG GET", error)
 }
 
-/// Compares the clock of a node with ours, which showed `wall` at `begin`, half-way between
-/// question and answer.
+/// Compares a node's clock with ours at the midpoint between request and reply. Our clock showed
+/// `wall` at `begin`.
 fn reading(
     value: &redis::Value,
     wall: Duration,

@@ -1,4 +1,4 @@
-//! Who holds a lock, for people.
+//! Human-readable names for the holders of locks.
 //!
 //! Every token begins with the id of its client, and each client writes its name under this id to
 //! the nodes: once an hour, not for each lock.
@@ -16,9 +16,9 @@ use crate::sync::lock;
 /// Writes and reads the names of clients.
 pub(crate) struct ClientNames {
     key_prefix: Arc<[u8]>,
-    /// `None` for an anonymous client.
+    /// This client's name. `None` for an anonymous client.
     own: Option<String>,
-    /// When to write it again.
+    /// When to write the name again.
     due: Mutex<Instant>,
 }
 
@@ -54,7 +54,7 @@ impl ClientNames {
     }
 }
 
-/// The default name of a client.
+/// Returns the default name of a client.
 pub(crate) fn process_name() -> String {
     format!("{} (pid {})", host_name(), std::process::id())
 }

@@ -44,7 +44,8 @@ pub(crate) async fn inspect(
     Inspection { state, holder, waiters, nodes: nodes.collect() }
 }
 
-/// Returns the holder that the first node names. For errors, which must not wait for slow nodes.
+/// Returns the holder from the first node that reports one. Used for error messages, which must not
+/// wait for slow nodes.
 pub(crate) async fn find_holder(
     context: Arc<LockContext>,
     names: Arc<ClientNames>,
@@ -73,7 +74,7 @@ pub(crate) async fn find_holder(
     clock::timeout(context.nodes.first()?.ask_timeout() / 2, find).await.ok()?
 }
 
-/// Asks one node for the key of a lock.
+/// Reads the key of a lock from one node.
 pub(crate) async fn inspect_node(
     context: &LockContext,
     node: &Arc<Node>,
@@ -165,7 +166,7 @@ fn waiting_clients(queue: &redis::Value, holder: Option<Token>) -> Vec<u64> {
     waiters.into_iter().map(|(_, client)| client).collect()
 }
 
-/// Asks one node something that no lock depends on.
+/// Runs a query that no lock depends on against one node.
 pub(crate) async fn ask<T, F: Future<Output = Result<T, NodeError>>>(
     node: &Arc<Node>,
     ask: impl Fn(Connection) -> F,

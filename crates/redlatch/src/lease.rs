@@ -1,4 +1,4 @@
-//! A lease on its way to another process.
+//! A lease that is being handed over to another process.
 
 use std::time::{Duration, SystemTime};
 

@@ -11,7 +11,7 @@
 //! | [`Options`] | the ttl and the wait of a call; a `Duration` will do |
 //! | [`Guard`] | a lock that you hold, from [`acquire`](Redlatch::acquire) |
 //! | [`LeaseView`] | the lock as your work sees it, in [`using`](Redlatch::using) |
-//! | [`Error`] | why there is no lock, or none any more |
+//! | [`Error`] | why there is no lock, or why it was lost |
 //! | [`Outcome`] | whether a job ran here or elsewhere |
 //! | [`Semaphore`] | N holders at a time |
 //!
@@ -82,9 +82,10 @@
 //! to a handler whose client has gone, and so do `select!` and `timeout`.
 //!
 //! - The lock is released in the background. [`Redlatch::shutdown`] waits for that.
-//! - Your work stops at its `await`, and may be half done. A query that it has sent still runs.
-//! - Work in `spawn_blocking` or in a spawned task goes on **without the lock**. Take the lock
-//!   inside it, with [`blocking`] if it blocks.
+//! - Your work stops at its `await`, and may be half done. A query that the work has sent still
+//!   runs.
+//! - Work in `spawn_blocking` or in a spawned task continues **without the lock**. Take the lock
+//!   inside that task, with [`blocking`] if it blocks.
 //! - A job of [`once`](Redlatch::once) does not count as done, so it is run again.
 //!
 //! To let the work finish, make the whole call in `tokio::spawn`.
@@ -94,9 +95,9 @@
 //! - `tls` (default): `rediss://` URLs, with the certificates of the system. It enables the
 //!   provider `ring` of rustls, and installs it unless you have installed one. `redis://` needs no
 //!   feature. **If your redis-rs uses native-tls, set `default-features = false`**, and enable
-//!   neither this feature nor the next. They switch redis-rs to rustls without certificates, so
-//!   your own connections would fail. Without them, `rediss://` uses the TLS that you chose for
-//!   redis-rs.
+//!   neither this feature nor `tls-no-provider`. Both switch redis-rs to rustls without
+//!   certificates, so your own connections would fail. Without them, `rediss://` uses the TLS that
+//!   you chose for redis-rs.
 //! - `tls-no-provider`: the same, but it neither enables nor installs a provider. Use it with
 //!   `default-features = false` if your program uses rustls with `aws-lc-rs`: beside `ring`, your
 //!   own `ClientConfig::builder()` would panic. Call `install_default` on your provider first.

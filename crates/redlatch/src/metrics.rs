@@ -9,9 +9,9 @@
 //!
 //! The number of labels is limited: they are the names of nodes and the values in [`ALL`].
 //! Resources are not among them, because an application may have any number; use the spans of the
-//! feature `tracing` for those.
+//! feature `tracing` to see resources.
 //!
-//! For histograms, recorders like that for Prometheus need bucket bounds:
+//! For histograms, recorders such as the Prometheus exporter need bucket bounds:
 //!
 //! ```no_run
 //! # /*

@@ -1,9 +1,9 @@
-//! Notifications: a node keeps the key of a lock for one of this client's waiters, and says so
-//! (R18).
+//! Notifications: a node reserves the key of a lock for one of this client's waiters, and notifies
+//! the client (R18).
 //!
-//! They arrive on one more connection to each node. The client opens these when one of its locks is
-//! first contended, and closes them when no lock has waited for a while. A notification is a hint:
-//! without it, the waiter polls.
+//! Notifications arrive on a second connection to each node. The client opens these connections
+//! when one of its locks is first contended, and closes them when no lock has waited for a while. A
+//! notification is a hint: without it, the waiter polls.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,10 +21,10 @@ use crate::sync::lock;
 
 /// How long the connections stay open when no lock waits.
 const MAX_UNUSED: Duration = Duration::from_secs(30);
-/// How often to check whether they are still used.
+/// How often to check whether the connections are still used.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How long to wait before subscribing again after a failure, at least and at most. Some users may
-/// not subscribe at all.
+/// The minimum and maximum delay of the exponential backoff for resubscribing after a failure. Some
+/// users may not subscribe at all.
 const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(5));
 
 /// The waiters of a client, and its subscriptions.
@@ -33,7 +33,7 @@ pub(crate) struct Notifications {
     subscriptions: Box<[Subscription]>,
     /// The first half of every nonce of this client.
     client_id: OnceLock<u64>,
-    /// The node list that marks the client id.
+    /// The node list, whose mark is embedded in the client id.
     list: NodeList,
     nonces: AtomicU64,
     waiters: Mutex<Waiters>,
@@ -41,7 +41,7 @@ pub(crate) struct Notifications {
 }
 
 struct Waiters {
-    /// By the second half of the nonce.
+    /// The waiting locks, by the second half of their nonce.
     locks: HashMap<u64, WaitingLock>,
     unused_since: Instant,
     is_closed: bool,
@@ -49,7 +49,8 @@ struct Waiters {
 
 struct WaitingLock {
     id: LockId,
-    /// Nodes whose notification the engine has not handled yet. Another one would add nothing.
+    /// Nodes whose notification the engine has not handled yet. A second notification from such a
+    /// node would be redundant.
     notified_by: NodeSet,
 }
 
@@ -59,8 +60,8 @@ struct Subscription {
     /// The generation of the node's connection when the subscription began, plus 1; or
     /// [`Subscription::CLOSED`].
     generation: AtomicU64,
-    /// Ends the current subscription. Each one has its own, so that a late signal does not end the
-    /// next.
+    /// Ends the current subscription. Each subscription has its own `Notify`, so that a late signal
+    /// does not end the next subscription.
     end: Mutex<Arc<Notify>>,
     /// The task that keeps the subscription open while locks wait.
     task: Mutex<Option<AbortHandle>>,
@@ -76,9 +77,10 @@ impl Subscription {
         self.generation.load(Ordering::Relaxed) != Self::CLOSED
     }
 
-    /// Whether the subscription is open and leads to the server that the node is now. If the node's
-    /// other connection was replaced, the subscription may be broken as well, or lead to a former
-    /// primary: then this ends it.
+    /// Returns `true` if the subscription is open and leads to the node's current server.
+    ///
+    /// If the node's command connection was replaced, the subscription may be broken as well, or
+    /// lead to a former primary, so this ends the subscription.
     fn is_current(&self, node: &Node) -> bool {
         match self.generation.load(Ordering::Relaxed) {
             Self::CLOSED => false,
@@ -118,9 +120,9 @@ impl Notifications {
         }
     }
 
-    /// Returns 16 bytes that are never used again (R3). The first half names this client to the
-    /// nodes. The second half is a counter, so that consecutive nonces differ, and 40 random bits,
-    /// so that the copies of a running virtual machine do not continue with the same nonces.
+    /// Returns 16 bytes that are never used again (R3). The first half identifies this client to
+    /// the nodes. The second half is a counter, so that consecutive nonces differ, and 40 random
+    /// bits, so that the copies of a running virtual machine do not continue with the same nonces.
     pub(crate) fn nonce(&self) -> std::io::Result<[u8; 16]> {
         const RANDOM_BITS: u32 = 40;
         let client = match self.client_id.get() {
@@ -143,7 +145,7 @@ impl Notifications {
         Waiter { notifications: self.clone(), nonce, is_waiting: false }
     }
 
-    /// Passes a notification of `node` on. Returns `false` if no lock waits for it.
+    /// Forwards a notification from `node` to the engine. Returns `false` if no lock waits for it.
     pub(crate) fn notify(&self, node: NodeId, message: &[u8]) -> bool {
         let Some((client, nonce)) = parse(message) else { return false };
         if self.client_id.get() != Some(&client) {
@@ -158,7 +160,7 @@ impl Notifications {
         true
     }
 
-    /// Ends all subscriptions for good.
+    /// Ends all subscriptions permanently.
     pub(crate) fn close(&self) {
         lock(&self.waiters).is_closed = true;
         for subscription in &self.subscriptions {
@@ -169,13 +171,14 @@ impl Notifications {
         }
     }
 
-    /// The nodes that the client has subscribed to.
+    /// Returns the nodes that the client has subscribed to.
     fn subscribed(&self) -> NodeSet {
         let ids = (0..).map_while(NodeId::new).zip(&self.subscriptions);
         ids.filter(|(_, subscription)| subscription.is_open()).map(|(id, _)| id).collect()
     }
 
-    /// Subscribes to all nodes where that is missing. Returns those that are subscribed already.
+    /// Subscribes to each node that has no current subscription. Returns the nodes that already
+    /// have one.
     fn subscribe(self: &Arc<Self>) -> NodeSet {
         let mut subscribed = NodeSet::EMPTY;
         let ids = (0..).map_while(NodeId::new);
@@ -205,7 +208,8 @@ impl Notifications {
         waiters.locks.is_empty() && unused >= MAX_UNUSED
     }
 
-    /// Whether the task of a subscription should end. If so, the next waiter starts a new one.
+    /// Returns `true` if the task of a subscription should end. If so, the next waiter starts a new
+    /// task.
     fn end_task(&self, id: NodeId) -> bool {
         let Some(subscription) = self.subscriptions.get(id.index()) else { return true };
         // Lock first, or a new waiter could rely on the task just before it ends.
@@ -233,8 +237,8 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
-    /// Receives notifications from now on. Returns the nodes that can send them;
-    /// [`Message::Subscribed`] follows for the others.
+    /// Starts receiving notifications. Returns the nodes that can send them;
+    /// [`Message::Subscribed`] follows for the other nodes.
     pub(crate) fn wait(&mut self, id: LockId) -> NodeSet {
         if !self.is_waiting {
             self.is_waiting = true;
@@ -248,12 +252,13 @@ impl Waiter {
         self.is_waiting
     }
 
-    /// The nodes that the client has subscribed to.
+    /// Returns the nodes that the client has subscribed to.
     pub(crate) fn subscribed(&self) -> NodeSet {
         self.notifications.subscribed()
     }
 
-    /// The notification of `node` was handled, so the next one counts again.
+    /// Records that the notification from `node` was handled, so that its next notification is
+    /// forwarded.
     pub(crate) fn handled(&self, node: NodeId) {
         if let Some(waiting) = lock(&self.notifications.waiters).locks.get_mut(&self.nonce) {
             waiting.notified_by.remove(node);
@@ -307,7 +312,7 @@ async fn keep_subscribed(notifications: Weak<Notifications>, id: NodeId, node: A
     }
 }
 
-/// Returns when the subscription is outdated, or no lock has waited for a while.
+/// Returns when the subscription is stale, or no lock has waited for a while.
 async fn until_useless(notifications: &Weak<Notifications>, end: &Notify) {
     while clock::timeout(CHECK_INTERVAL, end.notified()).await.is_err() {
         if notifications.upgrade().is_none_or(|notifications| notifications.is_unused()) {
@@ -361,7 +366,7 @@ pub(crate) fn parse(message: &[u8]) -> Option<(u64, u64)> {
     u128::from_str_radix(digits, 16).ok().map(halves)
 }
 
-/// The id of the client that made this nonce.
+/// Returns the id of the client that made this nonce.
 pub(crate) fn client_of(nonce: [u8; 16]) -> u64 {
     halves(u128::from_be_bytes(nonce)).0
 }

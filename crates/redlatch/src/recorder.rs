@@ -1,5 +1,5 @@
-//! Records the [`metrics`](crate::metrics), if a feature asks for them. All handles are created
-//! with the client, so that recording neither looks up names nor allocates.
+//! Records the [`metrics`](crate::metrics), if a metrics feature is enabled. All handles are
+//! created with the client, so that recording neither looks up names nor allocates.
 
 #[cfg(any(feature = "metrics", feature = "metrics-0_25"))]
 mod on {
@@ -54,7 +54,7 @@ mod on {
             })
         }
 
-        /// Counts the mark of a job as the release of its lock.
+        /// Counts a job's done marker as the release of its lock.
         pub(crate) fn marked(&self, end: MarkEnd) {
             match end {
                 MarkEnd::Stored => count(&self.releases, 0),
@@ -65,7 +65,7 @@ mod on {
     }
 
     /// Returns each combination of the metric's labels, in the order of their values. `node` is the
-    /// value of the label that lists none.
+    /// value of the label that has no fixed values.
     fn series(metric: &Metric, node: &str) -> impl Iterator<Item = Labels> {
         let mut all = vec![Vec::new()];
         for label in metric.labels {
@@ -105,14 +105,14 @@ mod on {
     /// Records the metrics of one lock.
     pub(crate) struct LockMetrics {
         client: Arc<ClientMetrics>,
-        /// When `acquire` was called, until it has ended.
+        /// When `acquire` was called. `None` once the call has ended.
         acquiring_since: Option<Instant>,
         held_since: Option<Instant>,
         was_held: bool,
         /// The application does not see the lock, so only its commands are recorded.
         is_internal: bool,
         is_at_risk: bool,
-        /// For each node, the number of commands of each kind without an answer.
+        /// For each node, the number of in-flight commands of each kind.
         unanswered: [[u16; COMMANDS]; MAX_NODES],
     }
 
@@ -249,7 +249,7 @@ mod on {
         }
     }
 
-    /// The index of a cause among the outcomes of an acquire. 0 is a grant.
+    /// Returns the index of a cause among the outcomes of an acquire. 0 is a grant.
     const fn cause_of(cause: &Cause) -> usize {
         match cause {
             Cause::Contended { .. } => 1,
@@ -263,7 +263,7 @@ mod on {
 
     const fn command_of(op: &Op) -> usize {
         match op {
-            // A repair belongs to a renewal, and is no attempt.
+            // A repair belongs to a renewal, and is not an acquire attempt.
             Op::Acquire { .. } if op.is_repair() => 2,
             Op::Acquire { .. } => 0,
             Op::Seal { .. } => 1,
@@ -284,7 +284,7 @@ mod on {
     const UP: u8 = 0;
     const SUSPECT: u8 = 1;
     const DOWN: u8 = 2;
-    /// The client has not connected to it yet.
+    /// The client has not connected to the node yet.
     const UNUSED: u8 = 3;
 
     impl NodeMetrics {
@@ -311,19 +311,19 @@ mod on {
             self.set_state(DOWN);
         }
 
-        /// The connection broke, or the node is another server now.
+        /// Records that the connection broke, or that the node is another server now.
         pub(crate) fn disconnected(&self) {
             self.set_state(DOWN);
         }
 
-        /// The node did not answer a command in time.
+        /// Records that a command to the node timed out.
         pub(crate) fn silent(&self) {
             if self.state.load(Ordering::Relaxed) == UP {
                 self.set_state(SUSPECT);
             }
         }
 
-        /// The node answered a command.
+        /// Records that the node replied to a command.
         pub(crate) fn answered(&self) {
             if self.state.load(Ordering::Relaxed) == SUSPECT {
                 self.set_state(UP);
@@ -405,6 +405,6 @@ pub(crate) enum End {
     Released,
     Lost,
     HandedOver,
-    /// The hold goes on under other options. It has no label, and is not recorded.
+    /// The hold continues with different options. It has no label, and is not recorded.
     Continued,
 }

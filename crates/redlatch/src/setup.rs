@@ -9,7 +9,7 @@ use crate::engine::command;
 use crate::inspect::ask;
 use crate::node::{Connection, Node, NodeError, resp, run_script};
 
-/// Tells the nodes that they are new. Returns the names of those that had not been used before.
+/// Tells the nodes that they are new. Returns the names of the nodes that had not been used before.
 pub(crate) async fn declare_fresh(nodes: Arc<[Arc<Node>]>, key_prefix: Arc<[u8]>) -> Vec<Arc<str>> {
     let ask = |node| ask(node, |connection| declare_node_fresh(node, connection, &key_prefix));
     let results = join_all(nodes.iter().map(ask)).await;
@@ -29,7 +29,7 @@ async fn declare_node_fresh(
     Ok(resp::with_value(&answer, |value| matches!(value, Value::Array([Value::Int(1)]))))
 }
 
-/// Loads our scripts into the nodes. Returns for each the replicas that it has left out.
+/// Loads our scripts into the nodes. Returns, for each node, the replicas that were not loaded.
 pub(crate) async fn load_scripts(nodes: Arc<[Arc<Node>]>) -> Vec<Result<Vec<String>, String>> {
     let load = |text| Arc::new(redis::cmd("SCRIPT").arg("LOAD").arg(text).clone());
     let commands: Vec<_> = all_scripts().map(|script| load(script.text)).collect();
@@ -46,7 +46,8 @@ async fn load_node_scripts(
     Ok(node.send_to_replicas(&connection, commands).await)
 }
 
-/// Sends all at once, or the round trips to a distant node would exceed the timeout.
+/// Sends all commands concurrently. Sequential round trips to a distant node would exceed the
+/// timeout.
 async fn send_all(
     node: &Arc<Node>,
     connection: Connection,

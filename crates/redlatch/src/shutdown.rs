@@ -7,8 +7,8 @@ use redlatch_types::Resources;
 use crate::client::{Inner, Redlatch};
 use crate::ending::Work;
 
-/// How long a call has to drop its suspended work, before its future counts as not polled any more.
-/// A mistake is harmless, because the work cannot resume in either case.
+/// How long a call has to drop its suspended work, before the client assumes that its future is no
+/// longer polled. A wrong guess is harmless, because the work cannot resume in either case.
 const POLL_GRACE: Duration = Duration::from_millis(100);
 /// How long the releases that `shutdown` itself begins may take, even if holders get no time.
 const MIN_RELEASE_TIME: Duration = Duration::from_millis(250);
@@ -22,15 +22,16 @@ impl Redlatch {
     /// 1. Calls that wait for a lock, and all later ones, fail with
     ///    [`Error::Closed`](crate::Error::Closed) and begin no work.
     /// 2. Holders get up to 5 s to finish, to release their locks, and to mark their jobs as done.
-    /// 3. Those that remain lose their locks, with [`Loss::Expired`](crate::Loss::Expired). The
-    ///    client then releases these, unless a thread is still inside the work of a call such as
-    ///    [`using`](Self::using). Such a lock is released when its work returns, or else expires.
+    /// 3. The remaining holders lose their locks, with [`Loss::Expired`](crate::Loss::Expired). The
+    ///    client then releases those locks, unless a thread is still inside the work of a call such
+    ///    as [`using`](Self::using). Such a lock is released when its work returns, or else
+    ///    expires.
     ///
     /// Async work that has lost its lock never resumes. For work that blocks its thread, this waits
     /// up to 5 s more.
     ///
-    /// Returns the resources of the acquires that it has cancelled, of the locks of the last step,
-    /// and of those whose release no majority has confirmed.
+    /// Returns the resources of the acquires that it has cancelled, of the locks that were lost in
+    /// the last step, and of the locks whose release no majority has confirmed.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -48,9 +49,11 @@ impl Redlatch {
         self.shutdown_within(Self::SHUTDOWN_TIMEOUT).await
     }
 
-    /// Like [`shutdown`](Self::shutdown), but waits only for `within`. If locks are still held or
-    /// jobs unmarked then, it waits as long again, and up to 350 ms more. Allow for two round trips
-    /// to the nodes, or the keys of a dropped guard may stay.
+    /// Like [`shutdown`](Self::shutdown), but waits only for `within`.
+    ///
+    /// If locks are still held or jobs are not yet marked as done by then, it waits as long again,
+    /// and up to 350 ms more. Allow for two round trips to the nodes, or the keys of a dropped
+    /// guard may stay.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -68,7 +71,8 @@ impl Redlatch {
         closing.begin();
         let mut unfinished = engine.cancel_acquires();
 
-        // A task, because work that calls this is dropped when it loses its own lock.
+        // Spawn a task: if work under a lock calls `shutdown`, that work is dropped when it loses
+        // its lock.
         let inner = self.inner.clone();
         let rest = engine.spawn(async move { end_locks(&inner, within).await });
         unfinished.extend(rest.await.unwrap_or_default());

@@ -7,24 +7,25 @@ use tokio::net::TcpStream;
 #[cfg(unix)]
 use tokio::net::UnixStream;
 
-/// A byte stream to a server. Reads and writes never wait, and can be made from any thread.
+/// A byte stream to a server. Reads and writes never block, and can be made from any thread.
 pub trait Stream: Send + Sync + 'static {
-    /// Returns how many bytes it has read: 0 at the end.
+    /// Returns the number of bytes read, or 0 at the end of the stream.
     ///
     /// # Errors
-    /// `WouldBlock` if there are none yet.
+    /// `WouldBlock` if no bytes are available yet.
     fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize>;
-    /// Returns how many of the bytes it has taken. See [`has_unsent`](Self::has_unsent).
+    /// Returns the number of bytes accepted. See [`has_unsent`](Self::has_unsent).
     ///
     /// # Errors
-    /// `WouldBlock` if there is no room.
+    /// `WouldBlock` if the send buffer is full.
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize>;
-    /// Waits until there may be something to read.
+    /// Polls for read readiness.
     fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
-    /// Waits until there may be room to write.
+    /// Polls for write readiness.
     fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
 
-    /// Whether it keeps bytes that the system has not taken yet. The next write sends them first.
+    /// Returns `true` if the stream has buffered bytes that the OS has not accepted yet. The next
+    /// write sends them first.
     fn has_unsent(&self) -> bool {
         false
     }
@@ -39,7 +40,7 @@ macro_rules! stream {
                 let result = self.try_io(tokio::io::Interest::READABLE, || {
                     read = rustix::io::read(self, &mut *buffer)?;
                     // A short read has emptied the socket. But `try_io` of tokio 1.54 clears the
-                    // readiness only on `WouldBlock` (`runtime/io/registration.rs`), so each answer
+                    // readiness only on `WouldBlock` (`runtime/io/registration.rs`), so each reply
                     // would cost a second, empty read. tokio's own `poll_read` saves that system
                     // call in the same way (`io/poll_evented.rs`).
                     let is_all = 0 < read && read < buffer.len();

@@ -1,8 +1,9 @@
-//! Locks for data in memory.
+//! A helper for in-process mutexes.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Locks data that a panic cannot leave half-changed.
+/// Locks a mutex, and ignores poisoning. Use it only for data that a panic cannot leave
+/// inconsistent.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -34,34 +34,36 @@ use futures_util::Stream;
 ///
 /// Implement it to reach a node with another Redis client, a pool or a tunnel.
 ///
-/// The client polls these futures on its own thread, within a tokio runtime, or on the one given to
-/// [`Builder::runtime`](crate::Builder::runtime). They must not block. It sets deadlines itself,
-/// and may drop a future at any point: a connection that still owes an answer then must not go back
-/// to a pool, unless it matches answers to commands.
+/// The client polls these futures on its own thread, within a tokio runtime, or on the runtime
+/// given to [`Builder::runtime`](crate::Builder::runtime). The futures must not block. The client
+/// sets deadlines itself, and may drop a future at any point: a connection that still has a reply
+/// pending must then not go back to a pool, unless it matches replies to commands.
 ///
-/// Set no timeout for answers. If an acquire reaches the server after its release, only its late
-/// answer makes the client remove the key. Without that answer, the lock stays for its ttl.
+/// Do not set a response timeout. If an acquire reaches the server after its release, only the
+/// acquire's late reply makes the client remove the key. Without that reply, the lock stays for its
+/// ttl.
 pub trait Transport: Send + Sync + 'static {
-    /// Sends a command, given as its name and arguments, and returns the answer of the server.
+    /// Sends a command, given as its name and arguments, and returns the server's reply.
     ///
-    /// Many calls run at once, and may reach the server in any order. All must reach the same
+    /// Many calls run concurrently, and may reach the server in any order. All must reach the same
     /// primary. Reconnect when the connection breaks; the client only calls `send` again. Do not
-    /// keep the commands of dropped calls for a node that is down: nothing would limit them.
+    /// buffer the commands of dropped calls for a node that is down: that buffer would be
+    /// unbounded.
     ///
     /// # Errors
-    /// If no answer has come. The client then repeats the command once. An error that the server
-    /// has answered, also to the login, is a [`Reply::Error`].
+    /// If no reply was received. The client then retries the command once. An error reply from the
+    /// server, including an authentication error, is a [`Reply::Error`].
     fn send(&self, command: &[&[u8]]) -> impl Future<Output = Result<Reply, Error>> + Send;
 
     /// Subscribes to `channel` on the same server, and returns when the server has confirmed that.
     ///
-    /// With a subscription, a waiter learns at once that it is its turn. The default returns
+    /// With a subscription, a waiter learns immediately that it is its turn. The default returns
     /// `None`, and waiters poll instead; they keep their queue positions either way. The client
-    /// subscribes to two channels when it first has to wait, and drops the streams when it needs
-    /// them no more.
+    /// subscribes to two channels when it first has to wait, and drops the streams when it no
+    /// longer needs them.
     ///
     /// # Errors
-    /// If that fails. Waiters poll, and the client tries again later.
+    /// If subscribing fails. Waiters poll, and the client tries again later.
     fn subscribe(
         &self,
         channel: &str,
@@ -71,7 +73,7 @@ pub trait Transport: Send + Sync + 'static {
     }
 }
 
-/// The answer of a server, as in RESP2.
+/// A server's reply, as in RESP2.
 ///
 /// You need it only to implement [`Transport`].
 #[derive(Clone, PartialEq, Eq)]
@@ -89,7 +91,7 @@ pub enum Reply {
     Error(String),
 }
 
-/// Hides texts, which may be lock tokens.
+/// Hides strings, which may be lock tokens.
 impl fmt::Debug for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -104,7 +106,7 @@ impl fmt::Debug for Reply {
     }
 }
 
-/// Why a command has no answer. Its text appears in errors and logs, so it must not contain a
+/// Why a command got no reply. Its text appears in errors and logs, so it must not contain a
 /// password.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 

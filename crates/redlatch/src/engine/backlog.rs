@@ -1,6 +1,7 @@
-//! The calls that are queued in the client. [`redlatch_core::load`] has the rules.
+//! The calls that are queued in the client for backpressure. [`redlatch_core::load`] has the rules.
 //!
-//! Each entry belongs to a future or a guard of the application, which bounds their number.
+//! Each entry belongs to a future or a guard of the application, which bounds the number of
+//! entries.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -10,17 +11,19 @@ use redlatch_types::Votes;
 use crate::clock;
 use crate::node::LockId;
 
-/// The most extensions and releases in flight. It exceeds the largest window, whose releases would
-/// otherwise hold up the next acquires. With many more, they would time out on a narrow link.
+/// The maximum number of extensions and releases in flight.
+///
+/// It exceeds the largest window, whose releases would otherwise hold up the next acquires. With a
+/// much higher limit, commands would time out on a slow link.
 const MAX_HOLDERS: usize = 600;
-/// The maximum number of local waiters for one lock that contact the nodes. The others join the
-/// nodes' queues as these leave, early enough to keep their queue positions.
+/// The maximum number of local waiters for one lock that contact the nodes. The other waiters join
+/// the nodes' queues as earlier ones leave, early enough to keep their queue positions.
 const MAX_ASKING: usize = 16;
 
 /// The calls that wait until the nodes, or one shard of a cluster, have capacity.
 pub(super) struct Backlog {
     pub(super) window: Window<LockId>,
-    /// The replies to the latest attempt that met an outage.
+    /// The replies to the latest attempt that ran into an outage.
     pub(super) outage_votes: Option<Votes>,
     /// The locks that may have an extension or a release to start.
     pub(super) holders: VecDeque<LockId>,
@@ -52,7 +55,7 @@ impl Backlog {
         self.window.pop(clock::now()).map(|(lock, slot)| (lock, Some(slot)))
     }
 
-    /// Returns `true` while the holders alone keep the nodes busy.
+    /// Returns `true` while extensions and releases alone use up the nodes' capacity.
     pub(super) const fn is_full(&self) -> bool {
         self.busy_holders >= MAX_HOLDERS
     }
@@ -71,7 +74,7 @@ impl Lines {
         has_room
     }
 
-    /// Removes a waiter. Returns the one that may contact the nodes in its place.
+    /// Removes a waiter. Returns the waiter that may contact the nodes in its place.
     pub(super) fn leave(&mut self, line: u64, lock: LockId) -> Option<LockId> {
         self.0.remove(&(line, lock));
         self.last_asking(line).filter(|last| lock < *last)

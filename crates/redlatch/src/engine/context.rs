@@ -1,4 +1,4 @@
-//! Encodes the commands of a lock, and decodes their answers.
+//! Encodes the commands of a lock, and decodes their replies.
 
 use std::sync::{Arc, Mutex};
 
@@ -17,10 +17,10 @@ use crate::sync::lock;
 #[derive(Clone)]
 pub(crate) struct LockContext {
     pub(crate) nodes: Arc<[Arc<Node>]>,
-    /// With the client's key prefix.
+    /// The resources, with the client's key prefix.
     pub(crate) resources: Resources,
     pub(crate) dialect: ClientDialect,
-    /// Names the application to the restart guard.
+    /// Identifies the application to the restart guard.
     pub(crate) key_prefix: Arc<[u8]>,
     pub(crate) clock: Arc<Mutex<NodeClock>>,
     pub(crate) settings: Arc<ListRegistry>,
@@ -33,19 +33,19 @@ impl LockContext {
             .with_hints())
     }
 
-    /// Encodes a command. It names a script by its hash.
+    /// Encodes a command. Scripts are called by their SHA (`EVALSHA`).
     pub(crate) fn encode(&self, dialect: Dialect, op: &Op) -> Result<redis::Cmd, NodeError> {
         let wire = self.wire(dialect).map_err(NodeError::new)?;
         let mut buffer = vec![0; wire.buffer_len()];
         Ok(command(&wire.encode(op, Form::Sha1, &mut buffer).map_err(NodeError::new)?))
     }
 
-    /// The wall clock, corrected by those of the nodes.
+    /// Returns the wall clock time, corrected by the nodes' clocks.
     pub(crate) fn wall_micros(&self) -> u64 {
         lock(&self.clock).correct(clock::micros(clock::wall()))
     }
 
-    /// Decodes the answer to a command. Corrects the client's clock if the node includes its time.
+    /// Decodes the reply to a command. Corrects the client's clock if the node includes its time.
     pub(crate) fn decode(
         &self,
         dialect: Dialect,
@@ -78,7 +78,7 @@ pub(crate) enum ClientDialect {
 }
 
 impl ClientDialect {
-    /// Whether the client uses scripts on a server that compares tokens in this way.
+    /// Returns `true` if the client uses scripts on a server that compares tokens in this way.
     pub(crate) const fn has_scripts(self, compare: Compare) -> bool {
         matches!((self, compare), (Self::Scripts(_), _) | (_, Compare::Script))
     }
@@ -91,7 +91,7 @@ impl ClientDialect {
     }
 }
 
-/// Returns the error for an answer that does not fit the command.
+/// Returns the error for a reply that does not match the command.
 pub(crate) fn unexpected() -> NodeError {
     NodeError::new("unexpected answer")
 }
@@ -106,11 +106,11 @@ pub(crate) fn command(args: &Args<'_>) -> redis::Cmd {
     command
 }
 
-/// Takes the key of the queue out of the release of one resource.
+/// Removes the queue key from the release command for a single resource.
 ///
-/// While a Redis Cluster migrates a slot, it answers `TRYAGAIN` to a command of which only some
+/// While a Redis Cluster migrates a slot, it replies `TRYAGAIN` to a command of which only some
 /// keys exist (`getNodeByQuery` in `cluster.c`, Redis 7.2). A lock's queue seldom exists, so its
-/// release would fail until the migration ends, and the lock would stay taken.
+/// release would fail until the migration ends, and the lock would stay held.
 pub(crate) fn without_queue(command: redis::Cmd) -> redis::Cmd {
     match args(&command).as_slice() {
         [name, sha1, b"2", lock, _queue, rest @ ..] if *sha1 == RELEASE.sha1.as_bytes() => {

@@ -1,4 +1,4 @@
-//! Tracks which nodes owe a lock an answer.
+//! Tracks the nodes from which a lock still awaits a reply.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use super::request::Requests;
 use crate::node::Node;
 
 pub(super) struct AnswerDeadlines {
-    /// For each node with pending requests, the deadline of the first.
+    /// For each node with pending requests, the deadline of the first request.
     due: Vec<Option<Instant>>,
 }
 
@@ -33,7 +33,7 @@ impl AnswerDeadlines {
         self.due.iter().flatten().min().copied()
     }
 
-    /// Marks the nodes that have missed their deadlines as silent.
+    /// Marks the nodes that have missed their deadlines as unresponsive.
     pub(super) fn handle_timeout(
         &mut self,
         now: Instant,
@@ -41,7 +41,8 @@ impl AnswerDeadlines {
         requests: &Requests,
     ) {
         for (index, (node, due)) in nodes.iter().zip(&mut self.due).enumerate() {
-            // Each command on a replaced connection would start a probe of the one that works.
+            // Ignore timeouts on a replaced connection. Each would start a probe of the new
+            // connection, which works.
             if due.take_if(|at| now >= *at).is_some()
                 && !requests.are_all_on_replaced_connections(index)
             {
@@ -50,8 +51,8 @@ impl AnswerDeadlines {
         }
     }
 
-    /// Returns `true` if at least half of the nodes owe a reply. Unresponsive nodes do not count,
-    /// so that an outage queues no renewal or release.
+    /// Returns `true` if at least half of the nodes have a reply pending. Unresponsive nodes do not
+    /// count, so that an outage does not look like load and delay renewals and releases.
     pub(super) fn is_load(&self, nodes: &[Arc<Node>]) -> bool {
         let owing =
             nodes.iter().zip(&self.due).filter(|(it, due)| due.is_some() && !it.is_silent());

@@ -1,15 +1,15 @@
-//! Decides how long an acquire stays in the backlog if no room is made for it.
+//! Decides how long an acquire stays in the backlog if no slot becomes free.
 
 use redlatch_core::{Config, Instant};
 use redlatch_types::Options;
 
-/// The deadlines of an acquire in the backlog. They hold for its first attempt, and for each retry.
+/// The deadlines of an acquire in the backlog. They apply to its first attempt, and to each retry.
 pub(super) struct Patience {
     /// The latest start that leaves enough time for one attempt.
     start_by: Instant,
-    /// From when on an outage ends the call.
+    /// From this instant on, an outage fails the call.
     give_up_at: Instant,
-    /// When to ask for the [next step](Self::next_step).
+    /// When to compute the [next step](Self::next_step).
     pub(super) check_at: Instant,
 }
 
@@ -17,7 +17,8 @@ pub(super) enum Step {
     Stay,
     /// Start in spite of the load.
     Start,
-    /// Fail without another command, which would only wait in the socket, ahead of the renewals.
+    /// Fail without sending another command, which would only queue in the socket, ahead of the
+    /// renewals.
     GiveUp,
 }
 
@@ -27,7 +28,7 @@ impl Patience {
         self.start_by.saturating_duration_since(now)
     }
 
-    /// The patience of a lock that is not being acquired.
+    /// The deadlines of a lock that is not being acquired, which never elapse.
     pub(super) const ENDLESS: Self =
         Self { start_by: Instant::MAX, give_up_at: Instant::MAX, check_at: Instant::MAX };
 
@@ -50,7 +51,8 @@ impl Patience {
         Self { start_by, give_up_at, check_at: start_by.min(give_up_at) }
     }
 
-    /// `outage_at` is the earliest time at which the client can know of an outage.
+    /// Decides what the queued call does next. `outage_at` is the earliest time at which the client
+    /// can detect an outage.
     pub(super) fn next_step(&mut self, now: Instant, outage_at: Instant) -> Step {
         if now < outage_at {
             self.check_at = self.start_by.min(outage_at);

@@ -7,12 +7,12 @@ use redlatch_core::{Config, Instant, Lease};
 /// The number of active locks at which the engine starts to spread renewals over time. Otherwise,
 /// locks that were acquired together would always be renewed together.
 pub(crate) const MIN_LOCKS_TO_SPREAD: usize = 16;
-/// Renewals happen at this many instants per renewal interval. Those at the same instant travel in
+/// Renewals happen at this many instants per renewal interval. Renewals at the same instant share
 /// one write per node.
 const SLOTS: u64 = 64;
 
-/// Returns when to renew a lease for the first time: at a random slot before the core would do it.
-/// From then on, the lease keeps its slot.
+/// Returns when to renew a lease for the first time: at a random slot before the core would renew
+/// it. From then on, the lease keeps its slot.
 pub(crate) fn first_renewal(config: &Config, now: Instant, lease: &Lease) -> Option<Instant> {
     config.renewal()?;
 

@@ -1,24 +1,24 @@
-//! Runs the turns of the scheduler, on a caller's thread or in the engine's loop.
+//! Runs the scheduler's passes, on a caller's thread or in the engine's event loop.
 //!
-//! The *loop* is the task [`run`], which takes a turn after the nodes' answers and after timers. A
-//! *caller* is a thread or task of the application that changes a lock: it acquires, extends or
-//! releases. Its commands leave with the next turn. A turn at once is fastest for that caller, but
-//! under load a later turn lets many callers share one write, and one batch.
+//! The *event loop* is the task [`run`], which runs a pass after replies from the nodes and after
+//! timers. A *caller* is a thread or task of the application that changes a lock: it acquires,
+//! extends or releases. Its commands are sent by the next pass. An immediate pass is fastest for
+//! that caller, but under load a later pass lets many callers share one write, and one batch.
 //!
-//! So after each change, [`State::next_turn`] decides who takes the turn. The first row that fits
+//! So after each change, [`State::next_turn`] decides who runs the pass. The first matching row
 //! wins:
 //!
-//! | if                                    | the turn is for              | because               |
+//! | if                                    | the pass is run by           | because               |
 //! | ------------------------------------- | ---------------------------- | --------------------- |
-//! | enough changes wait                   | this caller, now             | the nodes can begin   |
-//! | the loop is awake                     | the loop                     | it is on its way      |
+//! | enough changes are pending            | this caller, now             | the nodes can begin   |
+//! | the loop is awake                     | the loop                     | a pass is imminent    |
 //! | the client is not busy                | this caller, now             | no thread has to wake |
 //! | the caller waits; the loop wakes soon | the first such caller, later | others will join it   |
 //! | otherwise                             | the loop, which is woken     | others will join it   |
 //!
-//! The fourth row is a *deferred turn*: the caller, or a task in its place, yields once, and then
-//! reads the table again. No lock depends on that caller. If it is cancelled or blocked, the loop
-//! takes the turn within [`BUSY_CHECK`].
+//! The fourth row is a *deferred pass*: the caller, or a task in its place, yields once, and then
+//! applies the table again. No lock depends on that caller. If it is cancelled or blocked, the
+//! event loop runs the pass within [`BUSY_CHECK`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -35,74 +35,77 @@ use super::scheduler::Scheduler;
 use crate::node::{Inbox, Messages, Socket};
 use crate::{clock, sync};
 
-/// How often the loop reads the clock while there are locks.
+/// How often the event loop reads the clock while there are locks.
 ///
 /// tokio's timers (1.54) use `std::time::Instant`, which on Linux stops while the machine is
 /// suspended (rust-lang/rust#87906). After a suspension, the timer for the end of a lease would be
 /// late by that whole time. With this check, a loss is reported at most this long after the machine
-/// resumes. (`is_valid` is right at once.)
+/// resumes. (`is_valid` is correct immediately.)
 const CLOCK_CHECK: Duration = Duration::from_millis(250);
-/// After a busy turn, the loop wakes up within this time, so that callers need not wake it.
+/// After a pass under load, the event loop wakes up within this time, so that callers need not wake
+/// it.
 const BUSY_CHECK: Duration = Duration::from_millis(1);
 
-/// Says whether a caller stays after its change. Only one that stays can take a deferred turn.
+/// Whether a caller waits for a result after its change. Only a caller that waits can run a
+/// deferred pass.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum CallerKind {
-    /// It awaits no result, as when a guard is dropped.
+    /// The caller awaits no result, as when a guard is dropped.
     Returning,
-    /// It goes on to `Engine::wait_for`. One that has only adopted a lease returns instead, and
-    /// leaves a deferred turn to the next caller or to the loop.
+    /// The caller goes on to `Engine::wait_for`. A caller that has only adopted a lease returns
+    /// instead, and leaves a deferred pass to the next caller or to the event loop.
     Awaiting,
-    /// It is back from the yield of a deferred turn, and changes nothing.
+    /// The caller has resumed after the yield of a deferred pass, and changes nothing.
     Yielded,
 }
 
 impl CallerKind {
-    /// Returns the number of waiting changes at which this caller takes the turn at once.
+    /// Returns the number of pending changes at which this caller runs the pass immediately.
     const fn write_threshold(self) -> usize {
         match self {
             // The nodes work on one half of a batch while the client prepares the other. Writing at
-            // a quarter would be 10% faster with a node 1 ms away, and as much slower on loopback.
+            // a quarter of a batch would be 10% faster with a node 1 ms away, and as much slower on
+            // loopback.
             Self::Returning | Self::Awaiting => batch::MAX_LEN / 2,
             // The tasks that were ready have added their changes. If these are too few for a batch,
-            // as when each caller has its own thread, the loop collects more.
+            // as when each caller has its own thread, the event loop collects more.
             Self::Yielded => batch::MIN_LEN,
         }
     }
 }
 
-/// Who takes the next turn.
+/// Who runs the next scheduler pass.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Turn {
     /// This caller, before it unlocks the mutex.
     Now,
     /// A caller, in [`Runner::take_deferred_turn`].
     AfterYield,
-    /// The loop, which this caller has to wake.
+    /// The event loop, which this caller has to wake.
     WakeLoop,
-    /// This caller does nothing: a turn is on its way, or has already taken all changes.
+    /// This caller does nothing: a pass is already scheduled, or has already handled all changes.
     Scheduled,
 }
 
-/// The state that the callers share with the loop.
+/// The state that the callers share with the event loop.
 pub(crate) struct Runner {
     pub(super) handle: Handle,
-    /// The process that has the thread of the runtime.
+    /// The id of the process that owns the runtime's thread.
     process: u32,
     state: Mutex<State>,
-    /// Wakes the loop.
+    /// Wakes the event loop.
     wake: Notify,
     /// Signals that no lock is active any more.
     idle: Notify,
     /// Whether the `Engine` still exists.
     has_owner: AtomicBool,
-    /// Asks the next caller that waits to take a turn after a yield.
+    /// Tells the next waiting caller to yield, and then run a scheduler pass.
     is_turn_deferred: AtomicBool,
     pub(super) results: ResultQueue,
 }
 
-/// The scheduler and the loop's state. They share a mutex, so that the loop cannot fall asleep
-/// after a caller has seen it awake, which would leave the caller's change unprocessed.
+/// The scheduler and the event loop's state. They share a mutex, so that the loop cannot fall
+/// asleep after a caller has seen it awake, which would leave the caller's change unprocessed.
 struct State {
     scheduler: Scheduler,
     loop_state: LoopState,
@@ -113,7 +116,7 @@ impl State {
     fn next_turn(&self, caller: CallerKind) -> Turn {
         let changes = self.scheduler.changes();
         match self.loop_state {
-            // Another thread has taken the turn during the yield.
+            // Another thread has run the pass during the yield.
             _ if changes == 0 && caller == CallerKind::Yielded => Turn::Scheduled,
             _ if changes >= caller.write_threshold() => Turn::Now,
             LoopState::Awake | LoopState::Closed => Turn::Scheduled,
@@ -126,30 +129,31 @@ impl State {
         }
     }
 
-    /// Whether a caller's turn has set a timer that is due before the loop wakes up.
+    /// Returns `true` if a caller's pass has set a timer that is due before the event loop wakes
+    /// up.
     fn would_oversleep(&self) -> bool {
         let LoopState::Asleep { until, .. } = self.loop_state else { return false };
         self.scheduler.next_timer().is_some_and(|at| at < until.unwrap_or(Instant::MAX))
     }
 }
 
-/// The state of the loop.
+/// The state of the event loop.
 #[derive(Clone, Copy)]
 enum LoopState {
     Asleep {
-        /// When its alarm rings. With `None`, only a message or a caller wakes it.
+        /// When the loop's timer fires. With `None`, only a message or a caller wakes the loop.
         until: Option<Instant>,
-        /// Whether that is within [`BUSY_CHECK`].
+        /// Whether the timer fires within [`BUSY_CHECK`].
         wakes_soon: bool,
     },
-    /// The loop is about to take a turn.
+    /// The loop is about to run a pass.
     Awake,
     /// The runtime has ended.
     Closed,
 }
 
 impl Runner {
-    /// Starts the loop on this runtime.
+    /// Starts the event loop on this runtime.
     pub(super) fn start(handle: Handle, inbox: Inbox, messages: Messages) -> Arc<Self> {
         let outbox = Outbox::new(handle.clone(), inbox);
         let loop_state = LoopState::Asleep { until: None, wakes_soon: false };
@@ -169,14 +173,14 @@ impl Runner {
         runner
     }
 
-    /// Lets the loop end when its last lock is over.
+    /// Lets the event loop exit when its last lock has finished.
     pub(super) fn stop_when_empty(&self) {
         self.has_owner.store(false, Ordering::SeqCst);
         self.wake.notify_one();
     }
 
-    /// Whether the process was forked after the client was created. The child has no engine thread,
-    /// and the locks and connections belong to the parent.
+    /// Returns `true` if the process was forked after the client was created. The child has no
+    /// engine thread, and the locks and connections belong to the parent.
     pub(super) fn is_forked(&self) -> bool {
         self.process != std::process::id()
     }
@@ -190,8 +194,8 @@ impl Runner {
         self.change_as(CallerKind::Returning, change)
     }
 
-    /// Changes the locks, and takes the next turn or schedules it. Returns `None` if the runtime
-    /// has ended, or the process was forked.
+    /// Changes the locks, and runs the next pass or schedules it. Returns `None` if the runtime has
+    /// ended, or the process was forked.
     pub(super) fn change_as<T>(
         &self,
         caller: CallerKind,
@@ -210,15 +214,15 @@ impl Runner {
         let result = change(&mut state.scheduler);
         let mut turn = state.next_turn(caller);
         if turn == Turn::Now && is_thread_ending() {
-            // Whatever the table says, this thread cannot enter the runtime for a turn.
+            // Whatever the table says, this thread cannot enter the runtime to run a pass.
             turn = Turn::WakeLoop;
         }
 
-        // A turn for several changes may have results for other callers.
+        // A pass for several changes may have results for other callers.
         let serves_others = turn == Turn::Now && state.scheduler.changes() > 1;
         let needs_loop = match turn {
             Turn::Now => {
-                // A task that the turn spawns belongs on the engine's runtime, not on the caller's.
+                // A task that the pass spawns belongs on the engine's runtime, not on the caller's.
                 let _context = self.handle.enter();
                 self.turn(&mut state.scheduler);
                 state.would_oversleep()
@@ -245,7 +249,7 @@ impl Runner {
         Some(result)
     }
 
-    /// Carries out [`Turn::AfterYield`], if a turn was deferred and no other caller has taken it.
+    /// Carries out [`Turn::AfterYield`], if a pass was deferred and no other caller has claimed it.
     pub(super) async fn take_deferred_turn(self: &Arc<Self>) {
         if !self.is_turn_deferred.swap(false, Ordering::Relaxed) {
             return;
@@ -261,8 +265,8 @@ impl Runner {
         // A worker of tokio ends a `yield_now` by waking the task itself, which puts the task into
         // its LIFO slot (`Context::defer` and `schedule_local` in `multi_thread/worker.rs`, 1.54).
         // If the worker first runs another task that blocks, no other worker can steal ours, and
-        // the caller would stand still although its result has come. So a spawned task yields in
-        // its place. `flush_lifo_slot` says when this can go.
+        // the caller would stall although its result is ready. So a spawned task yields in its
+        // place. `flush_lifo_slot` says when this workaround can be removed.
         match multi_thread_runtime() {
             Some(runtime) => drop(runtime.spawn(turn)),
             None => turn.await,
@@ -285,8 +289,8 @@ impl Runner {
         drop(clock::timeout(within, until_idle).await);
     }
 
-    /// Lets the holders of `resource` lose their locks, as if the machine had been suspended. Calls
-    /// `prepare` with the resources of each lock before. Returns the number of locks.
+    /// Lets the holders of `resource` lose their locks, as if the machine had been suspended. First
+    /// calls `prepare` with the resources of each lock. Returns the number of locks.
     #[cfg(feature = "test-util")]
     pub(crate) fn lose(
         &self,
@@ -305,13 +309,13 @@ impl Runner {
                 false
             });
 
-            // Run the turn here, so that the guards show the loss when this returns.
+            // Run the pass here, so that the guards show the loss when this returns.
             self.turn(scheduler);
         });
         lost
     }
 
-    /// Takes a turn, and wakes [`drain`](Self::drain) if no lock is active afterwards.
+    /// Runs a scheduler pass, and wakes [`drain`](Self::drain) if no lock is active afterwards.
     fn turn(&self, scheduler: &mut Scheduler) {
         scheduler.turn();
         if scheduler.is_idle() {
@@ -320,7 +324,8 @@ impl Runner {
     }
 }
 
-/// The loop. It ends when the engine is dropped and its last lock is released, or with the runtime.
+/// The event loop. It exits when the engine is dropped and its last lock is released, or with the
+/// runtime.
 async fn run(owner: CloseOnDrop, mut messages: Messages) {
     let runner = &owner.0;
     let mut alarm = clock::Alarm::default();
@@ -328,10 +333,10 @@ async fn run(owner: CloseOnDrop, mut messages: Messages) {
     let mut busy_until = Instant::ZERO;
 
     loop {
-        // A full socket refuses each command with a message, so this loop can make its own work
-        // for as long as calls retry. Only the socket's task can make room, and tokio 1.54 looks
+        // A full socket refuses each command with a message, so this loop can keep itself busy for
+        // as long as calls retry. Only the socket's task can drain the socket, and tokio 1.54 looks
         // for its I/O events only when no task is ready, or after 61 polls. Without this yield, the
-        // answers stay unread for seconds. See `event_interval` in `tokio::runtime::Builder`.
+        // replies stay unread for seconds. See `event_interval` in `tokio::runtime::Builder`.
         if !messages.is_empty() {
             tokio::task::yield_now().await;
         }
@@ -349,27 +354,28 @@ async fn run(owner: CloseOnDrop, mut messages: Messages) {
         if let Some(message) = message {
             state.scheduler.handle(message);
         }
-        // Take only the messages that are here now. Handling them can cause more, such as the
-        // refusals of a full socket, and those must wait for the next round, behind the yield.
+        // Take only the messages that have already arrived. Handling them can cause more, such as
+        // the refusals of a full socket, and those must wait for the next iteration, after the
+        // yield.
         let arrived = messages.len();
         for message in std::iter::from_fn(|| messages.try_recv().ok()).take(arrived) {
             state.scheduler.handle(message);
         }
 
-        // Handle timers last, so that an answer that has arrived does not count as late.
+        // Handle timers last, so that a reply that has arrived does not count as late.
         state.scheduler.handle_timers(clock::now());
         runner.turn(&mut state.scheduler);
 
         let has_owner = runner.has_owner.load(Ordering::SeqCst);
-        // A lock that is over stays ("lingers") for the late answer of a node that is down. Once
-        // the client is dropped, end such locks. Otherwise, a program that creates a client for
-        // each request would keep the sockets of each dropped client for a ttl.
+        // A finished lock lingers in case of a late reply from a node that is down. Once the client
+        // is dropped, end such locks. Otherwise, a program that creates a client for each request
+        // would keep the sockets of each dropped client for a ttl.
         if !has_owner {
             state.scheduler.stop_lingering();
             runner.turn(&mut state.scheduler);
         }
 
-        // Set the alarm for the next timer, or for the next check if that comes first.
+        // Set the alarm for the next timer, or for the next periodic check if that comes first.
         let now = clock::now();
         if has_message && state.scheduler.is_busy() {
             busy_until = now.saturating_add(BUSY_CHECK);
@@ -390,16 +396,17 @@ async fn run(owner: CloseOnDrop, mut messages: Messages) {
     }
 }
 
-/// Whether tokio's thread-local context is gone, as it can be when a guard in another thread-local
-/// is dropped. `Handle::enter` then panics (tokio 1.54, `runtime/handle.rs`), and a panic in the
-/// destructor of a thread-local aborts the process.
+/// Returns `true` if tokio's thread-local context is gone, as it can be when a guard in another
+/// thread-local is dropped.
+///
+/// `Handle::enter` then panics (tokio 1.54, `runtime/handle.rs`), and a panic in the destructor of
+/// a thread-local aborts the process.
 fn is_thread_ending() -> bool {
     Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed())
 }
 
-/// Unlocks the mutex, then writes the commands of a turn, and returns its results, which are sent
-/// when they are dropped. Writing and waking take longer than the turn, so they must not block
-/// other threads.
+/// Unlocks the mutex, then writes the commands of a pass, and returns its results, which are sent
+/// on drop. Writing and waking take longer than the pass, so they must not block other threads.
 fn unlock_and_flush(mut state: MutexGuard<'_, State>) -> Results {
     let (results, sockets) = state.scheduler.take_output();
     drop(state);
@@ -408,11 +415,12 @@ fn unlock_and_flush(mut state: MutexGuard<'_, State>) -> Results {
     results
 }
 
-/// Closes the engine when the loop ends for any reason, or never begins, so that no caller waits
-/// for ever.
+/// Closes the engine when the event loop exits for any reason, or never starts, so that no caller
+/// waits forever.
 ///
 /// It drops all locks, which aborts their tasks, and tells their callers and guards that the client
-/// is closed. It also sends the last turn's results, and unlike a turn, with the mutex locked.
+/// is closed. It also sends the results of the last pass. Unlike a pass, it does so with the mutex
+/// locked.
 struct CloseOnDrop(Arc<Runner>);
 
 impl Drop for CloseOnDrop {

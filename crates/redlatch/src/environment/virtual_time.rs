@@ -1,7 +1,7 @@
-//! Lets the clients on a runtime read the clock of its timers, which a test can pause.
+//! Lets the clients on a runtime read that runtime's timer clock, which a test can pause.
 //!
-//! This goes by the runtime and not by the thread, so that it holds in `spawn_blocking` too, and
-//! leaves other tests of the process alone.
+//! The override is per runtime and not per thread, so that it also applies in `spawn_blocking`, and
+//! does not affect other tests in the process.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::sync::lock;
 
 static ORIGINS: Mutex<Vec<Origin>> = Mutex::new(Vec::new());
 
-/// All clocks at the moment from which on a runtime's clock counts.
+/// The readings of all clocks at the instant when clients began to follow a runtime's clock.
 #[derive(Clone, Copy)]
 struct Origin {
     runtime: Id,
@@ -35,7 +35,7 @@ impl Environment for TokioClock {
     }
 }
 
-/// Follows the clock of the current `runtime`, until that ends.
+/// Follows the clock of the current `runtime`, until the runtime shuts down.
 pub(crate) fn follow(runtime: &Handle) {
     if is_active() {
         return;
@@ -64,7 +64,7 @@ fn origin() -> Option<Origin> {
     lock(&ORIGINS).iter().find(|it| it.runtime == runtime).copied()
 }
 
-/// Forgets the origin of a runtime when that ends and drops its tasks.
+/// Forgets the origin of a runtime when the runtime shuts down and drops its tasks.
 ///
 /// tokio may give the same id to a later runtime, whose clients would then read a wrong time. See
 /// the documentation of `tokio::runtime::Id` in tokio 1.54.

@@ -1,7 +1,7 @@
 //! Handles that record to each version of the `metrics` crate whose feature is enabled.
 //!
 //! Each version has its own global recorder and its own types. Cargo unifies features, so two parts
-//! of a program may each ask for another version, and both have to get their metrics.
+//! of a program may each enable a different version, and both have to get their metrics.
 
 use std::time::Duration;
 

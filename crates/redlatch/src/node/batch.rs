@@ -1,7 +1,7 @@
-//! Joins the commands that wait for one write into [batches](redlatch_core::wire::batch).
+//! Combines the commands that are queued for one write into [batches](redlatch_core::wire::batch).
 //!
-//! Nothing waits for a batch: commands are queued one by one, and those at the end of the queue are
-//! rewritten right before they are sent.
+//! Nothing waits for a batch: commands are queued one by one, and the commands at the end of the
+//! queue are rewritten right before they are sent.
 
 use redis::Value;
 use redlatch_core::wire::BATCH;
@@ -16,7 +16,7 @@ use super::resp::{put_array, put_bulk, put_number};
 const MIN_PAUSE: u32 = 4;
 const MAX_PAUSE: u32 = 1 << 16;
 
-/// Commands in the form that a batch has them.
+/// Commands, encoded as the parts of a batch.
 #[derive(Default)]
 pub(crate) struct Parts {
     letters: Vec<u8>,
@@ -27,7 +27,7 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
-    /// Adds a command, if it can be in a batch.
+    /// Adds a command, if it can be batched.
     pub(crate) fn push(&mut self, command: &[&[u8]]) {
         let Some(kind) = Kind::of(command) else { return };
         self.letters.push(kind.letter);
@@ -37,7 +37,7 @@ impl Parts {
         self.arg_count += kind.arg_count();
     }
 
-    /// Keeps the allocations.
+    /// Removes all commands, but keeps the allocations.
     pub(crate) fn clear(&mut self) {
         self.letters.clear();
         self.keys.clear();
@@ -77,13 +77,14 @@ impl Parts {
 #[derive(Default)]
 pub(super) struct Batcher {
     pub(super) is_allowed: bool,
-    /// Gets a key of the next commands that would be a batch if that were allowed.
+    /// Receives one key from the next burst of commands that would form a batch if batching were
+    /// allowed.
     pub(super) on_burst: Option<oneshot::Sender<Vec<u8>>>,
-    /// The commands at the end of the unsent bytes that can be in a batch.
+    /// The commands at the end of the unsent bytes that can be batched.
     last: Parts,
-    /// Where they begin.
+    /// The offset of `last` in the unsent bytes.
     start: usize,
-    /// The server lacks the script.
+    /// The server lacks the batch script, so the next batch sends its source (`EVAL`).
     sends_text: bool,
     paused_for: u32,
     last_pause: u32,
@@ -98,7 +99,7 @@ impl Batcher {
         self.len() == MAX_LEN
     }
 
-    /// Notes a command that begins at this place of the unsent bytes.
+    /// Records a command that begins at offset `start` of the unsent bytes.
     pub(super) fn add(&mut self, start: usize, parts: &Parts) {
         if self.last.is_empty() {
             self.start = start;
@@ -129,7 +130,7 @@ impl Batcher {
         is_worth_it.then_some(len)
     }
 
-    /// Reads the answer to a batch of `len` commands. Returns what it means for each.
+    /// Parses the reply to a batch of `len` commands. Returns the progress of each command.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other answers are unexpected")]
     pub(super) fn answered(&mut self, answer: Value, len: usize) -> Vec<Progress> {
         let code = match &answer {
@@ -146,7 +147,7 @@ impl Batcher {
             _ => "",
         };
 
-        // All batches of a burst fail together, so only the first one doubles the pause.
+        // All batches of a burst fail together, so only the first one doubles the backoff.
         if code == "NOSCRIPT" {
             self.sends_text = true;
         } else if self.paused_for == 0 {

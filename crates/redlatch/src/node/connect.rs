@@ -69,7 +69,7 @@ pub(crate) struct Connected {
     pub(crate) channel: Arc<dyn Channel>,
     /// Connects to the same server again, if the node is one server and we make its connections.
     pub(crate) server: Option<Arc<Client>>,
-    /// Notices a failover.
+    /// Detects a failover.
     pub(crate) watch: Option<FailoverWatch>,
 }
 
@@ -104,12 +104,12 @@ impl Connector {
         self.resolver = Resolver::custom(resolver);
     }
 
-    /// Returns a connector that notes its progress in `steps`.
+    /// Returns a connector that records its progress in `steps`.
     pub(crate) fn noting(&self, steps: Steps) -> Self {
         Self { steps, ..self.clone() }
     }
 
-    /// Connects to the node. The caller limits the time.
+    /// Connects to the node. The caller applies the timeout.
     pub(crate) async fn connect(
         &self,
         node: &str,
@@ -153,8 +153,8 @@ impl Connector {
         Ok(Connected { channel, server: None, watch: None })
     }
 
-    /// Makes one more connection to the server of a node, which passes messages to `pushes`. The
-    /// caller limits the time.
+    /// Opens another connection to the server of a node, which forwards push messages to `pushes`.
+    /// The caller applies the timeout.
     pub(crate) async fn connect_for_pushes(
         &self,
         node: &str,
@@ -162,7 +162,7 @@ impl Connector {
         pushes: Arc<dyn AsyncPushSender>,
     ) -> Result<MultiplexedConnection, NodeError> {
         let login = self.login(node).await?;
-        // A `MultiplexedConnection` of redis-rs 1.8.5 cannot tell a message from an answer in
+        // A `MultiplexedConnection` of redis-rs 1.8.5 cannot tell a push message from a reply in
         // RESP2. It refuses a push sender then (`check_resp3!` in `aio/multiplexed_connection.rs`).
         let info = with_login(login, server);
         let settings = info.redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
@@ -249,7 +249,7 @@ impl Connector {
         pushes: Option<Arc<dyn AsyncPushSender>>,
     ) -> Result<MultiplexedConnection, NodeError> {
         // The engine has its own timeouts and its own limit on pending commands. By default,
-        // redis-rs 1.8.5 gives up after 1 s to connect and 500 ms for an answer (`client.rs`),
+        // redis-rs 1.8.5 times out after 1 s for a connection and 500 ms for a reply (`client.rs`),
         // whatever the node timeout is. Beyond 50 unsent commands it makes callers wait
         // (`DEFAULT_BUFFER_SIZE` in `aio/multiplexed_connection.rs`).
         let mut config = redis::AsyncConnectionConfig::new()
@@ -275,12 +275,13 @@ impl Connector {
     }
 }
 
-/// Without our TLS, the application decides which roots redis-rs has.
+/// Does nothing: without our TLS feature, the application chooses the root certificates of
+/// redis-rs.
 #[cfg(not(feature = "tls-no-provider"))]
 const fn note_error_of_redis_rs(_error: &redis::RedisError) {}
 
-/// Lets the system send a packet each minute, so that load balancers and NAT do not forget an idle
-/// connection. A system that cannot do that loses nothing else.
+/// Enables TCP keepalive each minute, so that load balancers and NAT do not drop an idle
+/// connection. If the OS refuses the option, the connection works without it.
 fn keep_alive(
     #[cfg_attr(not(unix), expect(unused_variables, reason = "no option"))] stream: &TcpStream,
 ) {
@@ -290,7 +291,7 @@ fn keep_alive(
     let _refused = rustix::net::sockopt::set_tcp_keepidle(stream, Duration::from_secs(60));
 }
 
-/// How to connect to the server of `client` with these credentials.
+/// Returns the settings for connecting to the server of `client` with these credentials.
 fn with_login(login: Option<Credentials>, client: &Client) -> ConnectionInfo {
     let info = client.get_connection_info().clone();
     let mut settings = info.redis_settings().clone();

@@ -1,4 +1,4 @@
-//! Makes a [`Channel`] of the application's [`Transport`].
+//! Adapts the application's [`Transport`] to a [`Channel`].
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -30,7 +30,7 @@ impl<T: Transport> Channel for Custom<T> {
     fn send(&self, command: Arc<redis::Cmd>) -> BoxFuture<'static, RedisResult<Value>> {
         let transport = self.transport.clone();
         Box::pin(async move {
-            // A panic would end the task, and the lock would wait for its deadline without a cause.
+            // A panic would end the task, and the lock would time out with no reported cause.
             let send = AssertUnwindSafe(async { transport.send(&args(&command)).await });
             let reply = send.catch_unwind().await.unwrap_or(Err("the transport panicked".into()));
             // Report a broken connection: the command may have run, and the server restarted.

@@ -24,8 +24,8 @@ pub(crate) enum Endpoint {
 }
 
 impl Endpoint {
-    /// Where the locks are, as [`NodeList`](redlatch_core::NodeList) wants it. Empty if only the
-    /// application knows.
+    /// Returns the address where the locks are stored, in the format of
+    /// [`NodeList`](redlatch_core::NodeList). Empty if only the application knows the address.
     pub(crate) fn address(&self) -> String {
         let hosts = |infos: &mut dyn Iterator<Item = &ConnectionInfo>| {
             let mut hosts: Vec<_> = infos.map(|info| display(info.addr())).collect();
@@ -48,7 +48,8 @@ impl Endpoint {
         }
     }
 
-    /// The scheme and the login of its servers, unless only the application knows them.
+    /// Returns the scheme and the credentials of the node's servers, unless only the application
+    /// knows them.
     pub(crate) fn server(&self) -> Option<&ConnectionInfo> {
         match self {
             Self::Client(client) => Some(client.get_connection_info()),
@@ -59,7 +60,7 @@ impl Endpoint {
         }
     }
 
-    /// Returns the primary that a sentinel has named last.
+    /// Returns the primary that a sentinel reported most recently.
     pub(crate) fn last_named(&self) -> Option<String> {
         let Self::Sentinels(sentinels) = self else { return None };
         crate::sync::lock(&sentinels.last_named).clone()
@@ -83,15 +84,15 @@ pub(crate) struct Sentinels {
     pub(crate) primary: String,
     /// How to connect to the primary, except for its address.
     pub(crate) server: ConnectionInfo,
-    /// The server that a sentinel has named last, for messages.
+    /// The server that a sentinel reported most recently, for error messages.
     pub(crate) last_named: Mutex<Option<String>>,
-    /// The previous choice, so that a broken connection does not lead back to a former primary.
-    /// An attempt that fails forgets it: the sentinels may have been set up anew.
+    /// The previous choice, so that a broken connection does not lead back to a former primary. A
+    /// failed connection attempt clears it: the sentinels may have been set up from scratch.
     pub(crate) followed: Mutex<Option<Answer>>,
 }
 
 impl Sentinels {
-    /// How to connect to the primary at this address.
+    /// Returns the settings for connecting to the primary at this address.
     pub(crate) fn server_at(&self, host: String, port: u16) -> ConnectionInfo {
         let address =
             if let ConnectionAddr::TcpTls { insecure, tls_params, .. } = self.server.addr() {
@@ -118,7 +119,7 @@ where
     })
 }
 
-/// Host and port, or path: names a server without credentials.
+/// Formats an address as host and port, or as a path, without credentials.
 pub(crate) fn display(address: &ConnectionAddr) -> String {
     match address {
         ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } => {

@@ -1,4 +1,4 @@
-//! Why a node gave no usable answer.
+//! Why a node gave no usable reply.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use redlatch_core::wire::{Diagnosis, is_denied};
 use redlatch_types::redact;
 
-/// An error for people, without credentials, lock tokens or control characters.
+/// A human-readable error, without credentials, lock tokens or control characters.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeError {
     pub(crate) text: Arc<str>,
@@ -17,9 +17,9 @@ pub(crate) struct NodeError {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NodeErrorKind {
-    /// The connection broke. The command may have been carried out.
+    /// The connection broke. The command may have run.
     Disconnected,
-    /// No answer came within our timeout, or within that of the connection.
+    /// No reply arrived within our timeout, or within the connection's own timeout.
     TimedOut,
     /// The node rejects the user or the password.
     Denied,
@@ -29,7 +29,7 @@ pub(crate) enum NodeErrorKind {
     NoScripts,
     /// The server that sentinels name is a replica.
     Replica,
-    /// The node is the same server as this other one.
+    /// The node is the same server as the named node.
     SameServer(Arc<str>),
     Other,
 }
@@ -55,7 +55,7 @@ impl NodeError {
         Self { text: redact(text).into(), kind, is_denied: false }
     }
 
-    /// Converts the error of a login. A server may repeat the password in it.
+    /// Converts an authentication error, and hides the password, which a server may echo.
     pub(crate) fn of_login(error: &redis::RedisError, password: Option<&str>) -> Self {
         let error = Self::from(error);
         let Some(password) = password.filter(|it| !it.is_empty()) else { return error };
@@ -93,8 +93,8 @@ impl From<&redis::RedisError> for NodeError {
         // error. See `commandCheckExistence` in `server.c` of Redis 7.0.15.
         let text = text.split(", with args beginning with").next().unwrap_or_default();
         // Remove two parts that tell the user nothing. redis-rs 1.8.5 adds its `ErrorKind`
-        // (`Display` in `errors/redis_error.rs`), and Redis 7.0.15 the hash and the line of the
-        // script (`luaCallFunction` in `script_lua.c`).
+        // (`Display` in `errors/redis_error.rs`), and Redis 7.0.15 the SHA and the line number of
+        // the script (`luaCallFunction` in `script_lua.c`).
         let text = text.replacen(&format!(" - {:?}", error.kind()), "", 1);
         let text = match text.rsplit_once(" script: ") {
             Some((error, place)) if place.contains("@user_script") => error,
@@ -111,11 +111,12 @@ impl From<&redis::RedisError> for NodeError {
         };
         let diagnosis = Diagnosis::of(text.as_bytes());
         let kind = match error.code() {
-            // Go by the text. redis-rs 1.8.5 calls any error of `AUTH` `AuthenticationFailed`
-            // (`check_resp2_auth` in `connection.rs`), so an outage would look like a wrong
-            // password.
+            // Match on the text. redis-rs 1.8.5 reports any error of `AUTH` as
+            // `AuthenticationFailed` (`check_resp2_auth` in `connection.rs`), so an outage would
+            // look like a wrong password.
             _ if diagnosis == Some(Diagnosis::Login) => NodeErrorKind::Denied,
-            // It refuses every command, so it says nothing about this one.
+            // The server refuses every command with this error, so the error says nothing about
+            // this command.
             _ if diagnosis == Some(Diagnosis::DatabaseDenied) => NodeErrorKind::Other,
             Some("NOPERM") => NodeErrorKind::Forbidden,
             _ if text.contains("unknown command") => NodeErrorKind::Forbidden,
@@ -127,12 +128,13 @@ impl From<&redis::RedisError> for NodeError {
     }
 }
 
-/// Whether the connection has broken or timed out, so that the error is not the server's answer.
+/// Returns `true` if the connection has broken or timed out, so that the error is not a reply from
+/// the server.
 pub(crate) fn is_unanswered(error: &redis::RedisError) -> bool {
     error.is_unrecoverable_error() || error.is_timeout()
 }
 
-/// Whether a server rejects writes because it is a replica.
+/// Returns `true` if a server rejects writes because it is a replica.
 ///
 /// Redis 6.2 wraps the `READONLY` of a script in `ERR Error running script` (`scripting.c` of
 /// 6.2.14), so by the code alone the client would stay on a former primary.

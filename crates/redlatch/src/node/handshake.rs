@@ -1,4 +1,4 @@
-//! Follows the steps of a new connection, and says what to do if one of them fails.
+//! Tracks the steps of a new connection, and gives a hint if a step fails.
 
 use std::sync::{Arc, Mutex};
 
@@ -50,9 +50,9 @@ pub(crate) enum Step {
     #[cfg(feature = "tls-no-provider")]
     Tls,
     Login,
-    /// The first answer after the login.
+    /// The first reply after authentication.
     Answer,
-    /// redis-rs or the application takes all steps, and shows none.
+    /// redis-rs or the application performs all steps, so the client cannot observe them.
     Unseen,
 }
 
@@ -70,14 +70,14 @@ impl Steps {
     }
 }
 
-/// The facts of an address on which advice depends.
+/// The properties of an address that the hints depend on.
 pub(crate) struct Advisor<'a> {
     pub(crate) endpoint: &'a Endpoint,
     pub(crate) tls_parameter: Option<&'static str>,
 }
 
 impl Advisor<'_> {
-    /// Says what a timeout has waited for, and what to check.
+    /// Describes the step that timed out, and what to check.
     pub(crate) fn awaited(&self, step: Step) -> String {
         let (awaited, advice) = match step {
             Step::Credentials => ("`credentials`", None),
@@ -94,11 +94,11 @@ impl Advisor<'_> {
         format!("waiting for {awaited}{advice}")
     }
 
-    /// Adds the remedy to an error of this step.
+    /// Adds a hint to an error of this step.
     ///
-    /// This goes by the text, because redis-rs 1.8.5 gives all failures of a TLS handshake one
-    /// `ErrorKind` (`errors/redis_error.rs`). If a text changes, the user merely gets no advice.
-    /// Most texts come from:
+    /// This matches on the error text, because redis-rs 1.8.5 gives all failures of a TLS handshake
+    /// one `ErrorKind` (`errors/redis_error.rs`). If a text changes, the user merely gets no
+    /// advice. Most texts come from:
     ///
     /// - redis-rs 1.8.5: `connection.rs` and `cluster_handling/async_connection/mod.rs`
     /// - rustls 0.23.49 and rustls-webpki 0.103.17: `error.rs`
@@ -114,7 +114,7 @@ impl Advisor<'_> {
             return NodeError { text: UNKNOWN_ISSUER.into(), ..error };
         }
 
-        // redis-rs gives up on a cluster before our connect timeout, whose error would have the
+        // redis-rs times out on a cluster before our connect timeout, whose error would have the
         // advice. Version 1.8.5 reports that as a plain `ErrorKind::Io`, so only the text shows the
         // timeout (`create_initial_connections` in `cluster_handling/async_connection/mod.rs`).
         if text.contains("initial connections") && text.contains("timed out") {
@@ -165,7 +165,7 @@ impl Advisor<'_> {
             return self.other_scheme().filter(|_| is_closed).map(|_| self.with_topology(HUNG_UP));
         }
 
-        // With TLS 1.3, a server refuses the client only after the client's part of the handshake.
+        // With TLS 1.3, a server rejects the client only after the client's part of the handshake.
         let is_refused = text.contains("certificaterequired") || text.contains("handshakefailure");
         if text.contains("not valid for name") || text.contains("notvalidforname") {
             Some(OTHER_NAME.to_owned())
@@ -178,7 +178,7 @@ impl Advisor<'_> {
         }
     }
 
-    /// Advises to turn TLS on or off.
+    /// Returns a hint to turn TLS on or off.
     fn other_scheme(&self) -> Option<String> {
         match (self.endpoint.server()?.addr(), self.tls_parameter) {
             (_, Some(name)) => Some(format!("the parameter `{name}` {TURNS_TLS_ON}")),
@@ -188,7 +188,7 @@ impl Advisor<'_> {
         }
     }
 
-    /// Completes the scheme in an advice.
+    /// Adds `+sentinel` or `+cluster` to the URL scheme in a hint, if the node needs it.
     fn with_topology(&self, advice: &str) -> String {
         advice.replace("://", &format!("{}://", self.topology()))
     }

@@ -1,4 +1,4 @@
-//! Registers the client's nodes and restart guard, and compares them with those of other clients,
+//! Registers the client's nodes and restart guard, and compares them with other clients' settings,
 //! as [`redlatch_core::lists`] says. Finds a server that is listed twice.
 
 use std::sync::{Arc, Mutex};
@@ -25,23 +25,23 @@ pub(crate) struct ListRegistry {
     pub(crate) quorum: Quorum,
     pub(crate) list: Mutex<NodeList>,
     pub(crate) key: Vec<u8>,
-    /// Zero if there is none.
+    /// Zero if there is no restart guard.
     pub(crate) restart_guard: Duration,
     pub(crate) client_name: String,
     pub(crate) accepts_other_nodes: bool,
     pub(crate) is_plain: bool,
     pub(crate) runtime: Handle,
-    /// With the registration that is under way.
+    /// The registration schedule, and the registration that is in flight.
     pub(crate) schedule: Mutex<(Schedule, Option<Registering>)>,
 }
 
 type Registering = Shared<BoxFuture<'static, ()>>;
 
-/// The answers to one round.
+/// The replies to one round.
 struct Round {
-    /// A missing answer is empty.
+    /// The reply of each node. A missing reply is empty.
     texts: Vec<Vec<u8>>,
-    /// The nodes that answered, if only with an error.
+    /// The nodes that replied, even if only with an error.
     reached: NodeSet,
     /// Two nodes that are one server.
     same_server: Option<(Arc<str>, Arc<str>)>,
@@ -72,8 +72,7 @@ impl ListRegistry {
         }
     }
 
-    /// Gives a registration that is under way the time to send its commands, before the process
-    /// ends.
+    /// Gives a registration that is in flight time to send its commands before the process exits.
     pub(crate) async fn flush(self: Arc<Self>) {
         self.await_registration(FLUSH_TIMEOUT).await;
     }
@@ -89,7 +88,7 @@ impl ListRegistry {
         lock(&self.list).needs_server_check()
     }
 
-    /// Fails if two nodes that answer `within` this time are one server.
+    /// Fails if two nodes that reply `within` this time are the same server.
     pub(crate) async fn check_servers(
         self: Arc<Self>,
         within: Duration,
@@ -101,14 +100,15 @@ impl ListRegistry {
         same.map_or(Ok(()), |(one, other)| Err(InvalidInput::SameServer(one, other)))
     }
 
-    /// Lets the next lock check the servers, after something has shown that two are one.
+    /// Makes the next lock check for duplicate servers, after a sign that two nodes are the same
+    /// server.
     pub(crate) fn note_same_server(&self) {
         if !self.accepts_other_nodes {
             lock(&self.list).set_same_server(true);
         }
     }
 
-    /// Warns of a holder with another list, once.
+    /// Warns of a holder with a different node list, once.
     pub(crate) fn warn_of(&self, other: OtherList) {
         let (node, problem) = self.other_nodes(other.nodes, other.common);
         self.nodes[node].report(problem);
@@ -119,7 +119,7 @@ impl ListRegistry {
         (common.iter().next().map_or(0, NodeId::index), problem)
     }
 
-    /// Returns whether most nodes took part.
+    /// Compares and registers the node list. Returns `true` if a majority of the nodes replied.
     async fn compare_and_register(&self, keep: Duration) -> bool {
         let mut comparison = self.comparison();
         let round = self.ask_for_ids(&comparison, lists::TIMEOUT).await;
@@ -141,7 +141,8 @@ impl ListRegistry {
         has_majority
     }
 
-    /// Returns how the settings differ from those of other clients, with a node that shows it.
+    /// Returns how the settings differ from other clients' settings, each difference with a node
+    /// that shows it.
     pub(crate) async fn compare(&self) -> Vec<(usize, Problem)> {
         let mut comparison = self.comparison();
         let nodes = self.quorum.nodes();
@@ -217,7 +218,8 @@ impl ListRegistry {
     }
 }
 
-/// Fails only if the node cannot be reached. Its user may lack the right to the settings.
+/// Fails only if the node cannot be reached. Other errors count as an empty reply, because the user
+/// may lack the ACL permission for the settings.
 async fn ask(node: &Arc<Node>, is_plain: bool, args: Vec<Vec<u8>>) -> Result<Vec<u8>, NodeError> {
     let command = redis::cmd("EVALSHA").arg(LISTS.sha1).arg(&args[2..]).clone();
     let run = async |connection: Connection| {

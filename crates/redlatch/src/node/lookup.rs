@@ -1,4 +1,4 @@
-//! Small texts that clients leave on the nodes for each other. No lock depends on them.
+//! Short strings that clients store on the nodes for each other. No lock depends on them.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use futures_util::stream::FuturesUnordered;
 use super::Node;
 use crate::clock;
 
-/// Returns the answer of each node: empty if it has no such text, `None` if it did not answer.
+/// Returns the reply of each node: empty if it has no such string, `None` if it did not reply.
 pub(crate) async fn ask_all(nodes: &[Arc<Node>], command: &redis::Cmd) -> Vec<Option<String>> {
     join_all(nodes.iter().map(|node| ask(node, command.clone()))).await
 }
 
-/// Returns the first text that a node has.
+/// Returns the first non-empty reply from any node.
 pub(crate) async fn ask_any(nodes: &[Arc<Node>], command: &redis::Cmd) -> Option<String> {
     let answers = nodes.iter().map(|node| ask(node, command.clone()));
     let mut answers: FuturesUnordered<_> = answers.collect();
@@ -32,7 +32,7 @@ pub(crate) async fn ask(node: &Arc<Node>, command: redis::Cmd) -> Option<String>
         let value = node.send(&connection, command).await.ok()?;
         redis::from_redis_value::<Option<String>>(value).ok()
     };
-    // Allow one timeout for connecting and one for the answer.
+    // Allow one timeout for connecting and one for the reply.
     let timeout = node.ask_timeout().saturating_mul(2);
     clock::timeout(timeout, answer).await.ok()?.map(Option::unwrap_or_default)
 }

@@ -8,17 +8,18 @@ pub(crate) type HostAndPort = (String, u16);
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Answer {
     pub(crate) address: HostAndPort,
-    /// Grows with each failover, but is 0 again in a new file. `None` if the user may not ask.
+    /// Grows with each failover, but restarts at 0 with a new configuration file. `None` if the
+    /// user lacks the ACL permission to read it.
     pub(crate) epoch: Option<u64>,
     pub(crate) is_down: bool,
     pub(crate) is_replica: bool,
-    /// Whether the sentinel's previous answer named another server.
+    /// Whether the sentinel's previous reply named another server.
     pub(crate) has_switched: bool,
     /// Whether the sentinel leads a failover at the moment.
     pub(crate) is_failing_over: bool,
 }
 
-/// Returns the answers to follow: one, or in a tie one for each server.
+/// Returns the sentinel replies to follow: one, or in a tie one for each server.
 ///
 /// `latest` has an entry for each listed sentinel, and `followed` is the previous choice.
 pub(crate) fn choose(latest: &[Option<Answer>], followed: Option<&Answer>) -> Vec<Answer> {
@@ -27,7 +28,7 @@ pub(crate) fn choose(latest: &[Option<Answer>], followed: Option<&Answer>) -> Ve
     let epoch = |it: &Answer| it.epoch.filter(|_| has_epochs);
     let rank = |it: &Answer| (epoch(it), votes(latest, &it.address));
 
-    // A sentinel that is left over from an earlier set-up keeps its high epoch for ever, because it
+    // A sentinel that is left over from an earlier set-up keeps its high epoch forever, because it
     // accepts only a higher one (`sentinelProcessHelloMessage` in `sentinel.c` of Redis 7.0.15). By
     // the epoch alone, its dead primary would win.
     let is_outvoted = |it: &Answer| agreed.is_some_and(|agreed| *agreed != it.address);
@@ -37,7 +38,7 @@ pub(crate) fn choose(latest: &[Option<Answer>], followed: Option<&Answer>) -> Ve
     let top = credible.clone().map(rank).max();
     let mut best: Vec<_> = credible.filter(|it| Some(rank(it)) == top).cloned().collect();
 
-    // Without a majority, the sentinels that know better may be the silent ones.
+    // Without a majority, the unresponsive sentinels may be the ones with newer information.
     if let Some(followed) = followed
         && agreed.is_none()
     {
@@ -61,7 +62,8 @@ pub(crate) fn agreed_on(latest: &[Option<Answer>]) -> Option<&HostAndPort> {
     named.find(|address| 2 * votes(latest, address) > latest.len())
 }
 
-/// A replica gets no votes, because it cannot grant a lock.
+/// Counts the sentinels that report `address`. A replica gets no votes, because it cannot grant a
+/// lock.
 fn votes(latest: &[Option<Answer>], address: &HostAndPort) -> usize {
     latest.iter().flatten().filter(|it| it.address == *address && !it.is_replica).count()
 }

@@ -12,7 +12,7 @@ use super::{Connection, Node, NodeError};
 
 impl Node {
     /// Sends `commands` to each replica of the server of `connection`. Returns a reason for each
-    /// replica that has not got them.
+    /// replica that has not received them.
     pub(crate) async fn send_to_replicas(
         &self,
         connection: &Connection,
@@ -35,7 +35,8 @@ impl Node {
             (Endpoint::Sentinels(_), None) => {
                 vec!["its replicas: the server does not name them to this user (+info)".to_owned()]
             }
-            // The password goes only to servers that the address of the node leads to.
+            // Skip these replicas: the password is sent only to servers that the node's address
+            // leads to.
             (_, replicas) => {
                 let replicas = replicas.into_iter().flatten();
                 replicas.map(|(host, port)| format!("its replica {host}:{port}")).collect()

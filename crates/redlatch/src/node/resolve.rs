@@ -14,7 +14,7 @@ use redlatch_core::Instant;
 use crate::clock;
 use crate::sync::lock;
 
-/// The answer to an older lookup may be out of date.
+/// The result of a lookup that is older than this may be stale.
 const MAX_AGE: Duration = Duration::from_secs(30);
 
 type Lookup = Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<io::Error>>>>;
@@ -24,8 +24,9 @@ type Lookups = HashMap<(String, u16), (Instant, Lookup)>;
 #[derive(Clone, Default)]
 pub(super) struct Resolver {
     custom: Option<Arc<dyn AsyncDNSResolver>>,
-    /// Lookups of the system whose answer nobody has used. One may take longer than the connect
-    /// timeout, as when the first name server is down. Then the next connection goes on with it.
+    /// System lookups whose result has not been used yet. A lookup may outlast the connect timeout,
+    /// as when the first name server is down. The next connection attempt then waits for the same
+    /// lookup.
     pending: Arc<Mutex<Lookups>>,
 }
 

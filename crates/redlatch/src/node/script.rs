@@ -31,12 +31,12 @@ pub(crate) async fn run_script(
     }
 }
 
-/// The tries of one command.
+/// The state of one command's tries to call a script.
 pub(crate) struct ScriptAttempt {
     way: ScriptCall,
     /// The reason for a failed try: the first permission error, if there was one.
     refusal: Option<NodeError>,
-    /// The hash was sent a second time, behind the text that another command carries.
+    /// The SHA was resent, behind another command that carries the script's source.
     has_followed: bool,
 }
 
@@ -46,7 +46,7 @@ impl ScriptAttempt {
         Self { way, refusal: None, has_followed: false }
     }
 
-    /// Whether commands are sent as they are encoded.
+    /// Returns `true` if commands are sent unchanged, as `EVALSHA`.
     pub(crate) fn is_usual(&self) -> bool {
         self.way == ScriptCall::HASH
     }
@@ -65,9 +65,9 @@ impl ScriptAttempt {
 
     /// As [`failed`](Self::failed), for a command that was `sent` on this connection.
     ///
-    /// After a restart, all commands of a burst miss their script together. With a text for each,
-    /// they would fill a narrow link with megabytes, and time out. So only the first carries the
-    /// text, and the others repeat their hash behind it.
+    /// After a restart, all commands of a burst get `NOSCRIPT` together. If each carried the
+    /// script's source, they would fill a slow link with megabytes, and time out. So only the first
+    /// command sends the source, and the others resend their SHA behind it.
     pub(crate) fn failed_on(
         &mut self,
         connection: &Connection,
@@ -111,7 +111,8 @@ impl ScriptAttempt {
         Ok(())
     }
 
-    /// Lets the node's next commands begin with this way, so that they take one round trip.
+    /// Remembers the way of calling the script that worked, so that the node's next commands take
+    /// one round trip.
     pub(crate) fn worked(
         &self,
         node: &Node,
@@ -135,7 +136,7 @@ impl ScriptAttempt {
     }
 }
 
-/// Asks in the background, from time to time, whether an operator has loaded the current scripts.
+/// Checks periodically, in the background, whether an operator has loaded the current scripts.
 fn recheck_scripts(node: &Node, way: ScriptCall) {
     let now = clock::now();
     let next = |at| (now.as_nanos() >= at).then(|| now.saturating_add(SCRIPT_RECHECK).as_nanos());
@@ -157,14 +158,14 @@ pub(crate) fn args(command: &redis::Cmd) -> Vec<&[u8]> {
     command.args_iter().filter_map(bytes).collect()
 }
 
-/// The hash of the script that a command calls; empty if it calls none.
+/// Returns the SHA of the script that a command calls; empty if it calls none.
 fn sha1<'a>(args: &[&'a [u8]]) -> &'a [u8] {
     if let [b"EVALSHA", sha1, ..] = args { sha1 } else { b"" }
 }
 
 impl Connection {
-    /// Returns `true` if a command that was `sent` then and got `NOSCRIPT` has to carry the source
-    /// of its script. Otherwise another command has carried it since.
+    /// Returns `true` if a command that was sent at `sent` and got `NOSCRIPT` has to carry the
+    /// source of its script. Otherwise another command has carried the source since.
     fn claim_source(&self, sha1: &[u8], sent: Instant) -> bool {
         // Behind a cluster or a proxy, that other command may have gone to another server.
         let Some(sources) = &self.sources else { return true };
@@ -196,7 +197,8 @@ impl Connection {
         Ok(())
     }
 
-    /// The names of today's scripts that the server lacks, if the user may not send them.
+    /// Returns the names of the current scripts that the server lacks, if the user may not send
+    /// them.
     pub(crate) async fn missing_scripts(&self) -> Vec<&'static str> {
         let refusal = self.error_of(without_keys("EVAL", "return 1")).await;
         if refusal.is_none_or(|error| error.kind != NodeErrorKind::Forbidden) {
@@ -218,7 +220,7 @@ impl Connection {
     }
 }
 
-/// Without keys, each script fails before it writes.
+/// Builds a script call that has no effect. Without keys, each script fails before it writes.
 fn without_keys(name: &str, script: &str) -> redis::Cmd {
     redis::cmd(name).arg(script).arg(0).clone()
 }

@@ -13,8 +13,7 @@ use super::error::NodeError;
 use super::socket::Channel;
 use crate::diagnostic::{Problem, Property};
 
-/// The oldest Redis that the scripts are tested with. It also has users with rights to
-/// channels.
+/// The oldest Redis that the scripts are tested with. It also has ACL permissions for channels.
 const MIN_VERSION: [u32; 3] = [6, 2, 0];
 /// Before this Redis, scripts write in spite of `min-replicas-to-write` (redis/redis#10160).
 const MIN_VERSION_FOR_REPLICAS: [u32; 3] = [6, 2, 7];
@@ -26,15 +25,15 @@ pub(crate) struct ServerInfo {
     error: Option<String>,
 }
 
-/// Sections of `INFO`; empty where the server says nothing.
+/// Sections of `INFO`; empty if the server does not report them.
 #[derive(Default)]
 struct Server {
     server: String,
     replication: String,
     memory: String,
     persistence: String,
-    /// Whether the server writes to a log on several machines before it answers. Its replicas have
-    /// forgotten nothing when they take over.
+    /// Whether the server writes to a log on several machines before it replies. Its replicas have
+    /// forgotten nothing when they are promoted.
     has_shared_log: bool,
 }
 
@@ -100,20 +99,22 @@ impl ServerInfo {
         self.servers.iter().any(|it| it.has_mode("cluster"))
     }
 
-    /// Whether the answer is that of a standalone server. Most proxies refuse `INFO`, name another
-    /// mode, or have no `run_id`; [`shards`](super::shards) finds those that pass it on.
+    /// Returns `true` if the reply comes from a standalone server. Most proxies refuse `INFO`, name
+    /// another mode, or have no `run_id`; [`shards`](super::shards) detects the proxies that
+    /// forward it.
     pub(crate) fn is_standalone(&self) -> bool {
         let is_recent = |it: &Server| it.run_id().is_some() && it.age().is_none();
         self.only().is_some_and(|it| it.has_mode("standalone") && is_recent(it))
     }
 
-    /// Returns how to compare tokens. The servers of a cluster may differ, so it uses scripts.
+    /// Returns how to compare tokens. The servers of a cluster may differ, so a cluster uses
+    /// scripts.
     pub(crate) fn compare(&self, is_cluster: bool) -> Compare {
         let only = self.only().filter(|_| !is_cluster);
         only.map_or(Compare::Script, |it| Compare::of_server(it.server.as_bytes()))
     }
 
-    /// Name and version of the first server.
+    /// Returns the name and version of the first server.
     pub(crate) fn version(&self) -> Option<String> {
         let (name, version) = self.servers.first()?.product()?;
         Some(redact(&format!("{name} {version}")))
@@ -123,7 +124,8 @@ impl ServerInfo {
         self.servers.iter().all(|it| it.has_append_only_file() == Some(true))
     }
 
-    /// Whether the server refuses locks unless replicas follow it (`min-replicas-to-write`).
+    /// Returns `true` if the server refuses locks unless replicas follow it
+    /// (`min-replicas-to-write`).
     pub(crate) fn needs_replicas(&self) -> bool {
         let server = self.only().filter(|it| it.version_below(MIN_VERSION_FOR_REPLICAS).is_none());
         server.and_then(|it| field(&it.replication, "min_slaves_good_slaves:")).is_some()
@@ -156,7 +158,7 @@ impl ServerInfo {
         problems
     }
 
-    /// The properties that a server does not report although they matter.
+    /// Returns the relevant properties that a server does not report.
     pub(crate) fn unverified(&self, has_restart_guard: bool) -> Option<Problem> {
         let mut unreported = self.servers.iter().map(|it| it.unreported(has_restart_guard));
         let properties = unreported.find(|properties| !properties.is_empty())?;
@@ -186,7 +188,7 @@ impl Server {
     /// Returns the name and the version of the server.
     ///
     /// Redis comes last, because other servers also report a fixed `redis_version`, which says
-    /// nothing about them. That of Valkey 8.0 is 7.2.4 (`REDIS_VERSION` in its `version.h`).
+    /// nothing about them. Valkey 8.0 reports 7.2.4 (`REDIS_VERSION` in its `version.h`).
     fn product(&self) -> Option<(&'static str, &str)> {
         let version =
             |name: &str| field(&self.server, &format!("{}_version:", name.to_lowercase()));
@@ -211,7 +213,7 @@ impl Server {
         missing.map(|(property, _)| property).collect()
     }
 
-    /// Counts the replicas that may have forgotten locks when they take over.
+    /// Counts the replicas that may have forgotten locks when they are promoted.
     fn risky_replicas(&self) -> Option<u64> {
         let count = field(&self.replication, "connected_slaves:")?.parse().ok()?;
         (!self.has_shared_log).then_some(count)
@@ -251,14 +253,15 @@ impl Server {
     }
 }
 
-/// Whether the host name is one of AWS MemoryDB. Behind another name, only `os:` of `INFO` tells.
+/// Returns `true` if the host name belongs to AWS MemoryDB. Behind another name, only the `os:`
+/// field of `INFO` identifies it.
 fn is_memory_db(server: &redis::Client) -> bool {
     let address = server.get_connection_info().addr().to_string();
     address.contains(".memorydb.") && address.contains(".amazonaws.com")
 }
 
 enum Section {
-    /// The text of each server, by its address. That is empty unless the node is a cluster.
+    /// The text of each server, by its address. The address is empty unless the node is a cluster.
     Texts(Vec<(String, String)>),
     /// The reason why the section is missing.
     Missing(String),
@@ -273,7 +276,8 @@ async fn ask_section(channel: &dyn Channel, name: &str) -> Result<Section, NodeE
             Ok(Section::Texts(texts.collect()))
         }
         Ok(info) => Ok(Section::Texts(vec![(String::new(), text(info))])),
-        // Not after a timeout: the application's cluster is of use while one shard hangs.
+        // A timeout is not fatal: a cluster connection that the application supplied is still
+        // usable while one shard hangs.
         Err(error) if error.is_unrecoverable_error() || error.code() == Some("NOAUTH") => {
             Err(error.into())
         }
@@ -281,7 +285,7 @@ async fn ask_section(channel: &dyn Channel, name: &str) -> Result<Section, NodeE
     }
 }
 
-/// Returns an empty text for any other value.
+/// Returns the text of a string reply, or an empty string for any other value.
 fn text(value: Value) -> String {
     if let Value::BulkString(bytes) = &value {
         String::from_utf8_lossy(bytes).into()
@@ -292,7 +296,7 @@ fn text(value: Value) -> String {
     }
 }
 
-/// The value of a field in a section of `INFO`.
+/// Returns the value of a field in a section of `INFO`.
 fn field<'a>(section: &'a str, name: &str) -> Option<&'a str> {
     section.lines().find_map(|line| line.strip_prefix(name))
 }

@@ -1,8 +1,8 @@
 //! Finds out whether one server has all keys of a node, before the node gets a batch.
 //!
-//! A proxy that shards may pass `INFO` on to one of its servers, which says that it is standalone.
-//! The proxy would run a batch on the server of its first key, and another client could take the
-//! other locks on the servers where they belong.
+//! A sharding proxy may forward `INFO` to one of its servers, which says that it is standalone. The
+//! proxy would run a batch on the server of its first key, and another client could take the other
+//! locks on the servers where they belong.
 
 use std::sync::{Arc, Weak};
 
@@ -17,7 +17,7 @@ use crate::clock;
 
 /// Allows batches on the connection with this `generation` if its server has all keys. The check
 /// waits for the first `burst` of commands, so a client that needs no batch does not pay for it.
-/// Ends with the connection.
+/// Ends when the connection does.
 pub(super) async fn allow_batches(
     node: Weak<Node>,
     generation: u64,
@@ -42,7 +42,7 @@ pub(super) async fn allow_batches(
     }
 }
 
-/// Whether keys that resemble `key` all lead to the server with this `run_id`.
+/// Returns `true` if keys that resemble `key` all lead to the server with this `run_id`.
 async fn has_all_keys(socket: Socket, run_id: &str, key: &[u8]) -> Result<bool, NodeError> {
     let server_of = |head: [&str; 2], sample| {
         let mut command = redis::Cmd::new();
@@ -62,11 +62,11 @@ async fn has_all_keys(socket: Socket, run_id: &str, key: &[u8]) -> Result<bool, 
     Ok(servers.iter().all(|server| *server == expected))
 }
 
-/// Returns a key that begins and ends like `key`, so that the user has the right to it, but has
-/// another hash.
+/// Returns a key that begins and ends like `key`, so that the user's ACL allows it, but that has a
+/// different hash.
 fn variant(key: &[u8], sample: u64) -> Vec<u8> {
-    // A proxy may hash only the tag in braces, so digits outside it would send all samples to one
-    // server. See `hash_tag` in the README of twemproxy 0.5.
+    // A proxy may hash only the hash tag in braces, so digits outside the tag would send all
+    // samples to one server. See `hash_tag` in the README of twemproxy 0.5.
     let open = key.iter().position(|byte| *byte == b'{').unwrap_or(key.len());
     let close = key[open..].iter().position(|byte| *byte == b'}').map_or(key.len(), |at| open + at);
     // Mix the digits. With FNV, keys that differ in one digit can land on the same shard, and the

@@ -1,7 +1,7 @@
-//! Replaces a connection that has died silently.
+//! Replaces a connection that has been dropped without notice.
 //!
-//! Load balancers and NAT forget a connection that is idle for some minutes, and tell neither end.
-//! That looks like a server that hangs, so a second connection has to tell them apart.
+//! Load balancers and NAT drop a connection that is idle for some minutes, and tell neither end.
+//! That looks like a server that hangs, so a second connection has to tell the two cases apart.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,50 +19,55 @@ use crate::{clock, trace};
 
 /// Load balancers and NAT do not drop a connection that is idle for less than this.
 const MIN_IDLE: Duration = Duration::from_secs(1);
-/// The time for the first answer on a new connection: the longest default of a node timeout.
+/// The time allowed for the first reply on a new connection: the longest default node timeout.
 const FIRST_ANSWER: Duration = Duration::from_millis(500);
-/// While a primary is down, each command for it is redirected in vain, and a probe cannot help.
+/// The minimum time between probes after failed redirections. While a primary is down, every
+/// redirection to it fails, and a probe cannot help.
 const REDIRECTION_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a timeout of redis-rs, which the application may have made very short.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(100);
 
 /// A second connection that is being made.
 pub(super) struct Probe {
-    /// Whether the node had answered all commands before the one that caused the probe.
+    /// Whether the node had replied to all commands before the one that caused the probe.
     is_first: bool,
     done: Shared<BoxFuture<'static, ()>>,
 }
 
 impl Node {
-    /// Whether the node has not answered since it last missed a deadline.
+    /// Returns `true` if the node is unresponsive: it has not replied since it last missed a
+    /// deadline.
     pub(crate) fn is_silent(&self) -> bool {
         self.silent_at.load(Ordering::Relaxed) > self.answered_at.load(Ordering::Relaxed)
     }
 
-    /// Whether nothing has lately shown if the connection works.
+    /// Returns `true` if no recent reply, timeout or failure shows whether the connection works.
     pub(crate) fn is_idle(&self, now: Instant) -> bool {
         let is_old = |at: &AtomicU64| elapsed(at, now) >= MIN_IDLE;
         is_old(&self.answered_at) && is_old(&self.silent_at) && is_old(&self.failed_at)
     }
 
-    /// Whether a closed connection is being replaced, or its replacement has had no time to answer.
+    /// Returns `true` if a closed connection is being replaced, or its replacement has had no time
+    /// to reply.
     pub(crate) fn has_new_connection(&self, now: Instant) -> bool {
         let age = elapsed(&self.replaced_at, now);
         let is_unused = age < FIRST_ANSWER && age < elapsed(&self.answered_at, now);
         is_unused || matches!(*self.state(), State::Connecting { failures: 0, .. })
     }
 
-    /// Whether calls wait for a new connection. They have waited for the very first one already.
+    /// Returns `true` if calls should allow time for a reconnect. That excludes the very first
+    /// connection, for which they have already waited.
     pub(crate) fn is_reconnect_awaited(&self) -> bool {
         self.can_reconnect() && self.replaced_at.load(Ordering::Relaxed) > 0
     }
 
-    /// Returns how long it can take to get an answer on a new connection.
+    /// Returns how long it can take to get a reply on a new connection.
     pub(crate) fn max_reconnect_time(&self) -> Duration {
         self.client.connect_timeout.saturating_add(FIRST_ANSWER)
     }
 
-    /// Probes a silent connection. Returns its replacement, or itself if it answers meanwhile.
+    /// Probes an unresponsive connection. Returns its replacement, or the same connection if a
+    /// reply arrives meanwhile.
     pub(crate) async fn replacement(
         self: &Arc<Self>,
         silent: u64,
@@ -80,9 +85,10 @@ impl Node {
         Ok(connection)
     }
 
-    /// Notes that the node did not answer in time. A hung server answers when it wakes up, but a
-    /// broken network may go unnoticed for minutes. So this opens a second connection, which
-    /// replaces the first if that stays silent.
+    /// Records that the node did not reply in time.
+    ///
+    /// A hung server replies when it resumes, but a broken network may go unnoticed for minutes. So
+    /// this opens a second connection, which replaces the first if the first stays unresponsive.
     pub(crate) fn note_silence(self: &Arc<Self>) {
         let was_silent = self.is_silent();
         if !was_silent {
@@ -98,11 +104,11 @@ impl Node {
     }
 
     /// Waits until the server has run the commands for `key` that were sent on `connection`, or
-    /// until that breaks.
+    /// until the connection breaks.
     ///
-    /// After its response timeout, redis-rs 1.8.5 drops the answer, although the command may still
+    /// After its response timeout, redis-rs 1.8.5 drops the reply, although the command may still
     /// run (`send_recv` in `aio/multiplexed_connection.rs`). A late acquire would then leave its
-    /// key for the whole ttl. Only the answer to a later command shows that it has run.
+    /// key for the whole ttl. Only the reply to a later command shows that the acquire has run.
     pub(crate) async fn catch_up(self: &Arc<Self>, connection: &Connection, key: &[u8]) {
         // Unlike `PING`, this goes to the key's server in a cluster, and a lock's ACL allows it.
         let command = redis::cmd("PTTL").arg(key).clone();
@@ -116,7 +122,7 @@ impl Node {
         }
     }
 
-    /// Makes an attempt, and a second one if it times out on a connection that is then replaced.
+    /// Runs `attempt`, and retries once if it times out on a connection that is then replaced.
     pub(crate) async fn retry_after_silence<T, F: Future<Output = Result<T, NodeError>>>(
         self: &Arc<Self>,
         attempt: impl Fn() -> F,
@@ -151,7 +157,8 @@ impl Node {
         }
     }
 
-    /// Starts a probe, unless one is under way or there is no connection. Returns its end.
+    /// Starts a probe, unless one is running or there is no connection. Returns a future that
+    /// completes when the probe ends.
     fn start_probe(self: &Arc<Self>, is_first: bool) -> Option<Shared<BoxFuture<'static, ()>>> {
         let State::Up { probe, .. } = &mut *self.state() else { return None };
         let probe = probe.get_or_insert_with(|| {
@@ -165,8 +172,9 @@ impl Node {
         let since = clock::now().as_nanos();
         let Ok(new) = self.open().await else { return self.end_probe(None) };
 
-        // The healthy servers of a cluster go on answering, so they show nothing about the silent
-        // one. But a new connection helps only once that is replaced, and stalls all until then.
+        // The healthy servers of a cluster keep replying, so their replies say nothing about the
+        // unresponsive server. But a new connection helps only once that server has been replaced,
+        // and stalls all commands until then.
         let is_better = match self.endpoint.is_cluster() {
             true => self.reaches_all_primaries(&new.connection).await,
             false => self.answered_at.load(Ordering::Relaxed) < since,
@@ -181,10 +189,11 @@ impl Node {
         result.is_ok()
     }
 
-    /// Names the silent servers of a cluster, if a recent probe has found them.
+    /// Returns an error text that names the unresponsive servers of a cluster, if a recent probe
+    /// has found them.
     pub(crate) fn cause_of_silence(&self) -> Option<String> {
         let (found_at, error) = lock(&self.missing_primaries).clone()?;
-        // While a server stays silent, the next probe ends within two connect timeouts.
+        // While a server stays unresponsive, the next probe ends within two connect timeouts.
         let max_age = self.client.connect_timeout.saturating_mul(2);
         (clock::now().saturating_duration_since(found_at) <= max_age).then_some(error)
     }
@@ -200,9 +209,10 @@ impl Node {
         }
     }
 
-    /// Whether the connection was replaced during a call that has `begun` then. Waits for that,
-    /// within the connect timeout, only if the connection was idle and had shown no fault before:
-    /// a server that hangs must not delay call after call.
+    /// Returns `true` if the connection was replaced during a call that started at `begun`.
+    ///
+    /// Waits for the replacement, within the connect timeout, only if the connection was idle and
+    /// had shown no fault before: a hung server must not delay every call.
     pub(crate) async fn is_replaced_since(&self, begun: Instant) -> bool {
         if !self.can_reconnect() || elapsed(&self.answered_at, begun) < MIN_IDLE {
             return false;
@@ -229,7 +239,8 @@ fn elapsed(since: &AtomicU64, now: Instant) -> Duration {
     now.saturating_duration_since(Instant::from_nanos(since.load(Ordering::Relaxed)))
 }
 
-/// Whether new connections give a majority to a call that started at `begun` and lacked one.
+/// Returns `true` if new connections make a majority reachable for a call that started at `begun`
+/// and lacked a majority.
 pub(crate) async fn is_worth_repeating(nodes: &[Arc<Node>], begun: Instant) -> bool {
     let check = |node: &Arc<Node>| {
         let node = node.clone();

@@ -1,6 +1,7 @@
 //! Maps the keys of a Redis Cluster to its shards, so that each shard has its own backlog.
 //!
-//! The map routes no command. If it is stale, a call merely waits in the queue of another shard.
+//! The map is not used to route commands. If it is stale, a call merely waits in the queue of
+//! another shard.
 
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
 //! Connections to servers.
 //!
 //! A server gets a [`Socket`], which sends the commands of all locks in one write, from any thread
-//! and without waiting. redis-rs has no such thing, but it logs in and parses the answers.
-//! Clusters, and servers with certificates that only redis-rs knows, get connections of redis-rs.
-//! The application can also bring its own.
+//! and without waiting. redis-rs has no equivalent, but it still authenticates and parses the
+//! replies. Clusters, and servers with certificates that only redis-rs knows, get connections of
+//! redis-rs. The application can also bring its own.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -28,13 +28,12 @@ use crate::stream::Stream;
 use crate::sync::lock;
 use crate::transport::Messages;
 
-/// The most commands that may wait for the answers of one node, so that they cannot fill the
-/// memory.
+/// The maximum number of in-flight commands per node, which bounds their memory.
 pub(crate) const MAX_IN_FLIGHT: usize = 16_384;
 /// Bytes per read.
 const READ_SIZE: usize = 16 * 1024;
-/// The most bytes of one answer, so that a server cannot fill the memory. The longest that we
-/// expect is a section of `INFO`, with some kilobytes.
+/// The maximum size of one reply, so that a server cannot exhaust the memory. The longest reply
+/// that we expect is a section of `INFO`, with some kilobytes.
 const MAX_ANSWER: usize = 256 * 1024;
 
 const TOO_LONG: &str = "an answer of more than 256 KiB";
@@ -54,12 +53,12 @@ pub(crate) trait Channel: Send + Sync {
         Box::pin(async { Ok(Vec::new()) })
     }
 
-    /// The socket, if this is one.
+    /// Returns the socket, if this channel is one.
     fn socket(&self) -> Option<&Socket> {
         None
     }
 
-    /// Its own way to subscribe, if it has one.
+    /// Returns the channel's own way to subscribe, if it has one.
     fn subscriber(&self) -> Option<&dyn Subscriber> {
         None
     }
@@ -89,7 +88,7 @@ impl Channel for Multiplexed {
     }
 }
 
-/// A connection with a completed login. It closes when the last clone is dropped.
+/// An authenticated connection. It closes when the last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct Socket(Arc<Handle>);
 
@@ -101,7 +100,7 @@ struct Handle {
 struct Shared {
     stream: Arc<dyn Stream>,
     queue: Mutex<Queue>,
-    /// Wakes the task when a write has to wait for the system.
+    /// Wakes the task when a write would block.
     is_full: Notify,
     inbox: Inbox,
 }
@@ -109,9 +108,9 @@ struct Shared {
 #[derive(Default)]
 struct Queue {
     unsent: Vec<u8>,
-    /// The recipients of the next answers, in the order of the commands.
+    /// The recipients of the next replies, in the order of the commands.
     waiting: VecDeque<Recipient>,
-    /// How many commands wait for an answer, also in batches.
+    /// The number of in-flight commands, including batched commands.
     in_flight: usize,
     batcher: Batcher,
     is_broken: bool,
@@ -125,9 +124,10 @@ impl Queue {
         }
     }
 
-    /// Returns the recipient of the next answer.
+    /// Returns the recipient of the next reply.
     fn pop(&mut self) -> Option<Recipient> {
-        // If a server answers unasked, the next recipient may still be in the open batch.
+        // If a server sends an unsolicited reply, the next recipient may still be in the open
+        // batch.
         if self.waiting.len() <= self.batcher.len() {
             self.close_batch();
         }
@@ -139,17 +139,17 @@ impl Queue {
     }
 }
 
-/// Bytes that are not a complete answer yet.
+/// Received bytes that do not form a complete reply yet.
 #[derive(Default)]
 struct Input {
     bytes: Vec<u8>,
     len: usize,
     parser: redis::Parser,
-    /// The rest of an answer that was too long.
+    /// The rest of an oversized reply, which is discarded.
     unwanted: Rest,
 }
 
-/// Where an answer goes.
+/// The destination of a reply.
 pub(crate) enum Recipient {
     Lock(LockId, CommandId),
     Query(oneshot::Sender<RedisResult<Value>>),
@@ -157,14 +157,14 @@ pub(crate) enum Recipient {
 }
 
 impl Socket {
-    /// Logs in on `stream`, and starts a task on the current runtime that reads the answers.
+    /// Authenticates on `stream`, and starts a task on the current runtime that reads the replies.
     pub(crate) async fn open(
         stream: Arc<dyn Stream>,
         login: &RedisConnectionInfo,
         inbox: Inbox,
     ) -> RedisResult<Self> {
-        // redis-rs 1.8.5 logs in only as a part of a new connection: `setup_connection` in
-        // `aio/mod.rs` is private. It has then read all answers, so its connection can be dropped.
+        // redis-rs 1.8.5 authenticates only as a part of a new connection: `setup_connection` in
+        // `aio/mod.rs` is private. It has then read all replies, so its connection can be dropped.
         drop(MultiplexedConnection::new(login, Limited::new(stream.clone())).await?);
 
         let shared = Shared { stream, queue: Mutex::default(), is_full: Notify::new(), inbox };
@@ -173,9 +173,9 @@ impl Socket {
         Ok(Self(Arc::new(Handle { shared, task })))
     }
 
-    /// Adds a command to the next write. The recipient gets its answer, or why there is none.
-    /// Returns whether it is the first of that write, which the caller then has to
-    /// [flush](Self::flush). With `parts`, it may become part of a batch.
+    /// Adds a command to the next write. The recipient gets the reply, or an error. Returns `true`
+    /// if the command is the first of that write, which the caller then has to
+    /// [flush](Self::flush). With `parts`, the command may be batched.
     pub(crate) fn queue(
         &self,
         command: &[u8],
@@ -208,8 +208,8 @@ impl Socket {
         is_first
     }
 
-    /// Returns a key of the next commands that are enough for a batch. The channel closes with the
-    /// socket.
+    /// Returns a channel that receives one key from the next burst of commands that is large enough
+    /// for a batch. The channel closes with the socket.
     pub(crate) fn next_burst(&self) -> oneshot::Receiver<Vec<u8>> {
         let (sender, key) = oneshot::channel();
         lock(&self.0.shared.queue).batcher.on_burst = Some(sender);
@@ -225,10 +225,10 @@ impl Socket {
         lock(&self.0.shared.queue).is_broken
     }
 
-    /// Sends the queued commands. The task sends later what the system does not take now.
+    /// Sends the queued commands. If the write would block, the socket's task sends the rest later.
     pub(crate) fn flush(&self) {
         if self.0.shared.flush().is_err() {
-            // The task waits until there is room, or finds the error.
+            // The task waits until the socket is writable, or finds the error.
             self.0.shared.is_full.notify_one();
         }
     }
@@ -254,7 +254,7 @@ impl Shared {
     async fn serve(self: Arc<Self>) {
         let mut input = Input::default();
         let error = loop {
-            // `biased` cannot starve writing, because answers only come for written commands.
+            // `biased` cannot starve writing, because replies only arrive for written commands.
             let result = tokio::select! {
                 biased;
                 read = self.read(&mut input) => read,
@@ -266,7 +266,7 @@ impl Shared {
         };
 
         // The flag is set under the same mutex, or a command could join the emptied queue, and
-        // would never get an answer.
+        // would never get a reply.
         let waiting = {
             let mut queue = lock(&self.queue);
             queue.is_broken = true;
@@ -278,7 +278,7 @@ impl Shared {
         }
     }
 
-    /// Waits until the system takes more, and sends it.
+    /// Waits until the socket is writable, and sends the unsent bytes.
     async fn write_rest(&self) -> io::Result<()> {
         if lock(&self.queue).unsent.is_empty() && !self.stream.has_unsent() {
             self.is_full.notified().await;
@@ -291,7 +291,7 @@ impl Shared {
         }
     }
 
-    /// Reads once, and delivers all complete answers.
+    /// Reads once, and delivers all complete replies.
     async fn read(&self, input: &mut Input) -> RedisResult<()> {
         poll_fn(|cx| self.stream.poll_read_ready(cx)).await?;
 
@@ -379,7 +379,7 @@ impl Channel for Socket {
         self.queue(&command.get_packed_command(), None, Recipient::Query(sender));
         self.flush();
 
-        // Keeps the connection open until the answer is there.
+        // Keeps the connection open until the reply arrives.
         let this = self.clone();
         Box::pin(async move {
             let answer = answer.await.ok();
@@ -395,15 +395,17 @@ impl Channel for Socket {
 
 /// A stream for redis-rs, which makes up for two gaps in version 1.8.5:
 ///
-/// - Its parser sets no limit on an answer (`parser.rs`), so a server could fill the memory.
-/// - It drops the answers to a login if the server closes the connection before the last one. The
-///   user would see a broken pipe instead of the server's reason. See
+/// - Its parser sets no limit on the size of a reply (`parser.rs`), so a server could fill the
+///   memory.
+/// - It drops the replies to the authentication commands if the server closes the connection before
+///   the last one. The user would see a broken pipe instead of the server's reason. See
 ///   `execute_connection_pipeline` in `aio/mod.rs`.
 pub(crate) struct Limited {
     stream: Arc<dyn Stream>,
-    /// The bytes of an answer that is not complete yet.
+    /// The bytes of an incomplete reply.
     incomplete: Vec<u8>,
-    /// The first error since the last write. A server that is full says so, and hangs up.
+    /// The first error reply since the last write. A server at its connection limit sends an error,
+    /// and closes the connection.
     refusal: Option<String>,
 }
 
@@ -470,9 +472,10 @@ impl AsyncWrite for Limited {
             ready!(self.stream.poll_write_ready(cx))?;
             match self.stream.try_write(bytes) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                // A full server sends its error and hangs up without reading (`acceptCommonHandler`
-                // in `networking.c` of Redis 7.0.15). redis-rs would stop at the failed write, so
-                // hide that: the next read gets the server's reason.
+                // A server at its connection limit sends its error and closes the connection
+                // without reading (`acceptCommonHandler` in `networking.c` of Redis 7.0.15).
+                // redis-rs would stop at the failed write, so hide the failure: the next read gets
+                // the server's reason.
                 Err(error) if !bytes.is_empty() && is_closed(&error) => {
                     return Poll::Ready(Ok(bytes.len()));
                 }

@@ -16,7 +16,7 @@ use super::{Connection, Endpoint, Node, NodeError};
 pub(crate) type Listening = BoxFuture<'static, ()>;
 
 impl Node {
-    /// Whether the client can subscribe to notifications of the node.
+    /// Returns `true` if the client can subscribe to notifications of the node.
     ///
     /// In a Redis Cluster, `PUBSUB NUMSUB` does not count the subscribers of other servers
     /// (`pubsub.c` of Redis 7.0.15). The scripts would not see such a waiter, and never notify it.
@@ -27,16 +27,16 @@ impl Node {
 
     /// Subscribes to `channel` on the server of `connection`.
     ///
-    /// It has to be the same server, because that one has the locks and notifies their waiters. For
-    /// some seconds after a failover, a sentinel may still name the old primary.
+    /// The subscription must be on that server, because it has the locks and notifies their
+    /// waiters. For some seconds after a failover, a sentinel may still name the old primary.
     pub(crate) async fn subscribe(
         &self,
         connection: &Connection,
         channel: &str,
         on_message: impl Fn(&[u8]) + Send + Sync + 'static,
     ) -> Result<Listening, NodeError> {
-        // Clients of commit c9ff9eb notify on another channel. Each has a separate command, because
-        // the user may lack the right to either.
+        // Clients of commit c9ff9eb notify on another channel. Each channel gets a separate
+        // command, because the user may lack the ACL permission for either.
         let channels = [channel, &channel.replace(NOTIFY_CHANNEL, CALL_CHANNEL)];
         self.within_connect_timeout(async {
             match (connection.channel.subscriber(), &connection.server) {

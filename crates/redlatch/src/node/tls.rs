@@ -16,12 +16,12 @@ use crate::clock;
 use crate::stream::Stream;
 use crate::sync::lock;
 
-/// The shortest time between two readings of the roots. A reading blocks the thread for
-/// milliseconds, and a server whose certificate stays unknown is tried many times a second.
+/// The minimum time between two reloads of the root certificates. A reload blocks the thread for
+/// milliseconds, and a server whose certificate stays untrusted is retried many times a second.
 const READING_PAUSE: Duration = Duration::from_secs(5);
 
-/// Reads the root certificates of the system when it is first used, and again after they have
-/// refused a server, which may have got its certificate from a new CA.
+/// Loads the system's root certificates on first use. Reloads them after a server's certificate was
+/// rejected, because that certificate may come from a new CA.
 #[derive(Default)]
 pub(crate) struct Tls(Mutex<Option<Roots>>);
 
@@ -69,7 +69,7 @@ impl Tls {
     }
 }
 
-/// Lets redis-rs read the roots again, if its `error` is a refused certificate.
+/// Makes redis-rs reload the root certificates, if its `error` is a rejected certificate.
 ///
 /// redis-rs 1.8.5 makes the connections of a cluster, and keeps the roots for the life of the
 /// process (`NATIVE_CERTS` in its `connection.rs`). So it would never accept a new CA.
@@ -77,15 +77,15 @@ pub(crate) fn note_error_of_redis_rs(error: &redis::RedisError) {
     static NEXT_READING: Mutex<Instant> = Mutex::new(Instant::ZERO);
 
     // redis-rs 1.8.5 has this function only if no crate has enabled `tls-native-tls` or
-    // `tls-rustls-webpki-roots` (`lib.rs`), which no `cfg` of ours can see. If it has it, the
-    // import below hides this one.
+    // `tls-rustls-webpki-roots` (`lib.rs`), which no `cfg` of ours can see. If redis-rs has the
+    // function, the import below shadows this stub.
     #[expect(dead_code, reason = "our own features leave redis-rs its function")]
     const fn invalidate_cert_bundle() {}
 
     let now = clock::now();
     let mut next_reading = lock(&NEXT_READING);
-    // redis-rs 1.8.5 gives a refused certificate the same `ErrorKind::Io` as a server that is down,
-    // and its `as_io_error` is private (`errors/redis_error.rs`). So match the text of rustls
+    // redis-rs 1.8.5 gives a rejected certificate the same `ErrorKind::Io` as a server that is
+    // down, and its `as_io_error` is private (`errors/redis_error.rs`). So match the text of rustls
     // 0.23.49, "invalid peer certificate" (`Display` in its `error.rs`). If that text changes, a
     // new CA needs a restart of the process.
     if now >= *next_reading && error.to_string().contains("certificate") {

@@ -21,7 +21,7 @@ impl Redlatch {
     /// the lock stops before another is elected: the future of `work` is dropped at its next await,
     /// and the client is a candidate again. That also happens if `work` has returned, but the
     /// release shows that the lock was gone. After `stop`, and when `work` returns, the next
-    /// candidate leads at once.
+    /// candidate leads immediately.
     ///
     /// `work` is called for each term, so it clones the state that its future needs:
     ///
@@ -51,8 +51,9 @@ impl Redlatch {
     ///
     /// # Errors
     /// [`Error::Invalid`], [`Error::System`], [`Error::Closed`] after [`shutdown`](Self::shutdown),
-    /// and [`Error::NoQuorum`] if the nodes keep rejecting the client's password or rights for 5 s.
-    /// Everything else, such as an outage of the nodes, ends the leadership but not the candidacy.
+    /// and [`Error::NoQuorum`] if the nodes keep rejecting the client's password or ACL permissions
+    /// for 5 s. Everything else, such as an outage of the nodes, ends the leadership but not the
+    /// candidacy.
     pub async fn lead<T, F: Future<Output = T>>(
         &self,
         role: impl Into<Resources>,
@@ -93,8 +94,8 @@ impl Redlatch {
         }
     }
 
-    /// Waits until this client is elected. A client that `has_led` pauses first. `outage` gets the
-    /// error of each attempt, or `None` if another client has the lock.
+    /// Waits until this client is elected. A client that `has_led` pauses first. `outage` receives
+    /// the error of each attempt, or `None` if another client has the lock.
     #[doc(hidden)]
     pub async fn elect(
         &self,

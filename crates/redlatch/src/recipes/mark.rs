@@ -1,4 +1,4 @@
-//! Notes on the nodes that a job is done.
+//! Stores a marker on the nodes which records that a job is done.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -25,8 +25,8 @@ use crate::node::{Connection, Node, NodeError, NodeErrorKind, resp, run_script};
 use crate::recorder::End;
 
 impl Redlatch {
-    /// Replaces the lock by the note that its job is done, for `keep`. Returns a diagnostic if too
-    /// few nodes confirm that. Fails if the lock turns out to be lost.
+    /// Replaces the lock with its job's done marker, which lasts for `keep`. Returns a diagnostic
+    /// if too few nodes confirm the marker. Fails if the lock turns out to be lost.
     #[doc(hidden)]
     pub async fn mark_done(
         &self,
@@ -34,7 +34,7 @@ impl Redlatch {
         keep: Duration,
     ) -> Result<Option<Diagnostic>, Error> {
         let resources = guard.resources().clone();
-        // The lease leaves the engine, but `shutdown` still has to wait for the mark.
+        // The lease leaves the engine, but `shutdown` still has to wait for the done marker.
         let detached = self.inner.engine.detach_lease();
         let lease = match guard.take_lease(End::Released) {
             Ok(lease) => lease,
@@ -83,12 +83,12 @@ impl Redlatch {
 }
 
 struct Mark {
-    /// The rounds in the background end with the client.
+    /// Weak, so that the background rounds end when the client is dropped.
     client: Weak<Inner>,
     keys: Arc<[Arc<LockContext>]>,
-    /// Each ends with its node and whether that has stored the mark.
+    /// The in-flight commands. Each yields its node, and whether the node has stored the marker.
     pending: FuturesUnordered<BoxFuture<'static, (NodeId, Result<bool, NodeError>)>>,
-    /// The latest error of each node that has not answered since, with the node's name.
+    /// The latest error of each node that has not replied since, with the node's name.
     errors: BTreeMap<usize, String>,
     token: Token,
     since: Instant,
@@ -116,8 +116,8 @@ impl Mark {
         }
     }
 
-    /// Takes answers and fills nodes, until none is pending. Unless it `wants_all`, also stops when
-    /// the result is clear.
+    /// Collects replies, and writes the marker to nodes that have no key, until no command is
+    /// pending. Unless `wants_all` is set, also stops when the result is decided.
     async fn collect(&mut self, wants_all: bool) {
         loop {
             let fills = self.marking.take_fills(self.elapsed(), self.pending.is_empty());
@@ -165,7 +165,7 @@ impl Mark {
     }
 }
 
-/// Stores the mark on a node that has no key. Returns `false` if it has one.
+/// Stores the done marker on a node that has no key. Returns `false` if the node has a key.
 async fn fill(
     node: &Arc<Node>,
     key: &LockContext,
@@ -179,7 +179,8 @@ async fn fill(
     Ok(answer != redis::Value::Nil)
 }
 
-/// Stores the mark on one node. Returns `false` if the node has neither the token nor its mark.
+/// Stores the done marker on one node. Returns `false` if the node has neither the token nor its
+/// marker.
 async fn store(
     node: &Arc<Node>,
     key: &LockContext,

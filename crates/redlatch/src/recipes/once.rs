@@ -17,14 +17,16 @@ use crate::guard::{Guard, LeaseView};
 use crate::{clock, inspect};
 
 impl Redlatch {
-    /// Runs `work` unless another client has run `job` for the same `run`, or is running it. Then
-    /// returns `None`; with [`Options::wait`], when the job is done or that time has passed.
+    /// Runs `work` unless another client has run `job` for the same `run`, or is running it. In
+    /// that case, returns `None`.
+    ///
+    /// With [`Options::wait`], it first waits until the job is done or the wait has elapsed.
     /// Without that option, it skips a running job. During an outage it retries for 10 s or half of
     /// `keep`, whichever is less.
     ///
     /// `run` names the scheduled time, so that all replicas mean the same run. `keep` is how long
-    /// the nodes remember it: longer than replicas can be late, clocks that differ and
-    /// [`Options::wait`] included. Without [`Options::recover_after`], it is at most the
+    /// the nodes remember the run. Make it longer than any replica can be late, including clock
+    /// skew and [`Options::wait`]. Without [`Options::recover_after`], `keep` is at most the
     /// [restart guard](crate::Builder::restart_guard).
     ///
     /// ```
@@ -41,15 +43,16 @@ impl Redlatch {
     /// # Ok(()) }) }
     /// ```
     ///
-    /// If `work` returns an error, or its future is dropped, another replica that waits or asks
-    /// later runs the job. If the process crashes, or most nodes crash just as `work` starts, no
-    /// replica runs the job until [`Options::recover_after`] or `keep` is over. The lock is renewed
-    /// while `work` runs. If it is lost, the future of `work` is dropped at its next await.
+    /// If `work` returns an error, or its future is dropped, another replica that is waiting or
+    /// calls later runs the job. If the process crashes, or most nodes crash just as `work` starts,
+    /// no replica runs the job until [`Options::recover_after`] or `keep` is over. The lock is
+    /// renewed while `work` runs. If the lock is lost, the future of `work` is dropped at its next
+    /// await.
     ///
     /// # Errors
     /// The error of `work`, or an [`Error`]: [`Error::Lost`] if the lock was lost before `work` was
-    /// done; with any other, `work` was not started. [`Error::Blocked`] says what is in the way if
-    /// no majority shows that another client has won the run.
+    /// done; with any other error, `work` was not started. [`Error::Blocked`] says what blocks the
+    /// job if no majority shows that another client has won the run.
     pub async fn once<T, E, W>(
         &self,
         job: &str,
@@ -64,7 +67,7 @@ impl Redlatch {
         self.run_once(job, run, keep, work).await.map(Outcome::into_output)
     }
 
-    /// Like [`once`](Self::once), but says whether a job that was skipped is done or still running.
+    /// Like [`once`](Self::once), but reports whether a skipped job is done or still running.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -111,8 +114,8 @@ impl Redlatch {
         }
     }
 
-    /// Whether a client has finished `job` for this `run`. It is also `false` if too few nodes
-    /// answer, or if they refuse the login.
+    /// Returns `true` if a client has finished `job` for this `run`. Also returns `false` if too
+    /// few nodes reply, or if authentication fails.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -194,7 +197,8 @@ impl Redlatch {
         }
     }
 
-    /// Turns a claim into a lock with these options. If that fails, the claim is released.
+    /// Extends the initial claim on a run into a lock with these options. If that fails, the claim
+    /// is released.
     async fn prolong(
         &self,
         claim: Guard,
@@ -224,7 +228,7 @@ impl Redlatch {
         }
     }
 
-    /// Inspects a lock on these nodes, until an answer `is_enough` or all have answered or timed
+    /// Inspects a lock on these nodes, until a reply `is_enough` or all nodes have replied or timed
     /// out.
     async fn read_state(
         &self,

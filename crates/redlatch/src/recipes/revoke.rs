@@ -39,16 +39,17 @@ impl Redlatch {
     /// ```
     ///
     /// # Errors
-    /// [`Error::NotALock`] if there is something else, such as a record of an application.
-    /// [`Error::NoQuorum`] if too few nodes answered; the holder may still have the lock.
+    /// [`Error::NotALock`] if the key holds something else, such as a record of an application.
+    /// [`Error::NoQuorum`] if too few nodes replied; the holder may still have the lock.
     /// [`Error::Invalid`] if the resources cannot be locked.
     pub async fn revoke(&self, resources: impl Into<Resources>) -> Result<bool, Error> {
         self.take_away(resources.into(), false, false).await
     }
 
-    /// Like [`revoke`](Self::revoke), but other clients can get the lock at once. The previous
-    /// holder may not know yet that it has lost the lock, so **only the fence protects your data**
-    /// until its lease ends.
+    /// Like [`revoke`](Self::revoke), but other clients can get the lock immediately.
+    ///
+    /// The previous holder may not know yet that it has lost the lock, so **only the fence protects
+    /// your data** until its lease ends.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -72,7 +73,7 @@ impl Redlatch {
     /// with a ttl counts as such a lock.
     ///
     /// # Errors
-    /// As these.
+    /// The same as for `revoke` and `revoke_now`.
     pub async fn revoke_foreign(
         &self,
         resources: impl Into<Resources>,
@@ -165,7 +166,7 @@ async fn revoke_repairs(
     }
 }
 
-/// Replaces the values of those keys that the `replacement` applies to.
+/// Replaces the values of the keys that the `replacement` applies to.
 async fn replace(node: &Arc<Node>, keys: &[Arc<LockContext>], replacement: Replacement) -> Vote {
     let mut vote = FREE;
     for key in keys {

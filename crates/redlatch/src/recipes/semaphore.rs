@@ -31,13 +31,13 @@ use crate::{clock, inspect};
 pub struct Semaphore {
     redlatch: Redlatch,
     permits: Permits,
-    /// Limits how many waiting calls ask the nodes.
+    /// Limits how many waiting calls query the nodes.
     line: Arc<Line>,
 }
 
 impl Redlatch {
     /// Creates a semaphore with 1 to [`Semaphore::MAX_PERMITS`] permits. All clients must use the
-    /// same number: others are reported to
+    /// same number: a different number is reported to
     /// [`Builder::on_diagnostic`](crate::Builder::on_diagnostic).
     ///
     /// ```
@@ -51,7 +51,7 @@ impl Redlatch {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Invalid`] for another number of permits.
+    /// [`Error::Invalid`] if the number of permits is out of range.
     pub fn semaphore(&self, name: impl Into<Arc<str>>, permits: usize) -> Result<Semaphore, Error> {
         let permits = Permits::new(name.into(), permits)?;
         let line = Arc::new(Line::new(SEARCHES_PER_PERMIT * permits.count + EXTRA_SEARCHES));
@@ -60,10 +60,10 @@ impl Redlatch {
 }
 
 impl Semaphore {
-    /// The most permits.
+    /// The maximum number of permits.
     pub const MAX_PERMITS: usize = semaphore::MAX_PERMITS;
 
-    /// Acquires a permit. If all are taken, or too few nodes answer, waits for up to
+    /// Acquires a permit. If all are taken, or too few nodes reply, waits for up to
     /// [`Options::wait`].
     ///
     /// ```
@@ -90,7 +90,7 @@ impl Semaphore {
         let seed = u128::from_be_bytes(redlatch.nonce()?) as u32;
         self.compare_permits();
 
-        // A call whose wait ends in the line still looks for a free permit once.
+        // A call that times out in the local queue still looks for a free permit once.
         let mut _place = line.clone().try_acquire_owned().ok();
         if _place.is_none() && !wait.is_zero() {
             let entry = line.clone().acquire_owned();
@@ -115,7 +115,7 @@ impl Semaphore {
         Ok(guard)
     }
 
-    /// Acquires a permit if there is one.
+    /// Acquires a permit if one is free.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -160,7 +160,7 @@ impl Semaphore {
         guard.conclude_and_release(ended).await
     }
 
-    /// Compares the number of permits with that of other clients, once and in the background.
+    /// Compares the number of permits with other clients' numbers, once and in the background.
     fn compare_permits(&self) {
         let inner = &self.redlatch.inner;
         let dialect = inner.dialect.with(Compare::Script);

@@ -1,5 +1,5 @@
-//! Checks each sentinel of a node, for the health check. Connecting would not show a broken one,
-//! because it needs only some of them.
+//! Checks each sentinel of a node, for the health check. Connecting would not reveal a broken
+//! sentinel, because it needs only some of the sentinels.
 
 use std::time::Duration;
 
@@ -17,15 +17,15 @@ use crate::node::{Inbox, ServerInfo};
 
 /// How long sentinels may disagree after a failover, without that being a problem to report.
 ///
-/// They tell each other the primary every 2 s (`sentinel_publish_period` in `sentinel.c` of
-/// Redis 7.0.15), and `Poll` asks them each second.
+/// Sentinels announce the primary to each other every 2 s (`sentinel_publish_period` in
+/// `sentinel.c` of Redis 7.0.15), and `Poll` queries them each second.
 const FAILOVER_NEWS: Duration = Duration::from_secs(4);
 
 const IS_FAILING_OVER: &str = "a failover is under way";
 
 /// The server behind an address that a sentinel names.
 enum Server {
-    /// It has its `run_id`, unless the user may not ask for that.
+    /// A primary, with its `run_id` unless the user lacks the ACL permission to read it.
     Primary(Option<String>),
     Replica,
     Unreachable,
@@ -36,13 +36,14 @@ pub(crate) struct Audit<'a> {
     pub(crate) connector: &'a Connector,
     pub(crate) node: &'a str,
     pub(crate) sentinels: &'a Sentinels,
-    /// How long each sentinel, and each server, may take to connect and to answer.
+    /// How long each sentinel, and each server, may take to connect and to reply.
     pub(crate) timeout: Duration,
     pub(crate) inbox: &'a Inbox,
 }
 
 impl Audit<'_> {
-    /// Finds nothing if no sentinel answers, because the node's own error then names them all.
+    /// Returns the sentinels' problems. Returns none if no sentinel replies, because the node's own
+    /// error then names every sentinel.
     pub(crate) async fn problems(&self) -> Vec<Problem> {
         let mut poll = Poll::start(self.connector, self.sentinels, self.timeout);
         let errors = poll.errors_of_all().await;
@@ -65,7 +66,8 @@ impl Audit<'_> {
         errors.into_iter().map(fails).chain(differences).collect()
     }
 
-    /// Judges the `answer` of the sentinel at `index`, which differs from the `followed` one.
+    /// Classifies the `answer` of the sentinel at `index`, which reports a different primary from
+    /// the `followed` one.
     async fn compare(&self, index: usize, answer: &Answer, followed: &Answer) -> Problem {
         let sentinel = display(self.sentinels.sentinels[index].get_connection_info().addr());
         let named = self.name_of(&answer.address);
@@ -110,7 +112,7 @@ impl Audit<'_> {
     }
 }
 
-/// Whether a sentinel leads a failover, or one changes its answer soon.
+/// Returns `true` if a sentinel is leading a failover, or soon reports a different primary.
 async fn is_failing_over(poll: &mut Poll) -> bool {
     let shows_it = |it: &Answer| it.is_failing_over || it.has_switched;
     let news = poll.wait_for(|latest| latest.iter().flatten().any(shows_it));

@@ -34,7 +34,7 @@ impl Channel for Cluster {
     }
 
     fn unreachable_primaries(&self) -> BoxFuture<'static, RedisResult<Vec<String>>> {
-        // The user needs the right to this command anyway.
+        // The user needs the ACL permission for this command anyway.
         let command = redis::cmd("CLUSTER").arg("SLOTS").clone();
         let answers = fan_out(self.0.clone(), command);
         Box::pin(async {
@@ -42,7 +42,7 @@ impl Channel for Cluster {
             let mut primaries = answers.first().map(|(_, it)| primaries(it)).unwrap_or_default();
             // With `cluster-preferred-endpoint-type unknown-endpoint`, `CLUSTER SLOTS` names no
             // hosts (`addNodeToNodeReply` in `cluster.c` of Redis 7.0.15). By their addresses, all
-            // primaries would then look unreachable, so compare their number first.
+            // primaries would then look unreachable, so compare the counts first.
             if primaries.len() <= answers.len() {
                 return Ok(Vec::new());
             }
@@ -53,11 +53,11 @@ impl Channel for Cluster {
     }
 }
 
-/// Returns the address and the answer of each primary that redis-rs is connected to.
+/// Returns the address and the reply of each primary that redis-rs is connected to.
 ///
-/// redis-rs 1.8.5 leaves out the others without an error (the `TODO` in
+/// redis-rs 1.8.5 skips the other primaries without an error (the `TODO` in
 /// `execute_on_multiple_nodes`, `cluster_handling/async_connection/mod.rs`). A command can thus
-/// succeed without reaching all primaries, which `unreachable_primaries` finds out.
+/// succeed without reaching all primaries, which `unreachable_primaries` detects.
 async fn fan_out(
     mut connection: ClusterConnection<Shard>,
     command: redis::Cmd,
@@ -68,7 +68,7 @@ async fn fan_out(
     answers.map(|(address, answer)| Ok((redis::from_redis_value(address)?, answer))).collect()
 }
 
-/// Reads the addresses of the primaries from an answer to `CLUSTER SLOTS`.
+/// Reads the addresses of the primaries from a reply to `CLUSTER SLOTS`.
 fn primaries(slots: &Value) -> BTreeSet<String> {
     let address = |range: &Value| {
         let [host, port, ..] = range.as_sequence()?.get(2)?.as_sequence()? else { return None };
@@ -78,7 +78,7 @@ fn primaries(slots: &Value) -> BTreeSet<String> {
     slots.as_sequence().into_iter().flatten().filter_map(address).collect()
 }
 
-/// Rewords a `MOVED` or `ASK` that has led nowhere.
+/// Rewords a `MOVED` or `ASK` that redis-rs could not follow.
 ///
 /// Without a connection to the primary of a slot, redis-rs 1.8.5 sends the command to another
 /// server, which redirects it (`get_connection` in `cluster_handling/async_connection/mod.rs`).
@@ -96,10 +96,10 @@ fn explain_redirection(error: RedisError) -> RedisError {
 }
 
 impl Connector {
-    /// Tries the servers of the address side by side, each with a cluster client of its own. Each
-    /// has a head start on the next, so that a healthy cluster gets one set of connections.
+    /// Tries the seed servers concurrently, each with its own cluster client. The attempts are
+    /// staggered, so that a healthy cluster gets only one set of connections.
     ///
-    /// Given all of them, redis-rs 1.8.5 waits for each, so one hung server would delay every
+    /// Given all seeds at once, redis-rs 1.8.5 waits for each, so one hung server would delay every
     /// connection. See `create_initial_connections` in `cluster_handling/async_connection/mod.rs`.
     pub(super) async fn connect_to_cluster(
         &self,
@@ -129,7 +129,7 @@ impl Connector {
         seed: &ConnectionInfo,
         timeout: Duration,
     ) -> RedisResult<ClusterConnection<Shard>> {
-        /// Enough for a slot that moves: `MOVED`, `ASK`, `TRYAGAIN`.
+        /// Enough for a slot that is being migrated: `MOVED`, `ASK`, `TRYAGAIN`.
         const MAX_REDIRECTIONS: u32 = 4;
         /// The minimum and maximum delay between redirections. By default, redis-rs 1.8.5 waits at
         /// least 1.28 s (`DEFAULT_MIN_RETRY_WAIT_TIME` in `cluster_handling/client.rs`), so the

@@ -1,4 +1,4 @@
-//! Asks each sentinel about the primary once a second, and keeps the latest answers.
+//! Polls each sentinel for the primary once a second, and keeps the latest replies.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -15,28 +15,30 @@ use crate::node::endpoint::{Sentinels, display};
 use crate::node::error::{NodeError, NodeErrorKind};
 use crate::node::primary::{Answer, HostAndPort, agreed_on};
 
-/// How often a sentinel is asked, and how long an open connection may take to answer.
+/// The polling interval, and the timeout for a reply on an open connection.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long a new connection waits for the other sentinels after the first answer.
+/// How long a new connection waits for the other sentinels after the first reply.
 const AFTER_FIRST: Duration = Duration::from_millis(200);
-/// The same after a majority agrees. The leader of a failover may still know better.
+/// How long it waits for the other sentinels after a majority agrees. The leader of a failover may
+/// still have newer information.
 const AFTER_MAJORITY: Duration = Duration::from_millis(20);
-/// A primary that has not answered a sentinel's pings for this long counts as down.
+/// A primary that has not replied to a sentinel's pings for this long counts as down.
 ///
-/// A sentinel pings each second, but by default flags a primary only after 30 s, for which a
-/// leftover sentinel could lead us to a dead server. See `sentinel_ping_period` and
+/// A sentinel pings each second, but by default flags a primary only after 30 s, and during that
+/// time a leftover sentinel could lead us to a dead server. See `sentinel_ping_period` and
 /// `sentinel_default_down_after` in `sentinel.c` of Redis 7.0.15.
 const DOWN_MS: u64 = 3000;
-/// The pause after a sentinel has refused `SENTINEL MASTER`. Each refusal goes into its ACL log.
+/// The backoff after a sentinel has refused `SENTINEL MASTER`. Each refusal goes into its ACL log.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
 
 const LOGIN: &str =
     "(sentinels have their own login, which is set by `?sentinel_username=…&sentinel_password=…`)";
 
-/// For each listed sentinel, the result of the last question that has ended.
+/// For each listed sentinel, the result of the last completed query.
 type Results = Vec<Option<Result<Answer, NodeError>>>;
 
-/// Has a task for each sentinel, so that a hung one delays no other. Dropping it ends them.
+/// Runs a task for each sentinel, so that a hung sentinel delays no other. Dropping this aborts the
+/// tasks.
 pub(super) struct Poll {
     results: watch::Receiver<Results>,
     _tasks: JoinSet<()>,
@@ -68,17 +70,17 @@ impl Poll {
         Self { results, _tasks: tasks }
     }
 
-    /// Returns the latest answer of each sentinel, unless it has failed since.
+    /// Returns the latest reply of each sentinel, unless it has failed since.
     pub(super) fn latest(&self) -> Vec<Option<Answer>> {
         answers(&self.results.borrow())
     }
 
-    /// Waits until a sentinel answers or fails. Returns `false` if none ever will.
+    /// Waits until a sentinel replies or fails. Returns `false` if none ever will.
     pub(super) async fn changed(&mut self) -> bool {
         self.results.changed().await.is_ok()
     }
 
-    /// Waits for all sentinels, but after the first answer for `max_wait` at most.
+    /// Waits for all sentinels, but for at most `max_wait` after the first reply.
     pub(super) async fn first_round(&mut self, max_wait: Duration) -> Result<(), NodeError> {
         let has_answer = |latest: &[Option<Answer>]| latest.iter().any(Option::is_some);
         self.wait_for_all_or(has_answer).await;
@@ -95,13 +97,13 @@ impl Poll {
         Err(NodeError::joined(&self.errors()))
     }
 
-    /// Waits until each sentinel has answered or failed, and returns the errors.
+    /// Waits until each sentinel has replied or failed, and returns the errors.
     pub(super) async fn errors_of_all(&mut self) -> Vec<NodeError> {
         self.wait_for_all_or(|_| false).await;
         self.errors()
     }
 
-    /// Waits until the latest answers meet a condition.
+    /// Waits until the latest replies meet a condition.
     pub(super) async fn wait_for(&mut self, is_met: impl Fn(&[Option<Answer>]) -> bool) {
         drop(self.results.wait_for(|it| is_met(&answers(it))).await);
     }
@@ -124,14 +126,14 @@ struct Sentinel {
     connector: Connector,
     client: Client,
     primary: String,
-    /// The connection on which it has answered last.
+    /// The connection on which the sentinel last replied.
     connection: Option<MultiplexedConnection>,
     named: Option<HostAndPort>,
     may_ask_state_at: Instant,
 }
 
 impl Sentinel {
-    /// Asks on the open connection, and on a new one if that fails.
+    /// Queries the sentinel on the open connection, and on a new connection if that fails.
     async fn ask(&mut self, connect_timeout: Duration) -> Result<Answer, NodeError> {
         if let Some(connection) = self.connection.take()
             && let Ok(Ok(answer)) = clock::timeout(INTERVAL, self.ask_on(connection)).await
@@ -149,7 +151,7 @@ impl Sentinel {
     }
 
     async fn ask_on(&mut self, mut connection: MultiplexedConnection) -> Result<Answer, NodeError> {
-        // The state comes first, so that the address is never older than the epoch.
+        // Query the state first, so that the address is never older than the epoch.
         let mut questions = redis::pipe();
         if clock::now() >= self.may_ask_state_at {
             questions.cmd("SENTINEL").arg("MASTER").arg(&self.primary);
@@ -184,13 +186,13 @@ impl Sentinel {
     }
 }
 
-/// Joins an address with the `state` that `SENTINEL MASTER` has returned.
+/// Combines an address with the `state` that `SENTINEL MASTER` has returned.
 fn read_answer(address: HostAndPort, state: &HashMap<String, String>) -> Answer {
     let field = |name| state.get(name).map(String::as_str);
     let number = |name| field(name)?.parse::<u64>().ok();
 
     // During a failover, its leader already names the new primary and has the new epoch, but
-    // `SENTINEL MASTER` still describes the former one. The new primary would look down. See
+    // `SENTINEL MASTER` still describes the former primary. The new primary would look down. See
     // `sentinelGetCurrentMasterAddress` in `sentinel.c` of Redis 7.0.15.
     let (host, port) = &address;
     let is_described = field("ip") == Some(host) && number("port") == Some(u64::from(*port));

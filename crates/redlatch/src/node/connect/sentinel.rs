@@ -1,4 +1,4 @@
-//! Connects to the primary that sentinels name, and notices when they name another.
+//! Connects to the primary that the sentinels report, and detects when they report a different one.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::node::primary::{Answer, HostAndPort, choose};
 use crate::node::socket::Channel;
 use crate::sync::lock;
 
-/// Asks the sentinels about the primary of one connection.
+/// Polls the sentinels to detect a failover away from the primary of one connection.
 ///
 /// A primary that is replaced while it is healthy can keep granting locks for ten seconds and more,
 /// and no connection breaks until then. A sentinel demotes it only after a wait: see
@@ -30,12 +30,12 @@ pub(crate) struct FailoverWatch {
 }
 
 impl FailoverWatch {
-    /// Waits until a sentinel answers or fails. Returns `false` if none ever will.
+    /// Waits until a sentinel replies or fails. Returns `false` if none ever will.
     pub(crate) async fn changed(&mut self) -> bool {
         self.poll.changed().await
     }
 
-    /// Whether the latest answers lead to another server.
+    /// Returns `true` if the latest replies point to another server.
     pub(crate) fn has_moved(&mut self) -> bool {
         let chosen = choose(&self.poll.latest(), Some(&self.followed));
         let same = chosen.iter().find(|it| it.address == self.followed.address);
@@ -51,7 +51,8 @@ impl FailoverWatch {
 }
 
 impl Connector {
-    /// Connects to the server that the sentinels choose: in a tie, to the first that is a primary.
+    /// Connects to the server that the sentinels choose: in a tie, to the first candidate that is a
+    /// primary.
     pub(super) async fn connect_to_primary(
         &self,
         login: Option<Credentials>,
@@ -61,7 +62,7 @@ impl Connector {
     ) -> Result<Connected, NodeError> {
         self.steps.begin(Step::Sentinels);
         let mut poll = Poll::start(&self.noting(Steps::default()), sentinels, timeout);
-        // A hung sentinel has to leave time for the primary.
+        // Limit the wait, so that a hung sentinel leaves time to connect to the primary.
         poll.first_round(timeout / 4).await?;
         let mut latest = poll.latest();
         let followed = lock(&sentinels.followed).take();
@@ -90,7 +91,7 @@ impl Connector {
                 Some((Err(error), failed)) => {
                     // Only `SENTINEL MASTER` shows that a sentinel names a replica (`role-reported`
                     // in `sentinel.c` of Redis 7.0.15), and the user may lack the ACL permission
-                    // for it. Without this mark, `choose` would stay with the replica, and the real
+                    // for it. Without this flag, `choose` would stay with the replica, and the real
                     // primary would not be tried.
                     let same =
                         latest.iter_mut().flatten().filter(|it| it.address == failed.address);
@@ -126,8 +127,8 @@ impl Connector {
     }
 }
 
-/// Whether the server says that it is a replica. If the user may not ask, the sentinels are
-/// believed: a replica would reject what we write.
+/// Returns `true` if the server reports that it is a replica. If the user lacks the ACL permission
+/// for `ROLE`, this trusts the sentinels: a replica would reject our writes.
 async fn is_replica(channel: &dyn Channel) -> bool {
     match channel.send(Arc::new(redis::cmd("ROLE"))).await {
         Ok(Value::Array(role)) => role.first() != Some(&Value::BulkString(b"master".to_vec())),

@@ -1,7 +1,7 @@
 //! Connects to one server of a cluster, on behalf of redis-rs's cluster client.
 //!
-//! Some managed clusters announce the IP address of their host, and have only its name in their
-//! certificate. redis-rs 1.8.5 checks the certificate against the announced address, so every
+//! Some managed clusters announce the IP address of their host, and have only the host's name in
+//! their certificate. redis-rs 1.8.5 checks the certificate against the announced address, so every
 //! connection would fail (redis-rs/redis-rs#1963, for Azure Managed Redis). Its `node_address_map`
 //! (`cluster_handling/client.rs`) is meant for this, but needs every port in advance, and dials the
 //! name, which can lead to another server.
@@ -25,7 +25,7 @@ type Addresses<'a> = Box<dyn Iterator<Item = SocketAddr> + Send + 'a>;
 tokio::task_local! {
     /// In redis-rs 1.8.5, `Connect::connect_with_config` has no `self`
     /// (`cluster_handling/async_connection/mod.rs`), so it cannot know the seed. The resolver that
-    /// redis-rs calls meanwhile leaves the seed here.
+    /// redis-rs calls meanwhile stores the seed here.
     static SEED: OnceCell<Seed>;
 }
 
@@ -66,7 +66,7 @@ impl AsyncDNSResolver for Seed {
     }
 }
 
-/// Leads any name to one address.
+/// A resolver that resolves every name to one address.
 struct Dial(SocketAddr);
 
 impl AsyncDNSResolver for Dial {
@@ -89,7 +89,8 @@ impl Connect for Shard {
     }
 }
 
-/// Tries the announced address first, so a server with a certificate for it needs nothing else.
+/// Tries the announced address first, so that a server whose certificate covers that address needs
+/// no fallback.
 async fn connect(
     info: impl IntoConnectionInfo + Send,
     config: AsyncConnectionConfig,
@@ -97,8 +98,8 @@ async fn connect(
     let info = info.into_connection_info()?;
     let error = match MultiplexedConnection::connect_with_config(info.clone(), config.clone()).await
     {
-        // The text is that of rustls, and no `ErrorKind` of redis-rs tells this error apart: see
-        // `note_error_of_redis_rs` in `tls.rs`. If the text changes, the seed's name is never
+        // The error text comes from rustls, and no `ErrorKind` of redis-rs tells this error apart:
+        // see `note_error_of_redis_rs` in `tls.rs`. If the text changes, the seed's name is never
         // tried. It is unconfirmed that native-tls has this word on every system.
         Err(error) if error.to_string().contains("certificate") => error,
         result => return result.map(Shard),
