@@ -10,7 +10,7 @@ import type { Extras } from "./lock/call.js";
 import type { Hold } from "./lock/hold.js";
 import { nameOf } from "./recipes/once.js";
 
-/** A client whose node is in memory, and does what your test says. Works with fake timers. */
+/** A client with an in-memory node that your test controls. Works with fake timers. */
 export class FakeRedlatch extends Redlatch {
     readonly #node: MemoryNode;
     readonly #prefix: string;
@@ -23,7 +23,7 @@ export class FakeRedlatch extends Redlatch {
         super([node], { ...options, acceptOtherNodes: true });
         this.#node = node;
         this.#prefix = options.keyPrefix ?? "";
-        // The test's timers may stand still, and only the test can end an outage.
+        // The test's timers may be frozen, and only the test can end an outage.
         this.platform = {
             ...systemPlatform,
             sleep: async (ms, isAwaited) => (node.isDown ? undefined : sleep(ms, isAwaited)),
@@ -32,35 +32,35 @@ export class FakeRedlatch extends Redlatch {
         };
     }
 
-    /** Another client holds the lock. Your code gets its `ContendedError` without waiting. */
+    /** Simulates another client holding the lock. Your code gets a `ContendedError` immediately. */
     contend(resource: string): void {
-        // The lock of a run that never expired would count as a record.
+        // A run's lock without an expiry would count as an application's record.
         const ttl = resource.includes(RUN_SEPARATOR) ? JOB_TTL : Infinity;
         this.#node.keys.set(this.#prefix + resource, STRANGER, ttl);
     }
 
-    /** The other client has released the lock. */
+    /** Simulates the other client releasing the lock. */
     free(resource: string): void {
         const key = this.#prefix + resource;
         if (this.#node.keys.get(key) === STRANGER) this.#node.keys.delete(key);
     }
 
-    /** Another client is running this job of `once`. */
+    /** Simulates another client running this `once` job. */
     startJob(job: string, run: string | number | Date): void {
         this.contend(nameOf(job, run));
     }
 
-    /** Another client has finished this job of `once`. */
+    /** Simulates another client having finished this `once` job. */
     finishJob(job: string, run: string | number | Date): void {
         this.#node.keys.set(this.#prefix + nameOf(job, run), markOf(STRANGER), JOB_TTL);
     }
 
-    /** The node has forgotten this job of `once`, so that it can run again. */
+    /** Makes the node forget this `once` job, so that it can run again. */
     forgetJob(job: string, run: string | number | Date): void {
         this.#node.keys.delete(this.#prefix + nameOf(job, run));
     }
 
-    /** The holder loses the lock, and knows it when this resolves. */
+    /** Makes the holder lose the lock. The holder has detected the loss when this resolves. */
     async lose(resource: string): Promise<void> {
         this.#node.keys.delete(this.#prefix + resource);
         for (const lock of this.#holders(resource)) {
@@ -68,12 +68,12 @@ export class FakeRedlatch extends Redlatch {
         }
     }
 
-    /** The node is down. Your code gets its `NoQuorumError` without waiting. */
+    /** Takes the node down. Your code gets a `NoQuorumError` immediately. */
     fail(): void {
         this.#node.isDown = true;
     }
 
-    /** The node is up, and has no keys. */
+    /** Brings the node back up, without any keys. */
     reset(): void {
         this.#node.reset();
     }
@@ -112,7 +112,7 @@ export class FakeRedlatch extends Redlatch {
         return this.#remember(args[1], super.adoptHold(...args));
     }
 
-    /** Whether a wait for this lock could only be ended by the test. */
+    /** Returns `true` if only the test could end a wait for this lock. */
     readonly #isHopeless = (name: string): boolean =>
         this.#node.isDown || this.#node.keys.get(this.#prefix + name) === STRANGER;
 

@@ -12,9 +12,9 @@ interface Waiting {
 const waiting = new WeakMap<Signal, Waiting>();
 
 /**
- * Calls back when the signal aborts, until the result is called. A signal gets one listener,
- * however many locks wait: a service often has one signal for all, and Node warns of more than ten
- * listeners.
+ * Calls `callback` when the signal aborts, and returns a function that unregisters it. A signal
+ * gets one listener, however many locks wait: a service often shares one signal among all calls,
+ * and Node.js warns of more than ten listeners.
  */
 export function onAbort(signal: Signal | undefined, callback: () => void): () => void {
     if (signal === undefined) return ignore;

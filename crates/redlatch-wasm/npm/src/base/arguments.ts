@@ -1,4 +1,4 @@
-// Checks the arguments of programs that have no types.
+// Validates arguments at run time, for callers without type checking.
 import { InvalidRequestError } from "./error.js";
 
 /** Returns `value` if it is a number from `min` to `max`. `what` names it in the error. */
@@ -24,7 +24,7 @@ export function formatValue(value: unknown): string {
     return typeof value === "bigint" ? `the BigInt ${value}n` : String(value);
 }
 
-/** The names of resources: one text, or a list of texts. */
+/** Returns the validated resource names, given one string or a list of strings. */
 export function namesOf(resources: string | Iterable<string>): readonly string[] {
     let names: string[] = [];
     if (typeof resources === "string") names = [resources];
@@ -33,7 +33,7 @@ export function namesOf(resources: string | Iterable<string>): readonly string[]
     if (names.length === 0) throw new InvalidRequestError("name at least one resource");
 
     for (const name of names) {
-        // Half a surrogate pair would become the same key as another half.
+        // Different lone surrogates would be encoded as the same key.
         if (typeof name !== "string" || /\p{Surrogate}/u.test(name)) {
             throw new InvalidRequestError(
                 `the name of a resource must be a well-formed string, and is ${formatValue(name)}`,

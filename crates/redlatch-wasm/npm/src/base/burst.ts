@@ -7,11 +7,11 @@ let epoch = 0;
 
 /** Counts calls in each burst. One microtask serves all counters. */
 export class Burst {
-    /** The burst that `#calls` belongs to. */
+    /** The epoch of the burst that `#calls` counts. */
     #countedEpoch = 0;
     #calls = 0;
 
-    /** Counts a call, and returns how many came before it. */
+    /** Counts a call, and returns the number of earlier calls in this burst. */
     count(): number {
         const isBetweenBursts = epoch % 2 === 0;
         if (isBetweenBursts) {
@@ -25,7 +25,9 @@ export class Burst {
     }
 }
 
-/** As `queueMicrotask`, which the fake timers of a test may replace. */
+/**
+ * Like `queueMicrotask`, but unaffected by a test's fake timers, which may replace that function.
+ */
 export function soon(callback: () => void): void {
     void Promise.resolve().then(callback);
 }

@@ -1,4 +1,4 @@
-// The errors that the application sees. Those of a lock carry each node's response, its vote.
+// The errors that the application sees. A lock's errors carry each node's response, called a vote.
 import { QUARANTINE_TEXT } from "./constants.js";
 
 /** One node's response. */
@@ -6,22 +6,22 @@ export interface Vote {
     /** The node's name. */
     readonly node: string;
     /**
-     * `accepted`: the node did what it was asked. `rejected`: another client has the lock there, or
-     * the lock has expired. `quarantined`: the node is new or may have forgotten locks, and
-     * does not vote yet. `failed`: it could not be reached, or answered with an error. `silent`: it
-     * had not answered when the result was clear.
+     * `accepted`: the node applied the command. `rejected`: another client has the lock there, or
+     * the lock has expired. `quarantined`: the node is new or may have forgotten locks, and does
+     * not vote yet. `failed`: it could not be reached, or replied with an error. `silent`: it had
+     * not replied when the outcome was decided.
      */
     readonly vote: "accepted" | "rejected" | "quarantined" | "failed" | "silent";
-    /** How long the vote stays the same in ms, if the node said so. */
+    /** For how many ms the vote stays the same, if the node reported that. */
     readonly remaining?: number;
-    /** Why it failed. Never shows a credential or a token. */
+    /** Why the node failed. Never contains a credential or a token. */
     readonly error?: NodeError;
 }
 
-/** The base class of all errors of locks. */
+/** The base class of all lock errors. */
 export class RedlatchError extends Error {
     override readonly name: string = "RedlatchError";
-    /** Each node's latest response, in node order. Empty if no node was asked. */
+    /** Each node's latest response, in node order. Empty if no command was sent. */
     declare readonly votes: readonly Vote[];
 
     constructor(message: string, votes: readonly Vote[] = []) {
@@ -34,7 +34,7 @@ export class RedlatchError extends Error {
     }
 }
 
-/** The request is invalid; no node was asked. */
+/** The request is invalid; no command was sent. */
 export class InvalidRequestError extends RedlatchError {
     override readonly name = "InvalidRequestError";
 }
@@ -43,16 +43,16 @@ export class InvalidRequestError extends RedlatchError {
 export class AcquireError extends RedlatchError {
     override readonly name: string = "AcquireError";
     /**
-     * Set if so many nodes reject the client's login or permissions that the rest cannot form a
-     * majority. Unlike an outage, this lasts until a setting is changed.
+     * Set if so many nodes reject the client's credentials or ACL permissions that the rest cannot
+     * form a majority. Unlike an outage, this lasts until a setting is changed.
      */
     declare readonly isDenied?: true;
 }
 
-/** Another client holds the lock, or several asked at the same time and none got a majority. */
+/** Another client holds the lock, or several clients tried concurrently and none got a majority. */
 export class ContendedError extends AcquireError {
     override readonly name = "ContendedError";
-    /** After how many ms a majority may be free, as far as the nodes said. */
+    /** The time in ms until a majority may be free, according to the nodes' replies. */
     declare readonly retryAfter: number | undefined;
 
     constructor(
@@ -69,14 +69,14 @@ export class ContendedError extends AcquireError {
 }
 
 /**
- * A job that runs once was not started, although no majority shows that another client runs it or
- * has run it. The message says what is in the way.
+ * A `once` job was not started, although no majority shows that another client is running it or has
+ * run it. The message says what blocks it.
  */
 export class BlockedError extends AcquireError {
     override readonly name = "BlockedError";
 }
 
-/** The client had so many other calls that this one could not begin in time. No node was asked. */
+/** The client was overloaded, so this call was not admitted in time. No command was sent. */
 export class OverloadedError extends AcquireError {
     override readonly name = "OverloadedError";
 }
@@ -86,7 +86,7 @@ export class OtherNodesError extends AcquireError {
     override readonly name = "OtherNodesError";
 }
 
-/** Too many nodes did not answer, or answered with an error. */
+/** Too many nodes did not reply, or replied with an error. */
 export class NoQuorumError extends AcquireError {
     override readonly name = "NoQuorumError";
 }
@@ -99,7 +99,7 @@ export class TooLateError extends AcquireError {
 /** Too few nodes vote, because some are new, or may have forgotten locks. */
 export class QuarantinedError extends AcquireError {
     override readonly name = "QuarantinedError";
-    /** After how many ms the first of them votes again. */
+    /** The time in ms until the first quarantined node votes again. */
     declare readonly remaining: number;
 
     constructor(resources: string, votes: readonly Vote[], remaining: number) {
@@ -111,13 +111,13 @@ export class QuarantinedError extends AcquireError {
     }
 }
 
-/** The time for waiting ended in the middle of an attempt. */
+/** The wait timed out in the middle of an attempt. */
 export class DeadlineExceededError extends AcquireError {
     override readonly name = "DeadlineExceededError";
 }
 
 /**
- * Too few nodes extended the lock. It is still held for a while, and the extension is tried again.
+ * Too few nodes extended the lock. It is still held for a while, and the extension is retried.
  */
 export class AtRiskError extends RedlatchError {
     override readonly name = "AtRiskError";
@@ -136,7 +136,7 @@ export class AtRiskError extends RedlatchError {
 /** Too few nodes confirmed the release. The lock is not held any more. */
 export class UnconfirmedError extends RedlatchError {
     override readonly name = "UnconfirmedError";
-    /** After how many ms the last key has expired. */
+    /** The time in ms until the last key expires. */
     declare readonly expiresIn: number;
 
     constructor(resources: string, votes: readonly Vote[], expiresIn: number) {
@@ -176,8 +176,7 @@ const lossText = {
 };
 
 /**
- * Why a node could not be asked, or the error that it answered. Never shows a credential or a
- * token.
+ * A node's transport error or error reply. Never contains a credential or a token.
  */
 export class NodeError extends Error {
     override readonly name = "NodeError";
@@ -212,7 +211,7 @@ interface V8ErrorConstructor {
     captureStackTrace?(error: Error, above: unknown): void;
 }
 
-/** The names of resources, for a message. @internal */
+/** Formats resource names for a message. @internal */
 export function quoted(names: readonly string[]): string {
     // A control character could forge a line in a log, or manipulate the terminal.
     const escaped = (control: string): string => `\\u{${control.charCodeAt(0).toString(16)}}`;

@@ -13,7 +13,7 @@ interface Runtime {
     };
 }
 
-/** Warns the application, as is usual in its runtime. */
+/** Emits a warning in the way that is usual for the runtime. */
 export function warn(text: string): void {
     try {
         const { process } = globalThis as Runtime;
@@ -29,7 +29,7 @@ export function warn(text: string): void {
 const MAX_WARNINGS = 100;
 const warnings = new Set<string>();
 
-/** Warns of something that each request may repeat. @internal */
+/** Emits a deduplicated warning, for problems that may recur on every request. @internal */
 export function warnOnce(text: string): void {
     if (warnings.has(text)) return;
 

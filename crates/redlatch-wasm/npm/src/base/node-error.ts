@@ -1,4 +1,4 @@
-// Makes errors of nodes that are safe to show.
+// Creates node errors that contain no secrets.
 import { NodeError } from "./error.js";
 
 /** Creates the error of a node that has timed out. */
@@ -11,16 +11,16 @@ export function unexpectedReplyError(): NodeError {
     return new NodeError("unexpected answer");
 }
 
-/** An error that may say whether the node can have run its command. */
+/** An error that may record whether the node could have run the command. */
 export type SendError = NodeError & { readonly mayHaveRun?: boolean };
 
-/** Returns a copy of an error, which says whether the node can have run the command. */
+/** Returns a copy of `error` that records whether the node may have run the command. */
 export function sendError(error: unknown, mayHaveRun: boolean): SendError {
     const { message, code } = nodeError(error);
     return Object.defineProperty(new NodeError(message, code), "mayHaveRun", { value: mayHaveRun });
 }
 
-/** Returns a copy of an error, which says that the connection broke before the reply. */
+/** Returns a copy of `error`, marked as a disconnection before the reply. */
 export function disconnection(error: unknown): SendError {
     return Object.defineProperty(sendError(error, true), "isDisconnection", { value: true });
 }
@@ -60,15 +60,14 @@ export function nodeError(error: unknown, secrets: readonly string[] = []): Node
 }
 
 /**
- * Makes an error of the text that a node answered. Its first word is the code, if it looks like
- * one.
+ * Creates an error from a node's error reply. Its first word is the code, if it looks like one.
  */
 export function answeredError(text: string, secrets: readonly string[]): NodeError {
     const message = redact(text, secrets);
     return new NodeError(message, codeOf(message));
 }
 
-/** The code that the error of a node begins with. */
+/** Returns the error code at the start of an error reply, if any. */
 export function codeOf(text: string): string | undefined {
     return /^[A-Z][A-Z0-9_]{0,31}(?= |$)/.exec(text)?.[0];
 }
@@ -82,7 +81,8 @@ function redact(text: string, secrets: readonly string[]): string {
         if (secret) text = text.replaceAll(secret, "…");
     }
 
-    // The words of Redis 7.2 (`commandCheckExistence` in `server.c`), and of `UpstashError` in
+    // These phrases come from Redis 7.2 (`commandCheckExistence` in `server.c`), and from
+    // `UpstashError` in
     // @upstash/redis 1.39. The arguments that follow may have a token.
     const withoutCommand = text.split(/, with args beginning with|command was:/)[0] ?? "";
     const withoutTokens = withoutCommand.replace(/[0-9a-f]{32,}/gi, "…");

@@ -5,9 +5,9 @@ import type { Signal } from "./node.js";
 
 /**
  * Options of a client. All clients of the same nodes must use the same values, except for the lock
- * options. Those are defaults: a call can override them, and `once` and `lead` keep their own
- * `wait` and `renewUpTo`. With `renewUpTo` as a default, `acquire` and `tryAcquire` renew their
- * locks too, so a lock that is never released stays for that long.
+ * options. The lock options are defaults: a call can override them, and `once` and `lead` keep
+ * their own `wait` and `renewUpTo`. With `renewUpTo` as a default, `acquire` and `tryAcquire` renew
+ * their locks too, so a lock that is never released stays for that long.
  */
 export interface ClientOptions extends Omit<JobOptions, "shared" | "signal"> {
     /**
@@ -23,8 +23,8 @@ export interface ClientOptions extends Omit<JobOptions, "shared" | "signal"> {
     readonly restartGuard?: number;
     /**
      * How long nodes remember the last fence of a lock, in ms. Default: 1 hour after the grant, by
-     * the clock of the node. Fences stay in order as long as no clock is set back by more than
-     * that.
+     * the clock of the node. Fences stay in order as long as no clock is set back by more than the
+     * retention.
      */
     readonly fenceRetention?: number;
     /**
@@ -33,7 +33,7 @@ export interface ClientOptions extends Omit<JobOptions, "shared" | "signal"> {
      */
     readonly keyPrefix?: string;
     /**
-     * Takes a lock with a majority even if a client with another list of nodes seems to hold it,
+     * Takes a lock with a majority even if a client with a different node list seems to hold it,
      * and does not check that the nodes are different servers.
      */
     readonly acceptOtherNodes?: boolean;
@@ -51,26 +51,27 @@ export interface LockOptions {
      */
     readonly wait?: number;
     /**
-     * The most attempts within `wait`. By default, nodes behind HTTP get about 40 requests in all,
-     * which is 6 attempts with three nodes. If `wait` is longer than half a minute, there is an
-     * attempt every 5 s. Except over REST in a Worker, a wait of over 10 s gets more requests.
+     * The maximum number of attempts within `wait`. By default, nodes behind HTTP get about 40
+     * requests in all, which is 6 attempts with three nodes. If `wait` is longer than half a
+     * minute, there is an attempt every 5 s. Except over REST in a Worker, a wait of over 10 s gets
+     * more requests.
      */
     readonly maxAttempts?: number;
     /**
-     * Limits of the random delay between attempts, which grows from the first to the second.
-     * Default: 10 ms and 200 ms. With nodes behind HTTP, the attempts are spread over `wait`,
-     * and setting this option lifts the budget of requests.
+     * Bounds of the random backoff between attempts, which grows from `min` to `max`. Default: 10
+     * ms and 200 ms. With nodes behind HTTP, the attempts are spread over `wait`, and setting this
+     * option lifts the request budget.
      */
     readonly retryDelay?: readonly [min: number, max: number];
     /**
-     * How long a node may take to answer. Default: a tenth of the ttl, but 50 ms to 500 ms. With
+     * How long a node may take to reply. Default: a tenth of the ttl, but 50 ms to 500 ms. With
      * nodes behind HTTP, a third of the ttl, but at most 1.5 s.
      */
     readonly nodeTimeout?: number;
     /** Fails unless the lock is valid for longer than this. */
     readonly minValidity?: number;
     /**
-     * The share of the ttl that is reserved for clocks that run at different rates. Default: 0.01.
+     * The fraction of the ttl that is reserved for clock drift. Default: 0.01.
      */
     readonly drift?: number;
     /** Renews the lock automatically until it has been held for this long; then it is lost. */
@@ -79,22 +80,22 @@ export interface LockOptions {
     readonly fence?: boolean;
     /**
      * Shares the lock on one resource with other readers. To write, release it and acquire it
-     * again. A reader's fence is below every later writer's. While the nodes keep their data, it is
-     * at least the last writer's.
+     * again. A reader's fence is below every later writer's. While the nodes keep their data, a
+     * reader's fence is at least the last writer's.
      */
     readonly shared?: boolean;
     /**
      * Receives promises of work that continues in the background, such as releases to nodes that
-     * did not answer in time. On Workers, pass `(work) => ctx.waitUntil(work)`, so that it
-     * continues after the response, and also if the caller of the Worker goes away. If it throws,
-     * the client warns once, and works as it does without this option.
+     * did not reply in time. On Workers, pass `(work) => ctx.waitUntil(work)`, so that the work
+     * continues after the response, and also if the caller of the Worker disconnects. If the
+     * function throws, the client warns once, and works as it does without this option.
      */
     readonly waitUntil?: (work: Promise<void>) => void;
     /**
-     * Makes `using` and `once` resolve as soon as the work is done, and leaves the rest to
-     * `waitUntil`. The lock is still taken for one round trip then, and a loss that only the
-     * release finds is not reported. Without `waitUntil`, a client of `connect` waits for the rest,
-     * because the process may be frozen after its response. A long-lived process can pass
+     * Makes `using` and `once` resolve as soon as the work is done, and leaves the cleanup to
+     * `waitUntil`. The lock then stays held for one more round trip, and a loss that only the
+     * release detects is not reported. Without `waitUntil`, a client of `connect` waits for the
+     * cleanup, because the process may be frozen after its response. A long-lived process can pass
      * `waitUntil: () => {}`.
      */
     readonly releaseInBackground?: boolean;
@@ -135,7 +136,7 @@ const CLIENT_OPTIONS: readonly (keyof ClientOptions)[] = [
     "recoverAfter",
 ];
 
-/** Whether a call asks for a release in the background, which nothing keeps alive. @internal */
+/** Returns `true` if a call sets `releaseInBackground` without `waitUntil`. @internal */
 export function lacksWaitUntil(options: LockOptions): boolean {
     return !!options.releaseInBackground && !options.waitUntil;
 }

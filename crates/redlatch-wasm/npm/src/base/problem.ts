@@ -2,7 +2,7 @@
 import { Problem } from "./constants.js";
 import { InvalidRequestError } from "./error.js";
 
-/** The message for each problem. For those that are not listed, the caller passes a `reason`. */
+/** The message for each problem. For an unlisted problem, the caller passes a `reason`. */
 const problems: { readonly [problem: number]: string } = {
     [Problem.Ttl]: "the ttl must be 1 ms to 100 years, in whole ms",
     [Problem.Drift]: "`drift` must be at most 0.5",
@@ -28,7 +28,7 @@ const problems: { readonly [problem: number]: string } = {
 export function throwIfProblem(found: number, reason = "this cannot be locked"): void {
     if (found === Problem.None) return;
 
-    // The code packs the problem with the number of the resource that has it, or with 0 for none.
+    // The code packs the problem with the 1-based index of the offending resource, or 0 for none.
     const index = Math.floor(found / Problem.Count);
     const text = problems[found % Problem.Count] ?? reason;
     throw new InvalidRequestError(index > 0 ? `the name of resource ${index} ${text}` : text);

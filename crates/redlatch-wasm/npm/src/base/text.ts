@@ -14,7 +14,7 @@ export function encodeAll(texts: readonly (string | undefined)[], prefix = ""): 
     for (const text of texts) {
         const whole = prefix + (text ?? "");
 
-        // The encoder takes longer to allocate its result than this takes for a short name.
+        // For a short name, this loop is faster than the allocation in `TextEncoder`.
         const isPrintableAscii = /^[ -~]*$/.test(whole);
         if (isPrintableAscii) {
             for (let at = 0; at < whole.length; at += 1) bytes.push(whole.charCodeAt(at));
@@ -36,7 +36,7 @@ export function decode(bytes: ArrayBufferView): string {
 }
 
 /**
- * Returns a reply as a text. GLIDE 2.5 returns bytes with `defaultDecoder: Decoder.Bytes`
+ * Returns a reply as a string. GLIDE 2.5 returns bytes with `defaultDecoder: Decoder.Bytes`
  * (`BaseClient.d.ts`).
  */
 export function textOf(reply: unknown): string {

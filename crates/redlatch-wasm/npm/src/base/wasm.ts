@@ -9,12 +9,14 @@ export type { Core } from "./glue.js";
 
 let Loaded: typeof Core | undefined;
 
-/** The driver in the wasm module, `src/npm` of the crate, once {@link instantiate} was called. */
+/**
+ * Creates the wasm driver (the crate's `src/npm`). Requires a prior call of {@link instantiate}.
+ */
 export function createCore(clock: TimeSource, nodes: number): Core {
     return new (Loaded as typeof Core)(clock, nodes, hasIsolatedRequests());
 }
 
-/** Takes the lists of strings that the module writes. @internal */
+/** Receives the lists of strings that the module writes. @internal */
 export interface Output {
     receive(json: Uint8Array): void;
 }
@@ -26,7 +28,7 @@ export function withOutput<T>(call: (output: Output) => T): [T, ...string[][]] {
     return [result, ...lists];
 }
 
-/** All clients share one instance. */
+/** Instantiates the module once. All clients share the instance. */
 export function instantiate(module: WebAssembly.Module): void {
     Loaded ??= load(module);
 }

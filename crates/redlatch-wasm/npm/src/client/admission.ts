@@ -1,10 +1,11 @@
-// Decides when a call for a lock may start to ask the nodes. It passes two gates in its client:
+// Admission control: decides when a lock call may start sending commands to the nodes. The call
+// passes two gates in its client:
 //
 // - The *window* limits the attempts in flight. Each attempt takes one of its *slots*.
-// - The *line* orders the client's calls for the same lock. Only the first asks the nodes.
-//   Readers, calls that do not wait or have `maxAttempts`, and calls in Workers skip it.
+// - The *line* is a local queue of the client's calls for the same lock. Only its head contacts the
+//   nodes. Readers, calls that do not wait or have `maxAttempts`, and calls in Workers skip it.
 //
-// Time spent waiting for a slot counts against the call's `wait` only while too few nodes answer.
+// Time spent waiting for a slot counts against the call's `wait` only while too few nodes reply.
 // `outage` is that time, in ms.
 import { ignore } from "../base/abort.js";
 import { Lane, OVERLOADED, Setting, WAIT } from "../base/constants.js";
@@ -23,12 +24,12 @@ import type { Admission } from "../quorum/window.js";
 /** One in this many handovers within a client gives other clients a chance. */
 const FAIRNESS_INTERVAL = 8;
 
-/** Acquires a lock as soon as the call may begin. */
+/** Acquires a lock as soon as the call is admitted. */
 export async function admit(call: Call): Promise<Hold> {
     const ticket = new Ticket(call);
 
-    // Even with a free slot, this lets the application start its other calls before the clock of
-    // this one runs.
+    // Even with a free slot, this `await` lets the application start its other calls before this
+    // call's clock starts.
     let admission = await ticket.takeSlot();
     if (!ticket.tryPassLine(admission)) {
         // A call in the line sends nothing, so it must not keep a slot from calls for other locks.
@@ -55,16 +56,18 @@ export async function admit(call: Call): Promise<Hold> {
 
 /** A call's position in the line for its lock, and the time that it may still wait. */
 class Ticket {
-    /** The arrival of the call, by the steady clock. Unset if it cannot wait in lines or queues. */
+    /**
+     * The call's arrival time, by the monotonic clock. Unset if it cannot wait in lines or queues.
+     */
     readonly since: number | undefined;
     readonly #call: Call;
     readonly #signal: Signal | undefined;
     readonly #lineKey: string;
     readonly #timeOfAttempts: number;
     #remainingWait: number;
-    /** When the wait in the line began. An outage before it counts as part of it. */
+    /** When the wait in the line began, backdated by any earlier outage. */
     #enteredAt = 0;
-    /** Whether the call is the first of its line, and so has to let the next one proceed. */
+    /** Whether the call is the head of its line, and so must let the next call proceed. */
     #isFirst = false;
 
     constructor(call: Call) {
@@ -100,7 +103,7 @@ class Ticket {
         return this.#isFirst;
     }
 
-    /** Resolves to whether the call has become the first. Throws at once if the call is invalid. */
+    /** Resolves to `true` if the call reached the head. Throws synchronously if it is invalid. */
     waitInLine(outage: number): Promise<boolean> {
         const { clock, lines } = this.#call.context;
         validate(this.#call);
@@ -122,7 +125,7 @@ class Ticket {
             .enter(Lane.Retry, this.#lineKey, this.#remainingWait, undefined, this.#signal);
     }
 
-    /** Leaves the rest of the wait to the module. Returns `undefined` if the call got no slot. */
+    /** Passes the remaining wait to the module. Returns `undefined` if the call got no slot. */
     beginAttempts({ slot, outage }: Admission): Attempts | undefined {
         this.#call.settings[Setting.Wait] = Math.max(this.#remainingWait - outage, 0);
         return slot && new Attempts(this.#call, slot, this.#maxOutage() - outage);
@@ -133,9 +136,9 @@ class Ticket {
     }
 
     /**
-     * Lets the next local call proceed. If the lock has queues on the nodes, that call joins them
-     * immediately. Otherwise it waits for the release, except on every eighth handover, so that
-     * other clients have a chance to find the lock free.
+     * Lets the next local call proceed. If the lock has queues on the nodes, that call joins those
+     * queues immediately. Otherwise it waits for the release, except on every eighth handover, so
+     * that other clients have a chance to find the lock free.
      */
     leaveLineAfterGrant({ hold: { context, lifetime }, queueNonce }: Acquisition): void {
         if (!this.#isFirst) return;
@@ -154,7 +157,9 @@ class Ticket {
     }
 }
 
-/** Acquires the lock. While a server may be listed twice, checks that before and afterwards. */
+/**
+ * Acquires the lock. If a server may be listed twice, checks for duplicates before and afterwards.
+ */
 async function acquire(
     call: Call,
     attempts: Attempts,
@@ -174,7 +179,8 @@ async function acquire(
         call.extras.onAttempt?.(outage);
         await granted;
     } finally {
-        // Also after a failure: with `plain`, a server that is listed twice rejects once.
+        // Check after a failure too: with `plain`, a server that is listed twice rejects one of its
+        // two commands.
         if (needsServerCheck(context)) {
             await checkServers(context, validate(call)).catch(async (error) => {
                 if (hold.remaining()) await hold.release().catch(ignore);
@@ -185,12 +191,12 @@ async function acquire(
     return acquisition;
 }
 
-/** Readers and calls with `maxAttempts` ask the nodes directly, as do those with their own line. */
+/** Readers, calls with `maxAttempts`, and calls that have their own line bypass this line. */
 function skipsLine({ options, extras }: Call): boolean {
     return !!(options.maxAttempts || options.shared) || extras.since !== undefined;
 }
 
-/** How long the attempts of a call take during an outage, if it limits them. */
+/** Returns how long a call's attempts take during an outage, if their number is limited. */
 function timeOfAttempts(call: Call): number {
     const { maxAttempts, retryDelay, nodeTimeout } = call.options;
     if (maxAttempts === 1) return 0;
@@ -200,7 +206,7 @@ function timeOfAttempts(call: Call): number {
     return maxAttempts * ((nodeTimeout ?? validate(call)) + retryDelay[1]);
 }
 
-/** The error of a call that got no slot. It has `votes` if the reason is an outage. */
+/** Returns the error for a call that got no slot. It has `votes` if the cause is an outage. */
 function notAdmitted(
     { context, names, options: { signal }, extras }: Call,
     votes: readonly Vote[] | undefined,

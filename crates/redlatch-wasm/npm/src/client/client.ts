@@ -1,5 +1,6 @@
-// The client's public methods. Those that acquire check their arguments, and go to admission.ts.
-// A granted lock is a `Hold` inside the package, and the application gets a `Lock` around it.
+// The client's public methods. The methods that acquire validate their arguments, and delegate to
+// admission.ts. A granted lock is a `Hold` inside the package, and the application gets a `Lock`
+// around it.
 import { namesOf } from "../base/arguments.js";
 import { ContendedError, traced } from "../base/error.js";
 import type { Node } from "../base/node.js";
@@ -49,7 +50,7 @@ export class Client {
      * client holds it. Several resources must be in one Redis Cluster slot: give their names the
      * same hash tag, as in `{order:7}:stock`.
      *
-     * Rejects with an `AcquireError`, an `InvalidRequestError`, or the reason of the signal.
+     * Rejects with an `AcquireError`, an `InvalidRequestError`, or the signal's abort reason.
      */
     acquire(
         resources: string | readonly string[],
@@ -89,8 +90,9 @@ export class Client {
     }
 
     /**
-     * Fills in a call's unset options from the client's defaults. A recipe also names the locks of
-     * which it needs one, so that a subclass can choose the options by them. @internal
+     * Fills in a call's unset options from the client's defaults. A recipe also passes its
+     * candidate locks (it needs any one), so that a subclass can choose options based on them.
+     * @internal
      */
     withDefaults<Options extends LockOptions>(
         options: Options,
@@ -99,7 +101,7 @@ export class Client {
         if (this.#defaults.length === 0) return options;
 
         const merged = { ...options } as Record<string, unknown>;
-        // A default number of attempts would cut short the wait that a call asks for.
+        // A default `maxAttempts` would cut short a `wait` that the call sets explicitly.
         const skipped = options.wait === undefined ? undefined : "maxAttempts";
         for (const [name, value] of this.#defaults) {
             if (name !== skipped) merged[name] ??= value;
@@ -108,7 +110,7 @@ export class Client {
     }
 
     /**
-     * Asks all nodes for the state of a lock. Use it for monitoring: the answer may be outdated.
+     * Queries all nodes for the state of a lock. Use it for monitoring: the result may be stale.
      */
     async inspect(resources: string | readonly string[]): Promise<Inspection> {
         return inspect(await this.ready(), namesOf(resources));
@@ -138,7 +140,10 @@ export class Client {
         }
     }
 
-    /** Acquires a lock, without its handle. An invalid call may throw at once. @internal */
+    /**
+     * Acquires a lock, without its public handle. An invalid call may throw synchronously.
+     * @internal
+     */
     acquireHold(
         names: readonly string[],
         ttl: number,
@@ -163,8 +168,8 @@ export class Client {
     }
 
     /**
-     * Loads the module at the first use: at global scope, workers may not wait for
-     * anything. @internal
+     * Loads the module on first use, because workers may not await anything at global scope.
+     * @internal
      */
     async ready(): Promise<Context> {
         // The constructor cannot do this, because it may run at a Worker's global scope. The

@@ -8,27 +8,27 @@ import { type Sighting, agreement, contentOf, inspectNodes } from "../quorum/ins
 export interface Inspection {
     /**
      * `free`: a majority has no key. `held`: a majority has the key of one client. `undecided`: the
-     * lock is being acquired or released, or too few nodes answered.
+     * lock is being acquired or released, or too few nodes replied.
      */
     readonly state: "free" | "held" | "undecided";
-    /** Set if readers hold it. */
+    /** Set if readers hold the lock. */
     readonly shared?: true;
     /** Set if the key only marks a `once` job as done. */
     readonly done?: true;
-    /** Set if it was revoked, and has not expired yet. */
+    /** Set if the lock was revoked, and has not expired yet. */
     readonly revoked?: true;
     /**
      * When the lock expires unless it is renewed, in ms from now. `Infinity` if it never expires.
      */
     readonly remaining?: number;
-    /** The answer of each node, in the order of the nodes. */
+    /** Each node's response, in node order. */
     readonly nodes: readonly NodeSighting[];
 }
 
 /** The state of a lock on one node. */
 export interface NodeSighting {
     readonly node: string;
-    /** `unknown`: the node did not answer; see `error`. */
+    /** `unknown`: the node did not reply; see `error`. */
     readonly state: "free" | "taken" | "unknown";
     /** When the key expires, in ms from now. `Infinity` if it never expires. */
     readonly remaining?: number;

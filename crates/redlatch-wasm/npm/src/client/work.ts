@@ -22,7 +22,10 @@ export function workOf<T>(what: string, rest: readonly unknown[]): [JobOptions, 
     return [options ?? {}, work as Work<T>];
 }
 
-/** Runs `work`, and releases the lock however it ends. Rejects if the lock was lost. @internal */
+/**
+ * Runs `work`, then releases the lock even if `work` throws. Rejects if the lock was lost.
+ * @internal
+ */
 export async function workAndRelease<T>(
     lock: Lock,
     options: LockOptions,
@@ -37,12 +40,12 @@ export async function workAndRelease<T>(
         await awaitLastStep(lock.hold.release(), options);
     }
 
-    // The release may be what finds the loss. One that was meant for the background reports none.
+    // The release may be what detects the loss. With `releaseInBackground`, that is not reported.
     if (lock.hold.loss && !lacksWaitUntil(options)) throw lock.hold.loss;
     return output;
 }
 
-/** Does `work`, whose signal aborts when the lock is lost or `signal` aborts. @internal */
+/** Runs `work`, whose signal aborts when the lock is lost or `signal` aborts. @internal */
 export async function runWork<T>(
     lock: Lock,
     signal: Signal | undefined,
@@ -54,13 +57,13 @@ export async function runWork<T>(
     const controller = lock.hold.context.platform.newController();
     const workSignal = controller.signal;
 
-    // The getter below cannot call the one that it replaces. Before the compatibility date
-    // 2022-01-31 (flag `workers_api_getters_setters_on_prototype`), workerd has `aborted` on the
-    // instance, where ours overwrites it. See "the work's signal aborts in a Worker from before
-    // 2022" in edge.test.js.
+    // The getter below cannot call the original getter. Before the compatibility date 2022-01-31
+    // (flag `workers_api_getters_setters_on_prototype`), workerd has `aborted` on the instance,
+    // where our getter overwrites it. See "the work's signal aborts in a Worker from before 2022"
+    // in edge.test.js.
     let isAborted = false;
     const abort = (reason: unknown): void => {
-        // This comes before the flag. Deno 2.9.6 reads our getter, and calls no listener if
+        // Abort before setting `isAborted`. Deno 2.9.6 reads our getter, and calls no listener if
         // `aborted` is true already: see `signalAbort` in its `ext/web/03_abort_signal.js` (2022).
         controller.abort(reason);
         isAborted = true;
@@ -74,7 +77,7 @@ export async function runWork<T>(
         get() {
             // A process that was paused beyond the lease may get here before any timer fires.
             lock.remaining();
-            // Listeners run before the flag is set, but after the reason is.
+            // Listeners run after the reason is set, but before `isAborted` is.
             return isAborted || workSignal.reason !== undefined;
         },
     });
@@ -93,8 +96,8 @@ export async function runWork<T>(
 }
 
 /**
- * Waits for the last step of a call, unless the caller has asked not to. Resolves to its error if
- * it has one, and was not meant for the background. @internal
+ * Awaits the last step of a call, unless the caller has opted out. Resolves to the step's error, if
+ * it fails and was not meant to run in the background. @internal
  */
 export function awaitLastStep(step: Promise<unknown>, options: LockOptions): Promise<unknown> {
     const done = step.then(ignore, (error: unknown) => error);

@@ -1,4 +1,4 @@
-// Says what to do if a step of a new connection fails, as `node/handshake.rs` of the Rust driver.
+// Adds advice to connection handshake errors, like `node/handshake.rs` of the Rust driver.
 import {
     CHECK_BINDING,
     CHECK_NAME,
@@ -21,12 +21,12 @@ import { CLUSTER, type Login } from "./url.js";
 export type Step = "sentinels" | "lookup" | "connection" | "tls" | "credentials" | "login";
 export type OnStep = (step: Step) => void;
 
-/** How to get into a server. */
+/** The settings for connecting and authenticating to a server. */
 export interface Access {
-    /** The options of TLS, if that is on. */
+    /** The TLS options, if TLS is on. */
     readonly tls: object | undefined;
     readonly tlsParameter: string | undefined;
-    /** The login of the address. */
+    /** The credentials in the address. */
     readonly login: Login;
     /** The application's function, whose result overrides `login`. */
     readonly credentials?: (() => unknown) | undefined;
@@ -36,17 +36,17 @@ export interface Access {
     readonly binding?: TcpBinding | undefined;
 }
 
-/** A server has refused the login. */
+/** The server rejected authentication. */
 export class LoginError extends NodeError {}
 
-/** Puts words before and after the message of an error, and keeps its class and its code. */
+/** Wraps an error's message in a prefix and a suffix, and keeps its class and its code. */
 export function explained(before: string, cause: unknown, after = ""): NodeError {
     const { message, code } = nodeError(cause);
     const Kind = cause instanceof LoginError ? LoginError : NodeError;
     return new Kind(before + message + after, code);
 }
 
-/** Adds the remedy to an error of this step. A timeout also says what it has waited for. */
+/** Adds advice to an error of this step. A timeout also says what it was waiting for. */
 export function withAdvice(error: NodeError, step: Step, access: Access): NodeError {
     if (error.code === "ETIMEDOUT") {
         return explained("", error, `, waiting for ${awaited(step, access)}`);
@@ -57,12 +57,12 @@ export function withAdvice(error: NodeError, step: Step, access: Access): NodeEr
     return advice ? explained("", error, ` (${advice})`) : error;
 }
 
-/** Adds the remedy to the answer of a server whose address is of the wrong kind. */
+/** Adds advice to an error reply which suggests that the server is a cluster or a sentinel. */
 export function withKindOfServer(error: NodeError): NodeError {
-    // A provider's address for a cluster looks like that of one server.
+    // A provider's cluster address looks like the address of a single server.
     if (error.code === "MOVED") return explained("", error, `; ${CLUSTER}`);
 
-    // A sentinel of Redis 7.2 does not say what it is. It only lacks most commands
+    // A sentinel of Redis 7.2 does not identify itself. It only lacks most commands
     // (`populateCommandStructure` in `server.c`).
     const mayBeSentinel = /unknown command\W+(EVAL|SET)/i.test(error.message);
     return mayBeSentinel ? explained("", error, ` (if it is a sentinel, ${USE_SENTINELS})`) : error;
@@ -100,8 +100,8 @@ function ofLogin(
         );
     }
 
-    // Redis 7.2 says this if it needs no password (`authCommand` in `acl.c`). A sentinel may need
-    // none although its primary does.
+    // Redis 7.2 sends this error if it needs no password (`authCommand` in `acl.c`). A sentinel may
+    // need no password although its primary does.
     const mayBeSentinel = !hasSentinels && message.includes("called without any");
     if (mayBeSentinel && !isInWorker) return `if it is a sentinel, ${USE_SENTINELS}`;
 
@@ -109,7 +109,7 @@ function ofLogin(
     if (code === "WRONGPASS" && !credentials) {
         advice.push("in an address, percent-encode the special characters of a password");
     }
-    // Redis 5.0 has no users, and answers "wrong number of arguments" (the arity of `auth` in
+    // Redis 5.0 has no users, and replies "wrong number of arguments" (the arity of `auth` in
     // `server.c`).
     const mayLackUser =
         (code === "WRONGPASS" && username !== "default") || /wrong number/.test(message);
@@ -134,9 +134,9 @@ function ofTransport(
     if (!access.tls) return isClosed ? otherScheme(access) : undefined;
 
     // Node.js names a failure of TLS in `code`, and so does Deno 2.8.0
-    // (`ext/node/ops/tls_wrap.rs`). Deno 2.2.12 and 2.5.6 have only the words of rustls in the
+    // (`ext/node/ops/tls_wrap.rs`). Deno 2.2.12 and 2.5.6 have only rustls's error text in the
     // message, such as `UnknownIssuer`. That was measured once, but no test runs these versions;
-    // see also denoland/deno#12951. A match of the code alone would give their users no advice.
+    // see also denoland/deno#12951. Matching only the code would give their users no advice.
     const words = `${code} ${message}`;
     if (/SELF_SIGNED|^UNABLE_TO_|UnknownIssuer/.test(words)) {
         return "to trust its authority, pass that certificate as `tls: { ca }`; if your provider publishes none, pass `tls: { rejectUnauthorized: false }`, which accepts any impostor";
@@ -145,7 +145,7 @@ function ofTransport(
         return "through a tunnel or by IP address, pass the certificate's name as `tls: { servername }`";
     }
 
-    // With TLS 1.3, a server refuses the client only after the client's part of the handshake.
+    // With TLS 1.3, a server rejects the client only after the client's part of the handshake.
     const isRefused = /certificate.?required|handshake.?failure/i.test(words);
     if (isRefused || (isClosed && step === "login")) {
         return "if it demands a client certificate, pass `tls: { cert, key }`";
@@ -161,7 +161,7 @@ function ofTransport(
     return hasEnded ? `${CLOSED_HANDSHAKE}; ${otherScheme(access)}` : otherScheme(access);
 }
 
-/** Advises to turn TLS on or off. */
+/** Returns advice to turn TLS on or off. */
 function otherScheme({ tls, tlsParameter, hasSentinels }: Access): string {
     if (tlsParameter) return `the parameter \`${tlsParameter}\` ${TURNS_TLS_ON}`;
 

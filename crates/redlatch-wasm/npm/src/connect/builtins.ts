@@ -31,7 +31,7 @@ declare const process: {
 };
 declare function require(name: string): unknown;
 
-/** Whether the runtime has sockets that outlast a request. */
+/** Returns `true` if the runtime has sockets that outlive a request. */
 export function hasSockets(): boolean {
     if (hasIsolatedRequests()) return false;
 
@@ -50,7 +50,7 @@ export function tls(): Tls {
     return (process.getBuiltinModule?.("node:tls") ?? require("node:tls")) as Tls;
 }
 
-/** Whether the runtime is Node itself, and does not only have its modules. */
+/** Returns `true` in Node.js itself, as opposed to a runtime that only provides its modules. */
 export function isNode(): boolean {
     return !("bun" in process.versions || "deno" in process.versions);
 }

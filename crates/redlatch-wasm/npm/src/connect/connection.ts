@@ -1,4 +1,4 @@
-// One socket, and the commands that wait for its replies. It never reconnects.
+// One socket, and its in-flight commands. It never reconnects.
 import { NodeError } from "../base/error.js";
 import { nodeError } from "../base/node-error.js";
 import type { Reply } from "../base/node.js";
@@ -11,15 +11,15 @@ import { type Settings, open } from "./open.js";
 import { within } from "./ticks.js";
 import type { Place } from "./url.js";
 
-/** A resolver waits 5 s before it asks its second name server. */
+/** A DNS resolver waits 5 s before it queries its second name server. */
 const LOOKUP_MS = 12_000;
 
-/** All connections share it: the parser copies an incomplete reply before the next read. */
+/** Shared by all connections: the parser copies an incomplete reply before the next read. */
 const READ_BUFFER = new Uint8Array(65_536);
 
 const TCP_OPTIONS = {
     noDelay: true,
-    // Load balancers and NAT forget a connection that is idle for minutes.
+    // Load balancers and NAT drop a connection that is idle for minutes.
     keepAlive: true,
     keepAliveInitialDelay: 30_000,
     // Node.js gives each address of a host but the last only 250 ms to connect, so a distant server
@@ -27,7 +27,7 @@ const TCP_OPTIONS = {
     autoSelectFamilyAttemptTimeout: 750,
 };
 
-/** Opens a connection to a node. The signal ends the attempt, but not a connection that is open. */
+/** Opens a connection to a node. The signal cancels the attempt, but not an open connection. */
 export type Open = (signal: AbortSignal, onStep?: OnStep) => Promise<Connection>;
 
 export function openAt(
@@ -44,18 +44,18 @@ export class Connection {
     readonly name: string;
     /** Why the connection has ended. */
     error: NodeError | undefined;
-    /** Gets each reply but those to `ask`. If it throws, the connection ends. */
+    /** Receives every reply except the replies to `ask`. If it throws, the connection is closed. */
     onReply: (reply: Reply | NodeError) => void = refuse;
     readonly #place: Place;
     readonly #tlsOptions: object | undefined;
-    /** Kept beside a TLS stream, which cannot be reset. */
+    /** The raw socket, kept because a TLS stream cannot be reset. */
     readonly #socket: Socket;
     #stream: Socket;
     readonly #parser = new Parser([]);
     readonly #onEnd: ((error: NodeError) => void)[] = [];
     /** The callbacks for the replies to `ask`. */
     readonly #asked: ((reply: Reply | NodeError) => void)[] = [];
-    /** The commands that will share one write, while writes are joined. */
+    /** Buffered commands that will share one write. Set only while the connection is corked. */
     #unsent: string | undefined;
     #waitingBytes = 0;
     readonly #output = {
@@ -65,15 +65,15 @@ export class Connection {
     };
     readonly #beforeWrite = corkOf({ stream: this.#output });
 
-    /** Begins to connect. */
+    /** Starts connecting. */
     constructor(place: Place, tlsOptions: object | undefined) {
         this.name = placeOf(place);
         this.#place = place;
         this.#tlsOptions = tlsOptions;
 
-        // `onread` is faster than the event `data`, which it replaces, but only Node.js gets it.
-        // Bun 1.2 to 1.4.0 never fills the buffer, so we would parse bytes that no server has sent
-        // (oven-sh/bun#33382). Deno throws before 2.8.0, which adds `useUserBuffer`
+        // `onread` is faster than the event `data`, which it replaces, but we use it only in
+        // Node.js. Bun 1.2 to 1.4.0 never fills the buffer, so we would parse bytes that no server
+        // has sent (oven-sh/bun#33382). Deno throws before 2.8.0, which adds `useUserBuffer`
         // (denoland/deno#34164).
         const usesOnRead = !tlsOptions && isNode();
         const callback = (length: number): void => this.#receive(READ_BUFFER.subarray(0, length));
@@ -88,14 +88,17 @@ export class Connection {
         this.#stream = this.#own(this.#socket);
     }
 
-    /** Whether the same bytes have waited since the last call. They keep the process alive. */
+    /**
+     * Returns `true` if the write buffer has not drained since the last call. Buffered bytes keep
+     * the process alive.
+     */
     isClogged(): boolean {
         const before = this.#waitingBytes;
         this.#waitingBytes = this.#stream.writableLength;
         return before > 0 && before === this.#waitingBytes;
     }
 
-    /** Waits for the handshakes of TCP and TLS, each for `timeout` ms. */
+    /** Waits for the TCP and TLS handshakes, up to `timeout` ms each. */
     async establish(timeout: number, onStep: OnStep): Promise<void> {
         const host = "host" in this.#place ? this.#place.host : undefined;
         const servername = host && !net().isIP(host) ? host : undefined;
@@ -121,8 +124,8 @@ export class Connection {
 
     /**
      * Sends commands in one round trip, while no others are pending. Resolves to their replies,
-     * with errors that show none of the `secrets`. A command that gets no reply because the
-     * connection ends gets the error of that.
+     * with errors that contain none of the `secrets`. If the connection ends first, the remaining
+     * commands get the connection's error.
      */
     async ask(commands: string[][], secrets: string[] = []): Promise<(Reply | NodeError)[]> {
         this.#parser.secrets = secrets;
@@ -135,7 +138,7 @@ export class Connection {
                 }),
         );
 
-        // A short password would garble later errors, which cannot contain it anyway.
+        // Redacting a short password would garble later errors, which cannot contain it anyway.
         return Promise.all(replies).finally(() => (this.#parser.secrets = []));
     }
 
@@ -156,15 +159,16 @@ export class Connection {
         this.#output.cork();
     }
 
-    /** Calls back when the connection ends, or at once if it has. */
+    /** Calls `listener` when the connection ends, or immediately if it has already ended. */
     onEnd(listener: (error: NodeError) => void): void {
         if (this.error) listener(this.error);
         else this.#onEnd.push(listener);
     }
 
     /**
-     * Ends the connection, and discards what the kernel has not delivered. After `close`, it would
-     * go on trying, and an acquire could arrive seconds after its release on another connection.
+     * Resets the connection, which discards the data that the kernel has not delivered. After
+     * `close`, the kernel would keep retransmitting, and an acquire could arrive seconds after its
+     * release was sent on another connection.
      */
     reset(error: NodeError): void {
         if (this.error) return;

@@ -1,4 +1,4 @@
-// Opens the connections of one link, with a pause that grows while they fail.
+// Opens the connections of one link, with linear backoff after failures.
 import { sleep } from "../base/clock.js";
 import { REPLICA_PAUSE } from "../base/constants.js";
 import { NodeError } from "../base/error.js";
@@ -7,12 +7,12 @@ import { LoginError, type Step } from "./advice.js";
 import type { Connection, Open } from "./connection.js";
 import { since } from "./ticks.js";
 
-/** The pause grows by this much from the second failure on. */
+/** The backoff grows by this much per failure, from the second failure on. */
 const PAUSE_STEP_MS = 5;
 const MAX_PAUSE_MS = 100;
 /** How much longer than its last handshake a healthy node may take for the next. */
 const MARGIN_MS = 1000;
-/** A handshake that took longer has most likely met a frozen process. */
+/** A longer handshake most likely means that the process was frozen. */
 const MAX_HANDSHAKE_MS = 10_000;
 
 interface Attempt {
@@ -36,7 +36,7 @@ export class Dialer {
     #replacedAt = 0;
     readonly #open: Open;
     readonly #onResult: (result: Connection | NodeError) => void;
-    /** Those under way: the oldest, which may only be slow, and the newest. */
+    /** In-flight connection attempts. Keep the oldest, which may just be slow, and the newest. */
     #attempts: Attempt[] = [];
 
     constructor(open: Open, onResult: (result: Connection | NodeError) => void) {
@@ -54,7 +54,10 @@ export class Dialer {
         return this.#attempts[0]?.step;
     }
 
-    /** Opens a connection, unless one is on its way. Resolves to whether this call has. */
+    /**
+     * Opens a connection, unless an attempt is in flight. Resolves to `true` if this call
+     * connected.
+     */
     async dial(): Promise<boolean> {
         const newest = this.#attempts.at(-1);
         if (newest && !this.#mayBeForgotten(newest)) return false;
@@ -81,25 +84,26 @@ export class Dialer {
         return true;
     }
 
-    /** Ends all attempts, and forgets those that have failed. */
+    /** Cancels all attempts, and clears the last failure. */
     cancel(): void {
         this.failure = undefined;
         while (this.#attempts.length > 0) this.#attempts.pop()?.controller.abort();
     }
 
-    /** Returns the error for a command that is not worth a new attempt yet. */
+    /** Returns the error with which a command fails fast during the backoff, if any. */
     refusal(isRelease: boolean): NodeError | undefined {
         if (!this.failure) return undefined;
 
         const { error, at } = this.failure;
         if (!(error instanceof LoginError)) return this.#pauseLeft() > 0 ? error : undefined;
 
-        // A refused login ends a call, so its command waits for the next login, which may succeed.
-        // But the releases that are repeated after failed calls must not cause a login each.
+        // An authentication failure ends a call, so the command waits for the next authentication,
+        // which may succeed. But releases that are retried after failed calls must not each trigger
+        // one.
         return isRelease && since(at) < MARGIN_MS ? error : undefined;
     }
 
-    /** Allows to leave a server that answers, but not often: its address may lead there again. */
+    /** Rate-limits reconnects from a responsive server, since its address may lead back to it. */
     takeReplacement(): boolean {
         if (since(this.#replacedAt) < REPLICA_PAUSE) return false;
 
@@ -107,7 +111,7 @@ export class Dialer {
         return true;
     }
 
-    /** A gateway may have accepted the connection during an outage, and never pass it on. */
+    /** A gateway may have accepted the connection during an outage, and never forward it. */
     #mayBeForgotten({ step, begunAt }: Attempt): boolean {
         return (step === "tls" || step === "login") && since(begunAt) >= this.patienceMs;
     }

@@ -1,4 +1,4 @@
-// The commands with which a connection begins, and the meaning of their replies.
+// The handshake commands of a connection, and the validation of their replies.
 import { USE_SENTINELS } from "../base/constants.js";
 import { NodeError } from "../base/error.js";
 import { nodeError } from "../base/node-error.js";
@@ -6,7 +6,7 @@ import type { Reply } from "../base/node.js";
 import { type Access, LoginError, explained } from "./advice.js";
 import type { Login } from "./url.js";
 
-/** Returns the login for a new connection. */
+/** Returns the credentials for a new connection. */
 export async function loginOf({ login, credentials }: Access): Promise<Login> {
     if (!credentials) return login;
 
@@ -47,7 +47,7 @@ export function checkReply([command, argument]: readonly string[], reply: Reply 
         return;
     }
 
-    // Locks need neither `PING` nor `ROLE`: a replica would refuse to write.
+    // Locks need neither `PING` nor `ROLE`, because a replica rejects writes anyway.
     if (error && !/NOPERM|unknown command/.test(error.message)) throw error;
     if (command !== "ROLE" || !Array.isArray(reply)) return;
 

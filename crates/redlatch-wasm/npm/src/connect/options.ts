@@ -4,18 +4,18 @@ import type { ClientOptions } from "../base/options.js";
 import type { Settings } from "./open.js";
 import type { Address } from "./url.js";
 
-/** The options of `Redlatch`, and those of its connections. */
+/** The options of `Redlatch`, plus connection options. */
 export interface ConnectOptions extends ClientOptions {
     /**
-     * Options of `tls.connect` for addresses with `rediss`, such as `ca`, `cert` and `key`. A
-     * Worker has none.
+     * Options of `tls.connect` for addresses with `rediss`, such as `ca`, `cert` and `key`. Not
+     * supported in a Worker.
      */
     readonly tls?: object | undefined;
     /**
-     * Returns the login for each new connection, for passwords and tokens that change. It gets the
-     * name of the node, and overrides the login in its address, but not that of sentinels. If the
-     * server refuses the login, it is called once more. Its errors appear in messages, so they must
-     * not contain a secret.
+     * Returns the credentials for each new connection, for passwords and tokens that rotate. It
+     * receives the node's name, and overrides the credentials in the node's address, but not the
+     * sentinels' credentials. If the server rejects the credentials, the function is called once
+     * more. Its errors appear in messages, so they must not contain a secret.
      */
     readonly credentials?: ((node: string) => Credentials | Promise<Credentials>) | undefined;
     /** The token for an address with `https`. For several, write each as `https://:TOKEN@HOST`. */
@@ -23,18 +23,18 @@ export interface ConnectOptions extends ClientOptions {
     /**
      * A VPC or service binding of a Cloudflare Worker, which leads to a private server. `redis://`
      * uses its `connect`, without TLS. A REST address uses its `fetch`, and may begin with `http`.
-     * A list has one item for each address, and `undefined` for a public one.
+     * A list has one item for each address, and `undefined` for a public address.
      *
      * Pass a list if each binding leads to one server, as a VPC service for REST does, and give the
      * addresses different hosts. Two bindings never share a connection.
      */
     readonly binding?: Binding | readonly (Binding | undefined)[] | undefined;
     /**
-     * Set this to `false` behind a proxy that chooses the server by the prefix of a key.
+     * Set this to `false` behind a proxy that routes by key prefix.
      *
-     * A batch is one script for up to 64 simultaneous commands. `connect`, `ioredis` and
-     * `nodeRedis` send them, but not the drop-in for node-redlock. The releases of `using` always
-     * join a batch. `release()` does so only with `connect`, and without TLS: elsewhere, a `QUIT`
+     * A batch is one script for up to 64 concurrent commands. `connect`, `ioredis` and `nodeRedis`
+     * send batches, but the drop-in for node-redlock does not. The releases of `using` always join
+     * a batch. `release()` joins a batch only with `connect`, and without TLS: elsewhere, a `QUIT`
      * or an exit right after it could come before the batch is written.
      */
     readonly allowsBatches?: boolean;
@@ -44,7 +44,7 @@ export interface ConnectOptions extends ClientOptions {
 export type Binding =
     { connect(address: string): unknown } | { fetch(url: string, init: never): unknown };
 
-/** A login of Redis. */
+/** Credentials for Redis. */
 export interface Credentials {
     /** Default: the user in the address, or else `default`. */
     readonly username?: string | undefined;
@@ -54,11 +54,11 @@ export interface Credentials {
 /** How long `connect` and `close` wait, and a server may take for a handshake. @internal */
 export const PATIENCE_MS = 2000;
 
-/** The numbers of the functions and instances in options, which are compared by identity. */
+/** IDs for the functions and instances in options, which are compared by identity. */
 const identities = new WeakMap<object, number>();
 let identityCount = 0;
 
-/** Refuses the options that have no effect on any of these addresses. @internal */
+/** Throws if an option has no effect on any of these addresses. @internal */
 export function checkUse(addresses: readonly Address[], options: ConnectOptions): void {
     const problem = problemOf(addresses, options);
     if (problem) throw new InvalidRequestError(problem);
@@ -79,7 +79,7 @@ export function settingsOf(address: Address, options: ConnectOptions): Settings 
     };
 }
 
-/** Returns a text that clients have in common if they may share connections. @internal */
+/** Returns a key that is equal for clients that may share connections. @internal */
 export function sharingKey(address: Address, options: ConnectOptions): string {
     const { tls, credentials, nodeTimeout, binding } = options;
     const access = [
@@ -120,7 +120,7 @@ function problemOf(addresses: readonly Address[], options: ConnectOptions): stri
     return undefined;
 }
 
-/** Returns a form of a value whose JSON is equal only to that of an equal value. */
+/** Returns a representation of `value` whose JSON is equal only for equal values. */
 function comparable(value: unknown): unknown {
     if (Object(value) !== value) return `${typeof value} ${String(value)}`;
     if (Array.isArray(value)) return value.map(comparable);

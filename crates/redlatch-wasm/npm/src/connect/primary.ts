@@ -6,13 +6,16 @@ import type { Place } from "./url.js";
 /** A sentinel's view of the primary. */
 export interface Answer {
     readonly place: Place;
-    /** The place as a text. */
+    /** `place` as a string. */
     readonly name: string;
-    /** Grows with each failover, but is 0 again in a new file. Missing if the user may not ask. */
+    /**
+     * Grows with each failover, but restarts at 0 in a new configuration file. Missing if the user
+     * lacks the ACL permission to query it.
+     */
     readonly epoch: number | undefined;
     readonly isDown: boolean;
     readonly isReplica: boolean;
-    /** Whether the sentinel's previous answer named another server. */
+    /** Whether the sentinel's previous reply named another server. */
     readonly hasSwitched?: boolean;
 }
 
@@ -20,7 +23,7 @@ export interface Answer {
 export type Answers = readonly (Answer | undefined)[];
 
 /**
- * Returns the answers to follow: one, or in a tie one for each server. `followed` is the previous
+ * Returns the reply to follow, or in a tie one reply for each server. `followed` is the previous
  * choice.
  */
 export function choose(latest: Answers, followed: Answer | undefined): Answer[] {
@@ -35,7 +38,7 @@ export function choose(latest: Answers, followed: Answer | undefined): Answer[] 
     const credible = answers.filter((it) => isUsable(it) || !isOutvoted(it));
     const best = highest(highest(credible, epoch), (it) => votes(latest, it.name));
 
-    // Without a majority, the sentinels that know better may be the silent ones.
+    // Without a majority, the up-to-date sentinels may be the unresponsive ones.
     if (followed && !agreed) {
         const known = hasEpochs ? followed.epoch : undefined;
         const isNewer = (it: Answer) => (known === undefined ? it.hasSwitched : epoch(it) > known);

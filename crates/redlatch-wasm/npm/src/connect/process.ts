@@ -1,4 +1,4 @@
-// Decides when the process may end. The sockets themselves keep none alive.
+// Decides when the process may exit. The sockets themselves do not keep it alive.
 import { type Timer, keepProcess } from "../base/clock.js";
 import { isNode } from "./builtins.js";
 
@@ -14,7 +14,7 @@ let port: unknown;
 let timers: { readonly start: unknown; readonly areMocks: boolean } | undefined;
 let exitListeners: Set<() => void> | undefined;
 
-/** Sets whether Node has to stay for this `reason`. */
+/** Sets whether Node.js must stay alive for this `reason`. */
 export function keepNode(reason: object, isKept: boolean): void {
     const wasKept = reasons.size > 0;
     if (!wasKept && !hasMockTimers()) return;
@@ -27,7 +27,7 @@ export function keepNode(reason: object, isKept: boolean): void {
     keepProcess(port as Timer, isKept);
 }
 
-/** Keeps Node alive until `work` has settled, and returns that promise. */
+/** Keeps Node.js alive until `work` has settled, and returns that promise. */
 export function awaited<T>(work: Promise<T>): Promise<T> {
     if (!hasMockTimers()) return work;
 
@@ -50,7 +50,7 @@ export function callAtExit(listener: () => void, isCalled: boolean): void {
     exitListeners.add(listener);
 }
 
-/** The port costs a few percent of each lock's time, so real timers do without it. */
+/** The port costs a few percent of each lock's time, so it is used only with mocked timers. */
 function hasMockTimers(): boolean {
     if (timers?.start === setTimeout) return timers.areMocks;
 

@@ -1,4 +1,4 @@
-/** First in, first out. The `shift` of a large array copies all its items. */
+/** A FIFO queue. An array would be slow, because `shift` copies all items of a large array. */
 export class Queue<T> {
     #newer: T[] = [];
     /** In reverse order. */

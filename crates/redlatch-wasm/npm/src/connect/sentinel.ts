@@ -1,4 +1,4 @@
-// Asks one sentinel about the primary, and keeps its latest answer.
+// Queries one sentinel for the primary, and keeps its latest reply.
 import { ignore } from "../base/abort.js";
 import { NodeError } from "../base/error.js";
 import { nodeError, unexpectedReplyError } from "../base/node-error.js";
@@ -13,15 +13,15 @@ import { Subscriber } from "./subscribe.js";
 import { within } from "./ticks.js";
 import type { Place } from "./url.js";
 
-/** A sentinel pings its primary each second. Its own verdict takes 30 s by default. */
+/** A sentinel pings its primary each second. By default, it takes 30 s to declare it down. */
 const DOWN_MS = 3000;
-/** The pause after a sentinel has refused `SENTINEL MASTER`. Each refusal goes into its ACL log. */
+/** The backoff after a sentinel has denied `SENTINEL MASTER`. Each denial goes into its ACL log. */
 const REFUSAL_PAUSE_MS = 60_000;
 const LOGIN =
     " (sentinels have their own login, which is set by `?sentinel_username=…&sentinel_password=…`)";
 
 export class Sentinel {
-    /** Its latest answer, unless it has failed since. */
+    /** The sentinel's latest reply, unless a query has failed since. */
     latest: Answer | undefined;
     readonly #name: string;
     readonly #primary: string;
@@ -29,12 +29,12 @@ export class Sentinel {
     readonly #onChange: () => void;
     readonly #open: Open;
     readonly #link: Link;
-    /** Whether to ask for its announcements, which happens once for each connection of the link. */
+    /** Whether to subscribe to `+switch-master`, which happens once per connection of the link. */
     #needsSubscription = true;
     #mayAskStateAt = 0;
     #named: string | undefined;
 
-    /** `onChange` is called whenever the sentinel answers or fails. */
+    /** `onChange` is called whenever the sentinel replies or fails. */
     constructor(place: Place, primary: string, settings: Settings, onChange: () => void) {
         this.#name = placeOf(place);
         this.#primary = primary;
@@ -63,7 +63,7 @@ export class Sentinel {
 
     close(): void {
         this.#link.close();
-        // An answer may have arrived that `ask` has not seen yet.
+        // A reply may have arrived that `ask` has not seen yet.
         this.#needsSubscription = false;
     }
 
@@ -72,7 +72,7 @@ export class Sentinel {
         const send = (question: string): Promise<Reply> =>
             this.#link.send(["SENTINEL", question, this.#primary], { timeout });
 
-        // The state comes first, so that the address is never older than the epoch.
+        // Query the state first, so that the address is never older than the epoch.
         const mayAskState = performance.now() >= this.#mayAskStateAt;
         const [state, address] = await Promise.all([
             mayAskState && send("MASTER").catch(ignore),

@@ -1,7 +1,7 @@
-// Connects to the primary that sentinels name, and ends those connections when they name another.
+// Connects to the primary that sentinels report, and closes those connections after a failover.
 //
-// It asks each sentinel every second, and at once when that announces a switch. A subscription
-// alone would miss a switch while it reconnects, and would not notice a silent sentinel.
+// Each sentinel is polled every second, and immediately when it announces a switch. A subscription
+// alone would miss a switch while it reconnects, and would not detect an unresponsive sentinel.
 import { ignore, onAbort } from "../base/abort.js";
 import type { Timer } from "../base/clock.js";
 import { NodeError } from "../base/error.js";
@@ -14,9 +14,9 @@ import { inBackground } from "./ticks.js";
 import type { Login, Place } from "./url.js";
 
 const INTERVAL_MS = 1000;
-/** How long a new connection waits for the other sentinels after the first answer. */
+/** How long a new connection waits for the other sentinels after the first reply. */
 const AFTER_FIRST_MS = 200;
-/** The same after a majority agrees. The leader of a failover may still know better. */
+/** The wait after a majority agrees. The leader of a failover may still have newer information. */
 const AFTER_MAJORITY_MS = 20;
 
 export class Sentinels {
@@ -24,7 +24,7 @@ export class Sentinels {
     readonly #primary: string;
     readonly #ofPrimary: Settings;
     readonly #ofSentinels: Settings;
-    /** Empty while nothing is watched. */
+    /** Empty while the sentinels are not being watched. */
     #sentinels: Sentinel[] = [];
     #timer: Timer | undefined;
     /** The open connections to the primary, and how many more are being opened. */
@@ -32,7 +32,10 @@ export class Sentinels {
     #attempts = 0;
     /** The previous choice, so that a broken connection does not lead back to a former primary. */
     #followed: Answer | undefined;
-    /** After a failed attempt, the next ignores that choice: the sentinels may be set up anew. */
+    /**
+     * After a failed attempt, the next one ignores `#followed`: the sentinels may have been
+     * rebuilt.
+     */
     #hasFailed = false;
 
     constructor(places: readonly Place[], primary: string, login: Login, settings: Settings) {
@@ -55,7 +58,7 @@ export class Sentinels {
             const missing = this.#sentinels.filter((it) => !it.latest);
             const connection = await this.#openChosen(answers, race, onStep);
 
-            // A slow sentinel may have brought news during the handshake.
+            // A slow sentinel may have reported a new primary during the handshake.
             if (missing.some((it) => it.latest)) this.#leaveFormerPrimaries();
             return connection;
         } finally {
@@ -147,7 +150,7 @@ export class Sentinels {
     }
 }
 
-/** Waits until all sentinels have answered, but not long for one that hangs. */
+/** Waits until all sentinels have replied, but only briefly for a sentinel that hangs. */
 async function askAll(sentinels: readonly Sentinel[]): Promise<Answers> {
     const answers: (Answer | undefined)[] = sentinels.map(() => undefined);
     const questions = sentinels.map(async (sentinel, index) => {
@@ -156,7 +159,7 @@ async function askAll(sentinels: readonly Sentinel[]): Promise<Answers> {
     await Promise.any(questions).catch(({ errors }) => Promise.reject(joinErrors(errors)));
 
     await new Promise<void>((resolve) => {
-        // The second timer lets a process that was blocked read the answers that have arrived.
+        // The second timer lets a process that was blocked read the replies that have arrived.
         const endAfter = (ms: number): Timer => inBackground(ms, () => inBackground(1, resolve));
 
         endAfter(AFTER_FIRST_MS);
@@ -170,7 +173,8 @@ async function askAll(sentinels: readonly Sentinel[]): Promise<Answers> {
 
 /** Returns one error for attempts that have all failed. */
 function joinErrors(errors: readonly NodeError[]): NodeError {
-    // The words of a refusal would end the call, although the other servers may come back.
+    // An authentication or ACL error in the message would end the call, although the other servers
+    // may recover.
     const outages = errors.filter((it) => !(it instanceof LoginError) && it.code !== "NOPERM");
     const [first, ...others] = outages.length > 0 ? outages : errors.slice(0, 1);
     return explained("", first, others.map(({ message }) => `; ${message}`).join(""));

@@ -13,10 +13,10 @@ import { Sentinels } from "./sentinels.js";
 import { Subscriber } from "./subscribe.js";
 import type { Address, Place } from "./url.js";
 
-/** Small plans allow 30 connections. */
+/** Small hosting plans allow 30 connections. */
 const MANY_CONNECTIONS = 20;
 
-/** By their `sharingKey`. A server lives for as long as a client or a socket refers to it. */
+/** Keyed by `sharingKey`. A server lives for as long as a client or a socket refers to it. */
 const servers = new Map<string, WeakRef<Server>>();
 
 export function sharedServer(address: Address, options: ConnectOptions): Server {

@@ -7,9 +7,11 @@ import type { Connection, Open } from "./connection.js";
 import { Queue } from "./queue.js";
 import { within } from "./ticks.js";
 
-/** A connection that owes a reply for this long counts as dead. */
+/** A connection with a reply outstanding for this long counts as dead. */
 const SILENCE_MS = 5000;
-/** Channels stay until their connection ends, because `UNSUBSCRIBE` would need another right. */
+/**
+ * Channels stay until their connection ends, because `UNSUBSCRIBE` needs another ACL permission.
+ */
 const MAX_CHANNELS = 1024;
 
 type Listener = (message: string) => void;
@@ -45,7 +47,7 @@ export class Subscriber {
         return this.#channelCount >= MAX_CHANNELS;
     }
 
-    /** As `Node.subscribe`. */
+    /** Implements `Node.subscribe`. */
     async subscribe(
         channel: string,
         listener: Listener,

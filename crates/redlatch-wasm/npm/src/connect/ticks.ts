@@ -1,16 +1,16 @@
-// Timeouts count ticks and not time. So a blocked event loop or a frozen process uses up only one,
-// and reads the answers that have arrived before it blames a server.
+// Timeouts count timer ticks, not elapsed time. So a blocked event loop or a frozen process uses up
+// only one tick, and reads the replies that have arrived before it times a server out.
 import { type Timer, keepProcess, wakeAfter } from "../base/clock.js";
 import { NodeError } from "../base/error.js";
 
 export const TICK_MS = 100;
 
-/** Returns the ms since a `Date.now()`. A clock that is set back must not prolong a pause. */
+/** Returns the ms since a `Date.now()`. A clock that is set back must not prolong a backoff. */
 export function since(time: number): number {
     return Math.abs(Date.now() - time);
 }
 
-/** Starts a timer that keeps no process alive. */
+/** Starts a timer that does not keep the process alive. */
 export function inBackground(ms: number, wake: () => void): Timer {
     const timer = wakeAfter(ms, wake);
     keepProcess(timer, false);

@@ -1,7 +1,7 @@
 // Parses addresses as `node/url.rs` of the Rust driver does; `tests/addresses.txt` tests both.
 //
-// Errors never repeat an address, which may have a password. For the same reason, an `@` is refused
-// where none belongs: what comes before it may be a part of a password, and not a host.
+// Errors never quote an address, which may contain a password. For the same reason, an `@` is
+// refused where none belongs: what comes before it may be a part of a password, and not a host.
 import { CONNECTION_STRING, WITHOUT_TLS } from "../base/constants.js";
 import { InvalidRequestError } from "../base/error.js";
 import { addressOf, isLoopback, placeOf } from "../nodes/address.js";
@@ -25,12 +25,12 @@ export interface Address {
     readonly login: Login;
     readonly database: number;
     readonly isTls: boolean;
-    /** The parameter that has turned TLS on, if the scheme has not. */
+    /** The query parameter that turned TLS on, if the scheme did not. */
     readonly tlsParameter?: string | undefined;
     readonly isInsecure?: boolean;
     /** The URL of a REST API, without its token. */
     readonly restUrl?: string;
-    /** The parts that have no effect. Other clients may know them. */
+    /** The parts that have no effect. Other clients may support them. */
     readonly unused: readonly string[];
 }
 
@@ -50,10 +50,11 @@ const ENCODE =
 export const CLUSTER =
     "`connect` cannot use a Redis Cluster; install ioredis, and use `new Redlatch([ioredis(new Cluster([{ host, port }], options))])`; docs/node-services.md has the options, also for TLS";
 
-/** Parses a list of addresses, or a text in which commas or spaces separate them. */
+/** Parses a list of addresses, or a string of addresses separated by commas or spaces. */
 export function parseAddresses(given: unknown, binding?: unknown): Address[] {
-    // Before that date, workerd has its own `URL` without `canParse`, so the code below would throw
-    // a `TypeError`. See `url_standard` in its `io/compatibility-date.capnp`.
+    // Before the compatibility date 2022-10-31, workerd has its own `URL` without `canParse`, so
+    // the code below would throw a `TypeError`. See `url_standard` in its
+    // `io/compatibility-date.capnp`.
     if (!URL.canParse && "WebSocketPair" in globalThis) {
         throw new InvalidRequestError(
             "`connect` needs a compatibility date from 2022-10-31 on, or the flag `url_standard`",
@@ -147,8 +148,8 @@ function partsOf(text: string, kind: "server" | "socket" | "sentinels", isTls: b
     const hasPasswordInPath = path.includes("@") && kind !== "socket";
     if (hasPasswordInQuery || hasPasswordInPath || fragment.includes("@")) throw new Error(ENCODE);
 
-    // ioredis 5.11 takes each parameter for an option (`parseURL` in `utils/index.js`), so its
-    // clients with this address prefix their keys. To ignore the prefix would give each lock a
+    // ioredis 5.11 treats each parameter as an option (`parseURL` in `utils/index.js`), so its
+    // clients with this address prefix their keys. Ignoring the prefix would give each lock a
     // second key, and so two holders.
     if (query.some(([key]) => key === "keyPrefix")) {
         throw new Error("pass `keyPrefix` as an option of `connect`, and not in the address");
@@ -306,7 +307,7 @@ function unusedOf({ query, fragment, isTls }: Parts, used: readonly string[]): s
     const known = ["protocol", "db", "database", ...used];
     const unused = query
         .filter(([key]) => !known.includes(key))
-        // Any other name may be a piece of a password.
+        // Do not quote any other name, which may be part of a password.
         .map(([key]) => (/^[a-z_]{0,40}$/.test(key) ? `\`${key}\`` : "an unknown parameter"));
     return fragment && !isTls ? [...unused, "what follows `#`"] : unused;
 }
@@ -319,7 +320,7 @@ function loginOf(username = "", password = ""): Login {
     return { username: percentDecode(username), password: percentDecode(password) };
 }
 
-/** Leaves a `%` that no two hexadecimal digits follow. */
+/** Decodes percent escapes. A `%` without two hexadecimal digits after it is left as it is. */
 function percentDecode(text: string): string {
     try {
         return text.replace(/(%[0-9a-f]{2})+/gi, decodeURIComponent);

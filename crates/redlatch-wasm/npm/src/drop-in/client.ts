@@ -1,11 +1,11 @@
-// Programs make a `Redlock` for each lock. Those on the same ioredis clients share one client of
-// ours, and with it the connections for notifications.
+// Programs create a `Redlock` for each lock. Instances with the same ioredis clients share one
+// `Client`, and so its connections for notifications.
 import { loadModule } from "#module";
 import { Client } from "../client/client.js";
 import { isBare, nodeOf } from "./node.js";
 import type { RedisClient } from "./statistics.js";
 
-/** A list of ioredis clients. It is collected together with any of them. */
+/** A trie node for a list of ioredis clients. It is garbage-collected with any of those clients. */
 interface List {
     /** The lists that have one more client. */
     readonly longer: WeakMap<RedisClient, List>;

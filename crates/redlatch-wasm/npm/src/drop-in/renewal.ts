@@ -1,4 +1,4 @@
-// Keeps the lock of `using`. It knows only the lock's public members, because a subclass or a test
+// Renews the lock of `using`. It uses only the lock's public members, because a subclass or a test
 // may have replaced `acquire`, and with it the lock.
 import { type Timer, wakeAfter } from "../base/clock.js";
 import { LostError, quoted } from "../base/error.js";
@@ -17,9 +17,9 @@ export class Renewal<Lock extends Extensible<Lock>> {
     lock: Lock;
     readonly #duration: number;
     readonly #onLoss: (loss: LostError, failure: unknown) => void;
-    /** The error of the latest extension, if that has failed. */
+    /** The error of the latest extension, if it failed. */
     #failure: unknown;
-    /** A copy, because an extension sets that of its lock to 0 before it returns. */
+    /** Cached, because `extend()` zeroes `lock.expiration` before it returns. */
     #expiration = 0;
     #expiry: Timer | undefined;
     #next: Timer | undefined;
@@ -32,7 +32,9 @@ export class Renewal<Lock extends Extensible<Lock>> {
         this.#watch();
     }
 
-    /** Stops, and reports an expiry whose timer the routine has kept from firing. */
+    /**
+     * Stops renewing. Reports an expiry whose timer could not fire because the routine blocked it.
+     */
     end(): void {
         if (this.#timeLeft() <= 0) this.#expire();
         this.#stop();

@@ -1,4 +1,4 @@
-// The settings of node-redlock, and the options of our client that they stand for.
+// The settings of node-redlock, and their mapping to our client's options.
 import { checkNumber } from "../base/arguments.js";
 import type { LockOptions } from "../base/options.js";
 
@@ -14,8 +14,8 @@ export interface Settings {
     /** `using` requires a duration at least 100 ms longer than this. */
     readonly automaticExtensionThreshold: number;
     /**
-     * How long a server may take to answer. By default, a single server has half of the lock's
-     * duration, up to 5 s. Each of several has a tenth of it, up to 500 ms.
+     * How long a server may take to reply. By default, a single server gets half of the lock's
+     * duration, up to 5 s. With several servers, each gets a tenth of the duration, up to 500 ms.
      */
     readonly nodeTimeout?: number;
 }
@@ -31,7 +31,7 @@ export const defaults: Settings = {
 
 /** The duration that stands for node-redlock's unlimited waits. */
 const ENDLESS_MS = Number.MAX_SAFE_INTEGER;
-/** The most retries. At one a millisecond they take weeks. */
+/** Retry counts from here on count as unlimited. At one retry per ms, they take weeks. */
 const RETRIES_ENDLESS = 2 ** 31;
 /** The bounds of a single server's default timeout. */
 const MIN_TIMEOUT_MS = 50;
@@ -50,15 +50,16 @@ export function merge(settings: Settings, more: Partial<Settings> | undefined): 
     return merged;
 }
 
-/** Returns the options for a lock of this duration, on so many clients. @internal */
+/** Returns the options for a lock of this duration, with this number of clients. @internal */
 export function lockOptions(settings: Settings, clients: number, duration: number): LockOptions {
     const { driftFactor, retryCount, retryDelay, retryJitter } = settings;
     const isEndless = retryCount === -1 || retryCount >= RETRIES_ENDLESS;
     const delay = atLeastZero(retryDelay);
     const jitter = atLeastZero(retryJitter);
 
-    // Programs take any failure for a busy lock, and no other server can answer for a single one.
-    // With several, a long timeout would delay each "busy" while one of them hangs.
+    // Programs treat any failure as a busy lock, and a single server has no other server to fall
+    // back on. With several servers, a long timeout would delay each "busy" result while one server
+    // hangs.
     const ofSingle = Math.min(Math.max(duration / 2, MIN_TIMEOUT_MS), MAX_TIMEOUT_MS);
     const nodeTimeout = settings.nodeTimeout ?? (clients === 1 ? ofSingle : undefined);
 
@@ -72,12 +73,12 @@ export function lockOptions(settings: Settings, clients: number, duration: numbe
     };
 }
 
-/** Draws the pause before a retry. @internal */
+/** Returns the jittered delay before a retry. @internal */
 export function retryDelayOf({ retryDelay, retryJitter }: Settings): number {
     return atLeastZero(retryDelay + Math.floor((Math.random() * 2 - 1) * retryJitter));
 }
 
-/** node-redlock takes a negative number for 0, and so it does NaN, as of an unset variable. */
+/** node-redlock treats a negative number as 0, and also NaN, as from an unset variable. */
 function atLeastZero(value: number): number {
     return Math.max(value, 0) || 0;
 }

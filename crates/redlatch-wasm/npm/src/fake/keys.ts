@@ -1,4 +1,4 @@
-// Keys that expire as those of Redis do.
+// Keys that expire like Redis keys.
 
 export class Keys<Value> {
     readonly #entries = new Map<string, { value: Value; until: number }>();
@@ -11,7 +11,7 @@ export class Keys<Value> {
         return entry && this.now() <= entry.until ? entry.value : null;
     }
 
-    /** Returns the ms for which a key still lives: `Infinity` if for ever, 0 if it is missing. */
+    /** Returns a key's remaining ttl in ms: `Infinity` if it never expires, 0 if it is missing. */
     timeLeft(key: string): number {
         const entry = this.#entries.get(key);
         return entry ? Math.max(entry.until - this.now(), 0) : 0;
@@ -33,7 +33,7 @@ export class Keys<Value> {
         this.#entries.set(key, { value, until });
     }
 
-    /** Sets a key that lives for `ttl` ms, or for as long as before if that is longer. */
+    /** Sets a key with a ttl of `ttl` ms, or with its current ttl if that is longer. */
     prolong(key: string, value: Value, ttl: number): void {
         this.set(key, value, Math.max(ttl, this.timeLeft(key)));
     }

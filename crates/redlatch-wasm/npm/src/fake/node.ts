@@ -1,4 +1,4 @@
-// A node in memory. It answers as Redis does, except where a call would otherwise wait for timers
+// An in-memory node. It replies as Redis does, except where a call would otherwise wait for timers
 // that the test may have stopped.
 import type { TimeSource } from "../base/clock.js";
 import { DONE_MARK, EXTEND, INSPECT, REVOKED_MARK } from "../base/constants.js";
@@ -7,7 +7,7 @@ import type { Node, Reply } from "../base/node.js";
 import type { Keys } from "./keys.js";
 import { Scripts, lacks } from "./scripts.js";
 
-/** The lock of a run that lives for this long is a winner's, and not a claim. */
+/** A run's lock with at least this ttl belongs to a winner, and is not a claim. */
 const BEYOND_CLAIM_MS = 10_000;
 
 export class MemoryNode implements Node {
@@ -17,9 +17,9 @@ export class MemoryNode implements Node {
     isDown = false;
 
     readonly #scripts: Scripts;
-    /** The keys of the runs of jobs that the client has tried to claim. */
+    /** The keys of the job runs that the client has tried to claim. */
     readonly #runs = new Set<string>();
-    /** The runs whose claim is under way. An outage spares them, or they would wait for its end. */
+    /** Runs with a claim in progress. They are exempt from an outage, or they would wait it out. */
     readonly #claiming = new Set<string>();
 
     constructor(clock: TimeSource) {
@@ -68,12 +68,12 @@ export class MemoryNode implements Node {
         const [key = ""] = keys;
         this.#failIfDown(key);
 
-        // The winner ends its claim with an extension, and its rivals with a look at the key.
+        // The winner ends its claim with an extension, and its rivals by reading the key.
         if (sha1 === EXTEND || sha1 === INSPECT) this.#claiming.delete(key);
 
         const reply = this.#scripts.run(sha1, keys, args);
 
-        // `inspect` also asks for the fence, which is a second key, unless the client is `plain`.
+        // `inspect` also reads the fence, which is a second key, unless the client is `plain`.
         const isRival = sha1 === INSPECT && keys.length === 1 && this.#runs.has(key);
         return isRival ? asWinner(reply) : reply;
     }
@@ -94,7 +94,7 @@ export class MemoryNode implements Node {
     }
 }
 
-/** Makes the lock of a run look like a winner's. A rival would wait for the end of a claim. */
+/** Makes a run's lock look like a winner's lock. A rival would wait for a claim to expire. */
 function asWinner([holder = null, ttl, fence = 0]: Reply[]): Reply {
     const hasEnded = [DONE_MARK, REVOKED_MARK].some((mark) => `${holder}`.endsWith(mark));
     const left = Number(ttl);

@@ -1,8 +1,8 @@
-// The scripts of `redlatch-core/src/wire/lua`, which explain their arguments and their replies.
-// `test/fake.test.js` compares both.
+// In-memory versions of the scripts in `redlatch-core/src/wire/lua`, which document their arguments
+// and replies. `test/fake.test.js` compares the two.
 //
 // This node is the only one, and shares its client's clock. So no fence needs a seal, and no
-// proposal a correction. It has no restart guard and no queues: waiters repeat their attempts.
+// proposal a correction. It has no restart guard and no queues: waiters poll.
 import * as constants from "../base/constants.js";
 import { DONE_MARK } from "../base/constants.js";
 import { NodeError } from "../base/error.js";
@@ -31,7 +31,7 @@ export class Scripts {
     readonly keys: Keys<string>;
     /** The last fence of each lock. */
     readonly #fences: Keys<Fence>;
-    /** The tokens of each lock's readers. They count only while its key has `READERS`. */
+    /** The tokens of each lock's readers. They count only while the lock's key holds `READERS`. */
     readonly #readers = new Map<string, Keys<true>>();
     /** The nonces of the writers that wait for each lock's readers. They keep new readers out. */
     readonly #writers = new Map<string, Keys<true>>();
@@ -42,7 +42,7 @@ export class Scripts {
         this.#fences = new Keys(now);
     }
 
-    /** Forgets all but the fences, which would repeat if the test's clock stands still. */
+    /** Clears everything except the fences, which would repeat if the test's clock is frozen. */
     clear(): void {
         this.keys.clear();
         this.#readers.clear();
@@ -202,7 +202,7 @@ export class Scripts {
         return [wasReader ? ACCEPTED : REJECTED];
     }
 
-    /** Only the key keeps writers out, so it lasts as long as its last reader. */
+    /** Only the lock's key keeps writers out, so it lives as long as the last reader. */
     #storeReaders(lock: string, readers: Keys<true>): void {
         const left = readers.longestTimeLeft();
         if (left === undefined) {
@@ -214,7 +214,7 @@ export class Scripts {
         this.keys.set(lock, READERS, Math.max(left, 1));
     }
 
-    /** The fence outlasts its readers, or the next one to join them would get a higher one. */
+    /** The fence outlives its readers, or the next reader to join them would get a higher fence. */
     #storeFenceOfReaders(lock: string, number: number, retention: number): void {
         const readersEnd = this.now() + this.keys.timeLeft(lock);
         const until = Math.max(timeOf(number), readersEnd) + retention;
@@ -267,7 +267,7 @@ function nonceOf(token: string): string {
     return token.slice(0, -DONE_MARK.length);
 }
 
-/** Returns the time in ms for which a fence stands. */
+/** Returns the timestamp in ms that a fence encodes. */
 function timeOf(fence: number): number {
     return Math.floor(fence / MICROS_PER_MS);
 }

@@ -1,14 +1,13 @@
 // Finds locks whose request has ended. Cloudflare cancels their timers without a callback (see
-// "Isolated invocations" in base/runtime.ts), so such a lock would keep its memory in the module
-// for ever.
+// "Isolated invocations" in base/runtime.ts), so these locks would leak their memory in the module.
 import { hasIsolatedRequests } from "../base/runtime.js";
 import type { Hold } from "./hold.js";
 
-/** A timer that is overdue by this much has ended with its request. */
+/** A timer that is overdue by this much was cancelled with its request. */
 const OVERDUE_MS = 60_000;
-/** The threshold for a lock that is not awaited. A mistake then costs only a repeated release. */
+/** The threshold for a lock that is not awaited. A false positive only costs a release retry. */
 const BRIEFLY_OVERDUE_MS = 1000;
-/** How many timers each new lock looks at, in turn. */
+/** How many timers each new lock checks, round-robin. */
 const MAX_CHECKS = 8;
 
 /** When the timer of each lock is due. */
@@ -22,14 +21,14 @@ export function unwatchTimer(lock: Hold): void {
     timers.delete(lock);
 }
 
-/** Checks a few timers, and frees the locks of those that are long overdue. */
+/** Checks a few timers, and frees the locks whose timers are long overdue. */
 export function forgetAbandoned(): void {
     let checksLeft = MAX_CHECKS;
     for (const [lock, due] of timers) {
         if (checksLeft === 0) break;
         checksLeft -= 1;
 
-        // A lock that stays is inserted again at the end, so that the next call checks others.
+        // A surviving lock is reinserted at the end, so that the next call checks other locks.
         timers.delete(lock);
 
         const maxOverdue = lock.isAwaited ? OVERDUE_MS : BRIEFLY_OVERDUE_MS;

@@ -1,5 +1,5 @@
 // An acquire, from its first attempt to its grant or its error. The wasm module runs the attempts,
-// and this turns its events into the result of the caller's promise.
+// and this class turns the module's events into the result of the caller's promise.
 //
 // The *nonce* is the part of the lock's token that all attempts share. It also identifies the call
 // in the queues that the nodes keep for a contended lock.
@@ -36,11 +36,11 @@ export class Acquisition implements Waiter {
     #resolvers: Resolvers | undefined;
     #forgetSignal = ignore;
     #isContended = false;
-    /** The deadline of the attempt that is under way over HTTP. */
+    /** The deadline of the in-flight attempt. Tracked only over HTTP. */
     #attemptEndsAt = Infinity;
-    /** The digits of the nonce, once the lock waits. */
+    /** The nonce in hex, once the lock is a waiter. */
     #waiterId = "";
-    /** Rejects the acquire, if that waits for the releases. */
+    /** Rejects a failed acquire that is waiting for its releases. */
     #afterCleanup: (() => void) | undefined;
 
     constructor(hold: Hold, call: Call, attempts: Attempts) {
@@ -50,8 +50,8 @@ export class Acquisition implements Waiter {
     }
 
     /**
-     * If this rejects, nothing is held. With `since`, the call waits in the nodes' queues with that
-     * arrival time.
+     * Starts the acquire. If it rejects, nothing is held. With `since`, the call waits in the
+     * nodes' queues with that arrival time.
      */
     start(since: number | undefined): Promise<void> {
         const { context, sender, lifetime, isRenewed } = this.hold;
@@ -82,12 +82,12 @@ export class Acquisition implements Waiter {
         });
     }
 
-    /** Notes that a command of an attempt leaves, and has this long for its answer. */
+    /** Records that an attempt sends a command with this reply timeout. */
     noteSent(timeout: number): void {
         const { clock, isHttp } = this.hold.context;
         this.attempts.noteSent(timeout);
 
-        // Less a millisecond, because the module also reads the wall clock, which is rounded.
+        // Subtract 1 ms, because the module also reads the wall clock, which is rounded.
         if (isHttp) {
             this.#attemptEndsAt = Math.min(this.#attemptEndsAt, clock.performance() + timeout - 1);
         }
@@ -104,7 +104,7 @@ export class Acquisition implements Waiter {
         this.hold.sender.input(Input.Notify, node);
     }
 
-    /** Takes an event of the module. Those of a held lock are left to `Hold`. */
+    /** Handles an event from the module. `Hold` handles the events of a held lock. */
     handleEvent(kind: EventKind, votes: readonly Vote[], time: number): void {
         const { attempts } = this;
         switch (kind) {
@@ -123,7 +123,7 @@ export class Acquisition implements Waiter {
                 return this.#noteContention();
             case EventKind.Cancelled:
                 attempts.cancel();
-                // Rejects only after the releases: the caller may exit, or ask for the lock again.
+                // Reject only after the releases: the caller may exit, or try to acquire again.
                 this.#afterCleanup = () =>
                     this.#stopListening().reject(this.#call.options.signal?.reason);
                 return;
@@ -133,7 +133,7 @@ export class Acquisition implements Waiter {
         if (!error) return;
         if (this.#hasSpentDefaultBudget()) noteSpentBudget(error);
 
-        // An attempt that was cut short measures nothing.
+        // An attempt that was cut short is not a valid sample for the window.
         if (kind !== EventKind.FailedDeadline) this.#noteVerdict(votes);
         this.#fail(error);
     }
@@ -159,7 +159,7 @@ export class Acquisition implements Waiter {
         if (context.notifications.subscribed) this.listen();
     }
 
-    /** Stops listening, and returns the promise to settle. */
+    /** Stops listening for aborts and notifications, and returns the promise's resolvers. */
     #stopListening(): Resolvers {
         this.#forgetSignal();
         this.hold.context.notifications.remove(this.#waiterId);
@@ -203,13 +203,13 @@ export class Acquisition implements Waiter {
         return hasDefaultBudget && context.core.has_spent_budget(sender.lock as number);
     }
 
-    /** Rejects the acquire: at once, or after its releases if the caller needs that. */
+    /** Rejects the acquire: immediately, or after its releases if the caller needs that. */
     #fail(error: AcquireError): void {
         const { context, lifetime } = this.hold;
         this.attempts.end();
         this.#afterCleanup = () => this.#stopListening().reject(error);
 
-        // If the wait has ended during an attempt, the votes are those of an earlier one.
+        // If the wait timed out during an attempt, the votes belong to an earlier attempt.
         const isCutShort = context.clock.performance() >= this.#attemptEndsAt;
         // AWS Lambda may freeze the process before it has sent the releases, and the keys would
         // then block the lock until they expire: see "Frozen functions" in lifetime.ts.
@@ -232,8 +232,8 @@ export class Acquisition implements Waiter {
         this.#waiterId = hex(nonce);
         this.hold.context.notifications.add(this.#waiterId, this);
 
-        // The subscriptions may have changed during the attempt, when this lock was no waiter yet.
-        // In a microtask, because the module is still reporting its event.
+        // The subscriptions may have changed during the attempt, before this lock was a waiter. Use
+        // a microtask, because the module is still reporting its event.
         queueMicrotask(() => this.listen());
     }
 }

@@ -13,7 +13,7 @@ export class Attempts {
     /** The window of the latest slot. */
     #window: Window;
     #slot: Slot | undefined;
-    /** Set while an attempt is under way. */
+    /** Set while an attempt is in flight. */
     #begunAt: number | undefined;
     #nodeTimeout = 0;
     /** The callback of a timer that waits for a slot. */
@@ -29,8 +29,8 @@ export class Attempts {
     }
 
     /**
-     * Notes that an attempt has sent a command. If a node's notification has started the attempt,
-     * it has no slot: the node reserves the lock too briefly to wait for one.
+     * Notes that an attempt has sent a command. If a node's notification triggered the attempt, the
+     * attempt has no slot: the node reserves the lock too briefly to wait for one.
      */
     noteSent(nodeTimeout: number): void {
         this.#begunAt ??= this.#call.context.clock.performance();
@@ -38,7 +38,7 @@ export class Attempts {
         this.#wakeWithoutSlot();
     }
 
-    /** Ends an attempt. It has `outageVotes` if too few nodes answered. */
+    /** Ends an attempt. `outageVotes` is set if too few nodes replied. */
     noteVerdict(outageVotes?: readonly Vote[]): void {
         if (this.#slot && this.#begunAt !== undefined) {
             this.#window.noteVerdict(this.#slot, this.#begunAt, this.#nodeTimeout, outageVotes);
@@ -48,7 +48,7 @@ export class Attempts {
         this.#freeSlot();
     }
 
-    /** Frees the slot of an attempt without a verdict, unless it still needs the slot. */
+    /** Frees the slot of an attempt that has no outcome, unless the attempt still needs it. */
     settle(use: SlotUse): void {
         if (use === SlotUse.InFlight || this.#begunAt === undefined) return;
         if (use === SlotUse.Replied && this.#slot) {
@@ -71,8 +71,8 @@ export class Attempts {
     }
 
     /**
-     * Calls `wake` for a timer that has fired. If that may begin a retry, it waits for a slot.
-     * To the state machine, the timer is merely late.
+     * Calls `wake` for a timer that has fired. If the timer may start a retry, `wake` is deferred
+     * until a slot is free. The state machine tolerates late timers.
      */
     pace(wake: () => void): void {
         const needsNoSlot = this.#isOver || this.#begunAt !== undefined;

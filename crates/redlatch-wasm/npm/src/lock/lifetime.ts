@@ -1,15 +1,15 @@
 // Keeps the process or the request alive while a lock has work to do. When a request ends,
-// Cloudflare cancels what `waitUntil` does not have, and the keys would stay until they expire: see
-// "Isolated invocations" in base/runtime.ts.
+// Cloudflare cancels work that was not passed to `waitUntil`, and the keys would stay until they
+// expire: see "Isolated invocations" in base/runtime.ts.
 //
 // *Frozen functions.* AWS Lambda freezes the process between invocations, so a timer or a request
-// that is left after the response may never run. Without `waitUntil`, a call therefore ends only
-// after its releases. See
+// that is still pending after the response may never run. Without `waitUntil`, a call therefore
+// ends only after its releases. See
 // https://docs.aws.amazon.com/lambda/latest/dg/lambda-runtime-environment.html.
 //
 // A lock ends in three stages. It is in the *background* once the application has its result,
-// *cleaned up* once each node has answered its release or timed out, and *settled* once the wasm
-// module has no release left to repeat. `sender.lock` is then `undefined`.
+// *cleaned up* once each node has replied to its release or timed out, and *settled* once the wasm
+// module has no release left to retry. `sender.lock` is then `undefined`.
 import { onAbort } from "../base/abort.js";
 import { type Timer, keepProcess, wakeAfter } from "../base/clock.js";
 import { Input, MAX_RETRY_DELAY } from "../base/constants.js";
@@ -21,8 +21,9 @@ import type { Sender } from "./sender.js";
 let hasWarned = false;
 
 /**
- * Gives work to `waitUntil`, and returns whether that took it. If it throws, as `ctx.waitUntil`
- * does without its `ctx`, the caller goes on as if there were none: the job may be done already.
+ * Passes work to `waitUntil`, and returns `true` if it was accepted. If `waitUntil` throws, as
+ * `ctx.waitUntil` does without its `ctx`, the caller proceeds as if it were unset: the job may be
+ * done already.
  */
 export function keepAlive(waitUntil: LockOptions["waitUntil"], work: Promise<void>): boolean {
     try {
@@ -30,7 +31,8 @@ export function keepAlive(waitUntil: LockOptions["waitUntil"], work: Promise<voi
         return !!waitUntil;
     } catch (error) {
         const text = "redlatch: `waitUntil` has no effect; pass `(work) => ctx.waitUntil(work)`.";
-        // Not in the midst of the module's work: the application may have replaced what prints it.
+        // Defer the warning until the module returns: the application may have replaced the
+        // function that prints it.
         if (!hasWarned) queueMicrotask(() => warn(`${text} It threw ${error}`));
         hasWarned = true;
         return false;
@@ -42,11 +44,11 @@ export class Lifetime {
     isBackground = false;
     /** The timer that wakes the module. */
     timer: Timer | undefined;
-    /** The callbacks that wait until nothing is left to be done. */
+    /** Callbacks to run when the lock is settled. */
     readonly #onSettled: (() => void)[] = [];
     readonly #sender: Sender;
     readonly #waitUntil: LockOptions["waitUntil"];
-    /** Whether the lock has ended, and each node has answered its releases or timed out. */
+    /** Whether the lock has ended, and each node has replied to its releases or timed out. */
     #isCleanedUp = false;
     #afterCleanup: (() => void) | undefined;
     #isKeptAlive: boolean | undefined;
@@ -63,13 +65,13 @@ export class Lifetime {
         return this.#onSettled.length > 0 || this.#afterCleanup !== undefined;
     }
 
-    /** Calls back when the process may exit without leaving the keys of a lost lock behind. */
+    /** Calls `callback` once the process can exit without leaving a lost lock's keys behind. */
     afterCleanup(callback: () => void): void {
         if (this.#isCleanedUp || this.#sender.lock === undefined) return callback();
 
         this.#afterCleanup = callback;
-        // Sets the timer anew, because Cloudflare may have cancelled it with an earlier request
-        // (see the top of this file). In a microtask, because the module may still be reporting the
+        // Re-arms the timer, because Cloudflare may have cancelled it with an earlier request (see
+        // the top of this file). Uses a microtask, because the module may still be reporting the
         // loss.
         queueMicrotask(() => this.#sender.input(Input.Wake));
     }
@@ -80,7 +82,7 @@ export class Lifetime {
         this.#afterCleanup = undefined;
     }
 
-    /** Resolves when nothing is left to be done. */
+    /** Resolves when the lock is settled. */
     whenSettled(): Promise<void> {
         return new Promise((resolve) => {
             if (this.#sender.lock === undefined) return resolve();
@@ -90,7 +92,9 @@ export class Lifetime {
         });
     }
 
-    /** Gives the work to `waitUntil`, unless that was done before. Returns whether that took it. */
+    /**
+     * Passes the remaining work to `waitUntil`, at most once. Returns `true` if it was accepted.
+     */
     keepRequest(): boolean {
         this.#forgetSignal?.();
 
@@ -100,7 +104,7 @@ export class Lifetime {
 
     /**
      * Makes the lock outlive a caller that disconnects. A lock that is not renewed may be left to
-     * expire on purpose, so `waitUntil` gets it only when the signal says that the caller has gone.
+     * expire on purpose, so it is passed to `waitUntil` only when the caller's signal aborts.
      */
     outliveCaller(isRenewed: boolean, signal: Signal | undefined): void {
         if (!this.#waitUntil || this.#sender.lock === undefined) return;
@@ -109,7 +113,7 @@ export class Lifetime {
         else this.#forgetSignal = onAbort(signal, () => this.keepRequest());
     }
 
-    /** Calls back once, when the lock is released, or has been held for one retry delay. */
+    /** Calls `callback` once: when the lock is released, or has been held for one retry delay. */
     afterHold(callback: () => void): void {
         this.#afterHold = () => {
             this.#afterHold = undefined;

@@ -1,4 +1,4 @@
-// The handle of a lock that the application gets. Its state is in a `Hold`.
+// The public handle of a lock. Its state is in a `Hold`.
 import { ignore } from "../base/abort.js";
 import { ASK_TIMEOUT } from "../base/constants.js";
 import { InvalidRequestError, type LostError, traced } from "../base/error.js";
@@ -22,8 +22,8 @@ export class Lock {
 
     /**
      * The fencing token: a number that is higher each time the lock changes hands. Store it with
-     * what the lock protects, and reject writes with a lower one: they come from a client that has
-     * lost the lock.
+     * what the lock protects, and reject writes with a lower token: such writes come from a client
+     * that has lost the lock.
      *
      * Throws if the lock was acquired with `fence: false`, or by a client with `plain`.
      */
@@ -53,7 +53,7 @@ export class Lock {
         return this.#hold.remaining() > 0;
     }
 
-    /** When the lock expires unless it is extended, as a time of `Date.now()`. */
+    /** When the lock expires unless it is extended, as a `Date.now()` timestamp. */
     get validUntil(): number {
         return Math.floor(Date.now() + this.#hold.remaining());
     }
@@ -72,7 +72,7 @@ export class Lock {
         return this.#lost;
     }
 
-    /** Resolves when the lock has ended and all releases have been answered or given up. */
+    /** Resolves when the lock has ended and every release has got a reply or been abandoned. */
     get settled(): Promise<void> {
         return this.#hold.lifetime.whenSettled();
     }
@@ -83,28 +83,29 @@ export class Lock {
     }
 
     /**
-     * Asks the nodes whether they still have the lock, and resolves to {@link remaining}.
+     * Checks whether the nodes still have the lock, and resolves to {@link remaining}.
      *
-     * **Test the result: it is 0 if this call finds the loss**, because the lock has expired or a
+     * **Test the result: it is 0 if this call detects the loss**, because the lock has expired or a
      * majority lacks one of its resources. The call rejects if the lock was released, or if the
      * loss was known before, as in a second check.
      *
-     * Outside a Worker, the clock can be trusted, so the check asks once. A Worker's clock stands
-     * still during a computation, and then catches up one timer at a time. A timeout can thus fire
-     * before any node could answer, while the lease still looks valid. So in a Worker, the check
-     * asks a silent majority again, with twice the timeout, until the lease ends or five minutes
-     * have passed. That takes up to ten requests for each node, and one lost request delays the
-     * check by about a node timeout. Renewals that retry meanwhile make their own requests.
+     * Outside a Worker, the clock can be trusted, so the check queries the nodes once. A Worker's
+     * clock is frozen during a computation, and then catches up one timer at a time. A timeout can
+     * thus fire before any node could reply, while the lease still looks valid. So in a Worker, the
+     * check retries while a majority is unresponsive, with twice the timeout, until the lease ends
+     * or five minutes have passed. That takes up to ten requests for each node, and one lost
+     * request delays the check by about a node timeout. Renewals that retry meanwhile make their
+     * own requests.
      *
      * After a computation in a Worker, the time can be too high by up to the length of the
      * computation. The check can also report a lost lock as held:
      *
-     * - If most nodes fail its first request at once, as when they refuse connections. No timer
-     *   has then moved the clock, and the check has only the clock to go by.
+     * - If most nodes fail its first request immediately, as when they refuse connections. No timer
+     *   has then advanced the clock, and the check has only the clock to go by.
      * - If the computation took over five minutes. Cloudflare lets a cron job compute for so long,
      *   but not an HTTP request.
-     * - If, over HTTP without pipelines, most nodes do not answer about a resource after the
-     *   first. Each of these resources costs a request for each node, so the check asks only once.
+     * - If, over HTTP without pipelines, most nodes do not reply for a resource other than the
+     *   first. Each of these resources costs a request for each node, so the check does not retry.
      *
      * ```js
      * if ((await lock.check()) === 0) throw await lock.lost;
@@ -115,26 +116,27 @@ export class Lock {
     }
 
     /**
-     * Extends the lock for its ttl from now, or for `ms` if that is longer. That never shortens
-     * the lock, and later renewals use its ttl again. `ms` must not exceed `restartGuard`, and
-     * the limit of `renewUpTo` stays in force.
+     * Extends the lock for its ttl from now, or for `ms` if that is longer. An extension never
+     * shortens the lock, and later renewals use its ttl again. `ms` must not exceed `restartGuard`,
+     * and the limit of `renewUpTo` stays in force.
      *
      * Rejects with `AtRiskError` if too few nodes extended it: the lock is still held, and the
-     * client tries again. Rejects with `LostError` if the lock is not held any more.
+     * client retries. Rejects with `LostError` if the lock is not held any more.
      */
     extend(ms?: number): Promise<void> {
         return traced(this.#hold.extend(ms));
     }
 
     /**
-     * Releases the lock. Resolves when a majority has freed it; nodes that do not answer are asked
-     * again in the background. Further calls do nothing and have the same result.
+     * Releases the lock. Resolves when a majority has freed it; the release is retried in the
+     * background on nodes that do not reply. Idempotent: further calls do nothing and have the same
+     * result.
      *
-     * Rejects with `UnconfirmedError` if too few nodes answered, and with `LostError` if the lock
+     * Rejects with `UnconfirmedError` if too few nodes replied, and with `LostError` if the lock
      * was lost before. The lock is not held any more in either case, and the process may exit.
      *
-     * Await it before `process.exit`. If Redis cannot answer a client that is gone, it drops the
-     * commands that it has not read yet, so their locks stay until they expire.
+     * Await it before `process.exit`. If Redis cannot reply to a client that has disconnected, it
+     * drops the commands that it has not read yet, so their locks stay until they expire.
      */
     release(): Promise<void> {
         return traced(this.#hold.release());

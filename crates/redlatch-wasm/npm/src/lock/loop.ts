@@ -1,6 +1,6 @@
 // The callbacks of the wasm module for one lock: `Loop` in src/npm/imports.rs. The module decides,
-// and this passes each decision to the part that carries it out: the `Acquisition` until the lock
-// is granted, and the `Hold` from then on.
+// and this class passes each decision to the part that carries it out: the `Acquisition` until the
+// lock is granted, and the `Hold` from then on.
 import { keepProcess } from "../base/clock.js";
 import { type Answer, EventKind, Input, Op, type SlotUse } from "../base/constants.js";
 import type { NodeError, Vote } from "../base/error.js";
@@ -31,12 +31,13 @@ export class LockLoop implements Output {
 
         forgetAbandoned();
         const lock = context.core.open(this, encodeAll(names, context.keyPrefix), settings);
-        // A negative result is the code of a problem. Its text, if any, has come through `receive`.
+        // A negative result is the code of a problem. Its message, if any, has arrived through
+        // `receive`.
         if (lock < 0) throwIfProblem(-lock, sender.args[0]);
         sender.lock = lock;
     }
 
-    /** Takes the arguments of the commands that `send` sends next. */
+    /** Receives the arguments of the commands that `send` sends next. */
     receive(json: Uint8Array): void {
         this.hold.sender.args = JSON.parse(decode(json));
     }
@@ -46,13 +47,13 @@ export class LockLoop implements Output {
         this.hold.send(id, node, op, timeout);
     }
 
-    /** Takes one node's vote for the next event. The module reports the nodes in order. */
+    /** Receives one node's vote for the next event. The module reports the nodes in order. */
     response(answer: Answer, remaining: number, error: NodeError | undefined): void {
         const peer = this.hold.context.nodes[this.#votes.length] as Peer;
         this.#votes.push(voteOf(peer, answer, remaining, error));
     }
 
-    /** Takes the fence and the token of a granted lock. */
+    /** Receives the fence and the token of a granted lock. */
     lease(fence: number, token: Uint8Array): void {
         this.hold.fence = fence;
         this.hold.token = decode(token);
@@ -67,7 +68,7 @@ export class LockLoop implements Output {
         this.hold.handleEvent(kind, votes, time);
     }
 
-    /** Warns of a holder that has another list of nodes. */
+    /** Warns of a holder that has a different node list. */
     otherList(count: number, common: number): void {
         warnOfOtherList(this.hold.context, count, common);
     }
@@ -88,7 +89,7 @@ export class LockLoop implements Output {
         watchTimer(this.hold, ms);
     }
 
-    /** Runs after all commands and events of an input. `isQuiet` if no node owes an answer. */
+    /** Runs after all commands and events of an input. `isQuiet` is set if no reply is pending. */
     afterInput(isQuiet: boolean, isOver: boolean, slotUse: SlotUse): void {
         const { hold } = this;
         hold.sender.round = undefined;

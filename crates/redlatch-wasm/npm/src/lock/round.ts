@@ -1,6 +1,6 @@
-// A *round* is one command of a lock, sent to several nodes together. This file has its timeout,
-// which aborts the requests, and counts its answers for statistics and for confirming a release.
-// The votes that decide on the lock itself are counted by the wasm module.
+// A *round* is one command of a lock, sent to several nodes together. This file implements the
+// round's timeout, which aborts the requests, and counts its replies for statistics and for
+// confirming a release. The votes that decide on the lock itself are counted by the wasm module.
 import { type Timer, keepProcess } from "../base/clock.js";
 import { type Answer, Op } from "../base/constants.js";
 import type { NodeError } from "../base/error.js";
@@ -10,9 +10,9 @@ import type { Platform } from "../base/runtime.js";
 import type { Backlog } from "../peers/backlog.js";
 import type { Peer } from "../peers/peer.js";
 
-/** Follows how each node votes, for statistics. @internal */
+/** Observes how each node votes, for statistics. @internal */
 export interface VoteObserver {
-    /** Commands are sent together. The result records the votes of their nodes. */
+    /** Called when a round is sent. The returned recorder receives the nodes' votes. */
     onSent(op: Op): VoteRecorder | undefined;
 }
 
@@ -20,19 +20,19 @@ export interface VoteObserver {
 export interface VoteRecorder {
     asked(node: number): void;
     vote(node: number, vote: Answer, error: NodeError | undefined): void;
-    /** Records that the remaining nodes did not answer in time. */
+    /** Records that the remaining nodes timed out. */
     end(): void;
 }
 
 /**
  * A release's timeout is split into this many consecutive timers. A blocked event loop uses up only
- * one of them, which leaves time to read the answers.
+ * one of them, which leaves time to read the replies.
  */
 const RELEASE_STEPS = 8;
 
 /**
- * The options of `Node.send`. The getter is an own property, so that a transport can spread them,
- * and is the same function in all, so that they share their shape.
+ * The options of `Node.send`. The getter is an own property, so that a transport can spread the
+ * options. All instances use the same getter function, so that they share one object shape.
  */
 class SendOptions {
     declare readonly signal: Signal;
@@ -43,7 +43,7 @@ class SendOptions {
         Object.defineProperty(this, "signal", { get: this.#signal, enumerable: true });
     }
 
-    /** For the package's own nodes. */
+    /** Read only by the package's own nodes. */
     get timeout(): number {
         return this.#round.timeout;
     }
@@ -66,7 +66,7 @@ export class Round {
     readonly op: Op;
     readonly recorder: VoteRecorder | undefined;
     readonly isRelease: boolean;
-    /** How many nodes have answered a release by deleting the key. */
+    /** How many nodes have replied to a release that they deleted the key. */
     hadKey = 0;
     /** Whether a release has followed these commands. */
     isUndone = false;
@@ -76,10 +76,10 @@ export class Round {
     #controller: AbortController | undefined;
     #timer: Timer | undefined;
     #pending = 0;
-    /** The backlogs of the nodes that owe an answer to a release, and answer in order. */
+    /** The backlogs of the nodes that reply in order, and have a release pending. */
     readonly #backlogs: (Backlog | undefined)[] = [];
     #hasTimedOut = false;
-    /** Set while the application waits for the verdict. */
+    /** Set while the application waits for the release's outcome. */
     #onChange: (() => void) | undefined;
 
     constructor(platform: Platform, op: Op, timeout: number, recorder: VoteRecorder | undefined) {
@@ -92,7 +92,9 @@ export class Round {
         if (recorder || this.isRelease) this.#startTimer();
     }
 
-    /** The options of `Node.send`. Only nodes that may spread them pay for an own getter. */
+    /**
+     * Returns the options for `Node.send`. Only nodes that may spread them pay for an own getter.
+     */
     optionsFor(peer: Peer): { readonly signal: Signal } {
         if (!peer.needsSignal()) return this;
 
@@ -100,7 +102,9 @@ export class Round {
         return this.#options;
     }
 
-    /** Starts the timer. That of a release, or of a round with a recorder, runs already. */
+    /**
+     * Starts the timer. For a release, or a round with a recorder, the timer is already running.
+     */
     get signal(): Signal {
         this.#controller ??= this.#platform.newController();
         this.#startTimer();
@@ -122,7 +126,7 @@ export class Round {
         this.#onChange?.();
     }
 
-    /** Calls back as soon as it is clear whether `needed` nodes delete the key in time. */
+    /** Calls `callback` as soon as it is known whether `needed` nodes deleted the key in time. */
     onVerdict(needed: number, callback: (isDeleted: boolean) => void): void {
         keepProcess(this.#timer, true);
 
@@ -157,8 +161,8 @@ export class Round {
         const answersBefore = this.#backlogs.map((backlog) => backlog?.answers);
 
         this.#timer = this.#platform.wakeAfter(ms, () => {
-            // A node that answers the commands before this one is not late: the client has sent
-            // more than it can read in time. The timeout starts again, in two halves.
+            // A node that is still replying to earlier commands is not late: the client has sent
+            // more than it can read in time. The timeout restarts, in two halves.
             const isCatchingUp = this.#backlogs.some(
                 (backlog, node) => backlog && backlog.answers > (answersBefore[node] ?? Infinity),
             );

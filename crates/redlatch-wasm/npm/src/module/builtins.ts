@@ -1,4 +1,4 @@
-// Node's built-in modules, which the Node build uses in place of imports and globals.
+// The built-in modules of Node.js, which the Node.js build uses in place of imports and globals.
 //
 // Either way to load them can throw. A bundle that is an ES module has no `require`. Node.js before
 // 20.16, Deno before 2.1 (denoland/deno#26833) and Bun before 1.2.6 (oven-sh/bun#12161) have no
@@ -19,7 +19,7 @@ export const { TextDecoder, TextEncoder } = util;
 
 let loaded: Module;
 
-/** Clients of Redis have loaded it already; the global `crypto` takes 8 ms more. */
+/** Redis clients have already loaded `node:crypto`; the global `crypto` takes 8 ms more. */
 function nodeCrypto(): Module {
     return (loaded ??= process.getBuiltinModule?.("node:crypto") ?? require("node:crypto"));
 }

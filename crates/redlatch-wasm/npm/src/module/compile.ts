@@ -1,4 +1,4 @@
-/** Compiles the module, and explains why a runtime forbids that. */
+/** Compiles the module. If the runtime forbids that, throws an error with advice. */
 export function compile(bytes: BufferSource): WebAssembly.Module {
     checkWebAssembly();
 

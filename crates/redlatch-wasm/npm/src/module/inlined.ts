@@ -3,15 +3,15 @@ import { checkWebAssembly, compile } from "./compile.js";
 
 let module: Promise<WebAssembly.Module> | undefined;
 
-/** Unpacks the module, once, from the JavaScript that it is part of. */
+/** Decompresses and compiles the module, once, from the copy that is inlined in the JavaScript. */
 export function loadModule(): Promise<WebAssembly.Module> {
     module ??= unpack();
     return module;
 }
 
 async function unpack(): Promise<WebAssembly.Module> {
-    // This comes first. If Node.js runs with `--jitless`, even `Response` below fails for lack of
-    // WebAssembly, with an error that has no remedy.
+    // Check this first. If Node.js runs with `--jitless`, even `Response` below fails for lack of
+    // WebAssembly, with an error that gives no advice.
     checkWebAssembly();
 
     const bytes = Uint8Array.from(atob(deflated), (char) => char.charCodeAt(0));

@@ -1,7 +1,7 @@
 import module from "../core.wasm";
 import { warmUp } from "./warm-up.js";
 
-// A bundle without a client drops the call.
+// Marked pure, so that a bundle without a client drops the call.
 const warm = /* @__PURE__ */ warmUp(module);
 
 /** Workers may not compile bytes; they import a module. */

@@ -1,10 +1,10 @@
-// The address of a node, as `Endpoint::address` of the Rust driver writes it. Clients that write it
-// differently take each other's lists of nodes for different ones.
+// The address of a node, as `Endpoint::address` of the Rust driver formats it. Clients that format
+// it differently would mistake equal node lists for different lists.
 
 /** A server as the libraries take it: a URL, `HOST:PORT`, a port, or its parts. @internal */
 export type Server = string | number | { host?: string; port?: number; path?: string };
 
-/** The address of a server, a cluster, or the `primary` of these sentinels. @internal */
+/** Returns the address of a server, a cluster, or the `primary` of these sentinels. @internal */
 export function addressOf(
     servers: readonly Server[] | undefined,
     database?: number | string,
@@ -14,13 +14,13 @@ export function addressOf(
     return places && [places, primary, Number(database)].filter(Boolean).join("/");
 }
 
-/** The address in a URL, without its credentials. @internal */
+/** Returns the address in a URL, without its credentials. @internal */
 export function addressOfUrl(url: string): string | undefined {
     const [, socket] = /^[\w+]*unix:\/\/([^?]*)/.exec(url) ?? [];
     return socket ?? addressOf([url], /\/(\d+)(\?|$)/.exec(url)?.[1]);
 }
 
-/** The host and port of a server, or its path. @internal */
+/** Returns the host and port of a server, or its path. @internal */
 export function placeOf(server: Server): string {
     if (typeof server === "number") return placeOf({ port: server });
     if (typeof server === "string") {
@@ -35,7 +35,10 @@ export function placeOf(server: Server): string {
     return `${isBareIpv6 ? `[${host}]` : host}:${port}`;
 }
 
-/** Takes the `hostname` of a `URL`, which has normalized forms such as `127.1` and `LOCALHOST`. */
+/**
+ * Returns `true` for a loopback host. Expects the `hostname` of a `URL`, which normalizes forms
+ * such as `127.1` and `LOCALHOST`.
+ */
 export function isLoopback(hostname: string): boolean {
     return /^(localhost|127(\.\d+){3}|\[::1\])$/.test(hostname);
 }

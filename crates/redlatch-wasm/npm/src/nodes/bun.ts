@@ -30,14 +30,14 @@ export function bunRedis(
     return {
         ...nameIfAny(options.name),
         // The `RedisClient` of Bun 1.4 has no property for its address (`redis.d.ts` of bun-types).
-        // Without one, the client cannot notice a holder with another list of nodes.
+        // Without an address, the client cannot detect a holder with a different node list.
         address: options.url && addressOfUrl(options.url),
         prefersHashes: true,
         isOrdered: true,
         timeoutHint: PING_HINT,
         send: withHealth(
             // Bun's code for a lost connection: see "Error Handling" in `docs/runtime/redis.mdx` of
-            // bun-types 1.4. Without it, a release would not outlast a reconnect.
+            // bun-types 1.4. Without it, a release would not survive a reconnect.
             ({ code }) => code === "ERR_REDIS_CONNECTION_CLOSED",
             ([command = "", ...args]) =>
                 client.send(command, args).catch(rethrowWithAdvice) as Promise<Reply>,

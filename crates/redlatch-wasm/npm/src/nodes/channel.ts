@@ -21,9 +21,9 @@ export interface Connection {
 
 /** @internal */
 export interface Channel {
-    /** In a Worker, a promise that rejects with the reason why there is no connection. */
+    /** In a Worker, a promise that rejects with the error if the connection fails to open. */
     readonly opened: unknown;
-    /** The next bytes, or nothing when the connection has ended. */
+    /** Resolves to the next bytes, or to `undefined` at EOF. */
     read(): Promise<Uint8Array | undefined>;
     write(bytes: Uint8Array): void;
     close(): void;
@@ -67,7 +67,7 @@ export function channelOf(connection: Connection & { readonly opened?: unknown }
 
             void endStreams();
             // In Deno 2.9, cancelling the reader has closed the connection
-            // (`readableStreamForRidUnrefable` in `ext/web/06_streams.js`). This then throws
+            // (`readableStreamForRidUnrefable` in `ext/web/06_streams.js`). `close` then throws
             // `BadResource`, which would be an unhandled rejection.
             close().catch(ignore);
         },

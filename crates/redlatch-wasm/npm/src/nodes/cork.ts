@@ -1,5 +1,5 @@
-// Joins the writes of commands that are ready at the same moment. A system call for each command
-// takes longer than everything else about a lock.
+// Coalesces the writes of commands that are ready at the same moment. One system call per command
+// takes longer than all other work for a lock.
 //
 // A *corked* socket of Node.js buffers its writes until it is uncorked. A *burst* is the commands
 // that are sent before the pending microtasks have run.
@@ -22,8 +22,8 @@ const BUSY_MS = 50;
  */
 const MAX_CORKED = 24;
 /**
- * Over TLS, Node.js finishes even a synchronous write only in the next turn, and holds back further
- * writes until then. An exit would lose those, so more commands share the first one. See
+ * Over TLS, Node.js finishes even a synchronous write only in the next tick, and holds back further
+ * writes until then. An exit would lose those writes, so more commands share the first write. See
  * `TLSWrap::EncOut` in its `src/crypto/crypto_tls.cc`.
  */
 const MAX_CORKED_TLS = 256;
@@ -40,8 +40,8 @@ let allCorked: Set<Corked> | undefined;
 let hasExitBegun = false;
 
 /**
- * Returns a function to call before each write to the client's socket. The first writes go out at
- * once. The others follow after the pending microtasks, or when the process exits.
+ * Returns a function to call before each write to the client's socket. The first writes go out
+ * immediately. The others follow after the pending microtasks, or when the process exits.
  */
 export function corkOf(client: object): (args: readonly string[]) => void {
     const burst = new Burst();
@@ -52,11 +52,11 @@ export function corkOf(client: object): (args: readonly string[]) => void {
 
     return (args) => {
         // `stream` is the socket of ioredis 5.11 (`Redis.js`), which writes each command separately
-        // (`sendCommand`). A cluster has none. connect/connection.ts passes an imitation.
+        // (`sendCommand`). A cluster has no `stream`. connect/connection.ts passes a stand-in.
         const { stream } = client as { stream?: Corked & { cork(): void; encrypted?: boolean } };
         if (!stream || isExiting()) return;
 
-        // With the first write: a listener that is added during `exit` would not be called.
+        // Register on the first write: a listener that is added during `exit` would not be called.
         const held = uncorkedAtExit();
         const writes = burst.count();
         if (writes === 0) {
@@ -80,7 +80,8 @@ export function corkOf(client: object): (args: readonly string[]) => void {
 
             corked = 0;
             held.add(stream);
-            // No later: after one `await`, the application may block, or send itself a signal.
+            // Uncork no later: after one `await`, the application may block, or send itself a
+            // signal.
             soon(() => {
                 if (held.delete(stream)) stream.uncork();
             });
@@ -90,12 +91,14 @@ export function corkOf(client: object): (args: readonly string[]) => void {
     };
 }
 
-/** No microtask runs after the listeners for `exit`, which may release locks, too. */
+/**
+ * Returns `true` during `exit`. Its listeners may release locks, but no microtask runs after them.
+ */
 export function isExiting(): boolean {
     return hasExitBegun;
 }
 
-/** The sockets and batches that hold commands back. One listener for `exit` serves all clients. */
+/** Returns the sockets and batches that buffer commands. One `exit` listener serves all clients. */
 export function uncorkedAtExit(): Set<Corked> {
     if (allCorked) return allCorked;
 

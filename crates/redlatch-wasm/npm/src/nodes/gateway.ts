@@ -1,8 +1,8 @@
-// Finds the clue in an answer that a gateway gave in place of the proxy. `nodes/gateway.rs` of edge
-// Rust does the same.
+// Extracts a hint from a response that came from a gateway instead of the proxy. `nodes/gateway.rs`
+// of edge Rust does the same.
 
 const MAX_WORDS = 30;
-/** A word that shares so many consecutive characters with a secret may be a part of it. */
+/** A word that shares this many consecutive characters with a secret may be part of that secret. */
 const MIN_SECRET_PART = 8;
 
 /** Returns the part of a body that explains it and is safe to show. It may be empty. @internal */
@@ -13,7 +13,7 @@ export function clueOf(body: string, json: unknown, secrets: readonly string[]):
     }
     if (text.trimStart().startsWith("<")) text = /<title>([^<]+)/i.exec(text)?.[1] ?? "a web page";
 
-    // JSON may be the request, or the application's data.
+    // Drop any JSON, which may echo the request or hold the application's data.
     const [prose = ""] = text.split(/[[{]/, 1);
     const words = prose.trim().split(/\s+/, MAX_WORDS);
     return words.map((word) => (mayBeSecret(word, secrets) ? "…" : word)).join(" ");
@@ -24,7 +24,7 @@ function messageOf(json: unknown): string | undefined {
     return [error, error?.message, message].find((it) => typeof it === "string");
 }
 
-/** A gateway may escape a secret, cut it short, or put its own into a query. */
+/** A gateway may escape a secret, truncate it, or put its own secret into a query string. */
 function mayBeSecret(word: string, secrets: readonly string[]): boolean {
     for (const secret of secrets) {
         for (let end = MIN_SECRET_PART; end <= secret.length; end += 1) {

@@ -29,7 +29,7 @@ export function glide(client: GlideLike, configuration: object, name?: string): 
         address: addressOf(addresses, databaseId),
         prefersHashes: true,
         // GLIDE 2.5 logs each error reply as a warning (`glide-core/src/socket_listener.rs`). A
-        // first call by hash would print `NOSCRIPT`, so the text of each script comes first.
+        // first `EVALSHA` would print `NOSCRIPT`, so each script is sent by `EVAL` first.
         logsErrors: true,
         timeoutHint: PING_HINT,
         send: withHealth(
@@ -45,15 +45,15 @@ export function glide(client: GlideLike, configuration: object, name?: string): 
 
 const UNSUBSCRIBE_MS = 1000;
 
-/** GLIDE connects and subscribes again by itself. */
+/** GLIDE reconnects and resubscribes automatically. */
 function glideSubscriber(client: any, configuration: object): Subscribe {
     return async (channel, listener, subscription) => {
         const exact = 0;
         const channels = new Set([channel]);
 
-        // If the server rejects a subscription in its configuration, GLIDE 2.5.3 repeats it without
-        // a pause, thousands of times a second. So we subscribe later, which GLIDE 1.3 cannot. See
-        // "a user of GLIDE who may not subscribe polls, and does not flood the server" in
+        // If the server rejects a subscription in its configuration, GLIDE 2.5.3 retries it without
+        // backoff, thousands of times a second. So we subscribe later, which GLIDE 1.3 cannot do.
+        // See "a user of GLIDE who may not subscribe polls, and does not flood the server" in
         // waiting.test.js.
         const subscribesLater = "subscribeLazy" in client && "getSubscriptions" in client;
         const pubsubSubscriptions = {
@@ -99,7 +99,8 @@ function rethrowWithCode(error: Error): never {
     if (code) throw nodeError({ message: `${code} ${error.message}`, code });
 
     // GLIDE's `requestTimeout`, 250 ms by default in 2.5, usually expires before the node timeout.
-    // Only the error of the node timeout gets the `timeoutHint`, so this one needs it added.
+    // Only the error of the node timeout gets the `timeoutHint`, so add the hint to this error
+    // here.
     if (error?.name === "TimeoutError") {
         throw nodeError({ message: `${error.message}; ${PING_HINT}` });
     }

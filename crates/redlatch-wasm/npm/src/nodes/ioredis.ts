@@ -42,17 +42,17 @@ interface Options {
 
 /**
  * A node that uses an existing ioredis client. There is no need to wait for a command that its
- * queue holds back: a late answer does no harm.
+ * queue holds back: a late reply does no harm.
  *
  * Give locks a separate client with a `socketTimeout`. On the application's client, that option
  * can make a write run twice.
  *
  * The node makes a client that is not a cluster reconnect in two cases, at most once in 5 s:
  *
- * - The server answers as a replica, with `READONLY` or `MASTERDOWN`. Pending commands get up to 2
+ * - The server replies as a replica, with `READONLY` or `MASTERDOWN`. Pending commands get up to 2
  *   s (`disconnectTimeout`) to finish, and ioredis resends those that do not.
- * - After 30 s without traffic, its commands get no answer for 2 s. It does not reconnect while
- *   commands of the application are pending.
+ * - After 30 s without traffic, the node's commands get no reply for 2 s. The client does not
+ *   reconnect while commands of the application are pending.
  *
  * After a reconnect, ioredis 4 and 5 take a moment to repeat a `select()`. Meanwhile, the node
  * counts as unreachable.
@@ -80,7 +80,7 @@ export function commands(client: IoredisLike, name?: string): Node {
     const { stringNumbers, redisOptions } = options;
     const hasStringNumbers = stringNumbers || redisOptions?.stringNumbers;
     // In ioredis 4.31 to 6.2, only a client with one connection has the private `commandQueue`
-    // (`Redis.js` of 5.11). A cluster has none, nor the socket that `senderOf` needs.
+    // (`Redis.js` of 5.11). A cluster has neither that queue nor the socket that `senderOf` needs.
     const sendOn = "commandQueue" in client ? senderOf(client) : call;
     const cork = corkOf(client);
     const refusal = watchLogin(client);
@@ -102,9 +102,10 @@ export function commands(client: IoredisLike, name?: string): Node {
         ...nameIfAny(name ?? ioredisName(options)),
         address: ioredisAddress(client, options),
         prefersHashes: true,
-        // Our scripts ask `PUBSUB NUMSUB` whether a waiter still listens. In a Redis Cluster, that
-        // counts only the subscribers on the same server, so a subscription on another server would
-        // be useless. These waiters poll. See https://redis.io/commands/pubsub-numsub/.
+        // Our scripts use `PUBSUB NUMSUB` to check whether a waiter still listens. In a Redis
+        // Cluster, that counts only the subscribers on the same server, so a subscription on
+        // another server would be useless. So waiters on a cluster poll. See
+        // https://redis.io/commands/pubsub-numsub/.
         ...(isSingleServer && { isOrdered: true, subscribe: ioredisSubscriber(client) }),
         ...(isCluster && { shardOf: (key) => primaryOf(client, key) }),
         ...(!(redisOptions ?? options).socketTimeout && {
@@ -120,7 +121,9 @@ function primaryOf({ slots, options }: any, key: string): string | undefined {
     return slots?.[slotOf(keyPrefix + key)]?.[0];
 }
 
-/** Whether it is a client of ioredis-mock, which has a method for each command, but no `call`. */
+/**
+ * Returns `true` for an ioredis-mock client, which has a method for each command, but no `call`.
+ */
 export function isMock(client: object): boolean {
     const { call, defineCommand } = client as { call?: unknown; defineCommand?: unknown };
     return call === undefined && "options" in client && typeof defineCommand === "function";
@@ -133,7 +136,7 @@ const RESTORING =
 
 let reconnects: WeakMap<object, Reconnect> | undefined;
 
-/** Sends on the one connection of a client, which is not a cluster or a mock. */
+/** Returns a sender for a client with a single connection, so neither a cluster nor a mock. */
 function senderOf(client: any): Send {
     reconnects ??= new WeakMap();
     const reconnect = reconnects.get(client) ?? new Reconnect(client);
@@ -143,8 +146,8 @@ function senderOf(client: any): Send {
         if (isRestoringDatabase(client)) return Promise.reject(sendError(RESTORING, false));
 
         // ioredis 5.11 can be `ready` with a half-closed socket. It then queues the command
-        // (`sendCommand` in `Redis.js`), and sends it only once, on the next connection. Taking
-        // that for a repetition would hide the loss that a release finds.
+        // (`sendCommand` in `Redis.js`), and sends it only once, on the next connection. Mistaking
+        // that for a replay would hide the loss that a release detects.
         const stream = client.status === "ready" && client.stream.writable && client.stream;
         reconnect.noteSent(command);
 
@@ -153,9 +156,9 @@ function senderOf(client: any): Send {
                 const hasReconnected = stream && stream !== client.stream;
                 if (!hasReconnected) return reply;
 
-                // After a reconnect, ioredis 5.11 repeats the pending commands (`prevCommandQueue`
-                // in `redis/event_handler.js`). One that had run meets its own effect: a release
-                // would report a lost lock, and `SET NX` a contended one.
+                // After a reconnect, ioredis 5.11 replays the pending commands (`prevCommandQueue`
+                // in `redis/event_handler.js`). A replayed command is not idempotent: if it had
+                // already run, a release would report a lost lock, and `SET NX` a contended lock.
                 return afterRepetition((args) => call(client, args), command, isRelease, reply);
             },
             (error) => {
@@ -176,10 +179,10 @@ function senderOf(client: any): Send {
 }
 
 /**
- * Whether ioredis is about to get a new connection, so that a failed release is worth repeating
- * soon. In ioredis 5.11, `status` alone does not tell. It stays `ready` while the socket is
- * half-closed (see `senderOf`), also after `disconnect()` or `quit()`, which no reconnect follows.
- * Only the private `manuallyClosing` shows those: see `Redis.js`, and `closeHandler` in
+ * Returns `true` if ioredis is about to reconnect, so that a failed release is worth retrying soon.
+ * In ioredis 5.11, `status` alone is not enough. It stays `ready` while the socket is half-closed
+ * (see `senderOf`), also after `disconnect()` or `quit()`, which no reconnect follows. Only the
+ * private `manuallyClosing` shows these two calls: see `Redis.js`, and `closeHandler` in
  * `redis/event_handler.js`.
  */
 function isReconnecting({ status, stream, manuallyClosing }: any): boolean {
@@ -196,7 +199,7 @@ function isRestoringDatabase({ prevCondition, condition }: any): boolean {
     return Boolean(prevCondition) && prevCondition.select !== condition.select;
 }
 
-/** Whether `select()` has moved the client out of the database of its options. */
+/** Returns `true` if `select()` has moved the client out of the database of its options. */
 function hasSelected({ condition, options }: any): boolean {
     return Boolean(condition) && condition.select !== options.db;
 }
@@ -204,15 +207,15 @@ function hasSelected({ condition, options }: any): boolean {
 function call(client: any, command: readonly string[]): Promise<Reply> {
     const args = command.slice(1);
     // Before 5.9, ioredis finds the keys of a command only by its lowercase name (`_iterateKeys` in
-    // `Command.js`). Without them it adds no prefix, and asks the wrong node of a cluster. It looks
-    // a literal up much faster.
+    // `Command.js`). Without the keys it adds no prefix, and sends to the wrong node of a cluster.
+    // It looks up a string literal much faster.
     const name = command[0] === "EVALSHA" ? "evalsha" : (command[0] as string).toLowerCase();
     if (isMock(client)) return client[name](...args);
     if (!client.options?.enableAutoPipelining) return client.call(name, ...args);
 
     // An explicit pipeline avoids two traps of `enableAutoPipelining`, both in `autoPipelining.js`.
-    // In a cluster, ioredis 4.31 and 5.8 take the hash of a script for its key, and then fail for
-    // keys on different servers; 5.11 finds the key. And an automatic pipeline leaves only in a
+    // In a cluster, ioredis 4.31 and 5.8 mistake a script's SHA for its key, and then fail for keys
+    // on different servers; 5.11 finds the key. And an automatic pipeline is sent only in a
     // `setImmediate`, when a reconnect may have undone `select()`: see `isRestoringDatabase`.
     if ("slots" in client || hasSelected(client)) {
         return client
@@ -233,8 +236,8 @@ function onlyReply([[error, reply]]: [[Error | null, Reply]]): Reply {
 
 /**
  * Undoes ioredis's option `stringNumbers`, which turns integer replies into strings, and so into
- * unexpected answers. ioredis 5.11 sets it for the parser of a whole connection (`DataHandler.js`),
- * so a command cannot turn it off. A text that looks like a number reads the same afterwards.
+ * unexpected replies. ioredis 5.11 sets it for the parser of a whole connection (`DataHandler.js`),
+ * so a command cannot turn it off. A string that looks like a number reads the same afterwards.
  */
 function withNumbers(reply: Reply): Reply {
     if (Array.isArray(reply)) return reply.map(withNumbers);
@@ -270,9 +273,9 @@ function ioredisSubscriber(client: any): Subscribe {
             lazyConnect: true,
             retryStrategy: never,
             sentinelRetryStrategy: never,
-            // `disconnect` of ioredis 4.31 to 6.2 closes only our half, and destroys the socket
+            // `disconnect` of ioredis 4.31 to 6.2 only half-closes the socket, and destroys it
             // after this time, 2 s by default (`connectors/AbstractConnector.js`). If the server is
-            // silent, that would keep the process alive for so long.
+            // unresponsive, that would keep the process alive for that long.
             disconnectTimeout: 0,
         });
 
@@ -281,7 +284,7 @@ function ioredisSubscriber(client: any): Subscribe {
             .on("error", end)
             .on("close", end)
             .on("message", (_: string, message: string) => listener(message));
-        // After a failover, the client has another server.
+        // After a failover, the client connects to another server, so end the subscription.
         client.on("close", end);
         onEnd(subscription, () => {
             client.off("close", end);

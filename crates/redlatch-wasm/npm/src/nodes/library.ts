@@ -1,7 +1,7 @@
 // Recognizes the clients of Redis libraries, to say which adapter they need.
 import { InvalidRequestError } from "../base/error.js";
 
-/** Throws if `client` is of a known library. Anything else may be a mock of the application. */
+/** Throws if `client` comes from a known library. Anything else may be the application's mock. */
 export function refuseLibrary(caller: string, client: object): void {
     const [, name, wrapped] = libraryOf(client) ?? [];
     if (!name) return;

@@ -1,23 +1,23 @@
-// ioredis 5.11 and node-redis 5.12 report a login that fails as an event, and keep the commands in
-// a queue while they reconnect. Without this, a wrong password or a full server would look like a
-// node that does not answer. See `connectHandler` in ioredis's `redis/event_handler.js`, and
-// `#connect` in node-redis's `client/socket.js`.
+// ioredis 5.11 and node-redis 5.12 report an authentication failure as an event, and keep the
+// commands in a queue while they reconnect. Without this, a wrong password or a server at its
+// connection limit would look like an unresponsive node. See `connectHandler` in ioredis's
+// `redis/event_handler.js`, and `#connect` in node-redis's `client/socket.js`.
 import { codeOf } from "../base/node-error.js";
 
 // biome-ignore lint/suspicious/noExplicitAny: a client of either library, in any version
 type Emitter = any;
 
-/** For each watched client, the error with which the server has refused its latest login. */
+/** For each watched client, the server's error for its latest failed connection handshake. */
 type Refusals = WeakMap<object, Error | undefined>;
 
 let refusals: Refusals | undefined;
 
-/** Returns a function that gives the server's error, as long as the client's login fails. */
+/** Returns a function that gives the server's error, as long as the client's handshake fails. */
 export function watchLogin(client: Emitter): () => Error | undefined {
     refusals ??= new WeakMap();
 
     const events = (globalThis as Emitter).process?.getBuiltinModule?.("events");
-    // Unlike a listener for "error", this one leaves unhandled errors unhandled.
+    // Unlike an "error" listener, an `errorMonitor` listener leaves unhandled errors unhandled.
     const monitor = (events ?? client.constructor)?.errorMonitor;
     const needsListeners = monitor && client.on && !refusals.has(client);
     if (needsListeners) recordRefusals(client, monitor, refusals);
@@ -29,7 +29,7 @@ export function watchLogin(client: Emitter): () => Error | undefined {
 function recordRefusals(client: Emitter, errorMonitor: symbol, refusals: Refusals): void {
     refusals.set(client, undefined);
 
-    // ioredis 5.11 ignores the answers to its `CLIENT SETINFO` (`connectHandler`), even "max number
+    // ioredis 5.11 ignores the replies to its `CLIENT SETINFO` (`connectHandler`), even "max number
     // of clients reached", after which the server closes the connection. So this reads the socket.
     // See "the last words of a server are quoted" in connections.test.js.
     let errorReply: string | undefined;

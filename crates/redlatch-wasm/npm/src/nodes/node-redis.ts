@@ -103,7 +103,7 @@ function sendCommand(client: any, args: string[], abortSignal: Signal): Promise<
 
     // A cluster needs the first key. Cluster and Sentinel clients both need a read-only flag.
     if ("masters" in client) return client.sendCommand(firstKey(args), false, args, options);
-    // The client that a Sentinel client lends has only the second property.
+    // A client leased from a Sentinel client has only `_execute`.
     if ("getSentinelNode" in client || "_execute" in client) {
         return client.sendCommand(false, args, options);
     }
@@ -123,14 +123,15 @@ function hasPings(client: any): boolean {
 }
 
 /**
- * Returns the address of a node-redis client. A Sentinel client hides its options, so it has none.
+ * Returns the address of a node-redis client. A Sentinel client hides its options, so it has no
+ * address.
  */
 function nodeRedisAddress(client: any): string | undefined {
     const serverOf = ({ url, socket }: { url?: string; socket?: Server }): Server =>
         url ?? socket ?? {};
     if ("masters" in client) return addressOf(client._options?.rootNodes?.map(serverOf));
 
-    // The client has put the parts of its URL there.
+    // The client has parsed its URL into `options`.
     const { options } = client;
     return options && addressOf([options.socket ?? serverOf(options)], options.database);
 }
@@ -140,9 +141,9 @@ function nodeRedisSubscriber(client: any): Subscribe {
         if (client.isOpen === false) return subscription.abort();
 
         const socket = { ...client.options?.socket, reconnectStrategy: false };
-        // A duplicate shares the application's `clientSideCache`, and node-redis 5.12 empties that
-        // when a connection closes (`onClose` in `client/cache.js`). The end of each wait would do
-        // so.
+        // A duplicate shares the application's `clientSideCache`, and node-redis 5.12 clears that
+        // cache when a connection closes (`onClose` in `client/cache.js`). The end of each wait
+        // would clear it.
         const subscriber = client.duplicate({ socket, clientSideCache: undefined });
 
         const end = (): void => subscription.abort();
@@ -150,8 +151,8 @@ function nodeRedisSubscriber(client: any): Subscribe {
         client.on("end", end);
         onEnd(subscription, () => client.off("end", end));
         // If node-redis 5.12 is destroyed before it has its socket, it goes on to connect, and the
-        // socket stays open (`#connect` and `destroySocket` in `client/socket.js`). So wait for
-        // that.
+        // socket stays open (`#connect` and `destroySocket` in `client/socket.js`). So wait for the
+        // `connect` event.
         subscriber.once("connect", () =>
             onEnd(subscription, () =>
                 (subscriber.destroy ?? subscriber.disconnect).call(subscriber),

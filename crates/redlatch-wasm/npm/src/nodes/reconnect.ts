@@ -1,8 +1,12 @@
-// Hastens a reconnect that an ioredis client needs anyway. The application may share the client: a
-// reconnect ends its `WATCH` and repeats its pending commands, so nothing less certain causes one.
+// Triggers early a reconnect that an ioredis client needs anyway. The application may share the
+// client, and a reconnect ends its `WATCH` and replays its pending commands. So this reconnects
+// only when the need is certain.
 import { sleep } from "../base/clock.js";
 
-/** Load balancers and NAT gateways drop a connection only after it has been idle for longer. */
+/**
+ * Load balancers and NAT gateways drop a connection only after it has been idle for longer than
+ * this.
+ */
 const IDLE_MS = 30_000;
 const SILENCE_MS = 2000;
 const MIN_INTERVAL_MS = 5000;
@@ -10,14 +14,16 @@ const MIN_INTERVAL_MS = 5000;
 // biome-ignore lint/suspicious/noExplicitAny: a client of any version, with its private parts
 type Ioredis = any;
 
-/** Watches the connection of a client that is no cluster. */
+/** Monitors the connection of a non-cluster client. */
 export class Reconnect {
     readonly #client: Ioredis;
     /** The socket that we listen to. */
     #stream: unknown;
     /** When bytes last arrived, or else when we began to listen. */
     #silentSince = performance.now();
-    /** If not, the connection may have been idle for any time before we began to listen. */
+    /**
+     * Until this is set, the connection may have been idle for any time before we began to listen.
+     */
     #hasAnswered = false;
     /** The first arguments of the commands that we have sent since the connection was idle. */
     #sent: Set<unknown> | undefined;
@@ -32,7 +38,7 @@ export class Reconnect {
         });
     }
 
-    /** Notes a command. Reconnects if it finds an idle connection dead. */
+    /** Records a command. Reconnects if the command shows that an idle connection is dead. */
     noteSent(command: readonly string[]): void {
         this.#listen();
         const untilIdle = Math.max(this.#silentSince + IDLE_MS - performance.now(), 0);
@@ -45,18 +51,18 @@ export class Reconnect {
         this.#sent.add(command[1]);
     }
 
-    /** Leaves a server that has answered as a replica. */
+    /** Disconnects from a server that has replied as a replica. */
     leaveReplica(): void {
-        // With `true`, ioredis 4.31 to 6.2 reconnect afterwards (`Redis.js` of 5.11). They close
-        // only our half at first (`connectors/AbstractConnector.js`), so pending commands get their
-        // answers. After `stream.destroy()`, ioredis would repeat them.
+        // With `true`, ioredis 4.31 to 6.2 reconnect afterwards (`Redis.js` of 5.11). They only
+        // half-close the socket at first (`connectors/AbstractConnector.js`), so pending commands
+        // get their replies. After `stream.destroy()`, ioredis would replay them.
         if (this.#tryBegin()) this.#client.disconnect(true);
     }
 
     /**
      * Follows the client's socket. During maintenance, ioredis 6.2 replaces it without the event
-     * `ready` (`commitHandoff` in `Redis.js`). We would listen to the old one, and destroy a
-     * healthy connection for its silence.
+     * `ready` (`commitHandoff` in `Redis.js`). We would listen to the old socket, and destroy a
+     * healthy connection as unresponsive.
      */
     #listen(): void {
         const { status, stream } = this.#client;
@@ -75,17 +81,17 @@ export class Reconnect {
 
     async #watch(sent: Set<unknown>, ms: number): Promise<void> {
         await sleep(ms);
-        // After a busy moment, timers fire before the answers that have arrived are read.
+        // After the event loop was blocked, timers fire before the received replies are read.
         await sleep(1);
         this.#listen();
         if (this.#sent !== sent) return;
 
-        // ioredis 4.31 to 6.2 keep the unanswered commands in the private `commandQueue`
-        // (`sendCommand` in `Redis.js` of 5.11). Without it, we would take a blocking command of
+        // ioredis 4.31 to 6.2 keep the pending commands in the private `commandQueue`
+        // (`sendCommand` in `Redis.js` of 5.11). Without it, we would mistake a blocking command of
         // the application, such as `BLPOP`, for a dead connection.
         const pending = this.#client.commandQueue.toArray();
         if (pending.length === 0) {
-            // The server owes no answer, so its silence shows nothing. Watch the next command.
+            // No reply is pending, so the lack of traffic proves nothing. Watch the next command.
             this.#sent = undefined;
             return;
         }
@@ -94,7 +100,9 @@ export class Reconnect {
         if (pending.every(isOurs) && this.#tryBegin()) this.#client.stream.destroy();
     }
 
-    /** Allows a reconnect, unless there has just been one, or the client would stay closed. */
+    /**
+     * Returns `true` to allow a reconnect, unless one was recent or the client would stay closed.
+     */
     #tryBegin(): boolean {
         const { status, options } = this.#client;
         if (status !== "ready" || performance.now() < this.#allowedAt) return false;

@@ -1,4 +1,4 @@
-// RESP2, as far as servers and sentinels answer it to our commands.
+// The subset of RESP2 that servers and sentinels use in replies to our commands.
 import { NodeError } from "../base/error.js";
 import { answeredError, unexpectedReplyError } from "../base/node-error.js";
 import type { Reply } from "../base/node.js";
@@ -6,7 +6,7 @@ import { decode, encode } from "../base/text.js";
 
 /** The longest reply to our commands is far shorter. */
 const MAX_REPLY_BYTES = 65_536;
-/** The deepest reply is that to `ROLE`, which has a list for each replica. */
+/** The most deeply nested reply is the reply to `ROLE`, which has a list for each replica. */
 const MAX_DEPTH = 3;
 const MAX_DIGITS = 16;
 
@@ -18,7 +18,7 @@ const MINUS = 45;
 const ZERO = 48;
 const COLON = 58;
 
-/** Returns a command as a text, to be sent in UTF-8. */
+/** Serializes a command as a string, to be sent in UTF-8. */
 export function encodeCommand(args: readonly string[]): string {
     let text = `*${args.length}\r\n`;
     for (const arg of args) text += `$${arg.length}\r\n${arg}\r\n`;
@@ -29,18 +29,18 @@ export function encodeCommand(args: readonly string[]): string {
     return `*${args.length}\r\n${parts.join("")}`;
 }
 
-/** Throws for a reply to no command. A server that is full says so before it closes. */
+/** Throws for an unsolicited reply. A server at its connection limit sends one before it closes. */
 export function refuse(reply: Reply | NodeError): never {
     throw reply instanceof NodeError ? reply : unexpectedReplyError();
 }
 
 /** Splits the bytes of one connection into replies. */
 export class Parser {
-    /** Texts that no error may show. */
+    /** Strings to redact from errors. */
     secrets: readonly string[];
     #bytes: Uint8Array = new Uint8Array(0);
     #at = 0;
-    /** The rest of a reply that is too long: the bytes of its current string, and its values. */
+    /** What remains to skip of an oversized reply: bytes of its current string, and values. */
     #unwantedBytes = 0;
     #unwantedValues = 0;
 
@@ -63,8 +63,8 @@ export class Parser {
     }
 
     /**
-     * Returns the next reply, or `undefined` if it has not arrived in full. Throws if the
-     * connection cannot be used any more.
+     * Returns the next reply, or `undefined` if it is incomplete. Throws if the connection cannot
+     * be used any more.
      */
     next(): Reply | NodeError | undefined {
         const isSkipping = !this.#skipUnwanted();
@@ -72,7 +72,7 @@ export class Parser {
         if (start === this.#bytes.length) return undefined;
 
         const reply = isSkipping ? undefined : this.#reply(MAX_DEPTH);
-        // After an incomplete string, `at` is where that will end.
+        // After an incomplete string, `at` is where that string will end.
         const end = reply === undefined ? Math.max(this.#bytes.length, this.#at) : this.#at;
         if (end - start > MAX_REPLY_BYTES) {
             const error = new NodeError("the reply is too long");
@@ -92,7 +92,7 @@ export class Parser {
         return reply;
     }
 
-    /** Passes over the rest of a reply that is too long. Returns whether none of it is to come. */
+    /** Skips the rest of an oversized reply. Returns `true` once all of it has been skipped. */
     #skipUnwanted(): boolean {
         const bytes = this.#bytes;
         for (;;) {
@@ -113,7 +113,7 @@ export class Parser {
         }
     }
 
-    /** Moves behind the next line, if that is complete, and returns where its text ends. */
+    /** Advances past the next line, if it is complete, and returns where its text ends. */
     #takeLine(): number | undefined {
         const bytes = this.#bytes;
         let end = this.#at;

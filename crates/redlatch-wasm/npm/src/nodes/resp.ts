@@ -16,11 +16,11 @@ export interface RespOptions {
     connect(): Connection | Promise<Connection>;
     /** The user. Default: `default`. */
     readonly user?: string;
-    /** Sent over the connection that `connect` opens: encrypt it if others can read it. */
+    /** Sent over the connection that `connect` opens, so use TLS if others can read the traffic. */
     readonly password?: string;
     /** The name of the node in errors. */
     readonly name?: string;
-    /** Where `connect` leads, as `HOST:PORT`. See {@link Node.address}. */
+    /** The server that `connect` connects to, as `HOST:PORT`. See {@link Node.address}. */
     readonly address?: string;
 }
 
@@ -52,8 +52,8 @@ export function resp(options: RespOptions | RespOptions["connect"]): Node {
         ...(name === undefined ? {} : { name }),
         address,
         prefersHashes: true,
-        // Each command opens a socket, which in a Worker competes with its requests (see "Six
-        // connections" in pipeline.ts). So waiters must ask as rarely as over HTTP.
+        // Each command opens a socket, which in a Worker competes with HTTP requests (see "Six
+        // connections" in pipeline.ts). So waiters must poll as rarely as over HTTP.
         isHttp: hasIsolatedRequests(),
         async send(args, { signal }) {
             try {
@@ -83,7 +83,7 @@ export function resp(options: RespOptions | RespOptions["connect"]): Node {
     };
 }
 
-/** Sends all commands, and resolves to the reply to the last one if none before it is an error. */
+/** Sends all commands, and resolves to the last reply. Rejects at the first error reply. */
 async function exchange(
     connect: RespOptions["connect"],
     commands: string[][],
@@ -102,7 +102,7 @@ async function exchange(
     let isOver = false;
     const talk = async (): Promise<Reply> => {
         channel = channelOf(await connect());
-        // The caller gave up while the connection was opened, so close it.
+        // The caller aborted while the connection was being opened, so close it.
         if (isOver) channel.close();
         return converse(channel, commands, parser);
     };

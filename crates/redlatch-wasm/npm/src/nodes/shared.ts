@@ -6,43 +6,48 @@ import type { Health, Node, Reply, Subscription } from "../base/node.js";
 
 export type Subscribe = NonNullable<Node["subscribe"]>;
 
-/** For clients that have no option to keep a connection in use. */
+/** The timeout hint for clients that have no keepalive option. */
 export const PING_HINT = "if idle connections get dropped, send a PING every 30 s";
 
 export function nameIfAny(name: string | undefined): { name?: string } {
     return name ? { name } : {};
 }
 
-/** Lets a release through `send` outlast a short disturbance. */
+/** Attaches `health` to `send`, so that a release survives a transient failure. */
 export function withHealth(isDown: Health["isDown"], send: Node["send"]): Node["send"] {
     return Object.assign(send, { health: { isDown } });
 }
 
-/** The first key of a command. */
+/** Returns the first key of a command. */
 export function firstKey(args: readonly string[]): string | undefined {
     return args[args[0]?.startsWith("EVAL") ? 3 : 1];
 }
 
 /**
- * Whether a replica has refused to write. For a script, Redis 6.2 has `READONLY` in the middle of
- * an `ERR` (redis/redis-py#3443), and GLIDE writes `ReadOnly:`. A match of the first word would
- * miss both, and the client would stay with a former primary.
+ * Returns `true` if a replica has rejected a write. For a script, Redis 6.2 has `READONLY` in the
+ * middle of an `ERR` (redis/redis-py#3443), and GLIDE writes `ReadOnly:`. Matching only the first
+ * word would miss both, and the client would stay with a former primary.
  */
 function isReadOnly(error: unknown): boolean {
     return /\b(READONLY|ReadOnly:)/.test(`${(error as Error | undefined)?.message}`);
 }
 
-/** Whether only a replica gives this error, with or without a link to its primary. */
+/**
+ * Returns `true` if only a replica gives this error, whether or not it is linked to its primary.
+ */
 export function isOfReplica(error: unknown): boolean {
     return isReadOnly(error) || /\b(MASTERDOWN|stale replica)/.test(`${error}`);
 }
 
-/** Whether this answer asks for a new connection, which may lead to another server. */
+/** Returns `true` if this error reply calls for a reconnect, which may reach another server. */
 export function isStale(error: NodeError): boolean {
     return isOfReplica(error) || STALE_CONNECTION.includes(`${error.code}`);
 }
 
-/** Corrects a release after one that may have run: its lock would take a missing key for a loss. */
+/**
+ * Corrects the reply to a retried release. The first try may have run, so a missing key is not a
+ * loss.
+ */
 export function afterRelease(again: Promise<Reply>): Promise<Reply> {
     return again.then(
         (reply) => (`${reply}` === "0" ? [1] : reply),
@@ -50,14 +55,14 @@ export function afterRelease(again: Promise<Reply>): Promise<Reply> {
     );
 }
 
-/** Corrects the reply to a command that was sent twice, and so may have met its own effect. */
+/** Corrects the reply to a replayed command, which may have run twice and is not idempotent. */
 export async function afterRepetition(
     send: (args: string[]) => Promise<Reply>,
     [name, key = "", token, ...flags]: readonly string[],
     isRelease: boolean | undefined,
     reply: Reply,
 ): Promise<Reply> {
-    // The commands of a batch that has failed are sent again, one by one.
+    // Fail a replayed batch. Its commands are then resent individually.
     if (key === BATCH) throw new NodeError("the connection was replaced");
     if (isRelease) return afterRelease(Promise.resolve(reply));
 
@@ -66,7 +71,7 @@ export async function afterRepetition(
     return (await send(["GET", key])) === token ? "OK" : null;
 }
 
-/** Says what to do about a connection to a former primary. */
+/** Rethrows the error, with advice if the connection leads to a former primary. */
 export function rethrowWithAdvice(error: unknown): never {
     if (!isReadOnly(error)) throw error;
     const message =

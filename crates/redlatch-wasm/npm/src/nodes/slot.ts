@@ -8,7 +8,7 @@ export function hashTag(name: string): string | undefined {
 }
 
 export function slotOf(key: string): number {
-    // CRC-16/XMODEM, as the Redis Cluster specification asks for.
+    // CRC-16/XMODEM, as the Redis Cluster specification requires.
     let crc = 0;
     for (const byte of encode(hashTag(key) ?? key)) {
         crc ^= byte << 8;

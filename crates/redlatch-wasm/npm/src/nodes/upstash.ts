@@ -21,15 +21,15 @@ import {
 } from "./http.js";
 import { Pipeline, type Post } from "./pipeline.js";
 
-/** An Upstash database, or a proxy that speaks as one does. */
+/** An Upstash database, or a proxy with the same API. */
 export interface UpstashOptions extends HttpOptions {
-    /** The REST token. One that may only read cannot lock. */
+    /** The REST token. A read-only token cannot lock. */
     readonly token: string | undefined;
     /**
      * Whether commands that are ready together share a `/pipeline` request. Default: true. With
-     * `false`, as for a proxy without that path, each command is a request, which is sent at once.
-     * On Vercel's edge runtime, calls share requests only if they start together, as in
-     * `Promise.all`.
+     * `false`, as for a proxy without that path, each command is a request, which is sent
+     * immediately. On Vercel's edge runtime, calls share requests only if they start together, as
+     * in `Promise.all`.
      */
     readonly batch?: boolean;
     /**
@@ -42,9 +42,9 @@ export interface UpstashOptions extends HttpOptions {
 }
 
 /**
- * Without this first line of a script, Upstash locks the whole database while it runs, so locks
- * with different names would wait for each other. Redis rejects the flag, so only Upstash gets it.
- * See "Lua Scripts" in `redis/features/key-locking.mdx` of upstash/docs.
+ * Without this first line of a script, Upstash locks the whole database while the script runs, so
+ * locks with different names would wait for each other. Redis rejects the flag, so only Upstash
+ * gets it. See "Lua Scripts" in `redis/features/key-locking.mdx` of upstash/docs.
  */
 const LOCK_KEYS_ONLY = "#!lua flags=allow-key-locking\n";
 
@@ -70,8 +70,9 @@ export function upstash(database: UpstashOptions | UpstashRedisLike): Node {
         );
     }
 
-    // The `fetch` of Node.js 20 refuses a header with a line break, and quotes it without one at
-    // the end. The whole token would not match that text, and would show in the error.
+    // The `fetch` of Node.js 20 refuses a header with a line break, and quotes the header without a
+    // trailing line break. The whole token would not match that text, and would leak into the
+    // error.
     const secrets = token.split(/\s+/);
     const headers = { Authorization: `Bearer ${token}`, "Content-Type": "application/json" };
     const proxy = httpProxy(options, headers, secrets, errorOf);
@@ -103,8 +104,8 @@ export function upstash(database: UpstashOptions | UpstashRedisLike): Node {
 }
 
 /**
- * The database in the variables that Upstash sets, `UPSTASH_REDIS_REST_URL` and
- * `UPSTASH_REDIS_REST_TOKEN`, or else in those of Vercel, `KV_REST_API_URL` and
+ * Creates a node from the environment variables that Upstash sets, `UPSTASH_REDIS_REST_URL` and
+ * `UPSTASH_REDIS_REST_TOKEN`, or else from Vercel's variables, `KV_REST_API_URL` and
  * `KV_REST_API_TOKEN`. Pass the `env` of a Worker, or `process.env`.
  */
 export function upstashFromEnv(env: object, options?: Partial<UpstashOptions>): Node {
@@ -128,7 +129,7 @@ export function upstashFromEnv(env: object, options?: Partial<UpstashOptions>): 
     );
 }
 
-/** Says what to pass instead, unless `env` may be an environment that lacks the variables. */
+/** Returns advice on what to pass, unless `env` may be an environment that lacks the variables. */
 function adviceForOtherObject(env: unknown): string | undefined {
     const given = Object(env);
     const hasMethod = (name: string): boolean => typeof given[name] === "function";
@@ -147,8 +148,9 @@ function adviceForOtherObject(env: unknown): string | undefined {
 
 function optionsOf(redis: object): UpstashOptions {
     type Transport = { baseUrl?: string; headers?: { authorization?: string } };
-    // @upstash/redis 1.39 repeats a failed request up to five times (`retry` of its `HttpClient`),
-    // so an acquire could run after its release. We read its private fields, and send ourselves.
+    // @upstash/redis 1.39 retries a failed request up to five times (`retry` of its `HttpClient`),
+    // so an acquire could run after its release. We read its private fields, and send the requests
+    // ourselves.
     const { baseUrl, headers } = (redis as { client?: Transport }).client ?? {};
     const token = headers?.authorization?.slice("Bearer ".length);
     if (!baseUrl || !token) {
@@ -178,7 +180,7 @@ function result(json: unknown, secrets: readonly string[]): Reply {
 
 type Send = (args: string[], signal: Signal, timeout?: number) => Promise<Reply>;
 
-/** Lets commands share requests. If the proxy has no `/pipeline`, they go alone for a while. */
+/** Pipelines commands. If the proxy has no `/pipeline`, they are sent individually for a while. */
 function withPipelines(sendAlone: Send, proxy: HttpProxy, secrets: readonly string[]): Send {
     let pausedUntil = 0;
     const post: Post = async (commands, signal) => {

@@ -8,7 +8,7 @@ const OTHER_ANSWER = "the answer is not to this request";
 
 /** A Webdis server. */
 export interface WebdisOptions extends HttpOptions {
-    /** For HTTP Basic authentication, as `http_basic_auth` of its `acl` has it. */
+    /** The user for HTTP Basic authentication, as in `http_basic_auth` of the Webdis `acl`. */
     readonly user?: string;
     readonly password?: string;
 }
@@ -37,10 +37,11 @@ export function webdis(options: WebdisOptions): Node {
         isHttp: true,
         prefersHashes: true,
         async send(args, { signal }) {
-            // Before 0.1.20, Webdis can give the answer to an aborted request to the next
-            // connection (nicolasff/webdis#212), so a client could take another's grant for its
-            // own. A JSONP callback makes each answer name its request: `r1({…});`. The name is
-            // random, because another client's counter could match ours. See webdis.test.js.
+            // Before 0.1.20, Webdis can deliver the response to an aborted request to the next
+            // connection (nicolasff/webdis#212), so a client could mistake another client's grant
+            // for its own. A JSONP callback makes each response name its request: `r1({…});`. The
+            // name is random, because another client's counter could match ours. See
+            // webdis.test.js.
             const callback = `r${Math.random().toString(36).slice(2)}`;
             let isOurs = false;
             const jsonOf = (text: string): string => {
@@ -79,7 +80,7 @@ function escapeBytes(text: string): string {
 const MIN_SCRIPT_LENGTH = 200;
 const MAX_SCRIPTS = 8;
 
-/** Remembers the escaped form of scripts. */
+/** Returns an escaping function that caches the escaped source of scripts. */
 function escaper(): (text: string) => string {
     const scripts = new Map<string, string>();
     return (text) => {
@@ -88,14 +89,14 @@ function escaper(): (text: string) => string {
         let escaped = scripts.get(text);
         if (escaped === undefined) {
             escaped = escapeBytes(text);
-            // Names of resources may be long, too.
+            // Bound the cache, because resource names may be long, too.
             if (scripts.size < MAX_SCRIPTS) scripts.set(text, escaped);
         }
         return escaped;
     };
 }
 
-/** `{"NAME": value}`, where `[true, text]` is a status and `[false, text]` an error. */
+/** Parses `{"NAME": value}`, where `[true, text]` is a status and `[false, text]` an error. */
 function reply(json: unknown, name: string, secrets: readonly string[]): Reply {
     if (typeof json !== "object" || json === null || !Object.hasOwn(json, name)) {
         throw new NodeError("the answer has no result");

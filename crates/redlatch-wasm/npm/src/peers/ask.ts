@@ -16,8 +16,8 @@ export type Send = (
 ) => Promise<Reply>;
 
 /**
- * Sends a command outside the lock protocol to one node. After one that `endsLock`, a Worker closes
- * its connection as soon as after a release.
+ * Sends a command outside the lock protocol to one node. After a command with `endsLock`, a Worker
+ * closes its connection as quickly as after a release.
  */
 export function ask(
     node: Pick<Node, "send">,
@@ -32,7 +32,8 @@ export function ask(
             reject(timeoutError());
         });
 
-        // Only the package's own nodes read these, so a transport that spreads gets none.
+        // Only the package's own nodes read these. They are non-enumerable, so a transport that
+        // spreads the options does not copy them.
         const hidden = { timeout: { value: timeout }, endsLock: { value: endsLock } };
         const options = { signal: controller.signal as Signal };
         node.send(args, Object.defineProperties(options, hidden))

@@ -1,13 +1,13 @@
-// Notices a node that has fallen far behind, so that it collects no further commands.
+// Backpressure: detects a node that has fallen far behind, so that it gets no further commands.
 import { MAX_BACKLOG } from "../base/constants.js";
 
-/** A node that is behind gets an acquire this often: its transport may have lost the others. */
+/** A backlogged node gets a probe acquire this often: its transport may have lost earlier ones. */
 const PROBE_MS = 1000;
 
 export class Backlog {
-    /** How many commands of locks the node has answered or failed. */
+    /** How many lock commands have completed on the node, with a reply or an error. */
     answers = 0;
-    /** The numbers of the latest acquire that was sent, and of the latest that has ended. */
+    /** The sequence numbers of the latest sent acquire, and of the latest completed acquire. */
     #sent = 0;
     #ended = 0;
     #probeAt = 0;
@@ -16,18 +16,18 @@ export class Backlog {
         return this.#sent - this.#ended >= MAX_BACKLOG;
     }
 
-    /** Returns the number of an acquire that is being sent. */
+    /** Returns the sequence number for an acquire that is being sent. */
     noteAcquire(): number {
         return ++this.#sent;
     }
 
-    /** Notes the end of a command, whose number is 0 unless it is an acquire. */
+    /** Records a completed command. Its sequence number is 0 unless it is an acquire. */
     noteEnd(number: number): void {
         this.answers += 1;
         this.#ended = Math.max(this.#ended, number);
     }
 
-    /** Whether a node that is behind gets the next acquire. */
+    /** Returns `true` if a backlogged node should get the next acquire as a probe. */
     takeProbe(now: number): boolean {
         if (now < this.#probeAt) return false;
         this.#probeAt = now + PROBE_MS;

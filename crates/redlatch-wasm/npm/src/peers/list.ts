@@ -22,9 +22,9 @@ export function listOf(nodes: Iterable<Node>): readonly Node[] {
 export function namesOfNodes(nodes: readonly Node[]): string[] {
     const names = new Set<string>();
     return nodes.map((node, index) => {
-        // The `RedisClient` of Bun 1.5 has `send(command, args)`, so it would pass for a node,
-        // whose method is `send(args, options)`. Each command would then fail, with no advice to
-        // use `bunRedis`. See "a client in the wrong place gets the advice for its library" in
+        // The `RedisClient` of Bun 1.5 has `send(command, args)`, so it would be mistaken for a
+        // node, whose method is `send(args, options)`. Each command would then fail, with no advice
+        // to use `bunRedis`. See "a client in the wrong place gets the advice for its library" in
         // clients.test.js.
         if (typeof node?.send !== "function" || libraryOf(node)?.[1] === "Bun") {
             throw new InvalidRequestError(`node ${index + 1} ${adviceFor(node)}`);

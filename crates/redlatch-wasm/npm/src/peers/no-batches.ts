@@ -1,5 +1,5 @@
 // Edge runtimes get no batches, so that their bundles need not carry the code and the script. This
-// file is their `#batch`, and `batcher.ts` is that of Node: see src/package.json.
+// file is their `#batch`, and `batcher.ts` is the `#batch` of Node.js: see src/package.json.
 import type { Node } from "../base/node.js";
 import type { Send } from "./ask.js";
 

@@ -11,7 +11,7 @@ import { ScriptCalls } from "./scripts.js";
 export interface Peer extends Pick<Node, "address" | "isHttp" | "isOrdered" | "timeoutHint"> {
     readonly name: string;
     needsSignal(): boolean;
-    /** Only our adapters have it, so the application's own nodes get no further commands. */
+    /** Set only by our adapters, so a custom node gets no extra commands. */
     readonly health: Health | undefined;
     readonly send: Send;
     readonly scripts: ScriptCalls;

@@ -1,21 +1,21 @@
-// Gives a command a second connection if its first one broke, because that may have been dead
-// before the command was sent. The lock's own retries need a timer, which never fires in a function
-// that is frozen after its response: see "Frozen functions" in lock/lifetime.ts. `Peer` of edge
-// Rust does the same.
+// Retries a command once on a new connection if its first connection broke, because that connection
+// may have been dead before the command was sent. The lock's own retries need a timer, which never
+// fires in a function that is frozen after its response: see "Frozen functions" in
+// lock/lifetime.ts. `Peer` of edge Rust does the same.
 import { isDisconnection, sendError } from "../base/node-error.js";
 import type { Node, Reply, Signal } from "../base/node.js";
 import { afterRepetition } from "../nodes/shared.js";
 
-/** Returns a `send` that repeats a command once after a `disconnection`. */
+/** Returns a `send` that retries a command once after a `disconnection`. */
 export function withRepetition(node: Node): Node["send"] {
-    // workerd 1.20260426 says "Network connection lost" for a refused connection as for a broken
-    // one (`jsg/util.c++`). A node that is down must not double the requests of an invocation,
-    // which Cloudflare limits. So it has to answer before it gets another repetition.
+    // workerd 1.20260426 says "Network connection lost" for both refused and broken connections
+    // (`jsg/util.c++`). A node that is down must not double the requests of an invocation, which
+    // Cloudflare limits. So the node must reply before it gets another retry.
     let isDown = false;
 
     return async (args, options: { signal: Signal; isRelease?: boolean; isUndone?: boolean }) => {
         const send = async (command: string[]): Promise<Reply> => {
-            // A wrapper of the application may change its arguments.
+            // Pass a copy, because the application's wrapper may mutate its arguments.
             const reply = await node.send(command.slice(), options);
             isDown = false;
             return reply;
@@ -24,7 +24,7 @@ export function withRepetition(node: Node): Node["send"] {
         try {
             return await send(args);
         } catch (error) {
-            // An acquire that is repeated after its release would leave a key behind.
+            // An acquire that is retried after its release would leave a key behind.
             const isWanted = !options.isUndone && !options.signal.aborted;
             const mayRepeat = isDisconnection(error) && !isDown && isWanted;
             if (!mayRepeat) throw error;

@@ -1,5 +1,5 @@
-// Calls scripts in whatever way a node allows. `ScriptCall` of the core decides, and a call is one
-// of its numbers.
+// Calls scripts in whatever way a node allows. `ScriptCall` of the core decides. Here, a `call` is
+// the number of a `ScriptCall`.
 import {
     BY_HASH,
     BY_TEXT,
@@ -17,33 +17,33 @@ import { afterRelease } from "../nodes/shared.js";
 import { ask } from "./ask.js";
 import { withRepetition } from "./repeat.js";
 
-/** The first two arguments, by call and hash. Decoding a script for each command would be slow. */
+/** Caches the first two arguments by call and SHA. Decoding a script for each command is slow. */
 const heads: Record<string, string[]> = {};
-/** The hashes of scripts with a header, by header and hash. */
+/** Caches the SHAs of scripts with a header, by header and original SHA. */
 const hashes: Record<string, string> = {};
 
 export class ScriptCalls {
-    /** How often a script was called in another way. Later commands may have overtaken it then. */
+    /** How many script calls were retried in another way. Later commands may overtake a retry. */
     retries = 0;
     readonly #core: Core;
     readonly #node: Node;
     readonly #transport: Pick<Node, "send">;
-    /** The way that has worked last. */
+    /** The `ScriptCall` that last worked. */
     #remembered: number;
     /**
-     * The scripts that the node was sent since it last lacked one. It probably lacks the others,
-     * too, and the second try of a release could come after the application's QUIT.
+     * The scripts sent to the node since it last lacked a script. It probably lacks the other
+     * scripts too, and the retry of a release could come after the application's QUIT.
      */
     #loaded: Set<string> | undefined;
     /** For each script, the value of `retries` when its source was last sent after `NOSCRIPT`. */
     readonly #sources = new Map<string, number>();
-    /** When to ask whether the node has got the current scripts, if it lacks them. */
+    /** When to probe whether a node that lacked the current scripts has them now. */
     #recheckAt = 0;
 
     constructor(core: Core, node: Node) {
         this.#core = core;
         this.#node = node;
-        // A long-lived connection repeats its own commands, in their order.
+        // A long-lived connection replays its own commands, in order.
         this.#transport = node.isHttp ? { send: withRepetition(node) } : node;
         this.#remembered = node.prefersHashes ? BY_HASH : BY_TEXT;
         this.#loaded = node.logsErrors ? new Set() : undefined;
@@ -93,9 +93,9 @@ export class ScriptCalls {
     }
 
     /**
-     * Returns `true` if a command that got `NOSCRIPT` has to carry its script's source. Otherwise
-     * a later command has carried it. After a restart, all commands in flight get `NOSCRIPT`, and
-     * with a source in each, they would fill a narrow link for seconds.
+     * Returns `true` if a command that got `NOSCRIPT` has to carry its script's source. Otherwise a
+     * later command has carried it. After a restart, all in-flight commands get `NOSCRIPT`, and
+     * with a source in each, they would saturate a slow link for seconds.
      */
     #claimSource(sha1: string, retriesBefore: number): boolean {
         if (this.#node.isOrdered && (this.#sources.get(sha1) ?? 0) > retriesBefore) return false;
@@ -103,7 +103,7 @@ export class ScriptCalls {
         return true;
     }
 
-    /** A node of the application may throw, or answer without a promise. */
+    /** A custom node may throw synchronously, or return a value that is not a promise. */
     #send(args: string[], options: { signal: Signal }): Promise<Reply> {
         try {
             return Promise.resolve(this.#transport.send(args, options));
@@ -112,7 +112,7 @@ export class ScriptCalls {
         }
     }
 
-    /** Sends an `EVALSHA` with the hash that its script has after this header. */
+    /** Sends an `EVALSHA` with the SHA of the script's source prefixed by `header`. */
     async #sendWith(header: string, args: string[], options: { signal: Signal }): Promise<Reply> {
         const sha1 = args[1] as string;
         const key = header + sha1;

@@ -1,7 +1,7 @@
-// Finds out whether one server has all keys of a node, before the node gets a batch.
+// Checks that a single server holds all keys of a node, before the node gets a batch.
 //
-// A proxy that shards would run a batch on the server of its first key, and another client could
-// take the other locks on the servers where they belong.
+// A sharding proxy would run a batch on the server of its first key, and another client could take
+// the other locks on the servers where they belong.
 import {
     BATCH,
     BATCH_TEXT,
@@ -13,13 +13,15 @@ import type { Node } from "../base/node.js";
 import { textOf } from "../base/text.js";
 import { ask } from "./ask.js";
 
-/** The pause after a check that has shown that the node cannot have batches. */
+/**
+ * The delay before the next check, after a check has shown that the node does not support batches.
+ */
 const REFUSAL_MS = 3_600_000;
 
 export class ShardCheck {
     hasPassed = false;
     readonly #node: Node;
-    /** A result does not last, because the application's client reconnects without telling us. */
+    /** Results expire, because the application's client reconnects without telling us. */
     #dueAt = -Infinity;
     #pause = MIN_CHECK_PAUSE;
     /** Whether the server has returned its id. Until then, a check sends only one command. */
@@ -29,7 +31,7 @@ export class ShardCheck {
         this.#node = node;
     }
 
-    /** Whether the node may get a batch now. Starts a check with keys like `key` if one is due. */
+    /** Returns `true` if the node may get a batch now. Starts a due check with keys like `key`. */
     allowsBatch(key: string): boolean {
         if (performance.now() >= this.#dueAt) {
             this.#setResult(false, Infinity);
@@ -81,7 +83,7 @@ export class ShardCheck {
 
 /**
  * Returns the ids of the standalone servers that serve keys like `key`. With `sendsScript`, loads
- * the script first. All commands are sent at once, because a later one could follow the
+ * the script first. All commands are sent immediately, because a later command could follow the
  * application's `QUIT`. None is a bare `INFO`, on which some proxies close the connection.
  */
 async function serversOf(
@@ -93,7 +95,7 @@ async function serversOf(
     const serverOf = (head: string[], sample: number): Promise<string> =>
         ask(node, [...head, "1", sampleKey(key, sample), ""]).then(textOf);
 
-    // A user who may not send scripts needs only the calls by hash.
+    // Ignore errors: a user who may not `EVAL` needs only the `EVALSHA` calls.
     if (sendsScript) serverOf(["EVAL", BATCH_TEXT], 0).catch(() => {});
 
     const servers = await Promise.all(
@@ -102,13 +104,13 @@ async function serversOf(
     return new Set(servers);
 }
 
-/** A key that begins and ends like `key`, so that the user has the right to it. */
+/** Returns a key that begins and ends like `key`, so that the user's ACL allows it. */
 function sampleKey(key: string, sample: number): string {
     // Proxies hash only the tag in braces, if there is one.
     const close = key.includes("{") ? key.indexOf("}", key.indexOf("{")) : -1;
     const at = close < 0 ? key.length : close;
 
-    // With weak hashes such as FNV, keys that differ in one digit land side by side.
+    // With weak hashes such as FNV, keys that differ in one digit hash to adjacent values.
     const digits = BigInt.asUintN(64, BigInt(sample + 1) * 0x9e37_79b9_7f4a_7c15n);
     return key.slice(0, at) + digits.toString(16).padStart(16, "0") + key.slice(at);
 }

@@ -10,7 +10,7 @@ import { contentOf, inspectNodes } from "./inspect.js";
 /** The digits at the start of a token that name its client. */
 const CLIENT_DIGITS = 16;
 
-/** The key with the name of the client whose id or token this is. */
+/** Returns the key that stores the name of the client with this id or token. */
 export function nameKey({ keyPrefix }: Context, id: string): string {
     return CLIENT_KEY + keyPrefix + id.slice(0, CLIENT_DIGITS);
 }

@@ -17,20 +17,20 @@ export interface Context {
     readonly options: ClientOptions;
     /** Whether the client registers its list of nodes. */
     readonly registers: boolean;
-    /** The answers to a registration that waits for the next lock. */
+    /** The first-round replies of a registration that was postponed to the next lock. */
     firstRound?: (string | undefined)[] | undefined;
     /** Whether two nodes have one address, and are not known to be different servers. */
     hasTwins: boolean;
     /** The restart guard in ms, or 0 if it is off. */
     readonly restartGuard: number;
-    /** Wasm objects that recipes reuse, because Workers collect them late or never. */
+    /** A pool of wasm objects for recipes, because Workers garbage-collect them late or never. */
     readonly idleCores: Core[];
     readonly lines: Lines;
     /** How often a lock without queues was granted while other calls waited in its line. */
     handOvers: number;
     /**
      * The number of this client's latest lock on each resource, while that lock is held. Not the
-     * lock itself: V8 keeps the former values of a busy map until the next full collection.
+     * lock itself: V8 keeps the former values of a busy map until the next major GC.
      */
     readonly held: Map<string, number | undefined>;
     /** The name that was announced. */
@@ -49,7 +49,7 @@ export interface Context {
     readonly id: Uint8Array;
 }
 
-/** Needs the module, and randomness, which a Worker has only in a request. */
+/** Creates the context. Needs the module and randomness, which a Worker has only in a request. */
 export function createContext(
     nodes: readonly Node[],
     names: readonly string[],
@@ -81,7 +81,7 @@ export function createContext(
         restartGuard: restartGuard ?? 0,
         // wasm-bindgen frees an object through a `FinalizationRegistry`, which workerd lacks before
         // the compatibility date 2025-05-05 (flag `enable_weak_ref`). Without this pool, each call
-        // of a recipe would leak one.
+        // of a recipe would leak an object.
         idleCores: [],
         lines: new Lines(),
         handOvers: 0,

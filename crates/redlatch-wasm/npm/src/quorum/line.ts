@@ -1,21 +1,21 @@
-// Queues a client's calls for the same lock or semaphore. Only the first ask the nodes, because
-// many concurrent attempts would keep splitting the vote.
+// Queues a client's calls for the same lock or semaphore. Only the calls at the head contact the
+// nodes, because many concurrent attempts would keep splitting the vote.
 import { onAbort } from "../base/abort.js";
 import { wakeAfter } from "../base/clock.js";
 import type { Signal } from "../base/node.js";
 
 /** @internal */
 interface Line {
-    /** How many calls ask the nodes. */
+    /** How many calls are at the head, and may contact the nodes. */
     asking: number;
-    /** The functions that let the calls behind them go on. */
+    /** The callbacks that wake the waiting calls. */
     behind?: Set<(isFirst: boolean) => void>;
 }
 
 export class Lines {
     readonly #lines = new Map<string, Line>();
 
-    /** Makes the caller one of the first `width`, if there is room. It has to {@link leave}. */
+    /** Admits the caller if fewer than `width` calls are active. It must then {@link leave}. */
     tryEnter(key: string, width = 1): boolean {
         const line = this.#lines.get(key) ?? { asking: 0 };
         if (line.asking >= width) return false;
@@ -26,8 +26,8 @@ export class Lines {
     }
 
     /**
-     * Waits in a line that exists, until `wait` ms have passed or the signal aborts. Resolves to
-     * whether the caller has become the first.
+     * Waits in an existing line, until `wait` ms have passed or the signal aborts. Resolves to
+     * `true` if the caller has reached the head.
      */
     enter(key: string, wait: number, signal: Signal | undefined): Promise<boolean> {
         const line = ((this.#lines.get(key) as Line).behind ??= new Set());
@@ -46,7 +46,7 @@ export class Lines {
         });
     }
 
-    /** Lets the next call be the first. */
+    /** Leaves the head of the line, and wakes the next call. */
     leave(key: string): void {
         const line = this.#lines.get(key) as Line;
         const [next] = line.behind ?? [];
@@ -59,7 +59,7 @@ export class Lines {
         }
     }
 
-    /** Whether other calls wait behind the first. */
+    /** Returns `true` if other calls wait behind the head. */
     hasMore(key: string): boolean {
         return !!this.#lines.get(key)?.behind?.size;
     }

@@ -1,5 +1,5 @@
-// Registers the client's list of nodes for the doctor, and finds a server that is listed twice. The
-// module `lists` of the core decides.
+// Registers the client's node list for `redlatch doctor`, and detects a server that is listed
+// twice. The module `lists` of the core decides.
 import { keepProcess, wakeAfter } from "../base/clock.js";
 import { LISTS_GRACE, LISTS_TIMEOUT, SETTINGS_KEY } from "../base/constants.js";
 import { InvalidRequestError } from "../base/error.js";
@@ -8,7 +8,7 @@ import { encode, encodeAll, textOf } from "../base/text.js";
 import { withOutput } from "../base/wasm.js";
 import type { Context } from "./context.js";
 
-/** The text of each node; empty if it answered with an error, and `undefined` without an answer. */
+/** Each node's reply: empty for an error reply, and `undefined` if the node did not reply. */
 type Answers = (string | undefined)[];
 
 export function needsServerCheck({ core, nodes, hasTwins }: Context): boolean {
@@ -23,7 +23,7 @@ export async function checkServers(context: Context, timeout: number): Promise<v
     );
     let same = twins.filter(({ address }) => address === twins[0]?.address);
 
-    // A proxy may choose the server by the token, so its address is no proof.
+    // A proxy may route by access token, so equal addresses do not prove that it is one server.
     if (same.length === 0 || same[0]?.isHttp) {
         const answers = await askEach(context, commandsOf(context), timeout);
         const isConclusive = isMajority(answers, (answer) => answer !== undefined);
@@ -57,7 +57,8 @@ async function register(context: Context, keep: number, isInUse: () => boolean):
     if (core.same_server(encodeAll(first), false)) return;
 
     if (!isInUse()) {
-        // The next lock goes on from here. Short locks would never get to the second round.
+        // The next lock resumes from here. Otherwise short locks would never reach the second
+        // round.
         context.firstRound = first;
         core.postpone_lists();
     } else if (isMajority(first, Boolean)) {
@@ -67,7 +68,7 @@ async function register(context: Context, keep: number, isInUse: () => boolean):
     }
 }
 
-/** The command of each node for the first round, or for the second one. */
+/** Returns each node's command for the first or the second round. */
 function commandsOf(context: Context, first: Answers = [], keep = 0): string[][] {
     const { core, nodes, keyPrefix, name, restartGuard } = context;
     const key = `${SETTINGS_KEY}${keyPrefix && ":"}${keyPrefix}`;
@@ -96,7 +97,7 @@ function isMajority(answers: Answers, counts: (answer: string | undefined) => bo
     return answers.filter(counts).length > answers.length / 2;
 }
 
-/** Sends each node its command. With `isInUse`, that happens in the background. */
+/** Sends each node its command. With `isInUse`, the commands run in the background. */
 function askEach(
     { nodes }: Context,
     commands: (string[] | undefined)[],

@@ -4,10 +4,13 @@ import { type Timer, keepProcess, wakeAfter } from "../base/clock.js";
 import { NOTIFY_CHANNEL } from "../base/constants.js";
 import type { Node } from "../base/node.js";
 
-/** How long connections stay open when no lock waits. Some clients keep their process alive. */
+/**
+ * How long connections stay open when no lock waits. With some clients, they keep the process
+ * alive.
+ */
 const MAX_UNUSED_MS = 1000;
 /**
- * The timeout for subscribing, and the longest pause after a failure. Some Redis users are never
+ * The timeout for subscribing, and the maximum backoff after a failure. Some Redis users are never
  * allowed to subscribe.
  */
 const PATIENCE_MS = 5000;
@@ -15,19 +18,19 @@ const MIN_PAUSE_MS = 20;
 
 /** @internal */
 export interface Waiter {
-    /** The nodes that are subscribed have changed. */
+    /** Called when the set of subscribed nodes has changed. */
     listen(): void;
     notify(node: number): void;
 }
 
 /** The waiters of a client, and its subscriptions. */
 export class Notifications {
-    /** The nodes that are subscribed, as bits. */
+    /** Bit mask of the subscribed nodes. */
     subscribed = 0;
     readonly #nodes: readonly Node[];
     /** The waiters, keyed by nonce. */
     readonly #waiters = new Map<string, Waiter>();
-    /** For each node that is kept subscribed, the latest try. */
+    /** For each node that is kept subscribed, the latest subscription attempt. */
     readonly #tries: (AbortController | undefined)[] = [];
     #unused: Timer | undefined;
 
@@ -54,12 +57,14 @@ export class Notifications {
         keepProcess(this.#unused, false);
     }
 
-    /** A command has failed, so the subscription may be broken, or lead to a former primary. */
+    /**
+     * Drops a node's subscription after a failed command: it may be broken, or on a former primary.
+     */
     distrust(node: number): void {
         this.#tries[node]?.abort();
     }
 
-    /** Subscribes, and does so again after the subscription has ended, as long as locks wait. */
+    /** Subscribes, and resubscribes with exponential backoff for as long as locks wait. */
     async #subscribe(node: number, channel: string, pause: number): Promise<void> {
         const subscription = new AbortController();
         this.#tries[node] = subscription;

@@ -23,7 +23,7 @@ const VOTES: Record<Answer, Vote["vote"]> = {
     [Answer.Overdue]: "failed",
 };
 
-/** Returns the vote of a node. `remaining` is negative if the node did not say it. */
+/** Returns the vote of a node. `remaining` is negative if the node did not report it. */
 export function voteOf(
     peer: Peer,
     answer: Answer,
@@ -52,10 +52,12 @@ interface Diagnosis {
     readonly isPassing: boolean;
 }
 
-/** In an outage, thousands of locks get the same error, and reading it takes long. */
+/**
+ * Caches the last diagnosis. In an outage, thousands of locks get one error, and parsing is slow.
+ */
 let latest: { readonly words: string; readonly diagnosis: Diagnosis } | undefined;
 
-/** The meaning of a node's error, and the advice for it if the core knows it. */
+/** Classifies a node's error, and returns the core's advice for it, if any. */
 export function diagnose(core: Core, error: NodeError): Diagnosis {
     const words = errorTextOf(error);
     if (latest?.words === words) return latest.diagnosis;
@@ -72,12 +74,12 @@ function errorTextOf({ code = "", message }: NodeError): string {
     return `${code} ${message}`;
 }
 
-/** Whether the error is a denial, which a retry would not fix. @internal */
+/** Returns `true` if the error is a denial, which a retry would not fix. @internal */
 export function isDenied(core: Core, error: NodeError): boolean {
     return diagnose(core, error).failure !== Failure.Outage;
 }
 
-/** The kind of the denial, if the nodes that do not deny access are no majority. */
+/** Returns the kind of denial, if denials leave fewer than a quorum of nodes. */
 export function denialOf(core: Core, votes: readonly Vote[]): Failure | undefined {
     const failures = votes.flatMap(({ error }) => (error ? diagnose(core, error).failure : []));
     const denials = failures.filter((failure) => failure !== Failure.Outage);
@@ -85,12 +87,12 @@ export function denialOf(core: Core, votes: readonly Vote[]): Failure | undefine
     return denials.includes(Failure.Suspended) ? Failure.Suspended : Failure.Denied;
 }
 
-/** Whether too few nodes have answered an attempt. */
+/** Returns `true` if too few nodes replied to an attempt. */
 export function isOutage(core: Core, votes: readonly Vote[]): boolean {
     return core.is_outage(encodeAll(votes.map(({ error }) => error && errorTextOf(error))));
 }
 
-/** Whether the node may have the key of an acquire that failed. */
+/** Returns `true` if the node may have the key of an acquire that failed. */
 export function mayHaveKey(vote: Vote): boolean {
     return vote.vote === "accepted" || isOverdue(vote);
 }
@@ -134,13 +136,13 @@ export function deadlineExceeded(
     isContended: boolean,
 ): AcquireError {
     const silent = nodes[votes.findIndex((it) => it.vote === "silent")];
-    // If the lock was contended, the nodes do answer.
+    // If the lock was contended, the nodes are responsive, so the hint does not apply.
     const hint = !isContended && silent?.timeoutHint;
     const text = `${names} was not locked: the wait ended before enough nodes accepted`;
     return withAdvice(core, new DeadlineExceededError(hint ? `${text} (${hint})` : text, votes));
 }
 
-/** Adds to an error that its call has spent the requests that it may make in a Worker. */
+/** Appends to an error that its call has exhausted its request budget in a Worker. */
 export function noteSpentBudget(error: Error): void {
     error.message +=
         "; the call has spent its request budget: if your plan allows more subrequests, " +

@@ -1,5 +1,6 @@
-// The slots of a client, and the calls that are queued for them. The module's `Policy` makes the
-// decisions: `load.rs` of the core has the rules, and `load/window.rs` is this file's twin.
+// Admission control: a client's slots, and the calls that are queued for them. The module's
+// `Policy` makes the decisions: `load.rs` of the core has the rules, and `load/window.rs` is this
+// file's Rust counterpart.
 import { onAbort } from "../base/abort.js";
 import { type TimeSource, type Timer, wakeAfter } from "../base/clock.js";
 import {
@@ -15,15 +16,15 @@ import type { Vote } from "../base/error.js";
 import type { Signal } from "../base/node.js";
 import type { Core } from "../base/wasm.js";
 
-/** The permission for one attempt, which has to be given back to its window. @internal */
+/** A permit for one attempt, which must be returned to its window. @internal */
 export interface Slot {
     readonly window: Window;
     readonly lane: Lane;
-    /** The slots that were in use when it was taken, including itself. */
+    /** How many slots were in use when this slot was taken, including this one. */
     readonly inFlight: number;
 }
 
-/** The end of a wait for a slot. @internal */
+/** The result of waiting for a slot. @internal */
 export interface Admission {
     readonly slot?: Slot;
     /** For how many ms of the wait the nodes were unavailable. */
@@ -63,9 +64,9 @@ class Queue extends Set<Waiter> {
 export class Window {
     readonly #clock: TimeSource;
     readonly #core: Core;
-    /** The number of its policy in the module. */
+    /** The id of this window's policy in the module. */
     readonly #id: number;
-    /** A copy of the policy's limit, so that a free slot takes no call of the module. */
+    /** Caches the policy's limit, so that taking a free slot needs no call into the module. */
     #limit: number;
     readonly #used: [number, number] = [0, 0];
 
@@ -129,7 +130,7 @@ export class Window {
         });
     }
 
-    /** Records the result of an attempt. It has `outageVotes` if too few nodes replied. */
+    /** Records the result of an attempt. `outageVotes` is set if too few nodes replied. */
     noteVerdict(
         { inFlight }: Slot,
         sentAt: number,
@@ -254,7 +255,10 @@ export class Window {
         waiter.resolve(admission);
     }
 
-    /** Fails the calls whose time is over. One timer serves all, of which there may be 100,000. */
+    /**
+     * Periodically fails the calls that have timed out. All queued calls share one timer, because
+     * there may be 100,000 of them.
+     */
     #sweepSoon(): void {
         this.#timer = wakeAfter(SWEEP_INTERVAL, () => {
             this.#sweepSoon();

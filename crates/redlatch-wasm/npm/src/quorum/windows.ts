@@ -1,5 +1,5 @@
-// Finds the window of a call. Each shard of a cluster has its own, so that a hung shard holds up
-// no other. In a Worker, each invocation has its own.
+// Finds the window of a call. Each shard of a cluster has its own window, so that a hung shard
+// blocks no other shard. In a Worker, each invocation has its own window.
 import type { TimeSource } from "../base/clock.js";
 import type { Link } from "../base/constants.js";
 import type { Node } from "../base/node.js";
@@ -8,7 +8,7 @@ import type { Core } from "../base/wasm.js";
 import { Window } from "./window.js";
 
 /**
- * The module keeps this many policies for a client, and reuses their numbers in turn, because a
+ * The module keeps this many policies for a client, and reuses their ids round-robin, because a
  * Worker's invocation can end without notice. Two windows that share a policy are still bounded.
  */
 const MAX_POLICIES = 256;
@@ -17,7 +17,7 @@ export class Windows {
     readonly #open: () => Window;
     readonly #clusters: readonly Node[];
     readonly #keyPrefix: string;
-    /** By the names of the primaries that have a key. Without a cluster, the only name is "". */
+    /** Keyed by the names of the primaries that serve a key. Without a cluster, the name is "". */
     readonly #byShard = new Map<string, PerInvocation<Window>>();
 
     constructor(
@@ -33,7 +33,9 @@ export class Windows {
         this.#keyPrefix = keyPrefix;
     }
 
-    /** Returns the window for a lock of the running invocation. All its names are in one slot. */
+    /**
+     * Returns the window for a lock of the running invocation. All its names are in one hash slot.
+     */
     of(names: readonly string[]): Window {
         let shard = "";
         for (const node of this.#clusters) shard += node.shardOf?.(this.#keyPrefix + names[0]);

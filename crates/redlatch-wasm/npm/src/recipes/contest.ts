@@ -1,8 +1,9 @@
 // The competition of replicas for one run of a job. `Contest` of the core decides.
 //
 // A replica first takes the run's lock with a short ttl, as a *claim*, so that the keys of a failed
-// attempt expire soon. The winner extends its claim to the full ttl. The others read the key until
-// a majority shows a winner, or another attempt is due. A `keep` under `MIN_KEEP` needs no claim.
+// attempt expire soon. The winner extends its claim to the full ttl. The other replicas poll the
+// key until a majority shows a winner, or another attempt is due. A `keep` under `MIN_KEEP` needs
+// no claim.
 import { sleep } from "../base/clock.js";
 import {
     ASK_TIMEOUT,
@@ -48,7 +49,7 @@ export interface Entry {
     readonly keep: number;
     /** The ttl of the winner's lock. */
     readonly ttl: number;
-    /** Without one, the call waits only through an outage. */
+    /** If unset, the call waits only during an outage. */
     readonly maxWait: number | undefined;
     readonly options: LockOptions & { wait: number };
 }
@@ -59,7 +60,7 @@ type Skipped = "done" | "running";
 /** An attempt that got no claim, or could not extend it. */
 interface FailedAttempt {
     readonly error: AcquireError | LostError;
-    /** The claim's token, once for each try to extend it. */
+    /** The claim's token, once for each failed extension. */
     readonly failedExtensions: readonly string[];
 }
 
@@ -105,7 +106,7 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
             singleAttempt: "repeatAfterSplitVote",
             kind: isClaim ? "claim" : undefined,
             // A replica that begins after `keep` finds the run forgotten, and repeats it. Half of
-            // the time beyond the wait is left for replicas that are late themselves.
+            // `keep - wait` is reserved for replicas that start late.
             beginBy: since + (keep + options.wait) / 2,
             maxOutage: since + maxWait - context.clock.performance(),
         });
@@ -123,7 +124,7 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
 
 /**
  * Watches the run after a failed attempt, until another client has won it, or the next attempt is
- * due. In that case, resolves to the number of requests that were spent.
+ * due. If an attempt is due, resolves to the number of requests that were spent.
  */
 async function watch(
     entry: Entry,
@@ -164,7 +165,7 @@ async function watch(
 }
 
 /**
- * Reads a run's key on these nodes, until the contest reaches `goal` or every node has answered or
+ * Reads a run's key on these nodes, until the contest reaches `goal` or every node has replied or
  * timed out.
  */
 export async function readStateUntil(
@@ -194,7 +195,7 @@ async function extendClaim(
     const remaining = claim.remaining();
     if (remaining === 0) return giveUp(entry, claim, claim.notHeld(), []);
 
-    // An extension that overtook the acquire would leave its node with the claim alone.
+    // An extension that overtook the acquire would leave its node with only the short claim.
     const lease: Adopted = {
         token,
         fence,

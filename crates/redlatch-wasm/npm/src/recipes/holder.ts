@@ -7,7 +7,7 @@ import { askAll } from "../peers/ask.js";
 import { nameKey, printable } from "../quorum/client-name.js";
 import { agreement, contentOf, inspectNodes } from "../quorum/inspect.js";
 
-/** 30 days: longer than for other clients, because no task writes the name again. */
+/** 30 days: longer than in our other clients, because no background task refreshes the name. */
 const NAME_RETENTION_S = 2_592_000;
 
 /**
@@ -31,8 +31,9 @@ export interface Holder {
 }
 
 /**
- * Asks the nodes which client holds a lock. Resolves to `undefined` if the lock is free, if its
- * holder has not announced a name, or if too few nodes answer. `inspect` has their errors.
+ * Queries the nodes for the client that holds a lock. Resolves to `undefined` if the lock is free,
+ * if its holder has not announced a name, or if too few nodes reply. `inspect` reports their
+ * errors.
  */
 export async function holder(redlatch: Client, resource: string): Promise<Holder | undefined> {
     const context = await redlatch.ready();

@@ -8,15 +8,16 @@ import { FOREVER, failureOf, pause } from "./shared.js";
 
 /**
  * Takes part in the election for `role`, and calls `work` whenever this client is the leader, until
- * `work` returns. Resolves to its result, or to `undefined` if the `signal` of the options aborted
- * before.
+ * `work` returns. Resolves to its result, or to `undefined` if the `signal` of the options aborts
+ * first.
  *
  * `lock.fence` is the term. A leader that loses its lock is a candidate again when `work` has
- * ended: the signal that `work` gets aborts before another client leads. The signal of the options
- * makes the next candidate lead at once.
+ * ended: the signal that `work` gets aborts before another client leads. Aborting the `signal` of
+ * the options lets the next candidate lead immediately.
  *
- * Rejects if the options can never work, or the nodes keep rejecting the client's password or
- * rights for 5 s. Everything else, such as an outage, ends the leadership but not the candidacy.
+ * Rejects if the options can never work, or the nodes keep rejecting the client's password or ACL
+ * permissions for 5 s. Everything else, such as an outage, ends the leadership but not the
+ * candidacy.
  */
 export async function lead<T>(
     redlatch: Client,
@@ -43,7 +44,7 @@ export async function lead<T>(
             if (lock && !lock.hold.loss) throw error;
 
             const failure = lock ? Failure.Contended : failureOf(context, error);
-            // The core returns a negative pause if trying again is pointless.
+            // The core returns a negative delay if a retry is pointless.
             const delay = context.core.lead_pause(denials, failure);
             if (delay < 0) throw error;
 

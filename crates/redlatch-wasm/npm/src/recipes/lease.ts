@@ -25,7 +25,7 @@ export interface Lease {
 
 /**
  * Takes the lease out of a lock, for {@link adopt}, `redlatch extend` or `redlatch release`. Until
- * then it is neither renewed nor released. Throws if the lock is not held any more.
+ * then, the lock is neither renewed nor released. Throws if the lock is not held any more.
  *
  * An extension does not change an earlier lease: call `handOver` again, and store the new one.
  */
@@ -47,11 +47,11 @@ export function handOver(lock: Lock): Lease {
 }
 
 /**
- * Takes over a lock from {@link handOver} or `redlatch acquire`: the lease, its JSON, or the
- * command's line of text. The wall clocks of both machines must agree to within `drift`.
+ * Takes over a lock from {@link handOver} or `redlatch acquire`: the lease, its JSON, or the CLI's
+ * one-line text format. The wall clocks of both machines must agree to within `drift`.
  *
- * Rejects with `LostError` if the lease has expired, even if the lock was extended since. It asks
- * no node: `extend` and `check` do.
+ * Rejects with `LostError` if the lease has expired, even if the lock was extended since. It
+ * contacts no node; `extend` and `check` do.
  */
 export async function adopt(
     redlatch: Client,
@@ -63,7 +63,7 @@ export async function adopt(
     const names = namesOf(resources);
     const context = await redlatch.ready();
 
-    // Two wall clocks were read, so this takes the allowance for drift off once more.
+    // Two wall clocks were read, so subtract the drift allowance once more.
     const drift = options.drift ?? DRIFT_PPM / 1e6;
     const margin = ttl * drift + MIN_MARGIN;
     const remaining = Math.min(until - context.clock.date(), ttl - margin) - margin;
@@ -78,13 +78,15 @@ export async function adopt(
     return new Lock(names, hold, options);
 }
 
-/** Validates a lease in any of its forms. The errors do not repeat the input, which has a token. */
+/**
+ * Validates a lease in any of its forms. The errors do not quote the input, which contains a token.
+ */
 function readLease(given: Lease | string): Lease {
     let lease: Partial<Lease> | null | undefined;
     try {
         lease = typeof given === "string" ? parseLease(given.trim()) : given;
     } catch {
-        // It is reported below.
+        // The invalid input is reported below.
     }
 
     const { version, resources, token, fence, ttl_ms, valid_until_ms } = lease ?? {};
@@ -101,7 +103,7 @@ function readLease(given: Lease | string): Lease {
     );
 }
 
-/** Parses JSON, or the command's line of text: `redlatch-lease KEY=VALUE KEY=VALUE …`. */
+/** Parses JSON, or the CLI's one-line format: `redlatch-lease KEY=VALUE KEY=VALUE …`. */
 function parseLease(text: string): Partial<Lease> {
     const [mark, ...words] = text.split(/\s+/);
     if (mark !== "redlatch-lease") return JSON.parse(text);

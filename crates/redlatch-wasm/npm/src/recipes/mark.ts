@@ -1,8 +1,8 @@
-// Notes on the nodes that a job is done. `Marking` of the core decides.
+// Records on the nodes that a job is done. `Marking` of the core decides.
 //
-// The winner of a run replaces its token by a *mark*, in rounds, until a majority has stored that.
-// A node that does not have the token rejects the mark. It is then *filled*: it gets the mark by
-// `SET NX`, so that the mark survives the failure of a node of a bare majority.
+// The winner of a run replaces its token by a *mark*, in rounds, until a majority has stored the
+// mark. A node that does not have the token rejects the mark. That node is then *filled*: it gets
+// the mark by `SET NX`, so that the mark survives the failure of one node in a bare majority.
 import { ignore } from "../base/abort.js";
 import {
     ASK_TIMEOUT,
@@ -32,7 +32,7 @@ import { type Step, nextStep } from "./shared.js";
 const UNFINISHED = -1;
 
 /**
- * Replaces the lock by the note that its job is done, for `keep` ms. Rejects if the lock turns out
+ * Replaces the lock by the mark that its job is done, for `keep` ms. Rejects if the lock turns out
  * to be lost. @internal
  */
 export async function markDone(lock: Lock, keep: number, options: LockOptions): Promise<void> {
@@ -78,7 +78,9 @@ function reportUnmarked({ hold, resources }: Lock, { errors }: Mark): void {
 
 /** The progress of storing one mark on the nodes. */
 class Mark {
-    /** The error of each node whose latest command has failed, after the node's name. */
+    /**
+     * The error message of each node whose latest command failed, prefixed with the node's name.
+     */
     readonly errors = new Map<Peer, string>();
     readonly #context: Context;
     readonly #lock: Lock;
@@ -87,15 +89,15 @@ class Mark {
     #validity: number;
     readonly #timeout: number;
     #begunAt: number;
-    /** At least the sum of the pauses, so that the rounds end even if the clock stands still. */
+    /** At least the sum of the delays, so that the rounds end even if the clock is frozen. */
     #elapsed = 0;
     #rounds = 0;
-    /** The nodes that have stored the mark, and those that have rejected it, as bits. */
+    /** Bit masks of the nodes that have stored the mark, and of the nodes that have rejected it. */
     #stored = 0;
     #rejected = 0;
     /** The commands of the latest round. */
     #answers: Promise<void>[] = [];
-    /** The fill of each node that has got one. */
+    /** The fill command of each node that was sent one. */
     readonly #fills: Promise<unknown>[] = [];
 
     constructor(lock: Lock, keep: number, validity: number, nodeTimeout = 0) {
@@ -108,9 +110,9 @@ class Mark {
     }
 
     /**
-     * Sends the first round. It does not count if a Worker's clock has stood still during the job,
-     * because its commands then time out at once, and the job would stay unmarked: see "A Worker's
-     * clock" in base/clock.ts.
+     * Sends the first round. The round does not count if a Worker's clock was frozen during the
+     * job, because its commands then time out immediately, and the job would stay unmarked: see "A
+     * Worker's clock" in base/clock.ts.
      */
     async begin(): Promise<void> {
         const [, , ttl] = this.#nextStep(0, true);
@@ -120,7 +122,7 @@ class Mark {
         const hasAnswer = (this.#stored | this.#rejected) !== 0;
         if (!hasAnswer && elapsed > this.#timeout + LATE_TIMER) {
             this.#rounds = 0;
-            // With no time at all, the round would end at its first answer, and show no loss.
+            // With zero validity, the round would end at its first reply, and detect no loss.
             this.#validity = Math.max(this.#validity - elapsed, 1);
             this.#begunAt += elapsed;
         }
@@ -140,7 +142,7 @@ class Mark {
         }
     }
 
-    /** Resolves when every node has answered or timed out. */
+    /** Resolves when every node has replied or timed out. */
     async settled(): Promise<void> {
         await Promise.allSettled(this.#answers);
         this.#fillRejecting(true);
@@ -159,7 +161,7 @@ class Mark {
     }
 
     /**
-     * Marks a job whose work has released its lock, or has handed it over. Resolves to whether a
+     * Marks a job whose work has released its lock, or has handed it over. Resolves to `true` if a
      * majority of the nodes was still free.
      */
     async afterRelease(): Promise<boolean> {
@@ -191,13 +193,13 @@ class Mark {
         if (reply) this.#stored |= 1 << node;
     }
 
-    /** Returns the `MarkEnd` that the answers so far amount to, or `UNFINISHED`. */
+    /** Returns the `MarkEnd` that follows from the replies so far, or `UNFINISHED`. */
     #outcome(): number {
         const [end] = this.#nextStep(0, false);
         return end;
     }
 
-    /** Returns a `MarkEnd`, or else `UNFINISHED` with the pause and the ttl of a round. */
+    /** Returns a `MarkEnd`, or else `UNFINISHED` with the delay and the ttl of the next round. */
     #nextStep(elapsed: number, isAwaited: boolean): Step {
         const { core, isHttp } = this.#context;
         return nextStep((steps) =>
@@ -216,7 +218,7 @@ class Mark {
     }
 
     /**
-     * Sends one round. Resolves when the result is clear, or every node has answered or timed out.
+     * Sends one round. Resolves when the result is clear, or every node has replied or timed out.
      */
     #sendRound(ttl: number): Promise<void> {
         this.#rounds += 1;

@@ -20,18 +20,18 @@ export type Outcome<T> =
     { readonly state: "ran"; readonly output: T } | { readonly state: "done" | "running" };
 
 /**
- * Runs `work` unless another client has run `job` for the same `run`, or is running it. Then
- * resolves to `null`; with `wait`, when the job is done or that time has passed. Without `wait`, it
- * waits only through an outage, for 10 s or half of `keep`.
+ * Runs `work` unless another client has run `job` for the same `run`, or is running it. In that
+ * case it resolves to `null`; with `wait`, it does so when the job is done or the wait times out.
+ * Without `wait`, it waits only during an outage, for 10 s or half of `keep`.
  *
- * `run` names the scheduled time, so that all replicas mean the same run. The nodes remember it for
- * `keep` ms: longer than replicas can be late, the `wait` included. If `work` throws, or the
- * `signal` aborts before it has ended, another replica that waits or asks later runs the job. If
- * the process crashes, or most nodes crash just as `work` starts, no replica runs the job until
+ * `run` names the scheduled time, so that all replicas mean the same run. The nodes remember the
+ * run for `keep` ms: longer than replicas can be late, the `wait` included. If `work` throws, or
+ * the `signal` aborts before it has ended, another replica that waits or calls later runs the job.
+ * If the process crashes, or most nodes crash just as `work` starts, no replica runs the job until
  * `recoverAfter` or `keep` is over.
  *
  * Rejects with `LostError` if the lock was lost before `work` was done, and with `BlockedError` if
- * something is in the way but no majority shows that another client has won the run.
+ * something blocks the run but no majority shows that another client has won the run.
  */
 export async function once<T>(
     redlatch: Client,
@@ -53,7 +53,8 @@ export async function runOnce<T>(
     ...rest: [work: Work<T>] | [options: JobOptions | undefined, work: Work<T>]
 ): Promise<Outcome<T>> {
     const [given, work] = workOf<T>("once", rest);
-    // The lock of another copy would pass for a failure, be renewed for ever, and block the job.
+    // With a client from another copy of the package, the granted lock would be mistaken for a
+    // failure, be renewed for ever, and block the job.
     if (!(redlatch instanceof Client)) {
         throw new InvalidRequestError("the client is of another copy of redlatch; keep only one");
     }
@@ -80,7 +81,7 @@ export async function runOnce<T>(
     let output: T;
     try {
         output = await runWork(lock, signal, work);
-        // Work that heeds its signal returns half-way.
+        // Work that honors its signal may have returned without finishing.
         if (signal?.aborted) throw signal.reason;
     } catch (error) {
         await awaitLastStep(lock.release(), options);
@@ -93,8 +94,8 @@ export async function runOnce<T>(
 }
 
 /**
- * Whether a client has finished `job` for this `run`. It is also false if too few nodes answer, or
- * if they refuse the login.
+ * Resolves to `true` if a client has finished `job` for this `run`. Also resolves to `false` if too
+ * few nodes reply, or if they reject authentication.
  */
 export async function isDone(
     redlatch: Client,
@@ -103,14 +104,14 @@ export async function isDone(
 ): Promise<boolean> {
     const context = await redlatch.ready();
     const progress = await withCore(context, (contest) => {
-        // This contest only judges the keys. It makes no attempt, and so has no wait.
+        // This contest only evaluates the keys. It makes no attempt, and so has no wait.
         contest.contest(FOREVER, 0, 0, false, 0);
         return readStateUntil(Progress.NotDone, context, contest, nameOf(job, run), context.nodes);
     });
     return progress === Progress.Done;
 }
 
-/** The lock of a run, which is the same on all replicas, whatever their time zone. @internal */
+/** Returns a run's lock name, which is the same on all replicas in any time zone. @internal */
 export function nameOf(job: string, run: string | number | Date): string {
     const isDate = run instanceof Date && !Number.isNaN(run.getTime());
     if (isDate) return job + RUN_SEPARATOR + run.toISOString();
@@ -121,7 +122,7 @@ export function nameOf(job: string, run: string | number | Date): string {
     );
 }
 
-/** Returns the ttl of the winner's lock. Throws if the core refuses these times. */
+/** Returns the ttl of the winner's lock. Throws if the core rejects these durations. */
 function ttlOf(
     { core, restartGuard }: Context,
     keep: number,

@@ -1,5 +1,5 @@
 // Takes locks away from their holders, for operators. Each key gets a new token and keeps its ttl,
-// so the holder cannot extend it. Without `now`, nobody gets the lock before the lease ends.
+// so the holder cannot extend it. Without `now`, no client gets the lock before the lease ends.
 import { namesOf } from "../base/arguments.js";
 import {
     ANY_TEXT,
@@ -63,7 +63,7 @@ export async function revoke(
     const token = hex(crypto.getRandomValues(new Uint8Array(nonceBytes))) + REVOKED_MARK;
 
     const revokeOn = async (node: Peer, index: number): Promise<boolean> => {
-        // A node that has not answered may have anything.
+        // The key of a node that has not replied may hold anything, so do not replace it.
         if (keys.some((ofName) => !ofName[index])) throw timeoutError();
 
         const taken = names.filter((_, at) => keys[at]?.[index]?.holder !== null);
@@ -105,8 +105,8 @@ export async function revoke(
 }
 
 /**
- * Revokes a writer's token on the nodes that had no key, until none has it, and updates their
- * `votes`. The core's `Replacement::of_writer` has the reason.
+ * Revokes a writer's token on the nodes that had no key, until no node has the token, and updates
+ * their `votes`. The core's `Replacement::of_writer` has the reason.
  */
 async function revokeRepairs(
     context: Context,
@@ -129,7 +129,9 @@ async function revokeRepairs(
     } while (replaced.includes(true));
 }
 
-/** Replaces the value of a lock on one node if it matches, as `replace.lua` says. @internal */
+/**
+ * Replaces the value of a lock on one node if it matches `pattern`; see `replace.lua`. @internal
+ */
 export async function replace(
     context: Context,
     node: Peer,
@@ -154,7 +156,7 @@ export async function replace(
         pattern === ANY_TEXT || (holder?.length === TOKEN_DIGITS && holder.match(pattern));
     if (!matches || remaining === Infinity) return false;
 
-    // `XX`, because the key may have expired since it was read, and a new one would have no ttl.
+    // `XX`, because the key may have expired since it was read, and a new key would have no ttl.
     return (await ask(node, ["SET", key, token, "XX", "KEEPTTL"])) !== null;
 }
 

@@ -1,8 +1,8 @@
-// Lets a limited number of clients do something at the same time. `Search` of the core decides.
+// Limits how many clients do something concurrently. `Search` of the core decides.
 //
-// Each *permit* is a lock. A call tries a random one, then reads them all, and tries one that is
-// free. Meanwhile it may wait in the nodes' *queues* of some permits. Within a client, only the
-// first calls search at once, and the others wait in a *line*.
+// Each *permit* is a lock. A call tries a random permit, then reads all permits, and tries a free
+// one. Meanwhile it may wait in the nodes' *queues* of some permits. Within a client, only the
+// first calls search concurrently, and the others wait in a *line*.
 import * as constants from "../base/constants.js";
 import { onAbort } from "../base/abort.js";
 import { checkNumber, formatValue } from "../base/arguments.js";
@@ -35,9 +35,9 @@ import {
     withCore,
 } from "./shared.js";
 
-/** The application sees only a call's first attempt, and whichever is granted. */
+/** The application sees events only from a call's first attempt, and from the granted attempt. */
 const LATER_ATTEMPT: Extras = { isRetry: true, isInternal: true };
-/** A reason to abort that is cheaper than the default one, which has a stack trace. */
+/** An abort reason that is cheaper than the default reason, which captures a stack trace. */
 const CALL_ENDED = "the call is over";
 
 /**
@@ -47,11 +47,11 @@ const CALL_ENDED = "the call is over";
  * A waiter finds a free permit with one `MGET`. Without that ACL permission, or on a Redis Cluster
  * without a hash tag, it tries all permits once a second.
  *
- * Over HTTP, waiters have no order. If other clients beat a waiter to a permit a few times, it
- * makes one last attempt at the end of its wait, which can fail although another permit is free.
- * Without `MGET`, it tries all permits only at the start and the end of its wait, and one at least
- * every 5 s. It does not retry the cleanup after a failed attempt, so if an outage begins just
- * then, that permit can stay taken until its ttl ends.
+ * Over HTTP, waiters are not queued in order. If other clients beat a waiter to a permit a few
+ * times, it makes one last attempt at the end of its wait, which can fail although another permit
+ * is free. Without `MGET`, it tries all permits only at the start and the end of its wait, and one
+ * permit at least every 5 s. It does not retry the cleanup after a failed attempt, so if an outage
+ * begins just then, that permit can stay taken until its ttl ends.
  */
 export class Semaphore {
     readonly #redlatch: Client;
@@ -72,7 +72,7 @@ export class Semaphore {
     }
 
     /**
-     * Acquires a permit. If all are taken, or too few nodes answer, waits as {@link Client.acquire}
+     * Acquires a permit. If all are taken, or too few nodes reply, waits as {@link Client.acquire}
      * does.
      */
     async acquire(ttl: number, given: LockOptions = {}): Promise<Lock> {
@@ -95,7 +95,7 @@ export class Semaphore {
                 (await lines.enter(line, wait, options.signal));
         }
 
-        // A call whose wait has ended in the line still looks for a free permit once.
+        // A call that timed out in the line still looks for a free permit once.
         const found = withCore(context, async (core) => {
             const call = { ...options, wait };
             const search = new Search(this.#redlatch, context, core, this.#locks, ttl, call);
@@ -119,12 +119,12 @@ export class Semaphore {
         return traced(found);
     }
 
-    /** Acquires a permit if there is one. */
+    /** Acquires a permit if one is free. Does not wait. */
     tryAcquire(ttl: number, options: LockOptions = {}): Promise<Lock> {
         return this.acquire(ttl, { ...options, wait: 0 });
     }
 
-    /** Does `work` while holding a permit, like {@link Client.using}. */
+    /** Runs `work` while holding a permit, like {@link Client.using}. */
     async using<T>(
         ttl: number,
         ...rest: [work: Work<T>] | [options: LockOptions | undefined, work: Work<T>]
@@ -145,7 +145,7 @@ export class Semaphore {
         error.message = `semaphore ${name}${problem}`;
     }
 
-    /** Publishes `redlatch:other-permits` if another client has another number. */
+    /** Publishes `redlatch:other-permits` if another client uses a different permit count. */
     async #comparePermitCounts(context: Context): Promise<void> {
         const semaphore = this.#name;
         const ours = this.#locks.length;
@@ -160,8 +160,9 @@ export class Semaphore {
 }
 
 /**
- * Returns how long a call may wait. It tries several locks, so `maxAttempts` is converted to the
- * time that so many attempts would take at one lock. Over HTTP, they are spread over the wait.
+ * Returns how long a call may wait. The call tries several locks, so `maxAttempts` is converted to
+ * the time that so many attempts would take at one lock. Over HTTP, the attempts are spread over
+ * the wait.
  */
 function waitOf(options: LockOptions, maxAttempts: number | undefined, isHttp: boolean): number {
     const wait = checkNumber("wait", options.wait ?? constants.WAIT);
@@ -172,18 +173,20 @@ function waitOf(options: LockOptions, maxAttempts: number | undefined, isHttp: b
     return Math.min(wait, retries * delay);
 }
 
-/** One call's search for a permit: it takes the core's steps, and waits in queues beside them. */
+/** One call's search for a permit. Runs the core's steps, and concurrently waits in queues. */
 class Search {
-    /** Ends the wait in the queue of each permit. */
+    /** For each permit, the controller that cancels the wait in its queue. */
     readonly #queues = new Map<number, AbortController>();
-    /** Aborts when the call is over. Unless it has a permit, the reason is its error. */
+    /**
+     * Aborts when the call is over. Unless the call has a permit, the abort reason is its error.
+     */
     readonly #callEnd = new AbortController();
-    /** The waits in queues, until they have ended. An aborted one ends after its releases. */
+    /** The pending waits in queues. An aborted wait ends after its releases. */
     readonly #waits = new Set<Promise<void>>();
     #permit: Lock | undefined;
     /** The error of the latest attempt. */
     #lastError: AcquireError | undefined;
-    /** When the wait began, by the steady clock. Unset until the first attempt has its slot. */
+    /** When the wait began, by the monotonic clock. Unset until the first attempt has its slot. */
     #since: number | undefined;
 
     constructor(
@@ -228,12 +231,13 @@ class Search {
         return this.#permit;
     }
 
-    /** Goes on until the call is over. Throws if the core gives up. */
+    /** Runs steps until the call is over. Throws if the core abandons the search. */
     async #takeSteps(ofFirstAttempt: Extras): Promise<void> {
         while (!this.#callEnd.signal.aborted) {
             const step = nextStep((steps) => this.core.search_step(steps, this.#elapsed()));
             // `Attempt`, `Inspect` and `Blocked` are the core's `Try`, `Read` and `Full`. The
-            // target of an attempt is a permit's number, and that of a read a bit mask of nodes.
+            // target of an attempt is a permit's number, and the target of a read is a bit mask of
+            // nodes.
             const [kind, after, target, ...queues] = step;
             this.#setQueues(queues);
 
@@ -262,7 +266,7 @@ class Search {
         await this.#raceWithCallEnd(attempt);
         if (this.#permit) return;
 
-        // As for a lock, a caller that gives up may exit only after the releases.
+        // As with a lock, wait for the releases, because a caller that cancels may exit next.
         const error = await attempt;
         if (this.#callEnd.signal.aborted) return;
 
@@ -305,7 +309,7 @@ class Search {
         const wait = this.#acquire(permit, queue.signal, extras).catch((error) => {
             if (queue.signal.aborted) return;
 
-            // The next step joins that queue again, unless the error is one that lasts.
+            // The next step rejoins that queue, unless the error is permanent.
             this.#queues.delete(permit);
             const isWorthWaiting = failureOf(this.context, error) <= Failure.Outage;
             if (!isWorthWaiting) this.#callEnd.abort(error);
@@ -327,7 +331,7 @@ class Search {
         this.#callEnd.abort(CALL_ENDED);
     }
 
-    /** Reads all permits on the nodes in the bit mask `asked`, until enough have answered. */
+    /** Reads all permits on the nodes in the bit mask `asked`, until enough nodes have replied. */
     async #readPermits(after: number, asked: number): Promise<void> {
         const { keyPrefix, nodes } = this.context;
         const endSignal = this.#callEnd.signal;
@@ -343,7 +347,7 @@ class Search {
 
                 const keys = (await ask(node, command, this.options.nodeTimeout)) as unknown[];
 
-                // A late answer must not count for the next read, or for another call.
+                // A late reply must not count for the next read, or for another call.
                 if (isEnough || endSignal.aborted) return;
                 isEnough = this.core.search_keys(index, encodeAll(keys.map(textOf)));
                 if (isEnough) resolve(undefined);
@@ -357,7 +361,7 @@ class Search {
     }
 }
 
-/** The nodes that have voted on an attempt, as bits. */
+/** Returns a bit mask of the nodes that have voted on an attempt. */
 function votersOf({ votes }: AcquireError): number {
     let voters = 0;
     for (const [node, { vote }] of votes.entries()) {

@@ -18,7 +18,7 @@ import type { Context } from "../quorum/context.js";
 import { type Sighting, inspectNodes } from "../quorum/inspect.js";
 import { denialOf } from "../quorum/votes.js";
 
-/** Without a limit, in ms. Bundlers would keep `2 ** 52` even where it is not used. */
+/** An effectively infinite duration, in ms. Bundlers would keep `2 ** 52` even if it is unused. */
 export const FOREVER = 0x10_0000_0000_0000;
 
 export function refuseShared({ shared }: LockOptions): void {
@@ -30,7 +30,8 @@ export async function withCore<T>(
     { clock, core: clientCore, nodes, idleCores }: Context,
     use: (core: Core) => Promise<T>,
 ): Promise<T> {
-    // The client may be of another copy of the package, which alone has loaded the module.
+    // The client may come from another copy of the package, and only that copy has loaded the
+    // module.
     const Loaded = clientCore.constructor as typeof Core;
     const core = idleCores.pop() ?? new Loaded(clock, nodes.length, hasIsolatedRequests());
     try {
@@ -40,7 +41,7 @@ export async function withCore<T>(
     }
 }
 
-/** The kind of a recipe's next step, the pause before it, and details that depend on the recipe. */
+/** The kind of a recipe's next step, the delay before it, and details that depend on the recipe. */
 export type Step = [kind: number, after: number, first: number, second: number, third: number];
 
 /** @internal */
@@ -48,7 +49,7 @@ interface Steps {
     step(...step: Step): void;
 }
 
-/** Returns the step that a call of the module passes on. */
+/** Returns the step that a call into the module emits. */
 export function nextStep(call: (steps: Steps) => void): Step {
     let next: Step | undefined;
     call({
@@ -59,20 +60,20 @@ export function nextStep(call: (steps: Steps) => void): Step {
     return next as Step;
 }
 
-/** The meaning of the error of an acquire for a recipe. */
+/** Classifies an acquire error for a recipe. */
 export function failureOf({ core }: Context, error: unknown): Failure {
     if (!(error instanceof AcquireError)) return Failure.Invalid;
 
     return denialOf(core, error.votes) ?? (isContended(error) ? Failure.Contended : Failure.Outage);
 }
 
-/** Returns the key in an answer, if any. A wrong-type error counts as a key without a token. */
+/** Returns the key in a reply, if any. A wrong-type error counts as a key without a token. */
 export function keyIn(answer: Sighting | undefined): Sighting | undefined {
     if (answer?.error?.message.includes(WRONG_TYPE)) return { holder: "" };
     return answer?.error ? undefined : answer;
 }
 
-/** Asks one node for the key of a lock. */
+/** Reads a lock's key on one node. */
 export async function inspectNode(
     context: Context,
     node: Peer,
@@ -106,7 +107,10 @@ export function pause(ms: number, signal: Signal | undefined): Promise<void> {
     });
 }
 
-/** Returns how many requests a call may make beyond the default budget, or -1 if that applies. */
+/**
+ * Returns how many requests a call may make beyond the default budget, or -1 if the default budget
+ * applies.
+ */
 export function extraRequests(context: Context, wait: number, options: LockOptions): number {
     const unset = -1;
     return context.core.extra_requests(wait, options.retryDelay?.[0] ?? unset, context.isMetered);
