@@ -14,7 +14,7 @@ fn any_node() -> redlatch_wasm::Upstash {
     redlatch_wasm::Upstash::new("https://lock.example.com", "secret")
 }
 
-/// Lets an example show nodes and `build`, and never connect to these nodes.
+/// Lets an example configure nodes and call `build` without connecting to those nodes.
 trait InMemory {
     fn in_memory(self) -> FakeBuilder;
 }

@@ -1,4 +1,4 @@
-//! Whether there is a JavaScript engine. Without one, each import of wasm-bindgen panics.
+//! Checks for a JavaScript engine. Without one, each import of wasm-bindgen panics.
 
 /// Fails on WASI, and in `cargo test` on the host.
 pub(crate) const fn check() -> Result<(), &'static str> {

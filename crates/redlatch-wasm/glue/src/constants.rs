@@ -24,7 +24,7 @@ macro_rules! enums {
     };
 }
 
-/// The source of `constants.ts`. Bundles drop the constants that they do not use.
+/// Returns the source of `constants.ts`. Bundlers drop unused constants.
 pub(crate) fn source() -> String {
     let listed = constants! {
         module: FREE SCRIPT_FAILED SCRIPT_MISSING UNDECIDED;
@@ -87,12 +87,12 @@ pub(crate) fn source() -> String {
     lines.join("\n") + "\n"
 }
 
-/// A value as TypeScript writes it.
+/// Formats a value as a TypeScript literal.
 trait Literal {
     fn literal(&self) -> String;
 }
 
-/// Our texts are ASCII, for which a string literal of Rust is also one of TypeScript.
+/// Our strings are ASCII, so a Rust string literal is also a valid TypeScript literal.
 macro_rules! as_in_rust {
     ($($type:ty),+) => {$(
         impl Literal for $type {

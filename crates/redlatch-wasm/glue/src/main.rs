@@ -17,8 +17,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     else {
         return Err("usage: redlatch-glue MODULE FOLDER".into());
     };
-    // With the target `bundler`, bundlers cannot leave out what a program does not use. The caller
-    // passes the module, because every runtime loads it in another way.
+    // With the target `bundler`, bundlers cannot remove unused code. The caller passes the module,
+    // because every runtime loads it differently.
     Bindgen::new()
         .input_path(module)
         .out_name("core")

@@ -58,16 +58,16 @@ impl Guard {
         self.view.driver.session().set_max_commands(max_commands);
     }
 
-    /// The locked resources, without the client's key prefix.
+    /// Returns the locked resources, without the client's key prefix.
     #[must_use]
     pub fn resources(&self) -> &Resources {
         self.view.driver.host.resources()
     }
 
-    /// The fencing token: a number that is higher than that of every earlier holder. It stays the
-    /// same when the lock is lost, so that late writes are rejected. `None` with
-    /// [`Options::without_fence`](crate::Options::without_fence) and in the plain dialect.
-    /// The fence of a [shared](crate::Options::shared) lock may equal the previous fence.
+    /// Returns the fencing token, which is higher than every earlier holder's. It stays the same
+    /// when the lock is lost, so that late writes are rejected. `None` with
+    /// [`Options::without_fence`](crate::Options::without_fence) and in the plain dialect. The
+    /// fence of a [shared](crate::Options::shared) lock may equal the previous fence.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -85,7 +85,8 @@ impl Guard {
         self.view.fence()
     }
 
-    /// Whether the lock is held. After it has returned `false`, it never returns `true` again.
+    /// Returns `true` if the lock is held. Once it has returned `false`, it never returns `true`
+    /// again.
     ///
     /// As a defense against Spectre, the clocks of a deployed Worker advance only after I/O (see
     /// "Performance and timers" in Cloudflare's documentation). So use [`check`](Self::check) after
@@ -109,7 +110,7 @@ impl Guard {
         self.view.is_valid()
     }
 
-    /// How long the lock is still held if it is not extended; zero if it is not held.
+    /// Returns how long the lock remains valid without an extension, or zero if it is not held.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -125,8 +126,8 @@ impl Guard {
         self.view.remaining()
     }
 
-    /// Whether too few nodes accepted the last extension, so that the lock will be lost unless the
-    /// next one succeeds.
+    /// Returns `true` if too few nodes accepted the last extension, so that the lock will be lost
+    /// unless the next one succeeds.
     #[must_use]
     pub fn is_at_risk(&self) -> bool {
         self.is_valid() && self.view.driver.session().is_at_risk()
@@ -168,25 +169,27 @@ impl Guard {
         self.view().into_lost()
     }
 
-    /// Asks the nodes whether they still have the lock, and returns for how long it is held. If
-    /// most of them lack one of its resources, the lock is lost.
+    /// Queries the nodes to confirm that they still have the lock, and returns its remaining
+    /// validity. If a majority lacks one of its resources, the lock is lost.
     ///
-    /// Outside a Worker, the clock can be trusted, so the check asks once. A Worker's clock stands
-    /// still during a computation, and then catches up one timer at a time. A timeout can thus fire
-    /// before any node could answer, while the lease still looks valid. So in a Worker, the check
-    /// asks a silent majority again, with twice the timeout, until the lease ends or five minutes
-    /// have passed. That takes up to ten requests for each node, and one lost request delays the
-    /// check by about a node timeout. Renewals that retry meanwhile make their own requests.
+    /// Outside a Worker, the clock can be trusted, so the check queries once. A Worker's clock is
+    /// frozen during a computation, and then catches up one timer at a time. A timeout can thus
+    /// fire before any node could reply, while the lease still looks valid. So in a Worker, the
+    /// check retries while a majority is unresponsive, doubling the timeout, until the lease ends
+    /// or five minutes have passed. That takes up to ten requests per node, and one lost request
+    /// delays the check by about a node timeout. Renewals that retry meanwhile make their own
+    /// requests.
     ///
-    /// After a computation in a Worker, the time can be too high by up to the length of the
-    /// computation. The check can also report a lost lock as held:
+    /// After a computation in a Worker, the returned validity can be too high by up to the length
+    /// of the computation. The check can also report a lost lock as held:
     ///
-    /// - If most nodes fail its first request at once, as when they refuse connections. No timer
-    ///   has then moved the clock, and the check has only the clock to go by.
-    /// - If the computation took over five minutes. Cloudflare lets a cron job compute for so long,
-    ///   but not an HTTP request.
-    /// - If, over HTTP without pipelines, most nodes do not answer about a resource after the
-    ///   first. Each of these resources costs a request for each node, so the check asks only once.
+    /// - If its first request fails immediately on most nodes, as when they refuse connections. No
+    ///   timer has then advanced the clock, and the check can only rely on the clock.
+    /// - If the computation took over five minutes. Cloudflare lets a cron job compute for that
+    ///   long, but not an HTTP request.
+    /// - If, over HTTP without pipelines, most nodes do not reply for a resource other than the
+    ///   first. Each of these resources costs a request per node, so the check queries it only
+    ///   once.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -220,14 +223,15 @@ impl Guard {
     ///
     /// # Errors
     /// [`Error::AtRisk`] if too few nodes accepted. The lock is still held, and the extension is
-    /// tried again. [`Error::Lost`] if the lock is not held any more.
+    /// retried. [`Error::Lost`] if the lock is not held any more.
     pub async fn extend(&self) -> Result<(), Error> {
         let ttl = self.view.driver.session().config().ttl();
         self.extend_for(ttl.as_duration()).await
     }
 
-    /// Extends the lock, so that it is held for `ttl` from now, less the allowance for drift. It
-    /// never gets less than its own ttl, or than it had before. Later renewals use its own ttl.
+    /// Extends the lock, so that it is held for `ttl` from now, less the allowance for drift. The
+    /// lock never gets less than its configured ttl, or less than it had left. Later renewals use
+    /// the configured ttl.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -257,7 +261,7 @@ impl Guard {
     }
 
     /// Releases the lock. Returns when a majority of the nodes has confirmed it or cannot be
-    /// reached. The client keeps asking silent nodes in the background. If the lock was lost,
+    /// reached. The client retries unresponsive nodes in the background. If the lock was lost,
     /// returns when its remaining keys are released, so the request may end in either case.
     ///
     /// ```
@@ -270,8 +274,8 @@ impl Guard {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Unconfirmed`] if too few nodes answered. [`Error::Lost`] if the lock was lost
-    /// before. In both cases it is not held any more.
+    /// [`Error::Unconfirmed`] if too few nodes replied. [`Error::Lost`] if the lock was lost
+    /// before. In both cases the lock is not held any more.
     pub async fn release(self) -> Result<(), Error> {
         let driver = &self.view.driver;
         let Some((valid_until, begun)) = driver.held_until() else {
@@ -282,17 +286,17 @@ impl Guard {
         self.give_up();
         let Ok(result) = released.await else { return self.lost_after_cleanup().await };
 
-        // A Worker's clock stands still while the work computes, and then never passes the next
-        // timer (`IoContext::now` in src/workerd/io/io-context.c++, workerd commit 0033f26). So the
-        // release's timeout fires before any node can answer. Wait for the cleanup, because the
+        // A Worker's clock is frozen while the work computes, and then never passes the next timer
+        // (`IoContext::now` in src/workerd/io/io-context.c++, workerd commit 0033f26). So the
+        // release's timeout fires before any node can reply. Wait for the cleanup, because the
         // request may end when this call returns.
         let now = driver.host.client().now();
         if now.saturating_duration_since(begun) > self.node_timeout() + LATE_TIMER {
             self.view.cleaned_up().await;
         }
 
-        // The release was I/O, so that clock may only now show that the lease has ended. The work
-        // has then ended in time only if a majority still had the key.
+        // The release was I/O, so a Worker's clock may only now show that the lease has expired. In
+        // that case, the work finished in time only if a majority still had the key.
         let is_lost = matches!(result, Err(Error::Lost { .. }));
         let may_have_expired = now >= valid_until && !is_lost;
         if may_have_expired && !driver.host.has_deleted_majority() {
@@ -304,7 +308,7 @@ impl Guard {
         result
     }
 
-    /// Completes when the lock has ended and all releases have been answered or given up.
+    /// Completes when the lock has ended and every release has received a reply or been abandoned.
     pub fn settled(&self) -> impl Future<Output = ()> + use<> {
         let driver = &self.view.driver;
         let end = (!driver.session().is_over()).then(|| driver.host.ended());
@@ -316,14 +320,15 @@ impl Guard {
     }
 
     /// Runs `work` until it is done, and returns the guard with its output. If the lock is lost,
-    /// drops the work at once, and fails after the releases.
+    /// drops the work immediately, and fails after the releases.
     ///
     /// `work` is a closure, because each function that takes a future keeps a copy of it.
     pub(super) async fn run<T>(
         self,
         work: impl AsyncFnOnce(LeaseView) -> T,
     ) -> Result<(Self, T), Error> {
-        // The closure may block or panic before it returns a future, so it is work too.
+        // The closure may block or panic before it returns a future, so call it as part of the
+        // work.
         let output = self.poll_while_held(pin!(async { work(self.view()).await })).await;
         match output {
             Some(output) => Ok((self, output)),
@@ -367,20 +372,20 @@ impl Guard {
         }
     }
 
-    /// Returns the `failure` of a call after its releases, because its request may end next.
+    /// Releases the lock before it returns `failure`, because the request may end right afterwards.
     pub(super) async fn fail<E>(self, failure: E) -> E {
         self.release_after_work().await;
         failure
     }
 
-    /// Returns `None` at once if the client releases in the background.
+    /// Returns `None` immediately if the client releases in the background.
     async fn release_after_work(self) -> Option<Result<(), Error>> {
         let client = self.view.driver.host.client().clone();
         client.finish(self.release()).await
     }
 
-    /// Goes on with other parameters, such as a longer ttl for the next extension. Returns the new
-    /// guard, and the lock's token.
+    /// Continues with a new configuration, such as a longer ttl for the next extension. Returns the
+    /// new guard, and the lock's token.
     pub(super) fn with_config(self, config: Config) -> Result<(Self, Token), Error> {
         let driver = &self.view.driver;
         let client = driver.host.client();
@@ -445,7 +450,7 @@ pub struct LeaseView {
 }
 
 impl LeaseView {
-    /// The fencing token, as of [`Guard::fence`].
+    /// Returns the fencing token: see [`Guard::fence`].
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -461,20 +466,20 @@ impl LeaseView {
         self.driver.host.fence()
     }
 
-    /// Whether the lock is held.
+    /// Returns `true` if the lock is held.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         self.remaining() > Duration::ZERO
     }
 
-    /// How long the lock is still held if it is not extended; zero if it is not held.
+    /// Returns how long the lock remains valid without an extension, or zero if it is not held.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         let held = self.driver.held_until();
         held.map_or(Duration::ZERO, |(until, now)| until.saturating_duration_since(now))
     }
 
-    /// Asks the nodes whether they still have the lock, as [`Guard::check`].
+    /// Queries the nodes to confirm that they still have the lock, like [`Guard::check`].
     ///
     /// # Errors
     /// [`Error::Lost`] if the lock is not held any more.

@@ -1,4 +1,4 @@
-//! Passes a lock to another invocation or process, as the text of the command's lease files.
+//! Passes a lock to another invocation or process, in the format of the CLI's lease files.
 
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ impl Guard {
     /// `redlatch extend` or `redlatch release`. Until then the lock is neither renewed nor
     /// released. Keep the text secret: anyone who has it can release the lock.
     ///
-    /// An extension does not change an earlier text: call this again, and store the new one.
+    /// An extension does not update text that was exported earlier: call this again, and store the
+    /// new text.
     ///
     /// # Errors
     /// [`Error::Lost`] if the lock is not held any more. [`Error::Invalid`] if the name of a
@@ -41,11 +42,11 @@ impl Guard {
 
 impl Redlatch {
     /// Takes over a lock from [`Guard::hand_over`], `handOver` in JavaScript or `redlatch acquire`,
-    /// as a line or as JSON. The nodes and the key prefix must be those of the previous owner.
+    /// as a line or as JSON. The nodes and the key prefix must match the previous owner's.
     ///
-    /// It asks no node, so a lock that was released or revoked looks held: confirm it with
-    /// [`Guard::extend`]. The wall clocks of both machines must agree to within the allowance for
-    /// drift, which this subtracts once more.
+    /// This method contacts no node, so a lock that was released or revoked looks held: confirm it
+    /// with [`Guard::extend`]. The wall clocks of both machines must agree to within the allowance
+    /// for drift, which is subtracted once more.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -66,9 +67,9 @@ impl Redlatch {
         self.adopt_with(lease, |options| options)
     }
 
-    /// Like [`adopt`](Self::adopt), with options, as in
-    /// `adopt_with(&lease, |it| it.renew_up_to(limit))`. The ttl is always that of the lease, and
-    /// the time for renewals starts anew.
+    /// Like [`adopt`](Self::adopt), with options, as in `adopt_with(&lease, |it|
+    /// it.renew_up_to(limit))`. The ttl always comes from the lease, and the renewal limit starts
+    /// over.
     ///
     /// # Errors
     /// As [`adopt`](Self::adopt), and [`Error::Invalid`] for invalid options.

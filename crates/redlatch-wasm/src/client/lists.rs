@@ -1,5 +1,5 @@
-//! Registers the client's list of nodes, as [`redlatch_core::lists`] says. Finds a server that is
-//! listed twice.
+//! Registers the client's node list, as described in [`redlatch_core::lists`]. Detects a server
+//! that is listed twice.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ impl Inner {
         ));
     }
 
-    /// Fails if one server is listed twice. Asks the nodes only if there is a sign of that.
+    /// Fails if one server is listed twice. Queries the nodes only if a duplicate is suspected.
     pub(super) async fn check_servers(&self, within: Duration) -> Result<(), Error> {
         if !self.list.borrow().needs_server_check() {
             return Ok(());
@@ -72,7 +72,7 @@ impl Inner {
         Ok(Comparison::new(self.quorum, self.nodes.iter().map(|it| it.address.as_bytes()), client))
     }
 
-    /// Returns the answer of each node. A missing answer is empty.
+    /// Returns each node's reply. A missing reply is empty.
     async fn ask_lists(
         &self,
         comparison: &Comparison,

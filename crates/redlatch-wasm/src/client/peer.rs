@@ -1,4 +1,4 @@
-//! A node as its client knows it.
+//! The client's state for one node.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -12,17 +12,18 @@ use crate::nodes::{AnyNode, Node, NodeError, Purpose, Value};
 
 pub(super) struct Peer {
     pub(super) name: Arc<str>,
-    /// Empty if the node does not tell it.
+    /// Empty if the node does not report its address.
     pub(super) address: String,
     node: Box<dyn AnyNode>,
-    /// The way to call scripts that has worked last.
+    /// The way of calling scripts that last succeeded.
     script_call: Cell<ScriptCall>,
-    /// When to ask whether the node has got the current scripts, if it lacks them.
+    /// When to probe again for the current scripts, if the node lacks them.
     recheck_at: Cell<Option<Instant>>,
-    /// Whether even a repeated command has lost its connection since the node's last answer.
-    /// workerd 1.20260426 says "Network connection lost" for a refused connection as for a broken
-    /// one (`jsg/util.c++`). A node that is down must not double the requests of an invocation,
-    /// which Cloudflare limits: see `requests.rs`.
+    /// Whether even a replayed command has lost its connection since the node's last reply.
+    ///
+    /// workerd 1.20260426 says "Network connection lost" for both refused and broken connections
+    /// (`jsg/util.c++`). A node that is down must not double the requests of an invocation, which
+    /// Cloudflare limits: see `requests.rs`.
     is_down: Cell<bool>,
 }
 
@@ -43,7 +44,7 @@ impl Peer {
         self.node.explain_wait(timeout)
     }
 
-    /// Asks from time to time whether an operator has loaded the current scripts.
+    /// Periodically checks whether an operator has loaded the current scripts.
     pub(super) async fn recheck_scripts(&self, now: Instant) {
         let call = self.script_call.get();
         let due = self.recheck_at.get();
@@ -74,12 +75,12 @@ impl Peer {
         self.send_for(purpose, command, timeout, &|| true).await
     }
 
-    /// The same for a command whose purpose is known.
+    /// Like `send`, for a command whose purpose is known.
     ///
-    /// A command gets a second connection if its first one broke, because that may have been dead
-    /// before the command was sent. The lock's own retries need a timer, which never fires in a
-    /// function that is frozen after its response: see `Host::may_leave_keys`. `peers/repeat.ts` of
-    /// npm does the same.
+    /// A command is retried on a second connection if the first one broke, because the first may
+    /// have been dead before the command was sent. The lock's own retries need a timer, which never
+    /// fires in a function that is frozen after its response: see `Host::may_leave_keys`. Mirrors
+    /// `peers/repeat.ts` in the npm package.
     pub(super) async fn send_for(
         &self,
         purpose: Purpose,
@@ -97,7 +98,7 @@ impl Peer {
         answer
     }
 
-    /// Sends a command again, and corrects its reply, because it may meet its own effect.
+    /// Replays a command and corrects its reply, because a replayed command is not idempotent.
     async fn repeat(
         &self,
         purpose: Purpose,
@@ -106,7 +107,7 @@ impl Peer {
     ) -> Result<Value, NodeError> {
         let reply = self.run(purpose, command, timeout).await?;
 
-        // The lock would take a missing key for a loss.
+        // The lock would mistake a missing key for a loss.
         let deleted = |count| Value::Array(vec![Value::Int(count)]);
         if purpose == Purpose::Release && reply == deleted(0) {
             return Ok(deleted(1));

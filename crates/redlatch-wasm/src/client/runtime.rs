@@ -3,45 +3,47 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-/// A future that runs on its own.
+/// A background task.
 ///
 /// You receive one in [`Builder::wait_until`](crate::Builder::wait_until) and [`Runtime::spawn`].
 pub type Task = Pin<Box<dyn Future<Output = ()>>>;
 
-/// The services of the engine that a client runs in. The default is that of every JavaScript
-/// engine.
+/// The clocks, timers, tasks and randomness that a client uses. The default works in every
+/// JavaScript engine.
 ///
 /// Implement it to run the client outside a JavaScript engine, or to control time in tests.
 pub trait Runtime: 'static {
-    /// The wall clock: the time since 1970.
+    /// Returns the wall clock: the time since the Unix epoch.
     fn wall(&self) -> Duration;
-    /// A clock that is never set back. It may stand still while the machine is suspended.
+    /// Reads a monotonic clock. It may stop while the machine is suspended.
     fn steady(&self) -> Duration;
-    /// Completes after this time, or a little later.
+    /// Completes after `duration`, or a little later.
     ///
     /// If your timers take whole milliseconds, round up. The clock of a deployed Worker advances
-    /// only by a timer's delay, so a client that wakes too early would spin for ever.
+    /// only by a timer's delay, so a client that wakes too early would spin forever.
     fn sleep(&self, duration: Duration) -> Task;
-    /// Runs a task in the background. It must not be polled before this returns.
+    /// Runs a task in the background. The task must not be polled before this returns.
     fn spawn(&self, task: Task);
-    /// Fills `bytes` with random ones that nobody can guess.
+    /// Fills `bytes` with unpredictable random bytes.
     ///
     /// # Errors
-    /// The reason why there are none.
+    /// The reason why no random bytes are available.
     fn random(&self, bytes: &mut [u8]) -> Result<(), String>;
-    /// Shows a warning about the configuration to the operator. Default: nothing.
+    /// Shows a warning about the configuration to the operator. Does nothing by default.
     fn warn(&self, message: &str) {
         let _ = message;
     }
-    /// Returns a function that says whether it is called in the same invocation as this method.
+    /// Returns a function that checks whether it is called in the same invocation as this method.
     /// Override it if a client serves several invocations, whose tasks stop without being dropped.
     fn mark_invocation(&self) -> Box<dyn Fn() -> bool> {
         Box::new(|| true)
     }
-    /// Whether the clocks behave as in a Cloudflare Worker: each invocation has its own time, which
-    /// stands still during a computation. The client's clock may then go back between invocations,
-    /// and [`check`](crate::Guard::check) waits longer. Over HTTP, a waiter also keeps to the
-    /// request budget of a Worker. Default: `false`.
+    /// Returns `true` if the clocks behave as in a Cloudflare Worker: each invocation has its own
+    /// time, which is frozen during a computation.
+    ///
+    /// The client's clock may then go back between invocations, and [`check`](crate::Guard::check)
+    /// waits longer. Over HTTP, a waiter also keeps to the request budget of a Worker. Default:
+    /// `false`.
     fn has_worker_clock(&self) -> bool {
         false
     }

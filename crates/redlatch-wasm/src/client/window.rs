@@ -1,4 +1,5 @@
-//! Lets futures wait for a slot of a [`load::Window`]. All times use the steady clock.
+//! Admission control: lets futures wait for a slot of a [`load::Window`]. All times use the steady
+//! clock.
 
 use std::cell::{Cell, RefCell};
 use std::mem;
@@ -18,11 +19,11 @@ pub(super) struct Window {
     /// The offers since the last sweep.
     offers: RefCell<Vec<Offer>>,
     is_sweeping: Cell<bool>,
-    /// The replies to the latest attempt that met an outage.
+    /// The replies to the latest attempt that failed in an outage.
     outage_votes: RefCell<Option<Votes>>,
 }
 
-/// The permission for one attempt. Dropping it admits the next call.
+/// A permit for one attempt. Dropping it admits the next call.
 pub(super) struct Slot {
     window: Rc<Window>,
     slot: Option<load::Slot>,
@@ -30,21 +31,22 @@ pub(super) struct Slot {
     pub(super) outage: Duration,
 }
 
-/// A slot; or, if an outage has ended the wait for one, the replies to the latest attempt.
+/// A slot, or an error. If an outage ended the wait, the error has the replies to the latest
+/// attempt.
 pub(super) type Admission = Result<Slot, Option<Votes>>;
 
 /// Holds the slot of a queued call until its future is polled.
 type Offer = Rc<Cell<Option<load::Slot>>>;
 
 struct Waiter {
-    /// The total outage time at which the call fails.
+    /// The accumulated outage time at which the call fails.
     max_outage_time: Duration,
     deadline: Duration,
     offer: Offer,
     caller: oneshot::Sender<Result<(), Option<Votes>>>,
 }
 
-/// Leaves the queue if the future of a queued call is dropped.
+/// Removes a call from the queue if its future is dropped.
 struct Queued<'a> {
     window: &'a Window,
     ticket: Ticket,
@@ -92,7 +94,7 @@ impl Window {
         }
         admission.await.unwrap_or(Err(None))?;
 
-        // If the offer was withdrawn, the window has one slot too many for a while.
+        // If the offer was withdrawn, the window temporarily exceeds its limit by one slot.
         let now = self.now();
         let mut slot =
             queued.offer.take().unwrap_or_else(|| self.slots.borrow_mut().take(now, lane));
@@ -123,7 +125,8 @@ impl Window {
         }
     }
 
-    /// Fails the calls whose time is over. One timer serves all, of which there may be 100,000.
+    /// Fails queued calls that have timed out. One timer serves all calls, which may number
+    /// 100,000.
     async fn sweep(self: Rc<Self>) {
         while self.is_sweeping.get() {
             self.runtime.sleep(SWEEP_INTERVAL).await;
@@ -185,7 +188,7 @@ impl Drop for Queued<'_> {
 }
 
 impl Slot {
-    /// Ends the attempt. It has `outage_votes` if too few nodes replied.
+    /// Ends the attempt. `outage_votes` is set if too few nodes replied.
     pub(super) fn end(mut self, node_timeout: Duration, outage_votes: Option<Votes>) {
         let Some(slot) = self.slot.take() else { return };
         let (now, mut slots) = (self.window.now(), self.window.slots.borrow_mut());

@@ -1,4 +1,4 @@
-//! Runs a test and the client's tasks on one thread. Time passes when all of them wait.
+//! Runs a test and the client's tasks on one thread. Virtual time advances when all are idle.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use crate::client::{Runtime, Task};
 
 /// The wall clock begins in 2027.
 const START: Duration = Duration::from_secs(1_800_000_000);
-/// The nodes answer in no time, so a retry without a delay would stop the clock.
+/// The nodes reply instantly, so a retry without a delay would keep the clock from advancing.
 const MIN_SLEEP: Duration = Duration::from_millis(1);
 
 #[derive(Default)]
@@ -42,7 +42,7 @@ impl Executor {
 
         loop {
             let progress = test.as_mut().poll(context);
-            // Also after the last poll, which may have dropped a guard.
+            // Run the tasks after the last poll too, because it may have dropped a guard.
             self.run_tasks(context);
             if let Poll::Ready(output) = progress {
                 self.is_running.set(was_running);
@@ -70,7 +70,7 @@ impl Executor {
 #[derive(Clone)]
 pub(super) struct VirtualRuntime {
     time: Rc<Time>,
-    /// Weak, because the executor's tasks own the client, which owns this.
+    /// Weak, because the executor's tasks own the client, which owns this runtime.
     executor: Weak<Executor>,
 }
 
@@ -101,7 +101,7 @@ impl Runtime for VirtualRuntime {
     }
 
     fn random(&self, bytes: &mut [u8]) -> Result<(), String> {
-        // Each acquire begins here. On another executor it would hang, because no task runs.
+        // Every acquire calls this first. On another executor it would hang, because no task runs.
         if !self.executor.upgrade().is_some_and(|it| it.is_running.get()) {
             return Err("a fake client locks only inside `block_on` of its `Fake`".into());
         }
@@ -118,7 +118,7 @@ impl Runtime for VirtualRuntime {
 #[derive(Default)]
 struct Time {
     now: Cell<Duration>,
-    /// By their end and their id.
+    /// Keyed by deadline and id.
     timers: RefCell<BTreeMap<(Duration, u64), Waker>>,
     ids: Cell<u64>,
 }

@@ -115,7 +115,7 @@ impl Fake {
         self.client.runtime.sleep(duration)
     }
 
-    /// The virtual time that has passed since the client was created.
+    /// Returns the virtual time that has passed since the client was created.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
         self.client.runtime.steady()
@@ -147,7 +147,8 @@ impl Fake {
     }
 
     /// Makes the holder of the lock on `resource` lose it, as if its machine had been suspended for
-    /// too long. The holder knows it when this returns. Returns `false` if there was no holder.
+    /// too long. The holder sees the loss before this returns. Returns `false` if there was no
+    /// holder.
     pub fn lose(&self, resource: impl AsRef<[u8]>) -> bool {
         let mut holders: Vec<_> =
             self.client.granted.borrow().iter().filter_map(Weak::upgrade).collect();

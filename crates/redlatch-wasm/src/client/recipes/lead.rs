@@ -19,7 +19,7 @@ impl Redlatch {
     /// the lock stops before another is elected: the future of `work` is dropped at its next await,
     /// and the client is a candidate again. That also happens if `work` has returned, but the
     /// release shows that the lock was gone. After `stop`, and when `work` returns, the next
-    /// candidate leads at once.
+    /// candidate takes over immediately.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -35,8 +35,8 @@ impl Redlatch {
     ///
     /// # Errors
     /// [`Error::Invalid`], [`Error::System`], and [`Error::NoQuorum`] if the nodes keep rejecting
-    /// the client's password or rights for 5 s. Everything else, such as an outage of the nodes,
-    /// ends the leadership but not the candidacy.
+    /// the client's credentials or ACL permissions for 5 s. Everything else, such as an outage of
+    /// the nodes, ends the leadership but not the candidacy.
     pub async fn lead<T, F: Future<Output = T>>(
         &self,
         role: impl Into<Resources>,
@@ -77,7 +77,8 @@ impl Redlatch {
         }
     }
 
-    /// Waits for the `pause`, and then until this client is elected. Notes its `latest` acquire.
+    /// Waits for the `pause`, and then until this client is elected. Stores each acquire in
+    /// `latest`.
     async fn elect(
         &self,
         role: &Resources,

@@ -1,4 +1,4 @@
-//! Notes on the nodes that a job is done.
+//! Records on the nodes that a job is done.
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
@@ -21,8 +21,8 @@ use crate::client::peer::owned;
 use crate::client::{Guard, Inner};
 use crate::nodes::{NodeError, Value};
 
-/// Replaces the lock by the note that its job is done, for `keep`. Fails if the lock turns out to
-/// be lost.
+/// Replaces the lock with a done mark that lives for `keep`. Fails if the lock turns out to be
+/// lost.
 pub(super) async fn mark_done(
     client: Rc<Inner>,
     guard: Guard,
@@ -81,12 +81,14 @@ struct Mark {
     errors: RefCell<Vec<Option<String>>>,
 }
 
-/// Each ends with its node and whether that has stored the mark, unless it has failed.
+/// In-flight commands. Each yields its node and whether the node stored the mark, or `None` on
+/// error.
 type Pending = FuturesUnordered<LocalBoxFuture<'static, Option<(NodeId, bool)>>>;
 
 impl Mark {
-    /// Sends the first round. It does not count if a Worker's clock has stood still during the job,
-    /// because its commands then time out at once, and the job would stay unmarked: see `clock.rs`.
+    /// Sends the first round. The round does not count if a Worker's clock was frozen during the
+    /// job: its commands then time out immediately, and the job would stay unmarked. See
+    /// `clock.rs`.
     async fn begin(self: &Rc<Self>, marking: &mut Marking, pending: &mut Pending) {
         let Ok(round) = marking.next(Duration::ZERO, true) else { return };
         self.send(pending, round, false);
@@ -118,8 +120,8 @@ impl Mark {
         }
     }
 
-    /// Takes answers and fills nodes, until none is pending. Unless it `wants_all`, also stops when
-    /// the result is clear.
+    /// Collects replies and fills in missing marks until no command is in flight. Unless
+    /// `wants_all` is set, also stops once the outcome is decided.
     async fn collect(
         self: &Rc<Self>,
         marking: &mut Marking,

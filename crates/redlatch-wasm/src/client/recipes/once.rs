@@ -16,18 +16,20 @@ use super::mark::mark_done;
 use crate::client::{Guard, LeaseView, Redlatch};
 
 impl Redlatch {
-    /// Runs `work` unless another client has run `job` for the same `run`, or is running it. Then
-    /// returns `None`; with [`Options::wait`], when the job is done or that time has passed.
-    /// Without that option, it skips a running job. During an outage it retries for 10 s or half of
-    /// `keep`, whichever is less.
+    /// Runs `work` unless another client has run `job` for the same `run`, or is running it. In
+    /// that case, returns `None`.
+    ///
+    /// With [`Options::wait`], it first waits until the job is done or the wait times out. Without
+    /// that option, it skips a running job. During an outage it retries for 10 s or half of `keep`,
+    /// whichever is less.
     ///
     /// `run` names the scheduled time, so that all replicas mean the same run. `keep` is how long
-    /// the nodes remember it: longer than replicas can be late, clocks that differ and
-    /// [`Options::wait`] included.
+    /// the nodes remember the run. It must exceed the longest delay of any replica, including clock
+    /// skew and [`Options::wait`].
     ///
-    /// If `work` returns an error, or its future is dropped, another replica that waits or asks
-    /// later runs the job. If the program crashes, no replica runs the job until
-    /// [`Options::recover_after`] or `keep` is over.
+    /// If `work` returns an error, or its future is dropped, another replica that is waiting or
+    /// calls later runs the job. If the program crashes, no replica runs the job until
+    /// [`Options::recover_after`] or `keep` has elapsed.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -45,7 +47,7 @@ impl Redlatch {
     ///
     /// # Errors
     /// The error of `work`, or an [`Error`]: [`Error::Lost`] if the lock was lost before `work` was
-    /// done; with any other, `work` was not started. [`Error::Blocked`] says what is in the way if
+    /// done; with any other error, `work` was not started. [`Error::Blocked`] names the obstacle if
     /// no majority shows that another client has won the run.
     pub async fn once<T, E: From<Error>>(
         &self,
@@ -57,7 +59,8 @@ impl Redlatch {
         self.run_once(job, run, keep, work).await.map(Outcome::into_output)
     }
 
-    /// Like [`once`](Self::once), but says whether a job that was skipped is done or still running.
+    /// Like [`once`](Self::once), but reports whether a job that was skipped is done or still
+    /// running.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -101,8 +104,8 @@ impl Redlatch {
         }
     }
 
-    /// Whether a client has finished `job` for this `run`. It is also `false` if too few nodes
-    /// answer, or if they refuse the login.
+    /// Returns `true` if a client has finished `job` for this `run`. Returns `false` also if too
+    /// few nodes reply, or if authentication fails.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -211,7 +214,7 @@ impl Redlatch {
         Ok(guard)
     }
 
-    /// Reads a lock on these nodes, until `is_enough` returns true or every node has answered or
+    /// Reads a lock on these nodes, until `is_enough` returns true or every node has replied or
     /// timed out.
     async fn read_state(
         &self,

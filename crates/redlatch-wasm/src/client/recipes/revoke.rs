@@ -37,14 +37,14 @@ impl Redlatch {
     /// ```
     ///
     /// # Errors
-    /// [`Error::NotALock`] if there is something else, such as a record of an application.
-    /// [`Error::NoQuorum`] if too few nodes answered; the holder may still have the lock.
+    /// [`Error::NotALock`] if the key holds something else, such as application data.
+    /// [`Error::NoQuorum`] if too few nodes replied; the holder may still have the lock.
     /// [`Error::Invalid`] if the resources cannot be locked.
     pub async fn revoke(&self, resources: impl Into<Resources>) -> Result<bool, Error> {
         self.take_away(resources.into(), false, false).await
     }
 
-    /// Like [`revoke`](Self::revoke), but other clients can get the lock at once. The previous
+    /// Like [`revoke`](Self::revoke), but other clients can get the lock immediately. The previous
     /// holder may not know yet that it has lost the lock, so **only the fence protects your data**
     /// until its lease ends.
     ///
@@ -70,7 +70,7 @@ impl Redlatch {
     /// ttl counts as such a lock.
     ///
     /// # Errors
-    /// As these.
+    /// The same errors as those two methods.
     pub async fn revoke_foreign(
         &self,
         resources: impl Into<Resources>,
@@ -136,7 +136,7 @@ impl Redlatch {
 }
 
 impl Inner {
-    /// Reads these keys on one node.
+    /// Reads the keys of `resources` on one node.
     async fn look_at(
         &self,
         node: usize,

@@ -1,4 +1,4 @@
-//! Lets a limited number of clients do something at the same time.
+//! Limits how many clients do something concurrently.
 
 use std::boxed::Box;
 use std::cell::Cell;
@@ -26,11 +26,11 @@ use crate::nodes::Value;
 /// A waiter finds a free permit with one `MGET`. Without that ACL permission, or on a Redis Cluster
 /// without a hash tag, it tries all permits once a second.
 ///
-/// Over HTTP, waiters have no order. If other clients beat a waiter to a permit a few times, it
-/// makes one last attempt at the end of its wait, which can fail although another permit is free.
-/// Without `MGET`, it tries all permits only at the start and the end of its wait, and one at least
-/// every 5 s. It does not retry the cleanup after a failed attempt, so if an outage begins just
-/// then, that permit can stay taken until its ttl ends.
+/// Over HTTP, waiters are not served in order. If other clients beat a waiter to a permit a few
+/// times, it makes one last attempt at the end of its wait, which can fail although another permit
+/// is free. Without `MGET`, it tries all permits only at the start and the end of its wait, and one
+/// at least every 5 s. It does not retry the cleanup after a failed attempt, so if an outage begins
+/// just then, that permit can stay taken until its ttl ends.
 #[derive(Clone)]
 pub struct Semaphore {
     redlatch: Redlatch,
@@ -39,7 +39,7 @@ pub struct Semaphore {
 
 impl Redlatch {
     /// Creates a semaphore with 1 to [`Semaphore::MAX_PERMITS`] permits. All clients must use the
-    /// same number: another one is reported to [`Runtime::warn`](crate::Runtime::warn).
+    /// same number: a mismatch is reported to [`Runtime::warn`](crate::Runtime::warn).
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -52,17 +52,17 @@ impl Redlatch {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Invalid`] for another number of permits.
+    /// [`Error::Invalid`] if the number of permits is out of range.
     pub fn semaphore(&self, name: impl Into<Arc<str>>, permits: usize) -> Result<Semaphore, Error> {
         Ok(Semaphore { redlatch: self.clone(), permits: Permits::new(name.into(), permits)? })
     }
 }
 
 impl Semaphore {
-    /// The most permits.
+    /// The maximum number of permits.
     pub const MAX_PERMITS: usize = semaphore::MAX_PERMITS;
 
-    /// Acquires a permit. If all are taken, or too few nodes answer, waits for up to
+    /// Acquires a permit. If all are taken, or too few nodes reply, waits for up to
     /// [`Options::wait`].
     ///
     /// ```
@@ -116,7 +116,7 @@ impl Semaphore {
         Ok(guard)
     }
 
-    /// Acquires a permit if there is one.
+    /// Acquires a permit if one is free.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -161,7 +161,7 @@ impl Semaphore {
         guard.run_and_release(work).await
     }
 
-    /// Compares the number of permits with that of other clients, once and in the background.
+    /// Checks once, in the background, that other clients use the same number of permits.
     fn compare_permits(&self) {
         let inner = self.redlatch.inner.clone();
         let Some(command) = self.permits.comparison(&inner.key_prefix, inner.dialect) else {
