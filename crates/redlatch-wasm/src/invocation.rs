@@ -3,9 +3,9 @@
 //!
 //! If one uses another's socket, workerd throws "Cannot perform I/O on behalf of a different
 //! request" (`IoContext::throwNotCurrentJsError` in `io/io-context.c++` of workerd 1.20260426).
-//! When an invocation has responded or its caller has gone, Cloudflare may cancel its timers and
-//! requests, unless `waitUntil` has them. Its futures are then neither polled nor dropped. See
-//! "Duration" in <https://developers.cloudflare.com/workers/platform/limits/>.
+//! When an invocation has responded or its caller has disconnected, Cloudflare may cancel its
+//! timers and requests, unless they were passed to `waitUntil`. Its futures are then neither polled
+//! nor dropped. See "Duration" in <https://developers.cloudflare.com/workers/platform/limits/>.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -28,7 +28,7 @@ extern "C" {
     fn new() -> Result<WebSocketPair, JsValue>;
 }
 
-/// More than the tasks that run between an answer and the commands that follow from it.
+/// Exceeds the number of microtasks that run between a reply and the commands that it triggers.
 const TURN_STEPS: usize = 8;
 
 /// A function that returns `true` only when called in the invocation that created it.
@@ -36,7 +36,7 @@ pub(crate) type Mark = Box<dyn Fn() -> bool>;
 
 /// Keeps a separate queue for each invocation, for as long as the invocation uses it.
 pub(crate) struct PerInvocation<T> {
-    /// The one that was used last comes first.
+    /// Most recently used first.
     entries: RefCell<Vec<(Mark, Weak<T>)>>,
 }
 
@@ -64,24 +64,26 @@ impl<T> PerInvocation<T> {
 }
 
 thread_local! {
-    /// The latest comes first. It stays empty in a program without sockets.
+    /// Most recent first. Stays empty in a program without sockets.
     static RECENT: RefCell<Vec<Rc<Invocation>>> = RefCell::default();
 }
 
 /// An invocation that has connections.
 ///
-/// workerd can only be asked about one invocation at a time, and each "no" costs an exception. So
-/// only the recent ones are tried. Wherever a call goes on after a pause, it recalls its own:
-/// after a reply, a timer, or the application's work. A wrong [`Hint`] costs a connection at most.
+/// workerd can only be probed for one invocation at a time, and each miss costs an exception. So
+/// only recent invocations are tried. Whenever a call resumes (after a reply, a timer, or the
+/// application's work), it moves its invocation to the front. A wrong [`Hint`] costs at most a
+/// connection.
 pub(crate) struct Invocation {
     is_current: Mark,
     recalled_at: Cell<Duration>,
-    /// Without their type, so that only a program with sockets imports them.
+    /// Type-erased, so that only a program with sockets imports them.
     pub(crate) links: RefCell<Vec<Rc<dyn Any>>>,
 }
 
 impl Invocation {
-    /// Finds or creates the current one. `previous` is that of the same node's last command.
+    /// Finds or creates the current invocation. `previous` is the invocation that sent this node's
+    /// last command.
     pub(crate) fn current(previous: &Hint) -> Rc<Self> {
         let known = RECENT.with_borrow(|recent| Self::find(recent, previous.0.borrow().as_ref()));
         let current = known.unwrap_or_else(|| {
@@ -98,7 +100,7 @@ impl Invocation {
     }
 
     fn find(recent: &[Rc<Self>], previous: Option<&Rc<Self>>) -> Option<Rc<Self>> {
-        // A new client is mostly that of a new request, so a long search would be in vain.
+        // A new client usually belongs to a new request, so a long search would be wasted.
         let count = if previous.is_some() { WORKER_INVOCATIONS } else { MAX_INVOCATIONS };
         let since = steady().saturating_sub(WORKER_IDLE);
         let others = recent.iter().take(count).skip(1).filter(|it| it.recalled_at.get() >= since);
@@ -137,7 +139,7 @@ impl Hint {
     }
 }
 
-/// Whether this is a runtime like Cloudflare Workers.
+/// Returns `true` if the runtime isolates requests, as Cloudflare Workers do.
 pub(crate) fn has_isolated_requests() -> bool {
     let has = |name: &str| Reflect::has(&js_sys::global(), &name.into()).unwrap_or_default();
 
@@ -151,8 +153,9 @@ pub(crate) fn mark() -> Mark {
     if !has_isolated_requests() {
         return Box::new(|| true);
     }
-    // We know of no API that names the running invocation. But workerd throws if one touches the
-    // I/O object of another (see the top of this file), so an unused WebSocket serves as a probe.
+    // We know of no API that names the running invocation. But workerd throws if one invocation
+    // touches another's I/O object (see the top of this file), so an unused WebSocket serves as a
+    // probe.
     let socket =
         WebSocketPair::new().and_then(|pair| Reflect::get_u32(&pair, 0)).unwrap_or_default();
     let is_current =
@@ -160,7 +163,7 @@ pub(crate) fn mark() -> Mark {
     if is_current() {
         return Box::new(is_current);
     }
-    // Fall back on the current turn of the event loop, which belongs to one invocation.
+    // Fall back on the current tick of the event loop, which belongs to one invocation.
     let is_this_turn = Rc::new(Cell::new(true));
     let flag = is_this_turn.clone();
     spawn_local(async move {
@@ -170,20 +173,20 @@ pub(crate) fn mark() -> Mark {
     Box::new(move || is_this_turn.get())
 }
 
-/// Completes late in the current turn of the event loop.
+/// Completes late in the current tick of the event loop.
 pub(crate) async fn end_of_turn() {
     for _ in 0..TURN_STEPS {
         drop(JsFuture::from(Promise::resolve(&JsValue::NULL)).await);
     }
 }
 
-/// Reads the engine's steady clock, which in a Worker advances only between turns.
+/// Reads the engine's steady clock, which in a Worker advances only between event loop ticks.
 pub(crate) fn steady() -> Duration {
     reading(performance_now())
 }
 
-/// Converts the reading of a clock. In seconds, a float would round a Unix time, and a timer could
-/// fire a few nanoseconds before the end of a lease.
+/// Converts a clock reading to a duration. In seconds, a float would round a Unix time, and a timer
+/// could fire a few nanoseconds before the end of a lease.
 pub(crate) fn reading(millis: f64) -> Duration {
     Duration::from_micros((millis * 1e3) as u64)
 }

@@ -6,8 +6,8 @@ use core::sync::atomic::{AtomicU64, AtomicUsize};
 
 use crate::clock::Clock;
 
-/// In a Worker, the count begins anew this often. The locks of a request that Cloudflare has
-/// cancelled are never dropped (see `invocation.rs`), and would use up the cap for good.
+/// In a Worker, the count is reset at this interval. The locks of a request that Cloudflare has
+/// cancelled are never dropped (see `invocation.rs`), and would use up the cap permanently.
 const WORKER_PERIOD_NANOS: u64 = 600 * 1_000_000_000;
 
 /// Counts one lock until it is dropped.
@@ -16,7 +16,7 @@ pub(crate) struct Lingering {
 }
 
 impl Lingering {
-    /// Also returns how many other locks linger.
+    /// Starts counting a lock. Also returns how many other locks linger.
     pub(crate) fn begin(clock: &Clock) -> (Self, usize) {
         let now = clock.latest().as_nanos();
         let period = if clock.is_of_worker { now / WORKER_PERIOD_NANOS } else { 0 };

@@ -16,8 +16,8 @@ use redlatch_core::settings::{MAX_POLL_DELAY, MAX_REQUESTS, WAIT};
 /// The growth of an unmetered budget for each second of waiting. With half of this, some waiters in
 /// a queue of 20 run out of peeks before their turn.
 const REQUESTS_PER_SECOND: u32 = 8;
-/// That growth ends here. A waiter spends what it has, so a standby of `lead`, which waits for
-/// hours, would multiply the bill of a provider that charges for each command.
+/// The budget stops growing at this wait. A waiter spends its whole budget, so a standby of `lead`,
+/// which waits for hours, would multiply the bill of a provider that charges for each command.
 const MAX_GROWING_WAIT: Duration = Duration::from_secs(120);
 /// Keeps sums of requests from overflowing.
 const MAX_EXTRA: u32 = 1 << 30;
@@ -41,8 +41,8 @@ pub(crate) fn extra(
 }
 
 /// Returns retries that are spread evenly over `wait`, and the maximum number of commands,
-/// including cleanup. By default, the attempts use the budget minus the `others` that the call
-/// needs elsewhere. A lock with a queue position spends them on peeks instead.
+/// including cleanup. By default, the attempts use the budget minus the `others` requests that the
+/// call needs elsewhere. A lock with a queue position spends them on peeks instead.
 pub(crate) fn spread(
     wait: Duration,
     nodes: u32,
@@ -50,7 +50,7 @@ pub(crate) fn spread(
     others: u32,
     is_metered: bool,
 ) -> (Retry, u32) {
-    // No delays: after a split vote, a single attempt must be repeated at once.
+    // No delays: after a split vote, a single attempt must be retried immediately.
     if wait.is_zero() || max_attempts == Some(NonZeroU32::MIN) {
         return (Retry::never(), MAX_REQUESTS.saturating_sub(others));
     }
@@ -68,7 +68,7 @@ pub(crate) fn for_delay(wait: Duration, nodes: u32, delay: Duration, is_counted:
     if is_counted { u32::MAX } else { commands(attempts, nodes).max(MAX_REQUESTS) }
 }
 
-/// The last attempt may also have to seal a fence.
+/// Returns the command budget for `attempts`. The last attempt may also have to seal a fence.
 const fn commands(attempts: u32, nodes: u32) -> u32 {
     attempts.saturating_mul(2 * nodes).saturating_add(nodes)
 }
@@ -81,13 +81,13 @@ fn attempts(wait: Duration, nodes: u32, budget: u32) -> NonZeroU32 {
     NonZeroU32::new(affordable.max(useful)).unwrap_or(NonZeroU32::MIN)
 }
 
-/// The default node timeout. The first request to another continent takes four round trips of
-/// 250 ms: to connect, for TLS, to learn that the node lacks the script, and to send it.
+/// Returns the default node timeout. The first request to another continent takes four round trips
+/// of 250 ms: to connect, for TLS, to learn that the node lacks the script, and to send its source.
 pub(crate) fn node_timeout(ttl: Duration) -> Duration {
     Duration::from_millis((millis(ttl) / 3).clamp(50, 1_500))
 }
 
-/// Whole milliseconds, rounded down.
+/// Returns whole milliseconds, rounded down.
 fn millis(time: Duration) -> u64 {
     time.as_secs().saturating_mul(1_000).saturating_add(time.subsec_millis().into())
 }

@@ -1,8 +1,8 @@
-//! Finds the clue in an answer that a gateway gave in place of the proxy. `nodes/gateway.ts` of the
-//! npm package does the same.
+//! Extracts the explanation from a response that came from a gateway instead of the proxy. Mirrors
+//! `nodes/gateway.ts` in the npm package.
 
 const MAX_WORDS: usize = 30;
-/// A word that shares so many consecutive bytes with a secret may be a part of it.
+/// A word that shares this many consecutive bytes with a secret may be part of the secret.
 pub(super) const MIN_SECRET_PART: usize = 8;
 const HIDDEN: &str = "***";
 
@@ -12,7 +12,7 @@ pub(super) fn clue(body: &str, secrets: &[&str]) -> String {
     let is_page = body.trim_start().starts_with('<');
     let text = if is_page { title(&body).unwrap_or("a web page") } else { &body };
 
-    // JSON may be the request, or the application's data.
+    // JSON may echo the request, or contain the application's data.
     let prose = text.split(['[', '{']).next().unwrap_or_default();
     let shown = |word| if may_be_secret(word, secrets) { HIDDEN } else { word };
     prose.split_whitespace().take(MAX_WORDS).map(shown).collect::<Vec<_>>().join(" ")
@@ -44,7 +44,7 @@ fn title(page: &str) -> Option<&str> {
     page.get(start..)?.split('<').next().filter(|title| !title.is_empty())
 }
 
-/// A gateway may escape a secret, cut it short, or put its own into a query.
+/// A gateway may escape a secret, truncate it, or put its own secret into a query string.
 fn may_be_secret(word: &str, secrets: &[&str]) -> bool {
     let mut parts = secrets.iter().flat_map(|secret| secret.as_bytes().windows(MIN_SECRET_PART));
     word.contains(['%', '&', '=', '@', '\\'])

@@ -1,4 +1,4 @@
-//! Lets the commands for one HTTP node share few requests.
+//! Batches the commands for one HTTP node into few requests.
 //!
 //! Cloudflare lets an invocation wait for only six responses at a time, and queues the seventh
 //! request while its timeout runs. With a request for each command, one hung node would make the
@@ -31,12 +31,12 @@ pub(super) struct Pipeline {
     post: Post,
     waiting: RefCell<VecDeque<Command>>,
     open: Cell<usize>,
-    /// How many requests may be open if the next one is full.
+    /// The limit on in-flight requests that applies to a full pipeline.
     max_full: Cell<usize>,
     is_scheduled: Cell<bool>,
-    /// Whether a command of this turn has no time to wait for an open request.
+    /// Whether a command of this event loop tick has no time to wait for an in-flight request.
     is_urgent: Cell<bool>,
-    /// The latest round trip of the node, in any invocation.
+    /// The node's latest round-trip time, from any invocation.
     trip: Rc<Cell<Option<Duration>>>,
 }
 
@@ -98,7 +98,7 @@ impl Pipeline {
         });
     }
 
-    /// Whether a request with so many commands may leave.
+    /// Returns `true` if a request with this many commands may be sent now.
     fn has_room(&self, commands: usize) -> bool {
         let max = if commands < MAX_PIPELINE { MAX_OPEN_REQUESTS } else { self.max_full.get() };
         self.is_urgent.get() || self.open.get() < max

@@ -1,5 +1,5 @@
-//! Timeouts. Each clears its timer, because a pending `setTimeout` keeps a Durable Object from
-//! hibernating, and Cloudflare charges for that time. See "Lifecycle of a Durable Object" in
+//! Timeouts. Each timeout clears its timer, because a pending `setTimeout` keeps a Durable Object
+//! from hibernating, and Cloudflare charges for that time. See "Lifecycle of a Durable Object" in
 //! Cloudflare's documentation.
 //!
 //! The garbage collector drops the guard of an evicted Durable Object outside of any request. There
@@ -25,9 +25,9 @@ extern "C" {
     fn try_clear_timeout(timer: &JsValue) -> Result<(), JsValue>;
 }
 
-/// Returns `None` if `future` takes longer than this.
+/// Returns `None` if `future` takes longer than `timeout`.
 pub(crate) async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
-    // With `-Cpanic=unwind`, wasm-bindgen demands this of whatever a closure borrows.
+    // With `-Cpanic=unwind`, wasm-bindgen requires unwind safety of whatever a closure borrows.
     let wake = AssertUnwindSafe(Cell::new(None));
     let over = Promise::new(&mut |resolve, _| wake.set(Some(resolve)));
     let wake = wake.take()?;
@@ -48,8 +48,8 @@ pub(crate) async fn within<T>(timeout: Duration, future: impl Future<Output = T>
 /// Calls `wake` after `delay`. Outside of a request, it never does.
 pub(super) fn start_timer(wake: &Function, delay: Duration) -> JsValue {
     // workerd drops the fraction of a delay, and a deployed Worker's clock advances by exactly the
-    // rest. Without rounding up, a lock whose deadline is 0.3 ms away would spin for ever. See
-    // `IoContext::setTimeoutImpl` in `io/io-context.c++` of workerd 1.20260426.
+    // whole milliseconds. Without rounding up, a lock whose deadline is 0.3 ms away would spin
+    // forever. See `IoContext::setTimeoutImpl` in `io/io-context.c++` of workerd 1.20260426.
     let ms = delay.as_nanos().div_ceil(1_000_000);
 
     // Node.js 20 fires a timer with a longer delay after 1 ms: see `TIMEOUT_MAX` in its
@@ -62,7 +62,7 @@ pub(super) fn clear_timeout(timer: &JsValue) {
     drop(try_clear_timeout(timer));
 }
 
-/// Runs a cleanup even if its future is dropped, as `check` does once a majority has answered.
+/// Runs a cleanup even if its future is dropped, as `check` does once a majority has replied.
 pub(super) struct OnDrop<F: Fn()>(pub(super) F);
 
 impl<F: Fn()> Drop for OnDrop<F> {

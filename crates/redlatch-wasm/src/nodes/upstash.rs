@@ -1,4 +1,4 @@
-//! The REST interface of Upstash.
+//! Upstash's REST API.
 
 use std::cell::Cell;
 use std::fmt;
@@ -19,7 +19,7 @@ use super::pipeline::{Pipeline, Results};
 use super::{Node, NodeError, Value};
 use crate::invocation::{self, PerInvocation, steady};
 
-/// A node behind the REST interface of Upstash, or a proxy that speaks as it does.
+/// A node behind Upstash's REST API, or behind a compatible proxy.
 ///
 /// Create one for each Upstash database, and pass it to [`Builder::node`](crate::Builder::node).
 #[derive(Clone)]
@@ -32,7 +32,8 @@ pub struct Upstash {
     is_batched: bool,
     pipelines: Rc<PerInvocation<Pipeline>>,
     trip: Rc<Cell<Option<Duration>>>,
-    /// Until when a proxy that has refused a pipeline gets single commands, by the steady clock.
+    /// After the proxy has refused a pipeline, commands are sent singly until this steady-clock
+    /// time.
     paused_until: Rc<Cell<Duration>>,
 }
 
@@ -47,7 +48,7 @@ const LOCK_KEYS_ONLY: &[u8] = b"#!lua flags=allow-key-locking\n";
 
 impl Upstash {
     /// Creates a node at this address, such as `https://eu1-lock-1.upstash.io`, with a REST token
-    /// that may write.
+    /// that has write access.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -79,8 +80,8 @@ impl Upstash {
         }
     }
 
-    /// Creates a node of the variables that Upstash sets, `UPSTASH_REDIS_REST_URL` and
-    /// `UPSTASH_REDIS_REST_TOKEN`, or else of those of Vercel, `KV_REST_API_URL` and
+    /// Creates a node from the environment variables that Upstash sets, `UPSTASH_REDIS_REST_URL`
+    /// and `UPSTASH_REDIS_REST_TOKEN`, or else from Vercel's `KV_REST_API_URL` and
     /// `KV_REST_API_TOKEN`. In a Worker: `Upstash::from_env(|name| env.var(name).ok())`.
     ///
     /// # Errors
@@ -112,16 +113,17 @@ impl Upstash {
     /// Uses this instead of the global `fetch`: an object with the method `fetch`, such as the
     /// binding `env.service("PROXY")?` of a Worker, or a JavaScript function.
     ///
-    /// It gets a URL and options, and must respect their `signal`. The URL still identifies the
-    /// node, so each node needs a different one. Building the client fails for any other value.
+    /// The function receives a URL and options, and must respect their `signal`. The URL still
+    /// identifies the node, so each node needs a different URL. Building the client fails for any
+    /// other value.
     #[must_use]
     pub fn fetch(mut self, fetch: impl AsRef<JsValue> + Send + Sync + 'static) -> Self {
         self.proxy.set_fetch(fetch);
         self
     }
 
-    /// Sends credentials over plain HTTP without a warning, although everybody on the way can read
-    /// them. Not needed for `localhost`, `127.0.0.0/8` and `[::1]`.
+    /// Sends credentials over plain HTTP without a warning, although anyone on the network path can
+    /// read them. Not needed for `localhost`, `127.0.0.0/8` and `[::1]`.
     #[must_use]
     pub const fn insecure(mut self) -> Self {
         self.proxy.is_insecure = true;
@@ -134,14 +136,14 @@ impl Upstash {
         Self { is_batched: true, ..self }
     }
 
-    /// Sends each command at once, in a request of its own.
+    /// Sends each command immediately, in a separate request.
     #[must_use]
     pub fn without_batches(self) -> Self {
         Self { is_batched: false, ..self }
     }
 
     /// Leaves out the flag `allow-key-locking`, so that Upstash locks the whole database while a
-    /// script runs. Use this if it refuses a command of the scripts under that flag, such as
+    /// script runs. Use this if Upstash refuses a command of the scripts under that flag, such as
     /// `TIME`, or refuses releases when the database is full.
     #[must_use]
     pub fn without_key_locking(self) -> Self {
@@ -172,7 +174,7 @@ impl Upstash {
         join_all(commands.iter().map(|command| self.post_alone(command, timeout))).await
     }
 
-    /// Returns `None` if the proxy has no pipelines.
+    /// Returns `None` if the proxy does not support pipelines.
     async fn post_pipeline(
         &self,
         commands: &[Array],
@@ -192,7 +194,7 @@ impl Upstash {
             Ok(_) => Err(NodeError::new("the answer to a pipeline has another length")),
             // If a database is "temporarily rate-limited", Upstash may refuse a whole pipeline with
             // the status 200 and a single error. Without this, the call would not show that reason,
-            // and would go on waiting. The status is unconfirmed. For the phrase, see the core's
+            // and would keep waiting. The status is unconfirmed. For the phrase, see the core's
             // `wire/diagnosis.rs`.
             Err(json) => self.result(&json).and(Err(NodeError::new("unexpected answer"))),
         }
@@ -252,7 +254,8 @@ impl Node for Upstash {
     }
 }
 
-/// Puts [`LOCK_KEYS_ONLY`] before the script of a command, or names the hash of that text.
+/// Prepends [`LOCK_KEYS_ONLY`] to the source for `EVAL`, or substitutes the prefixed source's SHA
+/// for `EVALSHA`.
 fn lock_keys_only(command: &mut [Vec<u8>]) {
     let [name, script, ..] = command else { return };
     if name == b"EVAL" {

@@ -39,15 +39,15 @@ impl Webdis {
         self
     }
 
-    /// Sends credentials over plain HTTP without a warning, although everybody on the way can read
-    /// them. Not needed for `localhost`, `127.0.0.0/8` and `[::1]`.
+    /// Sends credentials over plain HTTP without a warning, although anyone on the network path can
+    /// read them. Not needed for `localhost`, `127.0.0.0/8` and `[::1]`.
     #[must_use]
     pub const fn insecure(mut self) -> Self {
         self.proxy.is_insecure = true;
         self
     }
 
-    /// Logs in with HTTP Basic authentication, as `http_basic_auth` of the `acl` of Webdis has it.
+    /// Uses HTTP Basic authentication, matching `http_basic_auth` in the `acl` of Webdis.
     ///
     /// ```
     /// use redlatch_wasm::Webdis;
@@ -76,13 +76,13 @@ impl Node for Webdis {
             crate::engine::check().map_err(|why| NodeError::new(why).denied())?;
             let name = command.first().map(|name| String::from_utf8_lossy(name).into_owned());
             let body: Vec<_> = command.iter().map(|arg| escape(arg)).collect();
-            // Not a counter, which a cached answer to another client could match.
+            // Random, not a counter, which a cached response to another client could match.
             let callback = format!("r{:x}", Math::random().to_bits());
             let path = format!("/?callback={callback}");
             let page = proxy.post(&path, &body.join("/"), timeout).await?;
             let is_from_webdis = page.status == 200 && page.text.trim_end().ends_with(");");
             if !is_from_webdis {
-                // This error quotes the page.
+                // This error quotes the response body.
                 proxy.json(&page)?;
             }
             reply(&proxy, &unwrap(&page, &callback)?, &name.unwrap_or_default())
@@ -110,9 +110,11 @@ impl Node for Webdis {
     }
 }
 
-/// The JSON in `r1({…});`. Before 0.1.20, Webdis can give the answer to an aborted request to the
-/// next connection (nicolasff/webdis#212), so a client could take another's grant for its own. The
-/// name of the JSONP callback shows which request an answer belongs to.
+/// Extracts the JSON from `r1({…});`.
+///
+/// Before 0.1.20, Webdis can deliver the response for an aborted request to the next connection
+/// (nicolasff/webdis#212), so a client could mistake another client's grant for its own. The name
+/// of the JSONP callback shows which request a response belongs to.
 fn unwrap(page: &Page, callback: &str) -> Result<JsValue, NodeError> {
     let inner = page.text.trim_end().strip_suffix(");");
     let inner = inner.and_then(|text| text.strip_prefix(callback)?.strip_prefix('('));
@@ -120,7 +122,7 @@ fn unwrap(page: &Page, callback: &str) -> Result<JsValue, NodeError> {
     JSON::parse(inner).map_err(|_| NodeError::new("the answer is not JSON"))
 }
 
-/// `{"NAME": value}`, where `[true, text]` is a status and `[false, text]` an error.
+/// Decodes `{"NAME": value}`, where `[true, text]` is a status and `[false, text]` an error.
 fn reply(proxy: &Proxy, json: &JsValue, name: &str) -> Result<Value, NodeError> {
     let answer = get(json, name);
     let parts = answer.dyn_ref::<Array>().map(|parts| (parts.get(0).as_bool(), parts.get(1)));

@@ -10,5 +10,5 @@ pub(super) const UNDECIDED: i32 = -2;
 
 /// No other way to call the script would avoid the node's error.
 pub(super) const SCRIPT_FAILED: i32 = -1;
-/// The node lacks the script, and the user may not send it.
+/// The node lacks the script, and the Redis user may not send its source.
 pub(super) const SCRIPT_MISSING: i32 = -2;

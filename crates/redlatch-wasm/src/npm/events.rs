@@ -10,7 +10,7 @@ use super::imports::Loop;
 use super::names::{Answer, EventKind};
 use super::values::or_negative;
 
-/// Returns the kind of an event, and the time that some kinds have.
+/// Returns the kind of an event, and the duration that some kinds carry.
 pub(super) fn kind_of(
     event: Event,
     session: &Session<JsValue>,
@@ -51,8 +51,8 @@ pub(super) fn kind_of(
     }
 }
 
-/// Passes on the responses that explain an event. JavaScript must not call the module meanwhile,
-/// because the `session` is borrowed.
+/// Passes JavaScript the responses that explain an event. JavaScript must not call the module
+/// meanwhile, because the `session` is borrowed.
 pub(super) fn report_responses(this: &Loop, session: &Session<JsValue>, is_latest: bool) {
     let none = JsValue::UNDEFINED;
     for (latest, explanation) in session.responses().zip(session.explanation()) {

@@ -1,4 +1,4 @@
-//! The objects of JavaScript that the module calls.
+//! The JavaScript objects that the module calls.
 
 use wasm_bindgen::prelude::*;
 
@@ -19,7 +19,7 @@ extern "C" {
 
     /// `Steps` of recipes/shared.ts.
     pub type Steps;
-    /// Passes the next step of a recipe: its kind, the pause before it, and its details.
+    /// Passes the next step of a recipe: its kind, the delay before it, and its details.
     #[wasm_bindgen(method)]
     pub fn step(this: &Steps, kind: i32, after: f64, first: f64, second: f64, third: f64);
 
@@ -36,7 +36,8 @@ extern "C" {
     pub fn lease(this: &Loop, fence: f64, token: &[u8]);
     #[wasm_bindgen(method)]
     pub fn event(this: &Loop, event: u32, time: f64);
-    /// Reports that a client with `nodes` nodes holds this lock on those in the bit mask `common`.
+    /// Reports that a client with `nodes` nodes holds this lock on the nodes in the bit mask
+    /// `common`.
     #[wasm_bindgen(method, js_name = otherList)]
     pub fn other_list(this: &Loop, nodes: usize, common: u32);
     #[wasm_bindgen(method, js_name = wakeAfter)]

@@ -18,7 +18,7 @@ use crate::driver::Target;
 #[wasm_bindgen]
 impl Core {
     /// Checks the arguments of [`open`](Self::open). Returns the node timeout that the lock would
-    /// have, or a [`Problem`] below zero.
+    /// have, or a negated [`Problem`].
     pub fn validate(&self, this: Loop, names: &[u8], settings: &[f64]) -> f64 {
         let number = self.open(this, names, settings);
         let Some(driver) = self.0.lock(number as usize) else { return number.into() };
@@ -26,7 +26,7 @@ impl Core {
         millis(driver.session().config().node_timeout())
     }
 
-    /// Creates a lock. Returns its number, or a [`Problem`] below zero.
+    /// Creates a lock. Returns its number, or a negated [`Problem`].
     pub fn open(&self, this: Loop, names: &[u8], settings: &[f64]) -> i32 {
         match open(&self.0, this, names, &Settings(settings)) {
             Ok(number) => number as i32,
@@ -40,18 +40,18 @@ impl Core {
         Invalid::number(acquire(&self.0, lock, nonce, has_fence))
     }
 
-    /// Notes that the call had waited for so long before its acquire. Returns `false` if the lock
-    /// has no queue.
+    /// Records how long the call waited before its acquire. Returns `false` if the lock has no
+    /// queue.
     pub fn queue(&self, lock: usize, waited: f64) -> bool {
         let Some(driver) = self.0.lock(lock) else { return false };
         driver.session().set_waited(duration(waited));
         driver.target.wire().is_ok_and(|wire| wire.can_queue())
     }
 
-    /// Hands an [`Input`] to a lock, with the `number` that some of them have.
+    /// Hands an [`Input`] to a lock, with the `number` that some inputs carry.
     pub fn input(&self, lock: usize, input: u32, number: u32) {
         let Some(driver) = self.0.lock(lock) else { return };
-        // An argument of the enum's type would add its check and its error to the module.
+        // An enum-typed argument would add validation code and an error message to the module.
         let is = |kind: Input| input == kind as u32;
         if is(Input::Wake) {
             return driver.wake();
@@ -88,7 +88,7 @@ impl Core {
         Problem::None as u32
     }
 
-    /// Takes over the lease of a token, which has this much time left. Returns a [`Problem`].
+    /// Takes over the lease of a token, which is valid for `remaining`. Returns a [`Problem`].
     pub fn adopt(&self, lock: usize, token: &[u8], remaining: f64) -> u32 {
         let Ok(token) = Token::from_hex(token) else { return Problem::Token as u32 };
         if let Some(driver) = self.0.lock(lock) {
@@ -104,7 +104,7 @@ impl Core {
         Problem::None as u32
     }
 
-    /// For how long the lock is held, in whole ms. Once it was 0, it stays 0.
+    /// Returns the lock's remaining validity, in whole ms. Once it has been 0, it stays 0.
     pub fn remaining(&self, lock: usize) -> f64 {
         let Some(driver) = self.0.lock(lock) else { return 0.0 };
         let Some((until, now)) = driver.held_until() else { return 0.0 };
@@ -118,7 +118,7 @@ impl Core {
         remaining as f64
     }
 
-    /// Takes the answer to a command, and returns what it says, as an [`Answer`].
+    /// Handles the reply to a command, and returns the decoded response as an [`Answer`].
     pub fn reply(&self, lock: usize, id: u32, answer: &[f64]) -> u32 {
         let Some((driver, command)) = self.0.take(lock, id) else { return Answer::Pending as u32 };
 
@@ -166,7 +166,7 @@ impl Core {
         }
     }
 
-    /// Notes that there will be no answer to a command.
+    /// Records that a command will get no reply.
     pub fn fail(&self, lock: usize, id: u32, failure: JsValue, is_denied: bool) {
         if let Some((driver, command)) = self.0.take(lock, id) {
             driver.fail(&command, failure, is_denied);

@@ -1,5 +1,5 @@
 //! The driver as the TypeScript of the npm package sees it: a client with numbered locks, which
-//! calls back an object for each. All times are in milliseconds.
+//! calls back into one object per lock. All times are in milliseconds.
 //!
 //! The methods of [`host::Core`] are in [`locks`], [`nodes`], [`recipes`] and [`window`].
 

@@ -7,21 +7,21 @@ use wasm_bindgen::prelude::*;
 #[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// Its timer has fired.
+    /// The lock's timer has fired.
     Wake,
     /// The subscriptions have changed. The number is a bit mask of the subscribed nodes.
     Listen,
-    /// The node with this number keeps the key for the lock.
+    /// The node with this number has reserved the key for the lock.
     Notify,
-    /// It may send this number of commands in all.
+    /// The lock may send this many commands in total.
     Budget,
     /// The application releases the lock, or cancels its acquire.
     Release,
-    /// Most nodes do not have it any more.
+    /// A majority of the nodes no longer has the lock.
     Lose,
-    /// Its keys are left to expire, or to the lock that adopts the lease.
+    /// The lock's keys are left to expire, or to the lock that adopts the lease.
     Detach,
-    /// Its request has ended long ago. It is dropped without a command or a call back.
+    /// The lock's request ended long ago. The lock is dropped without a command or a callback.
     Forget,
 }
 
@@ -29,15 +29,15 @@ pub enum Input {
 #[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// Put the token into the key, if it is free.
+    /// Put the token into the key, if the key is free.
     Acquire,
     /// Raise the fencing token.
     Seal,
-    /// Let the key live longer.
+    /// Extend the key's ttl.
     Extend,
-    /// Delete the key, if the token is in it.
+    /// Delete the key, if it holds the token.
     Release,
-    /// A release of a client that goes on waiting, or a peek. Each of them has its own answer.
+    /// A release by a client that keeps waiting, or a peek. Each needs its own reply.
     Wait,
     /// Put the holder's token into a key that a node has lost.
     Repair,
@@ -64,17 +64,17 @@ impl Op {
 #[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// It has not answered yet.
+    /// The node has not replied yet.
     Pending,
     /// The node accepted the command.
     Accepted,
     /// The node rejected the command.
     Rejected,
-    /// It does not vote yet.
+    /// The node is quarantined, and does not vote yet.
     Quarantined,
-    /// It could not be asked, or its answer was not understood.
+    /// The command could not be sent, or the reply was not understood.
     Failed,
-    /// It has not answered in time.
+    /// The node has not replied in time.
     Overdue,
 }
 
@@ -97,44 +97,44 @@ impl Answer {
 pub enum EventKind {
     /// The lock is held. Its fence and token were passed before.
     Granted,
-    /// An attempt failed because another client has the lock. The next one follows.
+    /// An attempt failed because another client has the lock. A retry follows.
     Contended,
-    /// An attempt failed for another reason. The next one follows.
+    /// An attempt failed for another reason. A retry follows.
     Retrying,
-    /// The lock was not acquired because another client has it, perhaps for this time.
+    /// The lock was not acquired because another client has it, perhaps for the event's duration.
     FailedContended,
-    /// The same, but its key has a text that is no token.
+    /// Like `FailedContended`, but the key's value is not a token.
     FailedForeign,
-    /// The same, but its key never expires.
+    /// Like `FailedContended`, but the key never expires.
     FailedRecord,
-    /// Too few nodes answered.
+    /// Too few nodes replied.
     FailedNoQuorum,
     /// The ttl was used up.
     FailedTooLate,
-    /// Too many nodes are quarantined. The first votes again after the event's time.
+    /// Too many nodes are quarantined. The first votes again after the event's duration.
     FailedQuarantined,
     /// The wait ended in the middle of an attempt.
     FailedDeadline,
-    /// The application gave up.
+    /// The application cancelled the acquire.
     Cancelled,
-    /// The lease is good for longer.
+    /// The lease was extended.
     Extended,
-    /// Too few nodes extended the lock, which is held for this time.
+    /// Too few nodes extended the lock, which stays valid for the event's duration.
     AtRisk,
-    /// It was not extended in time.
+    /// The lock was not extended in time.
     LostExpired,
-    /// Most nodes do not have it any more.
+    /// A majority of the nodes no longer has the lock.
     LostGone,
     /// The lock reached its maximum hold time.
     LostMaxHold,
     /// A majority confirmed the release.
     Released,
-    /// Too few nodes confirmed the release. The keys expire within this time.
+    /// Too few nodes confirmed the release. The keys expire within the event's duration.
     Unconfirmed,
 }
 
 /// The next step of `once`, as [`Step`](redlatch_core::recipes::once::Step), or of a search for a
-/// permit. That is blocked if all permits are taken.
+/// permit. A search is blocked if all permits are taken.
 #[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepKind {
@@ -146,19 +146,20 @@ pub enum StepKind {
     Fail,
 }
 
-/// Whether enough nodes have answered to decide the job's state.
+/// Whether enough nodes have replied to decide the job's state.
 #[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// More answers are needed.
+    /// More replies are needed.
     Open,
-    /// The answers suffice for the next step, but others could still show that the job is done.
+    /// The replies suffice for the next step, but further replies could still show that the job is
+    /// done.
     Enough,
     NotDone,
     Done,
 }
 
-/// The first number of an answer, which says what the others are.
+/// The first number of an encoded reply, which gives the type of the remaining numbers.
 #[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
@@ -178,9 +179,9 @@ pub enum Shape {
 pub enum WindowInput {
     /// A majority has replied to an attempt.
     Reply,
-    /// The same, while first attempts are queued.
+    /// Like `Reply`, while first attempts are queued.
     LimitedReply,
-    /// An attempt has met an outage.
+    /// An attempt failed in an outage.
     Failure,
     /// A reply has missed its node timeout.
     LateReply,

@@ -38,8 +38,9 @@ impl Core {
         self.0.list.borrow().needs_server_check()
     }
 
-    /// Returns a bit mask of two nodes that are the same server, or 0. The `answers` are those to
-    /// a [`Comparison`] or to `INFO server`. They rule out a duplicate only if `are_conclusive`.
+    /// Returns a bit mask of two nodes that are the same server, or 0. The `answers` are the
+    /// replies to a [`Comparison`] or to `INFO server`. They rule out a duplicate only if
+    /// `are_conclusive`.
     pub fn same_server(&self, answers: &[u8], are_conclusive: bool) -> u32 {
         let same = lists::same_server(&texts(answers));
         if are_conclusive || same.is_some() {
@@ -48,8 +49,8 @@ impl Core {
         same.map_or(0, |(one, other)| bit(one) | bit(other))
     }
 
-    /// Returns the [`Failure`] that this error of a node stands for, and passes on the advice if
-    /// the error is known: first that for our own API, then that for the drop-in.
+    /// Returns the [`Failure`] that this error of a node stands for, and outputs advice if the
+    /// error is known: first for our own API, then for the drop-in.
     pub fn diagnose(&self, output: &Output, error: &[u8]) -> u32 {
         if let Some(advice) = Diagnosis::advice_on(error) {
             let for_drop_in = Diagnosis::of(error).and_then(advice_without_options);
@@ -75,8 +76,8 @@ impl Core {
         Invalid::number(target.wire().map_err(Into::into))
     }
 
-    /// Passes on [`ScriptCall::head`]. JavaScript has a call as a number, which it only compares
-    /// and passes back.
+    /// Outputs [`ScriptCall::head`]. JavaScript holds a call as an opaque number, which it only
+    /// compares and passes back.
     pub fn script_head(&self, output: &Output, call: u16, sha1: &[u8]) {
         if let Some([command, script]) = ScriptCall::from_bits(call).head(sha1) {
             write(output, &[command.as_bytes(), script.as_bytes()]);
@@ -112,13 +113,13 @@ impl Core {
         or_negative(self.0.schedule.borrow_mut().poll(self.0.clock.latest(), duration(ttl)))
     }
 
-    /// Makes the next lock register the list.
+    /// Makes the next lock register the node list.
     pub fn postpone_lists(&self) {
         self.0.schedule.borrow_mut().finish(false);
     }
 
     /// Passes JavaScript the parts of a node's command for a round of a [`Comparison`]. The first
-    /// round has no `answers`; the second has those to the first.
+    /// round has no `answers`; the second has the replies from the first round.
     #[expect(clippy::too_many_arguments, reason = "a struct would be a class in every bundle")]
     pub fn compare(
         &self,
@@ -139,7 +140,7 @@ impl Core {
             Registration { restart_guard_ms: restart_guard as u64, client, keep: duration(keep) };
         comparison.note_ids(&answers);
         let Some(node) = NodeId::new(node) else { return };
-        // These replace `EVAL` and the text of the script.
+        // These replace `EVAL` and the script's source.
         write(output, &[b"EVALSHA", LISTS.sha1.as_bytes()]);
         let mut count = 0;
         comparison.encode(key, node, (!answers.is_empty()).then_some(&own), &mut |arg| {
@@ -152,7 +153,7 @@ impl Core {
 
     /// Returns the index of a node whose key has the majority's token and remaining time, or else
     /// [`FREE`] or [`UNDECIDED`]. `sightings` has two numbers per node: an id for its token (0
-    /// without a key, negative without an answer), and the key's remaining time.
+    /// without a key, negative without a reply), and the key's remaining time.
     pub fn agree(&self, sightings: &[f64]) -> i32 {
         let mut keys = [None; MAX_NODES];
         for (key, [holder, left]) in keys.iter_mut().zip(sightings.as_chunks().0) {

@@ -1,7 +1,7 @@
 //! The decisions of the recipes, for TypeScript.
 //!
-//! A key is passed as its value and the time for which it lives: negative if there is no key, and
-//! infinite if it never expires.
+//! A key is passed as its value and its remaining ttl: negative if there is no key, and infinite if
+//! it never expires.
 
 use core::time::Duration;
 
@@ -33,7 +33,7 @@ impl Core {
         sighting(value, left).content().may_revoke(is_foreign)
     }
 
-    /// As [`Candidacy::handle_failure`], after so many `denials`; negative if `lead` ends.
+    /// As [`Candidacy::handle_failure`], after this many `denials`; negative if `lead` ends.
     pub fn lead_pause(&self, denials: u32, failure: u32) -> f64 {
         or_negative(Candidacy { denials }.handle_failure(failure_of(failure)))
     }
@@ -51,7 +51,7 @@ impl Core {
         or_negative(ttl.map_err(|reason| write(output, &[reason.as_bytes()])).ok())
     }
 
-    /// As [`Marking::next`]. Passes on a `MarkEnd`, or else -1 and the pause and ttl of a round.
+    /// As [`Marking::next`]. Outputs a `MarkEnd`, or else -1 and the delay and ttl of a round.
     /// JavaScript keeps the state, so that nothing stays here when its request is cancelled.
     #[expect(clippy::too_many_arguments, reason = "they are the fields of the state")]
     pub fn mark_step(
@@ -93,7 +93,7 @@ impl Core {
         requests::extra(duration(wait), nodes, delay, is_metered).map_or(-1, |it| it as i32)
     }
 
-    /// Begins the one [`Search`] of this object. `extra` is from [`Self::extra_requests`].
+    /// Starts this object's only [`Search`]. `extra` is from [`Self::extra_requests`].
     pub fn search(&self, link: u32, permits: usize, wait: f64, seed: u32, extra: i32) {
         let search = Search::new(self.0.quorum, link_of(link), permits, duration(wait), seed);
         self.0.search.replace(Some(search.with_extra_requests(extra.try_into().ok())));
@@ -123,8 +123,8 @@ impl Core {
         search.handle_keys(node, &texts(values))
     }
 
-    /// Passes on [`Search::next`] as a [`StepKind`], a pause, and the number of a permit or the
-    /// nodes of a read as bits. The queues follow.
+    /// Outputs [`Search::next`] as a [`StepKind`], a delay, and the number of a permit or the nodes
+    /// to read as a bit mask. The queues follow.
     pub fn search_step(&self, steps: &Steps, elapsed: f64) {
         let Some(search) = &mut *self.0.search.borrow_mut() else { return };
         let (kind, after, target) = match search.next(duration(elapsed)) {
@@ -139,7 +139,7 @@ impl Core {
         steps.step(kind as i32, millis(after), target.into(), one, other);
     }
 
-    /// Begins the one [`Contest`] of this object, for a call that has taken `elapsed` so far. A
+    /// Starts this object's only [`Contest`], for a call that has taken `elapsed` so far. A
     /// negative `wait` stands for none. `extra` is from [`Self::extra_requests`].
     pub fn contest(&self, keep: f64, wait: f64, elapsed: f64, is_http: bool, extra: i32) {
         let Client { quorum, contest, .. } = &*self.0;
@@ -177,8 +177,8 @@ impl Core {
         }) as u32
     }
 
-    /// Passes on [`Contest::next`] as a [`StepKind`], the pause before it, the nodes of a look
-    /// as bits, the obstacle, and the requests that were spent.
+    /// Outputs [`Contest::next`] as a [`StepKind`], the delay before it, the nodes to inspect as a
+    /// bit mask, the obstacle, and the requests that were spent.
     pub fn contest_step(&self, steps: &Steps, random: u8) {
         let Some(contest) = &mut *self.0.contest.borrow_mut() else { return };
         let (kind, after, nodes, obstacle) = match contest.next(self.0.now(), random) {

@@ -13,31 +13,30 @@ use super::problem::{Invalid, Problem};
 use super::values::duration;
 use crate::requests;
 
-/// The place of each option in the list. All times are in ms. `NaN` stands for the default, which
-/// is that of the native driver.
+/// The index of each option in the list. All times are in ms. `NaN` stands for the default, which
+/// is the same as the native driver's.
 #[wasm_bindgen]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setting {
-    /// How long a node is asked to keep a key.
+    /// The ttl of the lock's keys.
     Ttl,
-    /// How much of the ttl is reserved for clocks, in parts per million.
+    /// How much of the ttl is reserved for clock drift, in parts per million.
     DriftPpm,
-    /// How long a node may take to answer.
+    /// How long a node may take to reply.
     NodeTimeout,
     /// A lock is granted only if it is then valid for longer than this.
     MinValidity,
-    /// How long to go on trying; 0 is one attempt.
+    /// How long to keep retrying; 0 means one attempt.
     Wait,
-    /// The most attempts.
+    /// The maximum number of attempts.
     MaxAttempts,
     /// The shortest delay before the next attempt.
     MinDelay,
     /// The longest delay before the next attempt.
     MaxDelay,
-    /// For how long a lock may be held that is renewed automatically. Without it, the lock is not
-    /// renewed.
+    /// The maximum hold time of an automatically renewed lock. If unset, the lock is not renewed.
     MaxHold,
-    /// If each command is an HTTP request: how many the call makes besides those of the lock.
+    /// Set if each command is an HTTP request: how many requests the call makes besides the lock's.
     IsHttp,
     /// 1 for the plain dialect.
     IsPlain,
@@ -53,7 +52,7 @@ pub enum Setting {
     IsClaim,
     /// 1 for the lock of a run whose ttl is its `keep`.
     IsWinner,
-    /// 1 for a single attempt that is not repeated after a split vote.
+    /// 1 for a single attempt that is not retried after a split vote.
     IsOnlyAttempt,
     /// 1 if the platform counts the HTTP requests.
     IsMetered,
@@ -63,7 +62,7 @@ pub enum Setting {
 pub(super) struct Settings<'a>(pub(super) &'a [f64]);
 
 impl Settings<'_> {
-    /// The parameters of the lock, and the most commands that it may cost.
+    /// Returns the lock's configuration and its command budget.
     pub(super) fn config(&self, quorum: Quorum) -> Result<(Config, u32), Invalid> {
         let (retry, max_commands) = self.retry(quorum.nodes().len() as u32);
         let retry =
@@ -93,7 +92,7 @@ impl Settings<'_> {
         Ok((config, max_commands))
     }
 
-    /// The dialect of the client, if it allows a lock of this ttl.
+    /// Returns the client's dialect, if it allows a lock of this ttl.
     pub(super) fn dialect(&self, ttl: Ttl) -> Result<Dialect, Refusal> {
         let is_plain = self.value(Setting::IsPlain).is_some();
         let (guard, retention) =

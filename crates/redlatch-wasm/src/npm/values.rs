@@ -14,10 +14,11 @@ use super::names::Shape;
 
 const NANOS_PER_MILLI: f64 = 1e6;
 
-/// To the nearest microsecond. Saturates, and `NaN` is 0. One copy keeps the module small.
+/// Converts to a duration, rounded to the nearest microsecond. Saturates, and `NaN` is 0. Not
+/// inlining it keeps the module small.
 #[inline(never)]
 pub(super) fn duration(millis: f64) -> Duration {
-    // A float has a Unix time exactly in microseconds, but not in nanoseconds.
+    // A float represents a Unix time exactly in microseconds, but not in nanoseconds.
     let micros = (millis * 1e3 + 0.5) as u64;
     Duration::from_nanos(micros.saturating_mul(1_000))
 }
@@ -43,11 +44,11 @@ pub(super) const fn bit(node: NodeId) -> u32 {
     1 << node.index()
 }
 
-/// The longest array that a node answers to our commands, and one more.
+/// One more than the length of the longest array reply to our commands.
 pub(super) const MAX_ITEMS: usize = 6;
 
-/// The answer in the protocol's form. Its first number is a [`Shape`]; without any, it is no answer
-/// to any of our commands.
+/// Converts a reply to its wire form. The first number is a [`Shape`]; an empty slice is not a
+/// valid reply to any of our commands.
 pub(super) fn value<'a>(answer: &[f64], items: &'a mut [Value<'a>; MAX_ITEMS]) -> Value<'a> {
     let Some((shape, numbers)) = answer.split_first() else { return Value::Error(b"") };
     for (item, number) in items.iter_mut().zip(numbers) {
@@ -76,7 +77,8 @@ pub(super) fn texts(bytes: &[u8]) -> Vec<Vec<u8>> {
 /// Passes one or more strings to JavaScript.
 #[inline(never)]
 pub(super) fn write(output: &Output, texts: &[&[u8]]) {
-    // The quotes are in place, and an escape has six bytes. A vector that grows needs more code.
+    // The buffer is prefilled with quotes, and an escape takes six bytes. A growing vector needs
+    // more code.
     let mut json = vec![b'"'; texts.iter().map(|text| 6 * text.len() + 3).sum::<usize>() + 1];
     let mut end = 0;
     for text in texts {

@@ -11,7 +11,7 @@ use super::values::{duration, link_of, millis};
 
 #[wasm_bindgen]
 impl Core {
-    /// Starts a policy under this number, which replaces an earlier one.
+    /// Starts a policy under this number, replacing any earlier policy.
     pub fn open_window(&self, window: usize, link: u32) -> u32 {
         let policy = Policy::new(link_of(link));
         let mut policies = self.0.policies.borrow_mut();

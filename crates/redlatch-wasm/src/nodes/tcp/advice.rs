@@ -1,4 +1,4 @@
-//! Says what to do if a step of a new connection fails.
+//! Adds advice to the errors from each step of connecting.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub(super) fn of_timeout(wait: Option<String>) -> NodeError {
     NodeError { text, is_denied: false, is_disconnection: false }
 }
 
-/// Names the handshake that has not ended, and its likely cause.
+/// Names the handshake that is still pending, and its likely cause.
 pub(super) fn of_wait(
     server: &Server,
     has_binding: bool,
@@ -69,7 +69,7 @@ pub(super) fn of_socket(server: &Server, has_binding: bool, step: Step, text: &s
     with_advice(text, advice)
 }
 
-/// Makes an error of the server's answer to the login, which may quote the password.
+/// Builds an error from the server's reply to authentication, which may quote the password.
 pub(super) fn of_login(server: &Server, text: &str) -> NodeError {
     let (user, _) = server.login();
     let mut advice = Vec::new();
@@ -81,14 +81,14 @@ pub(super) fn of_login(server: &Server, text: &str) -> NodeError {
         advice.push(OMIT_USER);
     }
 
-    // The rest of the answer in protected mode is a page on how to turn that off.
+    // In protected mode, the rest of the reply is a long guide to turning that mode off.
     let text = text.split(" because protected").next().unwrap_or_default();
     let secrets = Vec::from_iter(server.node.secrets());
     let secrets = Vec::from_iter(secrets.iter().map(String::as_str));
     with_advice(&gateway::hide(text, &secrets), &advice)
 }
 
-/// Makes an error of the server's answer to a command.
+/// Builds an error from the server's error reply to a command.
 pub(super) fn of_command(text: &str) -> NodeError {
     let is_redirection = text.starts_with("MOVED ") || text.starts_with("ASK ");
     with_advice(text, if is_redirection { &[WORKER_CLUSTER] } else { &[] })

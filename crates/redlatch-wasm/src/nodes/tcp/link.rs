@@ -22,10 +22,12 @@ use crate::invocation::steady;
 use crate::nodes::timer::{OnDrop, within};
 use crate::nodes::{NodeError, Purpose, Value};
 
-/// The longest pause near the end of a wait. Shorter, it lets quick retries connect too often.
+/// The longest reconnect backoff near the end of a wait. A shorter backoff lets quick retries
+/// connect too often.
 const LAST_PAUSE: Duration = WORKER_MIN_PAUSE.saturating_mul(4);
 
-/// The least time for all handshakes. They go on after a shorter timeout, for the next attempt.
+/// The minimum time allowed for all handshakes. They continue after a shorter command timeout, for
+/// the next attempt.
 const HANDSHAKES: Duration = Duration::from_secs(6);
 const SELECT: &[u8] = b"*2\r\n$6\r\nSELECT\r\n";
 const UNEXPECTED: &str = "unexpected answer; check that the port is that of Redis";
@@ -34,7 +36,8 @@ const UNEXPECTED: &str = "unexpected answer; check that the port is that of Redi
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Takes {
     All,
-    /// A release follows a late acquire, so that it cannot overtake it.
+    /// A release follows a late acquire on the same connection, so that it cannot overtake the
+    /// acquire.
     Releases,
     Nothing,
 }
@@ -53,24 +56,24 @@ pub(super) struct Link {
     writes_from: Step,
     step: Cell<Step>,
     takes: Cell<Takes>,
-    /// Whether a task reads the replies that are due.
+    /// Whether a task is reading the pending replies.
     is_served: Cell<bool>,
     has_sent_acquire: Cell<bool>,
-    /// The stalled links that it has replaced. Their acquires may still arrive.
+    /// The stalled links that this link replaced. Their acquires may still arrive.
     stalled: Vec<Weak<Self>>,
-    /// Whether it is one of those, and so stays open for copies of releases.
+    /// Whether this link stalled and was replaced, and so stays open for copies of releases.
     awaits_copies: Cell<bool>,
-    /// The server's objection to a login that commands have followed.
+    /// The server's error for an authentication that had commands pipelined behind it.
     refusal: OnceCell<NodeError>,
-    /// The unanswered commands.
+    /// The commands that await a reply.
     commands: RefCell<VecDeque<Command>>,
     replies: Cell<u64>,
     idle_time: Cell<Duration>,
-    /// Why it could not connect, or why its connection has ended.
+    /// Why the link could not connect, or why its connection ended.
     error: OnceCell<NodeError>,
-    /// When it could not connect, or turned out to lead to the wrong server.
+    /// When the link failed to connect, or turned out to lead to the wrong server.
     failed_at: OnceCell<Duration>,
-    /// How long it stays in use after that.
+    /// The reconnect backoff: how long the link stays in use after `failed_at`.
     pause: Duration,
 }
 
@@ -115,27 +118,29 @@ impl Link {
         self.server.node == server.node && self.binding.as_ref() == binding
     }
 
-    /// Whether its connection has ended, other than after a refusal of the login.
+    /// Returns `true` if the connection has ended, other than after failed authentication.
     pub(super) fn is_broken(&self) -> bool {
         self.is_writable() && self.error.get().is_some() && self.refusal.get().is_none()
     }
 
-    /// Whether the next link holds its commands back during the login. After a skipped pause, links
-    /// do so until one works. Otherwise each acquire would owe a release, which skips a pause too.
+    /// Returns `true` if the next link holds its commands back until it has authenticated.
+    ///
+    /// After a skipped backoff, links do so until one succeeds. Otherwise each acquire would need a
+    /// release, which skips the backoff too.
     fn next_awaits_login(&self) -> bool {
         let Some(failed_at) = self.failed_at.get() else { return false };
         steady() < *failed_at + self.pause || self.writes_from == Step::Answer
     }
 
-    /// Returns the pause of the link that replaces this one.
+    /// Returns the backoff of the link that replaces this one.
     fn next_pause(&self) -> Duration {
         let doubled = (2 * self.pause).clamp(WORKER_MIN_PAUSE, WORKER_MAX_PAUSE);
         if self.failed_at.get().is_some() { doubled } else { Duration::ZERO }
     }
 
     pub(super) fn takes(&self, purpose: Purpose, timeout: Duration) -> bool {
-        // The end of a wait shortens the timeout of its last attempt. During a long pause, that
-        // attempt would fail although the node is back.
+        // The end of a wait shortens the timeout of its last attempt. During a long backoff, that
+        // attempt would fail although the node has recovered.
         let is_unreachable = self.error.get().is_some() && self.refusal.get().is_none();
         let is_last_chance = purpose == Purpose::Acquire && timeout < WORKER_HANDSHAKES;
         let max_pause = if is_unreachable && is_last_chance { LAST_PAUSE } else { self.pause };
@@ -145,7 +150,7 @@ impl Link {
 
         let is_logged_in = self.step.get() == Step::Answer && self.refusal.get().is_none();
         if self.failed_at.get().is_some() && !is_logged_in {
-            // An acquire may have run, so its release does not wait for the end of the pause.
+            // An acquire may have run, so its release does not wait for the backoff to end.
             let is_owed = purpose == Purpose::Release && self.has_sent_acquire.get();
             let has_ended = self.error.get().is_some() || self.socket.is_spoilt();
             return !(is_owed && has_ended);
@@ -158,7 +163,8 @@ impl Link {
         }
     }
 
-    /// Closes the connection after its commands. Returns the stalled links for its successor.
+    /// Closes the connection once its commands have completed. Returns the stalled links for its
+    /// successor.
     fn retire(self: &Rc<Self>) -> Vec<Weak<Self>> {
         let mut stalled = self.stalled.clone();
         stalled.retain(|link| link.strong_count() > 0);
@@ -213,7 +219,7 @@ impl Link {
             return answer;
         }
 
-        // Handshakes that outlast a short timeout say nothing against the connection.
+        // Handshakes that outlast a short timeout do not mean that the connection has stalled.
         let is_stalled = is_ready && self.replies.get() == replies_before;
         if is_stalled && self.takes.get() != Takes::Nothing {
             let awaits_release = purpose != Purpose::Release || self.has_acquirer();
@@ -223,7 +229,7 @@ impl Link {
         Err(self.timeout_error(timeout))
     }
 
-    /// Runs until all commands have ended.
+    /// Runs until all commands have completed.
     async fn serve(self: Rc<Self>, patience: Duration) {
         if let Err(error) = self.answer_commands(patience).await {
             let error = self.error.get_or_init(|| self.refusal.get().cloned().unwrap_or(error));
@@ -247,8 +253,9 @@ impl Link {
             opened.unwrap_or_else(|| Err(self.timeout_error(patience)))?;
         }
 
-        // This has no timeout, and goes on after a refusal, so that a release can follow its
-        // acquire: a server whose default user is open runs commands after a wrong password.
+        // This read has no timeout, and continues after failed authentication, so that a release
+        // can follow its acquire: a server whose default user needs no password runs commands after
+        // a wrong password.
         if self.step.get() == Step::Login {
             if let Some(refusal) = self.read_refusal().await? {
                 self.refusal.get_or_init(|| refusal);
@@ -271,14 +278,14 @@ impl Link {
         Ok(())
     }
 
-    /// Connects, and writes the login and the commands that have waited.
+    /// Connects, then writes the authentication commands and the queued commands.
     async fn make_writable(&self) -> Result<(), NodeError> {
         self.socket.opened().await.map_err(|text| self.failure(&text))?;
         self.step.set(Step::Login);
 
         let mut login = self.server.handshake().concat();
         if login.is_empty() {
-            // Its answer tells a missing password from other errors.
+            // The reply to `PING` distinguishes a missing password from other errors.
             login = encode(&[b"PING".into()]);
         }
         if self.is_writable() {
@@ -295,7 +302,7 @@ impl Link {
         Ok(())
     }
 
-    /// Reads the replies to the login, up to the first that refuses it.
+    /// Reads the replies to the authentication commands, up to the first failure.
     async fn read_refusal(&self) -> Result<Option<NodeError>, NodeError> {
         let commands = self.server.handshake();
         if commands.is_empty() {
@@ -315,9 +322,9 @@ impl Link {
         Ok(None)
     }
 
-    /// Writes `bytes`, and with them the commands that have waited.
+    /// Writes `bytes`, followed by the queued commands in the same write.
     fn write_held_back(&self, mut bytes: Vec<u8>) {
-        // Only a release is of use after its caller has given up.
+        // Drop commands that their callers have abandoned, except releases, which are still useful.
         let mut commands = self.commands.borrow_mut();
         commands.retain(|it| it.purpose == Purpose::Release || !it.caller.is_canceled());
         for command in &*commands {
@@ -337,7 +344,8 @@ impl Link {
         }
     }
 
-    /// After a refused login, only a release may succeed, or learn that its script is missing.
+    /// After failed authentication, only a release may succeed, or learn that its script is
+    /// missing.
     fn answer_of(&self, purpose: Purpose, frame: Frame) -> Result<Value, NodeError> {
         let has_failed = matches!(&frame, Frame::Error(text) if !text.starts_with("NOSCRIPT"));
         match self.refusal.get() {
@@ -364,7 +372,7 @@ impl Link {
         }
     }
 
-    /// Keeps the connection for longer if a renewal or a release is to follow this command.
+    /// Raises the idle timeout if a renewal or a release is to follow this command.
     fn choose_idle_time(&self, purpose: Purpose, answer: Option<&Result<Value, NodeError>>) {
         match (purpose, answer) {
             (Purpose::Release | Purpose::Mark, _) => self.idle_time.set(WORKER_IDLE),
@@ -400,7 +408,7 @@ impl Link {
     }
 }
 
-/// Whether this answer asks for a new connection, which may lead to another server.
+/// Returns `true` if this error calls for a new connection, which may lead to another server.
 fn is_stale(error: &str) -> bool {
     let is_of_replica = Diagnosis::of(error.as_bytes()) == Some(Diagnosis::ReadOnly);
     is_of_replica || STALE_CONNECTION.iter().any(|code| error.starts_with(code))

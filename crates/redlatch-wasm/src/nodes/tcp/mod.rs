@@ -18,10 +18,11 @@ use super::http::get;
 use super::{Answer, Node, NodeError, Purpose, Value};
 use crate::invocation::{Hint, Invocation};
 
-/// An ordinary Redis, from a Cloudflare Worker.
+/// An ordinary Redis server, reached over TCP from a Cloudflare Worker.
 ///
-/// Each invocation opens one connection to it, at its first command. All clients with the same
-/// address and binding share that. With TLS, the server needs a certificate of a public authority.
+/// Each invocation opens one connection to the server, at its first command. All clients with the
+/// same address and binding share that connection. With TLS, the server needs a certificate from a
+/// public CA.
 ///
 /// A program that uses this type imports `cloudflare:sockets`, so it runs only in Workers.
 #[derive(Clone)]
@@ -38,7 +39,8 @@ impl fmt::Debug for Tcp {
 }
 
 impl Tcp {
-    /// Creates a node of `redis://USER:PASSWORD@HOST:PORT/DATABASE`, or of `rediss://…` for TLS.
+    /// Creates a node from `redis://USER:PASSWORD@HOST:PORT/DATABASE`, or from `rediss://…` for
+    /// TLS.
     ///
     /// ```
     /// use redlatch_wasm::{Redlatch, Tcp};
@@ -77,7 +79,8 @@ impl Tcp {
         let link = self.link(&invocation, purpose, timeout)?;
         let answer = link.send(purpose, &command, timeout).await;
 
-        // Only now: a release that ran after its copy would report a lost lock.
+        // Send the copy only after the reply: a release that ran after its copy would report a lost
+        // lock.
         let lacks_script = answer.as_ref().is_err_and(|it| it.text.starts_with("NOSCRIPT"));
         if purpose == Purpose::Release && !lacks_script {
             link.copy_release(&command);
@@ -95,7 +98,7 @@ impl Tcp {
         })
     }
 
-    /// Returns the invocation's link to this server, or a new one in its place.
+    /// Returns the invocation's link to this server, replacing it if it cannot take the command.
     fn link(
         &self,
         invocation: &Invocation,
@@ -146,7 +149,7 @@ impl Node for Tcp {
         Some(self.server.node.name())
     }
 
-    /// For the longer timeout, which has to cover the handshakes.
+    /// Returns `true` to get the longer timeout, which has to cover the handshakes.
     fn is_http(&self) -> bool {
         true
     }

@@ -41,19 +41,19 @@ extern "C" {
     #[wasm_bindgen(method, catch)]
     fn write(this: &Writer, bytes: &Uint8Array) -> Result<Thenable, JsValue>;
 
-    /// A promise whose callbacks are functions of JavaScript.
+    /// A promise whose callbacks are JavaScript functions.
     type Thenable;
     #[wasm_bindgen(method)]
     fn then(this: &Thenable, on_value: &JsValue, on_error: &JsValue);
 }
 
 pub(super) struct Socket {
-    /// Until it is open, this may be a promise of the socket.
+    /// Until the socket is open, this may be a promise for the socket.
     handle: RefCell<JsValue>,
     streams: OnceCell<(Reader, Writer)>,
     parser: RefCell<Parser>,
     frames: RefCell<VecDeque<Frame>>,
-    /// A read that began while no reply was due, and the list into which its result goes.
+    /// A read that began while no reply was pending, and the array that receives its result.
     idle_read: RefCell<Option<(Thenable, Array)>>,
     close_timer: Cell<Option<JsValue>>,
 }
@@ -87,7 +87,7 @@ impl Socket {
         })
     }
 
-    /// Waits for the handshakes of TCP and TLS.
+    /// Waits for the TCP and TLS handshakes.
     pub(super) async fn opened(&self) -> Result<(), String> {
         let handle = self.handle.take();
         let handle = settled(handle).await?;
@@ -134,7 +134,7 @@ impl Socket {
         }
     }
 
-    /// Notes that no reply is due.
+    /// Marks the socket as idle: no reply is pending.
     pub(super) fn rest(&self) {
         let Some((reader, _)) = self.streams.get() else { return };
 
@@ -145,7 +145,7 @@ impl Socket {
         self.idle_read.replace(Some((read, results)));
     }
 
-    /// Whether it has ended, or has received something, while no reply was due.
+    /// Returns `true` if the socket has closed or received data while it was idle.
     pub(super) fn is_spoilt(&self) -> bool {
         let Some((_, results)) = &*self.idle_read.borrow() else { return false };
         results.length() > 0 || !self.frames.borrow().is_empty()
