@@ -19,7 +19,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         Self { reader, buffer: Vec::new() }
     }
 
-    /// Returns the bytes of the next frame, or `None` at the end of the stream; safe to cancel.
+    /// Returns the bytes of the next frame, or `None` at the end of the stream. Cancel safe.
     pub(crate) async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         loop {
             // The parser advances only this temporary slice, so we drain the buffer ourselves.

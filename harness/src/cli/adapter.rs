@@ -1,6 +1,6 @@
 //! The `adapter` command: lists, installs and checks adapters.
 //!
-//! Other commands use this module to find the adapters that come bundled.
+//! Other commands use this module to find the bundled adapters.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -46,7 +46,7 @@ enum Action {
     Native,
 }
 
-/// Where the adapters are that come with the harness.
+/// The location of the bundled adapters.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct AdapterFolder {
     /// The folder of the adapters [default: harness/adapters, here or above]
@@ -100,7 +100,7 @@ pub(crate) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
-/// Returns all adapters that come with the harness.
+/// Returns all bundled adapters.
 pub(crate) fn bundled(adapter_folder: &AdapterFolder) -> Result<Vec<AdapterCommand>, Error> {
     let folder = adapter_folder.adapters.clone().or_else(default_folder);
     let folder = folder.ok_or("cannot find harness/adapters; set the folder with --adapters")?;
@@ -158,13 +158,13 @@ fn check_adapter(args: &Check) -> Result<Verdict, Error> {
         None => AdapterCommand::new(args.command.clone()),
     };
 
-    // No server at all is fine: then we start our own.
+    // An empty list is valid: the harness then starts the servers itself.
     if matches!(args.servers.len(), 1 | 2) {
         return Err("at least three servers are needed".into());
     }
 
     let mut servers = args.servers.clone();
-    // Declared out here, because these servers stop when they are dropped.
+    // Declared in the outer scope, because these servers stop when they are dropped.
     let started_servers;
     if servers.is_empty() {
         started_servers = Processes::new().without_clocks().start(DEFAULT_SERVERS)?;

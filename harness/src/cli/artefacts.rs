@@ -1,7 +1,7 @@
 //! Writes the files that all commands produce: the JUnit report, and the artefacts of runs.
 //!
 //! The *artefacts* of a case are a folder with its timeline, its plan and the command that repeats
-//! it. An `Outcome` is only its entry in the JUnit report.
+//! it. An `Outcome` is only the case's entry in the JUnit report.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use redlatch_harness::report::{self, Axis, Case, CaseResult, Files, Outcome, Sha
 
 use super::{Error, Verdict, commit, write};
 
-/// Where artefacts go.
+/// The output paths for artefacts and the JUnit report.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct OutputPaths {
     /// A folder for the artefacts of failures, one folder each
@@ -24,14 +24,14 @@ pub(crate) struct OutputPaths {
 }
 
 impl OutputPaths {
-    /// The folder of the case `name`.
+    /// Returns the folder of the case `name`.
     pub(crate) fn folder(&self, name: &str) -> PathBuf {
         self.out.join(name)
     }
 
     /// Checks that artefacts can be written, so that a bad path fails before the runs start.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        // Tries the nearest folder that exists, because a run that passes must leave no new one.
+        // Tries the nearest folder that exists, because a run that passes must not create a folder.
         // The last ancestor of a relative path is empty, and means the current folder.
         let exists = |path: &&Path| path.as_os_str().is_empty() || path.exists();
         let existing = self.out.ancestors().find(exists).unwrap_or(&self.out);
@@ -42,13 +42,13 @@ impl OutputPaths {
         Ok(())
     }
 
-    /// Writes the JUnit report, if one is asked for.
+    /// Writes the JUnit report, if `--junit` is set.
     pub(crate) fn write_junit(&self, name: &str, outcomes: Vec<Outcome>) -> Result<(), Error> {
         let Some(path) = &self.junit else { return Ok(()) };
         write(path, &report::junit(&Suite { name: name.to_owned(), outcomes }))
     }
 
-    /// Writes the artefacts of `case` into the folder `name`, and says where they are.
+    /// Writes the artefacts of `case` into the folder `name`, and prints their location.
     pub(crate) fn write(&self, name: &str, case: &Case) -> Result<Files, Error> {
         let files = self.write_quietly(name, case)?;
         say!("timeline: {}", files.html.display());
@@ -65,8 +65,8 @@ impl OutputPaths {
         Ok(files)
     }
 
-    /// Ends a command: writes its report if one is asked for, and prints the command that repeats
-    /// its first failure.
+    /// Ends a command: writes its JUnit report if `--junit` is set, and prints the command that
+    /// repeats its first failure.
     pub(crate) fn conclude(&self, name: &str, outcomes: Vec<Outcome>) -> Result<Verdict, Error> {
         self.write_junit(name, outcomes.clone())?;
         let fallback_command = None;
@@ -76,7 +76,8 @@ impl OutputPaths {
 
 /// Prints the command that repeats the first failure, and returns the verdict.
 ///
-/// If nothing failed, it prints `fallback_command`, such as the one of an inconclusive run.
+/// If nothing failed, it prints `fallback_command`, such as the replay command of an inconclusive
+/// run.
 pub(crate) fn conclusion(outcomes: &[Outcome], fallback_command: Option<String>) -> Verdict {
     let results: Vec<&CaseResult> = outcomes.iter().map(|outcome| &outcome.told).collect();
 

@@ -1,8 +1,9 @@
 //! Reads and updates a baseline.
 //!
-//! With `--baseline`, only other failures fail the command. `--write-baseline` updates the file
-//! from a `Tally` of what happened. People edit it too, so an update keeps their comments. Each
-//! line names a scenario, and the failures that are accepted in it:
+//! With `--baseline`, only failures that are not in the baseline fail the command.
+//! `--write-baseline` updates the file from a `Tally` of what happened. Users edit the file too, so
+//! an update keeps their comments. Each line names a scenario, and the failures that are accepted
+//! in it:
 //!
 //! ```text
 //! # A comment.
@@ -21,12 +22,12 @@ const RANDOM: &str = "random";
 pub(crate) const UNKNOWN: &str = "unknown";
 /// The failure name if the user's command under `rehearse` exits with an error.
 pub(crate) const COMMAND_FAILS: &str = "command fails";
-/// The failure name if that command is stopped at its timeout.
+/// The failure name if the user's command is stopped at its timeout.
 pub(crate) const COMMAND_HANGS: &str = "command hangs";
 pub(crate) const TWO_HOLDERS: &str = Harm::TwoHolders.headline();
 /// Two symptoms of the same bug, which a baseline treats as equal.
 ///
-/// Which one shows depends on whether another client tries to acquire at that moment.
+/// Which symptom appears depends on whether another client tries to acquire at that moment.
 const EXCLUSION_FAILURES: [&str; 2] = [TWO_HOLDERS, Harm::NoMajority.headline()];
 
 const HEADER: &str = "\
@@ -69,7 +70,8 @@ impl Baseline {
             .any(|entry| entry.scenario == scenario && is_same_failure(entry.failure, failure))
     }
 
-    /// Returns whether a new failure counts at once. Others count only if reruns fail too.
+    /// Returns whether a new failure counts immediately. Other failures count only if reruns fail
+    /// too.
     ///
     /// A user's command that fails or hangs is critical. So is broken mutual exclusion, unless the
     /// baseline accepts it in some scenario, which makes it a known weakness of the client.
@@ -83,7 +85,7 @@ impl Baseline {
         EXCLUSION_FAILURES.contains(&failure) && !is_accepted_anywhere
     }
 
-    /// Returns the entries whose scenarios were run without that failure.
+    /// Returns the entries whose scenarios were run without the accepted failure.
     pub(crate) fn obsolete_entries(&self, tally: &Tally) -> BTreeSet<Accepted> {
         self.entries().filter(|entry| tally.is_obsolete(*entry)).collect()
     }
@@ -181,7 +183,7 @@ fn parse_line(line: &str) -> Result<Vec<Accepted>, String> {
     Ok(entries)
 }
 
-/// Finds `text` among `names`, whatever its case and spacing.
+/// Finds `text` among `names`, ignoring case and spacing.
 fn find_name(what: &str, text: &str, names: &[&'static str]) -> Result<&'static str, String> {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let name = names.iter().find(|name| name.eq_ignore_ascii_case(&text));

@@ -18,7 +18,7 @@ use super::{Error, Verdict, heading, spinner};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Which bugs, by their ids, such as M05 [default: all]
+    /// The ids of the bugs to plant, such as M05 [default: all]
     #[arg(value_name = "ID")]
     ids: Vec<String>,
     /// Writes the artefacts of every bug that is found: the story of each bug, with its timeline
@@ -68,7 +68,7 @@ fn select(ids: &[String]) -> Result<Vec<&'static PlantedBug>, Error> {
     Ok(BUGS.iter().filter(|bug| ids.is_empty() || is_named(bug)).collect())
 }
 
-/// The command that puts this bug to the test again.
+/// Returns the command that tests this bug again.
 fn replay_command(bug: &PlantedBug) -> String {
     format!("redlatch-harness bugs {} --stories", bug.id)
 }

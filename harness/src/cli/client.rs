@@ -1,11 +1,12 @@
-//! The flags that choose the client under test: a bundled adapter, or the command of another.
+//! The flags that choose the client under test: a bundled adapter, or the command that starts a
+//! custom adapter.
 
 use redlatch_harness::live::adapter::AdapterCommand;
 
 use super::adapter::{self, AdapterFolder};
 use super::{CommandLine, Error};
 
-/// Which client is put to the test.
+/// The flags that select the client under test.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Client {
     /// Name of an adapter that comes with the harness [default: native, which is Redlatch]

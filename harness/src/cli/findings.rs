@@ -35,7 +35,7 @@ pub(crate) struct Entry {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Kind {
     pub(crate) severity: Severity,
-    /// The position of `title` among the judge's headlines, which are sorted by gravity.
+    /// The position of `title` among the judge's headlines, which are sorted by severity.
     rank: usize,
     /// The finding's headline, or a sentence about a known limitation or a skipped check.
     pub(crate) title: String,
@@ -65,7 +65,7 @@ struct Occurrences {
 }
 
 impl Findings {
-    /// Notes that a finding occurred in `scenario`. Only the first story of each kind is kept.
+    /// Records that a finding occurred in `scenario`. Only the first story of each kind is kept.
     pub(crate) fn add(&mut self, scenario: &str, Entry { kind, story }: Entry) {
         let seen =
             self.by_kind.entry(kind).or_insert(Occurrences { story, scenarios: BTreeSet::new() });

@@ -10,7 +10,7 @@ macro_rules! say {
         drop(writeln!(std::io::stdout(), $($words)*));
     }};
 }
-/// As `print!`, but does not fail when stdout is closed.
+/// Like `print!`, but does not fail when stdout is closed.
 macro_rules! say_text {
     ($($words:tt)*) => {{
         use std::io::Write as _;
@@ -86,10 +86,10 @@ enum Command {
     Serve(serve::Args),
 
     // `internal_commands_help` lists the hidden commands.
-    /// Runs many seeds of hostile schedules in virtual time, on the shipped state machine
+    /// Runs the shipped state machine under many seeded fault schedules, in virtual time
     #[command(hide = true)]
     Sim(sim::Args),
-    /// Explores every interleaving of small worlds
+    /// Model-checks every interleaving of small systems
     #[command(hide = true)]
     Model(model::Args),
     /// Plants bugs one at a time, each of which has to be found
@@ -206,7 +206,7 @@ pub(crate) fn read<T, E: Display>(
     Ok(parse(text).map_err(|error| format!("{name}: {error}"))?)
 }
 
-/// Writes a file, and makes its folder.
+/// Writes a file, and creates its folder.
 pub(crate) fn write(path: &Path, text: &str) -> Result<(), Error> {
     let with_path = |error| format!("cannot write {}: {error}", path.display());
     if let Some(folder) = path.parent() {
@@ -228,7 +228,7 @@ pub(crate) fn check_writable(path: &Path) -> Result<(), Error> {
     Ok(opened.map(drop).map_err(|error| format!("cannot write {}: {error}", path.display()))?)
 }
 
-/// Draws a seed that is short enough to be typed again.
+/// Generates a seed that is short enough to type.
 pub(crate) fn random_seed() -> u64 {
     fastrand::u64(..1 << 32)
 }
@@ -269,7 +269,8 @@ pub(crate) fn spinner(what: &str) -> Result<ProgressBar, Error> {
     Ok(bar)
 }
 
-/// Parses the duration of a flag, and warns of months, which are mostly meant as minutes.
+/// Parses the duration of a flag, and warns if it is in months, because the user probably meant
+/// minutes.
 pub(crate) fn parse_duration(text: &str) -> Result<std::time::Duration, String> {
     let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     if text.contains('M') {

@@ -18,19 +18,19 @@ const MIN_SECONDS: f64 = 1e-3;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The larger models as well; they take minutes and gigabytes
+    /// Also checks the larger models, which take minutes and gigabytes
     #[arg(long)]
     nightly: bool,
-    /// The models of one writer beside readers instead
+    /// Checks the models with one writer and readers instead
     #[arg(long, conflicts_with = "nightly")]
     shared: bool,
-    /// Only the model of this name, or else those whose name has this in it
+    /// Checks only the model with this name, or else the models whose name contains it
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
     /// How many threads [default: one per core]
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
-    /// Gives a model up when it has more states than this
+    /// Abandons a model that has more states than this
     #[arg(long, alias = "states-max", default_value_t = Budget::default().max_states)]
     max_states: usize,
     #[command(flatten)]
@@ -134,7 +134,7 @@ fn format_row(outcome: &model::Outcome) -> String {
     )
 }
 
-/// The command that explores this model again.
+/// Returns the command that explores this model again.
 fn replay_command(args: &Args, name: &str) -> String {
     let nightly = if args.nightly { " --nightly" } else { "" };
     let shared = if args.shared { " --shared" } else { "" };

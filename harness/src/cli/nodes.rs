@@ -12,7 +12,7 @@ use redlatch_harness::live::scenario::Pace;
 
 use super::{CommandLine, Error, quote};
 
-/// Where nodes come from.
+/// The flags that select the nodes.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Nodes {
     /// How to start nodes
@@ -35,7 +35,7 @@ pub(crate) struct Nodes {
     is_faketime_disabled: bool,
 }
 
-/// Where nodes come from.
+/// The backend that provides the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum BackendKind {
     /// redis-server processes on this machine
@@ -83,7 +83,7 @@ impl Nodes {
             .into())
     }
 
-    /// Says why these nodes lack an ability.
+    /// Explains why these nodes lack an ability.
     pub(crate) fn explain_missing(&self, ability: Ability) -> String {
         let advice = match (ability, self.backend) {
             (Ability::ClockRate, BackendKind::Processes) => {
@@ -95,7 +95,7 @@ impl Nodes {
         format!("these nodes cannot {ability}{advice}")
     }
 
-    /// Starts a client to ask for its limits, such as support for only one server.
+    /// Starts a client to query its limits, such as support for only one server.
     pub(crate) fn limits_of(&self, adapter: &AdapterCommand) -> Result<Limits, Error> {
         // Our own client is known to have no limits.
         if adapter.name == "native" {
@@ -106,7 +106,7 @@ impl Nodes {
             Ok((_greeting, limits)) => Ok(limits),
             // Fail now: every run would hang too, or blame a client whose limits are unknown.
             Err(RunError::Adapter(error @ AdapterError::Hung { .. })) => Err(error.into()),
-            // If the client does not start, its first run says why.
+            // If the client does not start, its first run reports the cause.
             Err(_) => Ok(Limits::default()),
         }
     }
@@ -116,12 +116,12 @@ impl Nodes {
         self.urls.truncate(1);
     }
 
-    /// Disables faults of the nodes' clocks.
+    /// Disables clock faults on the nodes.
     pub(crate) fn without_clock_faults(self) -> Self {
         Self { is_faketime_disabled: true, ..self }
     }
 
-    /// Selects another server program or image, without faults of its clock.
+    /// Selects another server program or image, with clock faults disabled.
     pub(crate) fn with_server(self, server: &str) -> Self {
         Self { server: Some(server.to_owned()), is_faketime_disabled: true, ..self }
     }
@@ -136,7 +136,8 @@ impl Nodes {
 
     /// Returns how many runs may execute in parallel.
     ///
-    /// External servers allow only one, because runs would share their keys and faults.
+    /// External servers allow only one run at a time, because runs would share their keys and
+    /// faults.
     pub(crate) fn jobs(&self, jobs: u8) -> usize {
         if self.backend == BackendKind::External { 1 } else { jobs.into() }
     }
@@ -169,7 +170,7 @@ impl Nodes {
         }
     }
 
-    /// Starts a node to ask for its product and version, such as "Valkey 8.0.1".
+    /// Starts a node to query its product and version, such as "Valkey 8.0.1".
     pub(crate) fn version(&self) -> Result<String, Error> {
         let backend = self.backend()?;
         let nodes = backend.start(1)?;

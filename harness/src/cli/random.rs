@@ -14,9 +14,9 @@ use redlatch_harness::live::random::Plans;
 use super::runs::{FinishedRun, Reporter, Runner};
 use super::{Error, Verdict};
 
-/// How long a failure is shrunk if there is no budget.
+/// The time limit for shrinking a failure, unless `--budget` is set.
 const MAX_SHRINKING: Duration = Duration::from_secs(300);
-/// How often a simpler plan is run: on real machines, a failure does not show every time.
+/// How many times a simpler plan is run, because failures on real machines do not always reproduce.
 const RUNS_PER_CANDIDATE: usize = 2;
 
 /// The settings of a search for a failing plan.
@@ -38,7 +38,7 @@ impl Search {
         mut reporter: Reporter<'_>,
     ) -> Result<Verdict, Error> {
         let config = Config { rng_seed: RngSeed::Fixed(self.seed), ..Config::default() };
-        // This runs no tests. It only supplies the random numbers.
+        // This `TestRunner` runs no tests. It only supplies the random numbers.
         let mut randomness = TestRunner::new(config);
         let mut trees = Vec::new();
         for _ in 0..self.plan_count {

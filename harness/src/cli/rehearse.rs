@@ -28,7 +28,7 @@ use super::runs::{Artefacts, FinishedRun, LeftOut, OnFinish, Reporter, Reports, 
 use super::scenarios::{Scenarios, Times, why_unsupported};
 use super::{CommandLine, Error, Verdict, heading, quote, random_seed};
 
-/// How many keys the list of locks names.
+/// The maximum number of keys in the list of locks.
 const MAX_LISTED_KEYS: usize = 20;
 
 /// The outage length for `--smoke`. It outlasts a client's default wait, even on a busy machine.
@@ -119,7 +119,7 @@ impl Args {
         !self.smoke && !self.scenarios.has_names() && self.scenarios.faults.is_empty()
     }
 
-    /// Returns the length of outages, or `None` to keep the one that each scenario has.
+    /// Returns the length of outages, or `None` to keep each scenario's default.
     fn outage_length(&self) -> Option<Duration> {
         let default = if self.smoke { Some(SMOKE_OUTAGE) } else { None };
         self.outage.or(default)
@@ -166,7 +166,8 @@ fn describe_locks(locks: &BTreeSet<String>) -> String {
     format!("Taken for locks: {}{names}{more}. `--lock` selects others.", count(locks.len(), "key"))
 }
 
-/// Schedules the selected scenarios. One that cannot run is an error if the user has named it.
+/// Schedules the selected scenarios. A scenario that cannot run is an error if the user has named
+/// it.
 fn schedule_scenarios(args: &Args, seed: u64) -> Result<Schedule, Error> {
     let abilities = args.nodes.abilities()?;
 
@@ -261,7 +262,7 @@ fn draw_plan(args: &Args, scenario: &Scenario, seed: u64) -> Result<Plan, String
 /// Runs the user's command under each plan.
 struct CommandRunner<'a> {
     args: &'a Args,
-    /// Set when the harness gets a signal, such as that of Ctrl-C.
+    /// Set when the harness receives a signal, such as SIGINT from Ctrl-C.
     is_cancelled: Arc<AtomicBool>,
     /// The keys that were identified as locks, across all runs.
     lock_keys: RefCell<BTreeSet<String>>,
@@ -297,7 +298,8 @@ impl Runner for CommandRunner<'_> {
         Ok(())
     }
 
-    /// Draws the plan again. The fallbacks are not expected, as `old` was drawn in the same way.
+    /// Draws the plan again. The fallbacks are not expected, as `old` was drawn with the same
+    /// settings.
     fn with_seed(&self, old: &Plan, seed: u64) -> Plan {
         let Some(scenario) = Scenario::named(&old.scenario) else { return old.clone() };
         draw_plan(self.args, scenario, seed).unwrap_or_else(|_| old.clone())
@@ -372,7 +374,7 @@ impl<'a> CommandRunner<'a> {
         if let Some(ttl) = args.times.scale(&args.nodes).ttl() {
             line.duration("--ttl", ttl);
         }
-        // `--outage` is an error for a scenario that has none.
+        // `--outage` is an error for a scenario that has no outage.
         if args.outage_length().is_some()
             && let Some(length) = rehearsal::outage(plan)
         {
@@ -453,7 +455,7 @@ fn announce(plan: &Plan) {
 /// Returns the names of a run's failures, such as "command hangs".
 fn failures(rehearsed: &Rehearsed) -> Vec<&'static str> {
     let mut failures = Vec::new();
-    // A command that never reached a node is set up wrongly, so its exit status says nothing.
+    // A command that never reached a node is misconfigured, so its exit status says nothing.
     if rehearsed.has_used_nodes {
         match rehearsed.status {
             // The harness stopped the command at `--timeout`.
@@ -575,9 +577,9 @@ fn why_missed(plan: &Plan) -> &'static str {
 
 /// The facts that decide how much a passed run proves.
 ///
-/// The user's tests can pass without reaching their code for errors. A fault that destroys a lock
-/// is harmless unless a second worker takes that lock. An outage goes unnoticed if calls wait
-/// longer than it lasts.
+/// The user's tests can pass without reaching their error handling. A fault that destroys a lock is
+/// harmless unless a second worker takes that lock. An outage goes unnoticed if calls wait longer
+/// than it lasts.
 struct PassedRun<'a> {
     plan: &'a Plan,
     had_two_holders: bool,
@@ -672,7 +674,8 @@ mod tests {
 
     #[test]
     fn a_pass_says_how_long_its_outage_was_and_what_it_has_not_tested() {
-        // The flags, the scenario, for how many seconds the command ran, and words of the verdict.
+        // The flags, the scenario, for how many seconds the command ran, and the text expected in
+        // the verdict.
         for (flags, scenario, seconds, words) in [
             ("--smoke", "partition-majority", 20, Some("15.0 s. Calls that wait longer saw no")),
             ("--smoke --nodes=1 --ttl=9s", "partition-majority", 20, Some("lasted 15.0 s")),

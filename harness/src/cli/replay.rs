@@ -27,7 +27,7 @@ pub(crate) struct Args {
     /// A folder with the artefacts of a failure
     #[arg(required_unless_present = "seed", conflicts_with_all = ["seed", "nodes", "clients"])]
     folder: Option<PathBuf>,
-    /// Which seed, such as 17 or 0x11
+    /// The seed to replay, such as 17 or 0x11
     #[arg(long, value_parser = parse_seed)]
     seed: Option<u64>,
     /// The profile that the seed was drawn for
@@ -55,7 +55,8 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
 
 /// Replays the folder's `plan.json`, which may have been edited, with the flags in `replay.txt`.
 ///
-/// If the simulator cannot run that plan, or there is none, executes the saved command instead.
+/// If the simulator cannot run that plan, or the folder has no plan, executes the saved command
+/// instead.
 fn run_folder(args: &Args, folder: &Path) -> Result<Verdict, Error> {
     let plan_file = folder.join(PLAN_FILE);
     let command_file = folder.join(COMMAND_FILE);

@@ -21,8 +21,8 @@ use super::{Error, Verdict, read};
 
 /// How many times each scenario runs when a baseline is written.
 ///
-/// Most new failures count only if they happen three times in a row. That is unlikely for one that
-/// five runs have missed.
+/// Most new failures count only if they happen three times in a row. That is unlikely for a failure
+/// that five runs have missed.
 const BASELINE_ROUNDS: u64 = 5;
 
 const END_OF_OUTPUT: &str = "The end of the command's output:";
@@ -46,10 +46,10 @@ pub(crate) type OnFinish<'a> = &'a mut dyn FnMut(FinishedRun);
 
 /// Executes plans.
 pub(crate) trait Runner {
-    /// Runs the plans. If the command has a time budget, none starts after that is used up.
+    /// Runs the plans. If the command has a time budget, no plan starts after the budget is spent.
     fn run_plans(&self, plans: Vec<Plan>, on_finish: OnFinish<'_>) -> Result<(), Error>;
 
-    /// Runs all of the plans, however late it is. This serves to confirm a failure.
+    /// Runs all plans, even if the time budget is spent. Used to confirm a failure.
     fn run_ignoring_budget(&self, plans: Vec<Plan>, on_finish: OnFinish<'_>) -> Result<(), Error> {
         self.run_plans(plans, on_finish)
     }
@@ -125,7 +125,7 @@ pub(crate) struct FinishedRun {
     pub(crate) findings: Vec<Entry>,
     /// Activity counts for the run's first line of output, such as "12 grants, 3 extensions".
     pub(crate) counts: String,
-    /// The details to print below that line.
+    /// The details to print below the run's first line.
     pub(crate) lines: Vec<String>,
     /// A sentence about two workers that held a lock at once. Only `rehearse` sets it.
     ///
@@ -148,7 +148,7 @@ pub(crate) struct FinishedRun {
 /// The data for a run's files, such as its timeline.
 #[derive(Clone, Debug)]
 pub(crate) struct Artefacts {
-    /// The name of their folder below `--out`.
+    /// The name of the artefacts' folder below `--out`.
     pub(crate) folder: String,
     pub(crate) case: Case,
 }
@@ -181,7 +181,7 @@ impl FinishedRun {
         if is_unknown && !self.has_broken_setup { vec![UNKNOWN] } else { self.failures.clone() }
     }
 
-    /// Whether the run was skipped because nothing in it could be judged.
+    /// Returns `true` if the run was skipped because nothing in it could be judged.
     fn is_untested(&self) -> bool {
         let has_only_gaps = self.findings.iter().all(|it| it.kind.severity == Severity::Untested);
         matches!(self.result, CaseResult::Skipped { .. }) && has_only_gaps
@@ -208,7 +208,8 @@ impl FinishedRun {
         entries
     }
 
-    /// Whether the run has only findings that any client with the same abilities would have.
+    /// Returns `true` if the run has only findings that any client with the same abilities would
+    /// have.
     ///
     /// An example is a late write without fencing tokens. The console omits such a run, so this is
     /// `false` if there are `lines` to print.
@@ -241,7 +242,7 @@ impl FinishedRun {
 
         let mut result = self.result.clone();
         match &mut result {
-            // The report ends with `replay`, which is the only field whose lines it keeps.
+            // The report ends with `replay`, which is the only field whose line breaks it keeps.
             CaseResult::Violated { replay, .. } => {
                 *replay = excerpt::without_passwords(replay) + &output;
             }
@@ -251,7 +252,8 @@ impl FinishedRun {
         result
     }
 
-    /// Returns `overlap` unless the run failed, in which case `reason` already includes it.
+    /// Returns `overlap` unless the run failed, in which case `reason` already mentions the
+    /// overlap.
     fn unmentioned_overlap(&self) -> Option<&str> {
         let has_failed = Verdict::of(&self.result) == Verdict::Violation;
         if has_failed { None } else { self.overlap.as_deref() }

@@ -19,7 +19,7 @@ pub(crate) struct Scenarios {
 }
 
 impl Scenarios {
-    /// Returns whether the user has asked for scenarios by name.
+    /// Returns whether the user has selected scenarios by name.
     pub(crate) const fn has_names(&self) -> bool {
         !self.scenario.is_empty()
     }

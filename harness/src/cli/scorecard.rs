@@ -32,7 +32,7 @@ use super::{CommandLine, Error, Verdict, commit, heading, read, write};
 /// Adapters that are examples rather than libraries.
 const EXAMPLES: [&str; 2] = ["plain", "toy"];
 
-/// How many more runs a cell gets in which something was seen only once.
+/// The number of extra runs for a cell in which a finding occurred only once.
 const EXTRA_RUNS: u64 = 2;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -69,8 +69,8 @@ pub(crate) struct Args {
     clients: u8,
     #[command(flatten)]
     nodes: Nodes,
-    /// More programs or images to run as a server: the runs of a cell take turns. Their clocks
-    /// cannot be wrong
+    /// More programs or images to run as a server: the runs of a cell rotate through them. They get
+    /// no clock faults
     #[arg(long, value_name = "PROGRAM|IMAGE", num_args = 1..)]
     more_servers: Vec<String>,
 }
@@ -80,7 +80,7 @@ impl Args {
         Sizes { nodes: self.nodes.count(), clients: self.clients, pace: self.nodes.pace() }
     }
 
-    /// Returns the nodes of `--server`, and then those of each of `--more-servers`.
+    /// Returns the nodes of `--server`, followed by the nodes for each of `--more-servers`.
     fn servers(&self) -> Vec<Nodes> {
         let more = self.more_servers.iter().map(|server| self.nodes.clone().with_server(server));
         iter::once(self.nodes.clone()).chain(more).collect()
@@ -186,7 +186,7 @@ fn replay_command(args: &Args, nodes: &Nodes, plan: &Plan, scale: Scale, adapter
     command.build()
 }
 
-/// Creates a scorecard without results. Starts each kind of server once, to ask for its version.
+/// Creates a scorecard without results. Starts each kind of server once, to query its version.
 fn empty_card(args: &Args, clients: &[Client]) -> Result<Scorecard, Error> {
     let versions: Vec<String> =
         args.servers().iter().map(Nodes::version).collect::<Result<_, _>>()?;
@@ -226,7 +226,7 @@ fn empty_cell(args: &Args, adapter: &AdapterCommand, scenario: &Scenario) -> Cel
 
 struct ScheduledJob {
     job: Job,
-    /// The flags of its server.
+    /// The flags of the job's server.
     nodes: Nodes,
 }
 
@@ -308,7 +308,8 @@ impl<'a> Schedule<'a> {
         cells
     }
 
-    /// Returns `preferred` if it supports the scenario, or else the main server if that does.
+    /// Returns `preferred` if it supports the scenario, or else the main server if that supports
+    /// it.
     fn choose_server<'s>(
         &'s self,
         preferred: &'s Server,
@@ -319,7 +320,7 @@ impl<'a> Schedule<'a> {
     }
 
     fn can_run(&self, server: &Server, scenario: &Scenario) -> bool {
-        // A finding needs two runs, so a cell must not mix real jumps with imitated ones.
+        // A finding needs two runs, so a cell must not mix real clock jumps with emulated ones.
         let plan = || scenario.plan(self.args.seed, self.sizes);
         let has_jump = || plan().faults.iter().any(|it| matches!(it.kind, FaultKind::Jump { .. }));
         let has_clock = |server: &Server| server.abilities.contains(&Ability::ClockShift);
@@ -373,8 +374,8 @@ impl<'a> Table<'a> {
 
     /// Runs the jobs client by client, and enters their results.
     ///
-    /// A `Scale` stretches all times of a batch of runs. Each client needs its own, because some
-    /// libraries can set a ttl only in whole seconds.
+    /// A `Scale` stretches all times of a batch of runs. Each client needs a separate scale,
+    /// because some libraries can set a ttl only in whole seconds.
     fn run_jobs(&mut self, jobs: &[ScheduledJob], clients: &[Client]) {
         let nodes = &self.args.nodes;
         let parallelism = nodes.jobs(self.args.jobs);
@@ -415,7 +416,7 @@ impl<'a> Table<'a> {
         let column = &mut self.card.clients[position.column];
         let cell = &mut column.cells[position.row];
 
-        // One rule judges all clients, whatever they declare.
+        // All clients are judged by the same standard, whatever capabilities they declare.
         let mut failures = Vec::new();
         for found in run.failures(Rigor::Strict) {
             failures.push(found.harm().headline());
@@ -482,7 +483,7 @@ fn nodes_of<'a>(job: &Job, jobs: &'a [ScheduledJob]) -> Option<&'a Nodes> {
     scheduled.map(|scheduled| &scheduled.nodes)
 }
 
-/// Stores how the client described itself in its greeting, and adds up its lost locks.
+/// Stores how the client described itself in its hello, and adds up its lost locks.
 fn update_client_details(column: &mut Column, run: &Judged) {
     column.title.clone_from(&run.hello.name);
     column.caps.clone_from(&run.hello.abilities);
@@ -492,7 +493,7 @@ fn update_client_details(column: &mut Column, run: &Judged) {
     *reported_in_time += run.counts.losses_in_time;
 }
 
-/// Notes why a cell has no verdict, unless another run has given it one.
+/// Records why a cell has no verdict, unless another run has given it one.
 fn mark_inconclusive(cell: &mut Cell, why: &str) {
     if cell.runs == 0 {
         cell.unknown = Some(why.to_owned());
@@ -553,7 +554,7 @@ impl Format {
     }
 }
 
-/// Refuses an unknown extension in `--out` before the runs, whose results would be lost.
+/// Rejects an unknown extension in `--out` before the runs, whose results would be lost.
 fn check_formats(args: &Args) -> Result<(), Error> {
     for path in &args.out {
         Format::of(path)?;
@@ -582,7 +583,7 @@ fn write_card(args: &Args, card: &Scorecard) -> Result<(), Error> {
     Ok(())
 }
 
-/// Prints how many scenarios a client has passed, of those that had a conclusive run.
+/// Prints how many scenarios a client has passed, out of the scenarios that had a conclusive run.
 fn print_score(client: &Column) {
     let mut tested = 0;
     let mut passed = 0;

@@ -34,7 +34,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
 
     eprintln!("in memory only; Ctrl-C ends them");
     loop {
-        // Nothing wakes this thread but the signal that ends the process.
+        // The thread parks until a signal ends the process.
         std::thread::park();
     }
 }

@@ -29,7 +29,7 @@ pub(crate) struct Args {
     /// How many seeds of each profile
     #[arg(long, default_value_t = 100_000)]
     seeds: u64,
-    /// Doubles the seeds of a profile, up to this many, while its run proves too little
+    /// Doubles the seeds of a profile, up to this many, while the run is inconclusive
     #[arg(long, value_name = "SEEDS", conflicts_with = "seconds")]
     max_seeds: Option<u64>,
     /// The first seed, such as 17 or 0x11
@@ -140,7 +140,7 @@ impl Subject {
     }
 }
 
-/// How many of everything, where it is not drawn.
+/// The flags that fix the numbers of nodes and clients, which are otherwise random.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct SizesArg {
     /// How many nodes, 1 to 7 [default: drawn]
@@ -272,7 +272,7 @@ fn format_rates(report: &Report, cpu: Duration) -> String {
     )
 }
 
-/// The processor time of this process.
+/// Returns the CPU time of this process.
 fn cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)

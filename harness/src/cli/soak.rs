@@ -29,7 +29,7 @@ use super::{CommandLine, Error, Verdict, commit, heading, live, random_seed, wri
 
 /// The approximate length of a round, which runs every check once.
 const ROUND: Duration = Duration::from_secs(900);
-/// As many clients and nodes as the other commands have by default.
+/// The same numbers of clients and nodes as the other commands use by default.
 const SIZES: Sizes = Sizes { nodes: 5, clients: 3, pace: Pace::Quick };
 /// How many scenarios run at the same time.
 const PARALLELISM: usize = 2;
@@ -102,7 +102,7 @@ struct Totals {
 
 struct Failure {
     description: String,
-    /// The command that repeats it.
+    /// The command that repeats the failure.
     replay: String,
 }
 
@@ -111,7 +111,7 @@ struct Failure {
 struct CheckTotals {
     /// The conclusive runs.
     runs: u64,
-    /// Why the latest of the others proved nothing.
+    /// Why the latest inconclusive run proved nothing.
     doubt: Option<String>,
     /// The real time spent on this check.
     wall_time: Duration,
@@ -128,7 +128,7 @@ struct Round {
     runs: u64,
     grants: u64,
     faults: u64,
-    /// How many different sets of situations runs have met.
+    /// How many different sets of situations the runs have covered.
     combinations: usize,
     failures: usize,
 }
@@ -195,7 +195,8 @@ fn shuffled_jobs(setups: &[Arc<Setup>]) -> Vec<Job> {
     }
 
     fastrand::shuffle(&mut jobs);
-    // Only `calm` checks the clients' Redis commands. It goes first, so that a short soak has it.
+    // Only `calm` checks the clients' Redis commands. It goes first, so that even a short soak runs
+    // it.
     jobs.sort_by_key(|job| job.plan.scenario != "calm"); // `false` sorts first
     jobs
 }
@@ -217,7 +218,7 @@ impl Totals {
         without_runs.filter_map(|(name, check)| Some((name, check.doubt.as_ref()?)))
     }
 
-    /// Simulates consecutive seeds, from a random one, for the time `lasts`.
+    /// Simulates consecutive seeds, starting at a random seed, for the duration `lasts`.
     fn simulate(&mut self, profile: Profile, lasts: Duration, subject: Subject) {
         let first_seed = fastrand::u64(..);
         let campaign = Campaign {
@@ -266,7 +267,7 @@ impl Totals {
             });
         }
 
-        // The clients have taken turns, so each has had an equal share of the time.
+        // The clients ran interleaved, so each has had an equal share of the time.
         let wall_time = start.elapsed() / setups.len().max(1) as u32;
         for setup in setups {
             self.totals_of(&scenario_check_name(&setup.adapter.name)).wall_time += wall_time;

@@ -30,11 +30,10 @@ pub(crate) struct Args {
     /// Seed for workloads and faults, such as 17 or 0x11 [default: random]
     #[arg(long, value_parser = parse_seed)]
     seed: Option<u64>,
-    /// Something that is wrong on purpose, which has to be found: exclusion, memory, task, client,
-    /// key
+    /// A bug to plant, which the test has to detect: exclusion, memory, task, client, key
     #[arg(long, hide = true, value_parser = parse_bug)]
     plant: Option<StressBug>,
-    /// The process of the clients, which the command starts for itself
+    /// Runs as the clients' child process, which the command spawns itself
     #[arg(long, hide = true)]
     as_clients: bool,
 }
@@ -76,7 +75,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     Ok(conclude(&outcome))
 }
 
-/// The command that runs the clients in a process of their own.
+/// Returns the command that runs the clients in a process of their own.
 pub(crate) fn clients_command() -> Result<Vec<String>, Error> {
     let program = std::env::current_exe()?.to_string_lossy().into_owned();
     Ok(vec![program, "stress".to_owned(), "--as-clients".to_owned()])

@@ -17,7 +17,7 @@ use super::{LOCK, TTL};
 
 /// A client holds every 16th lock for too long.
 const PAUSE_EVERY: u32 = 16;
-/// The first client pauses with its second lock, and each further client four locks later.
+/// The first client pauses during its second hold, and each further client four locks later.
 const FIRST_PAUSE: u32 = 2;
 const PAUSE_STAGGER: u32 = 4;
 /// How much longer than the ttl a pause lasts.
@@ -30,7 +30,7 @@ const REST_MS: Range<u64> = 0..20;
 const MAX_WAIT: Duration = TTL.saturating_mul(3);
 const NODE_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// Takes the lock again and again, until the time is over or the lock has two holders.
+/// Acquires the lock in a loop, until the time is over or the lock has two holders.
 pub(crate) async fn compete(
     client: u8,
     redlatch: Redlatch,
@@ -58,8 +58,8 @@ pub(crate) async fn compete(
 
         let value = recorder.read(client, &lease);
         if is_pause_due(client, grants) {
-            // The process stands still, as in a long garbage collection, and does not notice that
-            // its lock expires.
+            // The client is suspended, as in a long GC pause, and does not notice that its lock
+            // expires.
             let pause = recorder.begin_fault(Target::Client(client), FaultKind::Pause);
             sleep(TTL + Duration::from_millis(rng.u64(OVERRUN_MS))).await;
             recorder.end_fault(pause);

@@ -4,7 +4,7 @@
 //! Clients compete for one lock for a few seconds, while one node after another fails. A recorder
 //! checks each grant, and the demo ends by writing the run's timeline as a web page.
 
-/// As `println!`, but a closed pipe is no error.
+/// Like `println!`, but ignores a closed pipe.
 macro_rules! say {
     ($($words:tt)*) => {{
         use std::io::Write as _;
@@ -45,7 +45,8 @@ const RUN_DURATION: Duration = Duration::from_secs(4);
 const MIN_GRANTS: usize = 10;
 /// How long the fault of a node lasts.
 const FAULT_MS: Range<u64> = 150..300;
-/// The time between two faults. It is below the ttl, so the last node may still be recovering.
+/// The time between two faults. It is below the ttl, so the previous fault's node may still be
+/// recovering.
 const FAULT_GAP: Duration = TTL.checked_div(2).expect("not zero");
 /// How long the final acquire waits. Old keys have to expire, and restarted nodes to vote again.
 const RECOVERY_WAIT: Duration = TTL.saturating_mul(4);
@@ -76,7 +77,7 @@ struct Args {
     is_broken: bool,
 }
 
-/// Runs the demo with these arguments of a command line, and prints what happens.
+/// Runs the demo with these command-line arguments, and prints what happens.
 pub fn main(words: impl IntoIterator<Item = String>) -> ExitCode {
     let mut args = Args { seed: fastrand::u64(..RANDOM_SEEDS), is_broken: false };
     for word in words {
@@ -215,8 +216,8 @@ fn build_client(cluster: &Cluster) -> Result<Redlatch, redlatch::Error> {
 
 /// Makes one node fail after another. A node takes a while to recover: after a restart it does not
 /// vote until all locks that it may have forgotten have expired, and after an outage it may still
-/// have the key of a released lock. So at times two of five nodes are missing, which is the most
-/// that Redlatch tolerates.
+/// have the key of a released lock. So at times two of five nodes are unavailable, which is the
+/// most that Redlatch tolerates.
 async fn fail_nodes(
     rng: &mut Rng,
     cluster: &Cluster,
@@ -268,7 +269,7 @@ fn heal_fault(node: &Node, kind: FaultKind) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Acts as broken nodes do: they forget who holds the lock, and give it to every client that asks.
+/// Emulates broken nodes, which forget the lock's holder and grant the lock to every client.
 fn give_to_everyone(
     node: &mut NodeData,
     now: WallMillis,

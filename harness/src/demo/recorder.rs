@@ -27,9 +27,9 @@ use super::{Args, CLIENTS, COMMAND, LOCK, MIN_GRANTS, NODES, TTL};
 const NANOS_PER_MILLI: u64 = 1_000_000;
 /// The index of the demo's only resource.
 const RESOURCE: u8 = 0;
-/// Stands in the history for a lease without a fence.
+/// The placeholder in the history for a lease without a fence.
 const NO_FENCE: u64 = 0;
-/// Stands in the history for the value of a rejected read.
+/// The placeholder in the history for the value of a rejected read.
 const NO_VALUE: u64 = 0;
 /// The attempt that we assume for a grant whose key is already gone from all nodes.
 const FIRST_ATTEMPT: u32 = 1;
@@ -194,7 +194,7 @@ impl Recorder {
     /// Records that a client is about to request the lock.
     pub(crate) fn record_acquire(&self, call: AcquireCall) {
         let mut state = self.state();
-        // This only notes the request. The client itself sends it to the nodes.
+        // This only records the request. The client itself sends it to the nodes.
         state.judge.ask(self.started.elapsed(), call.client.into());
 
         let what = What::Acquire { resource: RESOURCE, acquire: call.number };
@@ -317,7 +317,8 @@ impl Recorder {
                 });
             }
             if is_quarantined != before.is_quarantined {
-                // The history has no event for the end of a quarantine, so we shorten it to now.
+                // The history has no event for the end of a quarantine, so we shorten the
+                // quarantine to end now.
                 let until = if is_quarantined { now + ESTIMATED_QUARANTINE_NANOS } else { now };
                 self.record(&mut state, Process::Node(node), What::Quarantined { until });
             }
@@ -325,7 +326,7 @@ impl Recorder {
         }
     }
 
-    /// How many writes came after the lock was lost, and were rejected.
+    /// Returns how many writes came after the lock was lost, and were rejected.
     pub(crate) fn late_writes(&self) -> usize {
         self.state().late_writes
     }

@@ -28,7 +28,7 @@ impl Builder {
         Self { port: Some(port), ..self }
     }
 
-    /// Replaces what the nodes do with each command, to plant a bug in them.
+    /// Replaces the nodes' command handler, to plant a bug.
     pub fn behaviour(self, behaviour: Behaviour) -> Self {
         Self { behaviour, ..self }
     }
@@ -36,13 +36,13 @@ impl Builder {
     /// Starts the nodes.
     ///
     /// # Errors
-    /// If a port is taken, or the system has no more threads or sockets to give.
+    /// If a port is in use, or the system is out of threads or sockets.
     pub fn start(self) -> io::Result<Cluster> {
         let nodes = (0..self.count).map(|index| Node::start(self.port_of(index)?, self.behaviour));
         Ok(Cluster { nodes: nodes.collect::<io::Result<_>>()? })
     }
 
-    /// Returns the port of a node, or 0 for any that is free.
+    /// Returns the port of a node, or 0 for any free port.
     fn port_of(self, index: usize) -> io::Result<u16> {
         let Some(first) = self.port else { return Ok(0) };
 
@@ -55,7 +55,7 @@ impl Cluster {
     /// Starts `count` nodes on free ports.
     ///
     /// # Errors
-    /// If the system has no more threads or sockets to give.
+    /// If the system is out of threads or sockets.
     pub fn embedded(count: usize) -> io::Result<Self> {
         Self::builder(count).start()
     }
@@ -65,24 +65,24 @@ impl Cluster {
         Builder { count, port: None, behaviour: redlatch_node::Node::run }
     }
 
-    /// The `redis://` URL of each node.
+    /// Returns the `redis://` URL of each node.
     #[must_use]
     pub fn urls(&self) -> Vec<String> {
         self.iter().map(Node::url).collect()
     }
 
-    /// The nodes in order.
+    /// Returns an iterator over the nodes, in order.
     pub fn iter(&self) -> slice::Iter<'_, Node> {
         self.nodes.iter()
     }
 
-    /// The number of nodes, running or not.
+    /// Returns the number of nodes, running or not.
     #[must_use]
     pub fn len(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Whether there are no nodes.
+    /// Returns `true` if there are no nodes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()

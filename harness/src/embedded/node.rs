@@ -1,7 +1,7 @@
 //! The handle through which a test inspects one in-memory node, and injects faults into it.
 //!
-//! The node's `Server` thread answers clients. Most faults only change the `Machine`, which holds
-//! the data and the clock, and which that thread reads for each command.
+//! The node's `Server` thread serves clients. Most faults only change the `Machine`, which holds
+//! the data and the clock, and which the server thread reads for each command.
 
 use std::fmt;
 use std::io;
@@ -36,13 +36,13 @@ impl Node {
         Ok(Self { port, shared, server })
     }
 
-    /// The `redis://` URL for Redlatch's clients.
+    /// Returns the `redis://` URL for Redlatch's clients.
     #[must_use]
     pub fn url(&self) -> String {
         format!("redis://{}", self.address())
     }
 
-    /// The TCP address.
+    /// Returns the node's TCP address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.port.addr()
@@ -59,12 +59,12 @@ impl Node {
         self.set_state_unless_down(State::Hung);
     }
 
-    /// Loses every request: see [`State::Deaf`]. Does nothing if the node is down.
+    /// Drops every request: see [`State::Deaf`]. Does nothing if the node is down.
     pub fn deafen(&self) {
         self.set_state_unless_down(State::Deaf);
     }
 
-    /// Loses every reply: see [`State::Mute`]. Does nothing if the node is down.
+    /// Drops every reply: see [`State::Mute`]. Does nothing if the node is down.
     pub fn mute(&self) {
         self.set_state_unless_down(State::Mute);
     }
@@ -92,10 +92,10 @@ impl Node {
     }
 
     /// Starts the node again, on the same port, with another `run_id` and with the data that it
-    /// kept. Kills it first if it runs.
+    /// kept. Kills it first if it is running.
     ///
     /// # Errors
-    /// If the port was taken, which can happen on other systems than Linux.
+    /// If the port is in use, which can happen on systems other than Linux.
     pub fn restart(&self, keep: Keep) -> io::Result<()> {
         self.kill();
 
@@ -120,7 +120,7 @@ impl Node {
         machine.clock.jump(elapsed, millis.saturating_mul(NANOS_PER_MILLI as i64));
     }
 
-    /// How far the node's wall clock is ahead, in milliseconds.
+    /// Returns how far the node's wall clock is ahead, in milliseconds.
     #[must_use]
     pub fn clock_offset_ms(&self) -> i64 {
         let machine = self.machine();
@@ -164,7 +164,7 @@ impl Node {
         machine.data.key(machine.now(), resource.as_ref()).map(|key| key.token)
     }
 
-    /// How many commands the node has run.
+    /// Returns how many commands the node has run.
     #[must_use]
     pub fn commands(&self) -> u64 {
         self.machine().commands

@@ -1,6 +1,6 @@
 //! The TCP server of an in-memory node.
 //!
-//! Each node has a thread with its own runtime, so it answers even while the test blocks. A
+//! Each node has a thread with its own runtime, so it replies even while the test blocks. A
 //! connection is a pipeline of three loops: read commands, execute them, and write replies.
 
 use std::io;
@@ -95,7 +95,8 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => drop(tokio::spawn(serve(stream, shared.clone()))),
-            // The client has gone, or there are no sockets left: neither stops a server.
+            // The client has disconnected, or the system is out of sockets. Both are transient, so
+            // retry.
             Err(_) => sleep(RETRY_DELAY).await,
         }
     }
@@ -146,7 +147,8 @@ async fn execute_commands(
         }
 
         let Ok(args) = resp::arguments(&command) else { return };
-        // `SUBSCRIBE` stores this sender. It is weak, so that it does not keep the connection open.
+        // `SUBSCRIBE` stores this sender. It is a weak sender, so that it does not keep the
+        // connection open.
         let outbox = replies.downgrade();
         let Some(reply) = execute_when_resumed(&shared, &args, &outbox).await else { continue };
         if replies.send(reply).is_err() {
@@ -155,7 +157,7 @@ async fn execute_commands(
     }
 }
 
-/// Executes a command as soon as the node does not hang. Returns `None` if a fault loses the
+/// Executes a command as soon as the node does not hang. Returns `None` if a fault drops the
 /// command or its reply.
 async fn execute_when_resumed(shared: &Shared, args: &[&[u8]], outbox: &Outbox) -> Option<Vec<u8>> {
     loop {

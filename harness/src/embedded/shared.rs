@@ -22,7 +22,7 @@ const CHANNEL_DIGITS: usize = 16;
 /// The length of a nonce in hex.
 const NONCE_DIGITS: usize = 32;
 
-/// A node's way of treating commands.
+/// How a node handles commands.
 ///
 /// ```text
 ///            runs them     replies
@@ -47,16 +47,16 @@ pub enum State {
     Down,
 }
 
-/// Runs one command on a node. The normal one is [`redlatch_node::Node::run`].
+/// Runs one command on a node. The default is [`redlatch_node::Node::run`].
 pub type Behaviour = fn(&mut redlatch_node::Node, WallMillis, &Command<'_>, Notify<'_>) -> Value;
 
-/// Where to send bytes to a client, as long as it is connected.
+/// The sender for bytes to a client. It works only while the client is connected.
 pub(super) type Outbox = mpsc::WeakUnboundedSender<Vec<u8>>;
 
-/// State that the node's thread and its owner share.
+/// State that the node's thread and the test's handle share.
 pub(super) struct Shared {
     pub(super) machine: Mutex<Machine>,
-    /// Wakes the connections of a node that hung.
+    /// Wakes the connections of a hung node when it resumes.
     pub(super) resumed: tokio::sync::Notify,
 }
 
@@ -201,7 +201,8 @@ impl Machine {
         }
     }
 
-    /// Answers the commands that only `redlatch doctor` sends. Returns `None` for any other.
+    /// Handles the commands that only `redlatch doctor` sends. Returns `None` for any other
+    /// command.
     fn answer_doctor(&self, args: &[&[u8]]) -> Option<Value> {
         match args {
             [command] if command.eq_ignore_ascii_case(b"TIME") => {
@@ -264,14 +265,14 @@ fn notify_waiter(
     for subscription in subscriptions.iter().filter(|candidate| candidate.channel == channel) {
         notified = Notified::Delivered;
         if !is_mute && let Some(outbox) = subscription.outbox.upgrade() {
-            // The client may have just gone.
+            // The client may have just disconnected.
             drop(outbox.send(message.clone()));
         }
     }
     notified
 }
 
-/// Draws the id of a new server process. As with Redis, a changed id reveals a restart.
+/// Generates the id of a new server process. As with Redis, a changed id reveals a restart.
 fn random_run_id() -> u64 {
     fastrand::u64(1..)
 }

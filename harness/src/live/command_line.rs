@@ -9,20 +9,20 @@ use super::plan::Plan;
 use super::scale::Scale;
 use super::secrets::hide_secrets;
 
-/// Where `live` finds a plan again.
+/// The source from which `live` reloads a plan.
 #[derive(Clone, Copy, Debug)]
 pub enum Source<'a> {
-    /// It follows from its scenario and its seed.
+    /// The plan is regenerated from its scenario and its seed.
     Scenario(&'a Plan),
     File(&'a Path),
-    /// A random plan that was not saved needs the whole search.
+    /// A random plan that was not saved can be reproduced only by repeating the whole search.
     Search {
         plans: usize,
         seed: u64,
     },
 }
 
-/// A call of `redlatch-harness`, for a shell.
+/// A shell command line that runs `redlatch-harness`.
 #[derive(Debug)]
 #[must_use]
 pub struct CommandLine {
@@ -90,6 +90,6 @@ impl CommandLine {
 
 /// Quotes an argument for a shell.
 pub fn quote(word: impl AsRef<OsStr>) -> String {
-    // Only a zero byte cannot be quoted, and no argument has one.
+    // Only a NUL byte cannot be quoted, and no argument has one.
     shlex::try_quote(&word.as_ref().to_string_lossy()).unwrap_or_default().into_owned()
 }

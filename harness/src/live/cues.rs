@@ -1,12 +1,12 @@
 //! Synchronizes faults with the workers, so that a fault hits a client at the intended step.
 //!
-//! Timing varies on real machines, so a fault cannot hit "just after the grant" by the clock. Such
+//! Timing varies on real machines, so a fault cannot hit "just after the grant" with a timer. Such
 //! faults wait for a cue from client 0, which locks the first resource. Other clients that use that
-//! resource are its *rivals*. The *cued acquire* goes like this:
+//! resource are its *rivals*. The *cued acquire* has these steps:
 //!
 //! 1. The fault phase begins, which reserves the first resource for client 0.
 //! 2. Client 0 waits until its rivals have left, and announces its acquire.
-//! 3. The faults with `Cue::Asking` begin, and client 0 waits until all have.
+//! 3. The faults with `Cue::Asking` begin, and client 0 waits until all have begun.
 //! 4. Client 0 acquires. Its grant triggers the faults with `Cue::Granted`, and ends the
 //!    reservation.
 //!
@@ -25,7 +25,7 @@ use crate::plan::FaultKind;
 /// How long client 0 and the faults wait for each other's signals.
 pub(super) const SIGNAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a fault waits for the grant, before which client 0 has to wait for signals itself.
+/// How long a fault waits for the grant. Before the grant, client 0 itself has to wait for signals.
 const GRANT_TIMEOUT: Duration = SIGNAL_TIMEOUT.saturating_mul(2);
 
 /// The state of the cued acquire, which the workers and the faults share.
@@ -65,7 +65,7 @@ impl Cues {
         }
     }
 
-    /// Creates cues for faults that run without workers, and so must not wait for any.
+    /// Creates cues for faults that run without workers, and so must not wait for signals.
     pub(super) fn already_signalled() -> Self {
         Self {
             scale: Scale::ONE,
@@ -80,7 +80,8 @@ impl Cues {
         }
     }
 
-    /// Reserves the first resource for client 0. Workers ignore that unless the plan targets it.
+    /// Reserves the first resource for client 0. Workers ignore the reservation unless the plan
+    /// targets client 0.
     pub(super) fn begin_fault_phase(&self) {
         self.has_fault_phase_begun.store(true, Ordering::Relaxed);
     }
@@ -88,7 +89,7 @@ impl Cues {
 
 // The workers' side.
 impl Cues {
-    /// Whether the first resource is reserved for client 0's cued acquire.
+    /// Returns `true` if the first resource is reserved for client 0's cued acquire.
     pub(super) fn is_reserved(&self) -> bool {
         self.has_fault_phase_begun.load(Ordering::Relaxed)
             && !self.has_reservation_ended.load(Ordering::Relaxed)
@@ -143,7 +144,7 @@ impl Cues {
     }
 }
 
-/// Counts the current rivals, and tells workers when not to become one.
+/// Counts the current rivals, and tells workers when to avoid the first resource.
 ///
 /// Workers register here, so that client 0 can wait until it has the resource to itself.
 #[derive(Debug)]
@@ -177,7 +178,7 @@ impl Rivals {
         result
     }
 
-    /// Whether workers should choose another resource.
+    /// Returns `true` if workers should choose another resource.
     pub(super) fn are_excluded(&self) -> bool {
         self.are_excluded.load(Ordering::Relaxed)
     }
@@ -189,7 +190,7 @@ impl Rivals {
     }
 }
 
-/// Whether `fault` cannot begin, or cannot end, until client 0 has got its lock.
+/// Returns `true` if `fault` cannot begin, or cannot end, until client 0 has got its lock.
 fn waits_for_grant(fault: &Fault) -> bool {
     let begins_after_grant = fault.when == Cue::Granted;
     let ends_after_grant = matches!(fault.kind, FaultKind::OccupyKey | FaultKind::Failover);

@@ -1,4 +1,5 @@
-//! What can be wrong with a client. Decisions use these types, and never read a description.
+//! The types that classify a client's failures. Decisions depend on these types, never on the text
+//! of a description.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,7 +9,8 @@ use crate::check::Invariant;
 /// Defines `Harm` from rows of `Variant (problem, invariant) headline: meaning`.
 macro_rules! harms {
     ($($harm:ident ($problem:ident, $invariant:ident) $headline:literal: $meaning:literal,)*) => {
-        /// The failures that reports, baselines and the scorecard tell apart, the gravest first.
+        /// The failures that reports, baselines and the scorecard distinguish, the most severe
+        /// first.
         #[doc(hidden)]
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         pub enum Harm {
@@ -18,7 +20,7 @@ macro_rules! harms {
         impl Harm {
             pub const ALL: &[Self] = &[$(Self::$harm,)*];
 
-            /// Returns its headline, which baselines store, and its meaning.
+            /// Returns the harm's headline, which baselines store, and its meaning.
             #[must_use]
             pub const fn words(self) -> (&'static str, &'static str) {
                 match self {
@@ -77,7 +79,7 @@ impl Harm {
         self.words().0
     }
 
-    /// Returns a sort key for a stored headline. One that names no harm sorts last.
+    /// Returns a sort key for a stored headline. A headline that names no harm sorts last.
     #[must_use]
     pub fn rank_of(headline: &str) -> usize {
         Self::ALL.iter().position(|harm| harm.headline() == headline).unwrap_or(usize::MAX)
@@ -91,7 +93,7 @@ pub enum Problem {
     Violated,
     /// Without a fence the resource accepted a late write.
     LateWrite,
-    /// An operation did not end.
+    /// An operation did not return.
     Hung,
     /// A free lock was not granted, or no lock was granted while most nodes were healthy.
     Stuck,
@@ -106,7 +108,7 @@ pub enum Problem {
 }
 
 impl Problem {
-    /// Every problem, the gravest first.
+    /// Every problem, the most severe first.
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub const ALL: [Self; 8] = [
         Self::Violated,
@@ -119,7 +121,7 @@ impl Problem {
         Self::ErrorUnclear,
     ];
 
-    /// Returns its name, and what it means.
+    /// Returns the problem's name and its meaning.
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub const fn words(self) -> (&'static str, &'static str) {
@@ -192,7 +194,7 @@ impl Finding {
     }
 }
 
-/// A finding, with all that the promised `Finding` has no field for.
+/// A finding, with the details for which the stable public `Finding` has no field.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Found {
@@ -215,9 +217,9 @@ pub struct Found {
 pub enum Blame {
     /// The client declares that it prevents this.
     Violation,
-    /// It declares no such thing, or a correct client could look the same.
+    /// The client does not declare that it prevents this, or a correct client could look the same.
     Warning,
-    /// The scenario's faults are bound to cause this, or a stall may have.
+    /// The scenario's faults are bound to cause this, or a stall may have caused it.
     None,
 }
 
@@ -230,9 +232,9 @@ pub enum Blame {
 pub enum Excuse {
     /// A call has failed, perhaps by a timeout, or something came a little late.
     ShortStall,
-    /// A call has hung, or a measurement was off by a good part of a ttl.
+    /// A call has hung, or a measurement was off by a large fraction of a ttl.
     LongStall,
-    /// The client has gone on with a mistake for seconds.
+    /// The client has kept misbehaving for seconds.
     Freeze,
     /// No delay can cause it.
     Never,
@@ -271,7 +273,7 @@ impl Found {
         Self { cause: Some(cause).filter(|_| self.harm() != Harm::Crash), ..self }
     }
 
-    /// Makes it a warning.
+    /// Downgrades the finding to a warning.
     pub(super) fn only_suspected(self) -> Self {
         Self { blame: Blame::Warning, is_only_suspected: true, ..self }
     }
@@ -281,13 +283,13 @@ impl Found {
         self.finding.harm()
     }
 
-    /// Describes it in one line, without its details.
+    /// Describes the finding in one line, without its details.
     #[must_use]
     pub fn summary(&self) -> String {
         self.describe(&[]).lines().next().unwrap_or_default().to_owned()
     }
 
-    /// Describes it in full.
+    /// Describes the finding in full.
     #[must_use]
     pub fn story(&self) -> String {
         self.describe(&self.details)

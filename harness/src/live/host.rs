@@ -1,6 +1,7 @@
 //! A runtime on a separate thread, whose tasks keep running while a test or its runtime is blocked.
 //!
-//! The proxies in front of the Redis nodes, the polling of keys and the Docker client run on one.
+//! The proxies in front of the Redis nodes, the polling of keys and the Docker client run on such a
+//! runtime.
 
 use std::io;
 use std::sync::Arc;
@@ -71,7 +72,8 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         drop(self.stop.take());
-        // Wait with a timeout, because a proxy calls closures of the user, which may block forever.
+        // Wait with a timeout, because a proxy calls user-supplied closures, which may block
+        // forever.
         if let Ok(ended) = self.ended.lock() {
             let _ = ended.recv_timeout(PATIENCE);
         }

@@ -97,7 +97,8 @@ impl FaultContext {
         }
     }
 
-    /// Whether the harness drives the clients' processes, so that faults can pause and kill them.
+    /// Returns `true` if the harness drives the clients' processes, so that faults can pause and
+    /// kill them.
     fn controls_clients(&self) -> bool {
         !self.orders.is_empty()
     }
@@ -112,13 +113,13 @@ impl FaultContext {
         }
     }
 
-    /// Returns the first resource's key, or an empty string if the keys are unknown.
+    /// Returns the key of the first resource, or an empty string if the keys are unknown.
     fn first_key(&self) -> String {
         self.keys.first().cloned().unwrap_or_default()
     }
 }
 
-/// Whether `command` may write one of `keys`. If the keys are unknown, its name decides.
+/// Returns `true` if `command` may write one of `keys`. If the keys are unknown, its name decides.
 fn may_write_lock_key(command: &Command, keys: &[Vec<u8>]) -> bool {
     if keys.is_empty() {
         return LOCK_COMMANDS.iter().any(|name| command.is(name));
@@ -128,21 +129,22 @@ fn may_write_lock_key(command: &Command, keys: &[Vec<u8>]) -> bool {
     names_key && !is_reading(command)
 }
 
-/// Whether `command` only reads a key.
+/// Returns `true` if `command` only reads a key.
 pub(super) fn is_reading(command: &Command) -> bool {
     READ_COMMANDS.iter().any(|name| command.is(name))
 }
 
-/// Whether any of these faults may have taken effect.
+/// Returns `true` if any of these faults may have taken effect.
 ///
-/// Pauses, cuts and delays count even without evidence, because they only hold commands up. The
+/// Pauses, cuts and delays count even without evidence, because they only delay commands. The
 /// caller must check that the clients sent commands to their targets.
 pub(super) fn has_fired(faults: &[Fault], records: &[FaultRecord]) -> bool {
     let has_evidence = records.iter().any(|record| record.evidence.is_some());
     has_evidence || faults.iter().any(shows_only_in_command_log)
 }
 
-/// Returns for each jump in `events` whether it has moved a clock, and not only shifted expiries.
+/// Returns for each clock jump in `events` whether it has moved a clock, and not only shifted
+/// expiries.
 pub(super) fn jumps(faults: &[Fault], events: &[Event]) -> impl Iterator<Item = bool> {
     let ends = events.iter().filter(|event| {
         let What::FaultEnded { fault } = event.what else { return false };
@@ -155,7 +157,7 @@ pub(super) fn jumps(faults: &[Fault], events: &[Event]) -> impl Iterator<Item = 
     })
 }
 
-/// Whether only the command log shows the effect of this fault.
+/// Returns `true` if only the command log shows the effect of this fault.
 fn shows_only_in_command_log(fault: &Fault) -> bool {
     matches!(fault.kind, FaultKind::Pause | FaultKind::Cut { .. } | FaultKind::Slow { .. })
 }
@@ -189,12 +191,13 @@ async fn inject_when_due(context: Arc<FaultContext>, index: u16, fault: Fault) -
     }
     sleep(Duration::from_millis(fault.at_ms.into())).await;
 
-    // A client has its false wall clock from its start.
+    // A client has its faked wall clock from the moment it starts.
     let is_skew = matches!(fault.kind, FaultKind::WallSkew { .. });
     let began = if is_skew { Duration::ZERO } else { context.recorder.now() };
     let injection = Injection::new(&context, index, fault);
     let result = injection.run().await;
-    // Lasting faults have announced themselves already. This covers instant and failed ones.
+    // Lasting faults have announced themselves already. This covers instantaneous and failed
+    // faults.
     injection.announce_in_effect();
     let ended = context.recorder.now();
     let has_moved_clocks = injection.has_moved_clocks.into_inner();
@@ -235,8 +238,8 @@ fn record_events(
         recorder.note(ended, process, What::Restarted);
     }
 
-    // A `Clock` event gives the state of a clock from then on: its lead and its excess speed. The
-    // lead counts only this fault, so it starts at 0.
+    // A `Clock` event gives the state of a clock from then on: its offset and its drift rate. The
+    // offset counts only this fault, so it starts at 0.
     if let FaultKind::Rate { ppm } = fault.kind {
         let gained_nanos = (ended - began).as_nanos() as i128 * i128::from(ppm) / MILLION;
         let ahead_nanos = i64::try_from(gained_nanos).unwrap_or(0);

@@ -10,7 +10,7 @@
 //! | `random` | tests a lock client in `cargo test`, with random plans (feature `proptest`) |
 //! | [`run`] | the result of one plan |
 //! | [`node`] | starts, kills and pauses servers: local processes, containers, or your own |
-//! | [`proxy`] | a proxy before a node: its faults, and its log of commands |
+//! | [`proxy`] | a proxy in front of a node, which injects faults and logs commands |
 
 pub mod adapter;
 #[cfg_attr(not(all_promised), doc(hidden))]
@@ -57,9 +57,9 @@ pub mod workspace;
 use std::io::Write;
 use std::time::Duration;
 
-/// The timeout for a wait for a server or a thread. Requests to Docker have longer ones.
+/// The timeout when waiting for a server or a thread. Requests to Docker have longer timeouts.
 ///
-/// A server starts in about 20 ms and a container in 400 ms, and both answer within 1 ms. The rest
+/// A server starts in about 20 ms and a container in 400 ms, and both reply within 1 ms. The rest
 /// is a margin for busy machines.
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub const PATIENCE: Duration = Duration::from_secs(10);
@@ -71,7 +71,7 @@ pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{plural}")
 }
 
-/// The polling interval for conditions that no call can wait for.
+/// The polling interval for conditions that have no blocking API.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Writes a line directly to stderr, because `cargo test` captures the output of `eprintln!`.

@@ -45,7 +45,7 @@ impl Network {
         Ok(Self { links, recorder })
     }
 
-    /// The URLs by which this client reaches the nodes, in their order.
+    /// Returns the URLs by which this client reaches the nodes, in their order.
     ///
     /// # Panics
     ///
@@ -65,7 +65,7 @@ impl Network {
         &self.links[client][node]
     }
 
-    /// All links, by client, then by node.
+    /// Returns all links, ordered by client, then by node.
     pub fn links(&self) -> impl Iterator<Item = &Link> {
         self.links.iter().flatten()
     }
@@ -74,7 +74,7 @@ impl Network {
     ///
     /// # Errors
     ///
-    /// If a link cannot listen, or the network's thread does not answer. The other links are still
+    /// If a link cannot listen, or the network's thread is unresponsive. The other links are still
     /// healed.
     pub fn heal(&self) -> io::Result<()> {
         let mut result = Ok(());

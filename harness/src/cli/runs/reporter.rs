@@ -1,6 +1,6 @@
 //! Passes each finished run to the terminal and to the reports, and decides the exit code.
 //!
-//! A command calls `register`, then `run_and_report`, and at last `finish`. With a baseline, only
+//! A command calls `register`, then `run_and_report`, and finally `finish`. With a baseline, only
 //! new failures count: see `needs_confirmation`.
 
 use std::collections::VecDeque;
@@ -89,7 +89,7 @@ impl<'a> Reporter<'a> {
         self.summary.add_note(line);
     }
 
-    /// Whether failures are only collected for a baseline.
+    /// Returns `true` if failures are only collected for a baseline.
     pub(crate) const fn is_writing_baseline(&self) -> bool {
         self.flags.write_baseline.is_some()
     }
@@ -132,7 +132,8 @@ impl<'a> Reporter<'a> {
 
         for original in unconfirmed {
             let run = confirm(&self.baseline, runner, original)?;
-            // `report_unconfirmed` added the interim results in this order, so ours is the oldest.
+            // `report_unconfirmed` added the interim results in this order, so this run's result is
+            // the oldest.
             self.results.remove_oldest_unconfirmed();
             on_verdict(self, run);
         }
@@ -150,7 +151,8 @@ impl<'a> Reporter<'a> {
         self.defer_error(self.write_interim_junit());
     }
 
-    /// Ends the reports. Runs are still pending if the client cannot start, or the time is over.
+    /// Ends the reports. Runs are still pending if the client cannot start, or the time budget is
+    /// spent.
     pub(crate) fn finish(self) -> Result<Verdict, Error> {
         let why_pending =
             if self.start_error.is_some() { NOT_STARTED } else { "the time was over" };
@@ -162,7 +164,7 @@ impl<'a> Reporter<'a> {
         self.conclude("a plan has failed")
     }
 
-    /// Adds a run to the tally, or notes that its setup failed, which forbids writing a baseline.
+    /// Adds a run to the tally, or records that its setup failed, which forbids writing a baseline.
     fn tally_run(&mut self, run: &FinishedRun) {
         if run.has_broken_setup {
             self.results.has_broken_setup = true;
@@ -171,7 +173,8 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// Prints a new failure, and lists it in the JUnit report until its reruns have decided.
+    /// Prints a new failure, and lists it in the JUnit report until its reruns confirm or excuse
+    /// it.
     fn report_unconfirmed(&mut self, run: &FinishedRun) {
         self.console.print_unconfirmed(run);
         self.results.add_unconfirmed(run);
@@ -240,7 +243,7 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// Says how many of the planned runs never started, if any.
+    /// Prints how many of the planned runs never started, if any.
     fn print_pending(&self, why: &str) {
         let pending = self.results.pending.len();
         let planned = self.results.finished.len() + pending;
@@ -335,7 +338,8 @@ pub(super) struct Results {
     pub(super) pending: Vec<String>,
     pub(super) left_out: Vec<LeftOut>,
     pub(super) finished: Vec<TestCase>,
-    /// The same runs as the JUnit report shows them, with the output of those that did not pass.
+    /// The finished runs as the JUnit report shows them, with the output of the runs that did not
+    /// pass.
     detailed: Vec<TestCase>,
     /// The failures of pending runs that count only if they happen again, the oldest first.
     unconfirmed: VecDeque<TestCase>,
@@ -482,9 +486,9 @@ fn remove_accepted_failures(baseline: &Baseline, mut run: FinishedRun) -> Finish
 
 /// Returns whether a run needs reruns. Its accepted failures must already have been removed.
 ///
-/// Most libraries have failures that show only now and then, so no baseline lists them all. A new
-/// failure therefore counts only if reruns with other seeds *confirm* it. The exception is a
-/// *critical* failure, such as two holders, which counts at once.
+/// Most libraries have failures that are intermittent, so no baseline lists them all. A new failure
+/// therefore counts only if reruns with other seeds *confirm* it. The exception is a *critical*
+/// failure, such as two holders, which counts immediately.
 ///
 /// An inconclusive run is treated like a failure named `unknown`. A run's `baseline_names` include
 /// that name, whereas its `failures` do not.
@@ -493,7 +497,7 @@ fn needs_confirmation(baseline: &Baseline, run: &FinishedRun) -> bool {
     has_new_failure && !has_critical_failure(baseline, run)
 }
 
-/// Repeats a run with two other seeds, and returns the one of the three runs to report.
+/// Repeats a run with two other seeds, and returns whichever of the three runs should be reported.
 fn confirm(
     baseline: &Baseline,
     runner: &dyn Runner,
@@ -531,7 +535,7 @@ fn has_critical_failure(baseline: &Baseline, run: &FinishedRun) -> bool {
 }
 
 struct Console {
-    /// Counts the finished runs. It is hidden until a command asks for it.
+    /// Counts the finished runs. The bar is hidden until a command enables it.
     bar: ProgressBar,
 }
 

@@ -1,4 +1,4 @@
-//! Sums up all runs of `live` or `rehearse`: the distinct problems, notes and totals.
+//! Summarizes all runs of `live` or `rehearse`: the distinct problems, notes and totals.
 //!
 //! They are printed as the closing lines of the output. `--summary` also writes them as Markdown,
 //! which CI systems show on the page of a job. That report adds a table of the verdicts, and a
@@ -19,9 +19,9 @@ use super::{END_OF_OUTPUT, FinishedRun, LeftOut};
 use crate::cli::findings::Findings;
 use crate::cli::{Error, Verdict};
 
-/// The longest text in a cell of the table.
+/// The maximum length of a table cell.
 const MAX_CELL_CHARS: usize = 500;
-/// The longest text outside the table.
+/// The maximum length of a paragraph outside the table.
 const MAX_PARAGRAPH_CHARS: usize = 1_500;
 
 #[derive(Default)]
@@ -63,7 +63,8 @@ impl Summary {
         self.add_section(run);
     }
 
-    /// Describes a run that did not pass, unless its scenario already has one that is as bad.
+    /// Describes a run that did not pass, unless its scenario already has a section for an equally
+    /// bad run.
     fn add_section(&mut self, run: &FinishedRun) {
         let scenario = &run.plan.scenario;
         let verdict = Verdict::of(&run.result);
@@ -159,7 +160,7 @@ fn describe(run: &FinishedRun) -> String {
     let name = &run.plan.scenario;
     let mut text = format!("\n#### {}: {}\n\n", escape(name), verdict_label(&run.result));
 
-    // A random plan has no such scenario, and lists its faults in `lines`.
+    // A random plan has no named scenario, and lists its faults in `lines`.
     if let Some(scenario) = Scenario::named(name) {
         let _ = writeln!(text, "Fault: {}.\n", escape(scenario.fault));
     }
@@ -181,7 +182,7 @@ fn describe(run: &FinishedRun) -> String {
     text
 }
 
-/// Puts text between fences that are longer than any run of backticks in it.
+/// Puts text between code fences that are longer than any run of backticks in it.
 fn code_block(language: &str, text: &str) -> String {
     let longest_run = text.split(|c| c != '`').map(str::len).max().unwrap_or(0);
     let fence = "`".repeat(longest_run.max(2) + 1);

@@ -31,22 +31,23 @@ pub struct Point {
     pub rule: &'static str,
     /// Whether the adapter follows the rule.
     pub mark: Mark,
-    /// The observation and its remedy, if there is any.
+    /// The observation and its remedy, if any.
     pub details: String,
 }
 
-/// The names of the rules, each with its text.
+/// Returns the name and the text of each rule.
 pub fn rules() -> impl Iterator<Item = (&'static str, &'static str)> {
     RULES.iter().filter(|rule| rule.is_in_check()).map(|rule| (rule.name, rule.text))
 }
 
-/// Tests each rule with fresh processes and keys, and passes its outcome to `report` at once.
+/// Tests each rule with fresh processes and keys, and passes its outcome to `report` immediately.
 ///
 /// `patience` is the timeout for each reply. `only` selects rules by name, or all if it is empty.
 /// The first rule, `start`, is always tested.
 ///
 /// # Errors
-/// If the adapter cannot be started at all, or a server does not answer: then nothing is known.
+/// If the adapter cannot be started at all, or a server does not reply. The check is then
+/// inconclusive.
 pub async fn check(
     command: &AdapterCommand,
     servers: &[String],

@@ -9,18 +9,18 @@ use std::{env, fs, io};
 
 use serde::Deserialize;
 
-/// How one client is started.
+/// The command that starts one client.
 #[derive(Clone, Debug)]
 pub struct AdapterCommand {
     /// The adapter's name, taken from its folder or its program.
     pub name: String,
-    /// The name by which people know the library.
+    /// The library's display name.
     pub library: String,
     /// Program and arguments.
     pub argv: Vec<String>,
     /// Environment variables to set, in addition to those of the harness.
     pub environment: BTreeMap<String, String>,
-    /// The folder that contains `adapter.toml`. `None` for an adapter without a manifest.
+    /// The folder that contains `adapter.toml`. `None` for an adapter that has no manifest.
     pub folder: Option<PathBuf>,
     /// The version of each component, by name.
     pub versions: BTreeMap<String, String>,
@@ -70,7 +70,7 @@ pub enum ManifestError {
     /// A manifest is invalid.
     #[error("{path}: {1}", path = .0.display())]
     Flawed(PathBuf, String),
-    /// A command of an installation failed.
+    /// An installation command failed.
     #[error("{0} could not be installed: {1}")]
     Failed(String, String),
 }
@@ -99,14 +99,14 @@ pub fn adapters(folder: &Path) -> Result<Vec<AdapterCommand>, ManifestError> {
 }
 
 impl<S: Into<String>, const N: usize> From<[S; N]> for AdapterCommand {
-    /// Takes a program and its arguments.
+    /// Creates a command from a program and its arguments.
     fn from(argv: [S; N]) -> Self {
         Self::new(argv.map(Into::into).into())
     }
 }
 
 impl<S: Into<String>> From<Vec<S>> for AdapterCommand {
-    /// Takes a program and its arguments.
+    /// Creates a command from a program and its arguments.
     fn from(argv: Vec<S>) -> Self {
         Self::new(argv.into_iter().map(Into::into).collect())
     }
@@ -264,7 +264,7 @@ impl Install {
         Ok(files.concat())
     }
 
-    /// Whether the last installation has used the pinned files as they are now.
+    /// Returns `true` if the last installation has used the pinned files in their current state.
     fn is_done(&self) -> bool {
         match (self.read_pinned(), fs::read(self.receipt_path())) {
             (Ok(pinned), Ok(installed)) => pinned == installed,

@@ -1,8 +1,8 @@
 //! Runs lock clients in any language as child processes that speak JSON lines on stdin and stdout.
 //!
 //! `docs/adapters.md` defines the protocol, and `protocol` implements it. [`Adapter`] manages a
-//! process, [`check`] tests it against the table in `rules`, and `manifest` loads the bundled
-//! adapters. [`native`] is the adapter for Redlatch's Rust client, built into this binary.
+//! process, [`check`] tests an adapter against the table in `rules`, and `manifest` loads the
+//! bundled adapters. [`native`] is the adapter for Redlatch's Rust client, built into this binary.
 
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub mod check;
@@ -31,7 +31,7 @@ pub(crate) use redact::unique_name;
 
 /// Runs Redlatch's client as an adapter, with the custom transport `T`.
 ///
-/// Each node's URL is parsed into a `T`. Call this from `main`, and pass the program to
+/// Each node's URL is parsed into a `T`. Call this from `main`, and pass that program to
 /// `redlatch-harness live`.
 pub async fn with_transport<T: Transport + FromStr<Err: Display>>() {
     native::serve_with::<T>().await;

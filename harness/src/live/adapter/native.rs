@@ -12,9 +12,9 @@ use redlatch::{Builder, Error, Guard, Redlatch};
 
 use super::serve::{Client, Events, Failure, Granted, Options, serve};
 
-/// The longest time for which a lock is renewed, as a multiple of its ttl.
+/// The maximum renewal time of a lock, as a multiple of its ttl.
 const MAX_RENEWED_TTLS: u32 = 100;
-/// How long `quit` waits for releases in the background.
+/// How long `quit` waits for background releases.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves requests until the harness sends `quit` or closes stdin.

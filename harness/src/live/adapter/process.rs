@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long to wait for a process to exit after its stdout has closed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A lock client in a process of its own. Dropping it kills the process and its children.
+/// A lock client in a child process. Dropping it kills the process and its children.
 ///
 /// It runs one operation at a time. After [`Hung`](AdapterError::Hung), the operation is still
 /// pending, and other requests fail until [`overdue`](Self::overdue) has fetched its reply.
@@ -47,7 +47,7 @@ pub struct Adapter {
     pub(in crate::live) limits: Limits,
 }
 
-/// A request without a reply yet.
+/// A request that is in flight.
 #[derive(Clone, Copy, Debug)]
 struct Outstanding {
     id: u64,
@@ -56,7 +56,8 @@ struct Outstanding {
     sent: Instant,
 }
 
-/// An answer, and the time in which the operation took place.
+/// A client's reply, and the interval in which the operation took place.
+#[doc(alias = "Reply")]
 #[derive(Clone, Debug)]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct Answer<T> {
@@ -92,15 +93,16 @@ pub enum AdapterError {
         /// A hint on how to fix the problem.
         advice: String,
     },
-    /// The process says that it cannot work with these nodes or options.
+    /// The process reports that it cannot work with these nodes or options.
     #[error("init is refused: {0}")]
     Refused(Failure),
-    /// No reply so far. It may still come.
+    /// The request timed out. Its reply may still arrive.
+    #[doc(alias = "Unresponsive")]
     #[error("no reply to {what} within {} ms", after.as_millis())]
     Hung {
         /// The name of the request.
         what: &'static str,
-        /// How long a reply was waited for.
+        /// How long the harness waited for the reply.
         after: Duration,
     },
     /// The process has exited or closed its stdout.
@@ -116,7 +118,7 @@ pub enum AdapterError {
     Nonsense {
         /// The line, without secrets.
         line: String,
-        /// The reason why it is invalid.
+        /// The reason why the line is invalid.
         flaw: String,
     },
     /// An earlier operation has timed out, and its reply is still pending.
@@ -139,7 +141,7 @@ fn describe_stderr(errors: &str) -> String {
 }
 
 impl Adapter {
-    /// Starts the process and sends it its nodes. `patience` covers both steps.
+    /// Starts the process and sends it the nodes' URLs. The timeout `patience` covers both steps.
     pub async fn start(
         command: &AdapterCommand,
         init: &Init,
@@ -207,7 +209,7 @@ impl Adapter {
         self.request("acquire", op, Fields::grant, patience).await
     }
 
-    /// Asks for a lock that the client renews by itself until it is released.
+    /// Acquires a lock that the client renews in the background until it is released.
     pub(crate) async fn acquire_renewed(
         &mut self,
         resource: &str,
@@ -257,7 +259,7 @@ impl Adapter {
         self.request("an unknown op", op, |_| Ok(()), patience).await
     }
 
-    /// Asks the process to end, and waits until it has.
+    /// Sends `quit`, and waits until the process has exited.
     pub async fn quit(mut self, patience: Duration) -> Result<ExitStatus, AdapterError> {
         let since = Instant::now();
         self.request("quit", Op::Quit, |_| Ok(()), patience).await?;
@@ -286,7 +288,7 @@ impl Adapter {
         std::iter::from_fn(|| self.pipes.losses.try_recv().ok()).collect()
     }
 
-    /// Waits for the next lost event, or returns `None` if the output has ended. Cancel safe.
+    /// Waits for the next `lost` event, or returns `None` if the output has ended. Cancel safe.
     pub async fn lost(&mut self) -> Option<Loss> {
         self.pipes.losses.recv().await
     }
@@ -306,7 +308,7 @@ impl Adapter {
         self.process.kill();
     }
 
-    /// The end of what the process has written to stderr, without secrets.
+    /// Returns the end of the process's stderr, with secrets redacted.
     pub fn errors(&self) -> String {
         self.stderr_lines().into_iter().map(|(_, line)| line).collect::<Vec<_>>().join("\n")
     }
@@ -342,7 +344,7 @@ impl Adapter {
             return Err(AdapterError::Hung { what, after: Duration::ZERO });
         }
 
-        // Read on even if the process has closed its stdin: its earlier output may say why.
+        // Keep reading even if the process has closed its stdin: its earlier output may say why.
         self.wait_for_reply(parse, patience).await
     }
 
@@ -352,7 +354,7 @@ impl Adapter {
         parse: impl FnOnce(Fields) -> Result<T, Flaw>,
         patience: Duration,
     ) -> Result<Answer<T>, AdapterError> {
-        // Only a misplaced call of `overdue` finds no request. That has no error of its own.
+        // Only a misplaced call of `overdue` finds no request. That case has no dedicated error.
         let Some(Outstanding { id, what, sent }) = self.outstanding else {
             return Err(AdapterError::Busy);
         };
@@ -383,7 +385,7 @@ impl Adapter {
     async fn exit_error(&mut self) -> AdapterError {
         let status = self.wait_for_exit(EXIT_TIMEOUT).await;
 
-        // The thread that reads stderr drops its reference when it has the last words.
+        // The thread that reads stderr drops its reference once it has read the last output.
         let until = Instant::now() + STDERR_TIMEOUT;
         while Arc::strong_count(&self.pipes.stderr) > 1 && Instant::now() < until {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -408,7 +410,7 @@ impl Adapter {
 
 impl Drop for Adapter {
     fn drop(&mut self) {
-        // A killed client with a false wall clock cannot remove the files of libfaketime.
+        // A killed client with a faked wall clock cannot remove the files of libfaketime.
         self.process.kill();
         forget_shared_memory(self.process.id());
     }
@@ -427,7 +429,7 @@ fn invalid_reply(reply: &Reply, flaw: Flaw) -> AdapterError {
 const MAX_LINE: u64 = 64 * 1024;
 /// The maximum number of characters that an error quotes from an invalid line.
 const MAX_QUOTE: usize = 200;
-/// The maximum number of unread lines. Beyond it, the process has to wait.
+/// The maximum number of unread lines. Beyond it, the process gets backpressure.
 const MAX_QUEUED_LINES: usize = 64;
 /// The maximum number of unread `lost` events. A client holds only a few locks at a time.
 const MAX_LOSSES: usize = 1024;
@@ -518,7 +520,8 @@ fn read_stdout(
                 if losses.try_send(Loss { handle, read: read_at }).is_ok() {
                     continue;
                 }
-                // Waiting for room would hold up the replies, so fail the next request instead.
+                // Blocking on the full channel would delay the replies, so fail the next request
+                // instead.
                 Err(invalid(format!("more than {MAX_LOSSES} lost events that nobody waits for")))
             }
             Err(flaw) => Err(invalid(flaw)),
@@ -581,7 +584,7 @@ impl StderrTail {
             while tail.len() > MAX_STDERR_BYTES {
                 match tail.iter().position(|(_, byte)| byte.is_ascii_whitespace()) {
                     Some(end_of_word) => drop(tail.drain(..=end_of_word)),
-                    // Of one huge word, keep the beginning.
+                    // If the tail is a single long word, keep its beginning.
                     None => tail.truncate(MAX_STDERR_BYTES),
                 }
             }

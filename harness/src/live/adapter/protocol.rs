@@ -33,7 +33,7 @@ pub struct Init {
 pub struct Options {
     /// The longest ttl that the harness will request.
     pub max_ttl: Duration,
-    /// Whether a node that came back without its keys should grant nothing for the longest ttl.
+    /// Whether a node that restarted without its keys should grant nothing for the longest ttl.
     pub restart_guard: bool,
     /// The timeout for one node. If absent, the client uses its default.
     pub node_timeout: Option<Duration>,
@@ -63,14 +63,14 @@ impl Hello {
         self.abilities.contains(&ability)
     }
 
-    /// The key of a resource's lock on each node.
+    /// Returns the key of a resource's lock on each node.
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub fn key_of(&self, resource: &str) -> String {
         self.key.replace("{resource}", resource)
     }
 }
 
-/// The limits of a client, to which the harness fits its runs.
+/// The limits of a client, to which the harness adapts its runs.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
@@ -96,7 +96,7 @@ pub enum Ability {
     Extend,
     /// Can report the remaining validity of a lock.
     Check,
-    /// Gives fencing tokens.
+    /// Issues fencing tokens.
     Fence,
     /// Sends a `lost` event when a lock is lost.
     LostEvent,
@@ -152,9 +152,9 @@ pub struct Failure {
 pub enum FailureKind {
     /// Another client holds the lock.
     Contended,
-    /// Too few nodes answered.
+    /// Too few nodes replied.
     Unavailable,
-    /// The lock was held, and is not any more.
+    /// The lock was held, but has been lost.
     Lost,
     /// The operation timed out.
     Timeout,

@@ -5,7 +5,7 @@ use crate::live::text::{shorten, without_ansi};
 
 /// Lock tokens and API tokens are at least this long, so shorter words are kept.
 const MIN_TOKEN: usize = 16;
-/// The length of a number that can end a part of a name.
+/// The maximum length of a numeric suffix in a part of a name.
 const MAX_SUFFIX: usize = 4;
 /// The length at which `redlatch::redact` cuts a line, even in the middle of a word.
 const MAX_LINE_CHARS: usize = 1_000;
@@ -14,7 +14,7 @@ const MAX_LINE_CHARS: usize = 1_000;
 ///
 /// A word looks like a token if it is long, has a digit and a letter, and uses only the characters
 /// of hexadecimal, base64 and UUIDs. A long name with digits is hidden too, unless it is in snake
-/// case, as those of tests are.
+/// case, as test names are.
 ///
 /// It also hides the values of environment variables such as `DB_PASSWORD` and `API_KEY`, unless
 /// they are shorter than 8 bytes or as common as `postgres`.
@@ -24,9 +24,10 @@ pub fn redact(text: &str) -> String {
 }
 
 fn redact_line(line: &str) -> String {
-    // A color could split a secret, so that it would not be recognized.
+    // An ANSI color code could split a secret, so that it would not be recognized.
     let line = without_ansi(line);
-    // Known secrets go before the guesses, which could hide one part of a secret and leave another.
+    // Redact known secrets before applying the heuristics, which could hide only a part of a
+    // secret.
     let safe = hide_secrets(&redlatch::redact(&line));
     let safe = hide(&safe, "+=/", is_padded_base64);
     let safe = hide(&safe, "+=-_", is_token);
@@ -38,7 +39,7 @@ fn redact_line(line: &str) -> String {
 }
 
 /// Returns a name that no other run uses, and that [`redact`] leaves readable: its random part has
-/// no letter, and stays a word of its own if more is appended.
+/// no letter, and remains a separate word if text is appended.
 pub(crate) fn unique_name(label: &str) -> String {
     let (_, random) = uuid::Uuid::new_v4().as_u64_pair();
     format!("{random}.{label}")
@@ -61,7 +62,7 @@ fn hide(text: &str, signs: &str, is_secret: fn(&str) -> bool) -> String {
     redacted
 }
 
-/// Only its padding tells base64 with a `/` from a path.
+/// Only the padding distinguishes base64 that contains a `/` from a path.
 fn is_padded_base64(word: &str) -> bool {
     word.ends_with('=')
         && word.contains(|c: char| c.is_ascii_uppercase())
@@ -74,7 +75,7 @@ fn is_token(word: &str) -> bool {
     has_digit && has_letter && !is_name(word)
 }
 
-/// Whether this is a name such as `test_checkout_s3`, or `sold_tickets_total=3`.
+/// Returns `true` if this is a name such as `test_checkout_s3`, or `sold_tickets_total=3`.
 fn is_name(word: &str) -> bool {
     let is_plain = |part: &str| {
         let letters = part.trim_end_matches(|c: char| c.is_ascii_digit() || c == '=');

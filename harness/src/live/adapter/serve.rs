@@ -25,12 +25,12 @@ pub trait Client: Sized {
 
     /// Library and version.
     const NAME: &'static str;
-    /// Its abilities beyond acquire and release: the words of `caps`.
+    /// Its abilities beyond acquire and release: the values of `caps`.
     const CAPS: &'static [&'static str];
     /// The Redis key of a lock, in which `{resource}` stands for the resource's name.
     const KEY: &'static str = "{resource}";
 
-    /// Whether it locks on the first node alone.
+    /// Returns `true` if the client locks only on the first node.
     fn uses_one_server() -> bool {
         false
     }
@@ -40,7 +40,7 @@ pub trait Client: Sized {
         1
     }
 
-    /// Whether `acquire` renews a lock by itself if [`Events::wants_renewal`].
+    /// Returns `true` if `acquire` renews a lock in the background if [`Events::wants_renewal`].
     fn can_renew() -> bool {
         false
     }
@@ -120,15 +120,15 @@ impl Failure {
 /// The lock settings of a run.
 #[derive(Debug, Deserialize)]
 pub struct Options {
-    /// No lock is asked for longer than this.
+    /// The maximum ttl that the harness requests.
     pub ttl_max_ms: u64,
-    /// Whether a node that came back without its keys should grant nothing for the longest ttl.
+    /// Whether a node that restarted without its keys should grant nothing for the longest ttl.
     pub restart_guard: bool,
-    /// How long one node may take.
+    /// The timeout for one node.
     pub node_timeout_ms: Option<u64>,
 }
 
-/// Tells the harness of one lock's loss.
+/// Reports the loss of one lock to the harness.
 #[derive(Debug)]
 pub struct Events {
     handle: String,
@@ -136,7 +136,7 @@ pub struct Events {
 }
 
 impl Events {
-    /// Whether the library is to renew this lock until it is released or lost.
+    /// Returns `true` if the library should renew this lock until it is released or lost.
     #[must_use]
     pub const fn wants_renewal(&self) -> bool {
         self.wants_renewal
@@ -188,7 +188,7 @@ enum Op {
     Unknown,
 }
 
-/// Answers requests until the harness sends `quit`. Exits the process if stdin ends.
+/// Serves requests until the harness sends `quit`. Exits the process if stdin ends.
 pub async fn serve<C: Client>() {
     let mut lines = read_stdin();
     let mut session = Session::<C> { client: None, locks: HashMap::new(), acquires: 0 };
@@ -307,7 +307,8 @@ fn grant_reply(handle: &str, valid: Duration, fence: Option<u64>) -> Value {
     reply
 }
 
-/// The reply to `init`. An older harness refuses the fields for limits, so defaults are left out.
+/// Returns the reply to `init`. An older harness rejects the fields for limits, so defaults are
+/// left out.
 fn hello<C: Client>() -> Value {
     let mut hello = json!({ "name": C::NAME, "caps": C::caps(), "key": C::KEY });
     if C::uses_one_server() {

@@ -121,7 +121,7 @@ impl<'a> Injection<'a> {
             FaultKind::DropReply => self.drop_reply(Then::Hang).await,
             FaultKind::ResetReply => self.drop_reply(Then::Reset).await,
             FaultKind::OccupyKey => self.occupy_key().await,
-            // `check` explains why real servers cannot have such a fault.
+            // `check` explains why real servers cannot have this kind of fault.
             other => match other.check(Tier::Live) {
                 Ok(()) => Err(injection_error("the plan", &"nothing injects this fault")),
                 Err(error) => Err(injection_error("the plan", &error)),
@@ -165,9 +165,10 @@ impl<'a> Injection<'a> {
         Ok(evidence)
     }
 
-    /// Kills and restarts one node. Returns no evidence if a power loss has spared the first key.
+    /// Kills and restarts one node. Returns no evidence if a power loss has preserved the first
+    /// key.
     async fn crash_node(&self, node: usize, keep: Keep) -> Result<Option<String>, NodeError> {
-        // Only a power loss (`Keep::Synced`) leaves it open whether the key survives.
+        // Only a power loss (`Keep::Synced`) makes it uncertain whether the key survives.
         let value_before = match keep {
             // Ignore errors, because another fault may have stopped the node already.
             Keep::Synced => self.dump_first_key(node).await.unwrap_or_default(),
@@ -223,7 +224,7 @@ impl<'a> Injection<'a> {
             self.on_node(replica, move |server| server.command(&["DEL", &key])).await?;
         }
 
-        // Client 0 has put off its acquire until this signal.
+        // Client 0 has deferred its acquire until this signal.
         self.context.cues.announce_fault_begun();
         let is_granted = self.context.cues.wait_for_grant().await;
         if !is_granted {
@@ -245,7 +246,7 @@ impl<'a> Injection<'a> {
         Ok(evidence)
     }
 
-    /// Empties the script caches repeatedly, because clients load their scripts again at once.
+    /// Empties the script caches repeatedly, because clients reload their scripts immediately.
     async fn forget_scripts(&self) -> Result<Evidence, NodeError> {
         let end = Instant::now() + self.duration;
         let mut flushes = 0;
@@ -337,8 +338,8 @@ impl<'a> Injection<'a> {
 
     /// Calls `remove` with each targeted server and the first key.
     ///
-    /// `remove` returns how many keys it has affected. Unless that is 0, the evidence gets the
-    /// node's name followed by `effect`, as in "n1 lost its keys".
+    /// `remove` returns how many keys it has affected. Unless that count is 0, the evidence gets
+    /// the node's name followed by `effect`, as in "n1 lost its keys".
     async fn remove_keys<F>(&self, effect: &str, remove: F) -> Result<Evidence, NodeError>
     where
         F: Fn(&dyn Node, &str) -> Result<u64, NodeError> + Copy + Send + 'static,
@@ -374,7 +375,7 @@ impl<'a> Injection<'a> {
             }
         }
 
-        // Client 0 has put off its acquire until this signal.
+        // Client 0 has deferred its acquire until this signal.
         cues.announce_fault_begun();
         let is_granted = cues.wait_for_grant().await;
 
@@ -427,7 +428,7 @@ impl<'a> Injection<'a> {
         Ok(evidence)
     }
 
-    /// Delivers a random share of the lock commands twice.
+    /// Delivers a random fraction of the lock commands twice.
     async fn duplicate_commands(&self, permille: u16) -> Evidence {
         let mut rules = Vec::new();
         for link in self.links() {
@@ -444,7 +445,7 @@ impl<'a> Injection<'a> {
     /// Holds back the next lock command on each link, and delivers it when the fault ends.
     ///
     /// With `reset`, the client loses its connection meanwhile, so its later commands overtake the
-    /// held one on a new connection.
+    /// held command on a new connection.
     async fn hold_request(&self, reset: bool) -> Result<Evidence, NodeError> {
         let rules = self.inject_into_next_command(proxy::Fault::HoldRequest);
         for (&id, rule) in self.link_ids.iter().zip(&rules) {
@@ -470,8 +471,8 @@ impl<'a> Injection<'a> {
         let evidence = release_rules(&rules);
         let has_dropped_reply = !evidence.is_empty();
         if then == Then::Hang && has_dropped_reply {
-            // A connection that has lost data stays silent even without its rule. Reset it, as TCP
-            // eventually would.
+            // A connection that has lost data stays unresponsive even without its rule. Reset it,
+            // as TCP eventually would.
             for &id in &self.link_ids {
                 self.on_link(id, Link::reset_all).await?;
             }
@@ -487,14 +488,14 @@ impl<'a> Injection<'a> {
             rules.push(link.inject(next_lock_command, fault));
         }
 
-        // The command cannot come while its sender waits for these rules. So wake both that may be
-        // waiting: a rehearsal of a user's application, and client 0 of a scenario.
+        // The command cannot come while its sender waits for these rules. So wake both possible
+        // waiters: a rehearsal of a user's application, and client 0 of a scenario.
         self.announce_in_effect();
         self.context.cues.announce_fault_begun();
         rules
     }
 
-    /// Waits until the rule fires. Returns whether it did in time.
+    /// Waits until the rule fires. Returns `false` on a timeout.
     async fn wait_until_fired(&self, rule: &Rule) -> bool {
         let has_fired = || rule.struck() > 0;
         // On a slow machine, the run stretches all its times by this scale.
@@ -524,13 +525,13 @@ impl<'a> Injection<'a> {
         result.map_err(|error| injection_error(name, &error))
     }
 
-    /// Only waits, because the clients got their false wall clocks when they started.
+    /// Only waits, because the clients got their faked wall clocks when they started.
     async fn keep_wall_clocks(&self) -> Evidence {
         self.sustain().await;
         self.clients.iter().map(|client| format!("c{client} had a false wall clock")).collect()
     }
 
-    /// Kills the clients. They are not restarted, so the fault ends at once.
+    /// Kills the clients. They are not restarted, so the fault ends immediately.
     async fn kill_clients(&self) -> Evidence {
         let mut evidence = Evidence::new();
         for &client in &self.clients {
@@ -587,7 +588,7 @@ fn injection_error(culprit: &str, error: &impl ToString) -> NodeError {
     NodeError::Failed { node, what: "a fault".to_owned(), why: error.to_string() }
 }
 
-/// Sets `key` as soon as no client holds it. Returns whether that was before the deadline.
+/// Sets `key` as soon as no client holds it. Returns `true` if the key was set before the deadline.
 fn set_foreign_key(
     server: &dyn Node,
     key: &str,

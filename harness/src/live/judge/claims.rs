@@ -1,10 +1,10 @@
-//! Works out when each client certainly relied on a lock. Such an interval is a *claim*.
+//! Determines when each client certainly relied on a lock. Such an interval is a *claim*.
 //!
-//! The harness sees a client only through its reports, and reads those with a delay. Taken at face
-//! value, the leases of two correct clients could seem to overlap. So each lease is cut down to the
-//! part that no delay can explain (see `grant`), and `safety` judges only that part.
+//! The harness sees a client only through its reports, and reads the reports with a delay. Taken at
+//! face value, the leases of two correct clients could seem to overlap. So each lease is cut down
+//! to the part that no delay can explain (see `grant`), and `safety` judges only that part.
 //!
-//! An extension usually continues a claim. After a gap, it begins a new one:
+//! An extension usually continues a claim. After a gap, it begins a new claim:
 //!
 //! ```text
 //! lease of the acquire     |--------|
@@ -118,8 +118,8 @@ impl<'a> HeldLock<'a> {
         keepers.count() >= self.record.majority()
     }
 
-    /// Whether `node` got this lock's key, and had it whenever it was observed between the first
-    /// grant and `until`.
+    /// Returns `true` if `node` got this lock's key, and had it whenever it was observed between
+    /// the first grant and `until`.
     fn has_node_kept_key(&self, node: usize, until: Duration) -> bool {
         let Self { record, acquire, hold } = *self;
         let observed = || record.key_states(node).filter(|kept| kept.resource == acquire.resource);
@@ -138,7 +138,8 @@ impl<'a> HeldLock<'a> {
 
         if let Some(reported_at) = self.hold.lost {
             ends.push(self.loss_report_sent_at(reported_at));
-            // If an extension revealed the loss, the client may have known at any point of it.
+            // If an extension revealed the loss, the client may have known at any time during that
+            // extension.
             ends.extend(self.start_of_failed_extension(reported_at));
         }
         ends.into_iter().min()
@@ -149,15 +150,16 @@ impl<'a> HeldLock<'a> {
         let earliest = reported_at.saturating_sub(self.record.report_delay());
         let suspension = self.record.suspended_time(self.acquire.client, earliest..reported_at);
 
-        // An undisturbed report of a normal expiry is taken at face value. Dating it back would
-        // cut off the end of the lease, which is where a client shows that it outlasts its keys.
+        // An undisturbed report of a normal expiry is taken at face value. Backdating it would cut
+        // off the end of the lease, which is where a client shows that it relies on the lock after
+        // its keys expire.
         if suspension.is_zero() && self.has_expired_by(reported_at + SHORTEST) {
             return reported_at;
         }
         earliest
     }
 
-    /// Whether the certain parts of all leases had ended by `time`.
+    /// Returns `true` if the certain parts of all leases had ended by `time`.
     fn has_expired_by(&self, time: Duration) -> bool {
         let Self { record, acquire, .. } = *self;
         self.grants().iter().all(|grant| grant.certain_lease(record, acquire.client).end <= time)

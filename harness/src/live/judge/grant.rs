@@ -2,7 +2,7 @@
 //!
 //! A client reports for how long its lock is valid, but the harness reads that report with a delay.
 //! So the lease seems to end later than it does for the client. If the proxies saw when a majority
-//! of nodes answered, that limits the error. For a reported validity of 490 ms:
+//! of nodes replied, that time bounds the error. For a reported validity of 490 ms:
 //!
 //! ```text
 //! requested_at  majority_at  reported_at             earliest_end()  valid_until
@@ -20,7 +20,7 @@ use crate::live::record::{Acquire, Extension, Hold};
 #[derive(Clone, Copy)]
 pub(super) struct Grant {
     pub(super) requested_at: Duration,
-    /// When a majority of nodes had answered, if the proxies saw that.
+    /// When a majority of nodes had replied, if the proxies saw that.
     pub(super) majority_at: Option<Duration>,
     /// When the harness read the client's report.
     pub(super) reported_at: Duration,
@@ -48,8 +48,8 @@ impl Grant {
         })
     }
 
-    /// Returns the end of the lease, with its validity counted from the majority's answer if that
-    /// is known. The client cannot have measured the validity any sooner.
+    /// Returns the end of the lease, with its validity counted from the majority's reply if that
+    /// time is known. The client cannot have measured the validity any sooner.
     pub(super) fn earliest_end(self) -> Duration {
         let Some(majority_at) = self.majority_at else { return self.valid_until };
         let validity = self.valid_until.saturating_sub(self.reported_at);
@@ -62,7 +62,7 @@ impl Grant {
             return self.reported_at..self.earliest_end();
         }
 
-        // Without that time, assume that the report was as late as it can be.
+        // Without the time of the majority's reply, assume the maximum delay of the report.
         let max_delay = record.report_delay() + self.suspended_time(record, client);
         self.reported_at..self.valid_until.saturating_sub(max_delay)
     }

@@ -50,7 +50,7 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
     }
 }
 
-/// Whether the key stayed the same in the gap between two of its pieces.
+/// Returns `true` if the key stayed the same in the gap between two of its pieces.
 fn is_continuation(record: &ScaledRecord<'_>, previous: &Kept, next: &Kept) -> bool {
     previous.content == next.content && !may_be_renewed(record, previous, next)
 }
@@ -77,8 +77,8 @@ fn judge_key(record: &ScaledRecord<'_>, kept: &Kept) -> Option<Finding> {
 /// |---- fine -----|-------- `KeyLeft` -------|---- `KeyBeyondTtl` ---->
 /// ```
 ///
-/// A run on a slow machine stretches all its times. Those in the record are already stretched, and
-/// `scale.of` does the same for the constants.
+/// A run on a slow machine stretches all its times. The times in the record are already stretched,
+/// and `scale.of` does the same for the constants.
 fn judge_lock_key(
     record: &ScaledRecord<'_>,
     kept: &Kept,
@@ -141,13 +141,13 @@ impl LockKey<'_> {
         Some(self.finding(Problem::KeyLeft, deadline))
     }
 
-    /// Returns from when the key has no reason to exist: the client is done with it, no fault can
-    /// hold up its deletion, and no further command restarts its ttl.
+    /// Returns the time from which the key is no longer needed: the client is done with it, no
+    /// fault can delay its deletion, and no further command restarts its ttl.
     fn unused_since(&self) -> Duration {
         self.completion.at.max(self.record.faults_ended_at()).max(self.last_command_at)
     }
 
-    /// Returns by when the client should have deleted the key.
+    /// Returns the deadline for the client to delete the key.
     fn cleanup_deadline(&self) -> Duration {
         // The client cannot delete the key before it exists, nor while its process does not run.
         let start = self.unused_since().max(self.first_seen_at);
@@ -155,7 +155,7 @@ impl LockKey<'_> {
         deadline + self.record.suspended_time(self.acquire.client, start..deadline)
     }
 
-    /// Whether the client is excused from deleting the key.
+    /// Returns `true` if the client is excused from deleting the key.
     fn may_be_left_to_expire(&self) -> bool {
         // A fault such as a restart with old data can bring back a key that the client did delete.
         let may_have_reappeared = self.record.restored.contains(&self.node);
@@ -189,7 +189,8 @@ impl LockKey<'_> {
         Finding { invariant: Invariant::NoGhost, problem, at, client: Some(client), story }
     }
 
-    /// Whether a prompt cleanup would have found no key yet. This only adds a hint to the message.
+    /// Returns `true` if a prompt cleanup would have found no key yet. This only adds a hint to the
+    /// message.
     fn was_set_after_cleanup(&self) -> bool {
         // Neither time is before the key was set, so the earlier one is the better estimate.
         let set_at = self.last_command_at.min(self.first_seen_at);
@@ -224,7 +225,8 @@ fn judge_reservation(record: &ScaledRecord<'_>, kept: &Kept, client: usize) -> O
     })
 }
 
-/// Returns how long a reservation may last. A slow clock prolongs it by the same factor as a lock.
+/// Returns how long a reservation may last. A slow clock prolongs a reservation by the same factor
+/// as a lock.
 fn max_reservation_lifetime(record: &ScaledRecord<'_>) -> Duration {
     let ttl_on_slowest_node = record.max_keep.as_secs_f64();
     let nonzero_ttl = record.ttl.as_secs_f64().max(f64::EPSILON);
@@ -233,8 +235,9 @@ fn max_reservation_lifetime(record: &ScaledRecord<'_>) -> Duration {
     RESERVATION_TTL.mul_f64(slowdown.max(1.0))
 }
 
-/// Whether `next` may be a new reservation, although it looks the same as `previous`. The record
-/// names only the client of a reservation, and does not show the key between the two.
+/// Returns `true` if `next` may be a new reservation, although it looks the same as `previous`. The
+/// record names only the client of a reservation, and does not show the key between the two
+/// observations.
 fn may_be_renewed(record: &ScaledRecord<'_>, previous: &Kept, next: &Kept) -> bool {
     let Content::Reserved { client } = next.content else { return false };
 
@@ -245,7 +248,8 @@ fn may_be_renewed(record: &ScaledRecord<'_>, previous: &Kept, next: &Kept) -> bo
     is_long_gap || is_waiting_or_holding(record, client, previous.resource, gap.start)
 }
 
-/// Whether `client` had begun an acquire of `resource` at `time`, and was not yet done with it.
+/// Returns `true` if `client` had begun an acquire of `resource` at `time`, and was not yet done
+/// with it.
 fn is_waiting_or_holding(
     record: &ScaledRecord<'_>,
     client: usize,
@@ -281,7 +285,8 @@ impl Completion {
         }
     }
 
-    /// Returns the client's own report: that the acquire has failed, or the release has returned.
+    /// Returns the completion that the client reported: that the acquire has failed, or the release
+    /// has returned.
     fn reported(acquire: &Acquire) -> Option<Self> {
         match &acquire.end {
             End::Rejected { at, .. } => Some(Self { at: *at, could_clean_up: true }),

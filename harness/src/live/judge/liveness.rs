@@ -46,10 +46,11 @@ pub(super) fn classify_report(record: &ScaledRecord<'_>, client: usize, hold: &H
     let is_required = is_still_holding(record, client, hold, deadline);
 
     match hold.lost {
-        // The application went on using the lock, so the report was due by the deadline.
+        // The application kept using the lock, so the report was due by the deadline.
         Some(reported_at) if is_required && reported_at <= deadline => LossReport::InTime,
         _ if is_required => LossReport::LateOrMissing,
-        // It had stopped by then, perhaps because of this report. So the client gets the credit.
+        // The application had stopped using the lock by then, perhaps because of this report. So
+        // the client gets the credit.
         Some(reported_at) if reported_at > expiry => LossReport::InTime,
         _ => LossReport::NotRequired,
     }
@@ -123,7 +124,7 @@ fn grace_period(record: &ScaledRecord<'_>) -> Duration {
     record.scale.of(LOSS_LATE)
 }
 
-/// Returns by when `client` has to report the loss of a lease that ends at `expiry`.
+/// Returns the deadline for `client` to report the loss of a lease that ends at `expiry`.
 fn report_deadline(record: &ScaledRecord<'_>, client: usize, expiry: Duration) -> Duration {
     // The harness learned of the lease with a delay, so it may end sooner for the client.
     let earliest_expiry = expiry.saturating_sub(record.report_delay());
@@ -140,7 +141,8 @@ fn report_deadline(record: &ScaledRecord<'_>, client: usize, expiry: Duration) -
     deadline
 }
 
-/// Whether the hold lasted until `time`. A release, a hang, a kill or the end of the run ends it.
+/// Returns `true` if the hold lasted until `time`. A release, a hang, a kill or the end of the run
+/// ends it.
 fn is_still_holding(record: &ScaledRecord<'_>, client: usize, hold: &Hold, time: Duration) -> bool {
     let hung_at = hold.hung.map(|(_operation, at)| at);
     let used_until = hold.given_up.or(hung_at);
@@ -180,7 +182,7 @@ fn find_false_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) 
         return None;
     }
 
-    // A report before the expiry is right if the keys were gone, for example through a fault.
+    // A report before the expiry is correct if the keys were gone, for example through a fault.
     let nodes_with_key = record.count_nodes_with(|key| {
         key.is_key_of(acquire)
             && key.during.contains(&reported_at)
@@ -205,8 +207,8 @@ fn find_false_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) 
     })
 }
 
-/// Whether the holder may have written `key` again after `grant`, as a *repair* of a node that had
-/// rejected that extension.
+/// Returns `true` if the holder may have written `key` again after `grant`, as a *repair* of a node
+/// that had rejected that extension.
 ///
 /// The holder is right not to count this node until it has accepted another extension, because a
 /// delayed repair can land after another client has held the lock.
@@ -230,7 +232,8 @@ fn latest_grant(acquire: &Acquire, hold: &Hold, time: Duration) -> Grant {
     latest.unwrap_or(Grant::of_acquire(acquire, hold))
 }
 
-/// Checks that at least half of the errors name the outage. If not, reports the first unclear one.
+/// Checks that at least half of the errors name the outage. If not, reports the first unclear
+/// error.
 ///
 /// An application that reads "locked by another client" assumes that the work is being done
 /// elsewhere. So during an outage, an error has to say that nodes are unavailable or timed out.
@@ -277,8 +280,8 @@ fn unclear_error(client: usize, at: Duration, message: &str) -> Finding {
 ///
 /// Calls have to time out then, instead of blocking until the nodes are back. Near either end of
 /// the outage, a call may still end because a majority replied. In the *silence* between, it can
-/// only end by giving up. So a client breaks the rule if a call was pending when the silence began,
-/// and no call ended in it.
+/// only end by timing out. So a client breaks the rule if a call was pending when the silence
+/// began, and no call ended during the silence.
 ///
 /// ```text
 /// outage          |--------------------------------------|
@@ -297,13 +300,14 @@ fn find_blocked_call(record: &ScaledRecord<'_>) -> Option<Finding> {
     find_call_spanning_silence(record, outage)
 }
 
-/// Returns how long an outage has to last, for a client with timeouts to give up in its silence.
+/// Returns how long an outage has to last, for a client with timeouts to time out in its silence
+/// (see `find_blocked_call`).
 fn min_outage_length(record: &ScaledRecord<'_>) -> Duration {
     drain_time(record) + record.scale.of(HANG_TOLERANCE)
 }
 
-/// Returns how long a call may go on after a majority has answered it. It may wait for the other
-/// nodes until they time out, which usually takes less than this.
+/// Returns how long a call may continue after a majority has replied. The call may wait for the
+/// other nodes until they time out, which usually takes less than this.
 fn drain_time(record: &ScaledRecord<'_>) -> Duration {
     record.ttl / 4
 }
@@ -337,7 +341,7 @@ fn find_call_spanning_silence(
     })
 }
 
-/// Returns by when the harness has read all results that date from before the outage.
+/// Returns the time by which the harness has read all results that date from before the outage.
 fn silence_start(record: &ScaledRecord<'_>, outage: &Range<Duration>) -> Duration {
     let drained_at = outage.start + drain_time(record);
     match stall_around(record, drained_at) {
@@ -347,10 +351,11 @@ fn silence_start(record: &ScaledRecord<'_>, outage: &Range<Duration>) -> Duratio
     }
 }
 
-/// Returns when the nodes may have been back. That is a little before the harness recorded it.
+/// Returns when the nodes may have recovered, which is slightly before the harness recorded the
+/// outage's end.
 fn silence_end(record: &ScaledRecord<'_>, outage: &Range<Duration>) -> Duration {
     let end = match stall_around(record, outage.end) {
-        // The harness may have been about to record it when the stall began.
+        // The harness may have been about to record the outage's end when the stall began.
         Some(stall) => stall.start,
         None => outage.end,
     };
@@ -377,7 +382,7 @@ impl Call {
     }
 }
 
-/// Lists the calls of all clients. Those that never returned are left to the rule in `liveness`.
+/// Lists the calls of all clients. Calls that never returned are left to the rule in `liveness`.
 fn finished_calls(record: &ScaledRecord<'_>) -> Vec<Call> {
     let mut calls = Vec::new();
     for Acquire { client, asked, end, .. } in &record.acquires {

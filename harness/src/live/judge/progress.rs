@@ -15,8 +15,8 @@ use crate::live::record::{Acquire, Demand, End};
 const MIN_FAILED_EXTENSIONS: usize = 3;
 /// If a client has this many needless failures for each call that succeeds, its successes are luck.
 const FAILURES_PER_LUCKY_CALL: usize = 8;
-/// An acquire that has waited half a ttl for a free lock counts as this many failures, because a
-/// waiting client makes few calls.
+/// An acquire that has waited half a ttl for a free lock in vain counts as this many failures,
+/// because a waiting client makes few calls.
 const FAILURES_PER_VAIN_WAIT: usize = 3;
 
 /// Adds the violations of the rules for progress to `findings`.
@@ -39,7 +39,7 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
     }
 }
 
-/// Whether the machine stalled for at most a twentieth of `window`.
+/// Returns `true` if the machine stalled for at most a twentieth of `window`.
 fn ran_smoothly(record: &ScaledRecord<'_>, window: &Range<Duration>) -> bool {
     let length = window.end - window.start;
     record.long_stall_time(window.clone()) <= length / 20
@@ -64,7 +64,8 @@ pub(super) fn suspect_failing_extensions(record: &ScaledRecord<'_>) -> Option<Fi
     None
 }
 
-/// Whether the progress window has no extension that succeeded, and too few failed ones to judge.
+/// Returns `true` if the progress window has no extension that succeeded, and too few failed ones
+/// to judge.
 pub(in crate::live) fn has_too_few_extensions(record: &ScaledRecord<'_>) -> bool {
     let Some(window) = record.progress_window() else { return false };
     let ExtensionCounts { succeeded, failed } = count_extensions(record, window);
@@ -123,10 +124,11 @@ fn find_no_grant(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<
     })
 }
 
-/// Finds a client whose acquires nearly all fail beside a failed node, although the lock is free.
+/// Finds a client whose acquires nearly all fail while one node has failed, although the lock is
+/// free.
 ///
-/// The kinds of the errors do not matter, because some clients call a busy lock an error. Keys of
-/// failed attempts can starve a correct client too, so this is only a suspicion.
+/// The kinds of the errors do not matter, because some clients report a contended lock as an error.
+/// Keys of failed attempts can starve a correct client too, so this is only a suspicion.
 fn find_lucky_grants(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<Finding> {
     let ended = || record.acquires.iter().filter(|acquire| window.contains(&acquire.ended_at()));
     let grants = ended().filter(|acquire| matches!(acquire.end, End::Granted(_))).count();
@@ -167,12 +169,12 @@ fn find_lucky_extensions(record: &ScaledRecord<'_>, window: &Range<Duration>) ->
     Some(Finding::new(Harm::NoLock, window.end, None, story))
 }
 
-/// Without any success, the rules for violations decide.
+/// Without any success, the failures are left to the rules that report violations.
 const fn is_luck(succeeded: usize, failed: usize) -> bool {
     succeeded > 0 && failed >= succeeded * FAILURES_PER_LUCKY_CALL
 }
 
-/// Whether no holder can have had the keys of this lock during `acquire`.
+/// Returns `true` if no holder can have had the keys of this lock during `acquire`.
 fn was_free_during(record: &ScaledRecord<'_>, acquire: &Acquire) -> bool {
     let mut holds = record.holds().filter(|(holder, _)| holder.resource == acquire.resource);
     holds.all(|(holder, hold)| {
@@ -186,7 +188,7 @@ fn error_message(outcome: &End) -> Option<&str> {
     Some(text)
 }
 
-/// Whether `acquire` ran while its lock was free, with at least a ttl of the window left.
+/// Returns `true` if `acquire` ran while its lock was free, with at least a ttl of the window left.
 ///
 /// Waiting for a holder is not a failure, and neither is a slow acquire that began late.
 fn could_have_succeeded(
@@ -229,7 +231,7 @@ fn count_extensions(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Exte
 
     let mut counts = ExtensionCounts::default();
     for (acquire, hold) in record.holds() {
-        // An earlier grant may depend on a node that has failed since.
+        // An earlier grant may depend on a node that has since failed.
         if acquire.asked < window.start {
             continue;
         }
@@ -277,7 +279,7 @@ mod tests {
             // A slow client.
             (4, 100, 110, false),
             (2, 375, 110, false),
-            // A client that calls a busy lock an error.
+            // A client that reports a contended lock as an error.
             (150, 1, 690, false),
         ] {
             let acquire =

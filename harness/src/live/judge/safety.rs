@@ -1,7 +1,7 @@
 //! The judge's safety rules: a holder has a majority, no expired lock is granted, and holders
 //! exclude each other.
 //!
-//! They judge the intervals that `claims` works out.
+//! The rules check the intervals that `claims` computes.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -60,13 +60,13 @@ fn find_expired_grant(
     Some(violation(at, client, Broken { invariant: Invariant::Api, story }))
 }
 
-/// Whether a grant had no validity left, and the lock library must have known that.
+/// Returns `true` if a grant had no validity left, and the lock library must have known that.
 fn was_expired(record: &ScaledRecord<'_>, client: usize, grant: Grant) -> bool {
-    // Only the time at which a majority had answered can prove what the library knew.
+    // Only the time at which a majority had replied can prove what the library knew.
     let Some(majority_at) = grant.majority_at else { return false };
     let has_no_validity = grant.valid_until <= grant.reported_at;
 
-    // If the majority answered sooner, the validity may have run out after the library returned.
+    // If the majority replied sooner, the validity may have run out after the library returned.
     let took_whole_ttl = majority_at >= grant.requested_at + record.ttl;
 
     // It may also have run out while the client was paused or the machine stalled.
@@ -99,7 +99,7 @@ impl Gap {
 /// Finds the first moment at which `claim` certainly lacked the backing of a majority.
 ///
 /// Each node has one vote for a lock, and gives it to the key's owner. The node *backs* the claim,
-/// except while its vote is known to be free, or given to someone else.
+/// except while its vote is known to be free, or given to another owner.
 ///
 /// ```text
 /// claim     |==========================|
@@ -119,7 +119,8 @@ fn find_missing_majority(record: &ScaledRecord<'_>, claim: &Claim<'_>) -> Option
     gap_starts.sort_unstable();
 
     for at in gap_starts {
-        // It has to stay lost for this span. A shorter overlap of gaps may be a measuring error.
+        // The majority has to stay lost for this span. A shorter overlap of gaps may be a
+        // measurement error.
         let span = at..at + SHORTEST;
         let mut nodes = Vec::new();
         for node in 0..record.nodes {
@@ -135,7 +136,7 @@ fn find_missing_majority(record: &ScaledRecord<'_>, claim: &Claim<'_>) -> Option
     None
 }
 
-/// Returns the gaps of all nodes, from what they kept under the lock's key during `claim`.
+/// Returns the gaps of all nodes, from what they stored under the lock's key during `claim`.
 fn find_gaps(record: &ScaledRecord<'_>, claim: &Claim<'_>) -> Vec<Gap> {
     let mut gaps = Vec::new();
     for kept in record.kept.iter().filter(|kept| kept.resource == claim.acquire.resource) {
@@ -158,21 +159,23 @@ fn classify(record: &ScaledRecord<'_>, kept: &Kept, holder: usize) -> Backing {
     match kept.content {
         // The holder has the vote, whichever of its acquires set the key.
         Content::Key { client, .. } if client == holder => Backing::Backs,
-        // Nobody can get the vote: the node grants no locks for a while after a restart.
+        // No client can get the vote: the node grants no locks for a while after a restart.
         Content::Withheld => Backing::Backs,
-        // Nobody can get the vote: the key blocks the node, but no client has won it by asking.
+        // No client can get the vote: the key blocks the node, but no client has set it with an
+        // acquire.
         Content::Key { .. } if is_restored(record, kept) => Backing::Backs,
-        // The vote went to someone else: a rival, the next waiter, or another program.
+        // The vote went to another owner: a rival, the next waiter, or another program.
         Content::Key { .. } | Content::Reserved { .. } | Content::Foreign => Backing::OtherKey,
-        // Anyone can get the vote.
+        // Any client can get the vote.
         Content::Free => Backing::NoKey,
     }
 }
 
-/// Whether this is an old key that a fault has brought back, as by a restart with stale data.
+/// Returns `true` if this is an old key that a fault has brought back, as by a restart with stale
+/// data.
 ///
 /// The record names only the nodes on which that can happen, not the keys. But a key that a client
-/// sets is seen right after its command, so one that appears much later has come from the fault.
+/// sets is seen right after its command, so a key that appears much later has come from the fault.
 fn is_restored(record: &ScaledRecord<'_>, kept: &Kept) -> bool {
     let Content::Key { last, .. } = kept.content else { return false };
     let time_since_last_command = kept.during.start.saturating_sub(last);
@@ -196,8 +199,8 @@ enum Step<'a> {
 /// and late extensions.
 ///
 /// The rules are in `Lock`, a checker that gets the clients' actions, and returns the invariants
-/// that they break. As a client's lease, it gets only the claim. That ends at the release, so the
-/// history needs no step for a release.
+/// that they break. As a client's lease, the checker gets only the claim. A claim ends at the
+/// release, so the history needs no step for a release.
 fn replay_lock(record: &ScaledRecord<'_>, resource: usize, claims: &[Claim<'_>]) -> Vec<Finding> {
     let tolerance = Tolerance { delay: record.report_delay(), overlap: SHORTEST };
     let mut checker = Lock::new(resource, tolerance);

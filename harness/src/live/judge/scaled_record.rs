@@ -19,7 +19,7 @@ pub(in crate::live) struct ScaledRecord<'a> {
     pub(in crate::live) knows_owners: bool,
     /// Whether the run's faults are failures of whole nodes, which affect all clients alike.
     pub(in crate::live) has_failed_nodes: bool,
-    /// When each client was killed, if it was. Cached, because `Record::killed` scans all events.
+    /// When each client was killed, if at all. Cached, because `Record::killed` scans all events.
     kills: Vec<Option<Duration>>,
 }
 
@@ -51,7 +51,8 @@ impl<'a> ScaledRecord<'a> {
         total_overlap(self.stalls.iter(), &span)
     }
 
-    /// Sums the stalls within `span`, except those that are short beside this run's timeouts.
+    /// Sums the stalls within `span`, except those that are short compared with this run's
+    /// timeouts.
     pub(super) fn long_stall_time(&self, span: Range<Duration>) -> Duration {
         let min_length = self.scale.of(MIN_STALL);
         let long_stalls = self.stalls.iter().filter(|stall| stall.end - stall.start > min_length);

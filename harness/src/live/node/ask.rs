@@ -1,14 +1,15 @@
-//! Sends commands directly to a server, and blocks until it has answered.
+//! Sends commands directly to a server, and blocks until it replies.
 
 use std::time::Duration;
 use std::{panic, thread};
 
 use redis::{AsyncConnectionConfig, Client, FromRedisValue, IntoConnectionInfo, RedisResult};
 
-/// Sends one command over a new connection. Connecting and the answer may each take `patience`.
+/// Sends one command over a new connection. The timeout `patience` applies separately to connecting
+/// and to the reply.
 ///
 /// # Errors
-/// The server's error, or the reason why it did not answer.
+/// The server's error, or the reason why it did not reply.
 pub fn ask<T: FromRedisValue>(
     server: impl IntoConnectionInfo,
     args: &[&str],
@@ -23,7 +24,7 @@ pub fn ask<T: FromRedisValue>(
         .set_response_timeout(Some(patience));
 
     // A blocking connection with a timeout fails with `EINTR` if the process is stopped and
-    // resumed, and redis-rs cannot repeat that read.
+    // resumed, and redis-rs cannot retry that read.
     let answer = block_on(async {
         let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
         redis::Cmd::new().arg(args).query_async(&mut connection).await
@@ -31,7 +32,7 @@ pub fn ask<T: FromRedisValue>(
     Ok(redis::from_redis_value(answer)?)
 }
 
-/// Runs `future` on another thread, because the caller's may be inside of a runtime.
+/// Runs `future` on another thread, because the calling thread may be inside a runtime.
 fn block_on<T: Send>(future: impl Future<Output = RedisResult<T>> + Send) -> RedisResult<T> {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -41,18 +41,20 @@ impl WallClock {
         shown.unwrap_or(now)
     }
 
-    /// Returns the clock's lead over true time at `now`: its initial lead plus its drift.
+    /// Returns the clock's offset from true time at `now`: its initial offset plus its drift.
     fn ahead_us_at(&self, now: SystemTime) -> i64 {
         self.ahead_us.saturating_add(drift_us(self.since, now, self.rate_ppm))
     }
 
     /// Writes libfaketime's clock file for a process that began at `start`.
     ///
-    /// For a clock with an offset of 1.5 s and double speed, it reads `+1.500000 x2.000000`.
+    /// For a clock with an offset of 1.5 s and double speed, the file contains
+    /// `+1.500000 x2.000000`.
     pub(super) fn write(&self, folder: &Path, start: SystemTime) -> io::Result<()> {
         let now = SystemTime::now();
-        // libfaketime applies the speed from `start` on, so the offset has to cancel that drift.
-        // To double the speed of an accurate clock 10 s after `start`, for example, it is -10 s.
+        // libfaketime applies the speed from `start` on, so the offset has to cancel that drift. To
+        // double the speed of an accurate clock 10 s after `start`, for example, the offset is
+        // -10 s.
         let offset_us = self.ahead_us_at(now).saturating_sub(drift_us(start, now, self.rate_ppm));
 
         let sign = if offset_us < 0 { '-' } else { '+' };
@@ -93,7 +95,7 @@ pub(super) fn environment(preload: &str, file: &Path) -> [(&'static str, String)
     [
         ("LD_PRELOAD", preload.to_owned()),
         ("FAKETIME_TIMESTAMP_FILE", file.display().to_string()),
-        // Disable the cache, so that a change to the file takes effect at once.
+        // Disable the cache, so that a change to the file takes effect immediately.
         ("FAKETIME_NO_CACHE", "1".to_owned()),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
     ]

@@ -25,11 +25,11 @@ use crate::live::finding::{Excuse, Harm};
 use crate::live::node::{Backend, Node, Processes};
 use crate::live::proxy::{Fault, Link, Match, Then};
 
-/// Suits a busy machine, but ends before the harness gives up on a call.
+/// Long enough for a busy machine, but shorter than the harness's timeout for a call.
 const NODE_TIMEOUT: Duration = PATIENCE.checked_div(2).expect("the divisor is not zero");
 const TTL: Duration = Duration::from_secs(30);
 
-/// Lets one client lock on servers 0 to 2, and another on 2 to 4.
+/// Configures one client with servers 0 to 2, and another with servers 2 to 4.
 ///
 /// Each can reach a majority of its own list without the other, so both may get the lock. A client
 /// passes if it notices the misconfiguration on the shared server.
@@ -59,11 +59,11 @@ const IDLE_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long connections idle before they are dropped. A real load balancer waits for minutes.
 const IDLE: Duration = Duration::from_millis(1500);
 
-/// Lets the connections of a client die silently before an acquire, an extension and a release,
-/// while new ones work.
+/// Silently drops a client's idle connections before an acquire, an extension and a release. New
+/// connections still work.
 ///
-/// A proxy before each server plays a load balancer that forgets idle connections. The servers stay
-/// healthy, so a client passes if it repeats its call on a new connection.
+/// A proxy in front of each server emulates a load balancer that drops idle connections. The
+/// servers stay healthy, so a client passes if it retries its call on a new connection.
 pub(crate) async fn idle_connection_dropped(adapter: &AdapterCommand) -> RuleResult {
     let servers = Processes::new().without_clocks().start(NODES)?;
     let links = servers.iter().map(|server| Link::alone(&server.url(), server.addr()));
@@ -118,14 +118,15 @@ async fn forget_connections(links: &[Link]) {
     }
 }
 
-/// The longest request: scripts have a few kilobytes.
+/// The maximum request size. Scripts are a few kilobytes.
 const MAX_REQUEST_BYTES: u64 = 1 << 20;
 
-/// Lets one client take a lock through Webdis-style proxies, which then replay their answers to a
+/// Lets one client take a lock through Webdis-style proxies, which then replay their responses to a
 /// second client.
 ///
 /// Webdis serves Redis over HTTP: `GET /SET/key/value` returns `{"SET":[true,"OK"]}`. Before 0.1.20
-/// it mixes up answers after an aborted request. A client passes if it rejects those to others.
+/// it mixes up responses after an aborted request. A client passes if it rejects responses that
+/// were meant for other requests.
 pub(crate) async fn mixed_answers(adapter: &AdapterCommand) -> RuleResult {
     let is_replaying = Arc::new(AtomicBool::new(false));
     // Dropping this set stops the proxies, and with them the servers.
@@ -151,7 +152,8 @@ pub(crate) async fn mixed_answers(adapter: &AdapterCommand) -> RuleResult {
         )));
     }
 
-    // The servers reject c1, because c0 has the lock. But c1 gets the answers that c0 got.
+    // The servers reject c1, because c0 has the lock. But c1 gets the responses that were sent to
+    // c0.
     let mut second = start(adapter, "c1", &proxy_urls, NODE_TIMEOUT).await?;
     is_replaying.store(true, Ordering::Relaxed);
     let outcome = second.try_acquire(RESOURCE, TTL, Duration::ZERO).await?.outcome;
@@ -178,13 +180,13 @@ async fn start(
     Ok(Client::start(adapter, name, urls, options, MAX_START).await?)
 }
 
-/// An imitation of Webdis for one node.
+/// A mock Webdis proxy for one node.
 struct Proxy {
     node: Arc<dyn Node>,
     is_replaying: Arc<AtomicBool>,
     /// Whether any proxy has handled a request since `is_replaying` was set.
     has_replayed: Arc<AtomicBool>,
-    /// The recorded answers, which the proxy replays once `is_replaying` is set.
+    /// The recorded responses, which the proxy replays once `is_replaying` is set.
     recorded: Mutex<VecDeque<String>>,
 }
 
@@ -197,7 +199,7 @@ impl Proxy {
         }
     }
 
-    /// Handles one request. The node always runs the command, even if the answer is replaced.
+    /// Handles one request. The node always runs the command, even if the response is replaced.
     async fn handle_request(self: Arc<Self>, mut stream: TcpStream) -> io::Result<()> {
         let request = read_request(&mut stream).await?;
         let mut answer = self.execute(&request);
@@ -205,7 +207,7 @@ impl Proxy {
         let mut recorded = self.recorded.lock().await;
         if self.is_replaying.load(Ordering::Relaxed) {
             self.has_replayed.store(true, Ordering::Relaxed);
-            // Once the recorded answers are used up, the client gets the real ones.
+            // Once the recorded responses are used up, the client gets the real ones.
             answer = recorded.pop_front().unwrap_or(answer);
         } else {
             recorded.push_back(answer.clone());
@@ -216,7 +218,8 @@ impl Proxy {
         stream.write_all(format!("{head}\r\n\r\n{answer}").as_bytes()).await
     }
 
-    /// Runs the command in the body of a request, or else in its path. Returns Webdis's answer.
+    /// Runs the command in the body of a request, or else in its path. Returns the response that
+    /// Webdis would send.
     fn execute(&self, request: &Request) -> String {
         let Request { target, body } = request;
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -232,7 +235,7 @@ impl Proxy {
         let command_name = args[0];
         let answer = json!({ command_name: reply });
 
-        // With JSONP, the answer repeats a name from the request, which a client can check.
+        // With JSONP, the response echoes a name from the request, which a client can check.
         let mut parameters = query.split('&').filter_map(|parameter| parameter.split_once('='));
         match parameters.find(|(name, _)| matches!(*name, "callback" | "jsonp")) {
             Some((_, callback)) => format!("{callback}({answer});\n"),

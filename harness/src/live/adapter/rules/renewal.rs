@@ -1,7 +1,7 @@
 //! Tests background renewal: a holder must notice a loss, and stop renewing after a release.
 //!
-//! Each test starts one holder, called `c0`, and takes its lock away or makes its release fail.
-//! If it goes on as if nothing had happened, that is a `LibraryBug`.
+//! Each test starts one holder, called `c0`, and takes its lock away or makes its release fail. If
+//! the holder continues unaffected, that is a `LibraryBug`.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -36,9 +36,9 @@ end";
 /// How the holder loses its lock.
 #[derive(Clone, Copy)]
 pub(crate) enum Loss {
-    /// Its links go silent.
+    /// Its links become unresponsive.
     Silent,
-    /// Another holder gets its keys.
+    /// Another holder gets the keys.
     Taken,
     /// Its keys are deleted.
     Gone,
@@ -73,7 +73,7 @@ impl Renewal<'_> {
             return Ok(Outcome::SuspectedBug(Harm::LossLate, symptom.to_owned()));
         }
 
-        // The keys of another holder must not expire while this one has time to react.
+        // The keys of another holder must not expire while the holder under test has time to react.
         let rival_ttl = reaction_time * 2;
         for (node, link) in nodes.iter().zip(&links).take(loss.affected_nodes(nodes.len())) {
             loss.inject(&**node, link, &key, rival_ttl)?;
@@ -99,7 +99,7 @@ impl Renewal<'_> {
         })
     }
 
-    /// Lets the nodes answer a release with an error. The keys then have to expire.
+    /// Makes the nodes reply to a release with an error. The keys then have to expire.
     pub(crate) async fn fail_release(&self) -> RuleResult {
         let (mut holder, _links, handle) = self.start_holder().await?;
         let key = holder.hello.key_of(&self.resource);
@@ -116,7 +116,7 @@ impl Renewal<'_> {
         let while_hidden = timeout(max_hidden_time, &mut releasing).await;
         self.run_on_nodes(RESTORE_KEY, &key)?;
 
-        // The answer may be success or failure. `?` only catches a client that hangs or crashes.
+        // The reply may be success or failure. `?` only catches a client that hangs or crashes.
         match while_hidden {
             Ok(answer) => answer?,
             Err(_still_retrying) => releasing.await?,
@@ -170,12 +170,12 @@ impl Renewal<'_> {
         self.ttl + busy_machine_margin
     }
 
-    /// Whether any node has the key. A node that does not answer may have it.
+    /// Returns `true` if any node has the key. An unresponsive node may have it.
     fn has_key(&self, key: &str) -> bool {
         self.nodes.iter().any(|node| node.query(&["EXISTS", key]).unwrap_or(true))
     }
 
-    /// Whether some node has the key, with an expiry that is at most a ttl away.
+    /// Returns `true` if some node has the key, with an expiry that is at most a ttl away.
     fn has_expiring_key(&self, key: &str) -> Result<bool, RuleError> {
         let replies = self.nodes.iter().map(|node| node.query::<i64>(&["PTTL", key]));
         let replies = replies.collect::<Result<Vec<_>, _>>()?;
@@ -192,7 +192,7 @@ impl Renewal<'_> {
 }
 
 impl Loss {
-    /// Tests this loss once, on servers of its own.
+    /// Tests this loss once, on dedicated servers.
     pub(crate) async fn test(self, adapter: &AdapterCommand) -> RuleResult {
         let nodes = Processes::new().without_clocks().start(NODES)?;
         let renewal = Renewal { adapter, nodes: &nodes, resource: RESOURCE.to_owned(), ttl: TTL };

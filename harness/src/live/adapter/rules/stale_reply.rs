@@ -1,4 +1,4 @@
-//! Tests that a client does not take the late reply to one command for the reply to the next.
+//! Tests that a client does not mistake the late reply to one command for the reply to the next.
 //!
 //! Redis replies carry no id, so a client that abandons a command has to close its connection, or
 //! skip the reply. The asyncio client of redis-py 4.5.1 did neither (redis/redis-py#2624).
@@ -45,7 +45,7 @@ impl Trial<'_> {
         );
         let mut outcome = while_in_flight?;
         if outcome.is_err() {
-            // That call may have timed out too, which leaves the stale reply to the next one.
+            // That call may have timed out too, which leaves the stale reply to the next call.
             outcome = try_once(&mut client, &taken).await?;
         }
         if outcome.is_ok() {
@@ -98,8 +98,8 @@ impl Trial<'_> {
         }
     }
 
-    /// Delivers the held replies once another command is in flight behind them. Any earlier, a pool
-    /// would notice the unread data, and discard the connection.
+    /// Delivers the held replies once another command is in flight behind them. If they came any
+    /// earlier, a connection pool would notice the unread data, and discard the connection.
     async fn release_after_next_command(&self, hold: &Rule) {
         // No command follows if the client has reconnected, or waits for the pending reply first.
         let _ = timeout(self.max_hold() / 4, hold.wait_struck(hold.struck() + 1)).await;

@@ -1,4 +1,4 @@
-//! What the tests of all rules share: their result, their clients, and access to the keys.
+//! Helpers that the tests of all rules share: the result type, the clients, and access to the keys.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use crate::live::node::{NodeError, ask};
 
 /// How many servers a test starts if it needs its own.
 pub(super) const NODES: usize = 3;
-/// The resource that clients lock on such servers.
+/// The resource that clients lock on the servers that a test starts.
 pub(super) const RESOURCE: &str = "report";
 /// How long a client's process may take to start and connect: interpreters take a second, on a busy
 /// machine more.
@@ -22,7 +22,8 @@ pub(in crate::live) const MAX_START: Duration = Duration::from_secs(30);
 
 /// The ttl of locks that must not expire during a test.
 pub(super) const LONG_TTL: Duration = Duration::from_secs(120);
-/// A ttl that also outlasts a test, but whose keys are easily told from those with `LONG_TTL`.
+/// A ttl that also outlasts a test, but whose keys are easy to distinguish from keys with
+/// `LONG_TTL`.
 pub(super) const MEDIUM_TTL: Duration = Duration::from_secs(30);
 /// The minimum ttl of locks that a test lets expire.
 pub(crate) const SHORT_TTL_MS: u32 = 500;
@@ -132,8 +133,8 @@ pub enum CheckError {
     /// The adapter's process could not be started.
     #[error(transparent)]
     NotStarted(AdapterError),
-    /// A server could not be asked. It is named by its place in the list, because its URL may be
-    /// secret.
+    /// A server could not be queried. It is identified by its position in the list, because its URL
+    /// may be secret.
     #[error("server {0} (they are counted from 0) does not answer: {1}")]
     Server(usize, redis::RedisError),
 }
@@ -184,7 +185,7 @@ pub(crate) struct Trial<'a> {
     pub(crate) reply_timeout: Duration,
     /// How long a process may take to start and to reply to `init`.
     pub(crate) start_timeout: Duration,
-    /// How long that took on healthy nodes. The rule `start` measures it.
+    /// How long the start and `init` took on healthy nodes. The rule `start` measures it.
     pub(crate) start_time: Duration,
     /// On how many nodes a release may leave its key.
     pub(crate) max_leftover_keys: usize,
@@ -240,7 +241,7 @@ impl Trial<'_> {
         self.lasts_on_majority(key, Duration::ZERO)
     }
 
-    /// Whether a majority of the nodes has `key` with at least `min_ttl` left.
+    /// Returns `true` if a majority of the nodes has `key` with at least `min_ttl` left.
     pub(super) fn lasts_on_majority(
         &self,
         key: &str,
@@ -249,7 +250,7 @@ impl Trial<'_> {
         Ok(count_lasting(&self.nodes.read(key)?, min_ttl) >= self.nodes.majority())
     }
 
-    /// Waits until at most `max_left` nodes have the key, or until `reply_timeout` has passed.
+    /// Waits until at most `max_left` nodes have the key, or else until `reply_timeout` has passed.
     /// Returns how many still have it.
     pub(super) async fn wait_for_removal(
         &self,
@@ -303,7 +304,7 @@ pub(super) fn check_ttl(states: &[KeyState], ttl: Duration) -> Result<(), RuleEr
     Ok(())
 }
 
-/// Whether any node has the key. `states` has the state of that key on each node.
+/// Returns `true` if any node has the key. `states` has the state of that key on each node.
 pub(super) fn has_key(states: &[KeyState]) -> bool {
     count_present(states) > 0
 }
@@ -332,14 +333,14 @@ fn ms(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
 }
 
-/// How often a client may try to get a lock with a short ttl.
+/// The maximum number of attempts to acquire a lock with a short ttl.
 const SHORT_ATTEMPTS: usize = 5;
 
 type Reply<T> = Result<Answer<T>, AdapterError>;
 
 /// One process of the adapter.
 ///
-/// Most requests only set up a situation, so their failure breaks the rule. The methods `try_…`
+/// Most requests only set up a situation, so their failure breaks the rule. The `try_…` methods
 /// leave the outcome to the test.
 pub(super) struct Client {
     pub(super) adapter: Adapter,
@@ -453,10 +454,10 @@ impl Client {
     }
 }
 
-/// How long a server may take, to connect or to answer.
+/// The timeout for connecting to a server, and for its reply.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The answers of `PTTL` that are not a time.
+/// The special replies of `PTTL`, which are not a ttl.
 const PTTL_NO_KEY: i64 = -2;
 const PTTL_NO_EXPIRY: i64 = -1;
 
@@ -475,7 +476,7 @@ pub(super) enum KeyState {
 }
 
 impl Nodes {
-    /// Checks that each node answers.
+    /// Checks that each node replies.
     pub(crate) fn connect(urls: &[String]) -> Result<Self, CheckError> {
         let nodes = Self { urls: urls.to_vec() };
         nodes.ask_all::<()>(&["PING"])?;
@@ -519,7 +520,7 @@ impl Nodes {
         self.ask_all(&["DUMP", key])
     }
 
-    /// Whether some node has a key whose name contains `part`.
+    /// Returns `true` if some node has a key whose name contains `part`.
     pub(super) fn has_key_with(&self, part: &str) -> Result<bool, CheckError> {
         let pattern = format!("*{part}*");
         for (index, url) in self.urls.iter().enumerate() {
@@ -541,7 +542,7 @@ impl Nodes {
         Ok(false)
     }
 
-    /// Returns the answer of each node, or the index and the error of the first that fails.
+    /// Returns each node's reply, or the index and the error of the first node that fails.
     fn ask_all<T: FromRedisValue>(&self, args: &[&str]) -> Result<Vec<T>, CheckError> {
         let mut answers = Vec::new();
         for (index, url) in self.urls.iter().enumerate() {

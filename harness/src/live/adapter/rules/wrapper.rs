@@ -24,17 +24,17 @@ const SPAWN_CHILD: &str = r#"(trap '' TERM
     while [ ! -e "$0/stop" ] && touch "$0/beat"; do sleep 0.02; done) &"#;
 /// A script that creates the file `overlap` if the child of `SPAWN_CHILD` is still running.
 ///
-/// It removes `beat`, and looks whether the file comes back. At its end, it creates `done`.
+/// It removes `beat`, and checks whether the file reappears. At its end, it creates `done`.
 const DETECT_CHILD: &str = r#"rm "$0/beat"; sleep 0.3; [ ! -e "$0/beat" ] || touch "$0/overlap"
     touch "$0/done""#;
-/// How long the child works on after its parent has ended.
+/// How long the child keeps running after its parent has ended.
 const ORPHAN_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Checks that a lock is held until a command's orphaned child has exited.
 ///
 /// The command leaves its child behind once by exiting early, and once because of SIGTERM.
 ///
-/// `wrapper` is followed by the command, and finds servers in `REDLATCH_NODES`.
+/// The command is appended to `wrapper`, which finds the servers in `REDLATCH_NODES`.
 pub(crate) fn orphans(wrapper: &[String]) -> RuleResult {
     for (parent_end, how) in
         [(ParentEnd::Exit, "had ended"), (ParentEnd::Sigterm, "was stopped with SIGTERM")]
@@ -92,7 +92,7 @@ fn orphan_overlaps_next_holder(
     Ok(scripts.exists("overlap"))
 }
 
-/// The flag that makes a reader.
+/// The flag that makes the wrapper take a shared lock.
 const SHARED: &str = "--shared";
 /// How long to watch a waiting command, to confirm that it does not start.
 const WATCH_TIME: Duration = Duration::from_secs(1);

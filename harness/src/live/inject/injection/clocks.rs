@@ -34,8 +34,8 @@ impl Injection<'_> {
             evidence.push(format!("n{node}'s clock was {offset_ms:+} ms off"));
         }
 
-        // Nothing needs injecting for a client: it was asked at its start to let its clock drift.
-        // If it cannot, the harness imitates the drift in its leases.
+        // Nothing needs injecting for a client: it was configured at startup to let its clock
+        // drift. If it cannot, the harness emulates the drift in its leases.
         if self.context.controls_clients() {
             let percent = f64::from(ppm) / PPM_PER_PERCENT;
             for client in &self.clients {
@@ -77,14 +77,15 @@ impl Injection<'_> {
         Ok(evidence)
     }
 
-    /// Whether this jump may set the clock of `node`.
+    /// Returns `true` if this jump may set the clock of `node`.
     fn may_move_clock(&self, node: usize) -> bool {
-        // A user's application goes on using its servers, and may compare their time with its own.
+        // A user's application keeps using its servers, and may compare their time with its own.
         if !self.context.controls_clients() {
             return false;
         }
 
-        // Two faults would overwrite each other's setting. Only handwritten plans have that.
+        // Two faults would overwrite each other's setting. Only handwritten plans contain two such
+        // faults.
         let clock_faults = self.context.faults.iter().filter(|fault| {
             let sets_clock = matches!(fault.kind, FaultKind::Jump { .. } | FaultKind::Rate { .. });
             sets_clock && fault.target.is_node(node)
@@ -121,8 +122,8 @@ fn stop_drift(
     // Only a measurement proves that the clock has drifted, so the report gets this value.
     let measured_offset_ms = measure_offset_ms(server)?;
 
-    // Leave the clock where the drift has taken it, or it would jump. That offset is calculated,
-    // because a measurement can fall short by a round trip.
+    // Leave the clock where the drift has taken it, or the clock would jump. That offset is
+    // calculated, because a measurement can fall short by a round trip.
     let gained_ms = began.elapsed().as_millis() as i64 * i64::from(ppm) / MILLION;
     server.set_clock(initial_offset_ms + gained_ms, NORMAL_RATE_PPM)?;
     Ok(measured_offset_ms)
