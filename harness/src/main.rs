@@ -1,4 +1,4 @@
-//! The command `redlatch-harness`.
+//! The `redlatch-harness` CLI.
 
 mod cli;
 

@@ -1,4 +1,4 @@
-//! Reserves TCP ports, so that a stopped server can restart on the same one.
+//! Reserves TCP ports, so that a stopped server can restart on the same port.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -52,7 +52,7 @@ impl Port {
     }
 }
 
-/// Listens on a reserved port; needs a runtime.
+/// Listens on a reserved port. Requires a tokio runtime.
 pub(crate) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     bind(addr)?.listen(BACKLOG)
 }

@@ -214,10 +214,11 @@ fn build_client(cluster: &Cluster) -> Result<Redlatch, redlatch::Error> {
     builder.build()
 }
 
-/// Makes one node fail after another. A node takes a while to recover: after a restart it does not
-/// vote until all locks that it may have forgotten have expired, and after an outage it may still
-/// have the key of a released lock. So at times two of five nodes are unavailable, which is the
-/// most that Redlatch tolerates.
+/// Makes one node fail after another.
+///
+/// A node takes a while to recover: after a restart it does not vote until all locks that it may
+/// have forgotten have expired, and after an outage it may still have the key of a released lock.
+/// So at times two of five nodes are unavailable, which is the most that Redlatch tolerates.
 async fn fail_nodes(
     rng: &mut Rng,
     cluster: &Cluster,

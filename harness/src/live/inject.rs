@@ -113,7 +113,7 @@ impl FaultContext {
         }
     }
 
-    /// Returns the key of the first resource, or an empty string if the keys are unknown.
+    /// Returns the first resource's key, or an empty string if the keys are unknown.
     fn first_key(&self) -> String {
         self.keys.first().cloned().unwrap_or_default()
     }

@@ -2,7 +2,7 @@
 //!
 //! The judge runs after a run has ended. It checks safety (`safety`), that no keys are left behind
 //! (`keys`), and that the clients make progress (`liveness`). Whether a finding counts against the
-//! client depends on the scenario, and is decided afterwards.
+//! client depends on the scenario, and is decided later.
 //!
 //! The judge is conservative: any delay that a busy machine may have caused counts in the client's
 //! favour. Clients report to the harness through a pipe, so a grant lasts from when the harness
@@ -44,7 +44,7 @@ pub const CLEAN_UP: Duration = Duration::from_millis(200);
 /// The extra time that an operation gets before it counts as hung. Some clients limit their retries
 /// by count rather than by time.
 pub(super) const HANG_TOLERANCE: Duration = Duration::from_secs(2);
-/// If a thread that wakes every few milliseconds is delayed this long, the machine is considered
+/// If a thread that wakes every few milliseconds is delayed this long, the machine counts as
 /// stalled.
 pub(super) const MIN_STALL: Duration = Duration::from_millis(12);
 

@@ -36,7 +36,8 @@ const ROUNDING: Duration = Duration::from_millis(2);
 /// The pause between two polls of a node. Polling this often takes a few percent of its time.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// A node that is silent for this long counts as unreachable. The poll still waits for its reply.
+/// A node that does not reply within this time counts as unreachable. The poll still waits for its
+/// reply.
 const MAX_SILENCE: Duration = Duration::from_millis(20);
 
 /// The read-only script for one poll. Returns the value and `PTTL` of each key, whether the restart
@@ -46,9 +47,9 @@ const MAX_SILENCE: Duration = Duration::from_millis(20);
 /// returned as its joined elements, and any other type as its name. The script detects these by the
 /// error of `GET`, which `pcall` returns as a table.
 ///
-/// A client with a key prefix appends it to both keys of its guard. An adapter does not say how
-/// much of a lock's key is that prefix, so the script tries each beginning of `ARGV[1]`, which is
-/// such a key. The rest of `ARGV` may have a database for each watched key.
+/// A client with a key prefix appends the prefix to both keys of its restart guard. An adapter does
+/// not say how much of a lock's key is that prefix, so the script tries each prefix of `ARGV[1]`,
+/// which is a lock's key. The rest of `ARGV` may have a database for each watched key.
 const POLL_SCRIPT: &str = "
     local seen = {}
     for i = 3, #KEYS do
@@ -87,7 +88,7 @@ pub enum Guard {
 #[derive(Debug)]
 pub struct Watch {
     sightings: Arc<Mutex<Vec<Sighting>>>,
-    /// For each node, the send times of the polls that it answered.
+    /// For each node, the send times of the polls that it replied to.
     looks: Arc<Mutex<Vec<Vec<Duration>>>>,
     /// The thread that runs the polls. Dropping it stops the polling.
     host: Arc<Host>,
@@ -109,7 +110,7 @@ impl Watch {
     }
 
     /// Like `start`, but reads each key from the database with the same index in `databases`. If
-    /// that is empty, all keys are in the default database.
+    /// `databases` is empty, all keys are in the default database.
     pub(super) fn start_in(
         nodes: &[Arc<dyn Node>],
         databases: &[u32],
@@ -146,8 +147,8 @@ impl Watch {
         sightings
     }
 
-    /// Returns the send times of the polls that each node answered. A change that is undone between
-    /// two polls leaves no sighting.
+    /// Returns the send times of the polls that each node replied to. A change that is undone
+    /// between two polls leaves no sighting.
     #[must_use]
     pub fn looks(&self) -> Vec<Vec<Duration>> {
         self.looks.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -197,7 +198,7 @@ pub enum Seen {
         /// The key's remaining ttl. `None` if it never expires.
         remaining: Option<Duration>,
     },
-    /// The node did not answer.
+    /// The node did not reply.
     Unreachable,
 }
 
@@ -248,8 +249,8 @@ impl Sighting {
 
 /// Polls the keys of one node.
 ///
-/// It records the send time of each poll that the node answers, and a `Sighting` whenever the state
-/// of a key has changed. "Unreachable" counts as such a state.
+/// It records the send time of each poll that the node replies to, and a `Sighting` whenever the
+/// state of a key has changed. "Unreachable" counts as such a state.
 struct Poller {
     /// The index of the node.
     node: usize,
@@ -263,7 +264,7 @@ struct Poller {
     keys: Vec<WatchedKey>,
     /// The changes that the pollers of all nodes have seen.
     sightings: Arc<Mutex<Vec<Sighting>>>,
-    /// For each node, the send times of the polls that it answered.
+    /// For each node, the send times of the polls that it replied to.
     poll_times: Arc<Mutex<Vec<Vec<Duration>>>>,
 }
 
@@ -424,8 +425,8 @@ impl PollReply {
 /// Parses the value and the `PTTL` of one key.
 fn parse_key_state(reply: Answer, may_vote: bool) -> io::Result<Seen> {
     match into_array(reply)? {
-        // The node grants no lock, so the value does not matter. On a former replica, it may still
-        // be that of an earlier owner.
+        // The node grants no lock, so the value does not matter. On a former replica, the value may
+        // still be an earlier owner's token.
         [_, Answer::Integer(_)] if !may_vote => Ok(Seen::Withheld),
         [Answer::Text(value), Answer::Integer(pttl)] => {
             // `PTTL` is negative for a key that never expires.

@@ -1,6 +1,6 @@
 //! The base ttl and node timeout of a run, from which scenarios derive most other times.
 
-/// How long things take: servers in containers are slower to kill and to start.
+/// The default timing of a backend. Servers in containers are slower to kill and to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pace {
     /// For local processes, and for servers that are never restarted.
@@ -18,7 +18,7 @@ impl Pace {
         }
     }
 
-    /// Returns how long a node may take to answer in most scenarios.
+    /// Returns the per-node timeout of most scenarios.
     pub(super) const fn node_timeout_ms(self) -> u32 {
         match self {
             Self::Quick => 80,

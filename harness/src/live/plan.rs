@@ -19,7 +19,7 @@ use crate::plan::{FaultKind, PlanError, Target, Tier, check_version, from_hex, t
 /// The version of the JSON form.
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub const VERSION: u32 = 1;
-/// How long a run may take in all: most take two seconds.
+/// The maximum length of a run. Most runs take two seconds.
 pub(super) const MAX_RUN: Duration = Duration::from_secs(180);
 /// The lowest clock rate used in calculations: a tenth of the true speed.
 pub(super) const MIN_RATE_PPM: i32 = -900_000;
@@ -49,9 +49,9 @@ pub struct Plan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Shape {
-    /// How many nodes.
+    /// The number of nodes.
     pub nodes: u8,
-    /// How many client processes.
+    /// The number of client processes.
     pub clients: u8,
     /// The number of resources that the clients contend for.
     pub resources: u8,
@@ -59,7 +59,7 @@ pub struct Shape {
     pub ttl_ms: u32,
     /// How long an acquire may wait for a lock that another client holds.
     pub wait_ms: u32,
-    /// How long one node may take to answer.
+    /// The timeout for one node's reply.
     pub node_timeout_ms: u32,
 }
 
@@ -71,11 +71,11 @@ pub struct Work {
     pub hold_ms: (u32, u32),
     /// The shortest and the longest pause before the next acquire.
     pub rest_ms: (u32, u32),
-    /// How many of a thousand locks are extended.
+    /// How many locks in 1,000 are extended.
     pub extend_permille: u16,
-    /// How many of a thousand locks are held until they are lost.
+    /// How many locks in 1,000 are held until they are lost.
     pub lapse_permille: u16,
-    /// The behavior of client 0, which may differ from that of the others.
+    /// The behavior of client 0, which may differ from the other clients' behavior.
     pub first: First,
     /// The length of the phase before the faults, which starts once every client has had a lock.
     pub before_ms: u32,
@@ -85,7 +85,7 @@ pub struct Work {
     pub after_ms: u32,
 }
 
-/// How client 0 works.
+/// The behavior of client 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum First {
@@ -169,7 +169,7 @@ impl Plan {
         Duration::from_millis(self.shape.ttl_ms.into())
     }
 
-    /// Returns how long a key may stay: a slow clock keeps it for longer than its ttl.
+    /// Returns the maximum lifetime of a key. A slow clock keeps a key for longer than its ttl.
     pub(super) fn max_key_lifetime(&self) -> Duration {
         let is_node =
             |target: Target| (0..self.shape.nodes).any(|node| target.is_node(node.into()));
@@ -184,7 +184,7 @@ impl Plan {
         self.clock_rates(|target| target.is_client(client)).next().unwrap_or(0)
     }
 
-    /// Whether the plan gives clients false wall clocks.
+    /// Returns `true` if the plan gives clients faked wall clocks.
     pub(super) fn has_skew(&self) -> bool {
         self.faults.iter().any(|fault| matches!(fault.kind, FaultKind::WallSkew { .. }))
     }
@@ -239,7 +239,8 @@ pub fn check_target(target: Target, nodes: u8, clients: u8) -> Result<(), PlanEr
 }
 
 impl Shape {
-    /// Whether a round trip with this one-way delay takes at most two thirds of the node timeout.
+    /// Returns `true` if a round trip with this one-way delay takes at most two thirds of the node
+    /// timeout.
     pub(super) const fn allows_delay(self, by_us: u32) -> bool {
         let node_timeout_us = self.node_timeout_ms as u64 * 1_000;
         let max_one_way_us = node_timeout_us / 3;
@@ -269,7 +270,7 @@ impl Fault {
         }
     }
 
-    /// Whether this fault can bring back a key that a client has deleted from `node`.
+    /// Returns `true` if this fault can bring back a key that a client has deleted from `node`.
     fn may_restore_key(&self, node: usize) -> bool {
         match (self.kind, self.target) {
             // The node runs a delayed command, whose reply the client never sees.

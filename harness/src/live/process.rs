@@ -1,11 +1,10 @@
-//! Child processes that do not outlive this one, however it ends.
+//! Child processes that do not outlive this process, however it exits.
 //!
-//! `Drop` ends a child when its owner returns or panics. When the whole process is killed nothing
-//! of ours runs any more, so on Linux the kernel does it: every child asks for SIGKILL at its
-//! parent's death (`PR_SET_PDEATHSIG`). That "parent" is the *thread* that forked, and threads of
-//! tests and runtimes end early; therefore all children are forked by one thread that lives as long
-//! as the process. Elsewhere there is no such call, and [`workspace`](super::workspace) ends the
-//! servers.
+//! `Drop` kills a child when its owner returns or panics. If this process is killed, no destructor
+//! runs. So on Linux, each child asks the kernel for SIGKILL when its parent dies
+//! (`PR_SET_PDEATHSIG`). That "parent" is the *thread* that forked, and threads of tests and
+//! runtimes end early; therefore all children are forked by one thread that lives as long as the
+//! process. Other systems have no such call, and [`workspace`](super::workspace) kills the servers.
 
 use std::fs;
 use std::io;
@@ -23,7 +22,7 @@ use rustix::process::{
 
 use super::{PATIENCE, POLL_INTERVAL};
 
-/// How often to search for processes to kill. One of them may start another meanwhile.
+/// How many times to search for processes to kill, because a process may spawn another meanwhile.
 const KILL_PASSES: usize = 3;
 
 /// A request to the forking thread.
@@ -81,7 +80,7 @@ fn die_with_parent(command: &mut Command) {
     unsafe {
         command.pre_exec(move || {
             set_parent_process_death_signal(Some(Signal::KILL))?;
-            // A parent that died before the call above sends no signal any more.
+            // If the parent died before the call above, no signal will arrive.
             if getppid() != Some(parent) {
                 return Err(io::ErrorKind::BrokenPipe.into());
             }
@@ -127,7 +126,8 @@ fn has_variable(process: &fs::DirEntry, variable: &str) -> bool {
 #[derive(Debug)]
 pub struct Process {
     child: Child,
-    /// The id of the process, and of its group unless it was started in ours.
+    /// The id of the process, which is also its process group id unless it was started in our
+    /// group.
     pid: Pid,
     /// The exit status, once the process has been reaped.
     status: Option<ExitStatus>,
@@ -167,7 +167,7 @@ impl Process {
         self.child.id()
     }
 
-    /// Returns the folder in `/proc` of each process of its group.
+    /// Returns the `/proc` folder of each process in the child's group.
     pub(super) fn group(&self) -> Vec<PathBuf> {
         let id = self.id().to_string();
         let is_member = |folder: &PathBuf| {
@@ -184,7 +184,8 @@ impl Process {
         if self.status.is_none() {
             self.status = self.child.try_wait().ok().flatten();
             if self.status.is_some() {
-                // Kill its descendants too. While there are any, the group's id is not reused.
+                // Kill its descendants too. While any descendant exists, the group's id is not
+                // reused.
                 let _ = kill_process_group(self.pid, Signal::KILL);
             }
         }
@@ -234,7 +235,7 @@ impl Process {
     ///
     /// # Errors
     ///
-    /// If it is paused, or still there after [`PATIENCE`].
+    /// If the process is paused, or is still running after [`PATIENCE`].
     pub fn terminate(&mut self) -> io::Result<()> {
         if !self.is_running() {
             return Ok(());
@@ -261,7 +262,7 @@ impl Process {
     pub fn kill(&mut self) -> Option<ExitStatus> {
         if self.is_running() {
             let _ = kill_process_group(self.pid, Signal::KILL);
-            // A child that was started in our group has no group of its own.
+            // A child that was started in our group has no separate process group.
             let _ = self.child.kill();
             self.status = self.child.wait().ok();
         }

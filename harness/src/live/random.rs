@@ -1,4 +1,4 @@
-//! Random plans of several faults at once, as a strategy for proptest.
+//! A proptest strategy for random plans with several concurrent faults.
 //!
 //! ```
 //! use proptest::prelude::*;

@@ -10,7 +10,7 @@
 //! | field | event |
 //! | --- | --- |
 //! | `Acquire::asked` | the client starts to acquire the lock |
-//! | `Hold::knew` | a majority of nodes has answered |
+//! | `Hold::knew` | a majority of nodes has replied |
 //! | `Hold::at` | the harness reads the client's report of the grant |
 //! | `Hold::given_up` | the client starts to release the lock |
 //! | `Hold::released` | the release has returned |
@@ -33,9 +33,10 @@ pub struct Record {
     pub clients: usize,
     /// The time to live of a lock.
     pub ttl: Duration,
-    /// How long a key may stay: more than the ttl where clocks of nodes are slow.
+    /// The maximum lifetime of a key. It exceeds the ttl if a node's clock is slow.
     pub max_keep: Duration,
-    /// The interval in which a healthy majority had to grant locks. `None` if none were required.
+    /// The interval in which a healthy majority had to grant locks. `None` if no grants were
+    /// required.
     pub goes_on: Option<Range<Duration>>,
     /// The interval in which no client could reach a majority. `None` if there was no outage.
     pub outage: Option<Range<Duration>>,
@@ -127,7 +128,7 @@ impl Record {
 pub struct Acquire {
     /// The client.
     pub client: usize,
-    /// The number among the acquires of this client, from 1.
+    /// The acquire's sequence number within its client, starting at 1.
     pub number: u32,
     /// The resource.
     pub resource: usize,
@@ -176,17 +177,17 @@ pub struct Hold {
     pub at: Duration,
     /// The end of the validity that the client reported with the grant.
     pub until: Duration,
-    /// When a majority had answered, if known. The client cannot have reported the grant earlier.
+    /// When a majority had replied, if known. The client cannot have reported the grant earlier.
     pub knew: Option<Duration>,
-    /// Its fencing token, if it has one.
+    /// The lock's fencing token, if any.
     pub fence: Option<u64>,
-    /// Extensions that were asked for.
+    /// The extensions that were requested.
     pub extensions: Vec<Extension>,
     /// When the client reported the lock as lost. `None` if it never did.
     pub lost: Option<Duration>,
     /// When the release started, if it did. From then on, the client does not rely on the lock.
     pub given_up: Option<Duration>,
-    /// When the release ended, and whether the client says that it worked.
+    /// When the release ended, and whether the client reported success.
     pub released: Option<(Duration, bool)>,
     /// An operation that did not end by its deadline: its name and the deadline.
     pub hung: Option<(&'static str, Duration)>,
@@ -216,7 +217,7 @@ pub struct Extension {
     pub at: Duration,
     /// The new end of the validity. `None` if the extension failed.
     pub until: Option<Duration>,
-    /// When a majority had answered, if known. See [`Hold::knew`].
+    /// When a majority had replied, if known. See [`Hold::knew`].
     pub knew: Option<Duration>,
 }
 
@@ -236,7 +237,7 @@ pub struct Kept {
     pub resource: usize,
     /// The interval in which the key certainly had this content.
     pub during: Range<Duration>,
-    /// Its content.
+    /// The key's content.
     pub content: Content,
 }
 
@@ -260,7 +261,7 @@ pub enum Content {
     Key {
         /// The client.
         client: usize,
-        /// The number of its acquire.
+        /// The number of the client's acquire.
         acquire: u32,
         /// When the node had run the last command with this key's token.
         last: Duration,
@@ -291,7 +292,7 @@ pub struct FaultRecord {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct Demand {
-    /// The client that asked for it.
+    /// The client that requested the lock.
     pub client: usize,
     /// The resource.
     pub resource: usize,
@@ -338,7 +339,7 @@ impl Recorder {
         events.push(Event { time: nanos(at), process, what });
     }
 
-    /// Returns everything that was noted so far, in order of time.
+    /// Returns all events recorded so far, in order of time.
     pub(super) fn events(&self) -> Vec<Event> {
         let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner).clone();
         events.sort_by_key(|event| event.time);

@@ -1,4 +1,4 @@
-//! Real servers that fail, for tests of one's own code.
+//! Real servers that fail, for testing your own code.
 //!
 //! A [`Rehearsal`] starts Redis servers, each behind a proxy, and injects faults while your code
 //! uses them.
@@ -73,7 +73,7 @@ impl Rehearsal {
     /// Starts local `redis-server` processes. Blocks for a few milliseconds.
     ///
     /// # Errors
-    /// If they do not start.
+    /// If the servers do not start.
     pub fn start(nodes: u8) -> Result<Self, RunError> {
         Self::on(&Processes::new(), nodes)
     }
@@ -81,7 +81,7 @@ impl Rehearsal {
     /// Starts the servers on `backend`.
     ///
     /// # Errors
-    /// If they do not start.
+    /// If the servers do not start.
     pub fn on(backend: &dyn Backend, nodes: u8) -> Result<Self, RunError> {
         Self::with_proxies(backend.start(nodes.into())?, backend.pace())
     }
@@ -92,7 +92,7 @@ impl Rehearsal {
         Ok(Self { nodes, network, keys: Vec::new(), pace, origin })
     }
 
-    /// Limits faults of single commands to those that name one of these keys.
+    /// Restricts per-command faults to the commands that name one of these keys.
     #[must_use]
     pub fn with_keys<K: Into<String>>(mut self, keys: impl IntoIterator<Item = K>) -> Self {
         self.keys = keys.into_iter().map(Into::into).collect();
@@ -105,7 +105,7 @@ impl Rehearsal {
         self.network.urls(ONLY_CLIENT)
     }
 
-    /// The servers, for a test that kills or pauses them itself.
+    /// Returns the servers, for a test that kills or pauses them itself.
     #[must_use]
     pub fn nodes(&self) -> &[Arc<dyn Node>] {
         &self.nodes
@@ -148,10 +148,11 @@ impl Rehearsal {
     /// Begins the faults of a scenario, and blocks until they are in effect. They continue in the
     /// background, whether or not a lock is held. Faults of the client's clock have no effect.
     ///
-    /// Unlike [`during`](Self::during), it does not check that they affect your code.
+    /// Unlike [`during`](Self::during), this method does not check that the faults affect your
+    /// code.
     ///
     /// # Errors
-    /// If there is no such scenario, it takes more nodes, or it starts or stops a client's process.
+    /// If there is no such scenario, it needs more nodes, or it starts or stops a client's process.
     pub fn play(&self, scenario: &str, seed: u64) -> Result<Faults, RunError> {
         self.carry_out(self.plan(scenario, seed)?)
     }
@@ -162,13 +163,13 @@ impl Rehearsal {
         draw_plan(run::scenario(scenario)?, seed, nodes, self.pace)
     }
 
-    /// Injects each fault of a plan when it is due. Blocks until those at 0 ms are in effect.
+    /// Injects each fault of a plan when it is due. Blocks until the faults at 0 ms are in effect.
     ///
     /// # Errors
     /// If the faults cannot be set up on these servers, or the thread cannot be started.
     pub fn carry_out(&self, plan: Plan) -> Result<Faults, RunError> {
         self.reject_unsupported_faults(&plan)?;
-        // Servers that are to keep data through a crash have to write it to disk from now on.
+        // Enable persistence now on the servers that must keep their data through a crash.
         keep_on_disk(&self.nodes, &plan)?;
 
         // The injecting thread sends the number of each fault when it has come into effect.
@@ -192,7 +193,7 @@ impl Rehearsal {
         Ok(faults)
     }
 
-    /// Refuses faults that a rehearsal cannot inject. The user may have written the plan by hand.
+    /// Rejects faults that a rehearsal cannot inject. The user may have written the plan by hand.
     fn reject_unsupported_faults(&self, plan: &Plan) -> Result<(), RunError> {
         reject_client_stops(plan)?;
         if plan.has(FaultKind::Failover) {
@@ -207,13 +208,13 @@ impl Rehearsal {
     }
 }
 
-/// Whether this fault removes a node's locks at the moment when it is injected.
+/// Returns `true` if this fault removes a node's locks at the moment when it is injected.
 const fn destroys_locks_at_once(fault: &Fault) -> bool {
     use FaultKind::{Crash, Evict, Flush, Jump};
     matches!(fault.kind, Evict | Flush | Jump { .. } | Crash { keep: Keep::Synced | Keep::Nothing })
 }
 
-/// Returns the numbers of the faults that begin at once.
+/// Returns the numbers of the faults that begin immediately.
 fn immediate_faults(faults: &[Fault]) -> BTreeSet<u16> {
     let mut numbers = BTreeSet::new();
     for (number, fault) in (0..).zip(faults) {
@@ -253,12 +254,13 @@ fn draw_plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Pl
 
     let mut plan = scenario.plan(seed, Sizes { nodes, clients: 1, pace });
     reject_client_stops(&plan)?;
-    // Start all faults at once, or work that takes a single lock would finish before them.
+    // Start all faults immediately, or work that takes a single lock would finish before them.
     plan.faults.iter_mut().for_each(|fault| fault.at_ms = 0);
     Ok(plan)
 }
 
-/// Refuses faults that stop the client or set its clock: the harness does not control it.
+/// Rejects faults that stop the client or set its clock, because the harness does not control the
+/// client.
 fn reject_client_stops(plan: &Plan) -> Result<(), RunError> {
     if plan.has_skew() {
         let why = "a rehearsal does not set your client's clock: `redlatch-harness live` does";

@@ -103,7 +103,7 @@ impl fmt::Debug for RunError {
     }
 }
 
-/// Starts a client to learn what it claims, and its limits.
+/// Starts a client to learn its capabilities and its limits.
 ///
 /// # Errors
 /// If the client or the nodes do not start.
@@ -129,7 +129,7 @@ pub fn introduce(
     Ok((hello, adapter.limits))
 }
 
-/// Starts a client. After `first_timeout`, tries once more with `MAX_SLOW_START`.
+/// Starts a client. After `first_timeout`, retries once with `MAX_SLOW_START`.
 async fn start_patiently(
     command: &AdapterCommand,
     init: &Init,
@@ -146,13 +146,13 @@ async fn start_patiently(
     }
 }
 
-/// Carries `plan` out on real servers, and judges the record. Blocks for some seconds.
+/// Carries `plan` out on real servers, and judges the record. Blocks for a few seconds.
 ///
 /// `Ok` does not mean that the client has passed: see [`Run::violations`] and [`Run::unknown`]. In
-/// a test, use `random::Subject`, which makes an error of both.
+/// a test, use `random::Subject`, which turns both into errors.
 ///
 /// # Errors
-/// [`RunError`] if it could not be carried out.
+/// [`RunError`] if the plan could not be carried out.
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn run(setup: &Setup, plan: &Plan) -> Result<Run, RunError> {
     run_at(setup, plan, Scale::ONE).map(Judged::into_run)

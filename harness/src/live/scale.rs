@@ -1,4 +1,5 @@
-//! Stretches all times of a run: for slow machines, and for clients that know only whole seconds.
+//! Stretches all times of a run: for slow machines, and for clients that support only whole
+//! seconds.
 //!
 //! Plans use a short ttl, such as 500 ms, so that runs are quick. A run with a ttl of 2 s instead
 //! has a `Scale` of four: its holds, timeouts and faults all take four times as long.
@@ -21,9 +22,9 @@ const RETRY_ALLOWANCE: Duration = Duration::from_secs(2);
 pub struct Scale {
     /// The stretched ttl, which is the factor's numerator.
     ttl_ms: u32,
-    /// The default ttl, which is its denominator.
+    /// The default ttl, which is the factor's denominator.
     usual_ms: u32,
-    /// The ttls that the client can set, if it has said so.
+    /// The ttls that the client can set, if it has declared limits.
     limits: Option<Limits>,
 }
 
@@ -31,7 +32,8 @@ impl Scale {
     /// Leaves all times as they are. Only the ratio of its two ttls has a meaning.
     pub const ONE: Self = Self { ttl_ms: 1, usual_ms: 1, limits: None };
 
-    /// Creates a scale that stretches the default ttl of `pace` to `ttl`. `None` stretches nothing.
+    /// Creates a scale that stretches the default ttl of `pace` to `ttl`. `None` leaves all times
+    /// unchanged.
     #[must_use]
     pub fn new(pace: Pace, ttl: Option<Duration>) -> Self {
         let usual_ms = pace.ttl_ms();

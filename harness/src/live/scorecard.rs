@@ -7,7 +7,8 @@
 //! - A *failure* is a violation or a warning of `live`.
 //! - A *remark* is something that `live` accepts, such as two holders with fencing tokens.
 //!
-//! Either is *confirmed* once two runs have had it. A cell's text names only confirmed findings.
+//! A finding of either kind is *confirmed* once two runs have had it. A cell's text names only
+//! confirmed findings.
 
 mod html;
 mod markdown;
@@ -22,10 +23,11 @@ use super::adapter::Ability;
 use super::judge::{Harm, Problem};
 use super::scenario::{Breaks, Scenario};
 
-/// How many runs must have a finding to confirm it. A single one may be due to a busy machine.
+/// How many runs must have a finding to confirm it. A single occurrence may be due to a busy
+/// machine.
 pub const MIN_SEEN: usize = 2;
 
-/// The headline of the only finding that is good news: a fencing token stopped a late write.
+/// The headline of the only finding that is harmless: a fencing token stopped a late write.
 #[doc(hidden)]
 pub const WRITE_REJECTED: &str = "late write rejected";
 
@@ -40,9 +42,9 @@ pub struct Scorecard {
     pub harness: String,
     /// The commit from which the harness was built.
     pub commit: Option<String>,
-    /// How often each scenario was run at least.
+    /// The minimum number of runs of each scenario.
     pub runs: usize,
-    /// One for each client.
+    /// One column for each client.
     pub clients: Vec<Column>,
 }
 
@@ -64,7 +66,7 @@ pub struct Column {
     pub caps: Vec<Ability>,
     /// How many lost locks the client had to report, and how many of these it reported in time.
     pub losses: (usize, usize),
-    /// One for each scenario, in their order.
+    /// One cell for each scenario, in the order of the scenarios.
     pub cells: Vec<Cell>,
 }
 
@@ -75,7 +77,7 @@ pub struct Cell {
     pub scenario: String,
     /// How many runs were conclusive.
     pub runs: usize,
-    /// The findings of those runs, the gravest first.
+    /// The findings of those runs, the most severe first.
     #[serde(flatten, with = "separate_remarks")]
     pub found: Vec<Found>,
     /// Why no run was conclusive, if none was.
@@ -95,7 +97,7 @@ pub struct Found {
     pub seen: usize,
     /// A description of what happened in the first of those runs.
     pub story: String,
-    /// The sort key within a cell. The gravest finding has the lowest rank.
+    /// The sort key within a cell. The most severe finding has the lowest rank.
     #[serde(skip)]
     rank: usize,
     /// Whether this is a remark rather than a failure.
@@ -113,7 +115,7 @@ enum Status {
 }
 
 impl Column {
-    /// Returns the library's name, or else that of the adapter.
+    /// Returns the library's name, or else the adapter's name.
     fn name(&self) -> &str {
         if self.library.is_empty() { &self.adapter } else { &self.library }
     }
@@ -198,7 +200,7 @@ impl Cell {
         self.found.iter().filter(|finding| finding.is_confirmed())
     }
 
-    /// Adds a finding, or increments the count of an earlier one with the same headline.
+    /// Adds a finding, or increments the count of an earlier finding with the same headline.
     fn record(&mut self, finding: Found) {
         match self.found.iter_mut().find(|earlier| earlier.problem == finding.problem) {
             Some(earlier) => earlier.seen += 1,

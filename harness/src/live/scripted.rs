@@ -1,7 +1,7 @@
 //! The rules of `redlatch-harness scripted`, for faults around a lock that a plan cannot express.
 //!
 //! Each function starts its own servers, and returns a description of the violation, or `None` if
-//! the client has passed. It fails if the client does not work before the fault.
+//! the client has passed. A function fails if the client does not work before the fault.
 
 use super::adapter::AdapterCommand;
 use super::adapter::rules::renewal::Loss;
@@ -9,7 +9,8 @@ use super::adapter::rules::trial::{Outcome, RuleError, RuleResult};
 use super::adapter::rules::{RULES, Test, deployment, wrapper};
 use super::run::RunError;
 
-/// Returns the name and the text of each rule. One that tests a wrapper also has help for that.
+/// Returns the name and the text of each rule. A rule that tests a wrapper also has help for that
+/// argument.
 #[doc(hidden)]
 pub fn rules() -> impl Iterator<Item = (&'static str, &'static str, Option<&'static str>)> {
     RULES.iter().filter(|rule| rule.is_scripted()).map(|rule| {
@@ -31,27 +32,27 @@ pub async fn run(name: &str, command: &AdapterCommand) -> Result<Option<String>,
     }
 }
 
-/// Lets Webdis-style proxies replay the answers for one client to another.
+/// Lets Webdis-style proxies replay one client's responses to another client.
 pub async fn mixed_answers(adapter: &AdapterCommand) -> Result<Option<String>, RunError> {
     to_violation(deployment::mixed_answers(adapter).await)
 }
 
-/// Lets one client lock on servers 0 to 2, and another on 2 to 4.
+/// Configures one client with servers 0 to 2, and another with servers 2 to 4.
 pub async fn different_lists(adapter: &AdapterCommand) -> Result<Option<String>, RunError> {
     to_violation(deployment::different_lists(adapter).await)
 }
 
-/// Lets the idle connections of a client die silently, while new ones work.
+/// Silently drops a client's idle connections, while new connections work.
 pub async fn idle_connection_dropped(adapter: &AdapterCommand) -> Result<Option<String>, RunError> {
     to_violation(deployment::idle_connection_dropped(adapter).await)
 }
 
-/// Lets the links of a renewing holder go silent.
+/// Makes the links of a renewing holder unresponsive.
 pub async fn renewal_silent(adapter: &AdapterCommand) -> Result<Option<String>, RunError> {
     to_violation(Loss::Silent.test(adapter).await)
 }
 
-/// Gives the keys of a renewing holder to another one.
+/// Gives the keys of a renewing holder to another holder.
 pub async fn renewal_taken(adapter: &AdapterCommand) -> Result<Option<String>, RunError> {
     to_violation(Loss::Taken.test(adapter).await)
 }
@@ -61,8 +62,8 @@ pub async fn renewal_gone(adapter: &AdapterCommand) -> Result<Option<String>, Ru
     to_violation(Loss::Gone.test(adapter).await)
 }
 
-/// Checks that a lock is held until a command's orphaned child has exited. `wrapper` is followed by
-/// the command, and finds servers in `REDLATCH_NODES`.
+/// Checks that a lock is held until a command's orphaned child has exited. The command is appended
+/// to `wrapper`, which finds the servers in `REDLATCH_NODES`.
 pub fn orphans(wrapper: &[String]) -> Result<Option<String>, RunError> {
     to_violation(wrapper::orphans(wrapper))
 }

@@ -1,7 +1,7 @@
 //! Hides the secrets of the environment, which child processes inherit and may print.
 //!
-//! A secret is the value of a variable such as `DB_PASSWORD`. Programs often print only a part of
-//! one: pytest elides the middle of a long string, and a private key spans several lines. So the
+//! A secret is the value of a variable such as `DB_PASSWORD`. Programs often print only a part of a
+//! secret: pytest elides the middle of a long string, and a private key spans several lines. So the
 //! search is for fragments.
 
 use std::collections::HashSet;
@@ -14,18 +14,18 @@ pub(super) const PLACEHOLDER: &str = "***";
 
 /// Shorter values, such as `true` or `redis`, also occur in ordinary text.
 const MIN_SECRET_BYTES: usize = 8;
-/// A part of a secret is hidden from this length on. Shorter parts would match ordinary words, and
-/// longer ones would miss the 12 characters that pytest keeps before an ellipsis.
+/// The minimum length of a hidden fragment of a secret. Shorter fragments would match ordinary
+/// words, and longer ones would miss the 12 characters that pytest keeps before an ellipsis.
 const FRAGMENT_BYTES: usize = 12;
 
 /// The words of a name that mark a secret. `PWD` alone is the working directory, hence a path.
 const SECRET_WORDS: [&str; 6] = ["AUTH", "KEY", "KEYS", "PASS", "PWD", "SSHPASS"];
-/// These also count at the end of a word, as in `PGPASSWORD`, and in the plural.
+/// These words also mark a secret at the end of a word, as in `PGPASSWORD`, and in the plural.
 const SECRET_SUFFIXES: [&str; 7] =
     ["APIKEY", "CREDENTIAL", "PASSPHRASE", "PASSWD", "PASSWORD", "SECRET", "TOKEN"];
 /// The last words of settings that only describe a secret, such as `TOKEN_FILE`.
 const SETTING_WORDS: [&str; 7] = ["DIR", "FILE", "NAME", "PATH", "PREFIX", "TIMEOUT", "TTL"];
-/// The endings of names in which a key is no secret. Reports have to name the keys of locks.
+/// The endings of names in which a key is not a secret. Reports have to name the keys of locks.
 const PUBLIC_KEYS: [&str; 3] = ["CACHE_KEY", "LOCK_KEY", "PUBLIC_KEY"];
 /// Default passwords and settings that are also ordinary words of an error message.
 const COMMON_VALUES: [&str; 8] = [
@@ -55,7 +55,7 @@ pub(super) fn hide_secrets(text: &str) -> String {
 
 #[derive(Default)]
 struct Secrets {
-    /// Each has a length from `MIN_SECRET_BYTES` to `FRAGMENT_BYTES`.
+    /// Each fragment has a length from `MIN_SECRET_BYTES` to `FRAGMENT_BYTES`.
     fragments: HashSet<Vec<u8>>,
 }
 
@@ -125,7 +125,7 @@ fn is_secret_name(name: &str) -> bool {
     })
 }
 
-/// Whether hiding this value would garble a report.
+/// Returns `true` if hiding this value would garble a report.
 fn is_ordinary_value(value: &str) -> bool {
     // The path in `GOOGLE_APPLICATION_CREDENTIALS` shares its folders with those of a stack trace.
     let is_path = value.starts_with('/') && Path::new(value).exists();

@@ -1,4 +1,4 @@
-//! Makes the output of other programs fit into reports.
+//! Cleans up and shortens the output of other programs for reports.
 
 const ESCAPE: char = '\u{1b}';
 const BELL: char = '\u{7}';

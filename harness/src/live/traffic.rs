@@ -1,8 +1,8 @@
-//! Works out who owned each lock key, and when, after a `live` run has ended.
+//! Determines who owned each lock key, and when, after a `live` run has ended.
 //!
 //! The checks of a run do not rely on the clients' own reports alone. They also use the proxies'
-//! log of commands, and the sightings. Tokens link the two: a sighting shows which token a key had,
-//! and the log shows who sent it.
+//! log of commands, and the sightings. Tokens link these two sources: a sighting shows which token
+//! a key had, and the log shows who sent it.
 //!
 //! `Traffic` holds both, and each submodule answers one question about them.
 
@@ -42,7 +42,7 @@ pub(super) struct Traffic<'a> {
     /// For each node, the times at which it was polled.
     poll_times: &'a [Vec<Duration>],
     log: &'a [LoggedCommand],
-    /// When a replica took the address of node 0 over, if one did.
+    /// When a replica took over the address of node 0, if there was a failover.
     failover_at: Option<Duration>,
     /// Values that were seen in keys.
     stored_values: HashSet<&'a [u8]>,
@@ -53,8 +53,8 @@ pub(super) struct Traffic<'a> {
 }
 
 impl<'a> Traffic<'a> {
-    /// Links the two records. `acquires` are the harness's requests for locks, and `faults` has a
-    /// record for each fault of the plan.
+    /// Links the sightings with the command log. `acquires` are the harness's requests for locks,
+    /// and `faults` has a record for each fault of the plan.
     pub(super) fn new(
         plan: &'a Plan,
         keys: &'a [String],
@@ -77,7 +77,7 @@ impl<'a> Traffic<'a> {
             key_kind: Keys::default(),
         };
 
-        // `token_uses` and `key_kind` are placeholders so far. The second depends on the first.
+        // `token_uses` and `key_kind` are placeholders so far. `key_kind` depends on `token_uses`.
         traffic.token_uses = traffic.find_token_uses(acquires);
         traffic.key_kind = traffic.classify_keys();
         traffic

@@ -1,4 +1,4 @@
-//! The workload of the clients: contend for a few resources, work under the lock, give it up.
+//! The workload of the clients: contend for a few resources, work under the lock, and release it.
 //!
 //! A `Worker` alternates between a rest and a *turn*, in which it locks one resource once. It
 //! records each call for the judge. Faults pause or kill its client through an `Order`.
@@ -52,7 +52,7 @@ pub(super) struct Shared {
     /// Whether the client under test can extend a lock.
     pub(super) can_extend: bool,
 
-    // The signals by which the run and its faults steer the workers.
+    // The signals by which the run and its faults control the workers.
     pub(super) cues: Arc<Cues>,
     pub(super) lifecycle: Lifecycle,
     pub(super) long_holds: LongHolds,
@@ -153,14 +153,14 @@ impl Worker {
         self
     }
 
-    /// Whether the client can still handle requests.
+    /// Returns `true` if the client can still handle requests.
     pub(super) const fn is_usable(&self) -> bool {
         !self.is_killed && self.output.fatal_error.is_none()
     }
 
     /// Returns the client's errors and stderr. Dropping its adapter kills the process.
     pub(super) fn into_output(mut self) -> Output {
-        // An invalid line of output is noted as a crash, since it may be a dying runtime's last
+        // An invalid line of output is recorded as a crash, since it may be a dying runtime's last
         // message. If the process still runs, it was not a crash.
         if self.output.crashed_at.is_some() && self.adapter.is_running() {
             self.output.crashed_at = None;

@@ -1,7 +1,7 @@
 //! The temporary files and processes of this process, and their cleanup.
 //!
 //! A workspace is one folder that contains all temporary files. Containers are labeled with its
-//! name. The Redis nodes share it, and dropping the last of them removes it, even in a panic.
+//! name. The Redis nodes share it, and dropping the last node removes it, even in a panic.
 //!
 //! After SIGKILL, Ctrl-C or an abort, a *cleaner* stops the servers, and removes the containers and
 //! the folder. It is a shell that waits for a pipe from this process to close, in a separate
@@ -9,7 +9,7 @@
 //!
 //! If the cleaner is killed too, the next process that opens a workspace removes the abandoned
 //! folder. A living owner holds a file lock, which the kernel releases when the process exits. A
-//! process id would not do, because it can be reused.
+//! process id would not be enough, because it can be reused.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -29,7 +29,7 @@ const OWNER_FILE: &str = "owner";
 /// A marker file that tells the cleaner to look for containers.
 const CONTAINERS_MARKER: &str = "containers";
 
-/// The file in the folder of a node that has the id of its process, for the cleaner.
+/// The file in a node's folder that contains the node's process id, for the cleaner.
 pub(super) const PID_FILE: &str = "process";
 
 /// The label of all our containers; its value is the workspace.
@@ -39,7 +39,8 @@ pub const LABEL: &str = "redlatch.workspace";
 ///
 /// 1. `cat` blocks until the pipe from this process closes.
 /// 2. It kills each server, and removes the shared memory that libfaketime has left for it.
-/// 3. It removes the containers, in several passes: one that is still being created appears late.
+/// 3. It removes the containers, in several passes: a container that is still being created appears
+///    late.
 /// 4. It removes the folder.
 ///
 /// The files `process` and `containers` are `PID_FILE` and `CONTAINERS_MARKER`.
@@ -75,11 +76,12 @@ pub struct Workspace {
 static CURRENT: Mutex<Weak<Workspace>> = Mutex::new(Weak::new());
 
 impl Workspace {
-    /// Returns the workspace of this process. Before creating one, removes those of dead processes.
+    /// Returns the workspace of this process. Before creating it, removes the workspaces of dead
+    /// processes.
     ///
     /// # Errors
     ///
-    /// If there is no folder for temporary files that can be written, or no shell.
+    /// If there is no writable temporary folder, or no shell.
     pub fn open() -> io::Result<Arc<Self>> {
         let mut current = CURRENT.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(workspace) = current.upgrade() {
@@ -119,7 +121,7 @@ impl Workspace {
     ///
     /// # Errors
     ///
-    /// If it cannot be made.
+    /// If the folder cannot be created.
     pub fn part(&self, name: &str) -> io::Result<TempDir> {
         TempDir::with_prefix_in(format!("{name}-"), &self.folder)
     }
@@ -154,7 +156,8 @@ fn start_cleaner(folder: &Path) -> io::Result<Child> {
     shell.current_dir("/").spawn()
 }
 
-/// Returns whether the owner of this workspace has exited. Always `false` for another machine's.
+/// Returns whether the owner of this workspace has exited. Always `false` for another machine's
+/// workspace.
 #[must_use]
 pub fn is_abandoned(name: &str) -> bool {
     let Some((machine, folder)) = name.split_once(':') else { return false };
@@ -190,7 +193,7 @@ fn abandoned_folders(parent: &Path) -> Vec<PathBuf> {
     folders
 }
 
-/// Whether the folder's `OWNER_FILE` exists and no process has locked it.
+/// Returns `true` if the folder's `OWNER_FILE` exists and no process has locked it.
 fn is_unlocked(folder: &Path) -> bool {
     let path = folder.join(OWNER_FILE);
     // Without the file, the workspace is being created or removed. Accept only a regular file,

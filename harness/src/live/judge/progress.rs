@@ -15,8 +15,8 @@ use crate::live::record::{Acquire, Demand, End};
 const MIN_FAILED_EXTENSIONS: usize = 3;
 /// If a client has this many needless failures for each call that succeeds, its successes are luck.
 const FAILURES_PER_LUCKY_CALL: usize = 8;
-/// An acquire that has waited half a ttl for a free lock in vain counts as this many failures,
-/// because a waiting client makes few calls.
+/// An acquire that has waited half a ttl for a free lock without success counts as this many
+/// failures, because a waiting client makes few calls.
 const FAILURES_PER_VAIN_WAIT: usize = 3;
 
 /// Adds the violations of the rules for progress to `findings`.

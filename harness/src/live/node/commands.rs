@@ -1,7 +1,7 @@
 //! Faults that work on every node, because they need only commands.
 //!
 //! These methods of `dyn Node` connect directly to the Redis server, bypassing the proxies, and
-//! block until it answers. The faults fail on a user's own server, unless it is declared
+//! block until it replies. The faults fail on a user's own server, unless it is declared
 //! disposable.
 
 use std::thread;
@@ -16,8 +16,8 @@ use crate::live::{PATIENCE, POLL_INTERVAL};
 /// timeout, so that the error names the command and not the wait around it.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often [`evict`](trait.Node.html#method.evict) may lower the limit. It takes a few steps to
-/// evict one key, and a node has few keys.
+/// How many times [`evict`](trait.Node.html#method.evict) may lower the limit. It takes a few steps
+/// to evict one key, and a node has few keys.
 const MAX_EVICTION_STEPS: usize = 200;
 
 /// The database number that stands for the database in the node's URL.
@@ -78,7 +78,7 @@ impl dyn Node + '_ {
     ///
     /// # Errors
     ///
-    /// If the node refuses it, or is silent for 5 s.
+    /// If the node rejects the command, or does not reply within 5 s.
     pub fn command(&self, args: &[&str]) -> Result<Value, NodeError> {
         self.query(args)
     }
@@ -107,7 +107,7 @@ impl dyn Node + '_ {
         answer.map_err(|error| NodeError::failed(self.name(), args[0], error))
     }
 
-    /// The server's own wall clock, since the epoch.
+    /// Returns the server's wall-clock time, since the Unix epoch.
     pub fn clock(&self) -> Result<Duration, NodeError> {
         let (seconds, micros): (u64, u64) = self.query(&["TIME"])?;
         Ok(Duration::from_secs(seconds) + Duration::from_micros(micros))
@@ -130,8 +130,8 @@ impl dyn Node + '_ {
         }
         self.wait_for_rewrite()?;
 
-        // Unlike `set_config`, save the settings only now: `remember` also notes the length of the
-        // append-only file for simulated power losses, so that file has to be complete.
+        // Unlike `set_config`, save the settings only now: `remember` also records the length of
+        // the append-only file for simulated power losses, so that file has to be complete.
         for (name, value) in fsync.settings() {
             self.remember(name, value);
         }
@@ -226,7 +226,7 @@ impl dyn Node + '_ {
             }
 
             let used = self.statistic("memory", "used_memory")?;
-            // 0 would be no limit.
+            // To Redis, 0 would mean no limit.
             let limit = used.saturating_sub(step_bytes).max(1);
             self.set_config("maxmemory", &limit.to_string())?;
 

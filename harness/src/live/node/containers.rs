@@ -58,7 +58,7 @@ const ENGINE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for pulling an image, which is about 50 MB.
 const PULL_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Advice for a machine without an engine.
+/// Advice for a machine without a Docker engine.
 const NO_ENGINE: &str = "no Docker engine answers; install and start one (Debian: sudo apt-get install docker.io), or set DOCKER_HOST";
 
 /// Runs nodes as containers of one image, each on a fixed port of 127.0.0.1.
@@ -179,7 +179,7 @@ impl fmt::Debug for ContainerNode {
 }
 
 impl ContainerNode {
-    /// Creates node number `index`, and waits until its server answers.
+    /// Creates node number `index`, and waits until its server responds.
     fn create(
         index: usize,
         fsync: Fsync,
@@ -227,7 +227,8 @@ impl ContainerNode {
         NodeError::failed(&self.name, action, why)
     }
 
-    /// Replaces the start time that `Home::prepare` has assumed with the one that Docker reports.
+    /// Replaces the start time that `Home::prepare` has assumed with the start time that Docker
+    /// reports.
     ///
     /// A container starts noticeably later, and libfaketime counts drift from the real start.
     fn record_start_time(&self, state: &mut State) -> Result<(), NodeError> {
@@ -237,7 +238,7 @@ impl ContainerNode {
         Ok(())
     }
 
-    /// Waits until the server answers `PING`. Gives up early if its container exits.
+    /// Waits until the server replies to `PING`. Fails early if its container exits.
     fn wait_ready(&self) -> Result<(), NodeError> {
         let is_running = || self.container.is_running().unwrap_or(false);
         wait_for(|| ping(&self.url()), is_running).map_err(|error| {
@@ -260,7 +261,7 @@ impl ContainerNode {
         Ok(())
     }
 
-    /// Fails while the container runs. `wait_for` returns that error only after `PATIENCE`.
+    /// Fails while the container is running. `wait_for` returns that error only after `PATIENCE`.
     fn check_exited(&self) -> Result<(), NodeError> {
         if self.container.is_running()? {
             return Err(self.error("end", format!("it is still there after {PATIENCE:?}")));
@@ -389,13 +390,14 @@ struct Container {
     node_name: String,
     id: String,
     engine: Engine,
-    /// The handle of testcontainers, which only `remove` and `quote_output` need. Each takes it
-    /// out, because a call on the engine's thread has to own its data. `quote_output` puts it back.
+    /// The handle of testcontainers, which only `remove` and `quote_output` need. Each of them
+    /// takes the handle out, because a call on the engine's thread has to own its data.
+    /// `quote_output` puts it back.
     handle: Mutex<Option<ContainerAsync<GenericImage>>>,
 }
 
 impl Container {
-    /// Creates and starts a container. Its server may not answer yet.
+    /// Creates and starts a container. Its server may not be ready yet.
     fn start(
         node_name: &str,
         engine: &Engine,
@@ -471,12 +473,12 @@ impl Container {
     fn remove(&mut self) {
         let handle = self.handle.get_mut().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(handle) = handle {
-            // If the engine does not answer, the next harness process removes the container.
+            // If the engine is unresponsive, the next harness process removes the container.
             let _ = self.engine.host.run(ENGINE_TIMEOUT, async move { handle.rm().await });
         }
     }
 
-    /// Quotes the end of the server's output, for an error. Empty if the engine does not answer.
+    /// Quotes the end of the server's output, for an error. Empty if the engine is unresponsive.
     fn quote_output(&self) -> String {
         let taken = self.handle.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(handle) = taken else { return String::new() };
@@ -566,7 +568,7 @@ struct Image {
     preload: Option<String>,
 }
 
-/// The engine, and the thread that runs the calls to it.
+/// The engine, and the thread that runs the calls to its API.
 ///
 /// The Docker client is async, but the methods of a node block. So the container backend runs its
 /// calls on a `Host`, a background thread with a Tokio runtime.
@@ -577,7 +579,7 @@ struct Engine {
 }
 
 impl Engine {
-    /// Starts the background thread, and checks that the engine answers.
+    /// Starts the background thread, and checks that the engine responds.
     fn connect() -> Result<Self, String> {
         let host = Host::start("containers").map_err(|error| error.to_string())?;
         let connecting = host.run(ENGINE_TIMEOUT, async {
@@ -630,7 +632,7 @@ impl Engine {
         self.call(|docker| async move { docker.remove_container(&id, Some(options)).await })
     }
 
-    /// Returns the image of this name, or else the default one. Pulls it if necessary.
+    /// Returns the image of this name, or else the default image. Pulls it if necessary.
     fn image(&self, wanted: Option<&str>) -> Result<Image, String> {
         match wanted {
             Some(wanted) => self.find_or_pull(wanted),
@@ -672,7 +674,7 @@ impl Engine {
     }
 }
 
-/// Merges the two errors of `Host::run`: the outer is a timeout, and the inner is the job's own.
+/// Merges the two errors of `Host::run`: the outer is a timeout, and the inner is the job's error.
 fn flatten_timeout<T>(result: io::Result<Result<T, String>>) -> Result<T, String> {
     result.map_err(|timeout| timeout.to_string())?
 }

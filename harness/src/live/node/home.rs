@@ -40,7 +40,7 @@ pub(super) struct Home {
     ///
     /// With `appendfsync no`, only this much survives a simulated power loss.
     baseline_bytes: u64,
-    /// When the server last stopped, by its own clock. `None` while it runs.
+    /// When the server last stopped, by the server's clock. `None` while it runs.
     stopped_at: Option<SystemTime>,
 }
 
@@ -67,7 +67,7 @@ impl Home {
     /// Saves a setting that was changed in a running server, for its next start.
     pub(super) fn remember(&mut self, name: &str, value: &str) {
         self.settings.insert(name.to_owned(), value.to_owned());
-        // The new policy puts only later writes at risk, so count the earlier ones as synced.
+        // The new policy puts only later writes at risk, so count the earlier writes as synced.
         if name == "appendfsync" || name == "appendonly" {
             self.baseline_bytes = self.append_only_bytes();
         }
@@ -94,7 +94,8 @@ impl Home {
         self.clock.write(&self.folder, self.started)
     }
 
-    /// Skews the clock. A running server follows at once, because libfaketime rereads the file.
+    /// Skews the clock. A running server sees the change immediately, because libfaketime rereads
+    /// the file.
     pub(super) fn set_clock(&mut self, ahead_ms: i64, rate_ppm: i32) -> io::Result<()> {
         self.clock = WallClock::skewed(ahead_ms, rate_ppm);
         self.clock.write(&self.folder, self.started)
@@ -138,8 +139,8 @@ impl Home {
         file.map_or(0, |file| file.len())
     }
 
-    /// Cuts off the writes that were not synced. Killing the process does not lose them, because
-    /// the kernel has them.
+    /// Truncates the writes that were not synced. Killing the process does not lose them, because
+    /// they are in the kernel's page cache.
     fn lose_power(&mut self) -> io::Result<()> {
         let Some(file) = self.append_only_file() else { return Ok(()) };
 

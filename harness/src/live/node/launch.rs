@@ -1,4 +1,4 @@
-//! Starts a server, and waits until it answers.
+//! Starts a server, and waits until it responds.
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -22,7 +22,8 @@ const TOO_OLD: &str = "The harness needs Redis 7.0 or later, or Valkey. Put such
 /// Starts a server that writes its output to `folder`, and returns when `probe` succeeds.
 ///
 /// # Errors
-/// If it cannot be run, ends, or does not answer within [`PATIENCE`]. The error quotes its output.
+/// If the server cannot be run, exits, or does not respond within [`PATIENCE`]. The error quotes
+/// the server's output.
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn launch<T, E: Display>(
     mut command: Command,
@@ -78,7 +79,7 @@ pub(super) fn ping(url: &str) -> Result<String, String> {
     ask(url, &["PING"], PATIENCE).map_err(|error| format!("it does not answer PING: {error}"))
 }
 
-/// Repeats `probe` until it succeeds, `should_retry` returns `false`, or [`PATIENCE`] is over.
+/// Retries `probe` until it succeeds, `should_retry` returns `false`, or [`PATIENCE`] has elapsed.
 pub(super) fn wait_for<T, E>(
     mut probe: impl FnMut() -> Result<T, E>,
     mut should_retry: impl FnMut() -> bool,

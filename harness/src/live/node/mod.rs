@@ -73,7 +73,7 @@ pub trait Node: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     ///
-    /// If it has no [`Ability::Process`], or could not be ended.
+    /// If the node lacks [`Ability::Process`], or the server could not be killed.
     fn kill(&self) -> Result<(), NodeError>;
 
     /// Stops the server with SIGTERM, and waits until it has exited.
@@ -82,17 +82,17 @@ pub trait Node: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     ///
-    /// As [`kill`](Self::kill); also if it is still there after `PATIENCE`, or is paused.
+    /// As [`kill`](Self::kill); also if the server is still running after `PATIENCE`, or is paused.
     fn stop(&self) -> Result<(), NodeError>;
 
-    /// Restarts the server at the same address, and waits until it answers.
+    /// Restarts the server at the same address, and waits until it responds.
     ///
     /// A running server is killed first.
     ///
     /// # Errors
     ///
-    /// If it has no [`Ability::Process`], [`Ability::Wipe`] or [`Ability::PowerLoss`] as `keep`
-    /// needs them, or does not answer within `PATIENCE`.
+    /// If the node lacks an ability that `keep` needs ([`Ability::Process`], [`Ability::Wipe`] or
+    /// [`Ability::PowerLoss`]), or does not respond within `PATIENCE`.
     fn start(&self, keep: Keep) -> Result<(), NodeError>;
 
     /// Pauses the server with SIGSTOP, and waits until it is suspended.
@@ -102,7 +102,7 @@ pub trait Node: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     ///
-    /// If it has no [`Ability::Pause`], or does not run.
+    /// If the node lacks [`Ability::Pause`], or is not running.
     fn pause(&self) -> Result<(), NodeError>;
 
     /// Resumes a paused server, which then handles the requests that arrived meanwhile.
@@ -120,8 +120,8 @@ pub trait Node: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     ///
-    /// If it has no [`Ability::ClockShift`], or no [`Ability::ClockRate`] where the rate is not 0,
-    /// or its clock file cannot be written.
+    /// If the node lacks [`Ability::ClockShift`], or lacks [`Ability::ClockRate`] and the rate is
+    /// not 0, or if its clock file cannot be written.
     fn set_clock(&self, ahead_ms: i64, rate_ppm: i32) -> Result<(), NodeError>;
 
     /// Saves a setting that was changed with `CONFIG SET`, so that it survives a restart.
@@ -182,7 +182,7 @@ pub trait Backend: fmt::Debug {
     /// Returns the backend's name in reports, such as `processes`.
     fn name(&self) -> &'static str;
 
-    /// Starts `count` nodes in parallel, named from `n0` onwards, and waits until all answer.
+    /// Starts `count` nodes in parallel, named from `n0` onwards, and waits until all respond.
     ///
     /// # Errors
     ///
@@ -203,10 +203,10 @@ pub trait Backend: fmt::Debug {
     }
 }
 
-/// Starts a node to learn which faults the nodes of this backend can have.
+/// Starts a node to learn which faults the nodes of this backend support.
 ///
 /// # Errors
-/// If it does not start.
+/// If the node does not start.
 #[doc(hidden)]
 pub fn abilities(backend: &dyn Backend) -> Result<Vec<Ability>, NodeError> {
     let nodes = backend.start(1)?;

@@ -70,7 +70,7 @@ impl Processes {
         self
     }
 
-    /// Adds an argument to the command line, which overrules the configuration.
+    /// Adds an argument to the command line, which overrides the configuration.
     #[must_use]
     pub fn arg(mut self, arg: impl Into<String>) -> Self {
         self.args.push(arg.into());

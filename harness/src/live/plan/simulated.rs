@@ -22,7 +22,7 @@ use crate::plan::{Direction, FaultKind, PlanError, Profile, Target};
 use crate::sim::World;
 use crate::system::System;
 
-/// The longest acquire without a rival or a fault: two round trips.
+/// The maximum duration of an acquire without contention or faults: two round trips.
 const ACQUIRE_US: u64 = 3_000;
 
 /// How much simulated time `find_cues` may search.
@@ -31,9 +31,10 @@ const MAX_SEARCH_MS: u32 = 3_600_000;
 /// The minimum share of locks that are held until they expire.
 const MIN_LAPSE_PERMILLE: u16 = 100;
 
-/// For how long a lock has to be free before the acquire. The nodes write to disk at the last whole
-/// millisecond before it. If they saved an earlier holder's key, a crash would restore that key,
-/// and no rival could take the lock.
+/// For how long a lock has to be free before the acquire.
+///
+/// The nodes write to disk at the last whole millisecond before the acquire. If they saved an
+/// earlier holder's key, a crash would restore that key, and no rival could take the lock.
 const MIN_FREE_US: u64 = 1_000;
 
 const NANOS_PER_MICRO: u64 = 1_000;
@@ -64,8 +65,8 @@ impl Plan {
         let mut plan = self.without_faults(abilities);
         plan.faults = self.faults_at(cues);
         plan.shape.horizon_ms = whole_millis(cues.granted_us + length_us);
-        // `sync_ms` is the interval between writes to disk. This puts a write just before client
-        // 0's acquire, so that a crash can lose its key.
+        // `sync_ms` is the interval between writes to disk. This value schedules a write just
+        // before client 0's acquire, so that a crash can lose its key.
         plan.shape.sync_ms = whole_millis(cues.acquire_us);
         with_strictest_profile(plan)
     }
@@ -92,7 +93,8 @@ impl Plan {
         fault_phase_us + micros(self.shape.ttl_ms.max(after_ms))
     }
 
-    /// Whether the faults need client 0 to hold a lock for long, which it does only by chance.
+    /// Returns `true` if the faults need client 0 to hold a lock for a long time, which it does
+    /// only by chance.
     fn needs_long_hold(&self) -> bool {
         let is_slow_holder = self.work.first == First::Slow;
         let waits_for_client = self.faults.iter().any(|fault| fault.when != Cue::Start);
@@ -113,19 +115,19 @@ impl Plan {
         let shape = sim::Shape {
             nodes,
             clients,
-            // A simulated client keeps to one resource, and client 0 needs a rival.
+            // A simulated client uses only one resource, and client 0 needs a rival.
             resources: self.shape.resources.min(clients.saturating_sub(1)).max(1),
             // The length of the trial run. `simulated` shortens it for the final plan.
             horizon_ms: MAX_SEARCH_MS,
             ttl_ms,
             node_timeout_ms,
             retries: sim::Retries {
-                // As on real servers, only its wait limits an acquire.
+                // As on real servers, an acquire is limited only by its wait time.
                 max_attempts: u32::MAX,
                 wait_ms: Some(wait_ms),
                 ..defaults.retries
             },
-            // Waiters queue on the nodes, as those of Redlatch do.
+            // Waiters queue on the nodes, as in Redlatch.
             queues: true,
             fenced: can(Ability::Fence),
             restart_guard_ms: can(Ability::Guard).then_some(ttl_ms),
@@ -144,7 +146,7 @@ impl Plan {
         sim::Work {
             // The trial run needs a lock that is free at times, so pauses last as long as holds.
             think_ms: max_rest_ms.max(max_hold_ms),
-            // It also needs a lock that is held until it expires.
+            // The trial run also needs a lock that is held until it expires.
             lapse_permille: self.work.lapse_permille.max(MIN_LAPSE_PERMILLE),
             hold_ms: max_hold_ms,
             extend_permille: if can_extend { self.work.extend_permille } else { 0 },
@@ -243,7 +245,8 @@ fn find_cues(system: &impl System, trial: &sim::Plan, from_us: u64) -> Result<Cu
 struct CueSearch {
     /// Acquires up to this time are ignored.
     from_us: u64,
-    /// Since when no node has had a key for client 0's resource. `None` while some node has one.
+    /// The time since which no node has had a key for client 0's resource. `None` while some node
+    /// has the key.
     free_since_us: Option<u64>,
     candidate: Candidate,
 }
@@ -313,7 +316,8 @@ impl CueSearch {
             Candidate::Holding(cues) => cues.acquire_us,
         };
 
-        // Faults that target the acquire last `ACQUIRE_US`. Those that target the holder follow.
+        // Faults that target the acquire last `ACQUIRE_US`. Faults that target the holder begin
+        // afterwards.
         let granted_us = now_us.max(acquire_us + ACQUIRE_US);
         self.candidate = Candidate::Holding(CueTimes { acquire_us, granted_us });
     }
@@ -321,9 +325,9 @@ impl CueSearch {
 
 /// Translates a fault that is triggered at the simulated time `trigger_us`.
 ///
-/// Most kinds exist in both. One that needs a proxy or another program is replaced by a kind with a
-/// similar effect. One that lasts until client 0 has got its lock gets a fixed duration instead:
-/// `ACQUIRE_US`, the time that one acquire takes.
+/// Most kinds of fault exist both on real servers and in the simulator. A fault that needs a proxy
+/// or another program is replaced by a kind with a similar effect. A fault that lasts until client
+/// 0 has got its lock gets a fixed duration instead: `ACQUIRE_US`, the time that one acquire takes.
 fn translate_fault(fault: &Fault, trigger_us: u64) -> sim::Fault {
     sim::Fault {
         at_us: trigger_us + micros(fault.at_ms),
@@ -336,7 +340,7 @@ fn translate_fault(fault: &Fault, trigger_us: u64) -> sim::Fault {
 fn simulated_kind(fault: &Fault) -> FaultKind {
     match (fault.kind, fault.target) {
         // A proxy would hold a command back until the fault ends. If it also resets the connection,
-        // later commands can overtake that one.
+        // later commands can overtake the held command.
         (FaultKind::HoldRequest { reset }, _) => {
             let by_us = micros(fault.for_ms).try_into().unwrap_or(u32::MAX);
             if reset { FaultKind::Reorder { by_us } } else { FaultKind::Slow { by_us } }
@@ -344,7 +348,7 @@ fn simulated_kind(fault: &Fault) -> FaultKind {
         (FaultKind::DropReply | FaultKind::ResetReply, _) => {
             FaultKind::Cut { direction: Direction::Replies }
         }
-        // In the simulator, `Refuse` makes a node answer the commands of all clients with errors.
+        // In the simulator, `Refuse` makes a node reply to the commands of all clients with errors.
         // So it cannot cut off one client, but it can stand in for a node that grants no lock.
         (FaultKind::Refuse, Target::Client(_) | Target::Link(..)) => {
             FaultKind::Cut { direction: Direction::Both }

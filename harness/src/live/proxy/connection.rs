@@ -1,10 +1,10 @@
 //! One client's connection through the proxy.
 //!
-//! Two tasks, joined by two queues. The *client side* owns the client's socket: it reads commands,
-//! asks the rules and writes replies. The *server side* owns the server's socket: it writes
-//! requests when they are due and reads replies. When the client is gone the client side ends, and
-//! the server side first delivers what is still on its way. Each socket has one owner, so that
-//! ending the task closes it.
+//! A connection consists of two tasks, joined by two queues. The *client side* owns the client's
+//! socket: it reads commands, applies the rules and writes replies. The *server side* owns the
+//! server's socket: it writes requests when they are due and reads replies. When the client
+//! disconnects, the client side ends, but the server side first delivers the requests that are
+//! still in flight. Each socket has one owner, so that ending the task closes it.
 //!
 //! ```text
 //! client -> read_requests -- Request --> write_requests -> server
@@ -67,7 +67,7 @@ pub(super) async fn serve(
     }
 }
 
-/// A command on its way to the server.
+/// A command that is in flight to the server.
 struct Request {
     frame: Vec<u8>,
     due: Due,
@@ -82,7 +82,7 @@ struct PendingReply {
     rule: Option<Arc<RuleShared>>,
 }
 
-/// The treatment of a reply.
+/// How the proxy handles a reply.
 enum ReplyAction {
     Pass,
     Delay(Duration),
@@ -96,9 +96,9 @@ enum ReplyAction {
 
 /// An item in the ordered queue from the server side to the client.
 enum Delivery {
-    /// A reply with the log entry of its command, or a push, which has none.
+    /// A reply with the log entry of its command, or a push, which has no log entry.
     Frame { frame: Vec<u8>, due: Due, log_entry: Option<Entry> },
-    /// The reply was that to a duplicate, so the client gets nothing.
+    /// The reply belongs to a duplicated command, so the client gets nothing.
     Nothing,
     /// No more frames reach the client, and its connection hangs or is reset.
     Lost(Then),
@@ -139,7 +139,7 @@ enum Close {
 /// The next step for a connection once `write_replies` has returned.
 enum AfterReplies {
     Close(Close),
-    /// A fault has silenced the replies, but the client's commands still reach the server.
+    /// A fault has suppressed the replies, but the client's commands still reach the server.
     KeepReading,
 }
 
@@ -153,7 +153,8 @@ async fn relay(
     let (reader, writer) = client.split();
     let (request_sender, requests) = mpsc::channel(MAX_FRAMES);
     let (delivery_sender, deliveries) = mpsc::channel(MAX_FRAMES);
-    // A separate task outlives this one, so delayed requests arrive even after the client has left.
+    // A separate task outlives the client side, so delayed requests arrive even after the client
+    // has left.
     tokio::spawn(run_server_side(upstream, Arc::clone(shared), requests, delivery_sender));
 
     let reads = read_requests(Frames::new(reader), connection_number, shared, request_sender);
@@ -169,7 +170,7 @@ async fn join_halves(
     tokio::pin!(reads, writes);
     tokio::select! {
         after_reads = &mut reads => match after_reads {
-            // The client may have closed only its sending half: replies still go out.
+            // The client may have half-closed the connection, so keep writing replies.
             Close::Graceful => match writes.await {
                 AfterReplies::Close(close) => close,
                 // Nothing is left to read.
@@ -238,7 +239,7 @@ async fn write_replies(
                 due.wait().await;
                 shared.wait_until_open(MessageKind::Reply).await;
 
-                // A pub/sub message answers no command, so it has no entry.
+                // A pub/sub message is not a reply to a command, so it has no log entry.
                 if let Some(log_entry) = log_entry {
                     shared.recorder.mark_delivered(log_entry);
                 }
@@ -246,7 +247,7 @@ async fn write_replies(
                     return AfterReplies::Close(Close::Graceful);
                 }
             }
-            // The server has answered a duplicate that the proxy made, not the client.
+            // The server has replied to a duplicate, which the proxy sent and the client did not.
             Delivery::Nothing => {}
             Delivery::Lost(Then::Reset) => return AfterReplies::Close(Close::Reset),
             // Returning drops the queue, which makes the server side discard later replies.
@@ -256,7 +257,7 @@ async fn write_replies(
     AfterReplies::Close(Close::Graceful)
 }
 
-/// How often the server receives a command.
+/// How many times the server receives a command.
 enum Route {
     Once(Request),
     Twice {
@@ -304,9 +305,10 @@ fn route(frame: Vec<u8>, command: Command, shared: &Shared) -> Route {
     Route::Once(request)
 }
 
-/// Connects to the server. Runs until it closes, or has answered the last of `requests`.
+/// Connects to the server. Runs until the server closes the connection, or has replied to the last
+/// of `requests`.
 ///
-/// Redis answers in order, so a queue of `PendingReply`s matches each reply with its command.
+/// Redis replies in order, so a queue of `PendingReply`s matches each reply with its command.
 async fn run_server_side(
     upstream: SocketAddr,
     shared: Arc<Shared>,
@@ -361,7 +363,8 @@ async fn write_requests(
     }
 }
 
-/// Forwards each reply, with its fault if any. Ends after the last one, or when the server closes.
+/// Forwards each reply, with its fault if any. Ends after the last reply, or when the server
+/// closes.
 async fn read_replies(
     mut frames: Frames<impl AsyncRead + Unpin>,
     shared: &Shared,
@@ -374,7 +377,7 @@ async fn read_replies(
             // end up in the second branch.
             biased;
             next = pending_replies.recv() => match next {
-                // `write_requests` has ended, and all its commands are answered.
+                // `write_requests` has ended, and all its commands have their replies.
                 None => return Ok(()),
                 Some(pending) => {
                     let Some(frame) = next_reply(&mut frames, &deliveries).await? else {
@@ -391,7 +394,7 @@ async fn read_replies(
             },
         };
 
-        // Even if the client is gone, the log needs the server's answers.
+        // Even if the client is gone, the log needs the server's replies.
         let _ = deliveries.send(delivery).await;
     }
 }
@@ -421,7 +424,7 @@ impl PendingReply {
     /// Logs the reply that has arrived, and decides whether and when the client gets it.
     fn into_delivery(self, frame: Vec<u8>, shared: &Shared) -> Delivery {
         shared.recorder.mark_answered(self.log_entry, reply::answer(&frame));
-        // If a rule has injected a fault into the command, a test may be waiting for this answer.
+        // If a rule has injected a fault into the command, a test may be waiting for this reply.
         if let Some(rule) = &self.rule {
             rule.note_answer();
         }

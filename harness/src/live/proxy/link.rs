@@ -32,24 +32,24 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// A TCP proxy between one client and one node that injects network faults into single commands.
 ///
-/// It reads the client's bytes as commands, so that a test can say "hold the second `SET`" (see
-/// [`inject`](Self::inject), [`Match`] and [`Fault`]). Without a fault it hands on all bytes as
-/// they are.
+/// It parses the client's bytes as commands, so that a test can say "hold the second `SET`" (see
+/// [`inject`](Self::inject), [`Match`] and [`Fault`]). Without a fault it forwards all bytes
+/// unchanged.
 ///
 /// If the server is killed, the client's connection closes. While the server is down, connections
-/// are accepted and reset. A delayed or held request is lost if the server ends before it is due,
-/// but not if only the client does.
+/// are accepted and reset. A delayed or held request is lost if the server exits before the request
+/// is due, but not if only the client disconnects.
 ///
 /// TLS and commands without exactly one reply (`CLIENT REPLY`, `MONITOR`) are not supported.
 /// Subscriptions work as long as their connection sends nothing else.
 ///
-/// `Drop` closes everything; what is still held is then never delivered.
+/// Dropping the link closes all its sockets. Frames that are still held are never delivered.
 pub struct Link {
     port: Port,
     url: String,
     shared: Arc<Shared>,
     controls: mpsc::UnboundedSender<ControlMessage>,
-    /// Keeps the network's thread alive, which ends with its last link. Dropped last.
+    /// Keeps the network's thread alive. The thread ends with its last link. Dropped last.
     _host: Arc<Host>,
 }
 
@@ -73,7 +73,7 @@ enum Control {
     SetMode(Connections),
     /// Resets all open connections, and waits until they have closed.
     ResetAll,
-    /// Does nothing. The answer shows that the network's thread is running.
+    /// Does nothing. The reply shows that the network's thread is running.
     Ping,
 }
 
@@ -115,7 +115,8 @@ impl Link {
         host.spawn(acceptor.run(control_receiver));
 
         let link = Self { port, url, shared, controls, _host: host };
-        // The acceptor starts without a listener. This opens one, and reports if that fails.
+        // The acceptor starts without a listener. This call opens a listener, and reports if that
+        // fails.
         link.connections(Connections::Pass)?;
         Ok(link)
     }
@@ -126,13 +127,13 @@ impl Link {
         self.url.clone()
     }
 
-    /// The address that the link listens on.
+    /// Returns the address that the link listens on.
     #[must_use]
     pub fn addr(&self) -> SocketAddr {
         self.port.addr()
     }
 
-    /// Injects a fault: from now on `fault` happens to the commands that `matcher` names.
+    /// Injects a fault: from now on, `fault` applies to the commands that `matcher` selects.
     ///
     /// If several rules match a command, the first injected one fires. Later rules neither fire nor
     /// count the command.
@@ -141,7 +142,7 @@ impl Link {
     }
 
     /// Sets the latency that is added to each request and each reply. Delays do not accumulate:
-    /// many messages can be in flight at once.
+    /// many messages can be in flight concurrently.
     pub fn set_delay(&self, request: Duration, reply: Duration) {
         let mut state = self.shared.state();
         state.request_delay = request;
@@ -150,33 +151,35 @@ impl Link {
 
     /// Holds all traffic in `direction`, on all connections. `None` ends the cut.
     ///
-    /// Held data then arrives, as after a TCP retransmission. Cutting only one direction imitates a
+    /// Held data then arrives, as after a TCP retransmission. Cutting only one direction emulates a
     /// half-open connection.
     pub fn cut(&self, direction: Option<Direction>) {
         self.shared.cut.send_replace(direction);
     }
 
-    /// Routes new connections to another server, as after a failover. Existing ones are unaffected.
+    /// Routes new connections to another server, as after a failover. Open connections are
+    /// unaffected.
     pub fn lead_to(&self, upstream: SocketAddr) {
         self.shared.state().failover_upstream = Some(upstream);
     }
 
-    /// Sets how new connections are treated, with immediate effect. Existing ones are unaffected.
+    /// Sets how new connections are treated, with immediate effect. Open connections are
+    /// unaffected.
     ///
     /// # Errors
     ///
-    /// If the port cannot be listened on, or the network's thread does not answer.
+    /// If the port cannot be listened on, or the network's thread is unresponsive.
     pub fn connections(&self, mode: Connections) -> io::Result<()> {
         self.send_control(Control::SetMode(mode))
     }
 
     /// Resets (RST) all connections of the client, including hung ones, and waits until they close.
     ///
-    /// Requests that were on their way still reach the server, held ones when they are released.
+    /// In-flight requests still reach the server. Held requests reach it when they are released.
     ///
     /// # Errors
     ///
-    /// If the network's thread does not answer.
+    /// If the network's thread is unresponsive.
     pub fn reset_all(&self) -> io::Result<()> {
         self.send_control(Control::ResetAll)
     }
@@ -184,7 +187,7 @@ impl Link {
     /// Ends all faults: rules are released, delays and cuts are gone, and new and hanging
     /// connections pass.
     ///
-    /// Lost data stays lost: a connection that silently dropped a frame stays silent.
+    /// Lost data stays lost: a connection that silently dropped a frame stays unresponsive.
     ///
     /// # Errors
     ///
@@ -199,7 +202,7 @@ impl Link {
     /// Returns the commands that the client sent over this link.
     ///
     /// The handshakes of clients (`CLIENT SETINFO`, `AUTH`, `HELLO`) are commands too. A duplicated
-    /// command is there twice.
+    /// command appears twice.
     #[must_use]
     pub fn log(&self) -> Log {
         let LinkId { client, node } = self.shared.id;
@@ -208,8 +211,8 @@ impl Link {
 
     /// Returns the number of connections plus the number of commands so far.
     ///
-    /// If it grows, the client has tried this node. The log may not show that for a node that is
-    /// down, because the connection can end before its first command is read.
+    /// If the count grows, the client has tried this node. The log may not show that for a node
+    /// that is down, because the connection can end before its first command is read.
     pub(in crate::live) fn uses(&self) -> u64 {
         self.shared.state().uses
     }
@@ -219,11 +222,11 @@ impl Link {
         self.shared.recorder.clear();
     }
 
-    /// Blocks until the network's thread has had a turn at its connections.
+    /// Blocks until the network's thread has polled its connections.
     ///
     /// # Errors
     ///
-    /// If it does not answer.
+    /// If the thread is unresponsive.
     #[doc(hidden)]
     pub fn ping(&self) -> io::Result<()> {
         self.send_control(Control::Ping)
@@ -320,7 +323,7 @@ impl Acceptor {
         }
     }
 
-    /// Opens or closes the listener. Without one, the kernel refuses connections.
+    /// Opens or closes the listener. Without a listener, the kernel refuses connections.
     fn update_listener(&mut self, mode: Connections) -> io::Result<()> {
         if mode == Connections::Refuse {
             self.listener = None;
@@ -331,10 +334,10 @@ impl Acceptor {
     }
 }
 
-/// Answers a `Control` when the connections have relayed what has arrived. Otherwise a caller that
-/// sends the next one at once would starve them.
+/// Replies to a `Control` after the connections have relayed the data that has arrived. Otherwise a
+/// caller that immediately sends the next `Control` would starve them.
 async fn answer_after_a_turn(done: SyncSender<io::Result<()>>, result: io::Result<()>) {
-    // The first yield polls the sockets, and the second lets the tasks run that this has woken.
+    // The first yield polls the sockets, and the second runs the tasks that the poll has woken.
     task::yield_now().await;
     task::yield_now().await;
     let _ = done.send(result);
@@ -353,10 +356,10 @@ async fn accept(listener: Option<&Listener>) -> TcpStream {
     }
 }
 
-/// A listener that stops listening when it is dropped, at once.
+/// A listener that stops listening immediately when it is dropped.
 ///
-/// Closing it would not do: while any thread starts a process, the child holds a copy of every
-/// socket from its fork to its exec, and a copy of a listener goes on listening.
+/// Closing the socket is not enough: while any thread spawns a process, the child holds a copy of
+/// every socket from its fork to its exec, and a copy of a listener keeps listening.
 struct Listener(TcpListener);
 
 impl Drop for Listener {

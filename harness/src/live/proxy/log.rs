@@ -12,7 +12,7 @@ use redlatch_core::wire::batch;
 
 use super::rule::{Command, Fault};
 
-/// How many bytes the log keeps: some hundred thousand commands of locks.
+/// The log's maximum size in bytes: a few hundred thousand lock commands.
 const MAX_BYTES: usize = 128 << 20;
 
 /// The approximate size of an entry without its texts.
@@ -30,7 +30,7 @@ pub struct Log {
 impl Log {
     /// Splits Redlatch's batches, which carry several locks, into one command for each lock.
     ///
-    /// Omits the commands that the node has skipped, because the client sends those again.
+    /// Omits the commands that the node has skipped, because the client resends them.
     pub(in crate::live) fn without_batches(self) -> Self {
         let mut commands = Vec::new();
         for logged in self.commands {
@@ -47,8 +47,8 @@ impl LoggedCommand {
     /// Returns the commands of a batch, or `None` if this is not a batch.
     ///
     /// A batch is one script call that carries the commands of several locks. Its reply has one
-    /// element for each. The code `ALONE` there means that the node has skipped that command, and
-    /// that the client has to send it separately.
+    /// element for each command. The code `ALONE` there means that the node has skipped that
+    /// command, and that the client has to send it separately.
     fn split_batch(&self) -> Option<Vec<Self>> {
         let args: Vec<&[u8]> = self.command.args().iter().map(Vec::as_slice).collect();
 
@@ -71,7 +71,7 @@ impl LoggedCommand {
     }
 }
 
-/// A command that a client sent to a node, and what became of it.
+/// A command that a client sent to a node, and its outcome.
 ///
 /// Times are counted from the start of the run, or of a standalone link.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,11 +108,12 @@ pub enum Fate {
     Struck(Fault),
     /// The command is a copy of the previous one, made by [`Fault::Duplicate`].
     Copied,
-    /// The command was dropped, because an earlier one on its connection was.
+    /// The command was dropped, because an earlier command on its connection was dropped.
     Lost,
 }
 
 /// A Redis reply, reduced to what the judge needs.
+#[doc(alias = "Reply")]
 #[derive(Clone, PartialEq, Eq)]
 pub enum Answer {
     /// `OK`, `QUEUED` and the like.
@@ -125,7 +126,7 @@ pub enum Answer {
     Text(Vec<u8>),
     /// An error reply.
     Error(String),
-    /// Several answers.
+    /// An array of replies.
     Array(Vec<Answer>),
     /// A reply of another type, or an array that is too long or too deeply nested.
     Other,
@@ -168,8 +169,8 @@ struct Record {
 /// A handle by which the proxy completes the entry of a command.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entry {
-    /// The command's position among all that were ever logged, including cleared ones. So a late
-    /// reply cannot complete a newer command's entry. `None` if the log was full.
+    /// The command's position among all commands that were ever logged, including cleared ones. So
+    /// a late reply cannot complete a newer command's entry. `None` if the log was full.
     number: Option<usize>,
 }
 
@@ -271,7 +272,7 @@ mod tests {
     use super::*;
 
     impl LoggedCommand {
-        /// A command that node 0 has answered at once.
+        /// Returns a command to which node 0 replied immediately.
         pub(in crate::live) fn passed(at: Duration, text: &str) -> Self {
             let recorder = Recorder::new(Instant::now());
             let command = Command::new(1, text.split(' ').map(Vec::from).collect());

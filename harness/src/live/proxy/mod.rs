@@ -1,4 +1,4 @@
-//! A TCP proxy that understands Redis commands, for faults of the network.
+//! A TCP proxy that understands Redis commands, and injects network faults.
 //!
 //! A [`Link`] is the proxy between one client and one node. It can delay or cut all traffic, or
 //! apply a [`Fault`] to the commands that a [`Match`] selects. Its [`Log`] records every command.

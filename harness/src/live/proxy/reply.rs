@@ -1,20 +1,20 @@
 //! Parses a server's replies for the proxy's command log.
 //!
-//! The first byte of a frame gives its type. A *push* is a frame that answers no command, such as a
-//! pub/sub message.
+//! The first byte of a frame gives its type. A *push* is a frame that is not a reply to a command,
+//! such as a pub/sub message.
 
 use redlatch_node::resp::{Item, item};
 
 use super::log::Answer;
 
-/// How much of a text an [`Answer`] keeps; tokens are shorter.
+/// The maximum length of a string in an [`Answer`]. Tokens are shorter.
 const MAX_TEXT_BYTES: usize = 256;
 
 /// Limits on the nesting and the length of arrays. Lock scripts return flat, short arrays.
 const MAX_DEPTH: usize = 4;
 const MAX_ITEMS: usize = 1_000;
 
-/// Whether a frame is a push rather than a reply.
+/// Returns `true` if a frame is a push rather than a reply.
 ///
 /// In RESP3, a push has the type `>`, and its first element names it. The reply to `SUBSCRIBE` has
 /// that type too, but counts as a reply.
@@ -26,7 +26,7 @@ pub(super) fn is_push(mut frame: &[u8]) -> bool {
     !push_name.text.ends_with(b"subscribe")
 }
 
-/// Parses a reply. One that is malformed, too large or of a rare type becomes `Answer::Other`.
+/// Parses a reply. A reply that is malformed, too large or of a rare type becomes `Answer::Other`.
 pub(in crate::live) fn answer(mut frame: &[u8]) -> Answer {
     parse_value(&mut frame, 0).unwrap_or(Answer::Other)
 }

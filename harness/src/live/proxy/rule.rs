@@ -1,4 +1,4 @@
-//! Rules, by which the proxy injects faults into single commands.
+//! Rules, by which the proxy injects faults into individual commands.
 //!
 //! A rule pairs a `Match`, which selects commands, with a `Fault`, such as a delay. It *fires* each
 //! time that it applies its fault, until the test *releases* it through its `Rule` handle. The
@@ -46,7 +46,8 @@ impl Command {
         &self.args
     }
 
-    /// The argument at `index`, where 0 is the name, as text; empty if there is none.
+    /// Returns the argument at `index` as text, or an empty string if it is missing. Index 0 is the
+    /// command's name.
     #[must_use]
     pub fn arg(&self, index: usize) -> Cow<'_, str> {
         self.args.get(index).map(|arg| String::from_utf8_lossy(arg)).unwrap_or_default()
@@ -68,7 +69,7 @@ impl fmt::Debug for Command {
 
 type Predicate = Box<dyn Fn(&Command) -> bool + Send>;
 
-/// Which commands a fault applies to.
+/// Selects the commands that a fault applies to.
 pub struct Match {
     name: Option<String>,
     nth: Option<usize>,
@@ -125,9 +126,9 @@ impl fmt::Debug for Match {
 
 /// The fault for a command that a rule matches.
 ///
-/// All of these are things that a network, or a client that sends again, can do. A TCP connection
-/// may lose its tail but never its middle, and keeps its order: what is behind a delayed or held
-/// frame on the same connection waits too, and after a lost frame nothing follows.
+/// A network, or a client that retries, can cause each of these faults. A TCP connection may lose
+/// its tail but never its middle, and keeps its order: a delayed or held frame blocks the later
+/// frames on its connection, and no frame follows a lost frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The server gets the command this much later, even if the client is gone by then.
@@ -140,17 +141,17 @@ pub enum Fault {
     HoldReply,
     /// The server gets neither the command nor any later one on this connection.
     DropRequest(Then),
-    /// The server handles it, and the client gets neither its reply nor a later one on this
-    /// connection. With [`Then::Hang`] later commands still reach the server.
+    /// The server runs the command, and the client gets neither its reply nor any later reply on
+    /// this connection. With [`Then::Hang`] later commands still reach the server.
     DropReply(Then),
     /// The server gets the command twice in a row, and the client gets the first reply.
     Duplicate,
 }
 
-/// The behavior of a connection after something was lost on it.
+/// The behavior of a connection after it has lost a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Then {
-    /// The connection stays open, but goes silent.
+    /// The connection stays open, but becomes unresponsive.
     Hang,
     /// The connection is reset.
     Reset,
@@ -177,7 +178,7 @@ pub(super) struct RuleShared {
 struct Progress {
     /// How many commands the rule has fired on.
     struck: usize,
-    /// How many of those the server has answered.
+    /// How many of those commands the server has replied to.
     answered: usize,
     is_released: bool,
 }
@@ -189,7 +190,8 @@ impl Rule {
         self.shared.progress.borrow().struck
     }
 
-    /// Returns how many affected commands the server has answered, even if the reply was dropped.
+    /// Returns how many affected commands the server has replied to, even if the reply was dropped.
+    #[doc(alias = "replied")]
     #[must_use]
     pub fn answered(&self) -> usize {
         self.shared.progress.borrow().answered
@@ -204,20 +206,21 @@ impl Rule {
         self.wait(&format!("to strike {n}"), |progress| progress.struck >= n).await
     }
 
-    /// Waits until the server has answered `n` of the commands that the rule fired on. A duplicated
-    /// command counts once both copies are answered.
+    /// Waits until the server has replied to `n` of the commands that the rule fired on. A
+    /// duplicated command counts once both copies have a reply.
     ///
     /// # Errors
     ///
     /// If that takes longer than [`PATIENCE`].
+    #[doc(alias = "wait_replied")]
     pub async fn wait_answered(&self, n: usize) -> Result<(), NoEffect> {
         self.wait(&format!("to see {n} answered"), |progress| progress.answered >= n).await
     }
 
     /// Disables the rule, and forwards the requests and replies that it holds.
     ///
-    /// Held requests reach the server soon after this call returned; see
-    /// [`wait_answered`](Self::wait_answered). What is lost stays lost.
+    /// Held requests reach the server soon after this call returns; see
+    /// [`wait_answered`](Self::wait_answered). Dropped frames stay lost.
     pub fn release(&self) {
         self.shared.release();
     }
@@ -270,7 +273,7 @@ impl RuleShared {
 
     pub(super) async fn wait_released(&self) {
         let mut progress = self.progress.subscribe();
-        // The sender is a field of self, so it cannot be gone.
+        // The sender is a field of `self`, so the channel cannot be closed.
         let _ = progress.wait_for(|now| now.is_released).await;
     }
 
@@ -279,7 +282,7 @@ impl RuleShared {
     }
 }
 
-/// The rules in force; of those that match, the first injected decides.
+/// The active rules. If several match a command, the first injected rule fires.
 #[derive(Debug, Default)]
 pub(super) struct Rules {
     active: Vec<ActiveRule>,

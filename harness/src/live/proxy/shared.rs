@@ -13,12 +13,12 @@ use super::log::{Entry, Fate, Recorder};
 use super::rule::{Command, RuleShared, Rules};
 use crate::plan::Direction;
 
-/// The treatment of new connections of a [`Link`](super::Link).
+/// How a [`Link`](super::Link) handles new connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Connections {
     /// New connections are forwarded to the server.
     Pass,
-    /// New connections are accepted but get no answer, as with a paused server. After a switch to
+    /// New connections are accepted but get no reply, as with a paused server. After a switch to
     /// `Pass`, they are forwarded with everything that they have sent.
     Hang,
     /// New connections are refused, as if no server were listening.
@@ -49,8 +49,8 @@ pub(super) struct State {
     pub(super) failover_upstream: Option<SocketAddr>,
     pub(super) request_delay: Duration,
     pub(super) reply_delay: Duration,
-    /// The number of connections plus the number of commands so far. If it grows during a fault,
-    /// the client has tried to reach the node.
+    /// The number of connections plus the number of commands so far. If the count grows during a
+    /// fault, the client has tried to reach the node.
     pub(super) uses: u64,
 }
 
@@ -71,8 +71,8 @@ impl Shared {
         let fate = rule.as_ref().map_or(Fate::Passed, |rule| Fate::Struck(rule.fault));
         let entry = self.log_command(command, fate);
 
-        // `fire` has only selected the rule. Count it after logging, because that wakes a test that
-        // may then read the log.
+        // `fire` has only selected the rule. Count the firing after logging, because counting wakes
+        // a test that may then read the log.
         if let Some(rule) = &rule {
             rule.note_fired();
         }
@@ -100,7 +100,7 @@ impl Shared {
             Some(Direction::Both) => false,
         };
 
-        // The sender is a field of self, so it cannot be gone.
+        // The sender is a field of `self`, so the channel cannot be closed.
         let _ = self.cut.subscribe().wait_for(is_open).await;
     }
 }

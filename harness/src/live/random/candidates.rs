@@ -31,9 +31,9 @@ pub(super) struct FaultPool {
 /// Which faults the client has to survive.
 #[derive(Clone, Debug)]
 pub(super) enum Scope {
-    /// Those that a correct client with these features survives.
+    /// The faults that a correct client with these features survives.
     Claimed(Vec<adapter::Ability>),
-    /// All faults, even mixtures that no client survives.
+    /// All faults, even combinations that no client survives.
     Strict,
 }
 
@@ -80,7 +80,7 @@ impl FaultPool {
     /// Decides from the client's claims which of the harsher faults one plan may have.
     fn draw_tolerated(&self, rng: &mut Rng) -> Tolerated {
         // Fencing tokens stay in order if nodes lose their data, or if clocks are wrong and keys
-        // vanish early, but not if both happen. So each plan gets only one of the two.
+        // vanish early, but not if both happen. So each plan gets only one of the two kinds.
         let prefers_data_loss = rng.bool();
         let claims = match &self.scope {
             Scope::Claimed(claims) => claims,
@@ -94,7 +94,8 @@ impl FaultPool {
         Tolerated {
             data_loss,
             early_expiry: has_fencing && !prefers_data_loss,
-            // A slow clock only prolongs keys, so it needs no feature. But it is a wrong clock.
+            // A slow clock only prolongs keys, so a client needs no feature to survive it. But it
+            // counts as a wrong clock, so it is not combined with data loss.
             slow_clocks: !data_loss,
             client_pauses: has_fencing,
         }
@@ -102,7 +103,7 @@ impl FaultPool {
 
     /// Returns the supported faults that make commands fail, but leave a server's keys intact.
     ///
-    /// The most common ones appear twice, so that plans choose them more often.
+    /// The most common faults appear twice, so that plans choose them more often.
     fn server_outages(&self) -> Vec<FaultKind> {
         let can_restart = self.nodes_can(node::Ability::Process);
         let can_configure = self.nodes_can(node::Ability::Command);
@@ -215,7 +216,7 @@ fn draw_times(shape: Shape, target: Target, kind: FaultKind, rng: &mut Rng) -> (
     if kind.is_instant() || kills_client {
         (short_start_ms, 0)
     } else if affects_one_command(kind) {
-        // Long enough for the client to give up on the command.
+        // Long enough for the command to time out in the client.
         (short_start_ms, shape.node_timeout_ms * 2)
     } else {
         let long_start_ms = rng.u32(0..=overlap_start_ms);

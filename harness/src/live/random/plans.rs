@@ -24,7 +24,7 @@ use crate::live::scenario::{MIN_HOLD_MS, RANDOM, Scenario, Sizes};
 use crate::plan::{Direction, FaultKind, Shrinker, Target};
 
 const FAULTS_PER_PLAN: RangeInclusive<usize> = 2..=4;
-/// It takes two clients to have two holders.
+/// Two holders require at least two clients.
 const MIN_CLIENTS: u8 = 2;
 
 /// Returns plans of two to four faults that overlap, which every Redlock client should survive.
@@ -57,14 +57,14 @@ impl Plans {
         self
     }
 
-    /// Adds all faults, also mixtures that no client survives.
+    /// Adds all faults, even combinations that no client survives.
     #[must_use]
     pub fn strict(mut self) -> Self {
         self.pool.scope = Scope::Strict;
         self
     }
 
-    /// Leaves out the faults that nodes with these abilities cannot have.
+    /// Leaves out the faults that nodes with these abilities do not support.
     #[must_use]
     pub fn on(mut self, node_abilities: &[NodeAbility]) -> Self {
         self.pool.node_abilities = node_abilities.into();
@@ -117,7 +117,7 @@ impl Plans {
         plan
     }
 
-    /// Makes a random node hang from the start, for as long as the one in `template`.
+    /// Makes a random node hang from the start, for as long as the node in `template`.
     fn draw_hang(&self, template: &Plan, rng: &mut Rng) -> Fault {
         // The scenario's only fault pauses a node.
         let pause = template.faults[0];
@@ -126,7 +126,7 @@ impl Plans {
         let kind = if self.pool.nodes_can(NodeAbility::Pause) {
             pause.kind
         } else {
-            // To the clients, a node whose traffic is held back looks like a paused one.
+            // To the clients, a node whose traffic is held back looks like a paused node.
             FaultKind::Cut { direction: Direction::Both }
         };
         Fault { at_ms: 0, target, kind, ..pause }
@@ -136,7 +136,7 @@ impl Plans {
     fn draw_freely(&self, seed: u64) -> Plan {
         // The scenario `RANDOM` provides the shape and the workload.
         let mut plan = RANDOM.plan(seed, self.sizes);
-        // Long enough for a fault at a random time to meet a holder.
+        // Long enough for a fault at a random time to hit a holder.
         let max_hold_ms = plan.shape.ttl_ms / 4;
         plan.work = Work { hold_ms: (MIN_HOLD_MS, max_hold_ms), ..plan.work };
 
@@ -156,14 +156,15 @@ impl Plans {
     }
 }
 
-/// Whether a fault can be prolonged until a hang ends, while all clients keep working.
+/// Returns `true` if a fault can be prolonged until a hang ends, while all clients keep working.
 ///
 /// Only lasting faults, such as a cut, are drawn with a duration above the ttl.
 fn can_accompany_hang(fault: &Fault, ttl_ms: u32) -> bool {
     fault.for_ms > ttl_ms && !matches!(fault.target, Target::Client(_))
 }
 
-/// Whether `fault` can be added to `plan` without excusing the clients from getting locks.
+/// Returns `true` if `fault` can be added to `plan` without excusing the clients from getting
+/// locks.
 fn keeps_grant_requirement(fault: Fault, plan: &Plan) -> bool {
     let mut with_fault = plan.clone();
     with_fault.faults.push(fault);
@@ -171,14 +172,15 @@ fn keeps_grant_requirement(fault: Fault, plan: &Plan) -> bool {
     requires_grants(&with_fault) == requires_grants(plan)
 }
 
-/// Whether clients must still get locks during the faults of `plan`, because a majority is healthy.
+/// Returns `true` if clients must still get locks during the faults of `plan`, because a majority
+/// is healthy.
 fn requires_grants(plan: &Plan) -> bool {
     let Scenario { goes_on: must_grant_locks, .. } = RANDOM.adjusted_to(plan);
     must_grant_locks
 }
 
-/// Whether `plan` has no fault on the same node or client yet. Two such faults would interfere: for
-/// example, a node that is down cannot be paused.
+/// Returns `true` if `plan` has no fault on the same node or client yet. Two such faults would
+/// interfere: for example, a node that is down cannot be paused.
 fn has_free_target(fault: &Fault, plan: &Plan) -> bool {
     let client = targeted_client(fault);
     let node = targeted_node(fault);

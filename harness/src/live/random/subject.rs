@@ -30,9 +30,9 @@ const MAX_NODES: u8 = 9;
 /// A lock client, and the servers on which it is tested.
 ///
 /// Its checks pass only if a run has proved something, except that `clock-skew` may print
-/// `untested` and pass. As in `redlatch-harness live`, they fit their ttls to the client, and
-/// repeat a run with longer times if the machine was too slow. Each run has new servers, and blocks
-/// for some seconds.
+/// `untested` and pass. As in `redlatch-harness live`, the checks adapt their ttls to the client,
+/// and repeat a run with longer times if the machine was too slow. Each run has new servers, and
+/// blocks for a few seconds.
 #[derive(Debug)]
 pub struct Subject {
     setup: Arc<Setup>,
@@ -48,11 +48,11 @@ pub struct Subject {
 }
 
 impl Subject {
-    /// Starts the servers and the `adapter` once, to learn what both can do. A client for one
-    /// server gets one, whatever `nodes` is.
+    /// Starts the servers and the `adapter` once, to learn what both can do. A single-server client
+    /// gets one server, regardless of `nodes`.
     ///
     /// # Errors
-    /// If they do not start, or `nodes` is not 1 to 9.
+    /// If the servers or the adapter do not start, or `nodes` is not 1 to 9.
     pub fn new(
         backend: impl Backend + Send + Sync + 'static,
         nodes: u8,
@@ -68,12 +68,13 @@ impl Subject {
         let nodes = if limits.is_one_server { 1 } else { nodes };
         // The pace is the default timing that suits these servers.
         let pace = backend.pace();
-        // This keeps the names of concurrent tests apart, such as those of their report folders.
+        // The prefix keeps the names of concurrent tests distinct, for example the names of report
+        // folders.
         let prefix = unique_name("test");
 
         Ok(Self {
             sizes: Sizes { nodes, clients: CLIENTS, pace },
-            // Start with the default ttl, rounded up to one that the client can set.
+            // Start with the default ttl, rounded up to a ttl that the client can set.
             scale: Scale::new(pace, None).within(limits),
             claims: hello.abilities,
             node_abilities: node::abilities(&backend)?,
@@ -82,17 +83,18 @@ impl Subject {
         })
     }
 
-    /// Returns plans with the faults that the client claims to survive, and the servers can have.
+    /// Returns plans with the faults that the client claims to survive, and that the servers
+    /// support.
     #[must_use]
     pub fn plans(&self) -> Plans {
         plans(self.sizes).within(&self.claims).on(&self.node_abilities)
     }
 
-    /// Runs a plan as a case of proptest.
+    /// Runs a plan as a proptest case.
     ///
     /// # Errors
-    /// If the client has broken a promise, or the run has proved nothing or could not be made. The
-    /// error has the seed, the cause, the faults and the path of the timeline.
+    /// If the client has violated a guarantee, or the run was inconclusive or could not be carried
+    /// out. The error has the seed, the cause, the faults and the path of the timeline.
     pub fn check(&self, plan: &Plan) -> Result<Run, TestCaseError> {
         if self.is_shrinking.load(Ordering::Relaxed) {
             return self.check_simpler_plan(plan);
@@ -125,7 +127,7 @@ impl Subject {
             Ok(run) => Ok(run.into_run()),
             Err(error @ RunError::Violated(_)) => Err(TestCaseError::fail(error.to_string())),
             // This run has proved nothing. `reject` makes proptest skip the plan, whereas `fail`
-            // would make it report this plan instead of the one with the violation.
+            // would make it report this plan instead of the plan with the violation.
             Err(error) => Err(TestCaseError::reject(error.to_string())),
         }
     }
@@ -133,7 +135,7 @@ impl Subject {
     /// Runs a named scenario. The scenario `calm` also checks rules that random plans do not reach.
     ///
     /// # Errors
-    /// As [`check`](Self::check), and if these servers cannot have the scenario's fault.
+    /// As [`check`](Self::check), and if these servers do not support the scenario's fault.
     pub fn check_scenario(&self, name: &str, seed: u64) -> Result<Run, RunError> {
         let scenario = run::scenario(name)?;
         match self.reason_to_skip(scenario) {
@@ -237,7 +239,7 @@ impl Subject {
         let name = format!("{}-{scenario}-{seed:#x}-{verdict}", self.setup.prefix);
         let folder = target_folder().join("redlatch-harness").join(name);
 
-        // The report includes the plan. It is repeated on the backend's default servers.
+        // The report includes the plan. The replay command uses the backend's default servers.
         let mut replay = CommandLine::replay(Source::File(&folder.join("plan.json")), run.scale);
         replay.option("--backend", self.setup.backend.name());
         replay.user_command(&self.setup.adapter.argv);
@@ -247,14 +249,14 @@ impl Subject {
             Err(error) => format!("no timeline: cannot write {}: {error}", folder.display()),
         };
 
-        // Label these times as planned, because those in a violation differ: they count from the
-        // start of the run, and may have been stretched.
+        // Label these times as planned, because the times in a violation differ: they count from
+        // the start of the run, and may have been stretched.
         let planned = faults.iter().map(|fault| format!("planned: {}", fault.with_times()));
         planned.chain([timeline]).map(|line| format!("  {line}\n")).collect()
     }
 }
 
-/// Returns the runs if all have passed, or else one error that lists all the others.
+/// Returns the runs if all have passed, or else one error that lists the runs that have not.
 fn combine_verdicts(verdicts: Vec<Result<Run, RunError>>) -> Result<Vec<Run>, RunError> {
     let mut runs = Vec::new();
     let mut errors = Vec::new();
@@ -289,7 +291,7 @@ fn show_pass(run: &Judged) {
     show_progress(&lines.join("\n  "));
 }
 
-/// Writes a cause to standard error at once, because the test may go on for minutes.
+/// Writes an error's cause to stderr immediately, because the test may continue for minutes.
 fn show_error(scenario: &str, error: &RunError) {
     let verdict = if matches!(error, RunError::Violated(_)) { "FAILED" } else { "unknown" };
     show_progress(&format!("{scenario}: {verdict}\n  {}", error.to_string().trim_end()));

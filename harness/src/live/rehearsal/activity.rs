@@ -17,12 +17,13 @@ use crate::plan::Target;
 /// How many of the latest locks are searched for a holder.
 const MAX_LATEST_LOCKS: usize = 6;
 
-// The timeline has limited room. The more a key matters, the longer it is still admitted.
-/// The number of keys in the timeline at which it stops admitting keys that only may be locks.
+// The timeline has limited room, so more important kinds of key have higher limits.
+/// The number of keys in the timeline at which it stops admitting keys that are merely possible
+/// locks.
 const TIMELINE_LIMIT_FOR_CANDIDATES: usize = 6;
-/// The number at which it stops admitting locks.
+/// The number of keys at which the timeline stops admitting locks.
 const TIMELINE_LIMIT_FOR_LOCKS: usize = 24;
-/// The number at which it stops admitting even the targets of faults.
+/// The number of keys at which the timeline stops admitting even the targets of faults.
 const TIMELINE_LIMIT: usize = 30;
 
 /// A key that may be a lock.
@@ -48,7 +49,7 @@ pub(super) struct Activity {
 impl Activity {
     /// Follows all commands from now on, and returns a channel that has the latest summary.
     ///
-    /// `patterns` match the keys of locks. Without any, locks are detected from the commands.
+    /// `patterns` match the keys of locks. Without patterns, locks are detected from the commands.
     pub(super) fn follow(cluster: &Rehearsal, patterns: &[String]) -> watch::Sender<Self> {
         let used_nodes = vec![false; cluster.nodes.len()];
         let roles = Arc::new(Mutex::new(Roles::new(patterns)));
@@ -90,7 +91,8 @@ impl Activity {
         !self.latest_locks.is_empty()
     }
 
-    /// Whether the program has sent a command to a node that a fault with this target affects.
+    /// Returns `true` if the program has sent a command to a node that a fault with this target
+    /// affects.
     pub(super) fn has_used(&self, target: Target) -> bool {
         self.used_nodes
             .iter()

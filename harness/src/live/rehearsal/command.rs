@@ -1,7 +1,8 @@
 //! Implements `redlatch-harness rehearse`, which runs a user's program against failing Redis nodes.
 //!
 //! The program, often a test suite, reaches the nodes through proxies and reports nothing to the
-//! harness. So the harness infers its locks and their holders from its commands and the keys.
+//! harness. So the harness infers its locks and their holders from the program's commands and the
+//! keys.
 //!
 //! A *round* injects the plan's faults once, and rounds repeat until the program exits. A worker
 //! here is a part of the program that takes locks, such as a thread.
@@ -43,13 +44,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Debug)]
 pub struct Task<'a> {
     pub argv: &'a [String],
-    /// Patterns for the keys of locks. Without any, locks are detected from the commands.
+    /// Patterns for the keys of locks. Without patterns, locks are detected from the commands.
     pub locks: &'a [String],
     pub timeout: Duration,
-    /// Whether an outage begins with the first command of a lock. Otherwise it begins with the
+    /// Whether an outage begins with the first lock command. Otherwise it begins with the
     /// handshake, and may be over before the program locks.
     pub outage_waits_for_lock: bool,
-    /// Stops the program when it is set.
+    /// A flag that stops the program when it is set.
     pub is_cancelled: &'a AtomicBool,
 }
 
@@ -127,7 +128,7 @@ pub fn rehearse(
         let status = run_program(&cluster, &plan.scenario, task, &output, &mut observer).await;
         has_exited.send_replace(true);
 
-        // An error ends the join below at once, without waiting for the current round.
+        // An error ends the join below immediately, without waiting for the current round.
         if task.is_cancelled.load(Ordering::Relaxed) {
             return Err(stopped_by_signal());
         }
@@ -137,7 +138,7 @@ pub fn rehearse(
     let (exit, ()) = runtime.block_on(async {
         tokio::select! {
             both = async { tokio::try_join!(run_program, inject_faults) } => both,
-            // The last round goes on after the program has ended.
+            // The last round continues after the program has ended.
             () = wait_until_set(task.is_cancelled) => Err(stopped_by_signal()),
         }
     })?;
@@ -175,14 +176,14 @@ pub fn plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Pla
     Ok(plan)
 }
 
-/// Whether every correct application keeps getting its locks under this plan.
+/// Returns `true` if every correct application keeps getting its locks under this plan.
 #[must_use]
 pub fn is_harmless(scenario: &Scenario, plan: &Plan) -> bool {
     let keeps_granting_locks = scenario.adjusted_to(plan).goes_on;
     keeps_granting_locks && !destroys_locks(scenario, plan)
 }
 
-/// Whether this plan destroys locks, so that a second worker can get one.
+/// Returns `true` if this plan destroys locks, so that a second worker can get one.
 #[must_use]
 pub fn destroys_locks(scenario: &Scenario, plan: &Plan) -> bool {
     // `breaks` names the assumption of locks that the faults violate, such as that nodes keep data.
@@ -216,14 +217,16 @@ pub fn set_outage(plan: &mut Plan, length: Duration) {
 
     for fault in &mut plan.faults {
         fault.for_ms = length.as_millis().try_into().unwrap_or(u32::MAX);
-        // A client without a timeout would sit out a silence of any length, and see no error.
+        // A client without a timeout would wait for an unresponsive node indefinitely, and see no
+        // error.
         if matches!(fault.kind, FaultKind::Cut { .. }) {
             fault.kind = FaultKind::Refuse;
         }
     }
 }
 
-/// Whether this plan also deletes the application's other data, such as keys without a ttl.
+/// Returns `true` if this plan also deletes the application's other data, such as keys without a
+/// ttl.
 #[must_use]
 pub fn wipes_data(plan: &Plan) -> bool {
     plan.has(FaultKind::Flush)
@@ -242,7 +245,7 @@ struct FinishedRun<'a> {
 }
 
 impl FinishedRun<'_> {
-    /// Works out who held which lock, and what the faults have hit.
+    /// Determines who held which lock, and what the faults have hit.
     fn evaluate(&self, observer: KeyObserver<'_>, output: Output) -> Rehearsed {
         // `roles` knows which keys are locks. Move it out of its mutex, since the run is over.
         let roles = std::mem::take(&mut *self.activity.roles());
@@ -304,7 +307,8 @@ impl FinishedRun<'_> {
         })
     }
 
-    /// Returns from when two holders prove no bug, because something may have destroyed a lock.
+    /// Returns the time after which two holders do not prove a bug, because a lock may have been
+    /// destroyed.
     fn overlaps_excused_since(&self, log: &Log) -> Option<Duration> {
         // An incomplete log may lack the command that deleted a lock, at any time.
         if log.missed > 0 {
@@ -313,7 +317,8 @@ impl FinishedRun<'_> {
         self.rounds.log.destructive_since
     }
 
-    /// Counts the rounds that took effect. Faults on nodes that the program never used have none.
+    /// Counts the rounds that took effect. Faults on nodes that the program never used have no
+    /// effect.
     fn effective_rounds(&self) -> usize {
         let has_used_faulty_node =
             self.rounds.faults.iter().any(|fault| self.activity.has_used(fault.target));
@@ -327,7 +332,8 @@ impl FinishedRun<'_> {
         }
     }
 
-    /// Whether some key is more likely to be a lock than all the keys that the faults have hit.
+    /// Returns `true` if some key is more likely to be a lock than all the keys that the faults
+    /// have hit.
     fn has_missed_likeliest_locks(&self, roles: &Roles) -> bool {
         let hit_keys = &self.rounds.log.hit_keys;
         // Evidence that a key is a lock is ordered by strength, and `None` is the weakest.
@@ -367,7 +373,7 @@ impl FinishedRun<'_> {
     }
 }
 
-/// Whether a node cannot grant locks while this fault lasts.
+/// Returns `true` if a node cannot grant locks while this fault lasts.
 const fn blocks_node(fault: &Fault) -> bool {
     use FaultKind::{Crash, Cut, Pause, ReadOnly, Refuse};
     fault.for_ms > 0 && matches!(fault.kind, Crash { .. } | Cut { .. } | Pause | ReadOnly | Refuse)
@@ -394,7 +400,7 @@ async fn run_program(
     command.args(args).env("REDLATCH_NODES", &urls).env("REDLATCH_SCENARIO", scenario);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
 
-    // The ports in the URLs are ours alone, so no unrelated process has this value.
+    // The ports in the URLs are unique to this run, so no unrelated process has this value.
     let _descendants = DescendantsGuard { variable: format!("REDLATCH_NODES={urls}") };
     let mut process = start_program(command)
         .map_err(|error| RunError::Plan(format!("cannot run {program}: {error}")))?;
@@ -423,7 +429,8 @@ fn start_program(command: Command) -> io::Result<Process> {
 
 /// When dropped, kills all processes that have inherited an environment variable.
 ///
-/// Killing the program's process group is not enough: test runners put their workers into others.
+/// Killing the program's process group is not enough: test runners put their workers into other
+/// groups.
 struct DescendantsGuard {
     /// The variable, as `NAME=VALUE`.
     variable: String,

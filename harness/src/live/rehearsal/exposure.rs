@@ -5,7 +5,7 @@
 //!
 //! - It destroys a lock in an instant, as `flush` does. The caller has to hold the lock already,
 //!   which is checked before the work begins.
-//! - It disturbs commands for a while, as `node-hung` does. The work has to ask for a lock in that
+//! - It disturbs commands for a while, as `node-hung` does. The work has to request a lock in that
 //!   time, which is checked afterwards.
 //!
 //! Some scenarios keep the lock off a few nodes, with the fault `OccupyKey`. That fault has to
@@ -39,9 +39,9 @@ const NO_COMMAND_HIT: &str = "the run proved nothing, because the fault met no c
 
 /// Whether the faults have affected the work.
 enum Exposure<T> {
-    /// They have, so the work's output counts.
+    /// The faults hit the work, so the work's output counts.
     Hit(T),
-    /// They have not, for this reason.
+    /// The faults missed the work, for this reason.
     Missed(&'static str),
 }
 
@@ -142,7 +142,7 @@ impl Rehearsal {
         let output = work.await;
         let injection = running_faults.join().await?;
 
-        // A scenario without faults, such as `calm`, has nothing to miss, and passes both checks.
+        // A scenario without faults, such as `calm`, cannot miss the work, and passes both checks.
         let is_calm = faults.is_empty();
         Ok(FinishedWork {
             output,
@@ -181,7 +181,8 @@ impl Rehearsal {
     }
 
     /// Deletes `key` from the nodes that the plan denies to the holder with `OccupyKey`. A lock on
-    /// five of five nodes would survive the fault of the first, but one on three of five does not.
+    /// five of five nodes would survive a fault of the first node, but a lock on three of five does
+    /// not.
     fn leave_bare_majority(&self, plan: &Plan, key: &str) -> Result<(), RunError> {
         for fault in &plan.faults {
             if fault.kind == FaultKind::OccupyKey
@@ -193,7 +194,8 @@ impl Rehearsal {
         Ok(())
     }
 
-    /// Whether the client may have used a lock since then. An incomplete log cannot rule that out.
+    /// Returns `true` if the client may have used a lock after `since`. An incomplete log cannot
+    /// rule that out.
     fn may_have_locked_since(&self, since: Duration) -> bool {
         let log = self.log();
         let mut recent = log.commands.iter().filter(|logged| logged.seen >= since);
@@ -201,7 +203,7 @@ impl Rehearsal {
     }
 }
 
-/// Refuses a crash that loses only the latest writes. The held lock may already be on disk.
+/// Rejects a crash that loses only the latest writes. The held lock may already be on disk.
 fn reject_restart_from_disk(plan: &Plan) -> Result<(), RunError> {
     if plan.has(FaultKind::Crash { keep: Keep::Synced }) {
         let why = "this fault has to begin before the lock is taken: use `restart-without-data`";

@@ -16,7 +16,7 @@ const MAX_TOKEN_BYTES: usize = 256;
 /// The smallest number that counts as a token. Smaller ones may be amounts or timestamps.
 const MIN_NUMERIC_TOKEN: f64 = 1e16;
 
-/// Commands whose first argument is no key. Even the pattern `*` must not match a password.
+/// Commands whose first argument is not a key. Even the pattern `*` must not match a password.
 const KEYLESS_COMMANDS: [&str; 11] = [
     "AUTH",
     "HELLO",
@@ -43,7 +43,7 @@ pub(super) enum Role {
     Removes,
     /// Increments or decrements the key.
     Counts,
-    /// Has no effect that tells a lock from other data.
+    /// Has no effect that distinguishes a lock from other data.
     Other,
 }
 
@@ -75,32 +75,33 @@ impl Role {
 
     fn of_script_call(command: &Command, scripts: &Scripts) -> Self {
         let Arguments { keys, values } = Arguments::of(command);
-        // Redlatch's own scripts need no guessing: this role marks their key as a lock at once.
+        // Redlatch's own scripts need no guessing: this role marks their key as a lock immediately.
         if keys.iter().any(|key| is_redlatch_record(key)) {
             return Self::Takes;
         }
 
         match scripts.by_hash.get(&operation(command)) {
             Some(script) => script.role(values),
-            // The program has not sent the text of this script or function, so it may do anything.
+            // The program has not sent the source of this script or function, so it may do
+            // anything.
             None => Self::MayTake,
         }
     }
 }
 
-/// The scripts whose text the program has sent. Later calls may have only the hash.
+/// The scripts whose source the program has sent. Later calls may have only the SHA.
 #[derive(Debug, Default)]
 pub(super) struct Scripts {
     by_hash: HashMap<String, Script>,
 }
 
 impl Scripts {
-    /// Remembers the script in `EVAL text` or `SCRIPT LOAD text`.
+    /// Remembers the source in `EVAL text` or `SCRIPT LOAD text`.
     pub(super) fn record(&mut self, command: &Command) {
         let text = if command.is("EVAL") {
             command.arg(1)
         } else if command.is("SCRIPT") {
-            // Other subcommands add a harmless entry, whose hash no call uses.
+            // Other subcommands add a harmless entry, whose SHA no call uses.
             command.arg(2)
         } else {
             return;
@@ -120,7 +121,7 @@ struct Script {
 }
 
 impl Script {
-    /// Splits the text at its quotes, so that `redis.call('SET', …)` yields the word `set`.
+    /// Splits the source at its quotes, so that `redis.call('SET', …)` yields the word `set`.
     fn new(text: &str) -> Self {
         Self { words: text.split(['"', '\'']).map(str::to_lowercase).collect() }
     }
@@ -140,7 +141,7 @@ impl Script {
         }
     }
 
-    /// Whether a call writes a key with a ttl, and only if the key is free.
+    /// Returns `true` if a call writes a key with a ttl, and only if the key is free.
     fn takes_lock(&self, values: &[Vec<u8>]) -> bool {
         let fills_cache = values.iter().any(|value| is_document(value));
         if fills_cache || !self.sets_ttl() {
@@ -161,7 +162,7 @@ impl Script {
         self.sets() && self.mentions_any(&["nx", "setnx"])
     }
 
-    /// The same in two steps: `EXISTS key`, and then `SET key token`.
+    /// The usual lock in two steps: `EXISTS key`, and then `SET key token`.
     fn checks_and_sets(&self) -> bool {
         self.sets() && self.mentions_any(&["get", "exists"]) && !self.counts()
     }
@@ -234,7 +235,7 @@ impl<'a> Arguments<'a> {
     }
 }
 
-/// Whether Redlatch uses this key for its bookkeeping, such as the counter of a fence.
+/// Returns `true` if Redlatch uses this key for its bookkeeping, such as the counter of a fence.
 pub(super) fn is_redlatch_record(key: &str) -> bool {
     key.contains(REDLATCH_RECORDS)
 }
@@ -243,7 +244,7 @@ pub(super) fn is_script(command: &Command) -> bool {
     ["EVAL", "EVALSHA", "FCALL"].iter().any(|name| command.is(name))
 }
 
-/// Returns the name of a command or function, or the hash of a script.
+/// Returns the name of a command or function, or the SHA of a script.
 pub(super) fn operation(command: &Command) -> String {
     match command.name().as_str() {
         "EVAL" => hash(&command.arg(1)),
@@ -252,14 +253,15 @@ pub(super) fn operation(command: &Command) -> String {
     }
 }
 
-/// Whether an argument could be a lock token, rather than an option like `PX`, an amount or a time.
+/// Returns `true` if an argument could be a lock token, rather than an option like `PX`, an amount
+/// or a time.
 pub(super) fn is_token(value: &[u8]) -> bool {
     let is_number =
         String::from_utf8_lossy(value).parse().is_ok_and(|number: f64| number < MIN_NUMERIC_TOKEN);
     (MIN_TOKEN_BYTES..=MAX_TOKEN_BYTES).contains(&value.len()) && !is_number
 }
 
-/// Whether a value looks like cached data: it is long, or JSON or XML.
+/// Returns `true` if a value looks like cached data: it is long, or JSON or XML.
 fn is_document(value: &[u8]) -> bool {
     value.len() > MAX_TOKEN_BYTES
         || matches!(value, [b'{', .., b'}'] | [b'[', .., b']'] | [b'<', .., b'>'])

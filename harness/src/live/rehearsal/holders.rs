@@ -1,7 +1,8 @@
-//! Works out who held which lock in a program that `redlatch-harness rehearse` has run.
+//! Determines who held which lock in a program that `redlatch-harness rehearse` has run.
 //!
 //! The program reports nothing, so the inputs are the sightings, which show when each node had a
-//! token, and the log of commands, which shows who sent it. A worker is known by its connection.
+//! token, and the log of commands, which shows who sent the token. A worker is known by its
+//! connection.
 //!
 //! A worker holds a lock from when a majority has its token, until it releases the lock or the ttl
 //! ends. The results are the events for the report, and any two workers that held a lock at once.
@@ -20,7 +21,8 @@ use crate::live::observe::{Seen, Sighting};
 use crate::live::proxy::{Command, LoggedCommand};
 use crate::live::record::{client_of, history_index, nanos};
 
-/// From this many workers on, a new connection counts as an idle worker, to keep the report small.
+/// Once there are this many workers, a new connection is attributed to an idle worker, to keep the
+/// report small.
 const MAX_WORKERS: usize = 12;
 
 /// In an event, the expiry of a key that is missing or has no ttl.
@@ -46,7 +48,7 @@ pub(super) struct Overlap {
     pub(super) is_lock_bug: bool,
 }
 
-/// What explains that two workers held a lock at once.
+/// The reason why two workers held a lock at once.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
     Fault,
@@ -84,9 +86,9 @@ struct Hold<'a> {
 struct Worker {
     /// The connection that identifies the worker, if known.
     connection: Option<Connection>,
-    /// How many acquires it has begun.
+    /// How many acquires the worker has begun.
     acquires: u32,
-    /// When its latest hold ended.
+    /// When the worker's latest hold ended.
     busy_until: Duration,
 }
 
@@ -207,12 +209,13 @@ impl<'a> Holders<'a> {
     fn next_token_name(&mut self, worker: usize) -> TokenName {
         self.workers[worker].acquires += 1;
         let acquire = self.workers[worker].acquires;
-        // Retries cannot be told from new acquires, so each token counts as a first attempt.
+        // Retries are indistinguishable from new acquires, so each token counts as a first attempt.
         TokenName { client: history_index(worker), acquire, attempt: 1 }
     }
 
     /// Returns the index of a worker that holds no lock at that time. It prefers a worker with this
-    /// connection. Otherwise it adds one, or from `MAX_WORKERS` on, takes any that is idle.
+    /// connection. Otherwise it adds a worker or, once there are `MAX_WORKERS`, takes any idle
+    /// worker.
     fn idle_worker(&mut self, connection: Option<Connection>, at: Duration) -> usize {
         let is_idle = |worker: &Worker| worker.busy_until <= at;
         let same_connection = self
@@ -239,10 +242,10 @@ impl<'a> Holders<'a> {
 }
 
 impl Hold<'_> {
-    /// Whether `later` began during this hold, although the two exclude each other.
+    /// Returns `true` if `later` began during this hold, although the two exclude each other.
     ///
-    /// They do not if the later value includes this token, as with readers that share a lock. For
-    /// the same reason, a hold never conflicts with itself.
+    /// Holds do not exclude each other if the later value includes this token, as with readers that
+    /// share a lock. For the same reason, a hold never conflicts with itself.
     fn conflicts_with(&self, later: &Self) -> bool {
         self.token.stored.key_index == later.token.stored.key_index
             && self.time.contains(&later.time.start)
@@ -305,15 +308,15 @@ impl Token<'_> {
         self.stored.appearances[0].at
     }
 
-    /// Returns a connection that sent the token. Choosing the lowest gives the same one for all
-    /// tokens of a client.
+    /// Returns a connection that sent the token. Choosing the lowest gives the same connection for
+    /// all tokens of a client.
     fn connection(&self) -> Option<Connection> {
         let commands = self.commands.iter();
         commands.map(|logged| Connection { node: logged.node, number: logged.connection }).min()
     }
 
-    /// Whether this value still contains the `earlier` token. That is so for readers that share a
-    /// hash, and after a reentrant acquire.
+    /// Returns `true` if this value still contains the `earlier` token. That is so for readers that
+    /// share a hash, and after a reentrant acquire.
     fn includes(&self, earlier: &Self) -> bool {
         self.stored.value == earlier.stored.value
             || hash_entries(self.stored.value).any(|entry| entry == earlier.argument)
@@ -354,8 +357,8 @@ impl Token<'_> {
 
     /// Returns when the holder first sent a command during which the token vanished from a node.
     ///
-    /// This finds a release that more commands follow, such as the script's text for a node that
-    /// has forgotten the script.
+    /// This finds a release that more commands follow, such as an `EVAL` with the script's source
+    /// for a node that has not cached the script.
     fn removing_command_at(&self) -> Option<Duration> {
         let mut possible_releases =
             self.commands.iter().filter(|logged| !self.is_acquire(&logged.command));
@@ -381,8 +384,8 @@ impl Token<'_> {
         self.stored.removals.first().map(|removal| removal.between.start)
     }
 
-    /// Whether the program uses this value for several acquires: it returned to some node, other
-    /// than by a repair.
+    /// Returns `true` if the program uses this value for several acquires: it returned to some
+    /// node, other than by a repair.
     fn is_reused(&self, majority: usize) -> bool {
         self.stored.removals.iter().any(|removal| {
             let returned_at = self.stored.returned_at(removal);
@@ -390,8 +393,8 @@ impl Token<'_> {
         })
     }
 
-    /// Whether the token returned by a *repair*: a holder that still has a majority writes its
-    /// token again on a node that has lost it.
+    /// Returns `true` if the token returned by a *repair*: a holder that still has a majority
+    /// writes its token again on a node that has lost it.
     ///
     /// A delayed repair can land after the release. So the majority counts at the holder's next
     /// command to that node, which is the renewal that reveals the loss.
@@ -411,23 +414,25 @@ impl Token<'_> {
         nodes.len()
     }
 
-    /// Whether a command is a copy of the acquire, which is the first command with this token.
+    /// Returns `true` if a command is a copy of the acquire, which is the first command with this
+    /// token.
     fn is_acquire(&self, command: &Command) -> bool {
         self.commands.first().is_some_and(|first| first.command.args() == command.args())
     }
 
-    /// Whether the token vanished from a node just when that node ran this command.
+    /// Returns `true` if the token vanished from a node just when that node ran this command.
     fn vanished_during(&self, logged: &LoggedCommand) -> bool {
         let mut removals = self.stored.removals.iter();
         removals.any(|removal| removal.node == logged.node && may_run_in(logged, &removal.between))
     }
 
-    /// Whether anything other than normal lock commands may have removed the token before `by`.
+    /// Returns `true` if anything other than normal lock commands may have removed the token before
+    /// `by`.
     ///
     /// `log` has all commands of the program, and `self.commands` those that contain this token.
     ///
     /// `redlatch-harness rehearse` often runs a test suite, and tests delete keys to clean up or to
-    /// simulate a loss. Two holders after that are no bug of the lock.
+    /// simulate a loss. Two holders after that are not a bug in the lock.
     ///
     /// The commands that contain the token show what the lock's normal commands look like. Any
     /// other write may have revoked the lock.
@@ -445,12 +450,13 @@ impl Token<'_> {
         })
     }
 
-    /// Whether the holder of this token has sent a command of the same form.
+    /// Returns `true` if the holder of this token has sent a command of the same form.
     fn is_normal_lock_command(&self, command: &Command) -> bool {
         self.commands.iter().any(|logged| self.has_same_form(&logged.command, command))
     }
 
-    /// Whether `other` differs from `ours`, a command with this token, only in tokens and times.
+    /// Returns `true` if `other` differs from `ours`, a command with this token, only in tokens and
+    /// times.
     ///
     /// `SET k a NX PX 500` has the form of `SET k b NX PX 900`, but not of `SET k b XX PX 500`.
     fn has_same_form(&self, ours: &Command, other: &Command) -> bool {
@@ -458,14 +464,15 @@ impl Token<'_> {
             return false;
         }
 
-        // Skip the name and the key or script. `operation` has compared scripts by their hash, so
+        // Skip the name and the key or script. `operation` has compared scripts by their SHA, so
         // that `EVAL text` matches `EVALSHA hash`.
         let pairs = ours.args().iter().zip(other.args()).skip(2);
         let mut options = pairs.filter(|(our_argument, _)| self.is_option(our_argument));
         options.all(|(our_option, other_option)| our_option == other_option)
     }
 
-    /// Whether an argument is an option, such as `XX` or `1`, rather than this token or a time.
+    /// Returns `true` if an argument is an option, such as `XX` or `1`, rather than this token or a
+    /// time.
     fn is_option(&self, argument: &[u8]) -> bool {
         let looks_like_option = argument.len() <= 1 || argument.iter().all(u8::is_ascii_alphabetic);
         looks_like_option && argument != self.argument
@@ -481,8 +488,8 @@ fn names_key(command: &Command, key: &str) -> bool {
     command.args().iter().any(|argument| argument == key.as_bytes())
 }
 
-/// Whether the node may have run this command within `time`. It did so after the proxy had `seen`
-/// the command, and before it was `answered`.
+/// Returns `true` if the node may have run this command within `time`. It did so after the proxy
+/// had `seen` the command, and before it was `answered`.
 fn may_run_in(logged: &LoggedCommand, time: &Range<Duration>) -> bool {
     logged.seen <= time.end && logged.answered.is_none_or(|answered| answered >= time.start)
 }
@@ -491,7 +498,7 @@ fn may_run_in(logged: &LoggedCommand, time: &Range<Duration>) -> bool {
 #[derive(Default)]
 struct StoredValue<'a> {
     key_index: usize,
-    /// The key's value. That of a hash is its fields and their values, separated by spaces.
+    /// The key's value. For a hash, this is its fields and their values, separated by spaces.
     value: &'a [u8],
     /// When nodes got the value, in order. It is never empty.
     appearances: Vec<Appearance>,
@@ -546,7 +553,7 @@ fn stored_values(sightings: &[Sighting]) -> Vec<StoredValue<'_>> {
     replay.values
 }
 
-/// The knowledge from the sightings so far.
+/// The state reconstructed from the sightings so far.
 #[derive(Default)]
 struct Replay<'a> {
     values: Vec<StoredValue<'a>>,
@@ -607,13 +614,13 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// Whether a command may change `key`, even without naming it.
+/// Returns `true` if a command may change `key`, even without naming it.
 fn may_write(command: &Command, key: &str) -> bool {
     let writes_key = names_key(command, key) && !is_reading(command);
     writes_key || command.name().starts_with("FLUSH") || may_search_for_keys(command)
 }
 
-/// Whether a command is a script that may find its keys itself, as the cleanup of a test does.
+/// Returns `true` if a command is a script that may find its keys itself, as a test's cleanup does.
 fn may_search_for_keys(command: &Command) -> bool {
     // EVAL script numkeys ...
     let declares_no_keys = command.arg(2) == "0";

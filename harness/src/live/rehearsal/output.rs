@@ -1,4 +1,4 @@
-//! Forwards the output of the program that `redlatch-harness rehearse` runs, and keeps its end for
+//! Forwards the output of the program that `redlatch-harness rehearse` runs, and keeps the tail for
 //! the report.
 
 use std::collections::VecDeque;
@@ -17,14 +17,14 @@ const READ_BYTES: usize = 4096;
 /// How long to wait for the pipes to close. A detached process may keep them open forever.
 const MAX_DRAIN: Duration = Duration::from_secs(2);
 
-/// The end of stdout and stderr. Each thread that copies one of them has a reference.
+/// The tail of stdout and stderr. Each copying thread holds a reference.
 #[derive(Default)]
 pub(super) struct Output {
     tail: Arc<Mutex<VecDeque<u8>>>,
 }
 
 impl Output {
-    /// Starts copying the child's stdout and stderr to ours.
+    /// Starts copying the child's stdout and stderr to our own.
     pub(super) fn follow(&self, child: &mut Child) -> io::Result<()> {
         if let Some(stdout) = child.stdout.take() {
             self.copy(stdout, io::stdout())?;
@@ -54,7 +54,8 @@ impl Output {
         lines.map(|line| plain_line(line) + "\n").collect()
     }
 
-    /// Whether a thread still has its reference. Joining the threads would have no timeout.
+    /// Returns `true` if a thread still has its reference. Joining the threads would have no
+    /// timeout.
     fn is_copying(&self) -> bool {
         Arc::strong_count(&self.tail) > 1
     }

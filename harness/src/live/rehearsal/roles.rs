@@ -7,7 +7,7 @@
 //! - A removal or an extension *confirms* that, whereas an increment reveals a counter.
 //! - A key that is set in any other way is a lock only once it has been removed with its token.
 //!
-//! A fault has to hit even the first acquire, so all this is decided before the node has answered.
+//! A fault has to hit even the first acquire, so all this is decided before the node has replied.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -18,7 +18,7 @@ use crate::live::proxy::Command;
 /// The maximum number of remembered tokens, which bounds memory if a test suite fills a cache.
 const MAX_TOKENS: usize = 200_000;
 
-/// What a key is taken for.
+/// The classification of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Class {
     Unknown,
@@ -27,7 +27,8 @@ enum Class {
     ConfirmedLock(Evidence),
 }
 
-/// A sign that a key is a lock, and not a cache that `SET NX` fills. The weaker one comes first.
+/// A sign that a key is a lock, and not a cache that `SET NX` fills. The weaker evidence comes
+/// first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Evidence {
     /// The key was removed without its token, which may just have invalidated a cache.
@@ -52,7 +53,7 @@ pub(super) struct Roles {
 struct Write {
     key: String,
     role: Role,
-    /// The name of the command or function, or the hash of the script.
+    /// The name of the command or function, or the SHA of the script.
     operation: String,
     is_script: bool,
     /// The arguments that could be tokens.
@@ -138,7 +139,7 @@ impl Roles {
         match (self.class(&write.key), write.role) {
             // A rate limiter may create its counter with `SET NX`, so a presumption can be wrong.
             (Unknown | PresumedLock, Role::Counts) | (Counter, _) => Counter,
-            // Only a holder has a reason to come back with its token.
+            // Only a holder has a reason to send its token again.
             _ if self.is_release(write) || self.is_extension(write) => {
                 ConfirmedLock(Evidence::TokenSentAgain)
             }
@@ -149,14 +150,15 @@ impl Roles {
         }
     }
 
-    /// Whether a write looks like the removal of a key with its token.
+    /// Returns `true` if a write looks like the removal of a key with its token.
     fn is_release(&self, write: &Write) -> bool {
-        // A script whose text was never sent may do anything.
+        // A script whose source was never sent may do anything.
         let is_unknown_script = write.is_script && !self.scripts.is_known(&write.operation);
         (write.role == Role::Removes || is_unknown_script) && self.repeats_token(write)
     }
 
-    /// Whether a script repeats the token of a lock. A plain write may just store the same data.
+    /// Returns `true` if a script repeats the token of a lock. A plain write may just store the
+    /// same data.
     fn is_extension(&self, write: &Write) -> bool {
         write.is_script && self.is_lock(&write.key) && self.repeats_token(write)
     }
@@ -171,8 +173,8 @@ impl Roles {
         }
     }
 
-    /// Whether a write has a token that another operation has sent for its key. The same operation
-    /// would just be a retry.
+    /// Returns `true` if a write has a token that another operation has sent for its key. The same
+    /// operation would just be a retry.
     fn repeats_token(&self, write: &Write) -> bool {
         write.tokens.iter().any(|token| {
             let first_operation = self.first_operations.get(&(write.key.clone(), token.clone()));
@@ -202,8 +204,8 @@ impl Roles {
         evidence.max()
     }
 
-    /// Whether a command acquires, extends or releases a lock. A script that checks a lock before
-    /// it changes other data does not.
+    /// Returns `true` if a command acquires, extends or releases a lock. A script that checks a
+    /// lock before it changes other data does not count.
     pub(super) fn is_lock_command(&self, command: &Command) -> bool {
         let keys = Arguments::of(command).keys;
         let lock_count = keys.iter().filter(|key| self.is_lock(key)).count();
@@ -217,7 +219,7 @@ impl Roles {
     }
 }
 
-/// Whether `key` matches `pattern`, in which `*` stands for any text.
+/// Returns `true` if `key` matches `pattern`, in which `*` stands for any text.
 fn matches_pattern(pattern: &str, key: &str) -> bool {
     let Some((prefix, after_star)) = pattern.split_once('*') else { return pattern == key };
     let Some(rest) = key.strip_prefix(prefix) else { return false };
@@ -233,7 +235,7 @@ mod tests {
 
     #[test]
     fn faults_meet_only_the_commands_of_locks() {
-        // A fault may meet the commands that end with `!`.
+        // A fault may hit the commands that end with `!`.
         for (patterns, commands) in [
             ("", "SET k token NX PX 9!; GET k; EVAL 'get'del' 1 k token!"),
             ("", "EVAL 'exists'set'px' 2 k l token 9!"),

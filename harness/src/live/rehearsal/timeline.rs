@@ -46,10 +46,10 @@ impl<'a> KeyObserver<'a> {
             return Ok(());
         }
 
-        // A poller's keys are fixed, so replace it. The new one starts first, to leave no gap.
+        // A poller's keys are fixed, so replace it. The new poller starts first, to leave no gap.
         let databases: Vec<_> = keys.iter().map(|key| key.database).collect();
         self.names = keys.into_iter().map(|key| key.name).collect();
-        // `Guard::Off` reads the keys even of a node that Redlatch bars from voting.
+        // `Guard::Off` reads the keys even of a node that Redlatch keeps from voting.
         let poller = observe::Watch::start_in(
             self.servers,
             &databases,

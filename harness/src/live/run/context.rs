@@ -1,7 +1,7 @@
 //! The observations of a run on real servers that are not part of its `Record`.
 //!
-//! The judge needs only the record. The verdict uses the context to explain findings, to add those
-//! that a record cannot show, and to tell whether the run was conclusive.
+//! The judge needs only the record. The verdict uses the context to explain findings, to add
+//! findings that a record cannot show, and to tell whether the run was conclusive.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -15,11 +15,11 @@ use crate::live::workload::Output;
 /// The context of one run. A simulated run has the default, which is empty.
 #[derive(Default)]
 pub(super) struct Context {
-    /// The output of each client, and whether it has died.
+    /// The output of each client, including whether it has died.
     pub(super) outputs: Vec<Output>,
     /// Commands, replies and keys, for the timeline.
     pub(super) traffic_events: Vec<Event>,
-    /// When a client changed the key of another, and how.
+    /// When a client changed another client's key, and how.
     pub(super) foreign_writes: Vec<(Duration, String)>,
     /// Findings in the commands themselves.
     pub(super) unsafe_commands: Vec<Found>,
@@ -36,17 +36,18 @@ pub(super) struct Context {
     pub(super) skipped_trials: Vec<Skipped>,
     /// When the machine was too busy to run the harness or its proxies.
     pub(super) stalls: Vec<Range<Duration>>,
-    /// How the clients fared with false wall clocks, if they had any.
+    /// How the clients behaved with faked wall clocks, if the run had any.
     pub(super) skew: Option<Skew>,
 }
 
 impl Context {
-    /// Whether the run was simulated. A real run has an output for each client, even a silent one.
+    /// Returns `true` if the run was simulated. A real run has an output for each client, even a
+    /// client that printed nothing.
     pub(super) const fn is_simulated(&self) -> bool {
         self.outputs.is_empty()
     }
 
-    /// Whether `finding` is reliable, although libfaketime may have broken the client.
+    /// Returns `true` if `finding` is reliable, although libfaketime may have broken the client.
     pub(super) fn can_judge(&self, finding: &Finding) -> bool {
         self.skew.as_ref().is_none_or(|skew| skew.can_judge(finding))
     }
@@ -60,7 +61,7 @@ impl Context {
 
     /// Returns the longest stall, if a stall may have decided the run.
     pub(super) fn suspect_stall(&self) -> Option<Duration> {
-        // A client's crash decides the run, and no stall can cause one.
+        // A client's crash decides the run, and no stall can cause a crash.
         if self.outputs.iter().any(|output| output.crashed_at.is_some()) {
             return None;
         }

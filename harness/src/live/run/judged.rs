@@ -1,5 +1,5 @@
-//! The result of a run, and its one verdict. `live`, `scorecard`, `soak` and `Subject` only word
-//! that verdict; the promised `Run` is filled from it.
+//! The result of a run, and its verdict. `live`, `scorecard`, `soak` and `Subject` only format that
+//! verdict, and the stable public `Run` is built from it.
 
 use std::time::Duration;
 
@@ -30,7 +30,8 @@ pub struct Judged {
     /// The longest stall, if a stall may have decided the run.
     pub stall: Duration,
     pub(in crate::live) doubt: Option<Doubt>,
-    /// Whether chance left too few extensions to judge. That alone makes no run inconclusive.
+    /// Whether chance left too few extensions to judge. That alone does not make the run
+    /// inconclusive.
     pub(in crate::live) lacks_extensions: bool,
     pub(in crate::live) skipped: Vec<Skipped>,
     pub(super) shape: Shape,
@@ -41,13 +42,14 @@ pub struct Judged {
 #[derive(Debug)]
 pub enum Verdict<'a> {
     Passed,
-    /// It has only warnings.
+    /// The run has only warnings.
     Warned,
-    /// The clients could not be tested with false wall clocks. Unlike `Unknown`, this fails no job.
+    /// The clients could not be tested with faked wall clocks. Unlike `Unknown`, this does not fail
+    /// the command.
     Untested(Skipped),
-    /// It proves nothing, for this reason.
+    /// The run is inconclusive, for this reason.
     Unknown(&'a str),
-    /// It has this failure, and perhaps more. A failure counts however little else was tested.
+    /// The run has this failure, and perhaps more. A failure counts however little else was tested.
     Failed(&'a Found),
 }
 
@@ -70,12 +72,13 @@ pub(in crate::live) struct Doubt {
 /// Decides whether a run is repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::live) enum DoubtKind {
-    /// A stall may have hidden a violation, or caused one.
+    /// A stall may have hidden a violation, or caused a false one.
     TooBusy,
     FaultMissed,
-    /// The fault has waited in vain for a grant.
+    /// The fault waited for a grant that never came.
     NoLock,
-    /// No run can test this client, for example because the fault needs a key that it hides.
+    /// No run can test this client, for example because the fault needs a key that the client
+    /// hides.
     Permanent,
     Other,
 }
@@ -155,14 +158,14 @@ impl Judged {
         self.findings.iter().filter(|found| found.blame == Blame::Warning)
     }
 
-    /// Says why the run tested too little, even if it has failed. With false wall clocks,
+    /// Returns why the run tested too little, even if it has failed. With faked wall clocks,
     /// libfaketime may be the cause, so such a run is never unknown.
     #[must_use]
     pub fn unknown(&self) -> Option<&str> {
         if self.plan.has_skew() { None } else { self.doubt.as_ref().map(Doubt::why) }
     }
 
-    /// Returns the doubt that another attempt would have to remove.
+    /// Returns the reason for inconclusiveness that a retry would have to resolve.
     pub(in crate::live) fn open_doubt(&self) -> Option<&Doubt> {
         if self.violations().next().is_some() { None } else { self.doubt.as_ref() }
     }
@@ -225,7 +228,8 @@ impl Judged {
     }
 }
 
-/// Prefers two holders, who make a clearer picture than the loss of keys that led to them.
+/// Prefers a finding of two holders, whose timeline is clearer than the timeline of the underlying
+/// key loss.
 fn main_finding<'a>(findings: impl Iterator<Item = &'a Found>) -> Option<&'a Found> {
     findings.min_by_key(|found| found.finding.invariant != Invariant::Mutex)
 }

@@ -1,4 +1,5 @@
-//! Notices stalls, so that the judge does not blame a client for a delay that one may have caused.
+//! Detects stalls, so that the judge does not blame a client for a delay that a stall may have
+//! caused.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use crate::live::record::Recorder;
 
 /// A thread that wakes regularly, and records late wakeups as stalls. Dropping it ends the thread.
 pub(super) struct Pulse {
-    /// Nothing is sent on this channel. The thread ends when it is closed.
+    /// Nothing is sent on this channel. The thread ends when the channel is closed.
     alive: mpsc::Sender<()>,
     thread: thread::JoinHandle<Vec<Range<Duration>>>,
 }

@@ -1,4 +1,4 @@
-//! Carries out a plan in the simulator, and records what could be seen of it on real servers.
+//! Carries out a plan in the simulator, and records only what would be observable on real servers.
 //!
 //! The simulator knows everything about a run, and has its own checks. Here it only stands in for
 //! the servers: its nodes are polled like real ones, and the result is a `Record` for the same
@@ -61,7 +61,7 @@ pub(super) fn play(
     Ok(Record { kept: key_states, demands, ended, outage: None, ..record })
 }
 
-/// Runs the simulation until `end_ns`, and returns what the nodes kept under each key over time.
+/// Runs the simulation until `end_ns`, and returns what the nodes stored under each key over time.
 fn run_and_poll<S: System>(
     world: &mut World<'_, S>,
     mut key_logs: Vec<KeyLog>,
@@ -107,8 +107,8 @@ fn fault_record(fault: &crate::plan::Fault, healed_at: Duration) -> FaultRecord 
     }
 }
 
-/// Sets `knew`, the time at which a majority had answered a call. On real servers the proxies show
-/// that time. A simulated client reports without delay, so it is the time of the report.
+/// Sets `knew`, the time at which a majority had replied to a call. On real servers the proxies
+/// show that time. A simulated client reports without delay, so it is the time of the report.
 fn add_majority_times(record: &mut Record) {
     for acquire in &mut record.acquires {
         let End::Granted(hold) = &mut acquire.end else { continue };
@@ -137,7 +137,7 @@ impl KeyLog {
         logs
     }
 
-    /// Reads the key. Prolongs its last state if nothing has changed, and else begins a new one.
+    /// Reads the key. Prolongs its last state if nothing has changed, and else begins a new state.
     fn poll(&mut self, nodes: &impl Nodes, at_ns: u64) {
         let Self { node, resource, .. } = *self;
         let now = Duration::from_nanos(at_ns);
@@ -167,7 +167,8 @@ impl KeyLog {
         if is_reservation(&token) {
             return Content::Reserved { client: client.into() };
         }
-        // `last` is the time of the key's last command. No proxy logs that, so use the poll's.
+        // `last` is the time of the key's last command. No proxy logs that, so use the time of the
+        // poll.
         Content::Key { client: client.into(), acquire, last: Duration::from_nanos(at_ns) }
     }
 }
@@ -183,7 +184,7 @@ fn is_unchanged(previous: Content, current: Content) -> bool {
     }
 }
 
-/// Notes the effect of each fault, as evidence that it has tested something.
+/// Records the effect of each fault, as evidence that it has tested something.
 fn add_fault_evidence(record: &mut Record, plan: &Plan) {
     for (index, fault) in plan.faults.iter().enumerate() {
         let effect = describe_effect(record, fault, &record.faults[index]);

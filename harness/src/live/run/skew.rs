@@ -1,8 +1,9 @@
 //! Runs in which the clients have different wall clocks, which libfaketime gives them.
 //!
-//! libfaketime does not reach some runtimes, and breaks the timers of others: Python's `time.sleep`
-//! may fail, for example. So errors, hangs and crashes prove nothing here. A run that shows neither
-//! a violation nor working clients is *untested*, which fails no job, unlike an inconclusive run.
+//! libfaketime has no effect on some runtimes, and breaks the timers of others: Python's
+//! `time.sleep` may fail, for example. So errors, hangs and crashes prove nothing here. A run that
+//! shows neither a violation nor working clients is *untested*, which, unlike an inconclusive run,
+//! does not fail the command.
 
 use std::collections::HashSet;
 use std::fs::{self, File};
@@ -27,12 +28,12 @@ const GO_NOTE: &[u8] = b"\x04\0\0\0Go\0\0";
 /// That note lies within this many bytes from the start of the program.
 const GO_NOTE_RANGE: u64 = 32 * 1_024;
 
-/// How the clients fared with their false clocks.
+/// How the clients behaved with their faked clocks.
 pub(super) enum Skew {
     Worked,
     /// A client got no lock or often timed out, which a busy machine may have caused.
     Disturbed(String),
-    /// Another run would fare no better.
+    /// Another run would have the same result.
     Unusable(String),
 }
 
@@ -56,7 +57,7 @@ impl Skew {
                 continue;
             };
 
-            // Many libraries report a busy lock as an error, whose text may vary.
+            // Many libraries report a contended lock as an error, whose text may vary.
             let calls = || output.failed_calls.iter().filter(|call| call.at > first.at);
             let usual = calls().filter(|call| usual_errors.contains(&call.failure.text)).count();
             if 2 * usual > calls().count() {
@@ -71,7 +72,7 @@ impl Skew {
                     FailureKind::Other => return Self::Unusable(failed(&call.failure.text)),
                 }
             }
-            // A busy machine causes a few, which do not keep a client from being tested.
+            // A busy machine causes a few timeouts, which do not keep a client from being tested.
             if timeouts.len() >= holds().count() {
                 skew = Self::Disturbed(failed(&timeouts[0].failure.text));
             }
@@ -79,7 +80,7 @@ impl Skew {
         skew
     }
 
-    /// Says why the run cannot count as passed, if it cannot.
+    /// Returns the reason why the run cannot count as passed, if any.
     pub(super) fn doubt(&self) -> Option<Doubt> {
         match self {
             Self::Worked => None,
@@ -88,7 +89,8 @@ impl Skew {
         }
     }
 
-    /// Whether the client is to blame for `finding`, even if libfaketime has broken its timers.
+    /// Returns `true` if the client is to blame for `finding`, even if libfaketime has broken its
+    /// timers.
     pub(super) const fn can_judge(&self, finding: &Finding) -> bool {
         match finding.problem {
             Problem::Violated => true,
@@ -113,13 +115,14 @@ fn errors_with_true_clock<'a>(plan: &Plan, outputs: &'a [Output]) -> HashSet<&'a
         .collect()
 }
 
-/// Whether libfaketime may have caused `error`. It cannot explain a missing program or server.
+/// Returns `true` if libfaketime may have caused `error`. It cannot explain a missing program or
+/// server.
 pub(super) fn may_cause(error: &RunError) -> bool {
     matches!(error, RunError::Adapter(cause) if !matches!(cause, AdapterError::NotStarted { .. }))
         || matches!(error, RunError::Io(cause) if cause.kind() == ErrorKind::TimedOut)
 }
 
-/// Makes the wall clock of a client `by_us` ahead.
+/// Sets a client's wall clock ahead by `by_us`.
 pub(super) fn shift_clock(command: &mut AdapterCommand, by_us: i64) {
     let Some(preload) = clock::preload() else { return };
     let own = command.environment.remove("LD_PRELOAD").or_else(|| env::var("LD_PRELOAD").ok());
@@ -129,17 +132,18 @@ pub(super) fn shift_clock(command: &mut AdapterCommand, by_us: i64) {
         ("LD_PRELOAD", libraries.join(":")),
         ("FAKETIME", format!("{:+.6}", by_us as f64 / 1e6)),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
-        // With that fix, timed waits on the monotonic clock end at once.
+        // With libfaketime's monotonic fix enabled, timed waits on the monotonic clock return
+        // immediately.
         ("FAKETIME_FORCE_MONOTONIC_FIX", "0".to_owned()),
         // Parse the offset only once, because threads would race for it.
         ("FAKETIME_CACHE_DURATION", "86400".to_owned()),
-        // Files keep their times, or build tools and caches would take them for changed.
+        // Do not fake file timestamps, or build tools and caches would consider the files changed.
         ("NO_FAKE_STAT", "1".to_owned()),
     ];
     command.environment.extend(variables.map(|(name, value)| (name.to_owned(), value)));
 }
 
-/// Names a program that should have a false clock, but reads the true one.
+/// Returns the name of a program that should have a faked clock, but reads the real clock.
 pub(super) fn find_unreached(plan: &Plan, adapters: &[Adapter]) -> Option<String> {
     let (_, adapter) = (0..).zip(adapters).find(|(client, _)| plan.client_skew_us(*client) != 0)?;
     let process = adapter.processes().into_iter().find(|process| has_true_clock(process))?;
@@ -149,11 +153,11 @@ pub(super) fn find_unreached(plan: &Plan, adapters: &[Adapter]) -> Option<String
 
 /// `process` is a folder of `/proc`.
 fn has_true_clock(process: &Path) -> bool {
-    // A process that has ended has no maps.
+    // A process that has exited has no memory maps.
     let maps = fs::read_to_string(process.join("maps")).unwrap_or_default();
     let lacks_library = !maps.is_empty() && !maps.contains("libfaketime");
 
-    // Go asks the kernel for the time, even if it has loaded the library.
+    // Go gets the time from the kernel, even if libfaketime is loaded.
     let mut start = Vec::new();
     let program = File::open(process.join("exe"));
     drop(program.and_then(|file| file.take(GO_NOTE_RANGE).read_to_end(&mut start)));

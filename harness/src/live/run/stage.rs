@@ -127,10 +127,10 @@ impl<'a> Stage<'a> {
         (0..self.plan.shape.resources).map(|index| format!("{}-r{index}", self.setup.prefix))
     }
 
-    /// Waits until the keys are gone from all nodes, or should long have expired.
+    /// Waits until the keys are gone from all nodes, or should have expired long ago.
     async fn wait_until_free(&self, keys: Vec<String>) {
         // A key may stay for its ttl, and for the time that a client has to clean up. Wait twice as
-        // long, so that the judge sees one that stays too long.
+        // long, so that the judge sees a key that stays too long.
         let max_wait = self.plan.ttl() * 2 + self.scale.of(CLEAN_UP * 2);
         let deadline = Instant::now() + max_wait;
         let nodes = self.nodes.clone();
@@ -143,7 +143,7 @@ impl<'a> Stage<'a> {
         drop(polling.await);
     }
 
-    /// Starts the clients as the scenario requires. Also returns their description of themselves.
+    /// Starts the clients as the scenario requires. Also returns their hello.
     async fn start_clients(&self) -> Result<(Vec<Adapter>, Hello), RunError> {
         let clients = usize::from(self.plan.shape.clients);
         match self.scenario.focus {
@@ -170,8 +170,8 @@ impl<'a> Stage<'a> {
             let drift_ppm = self.plan.client_rate(client);
             if drift_ppm != 0 {
                 // Ask the client to let its clock drift. For clients that cannot, the harness
-                // imitates the drift in the leases that it records. libfaketime is no alternative:
-                // under it, timed futex waits, such as those of Rust's `std`, never end.
+                // emulates the drift in the leases that it records. libfaketime is no alternative:
+                // under it, timed futex waits, such as those in Rust's `std`, never return.
                 command.environment.insert(CLIENT_RATE_VARIABLE.to_owned(), drift_ppm.to_string());
             }
             let skew_us = self.plan.client_skew_us(client);
@@ -220,7 +220,7 @@ impl<'a> Stage<'a> {
         };
         match first_attempt {
             Ok(started) => Ok(started),
-            // A client has refused to start without them.
+            // A client has refused to start without the other nodes.
             Err(_) => self.spawn_clients(clients).await,
         }
     }
@@ -319,7 +319,7 @@ impl<'a> Stage<'a> {
             clients: running.tasks.len(),
             orders: running.orders.clone(),
             recorder: Arc::clone(&self.recorder),
-            // A run waits for the end of all faults, and needs no notice of their effects.
+            // A run waits for the end of all faults, and needs no notification of their effects.
             effect_sender: None,
         })
     }
@@ -384,7 +384,7 @@ impl<'a> Stage<'a> {
         demands
     }
 
-    /// Returns the time in which each grant begins a long hold, if the scenario tests validity.
+    /// Returns the window in which each grant begins a long hold, if the scenario tests validity.
     ///
     /// Slow links and drifting clocks can make keys expire earlier than a client expects. That
     /// shows only in a *long hold*: a lock that is granted under those faults, and held until it
@@ -409,8 +409,8 @@ impl<'a> Stage<'a> {
         let pulse = Pulse::start(Arc::clone(&self.recorder));
 
         // The scheduler favors a mostly idle thread, so `pulse` can miss stalls of the busy thread
-        // that runs all proxies. Ping that thread through any two links, since a command needs it
-        // twice: for the request and for the reply.
+        // that runs all proxies. Ping that thread through any two links, since a command passes
+        // through the thread twice: for the request and for the reply.
         let proxies = Arc::clone(&self.network);
         let round_trip = move || proxies.links().take(2).for_each(|link| drop(link.ping()));
         let proxy_pulse = Pulse::start_with_probe(Arc::clone(&self.recorder), round_trip);
@@ -432,12 +432,12 @@ impl<'a> Stage<'a> {
         let proxy_stalls = observers.proxy_pulse.stop();
 
         let mut record = Record {
-            // The judge excuses only the stalls of the harness.
+            // The judge excuses only the stalls of the harness itself.
             stalls: harness_stalls.clone(),
             demands: workload.demands,
             ..self.read_calls(events, workload.fault_phase, hello)
         };
-        // Require no grants during the faults if a correct client may have had none: a failed
+        // Require no grants during the faults if a correct client may have got no lock: a failed
         // warm-up may be due to a busy machine, and a stretched delay may exceed a fixed timeout.
         if workload.warm_up_error.is_some() || self.has_stretched_delay() {
             record.waive_progress();
@@ -446,7 +446,7 @@ impl<'a> Stage<'a> {
         let watch = observers.watch;
         let key_changes = spawn_blocking(move || watch.stop()).await.unwrap_or_default();
         let polls = (&key_changes[..], &poll_times[..]);
-        // A batch carries the commands of several locks. This splits each batch into those.
+        // A batch carries the commands of several locks. Split each batch into its commands.
         let log = self.network.log().without_batches();
         // `Traffic` matches the polls with the commands, to learn which client owns each key.
         let traffic =
@@ -483,9 +483,10 @@ impl<'a> Stage<'a> {
         }
     }
 
-    /// Whether a link is slower than planned, because all times were stretched for a slow machine.
+    /// Returns `true` if a link is slower than planned, because all times were stretched for a slow
+    /// machine.
     fn has_stretched_delay(&self) -> bool {
-        // A scale has a ttl only if it changes the default one.
+        // A scale has a ttl only if it changes the default ttl.
         let is_stretched = self.scale.ttl().is_some();
         let mut faults = self.plan.faults.iter();
         is_stretched && faults.any(|fault| matches!(fault.kind, FaultKind::Slow { .. }))
@@ -500,7 +501,7 @@ impl<'a> Stage<'a> {
 
         for acquire in &mut record.acquires {
             traffic.record_majority_times(acquire);
-            // The harness imitates a slow client clock by recording longer leases. Undo that if the
+            // The harness emulates a slow client clock by recording longer leases. Undo that if the
             // client's timer, which runs at normal speed, has ended the lock sooner.
             traffic.unstretch_if_ended_by_timer(acquire);
         }
@@ -514,7 +515,7 @@ impl<'a> Stage<'a> {
     }
 }
 
-/// Whether some node has one of `keys`. A node that does not answer counts as having none.
+/// Returns `true` if some node has one of `keys`. An unresponsive node counts as having no key.
 fn has_any_key(nodes: &[Arc<dyn Node>], keys: &[String]) -> bool {
     let mut command = vec!["EXISTS"];
     command.extend(keys.iter().map(String::as_str));
@@ -528,7 +529,8 @@ fn millis(count: u32) -> Duration {
 /// The workers while they run, one for each client.
 struct RunningWorkers {
     shared: Arc<Shared>,
-    /// The channels through which faults pause or kill each client. Closing one aborts its worker.
+    /// The channels through which faults pause or kill each client. Closing a channel aborts its
+    /// worker.
     orders: Vec<mpsc::Sender<Order>>,
     tasks: Vec<JoinHandle<Worker>>,
 }
@@ -567,7 +569,7 @@ impl RunningWorkers {
     }
 }
 
-/// The workers after their run, and what was done to them.
+/// The workers after their run, and the faults that were injected.
 struct FinishedWorkload {
     workers: Vec<Worker>,
     /// Why the warm-up failed, in which case no faults were injected. `None` if it succeeded.
@@ -622,7 +624,7 @@ struct Observers {
     proxy_pulse: Pulse,
 }
 
-/// Adds the clients' reasons to the acquires that failed.
+/// Adds the clients' errors to the acquires that failed.
 fn add_errors(record: &mut Record, outputs: &[Output]) {
     for acquire in &mut record.acquires {
         let End::Rejected { at, kind, text } = &mut acquire.end else { continue };

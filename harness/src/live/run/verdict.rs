@@ -79,7 +79,8 @@ impl FinishedRun<'_> {
         }
     }
 
-    /// With a bare majority left, contending clients often split the votes, and get few locks.
+    /// With only a bare majority of nodes left, contending clients often split the votes, and get
+    /// few locks.
     fn lacks_extensions(&self) -> bool {
         let must_extend = self.scenario.group == Group::Node && self.record.can(Ability::Extend);
         must_extend && !self.context.is_simulated() && has_too_few_extensions(&self.scaled_record())
@@ -99,7 +100,8 @@ impl FinishedRun<'_> {
         // Crashes and mistakes in commands come first, because they cause the other findings.
         let mut findings = self.client_crashes();
         findings.extend_from_slice(&self.context.unsafe_commands);
-        // Only `calm` looks for a wrong ttl. Elsewhere, it proves that no stall has kept a key.
+        // Only `calm` always reports an excessive ttl. Other scenarios report it only if a key
+        // outlived its ttl, as proof that a stall was not the cause.
         let has_kept_key = recorded.iter().any(|found| found.harm() == Harm::KeyBeyondTtl);
         if self.scenario.focus == Focus::Commands || has_kept_key {
             findings.extend(self.context.excessive_ttl.clone());
@@ -112,7 +114,7 @@ impl FinishedRun<'_> {
             explain(found, self);
         }
 
-        // A trial has no fault to excuse it, and comes with its own explanation.
+        // No fault excuses the finding of a trial, and it already has an explanation.
         for mut found in self.context.trial_findings.iter().cloned() {
             found.finding.at = self.record.ended;
             findings.push(found);
@@ -123,7 +125,8 @@ impl FinishedRun<'_> {
 
     /// Returns a finding for each client whose process died, other than through a fault.
     fn client_crashes(&self) -> Vec<Found> {
-        // Unless all clients have had a lock, the setup may be at fault. So may libfaketime.
+        // Unless all clients have had a lock, the setup may be the cause. In a run with faked
+        // clocks, libfaketime may be the cause.
         if self.context.warm_up_error.is_some() || self.context.skew.is_some() {
             return Vec::new();
         }
@@ -151,7 +154,7 @@ impl FinishedRun<'_> {
         }
     }
 
-    /// Whether the capabilities that the client claims should have prevented `finding`.
+    /// Returns `true` if the capabilities that the client claims should have prevented `finding`.
     fn is_broken_promise(&self, finding: &Finding) -> bool {
         self.scenario.is_broken_promise(finding, &self.record.caps)
     }

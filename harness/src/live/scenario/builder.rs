@@ -1,4 +1,4 @@
-//! The building blocks from which `faults` puts together the faults of each scenario.
+//! The building blocks from which `faults` composes the faults of each scenario.
 //!
 //! A fault starts `at_ms` after its cue, and lasts `for_ms`.
 
@@ -37,7 +37,8 @@ impl FaultBuilder {
         Fault { at_ms: self.jitter_ms(rng), ..self.fault(Cue::Start, target, kind) }
     }
 
-    /// Creates a fault of node 0, during which locks have to be granted after its first `grace_ms`.
+    /// Creates a fault of node 0, during which locks have to be granted after the fault's first
+    /// `grace_ms`.
     pub(super) fn failed_node(&self, rng: &mut Rng, kind: FaultKind, grace_ms: u32) -> Fault {
         let fault = self.after_random_delay(rng, Target::Node(0), kind);
         if self.shape.nodes == 1 {
@@ -48,7 +49,7 @@ impl FaultBuilder {
         Fault { for_ms: grace_ms + self.shape.ttl_ms * 5 / 2, ..fault }
     }
 
-    /// Creates an instantaneous fault that happens just after client 0 has got its lock.
+    /// Creates an instantaneous fault that happens just after client 0 has acquired its lock.
     pub(super) fn just_after_grant(&self, rng: &mut Rng, target: Target, kind: FaultKind) -> Fault {
         Fault { when: Cue::Granted, at_ms: rng.u32(SOON_AFTER_GRANT_MS), for_ms: 0, target, kind }
     }
@@ -66,7 +67,7 @@ impl FaultBuilder {
     }
 
     /// Lets another program occupy the key until only a bare majority of nodes is free, so that a
-    /// holder needs every vote it has.
+    /// holder needs every one of its votes.
     pub(super) fn occupy_minority(&self) -> Vec<Fault> {
         (self.majority()..self.shape.nodes)
             .map(|node| self.fault(Cue::Asking, Target::Node(node), FaultKind::OccupyKey))
@@ -112,7 +113,8 @@ impl FaultBuilder {
         self.shape.node_timeout_ms * 2
     }
 
-    /// Draws a delay of up to one usual hold, so that each seed hits the clients at another step.
+    /// Draws a delay of up to one usual hold, so that each seed hits the clients at a different
+    /// step.
     pub(super) fn jitter_ms(&self, rng: &mut Rng) -> u32 {
         let max_hold_ms = self.shape.ttl_ms / 8;
         rng.u32(0..=max_hold_ms)

@@ -1,11 +1,11 @@
-//! Works out which guarantees can be demanded of a client under the faults of a plan.
+//! Determines which guarantees can be demanded of a client under the faults of a plan.
 //!
-//! A custom or random plan names a scenario, but may have any faults. If those cut off most nodes,
-//! no client can get a lock; if they erase keys, no client can prevent two holders. So the scenario
-//! is weakened to fit the plan, and a correct client never fails.
+//! A custom or random plan names a scenario, but may have any faults. If the faults cut off most
+//! nodes, no client can get a lock; if they erase keys, no client can prevent two holders. So the
+//! scenario is weakened to fit the plan, and a correct client never fails.
 //!
-//! Locks rely on two assumptions, and `Breaks` names the one that a fault breaks: a key lasts for
-//! its whole ttl (`Keys`), and a node keeps its data (`Memory`).
+//! Locks rely on two assumptions, and `Breaks` names the assumption that a fault breaks: a key
+//! lasts for its whole ttl (`Keys`), and a node keeps its data (`Memory`).
 
 use super::{Breaks, HUNG_TTL_MS, Scenario};
 use crate::live::plan::{Fault, Plan};
@@ -21,7 +21,7 @@ impl Scenario {
         // One such client is enough, because the judge only demands that some lock is granted.
         let is_majority_reachable = (0..clients).any(|client| reaches_majority(client, plan));
         let has_wrong_clock = plan.faults.iter().any(is_wrong_clock);
-        // Even with a majority in reach, correct clients may get no lock for a while.
+        // Even with a reachable majority, correct clients may get no lock for a while.
         let may_stall = has_wrong_clock || may_wait_beyond_ttl(plan) || may_run_out_of_votes(plan);
         let can_grant_locks = is_majority_reachable && !may_stall;
 
@@ -40,7 +40,7 @@ impl Scenario {
 
         Self {
             goes_on: self.goes_on && can_grant_locks,
-            // Fencing tokens can survive either kind of fault, but not both at once.
+            // Fencing tokens can survive either kind of fault, but not both together.
             breaks_fences: may_lose_data && (may_expire_early || has_wrong_clock),
             is_outage: self.is_outage && !is_majority_reachable,
             breaks,
@@ -49,21 +49,22 @@ impl Scenario {
     }
 }
 
-/// Whether the faults spare the links from this client to a majority of nodes.
+/// Returns `true` if the faults spare the links from this client to a majority of nodes.
 fn reaches_majority(client: usize, plan: &Plan) -> bool {
     let nodes = usize::from(plan.shape.nodes);
     let reachable = (0..nodes).filter(|node| !is_link_blocked(client, *node, plan)).count();
     reachable > nodes / 2
 }
 
-/// Whether some fault may keep `client` from getting the vote of `node`.
+/// Returns `true` if some fault may keep `client` from getting the vote of `node`.
 fn is_link_blocked(client: usize, node: usize, plan: &Plan) -> bool {
     plan.faults
         .iter()
         .any(|fault| fault.target.is_link(client, node) && may_block_votes(fault, plan))
 }
 
-/// Whether a client with a fixed timeout may wait for a silent node until its lock has expired.
+/// Returns `true` if a client with a fixed timeout may wait for an unresponsive node until its lock
+/// has expired.
 fn may_wait_beyond_ttl(plan: &Plan) -> bool {
     let has_silent_node = plan.faults.iter().any(|fault| {
         hits_all_clients(fault) && matches!(fault.kind, FaultKind::Pause | FaultKind::Cut { .. })
@@ -71,8 +72,8 @@ fn may_wait_beyond_ttl(plan: &Plan) -> bool {
     has_silent_node && plan.shape.ttl_ms < HUNG_TTL_MS
 }
 
-/// Whether failed nodes may take the spare votes, while keys that one client cannot release block
-/// the rest.
+/// Returns `true` if failed nodes may take the spare votes, while keys that one client cannot
+/// release block the rest.
 fn may_run_out_of_votes(plan: &Plan) -> bool {
     let blocking_faults = || plan.faults.iter().filter(|fault| may_block_votes(fault, plan));
     let has_failed_node = blocking_faults().any(hits_all_clients);
@@ -80,18 +81,18 @@ fn may_run_out_of_votes(plan: &Plan) -> bool {
     has_failed_node && has_failed_client
 }
 
-/// A fault of a node affects all clients. A fault of a client or its link affects only one.
+/// A fault of a node affects all clients. A fault of a client or its link affects only that client.
 const fn hits_all_clients(fault: &Fault) -> bool {
     matches!(fault.target, Target::Node(_) | Target::All)
 }
 
-/// Whether `fault` makes a clock drift by more than clients allow for.
+/// Returns `true` if `fault` makes a clock drift by more than clients allow for.
 const fn is_wrong_clock(fault: &Fault) -> bool {
     let FaultKind::Rate { ppm } = fault.kind else { return false };
     ppm.unsigned_abs() > MAX_DRIFT_PPM.unsigned_abs()
 }
 
-/// Whether a correct client may get no vote while the fault lasts.
+/// Returns `true` if a correct client may get no vote while the fault lasts.
 #[expect(clippy::wildcard_enum_match_arm, reason = "in doubt, the client is not accused")]
 const fn may_block_votes(fault: &Fault, plan: &Plan) -> bool {
     match fault.kind {
@@ -101,7 +102,7 @@ const fn may_block_votes(fault: &Fault, plan: &Plan) -> bool {
     }
 }
 
-/// Whether `fault` may end a key while its holder still relies on it.
+/// Returns `true` if `fault` may remove a key while its holder still relies on it.
 const fn ends_keys_early(fault: &Fault) -> bool {
     if matches!(fault.target, Target::Client(_)) {
         // A slow clock on a client has the same effect as a fast clock on a node.
@@ -113,7 +114,7 @@ const fn ends_keys_early(fault: &Fault) -> bool {
     runs_fast || jumps_ahead || matches!(fault.kind, FaultKind::Evict)
 }
 
-/// Whether `fault` may make a node lose data.
+/// Returns `true` if `fault` may make a node lose data.
 fn erases_data(fault: &Fault) -> bool {
     // The crash of a client leaves the nodes as they are.
     if matches!(fault.target, Target::Client(_)) {
@@ -161,7 +162,8 @@ mod tests {
             assert_eq!(outage.is_some_and(is_judged), scenario.is_outage, "{scenario:?}");
         }
 
-        // The first ttl of a replica does not count, unless a stored plan has no time for more.
+        // The first ttl after a node becomes a replica is not judged, unless a stored plan's fault
+        // is too short to wait that long.
         let read_only = Scenario::named("node-read-only").expect("a scenario");
         for (for_ms, start_ms) in [(1_750, 562), (750, 62)] {
             let mut plan = plan(read_only.name, 1, 5);

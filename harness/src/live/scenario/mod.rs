@@ -1,7 +1,9 @@
-//! The scenarios: one fault each, what must hold under it, and what its users would notice.
+//! The scenarios. Each has one fault, the guarantees that must hold under it, and the symptom that
+//! users would notice.
 //!
 //! A scenario has two jobs. Before a run, it draws a `Plan` from a seed. After the run, it decides
-//! which of the judge's findings count against the client, given the abilities that it claims.
+//! which of the judge's findings count against the client, given the abilities that the client
+//! claims.
 //!
 //! `live --list` and the scorecard take their scenarios from `SCENARIOS`.
 
@@ -45,22 +47,22 @@ pub struct Scenario {
     pub name: &'static str,
     /// A planted bug of the `toy` adapter that the scenario must find, and the expected problem.
     pub canary: (&'static str, Problem),
-    /// The kind of its fault.
+    /// The kind of the scenario's fault.
     pub group: Group,
     /// A description of the fault.
     pub fault: &'static str,
     /// A description of the guarantees.
     pub holds: &'static str,
-    /// The symptom for users of a lock that fails it.
+    /// The symptom that users would notice if a lock fails this scenario.
     pub notice: &'static str,
-    /// Which assumption of locks it breaks.
+    /// Which assumption of locks the scenario breaks.
     pub breaks: Breaks,
-    /// The abilities that it needs of nodes.
+    /// The abilities that the scenario requires of the nodes.
     pub needs: &'static [node::Ability],
     nodes: NodeCount,
     /// Whether locks must still be granted during the fault, because a majority is healthy.
     pub goes_on: bool,
-    /// Whether no lock can be granted while it lasts, because no client reaches a majority of
+    /// Whether no lock can be granted during the fault, because no client reaches a majority of
     /// nodes.
     pub is_outage: bool,
     /// Whether nodes lose data, and also have wrong clocks or evict keys. Then not even fences
@@ -81,11 +83,11 @@ enum NodeCount {
     AtLeast(u8),
     /// Also allows a single node, for which the scenario's fault is an outage.
     OneOrAtLeast(u8),
-    /// Two or more. Of an odd number, one node is left out.
+    /// Two or more. With an odd number, one node is left out.
     Even,
 }
 
-/// The kind of a scenario's fault: what `--faults` picks from.
+/// The kind of a scenario's fault, by which `--faults` selects scenarios.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Group {
@@ -148,32 +150,32 @@ pub(super) enum Focus {
     Faults,
     /// Whether each command would be safe if it were late.
     Commands,
-    /// The clients start while most nodes are out of their reach.
+    /// The clients start while most nodes are unreachable.
     Start,
-    /// Whether a lease ends before its keys do: the first locks under the faults are held to their
-    /// end.
+    /// Whether a lease ends before its keys do: the first locks under the faults are held until
+    /// they expire.
     Validity,
-    /// Several faults at random times, of which some may meet no client.
+    /// Several faults at random times, of which some may hit no client.
     Mixture,
 }
 
-/// How long locks live, and how long nodes may take.
+/// A scenario's choice of ttl and timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Timing {
     /// As in most scenarios.
     Usual,
-    /// No lock is held until it expires: a wait for that would hide a client that stalls.
+    /// No lock is held until it expires: waiting for the expiry would hide a client that stalls.
     ShortHolds,
     /// The node timeout is doubled.
     SlowNodes,
-    /// An acquire gives up after one attempt, long before any keys that it left expire. Clients
+    /// An acquire times out after one attempt, long before any keys that it left expire. Clients
     /// also pause longer between acquires.
     ShortWait,
-    /// An acquire makes one attempt, because a false wall clock may break a client's timers.
+    /// An acquire makes one attempt, because a faked wall clock may break a client's timers.
     NoWait,
     /// Locks live for so long that the drift of clocks can be measured.
     LongLocks,
-    /// Locks outlive the restart of a node, also on a busy machine.
+    /// Locks outlive the restart of a node, even on a busy machine.
     Restart,
     /// Locks live for [`HUNG_TTL_MS`].
     HungNodes,
@@ -182,9 +184,9 @@ enum Timing {
 /// The numbers of nodes and clients for a plan, and its pace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sizes {
-    /// How many nodes.
+    /// The number of nodes.
     pub nodes: u8,
-    /// How many clients.
+    /// The number of clients.
     pub clients: u8,
     /// The pace, which sets the base ttl and node timeout.
     pub pace: Pace,
@@ -202,7 +204,7 @@ pub fn table() -> String {
 }
 
 impl Scenario {
-    /// The scenario of this name.
+    /// Returns the scenario with this name.
     #[must_use]
     pub fn named(name: &str) -> Option<&'static Self> {
         SCENARIOS.iter().find(|scenario| scenario.name == name)
@@ -266,7 +268,8 @@ impl Scenario {
         match finding.problem {
             // A client may leave its keys to expire, unless it claims to clean up.
             Problem::KeyLeft => is_promised && abilities.contains(&Cap::Cleanup),
-            // No lock without a fence can prevent late writes, and an unclear error breaks nothing.
+            // No lock without a fence can prevent late writes, and an unclear error violates no
+            // guarantee.
             Problem::ErrorUnclear | Problem::LateWrite => false,
             Problem::Violated
             | Problem::Hung
@@ -289,7 +292,8 @@ impl Scenario {
             Breaks::Keys if self.breaks_fences => true,
             // Keys expire early, but fencing tokens still protect the resource.
             Breaks::Keys if abilities.contains(&Cap::Fence) => false,
-            // Nothing protects it, so warn of holders that lose their majority or overlap.
+            // Nothing protects the resource, so warn of holders that lose their majority or
+            // overlap.
             Breaks::Keys => matches!(finding.invariant, Invariant::Witness | Invariant::Mutex),
         }
     }

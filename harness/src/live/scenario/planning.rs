@@ -13,7 +13,7 @@ const RESTART_TTL_MS: u32 = 1_500;
 /// The shortest ttl with `Timing::LongLocks`.
 const LONG_TTL_MS: u32 = 3_000;
 
-/// Few enough for contention, and one to spare while the first is reserved for client 0.
+/// Few enough resources for contention, with one to spare while the first is reserved for client 0.
 const RESOURCES: u8 = 2;
 
 /// How many locks in 1,000 are held until they expire, in scenarios that let locks expire.
@@ -23,7 +23,7 @@ const EXTEND_PERMILLE: u16 = 300;
 /// How many locks in 1,000 are extended if a node fails. The judge needs several extensions then.
 const EXTEND_OFTEN_PERMILLE: u16 = 600;
 
-/// The multiplier of the hash FNV-1a.
+/// The multiplier of the FNV-1a hash.
 const FNV_PRIME: u64 = 0x0100_0000_01B3;
 
 impl Scenario {
@@ -56,7 +56,8 @@ impl Scenario {
             clients: sizes.clients,
             resources: RESOURCES,
             ttl_ms,
-            // An acquire outwaits several usual holds, but not a key that is left to expire.
+            // An acquire waits for longer than several usual holds, but not until an abandoned key
+            // expires.
             wait_ms: ttl_ms * 3 / 4,
             node_timeout_ms,
         };

@@ -1,7 +1,9 @@
-//! The list of all scenarios. Each names a fault, and the guarantees that a client keeps under it.
+//! The list of all scenarios. Each names a fault, and the guarantees that a client must keep under
+//! it.
 //!
-//! To add one, write an entry here and a function in `faults` that draws its faults. An entry lists
-//! only what differs from `CALM`. `Scenario` documents all fields; these are the main ones:
+//! To add a scenario, write an entry here and a function in `faults` that draws its faults. An
+//! entry lists only what differs from `CALM`. `Scenario` documents all fields; these are the main
+//! ones:
 //!
 //! - `fault`, `holds` and `notice` are text for users: what happens, which guarantees must hold,
 //!   and the symptom of a client that fails.

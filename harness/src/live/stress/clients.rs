@@ -1,4 +1,5 @@
-//! Runs all clients in one child process, where leaks can be measured and locks checked at once.
+//! Runs all clients in one child process, where leaks can be measured and locks checked
+//! immediately.
 //!
 //! This is the child's side of the stress test. The parent injects the faults, and controls the
 //! child through standard input, as `protocol` describes.
@@ -37,7 +38,7 @@ const FINAL_WAIT_TTLS: u32 = 3;
 /// even with `StressBug::Exclusion`.
 const FINAL_CLIENT: usize = 1;
 
-/// Runs the clients as instructed on standard input, until that is closed.
+/// Runs the clients as instructed on standard input, until it is closed.
 ///
 /// # Errors
 /// If stdout is closed, or the input is invalid.
@@ -176,7 +177,7 @@ impl Shared {
         Duration::from_millis(self.init.ttl_ms)
     }
 
-    /// Whether this run has the deliberate bug `plant`, to show that the test detects it.
+    /// Returns `true` if this run has the deliberate bug `plant`, to show that the test detects it.
     fn is_planted(&self, plant: StressBug) -> bool {
         self.init.plant == Some(plant)
     }
@@ -188,11 +189,12 @@ impl Shared {
         let urls = &self.init.proxy_sets[client % self.init.proxy_sets.len()];
         let mut builder = urls.iter().fold(Redlatch::builder(), |builder, url| builder.node(url));
         if self.is_planted(StressBug::Exclusion) && client.is_multiple_of(2) {
-            // With other keys, the even clients do not exclude the odd ones.
+            // With different keys, the even clients do not exclude the odd ones.
             builder = builder.key_prefix("apart:");
         }
 
-        // Faults wipe nodes. The guard keeps such a node from voting until its old locks expire.
+        // Faults wipe nodes. The restart guard keeps such a node from voting until its old locks
+        // expire.
         match builder.restart_guard(self.ttl()).build() {
             Ok(redlatch) => Some(redlatch),
             Err(error) => {

@@ -20,7 +20,7 @@ use crate::live::plan::{Cue, Fault};
 use crate::live::run::RunError;
 use crate::plan::{Direction, FaultKind, Keep, Target};
 
-/// The most faults at the same time.
+/// The maximum number of concurrent faults.
 const MAX_FAULTS: usize = 3;
 /// The time between two sets of faults.
 const CALM_MS: Range<u64> = 100..800;
@@ -32,7 +32,7 @@ const SLOW_BY_US: Range<u32> = 5_000..200_000;
 const PAUSE_PERCENT: u8 = 12;
 const MAX_PAUSE_TTLS: f64 = 1.5;
 
-/// The faults of a run, drawn as they come.
+/// The faults of a run, generated on demand.
 pub(super) struct Faults<'a> {
     rng: Rng,
     nodes: &'a [Arc<dyn Node>],
@@ -83,7 +83,7 @@ impl<'a> Faults<'a> {
 
     /// Injects these faults together, and waits until all have ended.
     async fn inject_set(&self, faults: &[Fault]) -> Result<(), RunError> {
-        // To the network, each set of proxies is one client. The real clients are in another
+        // To the `Network`, each set of proxies is one client. The real clients are in another
         // process, where these faults cannot pause or kill them.
         let context = FaultContext::without_clients(
             faults.to_vec(),

@@ -14,7 +14,7 @@ use redlatch::Guard;
 use super::Finding;
 use crate::judge::{Access, Broken, Lock, Resource, Tolerance};
 
-/// How many findings are kept. Beyond this limit, only the first of each new kind is kept.
+/// How many findings are kept. Beyond this limit, only the first finding of each new kind is kept.
 const MAX_FINDINGS: usize = 20;
 
 /// The checker that all workers share. Its methods take resources and clients by index.
@@ -24,7 +24,7 @@ pub(super) struct Judge {
     findings: Mutex<Findings>,
 }
 
-/// The first findings, and how many there are in all.
+/// The first findings, and how many there are in total.
 #[derive(Clone, Default)]
 pub(super) struct Findings {
     pub(super) kept: Vec<Finding>,
@@ -134,7 +134,7 @@ impl Judge {
         let mut findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
         findings.total += 1;
 
-        // Many violations of one invariant must not hide that of another.
+        // Many violations of one invariant must not hide a violation of another invariant.
         let is_new_kind = findings.kept.iter().all(|finding| finding.what != kind);
         if findings.kept.len() < MAX_FINDINGS || is_new_kind {
             findings.kept.push(Finding { what: kind.to_owned(), story: description });

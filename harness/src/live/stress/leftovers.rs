@@ -119,7 +119,7 @@ fn wait_for_decline(
     }
 }
 
-/// Returns the number of connections to a node, excluding the one that asks.
+/// Returns the number of connections to a node, excluding the connection that sends this query.
 fn count_connections(node: &dyn Node) -> Result<usize, RunError> {
     let list: String = node.query(&["CLIENT", "LIST"])?;
     Ok(list.lines().count().saturating_sub(1))

@@ -15,9 +15,11 @@ const WARM_UP_PERCENT: u32 = 40;
 /// The number of equal intervals (stretches) into which the time after the warm-up is divided.
 const STRETCHES: u32 = 6;
 
-/// The memory use of the clients' process. After the warm-up, the run is divided into stretches,
-/// and the lowest sample of each counts. A leak grows in every stretch, whereas a buffer that
-/// filled while a node was silent grows only once.
+/// The memory use of the clients' process.
+///
+/// After the warm-up, the run is divided into stretches, and the lowest sample of each counts. A
+/// leak grows in every stretch, whereas a buffer that filled while a node was unresponsive grows
+/// only once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
     /// Resident bytes in the first stretch and in the last.

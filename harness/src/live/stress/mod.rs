@@ -36,7 +36,7 @@ use process::ClientProcess;
 /// How many sets of proxies the clients are divided among. A set has one proxy for each node, so a
 /// fault of a proxy affects only some clients.
 const PROXY_SETS: usize = 4;
-/// The ttl of locks. A node that may have lost its keys does not vote for as long.
+/// The ttl of locks. A node that may have lost its keys does not vote for this long.
 const TTL: Duration = Duration::from_secs(2);
 /// The interval between memory samples of the clients' process.
 const SAMPLE_EVERY: Duration = Duration::from_millis(250);
@@ -121,7 +121,7 @@ pub struct Counts {
     pub unavailable: u64,
     /// Acquires that were dropped before they ended.
     pub dropped: u64,
-    /// Extensions that a majority agreed to.
+    /// Extensions that a majority accepted.
     pub extensions: u64,
     /// Locks that were lost.
     pub losses: u64,
@@ -170,7 +170,7 @@ impl Outcome {
 /// Runs the stress test, and calls `on_progress` periodically with its progress.
 ///
 /// # Errors
-/// [`RunError`] if it could not be carried out.
+/// [`RunError`] if the test could not be carried out.
 pub fn stress(stress: &Stress, on_progress: impl FnMut(&Counts)) -> Result<Outcome, RunError> {
     stress_on(&Processes::new().without_clocks(), stress, on_progress)
 }
@@ -178,7 +178,7 @@ pub fn stress(stress: &Stress, on_progress: impl FnMut(&Counts)) -> Result<Outco
 /// Runs the stress test on the nodes of `backend`.
 ///
 /// # Errors
-/// [`RunError`] if it could not be carried out, or these nodes cannot be killed.
+/// [`RunError`] if the test could not be carried out, or these nodes cannot be killed.
 pub fn stress_on(
     backend: &dyn Backend,
     stress: &Stress,
@@ -272,7 +272,8 @@ impl<F: FnMut(&Counts)> FaultPhase<'_, F> {
         let Counts { heap, acquires, .. } = counts;
         self.samples.push(Sample { at: began.elapsed(), resident, heap, acquires });
 
-        // All proxies share one command log, which would otherwise keep growing. Any can clear it.
+        // All proxies share one command log, which would otherwise keep growing. Any link can clear
+        // it.
         self.network.link(0, 0).clear_log();
         Ok(())
     }

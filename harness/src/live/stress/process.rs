@@ -18,7 +18,7 @@ use crate::live::node::Node;
 use crate::live::process::Process;
 use crate::live::run::RunError;
 
-/// How long the child may take to answer. Stopping is slow, as 200 clients release their locks.
+/// How long the child may take to reply. Stopping is slow, as 200 clients release their locks.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A handle to the clients' process. Dropping it ends the process.
@@ -149,7 +149,7 @@ fn command(stress: &Stress) -> Result<Command, RunError> {
     Ok(command)
 }
 
-/// Reads the output on a thread, which stores counters in `latest` and passes other lines on.
+/// Reads the output on a thread, which stores counters in `latest` and forwards other lines.
 fn spawn_reader(stdout: ChildStdout, latest: Arc<Mutex<Counts>>) -> Receiver<Line> {
     let (sender, lines) = mpsc::channel();
     thread::spawn(move || {

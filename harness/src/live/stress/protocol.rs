@@ -1,8 +1,8 @@
 //! The messages between the stress test and the child process that runs its clients.
 //!
-//! The parent writes lines to the child's standard input. The child answers with JSON lines:
+//! The parent writes lines to the child's standard input. The child replies with JSON lines:
 //!
-//! 1. The parent sends `Init`, and the child answers `Ready`.
+//! 1. The parent sends `Init`, and the child replies `Ready`.
 //! 2. On `go`, the child starts a worker for each client, and reports `Counts` periodically.
 //! 3. On `stop`, it ends the workers, and sends its `Report`.
 //! 4. It exits when standard input is closed.

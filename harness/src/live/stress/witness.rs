@@ -7,11 +7,12 @@
 //! locks at all. A check has three steps:
 //!
 //! 1. Poll all nodes twice. They reply at different times, but a removed token returns only by a
-//!    repair, which lasts far longer than the two polls. So all nodes that lack it in both replies
-//!    lacked it at the same moment, between the polls.
+//!    repair, which lasts far longer than the two polls. So all nodes that lack the token in both
+//!    replies lacked it at the same moment, between the polls.
 //! 2. Find the holder's token. The test knows only its fence. A key on a node with that fence is
-//!    the holder's, since an acquire would have raised it. But the late repair of an earlier holder
-//!    raises no fence, so if there are several such tokens, the best protected one counts.
+//!    the holder's, since another acquire would have raised the fence. But the late repair of an
+//!    earlier holder raises no fence, so if there are several such tokens, the token that the most
+//!    nodes protect counts.
 //! 3. Count the nodes that certainly do not protect the holder. The others must be a majority.
 
 use std::time::Duration;
@@ -24,7 +25,7 @@ use tokio::time::{sleep, timeout};
 use super::judge::Judge;
 use crate::judge::judge_backing;
 
-/// How long a node may take to answer. A node that times out does not count against the holder.
+/// The timeout for a node's reply. A node that times out does not count against the holder.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(100);
 /// The delay before each resource is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(2);
@@ -42,10 +43,10 @@ const READ_STATE: &str = "
     local is_withheld = not is_known or redis.call('EXISTS', KEYS[4]) == 1
     return {redis.call('GET', KEYS[1]) or '', redis.call('GET', KEYS[2]) or '0', is_withheld and 1 or 0}";
 
-/// A node's answer.
+/// The state of a lock on one node, according to the node's reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum NodeState {
-    /// The node is silent, or grants no locks.
+    /// The node is unresponsive, or grants no locks.
     Unavailable,
     /// There is no lock key, so the node would grant the lock to any client.
     Free,
@@ -60,12 +61,13 @@ impl NodeState {
         (*fence == holder_fence).then_some(token)
     }
 
-    /// Whether it is certain that this node does not protect the holder from other clients.
+    /// Returns `true` if it is certain that this node does not protect the holder from other
+    /// clients.
     fn is_unprotected(&self, holder_token: Option<&str>) -> bool {
         match self {
             Self::Unavailable => false,
             Self::Free => true,
-            // If the holder's token is unknown, this one may be it.
+            // If the holder's token is unknown, this token may be the holder's.
             Self::Locked { token, .. } => holder_token.is_some_and(|expected| token != expected),
         }
     }
@@ -102,7 +104,7 @@ pub(super) async fn watch(
         let first_poll = poll_all(&mut observers, key).await;
         let second_poll = poll_all(&mut observers, key).await;
 
-        // The answers count only if the client has held the lock all the time.
+        // The replies count only if the client has held the lock throughout both polls.
         if judge.holder(resource) == Some(holder) {
             on_check();
             let unprotected = count_unprotected(fence, &first_poll, &second_poll);
@@ -112,7 +114,7 @@ pub(super) async fn watch(
     }
 }
 
-/// Reads the state of a lock from all nodes at once.
+/// Reads the state of a lock from all nodes concurrently.
 async fn poll_all(observers: &mut [Observer], key: &str) -> Vec<NodeState> {
     join_all(observers.iter_mut().map(|observer| observer.poll(key))).await
 }

@@ -4,7 +4,7 @@
 //! harness sees only when its call started and ended. The log of Redis commands narrows that down:
 //!
 //! ```text
-//! call started      commands sent      a majority has answered      call ended
+//! call started      commands sent      a majority has replied       call ended
 //!      |-----------------|----------------------|=======================|
 //!                                                 the claim is made here
 //! ```
@@ -29,7 +29,8 @@ struct Call {
 }
 
 impl<'a> Traffic<'a> {
-    /// Records when a majority had answered the grant and each extension, in their field `knew`.
+    /// Records when a majority had replied to the acquire and to each extension, in their field
+    /// `knew`.
     pub(in crate::live) fn record_majority_times(&self, acquire: &mut Acquire) {
         let End::Granted(hold) = &mut acquire.end else { return };
         let majority = self.used_nodes() / 2 + 1;
@@ -54,7 +55,7 @@ impl<'a> Traffic<'a> {
         }
     }
 
-    /// Returns when the client got the answer that completed a majority for its last attempt.
+    /// Returns when the client got the reply that completed a majority for its last attempt.
     ///
     /// `None` means that the log does not narrow down the time of the claim.
     fn majority_answered_at(&self, call: &Call, majority: usize) -> Option<Duration> {
@@ -100,13 +101,14 @@ impl<'a> Traffic<'a> {
 
 /// Returns when the vote of each node reached the client, sorted by time.
 ///
-/// The vote is the answer to the node's first command, or to the last repetition of that. A waiter
-/// may use one token for all its attempts, and counted from the first, its claim would seem to end
-/// sooner by the whole wait. The answers do not help: some scripts return nil for success.
+/// The vote is the reply to the first command for that node, or to the last retry of that command.
+/// A waiter may use one token for all its attempts, and counted from the first attempt, its claim
+/// would seem to end sooner by the whole wait. The content of the replies does not help: some
+/// scripts return nil for success.
 fn answer_times(attempt: &[&LoggedCommand], call: &Call) -> Vec<Duration> {
     let mut votes = HashMap::new();
     for logged in attempt {
-        // The claim can only rest on answers that arrived during the call.
+        // The claim can only rest on replies that arrived during the call.
         let Some(delivered) = logged.delivered.filter(|at| *at <= call.ended) else { continue };
 
         let (first, voted_at) = votes.entry(logged.node).or_insert((&logged.command, delivered));

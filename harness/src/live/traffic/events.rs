@@ -82,8 +82,8 @@ impl Traffic<'_> {
         match content {
             Content::Free | Content::Withheld => None,
             Content::Key { client, acquire, .. } => Some(token_name(client, acquire)),
-            // No client holds a key that is reserved for a waiter, or that a fault has set. Show it
-            // as the first lock of an extra client.
+            // No client holds a key that is reserved for a waiter, or that a fault has set. Show
+            // such a key as the first lock of an extra client.
             Content::Reserved { .. } | Content::Foreign => {
                 let extra_client = self.plan.shape.clients.into();
                 Some(token_name(extra_client, 1))
@@ -92,7 +92,7 @@ impl Traffic<'_> {
     }
 }
 
-/// Adds the events of one command, as far as it got: sent, run by the node, and answered.
+/// Adds the events of one command, as far as it got: sent, run by the node, and replied to.
 ///
 /// `message` is the number by which the report connects these events.
 fn push_round_trip(
@@ -130,7 +130,7 @@ fn push_round_trip(
 
     match logged.delivered {
         Some(at) => events.push(event(at, client, What::Answer { message, answered })),
-        // The client expects no answer to a copy.
+        // The client expects no reply to a copy.
         None if is_copy => {}
         None => events.push(event(answered_at, node, What::Dropped { message, answer: true })),
     }
@@ -140,7 +140,7 @@ pub(super) fn event(at: Duration, process: Process, what: What) -> Event {
     Event { time: nanos(at), process, what }
 }
 
-/// Classifies the answer to any script. Nil and 0 mean that it was rejected.
+/// Classifies the reply to any script. Nil and 0 mean that the call was rejected.
 pub(super) fn classify_answer(answer: Option<&Answer>) -> Answered {
     match answer {
         None | Some(Answer::Error(_)) => Answered::Unknown,
@@ -178,11 +178,11 @@ struct Exchange<'a> {
     acquire: u32,
 }
 
-/// Interprets the commands of a run, which it has to be given in the order of the log.
+/// Interprets the commands of a run, which must be passed in the order of the log.
 ///
 /// The harness recognizes only scripts that delete, and repeated calls. Otherwise it goes by the
-/// token: the first command with a token acquires, and a later one serves whatever the harness had
-/// asked of the client by then.
+/// token: the first command with a token acquires, and a later command belongs to the operation
+/// that the harness had requested by then.
 struct Interpreter<'a> {
     traffic: &'a Traffic<'a>,
     /// The harness's requests for locks.
@@ -204,7 +204,7 @@ impl<'a> Interpreter<'a> {
         }
     }
 
-    /// Returns the meaning of the next command, or `None` if it is no operation on a lock.
+    /// Returns the meaning of the next command, or `None` if it is not an operation on a lock.
     fn interpret(&mut self, logged: &'a LoggedCommand) -> Option<Request> {
         let resource = self.traffic.resource_of(&logged.command)?;
         self.interpret_by_token(logged, resource).or_else(|| self.interpret_by_name(logged))
@@ -254,7 +254,7 @@ impl<'a> Interpreter<'a> {
         match self.current_acquire(logged).map(|acquire| &acquire.end) {
             Some(End::Granted(hold)) if is_extending(hold, logged.seen) => Asked::Extend,
             Some(End::Granted(hold)) if is_sealing(hold, usage, logged.seen) => Asked::Seal,
-            // The client gives up its lock, or removes the keys of a failed attempt.
+            // The client releases its lock, or removes the keys of a failed attempt.
             Some(_) | None => Asked::Release,
         }
     }
@@ -273,12 +273,13 @@ const fn token_name(client: usize, acquire: u32) -> TokenName {
     TokenName { client: client as u8, acquire, attempt: 1 }
 }
 
-/// Whether the harness was waiting for an extension of this lock at that time.
+/// Returns `true` if the harness was waiting for an extension of this lock at that time.
 fn is_extending(hold: &Hold, sent_at: Duration) -> bool {
     hold.extensions.iter().any(|extension| (extension.asked..=extension.at).contains(&sent_at))
 }
 
-/// Whether a command is a *seal*: the second step of an acquire, which stores the lock's fence.
+/// Returns `true` if a command is a *seal*: the second step of an acquire, which stores the lock's
+/// fence.
 fn is_sealing(hold: &Hold, usage: &TokenUse, sent_at: Duration) -> bool {
     let precedes_grant = sent_at < hold.at;
     // The cleanup of a failed attempt also precedes the grant. But only the token of the attempt

@@ -21,7 +21,7 @@ impl Traffic<'_> {
             return None;
         }
 
-        // Only these kinds leave no evidence of their own when they are injected.
+        // Only these kinds of fault produce no evidence when they are injected.
         let delays_commands =
             matches!(fault.kind, FaultKind::Pause | FaultKind::Cut { .. } | FaultKind::Slow { .. });
         if !delays_commands {

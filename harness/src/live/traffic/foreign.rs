@@ -1,4 +1,5 @@
-//! Finds the *foreign writes* of a `live` run: commands by which a client changed another's key.
+//! Finds the *foreign writes* of a `live` run: commands by which a client changed another client's
+//! key.
 //!
 //! A client has to compare the token before it deletes or extends a key. Otherwise a late command
 //! hits the lock of the next holder. The report quotes such a write to explain a violation that
@@ -22,14 +23,14 @@ use crate::live::record::{Acquire, Content, End, Hold, Record};
 /// It is the same margin that the checks of a run allow for the delay of a client's pipe.
 const EXPIRY_TOLERANCE: Duration = PIPE;
 
-/// The commands with which libraries look at a key.
+/// The commands with which libraries read a key.
 const READS: [&str; 6] = ["GET", "HGET", "EXISTS", "TTL", "PTTL", "WATCH"];
 
-/// When a client deleted or prolonged the key of another, and a sentence about it.
+/// When a client deleted or prolonged another client's key, and a description of that write.
 type ForeignWrite = (Duration, String);
 
 impl Traffic<'_> {
-    /// Returns all changes that a client made to the key of another, in order of time.
+    /// Returns all changes that a client made to another client's key, in order of time.
     pub(in crate::live) fn foreign_writes(&self, record: &Record) -> Vec<ForeignWrite> {
         let intervals = self.key_intervals();
 
@@ -93,8 +94,8 @@ impl Traffic<'_> {
                 Some(Content::Key { client, .. }) => {
                     return Some(Ownership { owner: client, since: interval.during.start });
                 }
-                // The node was barred from voting, or its key was reserved for a waiter or set by
-                // a fault. No client can be named as the owner.
+                // The node was kept from voting, or its key was reserved for a waiter or set by a
+                // fault. No client can be named as the owner.
                 Some(Content::Withheld | Content::Reserved { .. } | Content::Foreign) => {
                     return None;
                 }
@@ -106,7 +107,7 @@ impl Traffic<'_> {
         None
     }
 
-    /// Whether the node accepted a command with a token from this client within `time`.
+    /// Returns `true` if the node accepted a command with a token from this client within `time`.
     fn may_have_set_key(
         &self,
         client: usize,
@@ -131,7 +132,7 @@ impl Traffic<'_> {
     ///
     /// 1. The key vanished well before its expiry.
     /// 2. The node had no fault at the time.
-    /// 3. No command of its owner can have deleted it.
+    /// 3. No command of the key's owner can have deleted it.
     /// 4. This client was releasing its own lock, with a command that can have deleted it.
     fn foreign_releases(&self, record: &Record) -> Vec<ForeignWrite> {
         let seen = (0..self.sightings.len()).filter_map(|index| self.removal_of_seen_key(index));
@@ -222,7 +223,8 @@ impl Traffic<'_> {
         Some((*seen, description))
     }
 
-    /// Returns by when the node had run a command. In a transaction, that takes until `EXEC`.
+    /// Returns the time by which the node had run a command. In a transaction, that takes until
+    /// `EXEC`.
     fn finished_at(&self, logged: &LoggedCommand) -> Option<Duration> {
         if !is_queued(logged) {
             return logged.answered;
@@ -234,7 +236,8 @@ impl Traffic<'_> {
         end.unwrap_or(logged).answered
     }
 
-    /// Whether a fault of this node overlaps `time`. The record lists faults in the plan's order.
+    /// Returns `true` if a fault of this node overlaps `time`. The record lists faults in the
+    /// plan's order.
     fn had_fault(&self, node: usize, time: &RangeInclusive<Duration>, record: &Record) -> bool {
         let mut faults = self.plan.faults.iter().zip(&record.faults);
         faults.any(|(planned, actual)| {
@@ -254,7 +257,7 @@ struct Removal {
     node: usize,
     resource: usize,
     owner: usize,
-    /// From when the key still existed to when it was gone.
+    /// The interval from when the key last existed to when it was gone.
     during: RangeInclusive<Duration>,
     expiry: Option<Duration>,
 }
@@ -269,7 +272,7 @@ fn has_taken_free_key(logged: &LoggedCommand) -> bool {
 }
 
 fn may_have_deleted(logged: &LoggedCommand) -> bool {
-    // Nil is no refusal: it is also the reply of a script that returns nothing.
+    // Nil does not mean a rejection: it is also the reply of a script that returns nothing.
     let is_refused = matches!(logged.answer, Some(Answer::Integer(0) | Answer::Error(_)));
     let is_read = READS.iter().any(|name| logged.command.is(name));
     !is_refused && !is_read && !is_set_nx(&logged.command)
@@ -283,7 +286,8 @@ fn latest_hold<'a>(logged: &LoggedCommand, record: &'a Record) -> Option<&'a Hol
     (hold.at <= logged.seen).then_some(hold)
 }
 
-/// Whether an activity overlaps `time`. `None` means that it never started, or never ended.
+/// Returns `true` if an activity overlaps `time`. `None` means that it never started, or never
+/// ended.
 fn overlaps(
     start: Option<Duration>,
     end: Option<Duration>,

@@ -27,7 +27,7 @@ pub(super) struct KeyInterval<'a> {
     pub(super) sighting: &'a Sighting,
 }
 
-/// As which of the clients' nodes a server acted, and when.
+/// Which of the clients' nodes a server acted as, and when.
 struct Role {
     node: usize,
     during: Range<Duration>,
@@ -46,7 +46,7 @@ impl<'a> Traffic<'a> {
 
         let mut certain = Vec::new();
         for KeyInterval { node, during, sighting } in self.key_intervals() {
-            // A library for one server ignores the other nodes.
+            // A single-server library ignores the other nodes.
             if node >= used_nodes {
                 continue;
             }
@@ -107,7 +107,7 @@ impl<'a> Traffic<'a> {
             let Some(forwarded_at) = logged.at else { continue };
             let Some(resource) = self.resource_of(&logged.command) else { continue };
 
-            // An unanswered command was lost with its node or its connection.
+            // A command without a reply was lost with its node or its connection.
             let finished_at = logged.answered.unwrap_or(forwarded_at);
             let next_poll = self.next_poll(logged.node, finished_at).unwrap_or(Duration::MAX);
             all_gaps.entry((logged.node, resource)).or_default().push(forwarded_at..next_poll);

@@ -1,8 +1,8 @@
 //! Decides which client owns each lock key that was seen in a `live` run.
 //!
 //! Most libraries store a unique token in the key, so its owner is the client that sent this token.
-//! Others store a counter or a constant. The harness detects that, and then skips the checks that
-//! need to know the owner.
+//! Other libraries store a counter or a constant. The harness detects that, and then skips the
+//! checks that need to know the owner.
 
 use std::collections::HashSet;
 
@@ -49,8 +49,8 @@ impl Keys {
 }
 
 impl Traffic<'_> {
-    /// Classifies the keys of the run. If most have no known owner, all count as anonymous, because
-    /// the rest may match a token by chance.
+    /// Classifies the keys of the run. If most keys have no known owner, all count as anonymous,
+    /// because the rest may match a token by chance.
     pub(super) fn classify_keys(&self) -> Keys {
         let mut owned = 0;
         let mut anonymous = 0;
@@ -76,7 +76,8 @@ impl Traffic<'_> {
         }
     }
 
-    /// Whether any client has sent `SET` for the key of a lock in database 0, which the polls read.
+    /// Returns `true` if any client has sent `SET` for the key of a lock in database 0, which the
+    /// polls read.
     fn has_set_any_key(&self) -> bool {
         let mut in_other_database = HashSet::new();
         for logged in self.log {
@@ -115,14 +116,15 @@ impl Traffic<'_> {
         if self.key_kind == Keys::Owned
             && let Some(TokenUse { client, acquire, last_run, .. }) = self.owner_of(sighting)
         {
-            // If no command has reached a node, the start of the run stands in for the last one.
+            // If no command has reached a node, the start of the run stands in for the time of the
+            // last command.
             return Some(Content::Key { client, acquire, last: last_run.unwrap_or_default() });
         }
         if is_set_by_harness(value) {
             return Some(Content::Foreign);
         }
 
-        // The key may belong to any client, so none is blamed for it.
+        // The key may belong to any client, so no client is blamed for it.
         None
     }
 
@@ -131,7 +133,7 @@ impl Traffic<'_> {
         let token = self.token_in_value(sighting.seen.value()?)?;
         let owner = self.token_use_at(token, sighting.key, sighting.until)?;
 
-        // A small number in a command may as well be a ttl or a flag.
+        // A small number in a command may equally be a ttl or a flag.
         let is_number = token.len() < MIN_TOKEN_BYTES && token.iter().all(u8::is_ascii_digit);
         // A value that several clients send identifies none of them.
         let mut uses = self.token_uses.get(token)?.iter();
@@ -142,7 +144,8 @@ impl Traffic<'_> {
     }
 }
 
-/// Whether this is the value with which a fault occupies a key, to imitate another application.
+/// Returns `true` if this is the value with which a fault occupies a key, to emulate another
+/// application.
 fn is_set_by_harness(value: &[u8]) -> bool {
     value == FOREIGN_VALUE.as_bytes()
 }

@@ -1,7 +1,7 @@
-//! Works out enough about the clients' scripts to name their calls in the timeline.
+//! Analyzes the clients' scripts enough to label their calls in the timeline.
 //!
-//! A client also deletes outside its releases: after a failed extension, or by mistake in place of
-//! one. And it may repeat an acquire with the same token.
+//! A client also deletes keys outside its releases: after a failed extension, or by mistake in
+//! place of an extension. And it may retry an acquire with the same token.
 
 use std::collections::{HashMap, HashSet};
 
@@ -10,14 +10,14 @@ use super::tokens::contains;
 use crate::live::proxy::Command;
 use crate::live::record::{Acquire, End};
 
-/// The arguments of a call, without those that name the lock or are the token.
+/// The arguments of a call, without the lock's name and the token.
 type Pattern<'a> = Vec<&'a [u8]>;
 
 pub(super) struct Scripts<'a> {
     traffic: &'a Traffic<'a>,
-    /// The texts that the clients have sent, by their hashes.
+    /// The script sources that the clients have sent, by SHA.
     texts: HashMap<Vec<u8>, &'a [u8]>,
-    /// The calls with which the clients' releases have ended.
+    /// The last call of each of the clients' releases.
     of_releases: HashSet<Pattern<'a>>,
 }
 
@@ -32,14 +32,14 @@ impl<'a> Scripts<'a> {
         scripts
     }
 
-    /// Whether a command can only delete, or is what the clients send to release a lock.
+    /// Returns `true` if a command can only delete, or is what the clients send to release a lock.
     pub(super) fn deletes(&self, command: &'a Command) -> bool {
         let is_release = self.pattern_of(command).is_some_and(|it| self.of_releases.contains(&it));
         let is_by_name = command.is("DELEX") || command.is("DELIFEQ");
         is_release || is_by_name || self.script_of(command).is_some_and(only_deletes)
     }
 
-    /// Whether two commands are the same call, even if only one has the text of its script.
+    /// Returns `true` if two commands are the same call, even if only one has the script's source.
     pub(super) fn is_same_call(&self, one: &'a Command, other: &'a Command) -> bool {
         self.pattern_of(one) == self.pattern_of(other)
     }
@@ -50,7 +50,7 @@ impl<'a> Scripts<'a> {
             return None;
         };
 
-        // Earlier commands may be those of a slow extension.
+        // Earlier commands may belong to a slow extension.
         let of_client = self.traffic.log.iter().rev().filter(|it| it.client == acquire.client);
         let mut commands = of_client.filter(|it| (began..=ended).contains(&it.seen));
         commands.find_map(|it| self.pattern_of(&it.command))
@@ -68,7 +68,7 @@ impl<'a> Scripts<'a> {
         Some(pattern)
     }
 
-    /// Returns the text of the script that a command runs, if that is known.
+    /// Returns the source of the script that a command runs, if that is known.
     fn script_of(&self, command: &'a Command) -> Option<&'a [u8]> {
         let first = command.args().get(1)?;
         match &*command.name() {

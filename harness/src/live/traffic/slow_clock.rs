@@ -1,11 +1,12 @@
-//! Keeps the imitation of a slow clock from blaming a correct client in a `live` run.
+//! Keeps the emulation of a slow clock from blaming a correct client in a `live` run.
 //!
 //! The harness cannot slow the clock of most clients. Instead, it *stretches* the validity that
 //! they claim: at 80 % speed, a claim of 800 ms is recorded as 1000 ms.
 //!
-//! But the client's timers still run at normal speed. It may rightly give up its lock after 800 ms,
+//! But the client's timers still run at normal speed. It may rightly release its lock after 800 ms,
 //! and another client may get it at 900 ms, which would look like two holders. So if a client
-//! reports a loss or sends a command between the two ends, its original claim is restored.
+//! reports a loss or sends a command between the claimed end and the stretched end, its original
+//! claim is restored.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -25,8 +26,8 @@ impl Traffic<'_> {
             return;
         }
 
-        // A drift of -200,000 parts per million is a speed of 0.8. The stretching has used the same
-        // lower limit.
+        // A drift of -200,000 parts per million is a speed of 0.8. The validity was stretched with
+        // the same lower limit.
         let speed = 1.0 + f64::from(drift_ppm.max(MIN_RATE_PPM)) / TRUE_SPEED_PPM;
         let between_ends = between_ends(hold, speed);
 
@@ -49,7 +50,8 @@ fn between_ends(hold: &Hold, speed: f64) -> Range<Duration> {
     unstretched_end(hold, speed).saturating_sub(PIPE)..stretched_end + PIPE
 }
 
-/// Restores the claims of a lock: that of its grant, and that of each successful extension.
+/// Restores the claims of a lock: the claim of its grant, and the claim of each successful
+/// extension.
 fn unstretch_claims(hold: &mut Hold, speed: f64) {
     hold.until = unstretch(hold.at, hold.until, speed);
     for extension in &mut hold.extensions {
@@ -68,7 +70,7 @@ fn unstretched_end(hold: &Hold, speed: f64) -> Duration {
     end
 }
 
-/// Converts the recorded end of one claim back to the end that the client has named.
+/// Converts the recorded end of one claim back to the end that the client reported.
 fn unstretch(claimed_at: Duration, stretched_end: Duration, speed: f64) -> Duration {
     claimed_at + stretched_end.saturating_sub(claimed_at).mul_f64(speed)
 }

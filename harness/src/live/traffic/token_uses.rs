@@ -1,6 +1,6 @@
-//! Works out which acquire of a `live` run was using a token at a given time.
+//! Determines which acquire of a `live` run was using a token at a given time.
 //!
-//! Most clients draw fresh tokens for each acquire, but some reuse one.
+//! Most clients draw fresh tokens for each acquire, but some reuse a token.
 //!
 //! So a command with the token of an earlier acquire can mean two things. If the client's current
 //! acquire has a fresh token, the command is just late, and belongs to the earlier acquire.
@@ -71,7 +71,7 @@ impl<'a> Traffic<'a> {
             resource,
             current_acquire: current.number,
             sent_at: logged.seen,
-            // Without an answer, the best estimate is when the proxy forwarded the command.
+            // Without a reply, the best estimate is when the proxy forwarded the command.
             run_at: logged.answered.or(logged.at),
         })
     }
@@ -93,7 +93,7 @@ struct TokenCommand<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TokenUse {
     pub(super) client: usize,
-    /// The number of the acquire among those of its client.
+    /// The acquire's sequence number within its client.
     pub(super) acquire: u32,
     pub(super) resource: usize,
     /// When the first command was sent.
@@ -118,7 +118,8 @@ impl TokenUse {
     }
 }
 
-/// Returns the client and the number of each acquire that sent a token before anyone else did.
+/// Returns the client and the number of each acquire that sent a token that no earlier acquire had
+/// sent.
 fn acquires_with_fresh_token(commands: &[TokenCommand<'_>]) -> HashSet<(usize, u32)> {
     let mut known_tokens = HashSet::new();
     let mut acquires = HashSet::new();

@@ -11,7 +11,7 @@ use crate::live::proxy::Command;
 pub(super) const MIN_TOKEN_BYTES: usize = 8;
 /// A token of Redlatch is a nonce of this length, followed by the number of the attempt.
 const NONCE_BYTES: usize = 32;
-/// The attempt in the token of a key that is reserved for a waiter.
+/// The attempt number in the token of a key that is reserved for a waiter.
 const RESERVED_ATTEMPT: &[u8] = b"00000000";
 
 impl<'a> Traffic<'a> {
@@ -26,7 +26,7 @@ impl<'a> Traffic<'a> {
         stored.or_else(|| arguments.find(|argument| self.could_be_token(argument)))
     }
 
-    /// Whether an argument is long enough for a token, and is neither a number nor a key.
+    /// Returns `true` if an argument is long enough for a token, and is neither a number nor a key.
     fn could_be_token(&self, argument: &[u8]) -> bool {
         let is_number = argument.iter().all(u8::is_ascii_digit);
         // Libraries derive the names of their other keys and channels from the key of the lock.
@@ -50,8 +50,8 @@ impl<'a> Traffic<'a> {
 
     /// Returns the waiting acquire for which Redlatch has reserved a key with this value, if any.
     ///
-    /// A release can pass the key on to the next waiter. Its value is then the waiter's nonce,
-    /// followed by `RESERVED_ATTEMPT`.
+    /// A release can hand the key over to the next waiter. The key's value is then the waiter's
+    /// nonce, followed by `RESERVED_ATTEMPT`.
     pub(super) fn waiter_of(&self, value: &[u8]) -> Option<TokenUse> {
         let nonce = value.strip_suffix(RESERVED_ATTEMPT)?;
         if nonce.len() != NONCE_BYTES {

@@ -1,4 +1,4 @@
-//! Recognizes the commands that change a key, whichever token it has.
+//! Recognizes the commands that change a key, regardless of its token.
 
 use std::collections::HashMap;
 
@@ -60,7 +60,7 @@ pub(super) fn unguarded_writes<'a>(
         let LoggedCommand { client, node, connection, command, .. } = logged;
         let transaction = transactions.entry((client, node, connection)).or_default();
         match &*command.name() {
-            // A library may keep the token in a second key, which it names after the first.
+            // A library may keep the token in a second key, which it names after the first key.
             "WATCH" if !transaction.has_begun => {
                 let mut watched = (1..command.args().len()).map(|index| command.arg(index));
                 transaction.is_watching |= watched.any(|name| name.contains(key));
@@ -82,12 +82,12 @@ pub(super) fn unguarded_writes<'a>(
     writes
 }
 
-/// Whether a command sets a key only if it is free.
+/// Returns `true` if a command sets a key only if it is free.
 pub(super) fn is_set_nx(command: &Command) -> bool {
     command.is("SETNX") || (command.is("SET") && has_option(command, 3, &["NX"]))
 }
 
-/// Whether one of the arguments from the index `first` on is among `options`.
+/// Returns `true` if one of the arguments from the index `first` on is among `options`.
 fn has_option(command: &Command, first: usize, options: &[&str]) -> bool {
     let mut arguments = command.args().iter().skip(first);
     arguments.any(|it| options.iter().any(|option| it.eq_ignore_ascii_case(option.as_bytes())))

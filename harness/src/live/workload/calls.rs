@@ -13,7 +13,8 @@ use crate::live::judge::HANG_TOLERANCE;
 use crate::live::plan::{MIN_RATE_PPM, TRUE_SPEED_PPM};
 use crate::live::record::{history_index, nanos};
 
-/// The factor on `HANG_TOLERANCE` for the first acquire, in which a library may have to connect.
+/// The multiplier of `HANG_TOLERANCE` for the first acquire, in which a library may have to
+/// connect.
 const FIRST_CALL_FACTOR: u32 = 4;
 
 impl Worker {
@@ -63,7 +64,7 @@ impl Worker {
 
         let (at, validity) = self.finish_call(Operation::Extension, answer)?;
         let Some(validity) = validity else {
-            // This is the event for a failed extension. The old lease still runs.
+            // This is the event for a failed extension. The old lease is still valid.
             self.note(at, What::AtRisk);
             return Ok(false);
         };
@@ -103,8 +104,9 @@ impl Worker {
         self.note(at, What::Lost { token: self.token() });
     }
 
-    /// Returns when a call ended, and its value. If the client answered with an error, saves that
-    /// in the output, and returns `None` as the value. Without a valid answer, stops the worker.
+    /// Returns when a call ended, and its value. If the client replied with an error, saves the
+    /// error in the output, and returns `None` as the value. Without a valid reply, stops the
+    /// worker.
     fn finish_call<T>(
         &mut self,
         operation: Operation,
@@ -158,8 +160,8 @@ impl Worker {
         }
     }
 
-    /// The token of the last acquire, as histories name it. The worker cannot see the retries
-    /// inside a client, so each acquire counts as one attempt.
+    /// Returns the token of the last acquire, as histories name it. The worker cannot see the
+    /// retries inside a client, so each acquire counts as one attempt.
     fn token(&self) -> TokenName {
         TokenName { client: history_index(self.client), acquire: self.acquire_count, attempt: 1 }
     }

@@ -1,4 +1,4 @@
-//! The shared state through which a run steers its workers.
+//! The shared state through which a run controls its workers.
 //!
 //! The three types are independent. Every run uses `Lifecycle`. The other two make the workers hold
 //! a lock in the way that a certain scenario needs.

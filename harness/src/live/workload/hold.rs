@@ -26,7 +26,8 @@ use crate::live::record::history_index;
 const LOSS_REPORT_MARGIN: Duration = Duration::from_millis(60);
 /// The length of a `HoldKind::MostOfLease`, as a percentage of the lease.
 const MOST_OF_LEASE_PERCENT: u32 = 85;
-/// An early extension comes after the lease divided by this: after 25 ms of 500 ms.
+/// An early extension happens after the lease's length divided by this number, such as 25 ms into a
+/// 500 ms lease.
 const EARLY_EXTENSION_DIVISOR: u32 = 20;
 
 /// How a lock is held. The times count from its grant.
@@ -54,7 +55,7 @@ impl HoldKind {
     }
 }
 
-/// The hold that chance has chosen.
+/// A randomly chosen hold.
 struct RandomHold {
     kind: HoldKind,
     short_length: Duration,
@@ -73,7 +74,7 @@ impl Worker {
         let plan = self.plan_hold(&lease, awaited);
         let wakeup = self.wait_and_extend(&mut lease, &plan).await?;
 
-        // Imitate a careful program, which checks its lease before it writes. A pause counts as
+        // Emulate a careful program, which checks its lease before it writes. A pause counts as
         // falling between the check and the write, so a paused client writes regardless.
         let is_valid = !lease.is_lost && self.now() < lease.valid_until;
         if let Some(value) = value
@@ -102,10 +103,10 @@ impl Worker {
 
             let is_extended = self.extend(lease).await?;
             if is_extended && plan.kind.outlasts_lease() {
-                // The expiry has moved, and the end moves with it.
+                // The expiry has moved, so the end of the hold moves with it.
                 end = end.max(start + self.length_past_expiry(lease));
             } else if !is_extended && plan.kind == HoldKind::UntilExpiry {
-                // Stop here. The client may go on trying, so the expiry to wait for is unknown.
+                // Stop here. The client may keep retrying, so the expiry to wait for is unknown.
                 end = extend_at;
             }
         }
@@ -185,7 +186,7 @@ impl Worker {
 
     /// Draws a short hold, a short hold with an extension, or a hold until the lock expires.
     fn draw_hold(&mut self) -> RandomHold {
-        // Always draw all three, so that each hold uses up the same random numbers.
+        // Always draw all three values, so that each hold consumes the same amount of randomness.
         let work = self.shared.plan.work;
         let short_length = self.random_duration(work.hold_ms);
         let extends = self.chance(work.extend_permille);
@@ -217,7 +218,7 @@ impl Worker {
         self.shared.outage_start.announce_holder()
     }
 
-    /// Extends every second lock, and early, so that the faults cover all of the extended lease.
+    /// Extends every second lock early, so that the faults cover all of the extended lease.
     fn extension_for_validity_test(&self, lease: &Lease) -> Option<Duration> {
         let extends = self.shared.long_holds.take_turn_to_extend();
         if extends { Some(self.validity(lease) / EARLY_EXTENSION_DIVISOR) } else { None }

@@ -12,7 +12,7 @@ pub(in crate::live) struct Output {
     pub(in crate::live) failed_calls: Vec<FailedCall>,
     /// The last lines of its standard error, each with its time.
     pub(in crate::live) stderr: Vec<(Duration, String)>,
-    /// The error after which the worker gave up on the client. `None` while the client works.
+    /// The error after which the worker abandoned the client. `None` while the client works.
     pub(in crate::live) fatal_error: Option<String>,
     /// When the client crashed, if it did. A kill by the harness does not count.
     pub(in crate::live) crashed_at: Option<Duration>,
@@ -20,7 +20,7 @@ pub(in crate::live) struct Output {
     pub(in crate::live) has_held_until_expiry: bool,
 }
 
-/// A call that the client answered with an error.
+/// A call to which the client replied with an error.
 #[derive(Debug)]
 pub(in crate::live) struct FailedCall {
     pub(in crate::live) at: Duration,

@@ -1,7 +1,7 @@
 //! One turn of a worker: it chooses a resource, acquires its lock, and holds it.
 //!
-//! Usually the resource is a random one. But two kinds of fault wait until client 0 locks the first
-//! resource. Its rivals keep away meanwhile:
+//! Usually the resource is random. But two kinds of fault wait until client 0 locks the first
+//! resource. Its rivals avoid that resource meanwhile:
 //!
 //! - *Cued faults* hit a certain step, such as the grant, which client 0 announces through `Cues`.
 //!   The resource is reserved from the start of the fault phase until that acquire has ended.
@@ -38,9 +38,9 @@ impl Worker {
         let cues = Arc::clone(&self.shared.cues);
         let turn = self.choose_turn();
         match turn {
-            // If a rival took some nodes, even a faulty extension would fail, and so look correct.
-            // A rival's retries would also hide when the keys expire, since the harness trusts its
-            // polls of a key only between commands.
+            // If a rival locked some nodes, even a faulty extension would fail, and so look
+            // correct. A rival's retries would also hide when the keys expire, since the harness
+            // trusts its polls of a key only between commands.
             Turn::BeforeOutage => {
                 cues.rivals.exclude_during(self.work(turn)).await?;
                 if self.shared.outage_start.is_waiting() {
@@ -67,7 +67,7 @@ impl Worker {
         }
     }
 
-    /// Draws a resource, but leaves the first to client 0 while a fault needs that.
+    /// Draws a resource, but leaves the first resource to client 0 while a fault needs it.
     fn draw_resource(&mut self) -> usize {
         let count = self.shared.resources.len();
         let must_avoid_first =
@@ -128,13 +128,14 @@ impl Worker {
         }
     }
 
-    /// Whether the first resource is reserved right now.
+    /// Returns `true` if the first resource is reserved right now.
     fn is_reserved_for_cued_faults(&self) -> bool {
-        // `Cues` reserves it in every run, even if no client will use and free it.
+        // `Cues` reserves the first resource in every run, even if no client will use and free it.
         self.plan_targets_client_0() && self.shared.cues.is_reserved()
     }
 
-    /// Whether the plan gives client 0 a special behavior, so that cued faults can hit it.
+    /// Returns `true` if the plan gives client 0 a special behavior, so that cued faults can hit
+    /// it.
     fn plan_targets_client_0(&self) -> bool {
         self.shared.plan.work.first != First::Alike
     }

@@ -250,7 +250,7 @@ impl Trial<'_> {
         Ok(count_lasting(&self.nodes.read(key)?, min_ttl) >= self.nodes.majority())
     }
 
-    /// Waits until at most `max_left` nodes have the key, or else until `reply_timeout` has passed.
+    /// Waits until at most `max_left` nodes have the key, or until `reply_timeout` has passed.
     /// Returns how many still have it.
     pub(super) async fn wait_for_removal(
         &self,

@@ -33,10 +33,12 @@ use crate::plan::FaultKind;
 /// The minimum pause between two rounds of faults.
 const MIN_PAUSE: Duration = Duration::from_millis(500);
 
-/// How many times longer a pause is than the round and the pause before it.
+/// The factor for the backoff between rounds. It multiplies the last round or the last pause,
+/// whichever was longer.
 const PAUSE_FACTOR: u32 = 2;
 
-/// How long the observer of keys needs for a new one: a poll to learn of it, and one to read it.
+/// How long the key observer needs to see a new key: one poll to learn of the key, and one to read
+/// it.
 const OBSERVER_DELAY: Duration = POLL_INTERVAL.saturating_mul(2);
 
 /// The pause between two searches for a held lock.
@@ -73,7 +75,8 @@ pub(super) struct Rounds<'a> {
     activity: watch::Sender<Activity>,
     pub(super) faults: Vec<Fault>,
     victim_search: VictimSearch,
-    /// Keeps the trigger from the nodes until the first round. It does nothing in later rounds.
+    /// Keeps the triggering command from reaching the nodes until the first round. It does nothing
+    /// in later rounds.
     interception: Interception,
     /// The kind of command for which the first round waits.
     trigger: Trigger,
@@ -124,7 +127,7 @@ impl<'a> Rounds<'a> {
             Interception::start(self.cluster, &self.activity, self.trigger, &self.faults);
     }
 
-    /// Whether the faults only matter while the program holds a lock.
+    /// Returns `true` if the faults only matter while the program holds a lock.
     fn needs_victim(&self) -> bool {
         self.faults
             .iter()
@@ -165,12 +168,14 @@ impl<'a> Rounds<'a> {
             return MIN_PAUSE;
         }
 
-        // The application may need any time to recover: a key that a fault has left blocks it for
-        // its whole ttl, and a job that has lost its lock starts again. So the pauses grow.
+        // The application may need arbitrarily long to recover: a key that a fault has left blocks
+        // it for its whole ttl, and a job that has lost its lock starts again. So the pauses grow
+        // exponentially.
         MIN_PAUSE.max(PAUSE_FACTOR * round_length.max(previous_pause))
     }
 
-    /// Waits until the next round is due. Returns the key of its victim, if the faults need one.
+    /// Waits until the next round is due. Returns the key of its victim, if the faults need a
+    /// victim.
     async fn wait_for_next_round(&mut self, pause: Duration) -> Option<Key> {
         sleep(pause).await;
         self.trigger.wait(&self.activity).await;
@@ -218,7 +223,7 @@ impl<'a> Rounds<'a> {
         }
     }
 
-    /// Looks once for a held lock, and reduces it to a bare majority if the plan asks for that.
+    /// Searches once for a held lock, and reduces it to a bare majority if the plan asks for that.
     async fn find_victim(&self) -> Option<Victim> {
         let activity = self.activity.borrow().clone();
         let search = self.victim_search.clone();
@@ -270,7 +275,7 @@ impl<'a> Rounds<'a> {
         self.servers.get(self.cluster.nodes.len())
     }
 
-    /// Imitates the failover to a replica that lags: it takes over with everything but the lock.
+    /// Emulates a failover to a lagging replica, which takes over with everything but the lock.
     ///
     /// The fault `Failover` does the rest: it kills the primary and redirects the proxy.
     fn promote_without_lock(&mut self, replica: &Arc<dyn Node>, key: &Key) -> Result<(), RunError> {
@@ -306,7 +311,8 @@ pub(super) enum Trigger {
 }
 
 impl Trigger {
-    /// Waits until the program has sent such a command. Returns at once if it already has.
+    /// Waits until the program has sent the triggering command. Returns immediately if it already
+    /// has.
     pub(super) async fn wait(self, activity: &watch::Sender<Activity>) {
         let is_triggered = match self {
             Self::AnyCommand => Activity::has_any_command,
@@ -316,7 +322,8 @@ impl Trigger {
         drop(activity.subscribe().wait_for(is_triggered).await);
     }
 
-    /// Selects such commands for a rule. Even a clone of `Activity` knows the locks found later.
+    /// Returns a matcher for the triggering commands. Even a clone of `Activity` knows the locks
+    /// found later.
     fn matching_commands(self, activity: Activity) -> Match {
         match self {
             Self::AnyCommand => Match::any(),
@@ -365,7 +372,7 @@ impl RoundLog {
         )
     }
 
-    /// Attributes the polls of the replica to node 0, which it has replaced. Drops those from
+    /// Attributes the polls of the replica to node 0, which it has replaced. Drops the polls from
     /// before the failover, when the program could not reach the replica.
     pub(super) fn merge_replica_sightings(&self, sightings: &mut Vec<Sighting>, node_count: usize) {
         sightings.retain_mut(|sighting| {
@@ -381,7 +388,7 @@ impl RoundLog {
     }
 }
 
-/// Whether this fault can remove a lock before its holder expects it to expire.
+/// Returns `true` if this fault can remove a lock before its holder expects it to expire.
 const fn can_destroy_locks(fault: &Fault) -> bool {
     destroys_locks_at_once(fault)
         || matches!(fault.kind, FaultKind::Failover | FaultKind::Rate { .. })
@@ -479,7 +486,7 @@ impl VictimSearch {
     }
 
     /// Finds the latest held lock that the first node has, and deletes it from the spare nodes if
-    /// the holder can do without them. Blocks while it queries the nodes.
+    /// the holder keeps a majority without them. Blocks while it queries the nodes.
     fn find_and_weaken(&self, activity: &Activity) -> Option<Victim> {
         activity
             .latest_locks
@@ -500,7 +507,7 @@ impl VictimSearch {
             return None;
         }
 
-        // It is the fault that has to take the majority away, and not this preparation.
+        // The fault has to take the majority away, so this preparation must leave it intact.
         if self.can_do_without_spare_nodes(&values, &digest) {
             self.delete_from_spare_nodes(key, &digest)?;
         }
@@ -515,7 +522,7 @@ impl VictimSearch {
         if is_immune { None } else { Some(value) }
     }
 
-    /// Whether each node, apart from the spare ones, has the value with this digest.
+    /// Returns `true` if each node, apart from the spare ones, has the value with this digest.
     fn can_do_without_spare_nodes(&self, values: &[Option<StoredValue>], digest: &str) -> bool {
         values.iter().enumerate().all(|(node, value)| {
             let has_value = value.as_ref().is_some_and(|value| value.digest == digest);
@@ -533,7 +540,7 @@ impl VictimSearch {
     }
 }
 
-/// Returns `None` if the key is missing, or the node does not answer.
+/// Returns `None` if the key is missing, or the node is unresponsive.
 fn read_key(node: &Arc<dyn Node>, key: &Key) -> Option<StoredValue> {
     let (ttl_ms, digest): (i64, String) =
         node.query_in(key.database, &["EVAL", READ_TTL_AND_DIGEST, "1", &key.name]).ok()?;
@@ -546,7 +553,7 @@ fn read_key(node: &Arc<dyn Node>, key: &Key) -> Option<StoredValue> {
     Some(StoredValue { ttl: Some(ttl), digest })
 }
 
-/// Whether the plan denies the holder the vote of this node.
+/// Returns `true` if the plan denies the holder the vote of this node.
 ///
 /// In other runs, `OccupyKey` does that by setting the key before the client does. The keys of the
 /// user's program are not known in advance, so here they are deleted afterwards instead.

@@ -123,7 +123,7 @@ impl Lock<'_> {
         }
     }
 
-    /// If holders come back with their tokens, a `DEL` is more likely the cleanup of a test.
+    /// If holders send their tokens again, a `DEL` is more likely the cleanup of a test.
     fn is_released_by_plain_delete(&self, grants: &[&LoggedCommand]) -> bool {
         let polled = self.tokens.iter().map(|token| token.first_seen());
         let Some(first) = polled.chain(grants.iter().map(|grant| grant.seen)).min() else {
@@ -136,14 +136,14 @@ impl Lock<'_> {
         self.commands.iter().any(is_delete) && !self.tokens.iter().any(|it| it.has_known_end())
     }
 
-    /// Whether `logged` calls a script that deletes keys, and passes it nothing but keys.
+    /// Returns `true` if `logged` calls a script that deletes keys, and passes it nothing but keys.
     fn is_script_without_token(&self, logged: &LoggedCommand) -> bool {
         let command = &logged.command;
         let removes = is_script(command) && Role::of(command, self.scripts) == Role::Removes;
         removes && Arguments::of(command).values.is_empty()
     }
 
-    /// Whether a majority of the nodes has granted the lock twice with one value.
+    /// Returns `true` if a majority of the nodes has granted the lock twice with one value.
     ///
     /// Over time, a holder may repair every node with `SET NX`, but only a minority after each
     /// renewal. So the count starts again at each script that has the value.
@@ -164,7 +164,8 @@ impl Lock<'_> {
         false
     }
 
-    /// Whether the next token came while the holder may still have relied on its lock.
+    /// Returns `true` if the next token appeared while the holder may still have relied on its
+    /// lock.
     fn may_outlast_next_grant(&self, hold: &Hold<'_>) -> bool {
         let lease = hold.time.start..hold.expiry;
         let is_successor = |token: &&Token<'_>| {
@@ -173,7 +174,7 @@ impl Lock<'_> {
         !hold.token.has_known_end() && self.tokens.iter().any(is_successor)
     }
 
-    /// Whether a majority of the nodes may have accepted another token during this hold.
+    /// Returns `true` if a majority of the nodes may have accepted another token during this hold.
     fn has_rival(&self, hold: &Hold<'_>, grants: &[&LoggedCommand]) -> bool {
         let scripts = self.commands.iter().filter(|it| hold.token.is_lost_before_acquire(it));
         let rivals = grants.iter().chain(scripts).filter(|rival| {
@@ -183,7 +184,7 @@ impl Lock<'_> {
         self.has_majority(rivals.copied())
     }
 
-    /// Whether these grants have stored some value on a majority of the nodes.
+    /// Returns `true` if these grants have stored some value on a majority of the nodes.
     fn has_majority<'a>(&self, grants: impl Iterator<Item = &'a LoggedCommand>) -> bool {
         let mut nodes_by_value: HashMap<&[u8], HashSet<usize>> = HashMap::new();
         for grant in grants {
@@ -194,13 +195,15 @@ impl Lock<'_> {
 }
 
 impl Token<'_> {
-    /// Whether the holder has removed its token, or has sent a new command after losing it.
+    /// Returns `true` if the holder has removed its token, or has sent a new command after losing
+    /// it.
     fn has_known_end(&self) -> bool {
         let after_loss = self.first_removal_at().and_then(|at| self.last_command_after(at));
         after_loss.is_some() || self.removing_command_at().is_some()
     }
 
-    /// Whether `logged` calls the script that has stored this token, on a node that had lost it.
+    /// Returns `true` if `logged` calls the script that has stored this token, on a node that had
+    /// lost it.
     fn is_lost_before_acquire(&self, logged: &LoggedCommand) -> bool {
         let is_eval = logged.command.is("EVAL") || logged.command.is("EVALSHA");
         let is_lost = self.stored.removals.iter().any(|removal| {
@@ -213,7 +216,7 @@ impl Token<'_> {
     }
 }
 
-/// Whether a command is a successful `SET NX`. The reply of a script could mean anything.
+/// Returns `true` if a command is a successful `SET NX`. The reply of a script could mean anything.
 fn is_grant(logged: &LoggedCommand) -> bool {
     let LoggedCommand { command, answer, .. } = logged;
     let has_nx = command.args().iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"NX"));

@@ -27,8 +27,8 @@ use crate::live::workload::Worker;
 
 /// How many tests run at a time. Each starts one or two processes.
 const MAX_CONCURRENT_TESTS: usize = 4;
-/// The limit for the ttl of locks that a test lets expire. It keeps their keys distinguishable
-/// from those of locks that must not expire.
+/// The maximum ttl of locks that a test lets expire. It keeps their keys distinguishable from the
+/// keys of locks that must not expire.
 const MAX_SHORT_TTL: Duration = Duration::from_secs(8);
 /// How many ttls a reply may take. Many clients derive their timeouts from the ttl.
 const REPLY_TTLS: u32 = 2;
@@ -42,12 +42,13 @@ enum Entry {
     Found(Found),
     /// The title of what went untested, and the reason.
     Untested(String, RuleError),
-    /// The rule of this name hung, so the later ones were not judged.
+    /// The rule of this name hung, so the later rules were not judged.
     CutShort(&'static str),
 }
 
 impl Stage<'_> {
-    /// Whether the scenario is `calm`, the only one that examines a client's single commands.
+    /// Returns `true` if the scenario is `calm`, the only scenario that examines a client's
+    /// individual commands.
     pub(super) fn is_calm(&self) -> bool {
         self.scenario.focus == Focus::Commands
     }
@@ -86,7 +87,7 @@ impl Stage<'_> {
         for entry in protocol.into_iter().chain(judge_renewal(renewal)) {
             match entry {
                 Entry::Found(found) => context.trial_findings.push(found),
-                // If no key was seen at all, one remark covers each rule that needs one.
+                // If no key was seen at all, one remark covers each rule that needs a key.
                 Entry::Untested(_, RuleError::NoKey(_) | RuleError::WrongKey(_))
                     if context.keys == Keys::Absent => {}
                 Entry::Untested(what, why) => {
@@ -154,7 +155,7 @@ impl Stage<'_> {
 
     /// Tests the rules for renewing holders, all at the same time. Returns the last row first.
     async fn test_renewal(&self, run_ttl: Duration) -> Results {
-        // Not every client can set every ttl, so round up to a multiple of one that has worked.
+        // Not every client can set every ttl, so round up to a multiple of a ttl that has worked.
         let mut multiples = (1..).map(|factor| run_ttl * factor);
         let ttl = multiples.find(|multiple| *multiple >= renewal::TTL).unwrap_or(renewal::TTL);
 
@@ -199,7 +200,7 @@ impl Stage<'_> {
 
 /// Makes the first attempt at each rule of the protocol. The results have the order of the table.
 async fn test_concurrently(trial: &mut Trial<'_>) -> Results {
-    // The other tests depend on this one, so it gets its second attempt at once.
+    // The other tests depend on `start`, so retry it immediately.
     let mut started = START.check(trial).await;
     if started.is_err() {
         started = START.check(trial).await;
@@ -218,7 +219,8 @@ async fn test_concurrently(trial: &mut Trial<'_>) -> Results {
     RULES.iter().filter_map(|rule| Some((rule, results.remove(rule.name)?))).collect()
 }
 
-/// Lets the second attempt decide, but not erase a lasting bug: a stall can also hide that.
+/// Lets the second attempt decide, except that it cannot erase a persistent bug, which a stall can
+/// also hide.
 fn weigh_attempts(first: &RuleResult, second: RuleResult) -> RuleResult {
     match (first, &second) {
         (Ok(Outcome::LibraryBug(_, Excuse::Freeze, _)), Ok(Outcome::Passed)) => {
@@ -262,7 +264,8 @@ fn judge_renewal(results: Results) -> Vec<Entry> {
         return first_error.map(|why| Entry::Untested(RENEWAL_TITLE.to_owned(), why)).collect();
     }
 
-    // Some libraries cannot report losses at all. One that reports any has to report each.
+    // Some libraries cannot report losses at all. A library that reports any loss has to report
+    // every loss.
     let can_report = results
         .iter()
         .any(|(rule, it)| matches!((rule.test, it), (Test::LostLock(_), Ok(Outcome::Passed))));
@@ -296,7 +299,8 @@ fn violation(rule: &Rule, harm: Harm, excuse: Excuse, story: String) -> Found {
     Found::new(finding, excuse).caused_by(Cause::Rule(rule.name))
 }
 
-/// A warning repeats no run, so its excuse does not matter. Its trial has had a second attempt.
+/// A warning never causes a rerun, so its excuse does not matter. Its trial has had a second
+/// attempt.
 fn warning(rule: &Rule, harm: Harm, story: String) -> Found {
     violation(rule, harm, Excuse::ShortStall, story).only_suspected()
 }

@@ -17,13 +17,13 @@ use crate::live::scenario::{Breaks, Focus};
 use crate::live::traffic::Keys;
 use crate::plan::{FaultKind, Target};
 
-/// Says which check could not have failed in this run, if there is one.
+/// Returns which check could not have failed in this run, if any.
 pub(super) fn find(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doubt> {
     if let Some(doubt) = excused_violation(run, findings) {
         return Some(doubt);
     }
 
-    // The other rules ask whether a safety violation may have been overlooked on real servers.
+    // The other rules check whether a safety violation may have been overlooked on real servers.
     let is_known_unsafe = findings.iter().any(|finding| finding.problem == Problem::Violated);
     if is_known_unsafe || run.context.is_simulated() {
         return None;
@@ -67,14 +67,14 @@ fn outage_began_in_stall(run: &FinishedRun<'_>) -> Option<Doubt> {
         .then(|| Doubt::too_busy_to("test an extension during the outage"))
 }
 
-/// Says why the run is inconclusive, if the key was lost only after the hold had ended.
+/// Returns why the run is inconclusive, if the key was lost only after the hold had ended.
 ///
 /// Some scenarios make node 0 lose the key of the first resource while client 0 holds its lock, for
 /// example through a restart or a failover. If the hold ends before the fault has taken effect,
 /// even a broken client looks correct, so the run is inconclusive.
 ///
 /// Either of two observations shows that the fault came in time: the holder reported the loss, or
-/// the harness got to see node 0 between the end of the fault and the end of the hold.
+/// the harness observed node 0 between the end of the fault and the end of the hold.
 fn key_lost_too_late(run: &FinishedRun<'_>) -> Option<Doubt> {
     // `Memory` means that a node loses all its data, and `Keys` that keys vanish before their ttl.
     let loses_key = matches!(run.scenario.breaks, Breaks::Memory | Breaks::Keys);
@@ -85,7 +85,7 @@ fn key_lost_too_late(run: &FinishedRun<'_>) -> Option<Doubt> {
     let faults = run.plan.faults.iter().zip(&run.record.faults);
     let mut possibly_late =
         faults.filter(|(fault, _)| fault.target == Target::Node(0) && may_be_late(run, fault));
-    // If there are several, the earlier ones only prepare the loss.
+    // If there are several such faults, the earlier faults only prepare the loss.
     let (fault, injected) = possibly_late.next_back()?;
 
     let fault_span = injected.began?..injected.ended?;
@@ -95,20 +95,21 @@ fn key_lost_too_late(run: &FinishedRun<'_>) -> Option<Doubt> {
     Some(Doubt::other(format!("the hold of c0 ended before the fault took effect ({fault})")))
 }
 
-/// Whether `fault` can have taken effect long after the grant.
+/// Returns `true` if `fault` can have taken effect long after the grant.
 fn may_be_late(run: &FinishedRun<'_>, fault: &Fault) -> bool {
     // A failover always takes a while.
     if fault.kind == FaultKind::Failover {
         return true;
     }
 
-    // Other faults that wait for a grant follow it at once, unless the machine stalls.
+    // Other faults that wait for a grant follow it immediately, unless the machine stalls.
     let usual_delay = run.scale.of(PIPE);
     let has_stalled = run.context.suspect_stall().is_some_and(|stall| stall > usual_delay);
     fault.when == Cue::Granted && has_stalled
 }
 
-/// Whether the fault came in time for one of the locks that client 0 had got by its end.
+/// Returns `true` if the fault came in time for one of the locks that client 0 had got by the end
+/// of the fault.
 fn has_hit_holder(record: &Record, fault: Range<Duration>) -> bool {
     let mut candidates =
         record.holds().filter(|(acquire, hold)| acquire.client == 0 && hold.at <= fault.end);
@@ -119,7 +120,8 @@ fn has_hit_holder(record: &Record, fault: Range<Duration>) -> bool {
     })
 }
 
-/// Whether the client reported a loss after the fault began, and too early for a normal expiry.
+/// Returns `true` if the client reported a loss after the fault began, and too early for a normal
+/// expiry.
 fn has_noticed_fault(hold: &Hold, fault_start: Duration) -> bool {
     let Some(reported_at) = hold.lost else { return false };
     // The grant spent up to `PIPE` in the client's pipe, so the recorded expiry may be that late.
@@ -127,8 +129,8 @@ fn has_noticed_fault(hold: &Hold, fault_start: Duration) -> bool {
     fault_start < reported_at && reported_at < earliest_expiry
 }
 
-/// Whether the harness knew the key's state on node 0 during `span`, at least for the `SHORTEST`
-/// interval that the judge considers.
+/// Returns `true` if the harness knew the key's state on node 0 during `span`, at least for the
+/// `SHORTEST` interval that the judge considers.
 fn was_key_observed(record: &Record, span: Range<Duration>) -> bool {
     let mut states = record.key_states(0).filter(|state| state.resource == 0);
     states.any(|state| {
@@ -138,7 +140,7 @@ fn was_key_observed(record: &Record, span: Range<Duration>) -> bool {
     })
 }
 
-/// Says why the run is inconclusive, if stalls have spoiled its measurements.
+/// Returns why the run is inconclusive, if stalls have spoiled its measurements.
 ///
 /// A client that overstates its validity relies on its lock for a few milliseconds too long. To see
 /// that, the harness needs a lock that is held until it expires, and exact times at both ends of
@@ -159,7 +161,7 @@ fn validity_hidden_by_stalls(run: &FinishedRun<'_>) -> Option<Doubt> {
     Some(Doubt::too_busy_to("measure the validity of a lock"))
 }
 
-/// Returns the longest stall that leaves most of an overstated validity to be seen.
+/// Returns the longest stall under which most of an overstated validity is still observable.
 ///
 /// On a slow link, the validity is too long by one delay, which grows less than the scale.
 fn max_harmless_stall(run: &FinishedRun<'_>) -> Duration {
@@ -170,7 +172,8 @@ fn max_harmless_stall(run: &FinishedRun<'_>) -> Duration {
     delays.map(|delay| delay / 3).fold(run.scale.of(MIN_STALL), Duration::min)
 }
 
-/// Whether every lock that was held until it expired had a stall above `limit` at a critical time.
+/// Returns `true` if every lock that was held until it expired had a stall above `limit` at a
+/// critical time.
 ///
 /// Extended locks count separately, because a client may get only their validity wrong.
 fn is_validity_unmeasurable(
@@ -194,7 +197,7 @@ fn is_validity_unmeasurable(
     are_all_spoiled(&never_extended) || are_all_spoiled(&extended)
 }
 
-/// Whether the client released the lock only when its lease had ended, or was about to.
+/// Returns `true` if the client released the lock only when its lease had ended, or was about to.
 fn was_held_until_expiry(hold: &Hold, ttl: Duration) -> bool {
     let Some(released_at) = hold.given_up else { return false };
     let expiry = hold.max_until();
@@ -218,13 +221,14 @@ fn critical_spans(
         Some(extension) => extension.asked..extension.at,
         None => acquire.asked..hold.at,
     };
-    // A call may make many attempts. Only the one that set the keys matters, a ttl before expiry.
+    // A call may make many attempts. Only the attempt that set the keys matters, and it began a ttl
+    // before the expiry.
     let attempt_start = earliest_expiry.saturating_sub(ttl).max(last_call.start);
 
     [attempt_start..last_call.end, earliest_expiry..recorded_expiry]
 }
 
-/// Whether `span` overlaps a stall that is longer than `limit`.
+/// Returns `true` if `span` overlaps a stall that is longer than `limit`.
 fn overlaps_stall(span: &Range<Duration>, stalls: &[Range<Duration>], limit: Duration) -> bool {
     stalls
         .iter()

@@ -1,7 +1,8 @@
 //! Decides whether a run has exercised what its scenario claims to.
 //!
 //! A run without violations proves little if its fault affected no client, or if hardly any lock
-//! was granted. Each check here returns its doubt, or `None` if the run satisfies it.
+//! was granted. Each check here returns the reason why the run is inconclusive (a `Doubt`), or
+//! `None` if the run satisfies it.
 //!
 //! Faults that have to hit a holder always target client 0, which messages call `c0`.
 
@@ -22,7 +23,7 @@ use crate::plan::{FaultKind, Target};
 /// A run with fewer grants than this is inconclusive.
 const MIN_GRANTS: usize = 6;
 
-/// Says why the run is inconclusive, if it is. The most basic reason comes first.
+/// Returns why the run is inconclusive, if it is. The most basic reason comes first.
 pub(super) fn find_doubt(run: &FinishedRun<'_>, judgement: &Judgement) -> Option<Doubt> {
     let skew = run.context.skew.as_ref();
     skew.and_then(Skew::doubt)
@@ -44,7 +45,7 @@ fn failed_warm_up(context: &Context) -> Option<Doubt> {
     }
 }
 
-/// Returns the error that stopped a client, or else that of the last failed acquire.
+/// Returns the error that stopped a client, or else the error of the last failed acquire.
 fn last_client_error(outputs: &[Output]) -> Option<&String> {
     if let Some(error) = outputs.iter().find_map(|output| output.fatal_error.as_ref()) {
         return Some(error);
@@ -78,12 +79,12 @@ fn ineffective_fault(run: &FinishedRun<'_>) -> Option<Doubt> {
     None
 }
 
-/// Whether the harness must have seen this fault affect a client.
+/// Returns `true` if the harness must have seen this fault affect a client.
 fn needs_evidence(run: &FinishedRun<'_>, fault: &Fault) -> bool {
     let FinishedRun { scenario, record, .. } = run;
 
-    // Some faults of a random mixture miss by chance, and a client with long timeouts may not get
-    // to use each link during an outage.
+    // Some faults of a random combination miss by chance, and a client with long timeouts may not
+    // get to use each link during an outage.
     let is_one_fault_enough = scenario.focus == Focus::Mixture || scenario.is_outage;
     if is_one_fault_enough && record.faults.iter().any(|other| other.evidence.is_some()) {
         return false;
@@ -97,7 +98,7 @@ fn needs_evidence(run: &FinishedRun<'_>, fault: &Fault) -> bool {
     })
 }
 
-/// Says why a fault has affected no client.
+/// Explains why a fault has affected no client.
 fn explain_missed_fault(run: &FinishedRun<'_>, fault: &Fault, injected: &FaultRecord) -> Doubt {
     // `OccupyKey` blocks a minority of nodes, and waits for client 0 to lock the others.
     let has_awaited_grant = fault.kind == FaultKind::OccupyKey && injected.began.is_some();
@@ -111,13 +112,13 @@ fn explain_missed_fault(run: &FinishedRun<'_>, fault: &Fault, injected: &FaultRe
     }
 }
 
-/// Whether client 0 got a lock while this fault was active.
+/// Returns `true` if client 0 got a lock while this fault was active.
 fn was_granted_during(record: &Record, fault: &FaultRecord) -> bool {
     let FaultRecord { began: Some(began), ended: Some(ended), .. } = *fault else { return false };
     record.holds().any(|(acquire, hold)| acquire.client == 0 && began < hold.at && hold.at <= ended)
 }
 
-/// Whether `fault` is meant to pause a holder until its lock has expired.
+/// Returns `true` if `fault` is meant to pause a holder until its lock has expired.
 fn must_outlast_lock(run: &FinishedRun<'_>, fault: &Fault) -> bool {
     let pauses_holder = fault.kind == FaultKind::Pause
         && fault.when == Cue::Granted
@@ -128,15 +129,15 @@ fn must_outlast_lock(run: &FinishedRun<'_>, fault: &Fault) -> bool {
     pauses_holder && exceeds_ttl && !is_random
 }
 
-/// Whether a majority still had a key of client 0 shortly before that client resumed.
+/// Returns `true` if a majority still had a key of client 0 shortly before that client resumed.
 fn has_lock_survived_pause(record: &Record, resumed_at: Duration) -> bool {
     // After the keys expire, another client needs some time to take the lock.
     let takeover_time = record.ttl / 8;
 
     let nodes_with_key = record.count_nodes_with(|state| {
         let is_of_paused_client = matches!(state.content, Content::Key { client: 0, .. });
-        // Ignore a key that client 0 may have set anew, right after it resumed. `PIPE` is the
-        // delay with which the harness hears from a client.
+        // Ignore a key that client 0 may have set again, right after it resumed. `PIPE` is the
+        // delay with which the harness reads a client's reports.
         let was_set_before_resume = state.during.start + PIPE < resumed_at;
         let prevented_takeover = state.during.end + takeover_time > resumed_at;
         is_of_paused_client && was_set_before_resume && prevented_takeover
@@ -161,7 +162,7 @@ fn unexplained_client_failure(context: &Context, judgement: &Judgement) -> Optio
     None
 }
 
-/// The proxies have to log all commands, because those show which client owns a key.
+/// The proxies have to log all commands, because the commands show which client owns a key.
 fn truncated_log(context: &Context) -> Option<Doubt> {
     if !context.is_log_truncated {
         return None;

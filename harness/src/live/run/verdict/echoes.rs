@@ -1,14 +1,14 @@
-//! Removes the findings that only repeat a more basic one, so that one bug is reported once.
+//! Removes the findings that only duplicate a more basic finding, so that one bug is reported once.
 //!
-//! Most trials acquire, wait or release on the way to what they test, and some await the report of
-//! a loss. If such a step is broken, each of them fails in the same way.
+//! Most trials acquire, wait or release as part of their setup, and some wait for the report of a
+//! loss. If such a step is broken, each of those trials fails in the same way.
 
 use crate::live::finding::{Blame, Cause, Found, Harm, Problem};
 
-/// The rules that test those steps. Each one's trial may rely on those before it.
+/// The rules that test those steps. Each rule's trial may rely on the rules before it.
 const BASIC_RULES: [&str; 5] = ["free", "release", "key", "wait", "renewal-taken"];
 
-/// Keeps each harm of `findings`, because baselines store those.
+/// Removes the duplicates, but keeps each harm in `findings`, because baselines store harms.
 pub(super) fn remove(findings: &mut Vec<Found>) {
     for name in BASIC_RULES {
         let broken = findings.iter().find(|found| found.cause == Some(Cause::Rule(name)));
@@ -19,7 +19,7 @@ pub(super) fn remove(findings: &mut Vec<Found>) {
 }
 
 fn is_echo(found: &Found, basic: &Found) -> bool {
-    // Different bugs share the few harms of safety, and each needs its own cure.
+    // Different bugs share the few safety harms, and each bug needs a separate fix.
     if found.finding.problem == Problem::Violated {
         return false;
     }

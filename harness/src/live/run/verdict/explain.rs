@@ -1,4 +1,4 @@
-//! Adds the likely cause and the remedy to the description (`story`) of a finding.
+//! Adds the likely cause and the suggested fix to the description (`story`) of a finding.
 //!
 //! The judge only says what went wrong, for example that two clients held a lock. The sentences
 //! that are added here help the client's author to find out why. They never change the verdict.
@@ -31,7 +31,7 @@ const TRUSTS_WALL_CLOCK: &str = "The clients' clocks were wrong, so unless `calm
                                  client trusts its wall clock. Let the nodes count the ttl: use \
                                  PX, not PXAT or a deadline in the key";
 
-/// Adds the likely cause, the faults that had begun, what the client said, and the remedy.
+/// Adds the likely cause, the faults that had begun, the client's messages, and the suggested fix.
 pub(super) fn explain(found: &mut Found, run: &FinishedRun<'_>) {
     let FinishedRun { plan, record, context, .. } = run;
     let Found { finding, blame, cause, hints, details, .. } = found;
@@ -39,14 +39,15 @@ pub(super) fn explain(found: &mut Found, run: &FinishedRun<'_>) {
     if let Some(deletion) = own_deletion::describe(finding, record, &context.traffic_events) {
         hints.push(deletion);
     } else if plan.has_skew() {
-        // A key that a false clock has ended early looks as if a rival had deleted it.
+        // A key that has expired early because of a faked clock looks as if a rival had deleted it.
         cause.get_or_insert(Cause::WallClock);
         hints.push(TRUSTS_WALL_CLOCK.to_owned());
     } else {
         hints.extend(likely_cause(finding, run));
     }
 
-    // The record counts the nodes that the clients used, and the plan those that they were given.
+    // The record counts the nodes that the clients used, and the plan counts the nodes that they
+    // were given.
     let has_ignored_nodes = record.nodes == 1 && plan.shape.nodes > 1;
     if has_ignored_nodes && finding.invariant == Invariant::Progress {
         hints.push(ONE_SERVER.to_owned());
@@ -57,7 +58,7 @@ pub(super) fn explain(found: &mut Found, run: &FinishedRun<'_>) {
         details.push(format!("Faults: {}", faults.join("; ")));
     }
 
-    // Without a fault, the client's own words are the best hint.
+    // Without a fault, the client's error message is the best hint.
     let rest = if faults.is_empty() { hints } else { details };
     rest.extend(quote_error(finding, &context.outputs));
     rest.extend(quote_stderr(finding, record, &context.outputs));
@@ -66,7 +67,8 @@ pub(super) fn explain(found: &mut Found, run: &FinishedRun<'_>) {
     }
 }
 
-/// Blames a recent change to another client's key, or else a validity that is too long.
+/// Returns the likely cause: a recent change to another client's key, or else a validity that is
+/// too long.
 fn likely_cause(finding: &Finding, run: &FinishedRun<'_>) -> Option<String> {
     let mut foreign_writes = run.context.foreign_writes.iter();
     match foreign_writes.rfind(|(at, _)| is_recent(*at, finding, run.record)) {
@@ -75,13 +77,14 @@ fn likely_cause(finding: &Finding, run: &FinishedRun<'_>) -> Option<String> {
     }
 }
 
-/// Whether something that the harness noted at this time may have happened before a finding.
-/// A client's message takes up to `PIPE` to pass through its pipe to the harness.
+/// Returns `true` if an event that the harness recorded at this time may have happened before a
+/// finding. A client's message takes up to `PIPE` to pass through its pipe to the harness.
 fn precedes(at: Duration, finding: &Finding) -> bool {
     at <= finding.at + PIPE
 }
 
-/// Whether something happened so shortly before a finding that it may concern the same lock.
+/// Returns `true` if an event happened so shortly before a finding that it may concern the same
+/// lock.
 fn is_recent(at: Duration, finding: &Finding, record: &Record) -> bool {
     let lease_with_extension = record.ttl * 2;
     precedes(at, finding) && finding.at <= at + lease_with_extension
@@ -91,7 +94,7 @@ const fn is_about_safety(finding: &Finding) -> bool {
     matches!(finding.problem, Problem::Violated | Problem::LateWrite)
 }
 
-/// Whether a finding is about this client, or about all clients.
+/// Returns `true` if a finding is about this client, or about all clients.
 fn concerns(finding: &Finding, client: usize) -> bool {
     finding.client.is_none() || finding.client == Some(client)
 }
@@ -198,14 +201,14 @@ fn overstated_validity(finding: &Finding, plan: &Plan, record: &Record) -> Optio
     Some(if has_slow_clock { NO_DRIFT_MARGIN } else { VALIDITY_FROM_GRANT })
 }
 
-/// Whether the last lease of a hold has no safety margin at all.
+/// Returns `true` if the last lease of a hold has no safety margin at all.
 fn relies_on_whole_ttl(hold: &Hold, ttl: Duration) -> bool {
     let last_extension = hold.extensions.iter().rfind(|extension| extension.has_succeeded());
     let lease_start = last_extension.map_or(hold.at, |extension| extension.at);
     hold.max_until() >= lease_start + ttl
 }
 
-/// Whether the lock was still held at this time, with at most half a ttl left.
+/// Returns `true` if the lock was still held at this time, with at most half a ttl left.
 fn is_late_in_lease(at: Duration, hold: &Hold, ttl: Duration) -> bool {
     let halfway = hold.max_until().saturating_sub(ttl / 2);
     let end = hold.given_up.unwrap_or(hold.until);

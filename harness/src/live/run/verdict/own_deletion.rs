@@ -1,6 +1,6 @@
 //! Recognizes a client that treats a failed extension like a failed acquire, and deletes its keys.
 //!
-//! Its application goes on until the old validity ends, so the judge finds a holder without a
+//! Its application keeps working until the old validity ends, so the judge finds a holder without a
 //! majority, or two holders. Correct clients delete keys too: after they have reported a loss, or
 //! when the validity ends. And a deletion does no harm if the majority was gone before.
 
@@ -25,14 +25,14 @@ pub(super) fn describe(finding: &Finding, record: &Record, traffic: &[Event]) ->
         return None;
     }
 
-    // These follow from a grant to a second holder, and can name either of the two.
+    // These findings follow from a grant to a second holder, and can name either of the two.
     let mut rivals = holders()
         .filter(|it| it.acquire.resource == accused.acquire.resource && it.hold.at <= finding.at);
     rivals.find_map(|rival| {
         if rival.hold.at > accused.hold.at {
             accused.describe_loss(rival.hold.at, traffic)
         } else if finding.invariant == Invariant::HoldOrder {
-            // No deletion explains that the second holder has the lower fencing token.
+            // A deletion cannot explain why the second holder has the lower fencing token.
             None
         } else {
             rival.describe_loss(accused.hold.at, traffic)
@@ -55,8 +55,8 @@ struct Release {
 }
 
 impl Holder<'_> {
-    /// Describes its deletions, if it relied on the lock `at` this time, and lacked a majority only
-    /// because of them.
+    /// Describes the holder's deletions, if it relied on the lock at the time `at`, and lacked a
+    /// majority only because of those deletions.
     fn describe_loss(&self, at: Duration, traffic: &[Event]) -> Option<String> {
         let Self { record, acquire, hold } = *self;
         if at >= hold.held_until() || hold.lost.is_some_and(|lost_at| lost_at <= at) {
@@ -86,7 +86,8 @@ impl Holder<'_> {
         ))
     }
 
-    /// Returns the releases with this lock's token that it has sent since `start`, and that ran.
+    /// Returns the releases with this lock's token that the holder has sent since `start`, and that
+    /// ran.
     fn releases_since(&self, start: Duration, traffic: &[Event]) -> Vec<Release> {
         let mut releases = Vec::new();
         for (index, sent) in traffic.iter().enumerate() {
@@ -107,15 +108,16 @@ impl Holder<'_> {
         releases
     }
 
-    /// Whether the polls saw its key before a command, and not after it. The label alone proves
-    /// nothing, because a renewal in the background has it too.
+    /// Returns `true` if the polls saw the holder's key before a command, and not after it. The
+    /// label "release" alone proves nothing, because a background renewal has it too.
     fn has_key_vanished(&self, release: &Release) -> bool {
         let Release { node, ran_at, .. } = *release;
         let next = self.states(node).find(|it| it.during.end > ran_at);
         self.had_key(node, ran_at) && next.is_some_and(|it| !it.is_key_of(self.acquire))
     }
 
-    /// Whether `node` had its key when it was last seen, up to this time.
+    /// Returns `true` if `node` had the holder's key when the node was last polled, up to this
+    /// time.
     fn had_key(&self, node: usize, at: Duration) -> bool {
         let earlier = self.states(node).filter(|it| it.during.start <= at);
         earlier.last().is_some_and(|it| it.is_key_of(self.acquire))
@@ -127,7 +129,7 @@ impl Holder<'_> {
     }
 }
 
-/// Whether the answer allows that a key was deleted. Some scripts answer nil whatever they did.
+/// Returns `true` if the reply is consistent with a deletion. Some scripts always return nil.
 fn may_have_deleted(release: &Release, traffic: &[Event]) -> bool {
     let is_confirmation = |event: &Event| {
         matches!(
@@ -160,7 +162,7 @@ mod tests {
         /// The extension of c0, if it has one.
         extension: Option<Extension>,
         lost: Option<Duration>,
-        /// Whose release each node runs, when, and with which answer.
+        /// Whose release each node runs, when, and with which reply.
         releases: [Option<(u8, u64, Answered)>; 3],
         /// When each node is first seen without the key of c0.
         gone_at: [u64; 3],
@@ -221,7 +223,7 @@ mod tests {
             events
         }
 
-        /// Returns the findings about the lock of c0, in a run with false wall clocks.
+        /// Returns the findings about the lock of c0, in a run with faked wall clocks.
         fn findings(&self) -> Vec<Found> {
             let scenario = Scenario::named("clock-skew").expect("it is in the table");
             let plan = scenario.plan(1, Sizes { nodes: 3, clients: 3, pace: Pace::Quick });
@@ -254,9 +256,9 @@ mod tests {
                 Case { releases: [DELETES, None, DELETES], gone_at: [302, 595, 302], ..GUILTY },
                 "n0, n2",
             ),
-            // It had only a bare majority.
+            // c0 had only a bare majority.
             (Case { releases: [DELETES, None, MISSES], gone_at: [302, 595, 110], ..GUILTY }, "n0"),
-            // Its script always answers nil.
+            // The script of c0 always returns nil.
             (Case { releases: [MISSES; 3], ..GUILTY }, "n0, n1, n2"),
         ] {
             let findings = case.findings();

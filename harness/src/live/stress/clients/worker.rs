@@ -3,8 +3,8 @@
 //! In each *turn*, the worker acquires a lock, reads the resource that it protects, holds the lock
 //! for a while, writes, and releases. It reports each step to the judge, which all workers share.
 //!
-//! The judge also plays the resources. Each is a counter that rejects an access if it has seen a
-//! larger fence. `resource` is always an index.
+//! The judge also simulates the resources. Each is a counter that rejects an access if it has seen
+//! a larger fence. `resource` is always an index.
 
 use std::ops::{Range, RangeTo};
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use tokio::time::{sleep, timeout};
 use super::{HANG_TIMEOUT, Shared};
 use crate::live::stress::StressBug;
 
-/// How long a node may take to answer.
+/// The timeout for one node's reply.
 const NODE_TIMEOUT: Duration = Duration::from_millis(300);
 /// How much the planted memory bug leaks per acquire: the size of one lock's state.
 const STATE_BYTES: usize = 512;
 
-/// Keeps the clients from starting all at once.
+/// The random start delay, which staggers the clients.
 const START_DELAY_MS: RangeTo<u64> = ..3_000;
 /// The time between two turns.
 const REST_MS: Range<u64> = 100..900;
@@ -48,7 +48,7 @@ const MAX_RENEWAL_TTLS: u32 = 3;
 /// Spreads the seeds of runs apart, before a client's number is added.
 const SEED_MULTIPLIER: u64 = 31;
 
-/// One client at work.
+/// The task that drives one client.
 pub(super) struct Worker {
     client: usize,
     shared: Arc<Shared>,
@@ -67,7 +67,7 @@ impl Worker {
         Self { client, shared: Arc::clone(shared), is_stopped: is_stopped.clone(), rng }
     }
 
-    /// Takes turns, with a rest before each, until the test stops.
+    /// Runs one turn after another, with a pause before each, until the test stops.
     pub(super) async fn run(mut self) {
         if self.shared.is_planted(StressBug::Task) {
             tokio::spawn(std::future::pending::<()>());
@@ -101,7 +101,7 @@ impl Worker {
         timeout(duration, self.is_stopped.wait_for(|stopped| *stopped)).await.is_ok()
     }
 
-    /// Asks for one lock, works under it, and gives it up, in one of many ways.
+    /// Acquires one lock, works under it, and releases it, in one of many ways.
     async fn take_turn(&mut self, redlatch: &Redlatch) {
         let shared = Arc::clone(&self.shared);
         let resource = self.rng.usize(..shared.init.resources.len());
@@ -183,7 +183,8 @@ impl Worker {
         None
     }
 
-    /// Waits for an acquire, but cancels a few. Returns `None` if it was cancelled or has hung.
+    /// Waits for an acquire, but cancels a few acquires. Returns `None` if it was cancelled or has
+    /// hung.
     async fn finish_or_cancel<T>(
         &mut self,
         resource: usize,
@@ -251,8 +252,8 @@ impl Worker {
         resource: usize,
         options: &Options,
     ) -> AfterHold {
-        // The judge watches the old guard, which ends here. It is not told of the adopted guard,
-        // because adopting is not a new grant.
+        // The judge watches the old guard, which ends here. The judge does not learn of the adopted
+        // guard, because adopting is not a new grant.
         self.shared.judge.end_hold(resource, self.client);
         let Ok(parts) = guard.into_parts() else { return AfterHold::ABANDONED };
         let Ok(guard) = redlatch.adopt(&parts, options) else { return AfterHold::ABANDONED };
