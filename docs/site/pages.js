@@ -57,6 +57,7 @@ export const sections = [
     {
         text: "Operate",
         pages: [
+            { text: "Production checklist", file: "docs/production.md" },
             { text: "Set up the nodes", file: "docs/nodes.md" },
             { text: "Connections", file: "docs/connections.md" },
             { text: "Failover", file: "docs/failover.md" },
@@ -72,6 +73,7 @@ export const sections = [
         text: "Understand",
         pages: [
             { text: "How it works", file: "docs/how-it-works.md" },
+            { text: "Design", file: "docs/design.md" },
             { text: "Scorecard", file: "harness/SCORECARD.md" },
             { text: "Benchmarks", file: "docs/bench.md" },
             { text: "Benchmarks: methods", file: "tests/bench/README.md", name: "bench-methods" },
