@@ -7,24 +7,25 @@ use crate::wire::KeyState;
 
 /// The state of a lock on which a majority of the nodes agrees.
 ///
-/// This is for people and monitoring: the answer may be outdated when it arrives.
+/// This is for people and monitoring: the result may be stale when it arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Agreement {
     /// A majority has no key.
     Free,
     /// A majority has the key of one client.
     Held {
-        /// How long a majority still has it, if it is not extended. `None` if it never expires.
+        /// How long a majority keeps the key unless it is extended. `None` if the key never
+        /// expires.
         remaining: Option<Duration>,
-        /// One of these nodes.
+        /// One node of that majority.
         node: NodeId,
     },
-    /// No majority agrees: a client is acquiring or releasing the lock, or too few nodes answered.
+    /// No majority agrees: a client is acquiring or releasing the lock, or too few nodes replied.
     Undecided,
 }
 
 impl Agreement {
-    /// Counts the answers, in the order of the nodes. `None` stands for a node without an answer.
+    /// Tallies the replies, which are in node order. `None` stands for a node without a reply.
     #[must_use]
     pub fn of(quorum: Quorum, answers: &[Option<KeyState>]) -> Self {
         let mut longest = None;
@@ -51,7 +52,7 @@ impl Agreement {
     }
 }
 
-/// How long the key still lives.
+/// Returns the key's remaining ttl.
 fn lifetime(key: &KeyState) -> Duration {
     key.remaining.unwrap_or(Duration::MAX)
 }

@@ -3,8 +3,8 @@
 use crate::lease::sort;
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
 
-/// Corrects a client's wall clock by those of the nodes, which tell their time in some answers
-/// ([`node_time`](crate::wire::node_time)).
+/// Corrects a client's wall clock for its skew against the nodes, which report their time in some
+/// replies ([`node_time`](crate::wire::node_time)).
 ///
 /// Fences and queue positions are wall clock times. A node replaces a fence that is not near its
 /// own time, which costs a second round trip. A waiter whose clock is wrong gets more or fewer
@@ -14,20 +14,21 @@ use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct NodeClock {
     quorum: Quorum,
-    /// By how many microseconds the clock of each node is ahead; 0 until it tells its time.
+    /// The offset of each node's clock from the client's, in microseconds; 0 until the node reports
+    /// its time.
     ahead: [i64; MAX_NODES],
     observed: NodeSet,
 }
 
 impl NodeClock {
-    /// Creates a clock that shows the client's own time until the nodes tell theirs.
+    /// Creates a clock that shows the client's own time until the nodes report their time.
     #[must_use]
     pub const fn new(quorum: Quorum) -> Self {
         Self { quorum, ahead: [0; MAX_NODES], observed: NodeSet::EMPTY }
     }
 
-    /// Notes that `node` showed `node_millis` when the client's wall clock showed `unix_micros`.
-    /// Best is the time half-way between sending the command and receiving the answer.
+    /// Records that `node` showed `node_millis` when the client's wall clock showed `unix_micros`.
+    /// Ideally, pass the midpoint between sending the command and receiving the reply.
     pub fn observe(&mut self, node: NodeId, unix_micros: u64, node_millis: u64) {
         // The node rounds down to milliseconds, which loses 500 µs on average.
         let node_micros = node_millis.saturating_mul(1_000).saturating_add(500);
@@ -37,10 +38,11 @@ impl NodeClock {
         }
     }
 
-    /// Notes that `node` showed `node_millis` at some time between `sent` and `received`, in µs.
+    /// Records that `node` showed `node_millis` at some time between `sent` and `received`, in µs.
     ///
-    /// The estimate moves only as far as this answer proves it wrong. If each answer replaced it,
-    /// a slow one would shift it by half its delay, and put a new waiter ahead of earlier ones.
+    /// The estimate moves only as far as this reply proves it wrong. If each reply replaced the
+    /// estimate, a slow reply would shift it by half its delay, and put a new waiter ahead of
+    /// earlier waiters.
     pub(crate) fn narrow(&mut self, node: NodeId, sent: u64, received: u64, node_millis: u64) {
         let Some(ahead) = self.ahead.get_mut(node.index()).filter(|_| self.observed.contains(node))
         else {
@@ -52,16 +54,18 @@ impl NodeClock {
         *ahead = (*ahead).max(least).min(most);
     }
 
-    /// The time on the median node's clock when the client's shows `unix_micros`. One node whose
-    /// clock is wrong does not matter.
+    /// Returns the median node's time when the client's clock shows `unix_micros`. One node with a
+    /// wrong clock does not matter.
     #[must_use]
     pub fn correct(&self, unix_micros: u64) -> u64 {
         self.median(unix_micros, Some(unix_micros))
     }
 
-    /// Returns the median node's time at `micros` on the steady clock that was used to observe the
-    /// nodes. A node that has not reported its time counts as showing `unknown`, or is left out if
-    /// that is `None`.
+    /// Returns the median node's time at `micros` on the monotonic clock that was used to observe
+    /// the nodes.
+    ///
+    /// A node that has not reported its time counts as showing `unknown`, or is left out if
+    /// `unknown` is `None`.
     pub(crate) fn median(&self, micros: u64, unknown: Option<u64>) -> u64 {
         let (mut times, mut len) = ([0; MAX_NODES], 0);
         for node in self.quorum.nodes() {

@@ -15,14 +15,13 @@ pub struct Command {
     pub id: CommandId,
     /// The operation.
     pub op: Op,
-    /// When the driver may stop waiting for the reply (R9). The lock keeps this deadline itself,
+    /// When the driver may stop waiting for the reply (R9). The lock enforces this deadline itself,
     /// but a later reply is still useful.
     pub deadline: Instant,
 }
 
-/// Which command a reply answers. It carries the token, the round and the time of sending, so that
-/// a reply counts for the attempt, round and node it answers and for nothing else (R7), however
-/// late.
+/// Correlates a reply with its command. It carries the token, the round and the send time, so that
+/// a reply counts only for its own attempt, round and node (R7), however late it arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CommandId {
     pub(crate) token: Token,
@@ -35,27 +34,27 @@ pub struct CommandId {
 }
 
 impl CommandId {
-    /// The node that is asked.
+    /// Returns the node to send the command to.
     #[must_use]
     pub const fn node(&self) -> NodeId {
         self.node
     }
 
-    /// The number of the fan-out that the command belongs to, which tells one extension from the
-    /// next. The commands of one fan-out have one number.
+    /// Returns the number of the command's round, which distinguishes one extension from the next.
+    /// All commands of one fan-out have the same number.
     #[must_use]
     pub const fn round(&self) -> u32 {
         self.round
     }
 
-    /// When the command was handed out.
+    /// Returns when the command was handed out.
     #[must_use]
     pub const fn sent(&self) -> Instant {
         self.sent
     }
 
-    /// Returns the question that the command belongs to. The answers of all nodes to one question
-    /// are one vote.
+    /// Returns the request that the command belongs to. The replies of all nodes to one request
+    /// form one vote.
     #[must_use]
     pub const fn question(&self) -> Question {
         let (kind, round) = match self.kind {
@@ -71,7 +70,8 @@ impl CommandId {
     }
 }
 
-/// A question that several commands ask together. Their answers are one vote.
+/// One logical request, made up of commands to several nodes. Their replies form one vote.
+#[doc(alias = "Request")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Question {
     token: Token,
@@ -80,7 +80,7 @@ pub struct Question {
 }
 
 impl Question {
-    /// Whether both are attempts of one acquire, or extensions or releases of one lease.
+    /// Returns `true` if both are attempts of one acquire, or extensions or releases of one lease.
     pub(crate) fn is_same_call(&self, other: &Self) -> bool {
         self.kind == other.kind && self.token.nonce() == other.token.nonce()
     }
@@ -102,9 +102,10 @@ pub(crate) enum Kind {
 /// An operation that a node runs atomically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Op {
-    /// If the key is free, raise the fence number and put the token into the key for the ttl. If
-    /// the token is there already, change nothing and say yes. A holder sends this too, as a
-    /// [repair](Self::is_repair).
+    /// If the key is free, raise the fence number and store the token in the key for the ttl.
+    /// Idempotent: if the key already has the token, change nothing and accept.
+    ///
+    /// A holder sends this too, as a [repair](Self::is_repair).
     Acquire {
         /// The value for the key.
         token: Token,
@@ -113,32 +114,37 @@ pub enum Op {
         /// The fence to propose, if a fence is wanted.
         proposal: Option<Proposal>,
     },
-    /// If the key holds the token, raise the fence number to at least this one.
+    /// If the key holds the token, raise the node's fence number to at least `fence`.
     Seal {
         /// The token that the key must hold.
         token: Token,
         /// The fence to raise to.
         fence: Fence,
     },
-    /// If the key holds the token, let it live for at least the ttl. Never create a key, never
-    /// shorten its life (R10).
+    /// If the key holds the token, raise its ttl to at least `ttl`. Never create a key, and never
+    /// shorten its ttl (R10).
     Extend {
         /// The token that the key must hold.
         token: Token,
-        /// How long the key lives at least.
+        /// The key's minimum ttl.
         ttl: Ttl,
     },
-    /// If the key holds the token, or that of an earlier attempt with the same nonce, delete the
-    /// key. (Every earlier attempt was given up before this one began, so this also makes up for a
-    /// lost release.) With a `position`, the node then puts the waiter into the key's queue, which
-    /// a yes confirms; without one, it removes the waiter. Either way, the node keeps a free key
-    /// for the first waiter in the queue for a moment, and notifies that waiter (R18).
+    /// If the key holds the token, or the token of an earlier attempt with the same nonce, delete
+    /// the key.
+    ///
+    /// Every earlier attempt was abandoned before this attempt began, so this also makes up for a
+    /// lost release. With a `position`, the node then puts the waiter into the key's queue, which
+    /// an acceptance confirms; without a `position`, it removes the waiter. Either way, the node
+    /// briefly reserves a free key for the first waiter in the queue, and notifies that waiter
+    /// (R18).
     Release {
-        /// Whose keys to delete.
+        /// The token whose keys to delete.
         token: Token,
-        /// The position of a client that still waits for the lock. In a session that was begun with
-        /// [`acquire_on`](crate::Session::acquire_on), it also says how: it may only ask where it
-        /// stands, or say that it has stopped waiting. Pass it on as it is.
+        /// The queue position of a client that still waits for the lock. Pass it on unchanged.
+        ///
+        /// In a session started with [`acquire_on`](crate::Session::acquire_on), it also carries
+        /// the waiting mode: the release may only query the client's standing, or announce that the
+        /// client has stopped waiting.
         position: Option<QueuePosition>,
     },
 }
@@ -151,8 +157,8 @@ impl Op {
         Self::Acquire { token, ttl: ttl.of_repair(), proposal: None }
     }
 
-    /// Returns `true` if the holder of a lock writes its token again on a node that has lost it
-    /// (R22).
+    /// Returns `true` if this is a repair, with which a holder writes its token again on a node
+    /// that has lost it (R22).
     ///
     /// A repair is an acquire without a fence, which also takes a key that is reserved for a
     /// waiter. It is safe to run it as any other acquire. Do not count it as an attempt.
@@ -161,7 +167,7 @@ impl Op {
         matches!(self, Self::Acquire { ttl, .. } if ttl.is_of_repair())
     }
 
-    /// The token that it is about.
+    /// Returns the operation's token.
     #[must_use]
     pub const fn token(&self) -> Token {
         let (Self::Acquire { token, .. }
@@ -172,40 +178,39 @@ impl Op {
     }
 }
 
-/// A node's answer: accepted, rejected or unknown. A quarantine counts as unknown.
+/// A node's reply: accepted, rejected or unknown. A quarantine counts as unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Reply {
-    /// Done, or done already.
+    /// The node applied the operation, or had already applied it.
     Accepted {
         /// The current fence number, in the reply to a seal or to an acquire that proposed one.
         fence: Option<Fence>,
     },
-    /// Not done: another token is in the key, or none.
+    /// The node did not apply the operation: the key has another token, or is missing.
     Rejected {
-        /// How long the key still lives, if the node says so.
+        /// The key's remaining ttl, if the node reported it.
         remaining: Option<Duration>,
-        /// The current fence number, if the node says so.
+        /// The current fence number, if the node reported it.
         fence: Option<Fence>,
     },
-    /// No usable answer: nothing in time, an error, a broken connection.
+    /// No usable reply: a timeout, an error, or a broken connection.
     Unknown,
-    /// The node may have forgotten keys and does not vote yet (R16). Counts as unknown.
+    /// The node may have lost keys and does not vote yet (R16). Counts as unknown.
     Quarantined {
-        /// When it votes again.
+        /// The time until the node votes again.
         remaining: Duration,
     },
 }
 
-/// The details that a node adds to its [`Reply`] if it is [asked for
-/// them](crate::wire::Wire::with_hints). They are no votes: they can delay or fail an attempt, but
-/// never win one.
+/// The details that a node adds to its [`Reply`] [on request](crate::wire::Wire::with_hints). Hints
+/// are not votes: they can delay or fail an attempt, but never win it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Hints {
     /// The first four bytes of the token that has caused a rejection, as a big-endian number.
     pub holder: Option<u32>,
-    /// The token of this acquire was in the key already, or the answer does not rule that out. The
-    /// node may be the same server as another one.
+    /// The key already had this acquire's token, or the reply does not rule that out. The node may
+    /// be the same server as another node.
     pub may_have_had_token: bool,
     /// The wall clock of a node that has rejected an acquire, in milliseconds since 1970.
     pub node_millis: Option<u64>,

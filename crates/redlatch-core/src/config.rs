@@ -36,11 +36,13 @@ pub struct Config {
 }
 
 impl Config {
-    /// A lock on `quorum` whose keys live for `ttl`: one attempt, no renewal, the usual drift, and
-    /// a tenth of the ttl (50 ms to 500 ms) for a node to answer.
+    /// Creates the parameters of a lock on `quorum` whose keys live for `ttl`.
+    ///
+    /// The defaults are one attempt, no renewal, the default drift, and a node timeout of a tenth
+    /// of the ttl (50 ms to 500 ms).
     ///
     /// # Errors
-    /// [`ConfigError::TtlTooShort`] if nothing of the ttl is left when drift is taken off.
+    /// [`ConfigError::TtlTooShort`] if the ttl does not exceed the drift margin.
     pub fn new(quorum: Quorum, ttl: Ttl) -> Result<Self, ConfigError> {
         const LEAST: u64 = nanos(Duration::from_millis(50));
         const MOST: u64 = nanos(Duration::from_millis(500));
@@ -58,97 +60,97 @@ impl Config {
         .checked()
     }
 
-    /// The same for a reader, which shares the lock with other readers (R19).
+    /// Makes this a reader's lock, which is shared with other readers (R19).
     #[must_use]
     pub const fn shared(self) -> Self {
         Self { is_shared: true, ..self }
     }
 
-    /// Whether the lock is a reader's.
+    /// Returns `true` for a reader's lock.
     #[must_use]
     pub const fn is_shared(&self) -> bool {
         self.is_shared
     }
 
-    /// The same with another drift.
+    /// Sets the allowance for clock drift.
     ///
     /// # Errors
-    /// [`ConfigError::TtlTooShort`] if the ttl does not outlast the drift and the least validity.
+    /// [`ConfigError::TtlTooShort`] if the ttl does not exceed the drift plus the minimum validity.
     pub fn with_drift(self, drift: Drift) -> Result<Self, ConfigError> {
         Self { drift, ..self }.checked()
     }
 
-    /// The same, but a lock is granted only if it is then good for longer than `min_validity` (R2).
+    /// Grants a lock only if it is then valid for longer than `min_validity` (R2).
     ///
     /// # Errors
-    /// [`ConfigError::TtlTooShort`] if the ttl does not outlast the drift and the least validity.
+    /// [`ConfigError::TtlTooShort`] if the ttl does not exceed the drift plus the minimum validity.
     pub fn with_min_validity(self, min_validity: Duration) -> Result<Self, ConfigError> {
         Self { min_validity_nanos: nanos(min_validity), ..self }.checked()
     }
 
-    /// The same with another time for a node to answer, on every kind of command (R9).
+    /// Sets how long a node may take to reply, for every kind of command (R9).
     ///
     /// # Errors
-    /// [`ConfigError::NodeTimeoutZero`] if no node could answer in time.
+    /// [`ConfigError::NodeTimeoutZero`] if the timeout is zero.
     pub fn with_node_timeout(self, node_timeout: Duration) -> Result<Self, ConfigError> {
         Self { node_timeout_nanos: nanos(node_timeout), ..self }.checked()
     }
 
-    /// The same with another retry policy.
+    /// Sets the retry policy.
     #[must_use]
     pub const fn with_retry(self, retry: Retry) -> Self {
         Self { retry, ..self }
     }
 
-    /// The same with automatic renewal.
+    /// Enables automatic renewal.
     #[must_use]
     pub const fn with_renewal(self, renewal: Renewal) -> Self {
         Self { renewal: Some(renewal), ..self }
     }
 
-    /// How many nodes there are.
+    /// Returns the quorum, which has the number of nodes.
     #[must_use]
     pub const fn quorum(&self) -> Quorum {
         self.quorum
     }
 
-    /// How long a node is asked to keep a key.
+    /// Returns the ttl of the lock's keys.
     #[must_use]
     pub const fn ttl(&self) -> Ttl {
         self.ttl
     }
 
-    /// The allowance for clocks.
+    /// Returns the allowance for clock drift.
     #[must_use]
     pub const fn drift(&self) -> Drift {
         self.drift
     }
 
-    /// The retry policy.
+    /// Returns the retry policy.
     #[must_use]
     pub const fn retry(&self) -> Retry {
         self.retry
     }
 
-    /// Automatic renewal, if it was asked for.
+    /// Returns the automatic renewal, if it is enabled.
     #[must_use]
     pub const fn renewal(&self) -> Option<Renewal> {
         self.renewal
     }
 
-    /// How long a node may take to answer a command.
+    /// Returns how long a node may take to reply to a command.
     #[must_use]
     pub const fn node_timeout(&self) -> Duration {
         Duration::from_nanos(self.node_timeout_nanos)
     }
 
-    /// The least validity with which a lock is granted.
+    /// Returns the minimum validity with which a lock is granted.
     #[must_use]
     pub const fn min_validity(&self) -> Duration {
         Duration::from_nanos(self.min_validity_nanos)
     }
 
-    /// How long a promise of the ttl may be relied on: the ttl less the margin for drift.
+    /// Returns how long a node's promise may be relied on: the ttl minus the drift margin.
     #[must_use]
     pub const fn validity(&self) -> Duration {
         self.drift.validity(self.ttl)
@@ -163,12 +165,13 @@ impl Config {
         Self { surplus_ms, ..self }
     }
 
-    /// The ttl that nodes get for an extension by `ttl`.
+    /// Returns the ttl that is sent to the nodes for an extension by `ttl`.
     pub(crate) fn key_ttl(&self, ttl: Ttl) -> Ttl {
         Ttl::from_millis(ttl.millis() + u64::from(self.surplus_ms)).unwrap_or(ttl)
     }
 
-    /// This long after sending, a grant would leave less than the least validity (R2).
+    /// Returns the time after sending from which a grant would leave less than the minimum validity
+    /// (R2).
     pub(crate) const fn grant_limit_nanos(&self) -> u64 {
         self.validity_nanos().saturating_sub(self.min_validity_nanos)
     }
@@ -200,16 +203,16 @@ impl Config {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// Nothing of the ttl would be left.
+    /// The ttl leaves too little validity.
     TtlTooShort {
-        /// The ttl that was asked for.
+        /// The requested ttl.
         ttl: Ttl,
         /// The allowance for drift.
         margin: Duration,
-        /// The least validity of a grant.
+        /// The minimum validity of a grant.
         min_validity: Duration,
     },
-    /// No node could answer in time.
+    /// The node timeout is zero, so no node could reply in time.
     NodeTimeoutZero,
 }
 

@@ -1,10 +1,10 @@
-//! The advice and the times that all clients have in common which connect to an address.
+//! Error hints and timeouts shared by all clients that connect to an address.
 
 use core::time::Duration;
 
-/// For an address in the form of StackExchange.Redis, which Azure hands out.
+/// The hint for an address in the format of StackExchange.Redis, which Azure hands out.
 pub const CONNECTION_STRING: &str = "this is a connection string for .NET: begin with rediss:// (or with redis:// if it lacks ssl=True), go on with `:PASSWORD@HOST:PORT`, and write a / in the password as %2F";
-/// The values with which the parameters `tls` and `ssl` do not ask for TLS.
+/// The values of the parameters `tls` and `ssl` that do not enable TLS.
 pub const WITHOUT_TLS: &[&str] = &["", "false", "0", "no", "off", "none", "disable", "disabled"];
 
 pub const CHECK_NAME: &str = "check the host's name, and the name servers of this machine";
@@ -12,10 +12,11 @@ pub const CHECK_NETWORK: &str =
     "check the host and the port, and that no firewall or private network is in between";
 pub const TRY_TLS: &str = "if it expects TLS, use rediss://";
 pub const TRY_WITHOUT_TLS: &str = "for a server without TLS, use redis://";
-/// The likely causes of a TLS handshake that is closed. A server without TLS leaves it unanswered.
+/// The likely causes if the peer closes the connection during the TLS handshake. A server without
+/// TLS does not reply to the handshake instead.
 pub const CLOSED_HANDSHAKE: &str =
     "the server may be full (`maxclients`), or a proxy may have no server behind it";
-/// Follows the name of a parameter.
+/// A hint that is appended to the name of a TLS parameter.
 pub const TURNS_TLS_ON: &str = "in its address turns TLS on; remove that for a server without TLS";
 pub const OMIT_USER: &str = "if the server has no such user, write only `:PASSWORD@HOST`";
 pub const USE_SENTINELS: &str =
@@ -30,13 +31,13 @@ pub const WORKER_CLUSTER: &str =
 // An open TCP socket keeps a Durable Object from being evicted. See "Outbound connections keep
 // Durable Objects alive" in Cloudflare's changelog of June 19, 2026.
 pub const WORKER_IDLE: Duration = Duration::from_secs(6);
-/// The same while a renewal or a release is to come.
+/// The idle timeout while a renewal or a release is still to come.
 pub const WORKER_HELD_IDLE: Duration = Duration::from_secs(60);
-/// How many invocations with connections a Worker tells apart without a hint. Each costs about
-/// 20 µs at the first command of another.
+/// How many invocations with connections a Worker distinguishes without a hint. Each adds about 20
+/// µs to the first command of another invocation.
 pub const WORKER_INVOCATIONS: usize = 64;
-/// From the second failed connection on, an invocation pauses before the next, because each may
-/// count as a subrequest. The pause doubles from the first of these to the second.
+/// The bounds of the exponential backoff for reconnects. An invocation backs off from its second
+/// failed connection on, because each connection may count as a subrequest.
 pub const WORKER_MIN_PAUSE: Duration = Duration::from_millis(100);
 pub const WORKER_MAX_PAUSE: Duration = Duration::from_secs(2);
 /// The handshakes with a distant server can take this long.
@@ -44,22 +45,22 @@ pub const WORKER_HANDSHAKES: Duration = Duration::from_secs(1);
 pub const WORKER_SHORT_TIMEOUT: &str =
     "if the server is far away, raise the node timeout, which is a third of a short ttl";
 
-/// Returns the name of this parameter, if it asks for TLS.
+/// Returns the name of this parameter, if it enables TLS.
 #[must_use]
 pub fn tls_parameter(key: &str, value: &str) -> Option<&'static str> {
     let is_off = WITHOUT_TLS.iter().any(|it| value.eq_ignore_ascii_case(it));
     ["tls", "ssl"].into_iter().find(|it| key.eq_ignore_ascii_case(it) && !is_off)
 }
 
-/// The remedy if a connection through a Worker's binding fails.
+/// The hint for a failed connection through a Worker's binding.
 pub const CHECK_BINDING: &str =
     "check that the binding carries TCP to this host, and to a port without TLS";
 
-/// The words with which `fetch` reports a broken connection. Browsers give no reason.
-// `fetch` has no common error for this. Without a runtime's words, the command would not be
-// repeated, and one dead connection would fail a call. For Node.js, Bun and Deno, this is measured
-// by "each `fetch` reports a broken connection in words that the package knows" in the npm
-// package's `runtimes.test.js`.
+/// The error substrings with which `fetch` reports a broken connection. Browsers give no reason.
+// `fetch` has no standard error for this. If a runtime's message were missing here, the command
+// would not be retried, and one dead connection would fail a call. For Node.js, Bun and Deno, this
+// is measured by "each `fetch` reports a broken connection in words that the package knows" in the
+// npm package's `runtimes.test.js`.
 pub const DISCONNECTION_WORDS: &[&str] = &[
     // Node.js
     "ECONNRESET",
@@ -80,7 +81,8 @@ pub const DISCONNECTION_WORDS: &[&str] = &[
     "connection_terminated",
 ];
 
-/// Whether a text that is no valid address is a [connection string](CONNECTION_STRING).
+/// Returns `true` if `text`, which is not a valid address, is a
+/// [connection string](CONNECTION_STRING).
 #[must_use]
 pub fn is_connection_string(text: &str) -> bool {
     let mut options = text.split(',').skip(1).filter_map(|option| option.split_once('='));

@@ -13,7 +13,7 @@ use crate::time::Instant;
 pub enum Event {
     /// The lock is held.
     Granted(Lease),
-    /// An attempt failed; the next one follows.
+    /// An attempt failed, and will be retried.
     Retrying {
         /// When the next attempt begins.
         at: Instant,
@@ -29,13 +29,13 @@ pub enum Event {
         /// The votes on the last attempt.
         tally: Tally,
     },
-    /// The lease is good for longer.
+    /// The lease was extended.
     Extended(Lease),
     /// An extension missed its majority. The lock is still held until `lease.valid_until`, and the
-    /// extension is tried again (R10).
+    /// extension is retried (R10).
     ///
-    /// Do not wait for `Extended` or `Lost` after this. Late answers move the end of the lease too,
-    /// so if all answers are late, neither comes, and the lock stays until it is released.
+    /// Do not wait for `Extended` or `Lost` after this. Late replies extend the lease too, so if
+    /// all replies are late, neither event comes, and the lock stays held until it is released.
     AtRisk {
         /// The lease, which is still held.
         lease: Lease,
@@ -57,40 +57,41 @@ pub enum Event {
 /// Why a lock was not acquired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Cause {
-    /// Another client holds it, or several clients asked at the same time and none got a majority.
+    /// Another client holds the lock, or several clients tried concurrently and none got a
+    /// majority.
     Contended {
-        /// When a majority may be free, as far as the nodes said.
+        /// The time until a majority may be free, according to the nodes' replies.
         retry_after: Option<Duration>,
     },
-    /// Too few nodes answered.
+    /// Too few nodes replied.
     NoQuorum,
     /// The ttl was used up before enough nodes agreed.
     TooLate,
-    /// Too few nodes vote, because some may have forgotten keys (R16).
+    /// Too few nodes vote, because some may have lost keys (R16).
     Quarantined {
-        /// When the first of them votes again.
+        /// The time until the first quarantined node votes again.
         remaining: Duration,
     },
-    /// The time for waiting ended in the middle of an attempt.
+    /// The wait timed out during an attempt.
     DeadlineExceeded,
-    /// The application asked for a release while the lock was being acquired.
+    /// The application called `release` while the lock was being acquired.
     Cancelled,
 }
 
 /// Why a lease ended without a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Loss {
-    /// It was not extended in time, or a shutdown of its client has ended it.
+    /// The lease was not extended in time, or its client was shut down.
     Expired,
-    /// A node rejected its extension, and those that may still have it are no majority: its keys
+    /// A node rejected an extension, and fewer than a majority may still have the token: the keys
     /// were deleted, or another client has taken them.
     Rejected,
-    /// It was held for as long as its [`Renewal`](crate::Renewal) allows.
+    /// The lock was held for as long as its [`Renewal`](crate::Renewal) allows.
     MaxHold,
 }
 
 impl Loss {
-    /// The reason, for a message that names the lock.
+    /// Returns the reason, worded for a message that names the lock.
     #[must_use]
     pub const fn reason(self) -> &'static str {
         match self {
@@ -114,14 +115,14 @@ impl core::error::Error for Loss {}
 pub enum Released {
     /// A majority confirmed that the token is gone: the lock is free.
     Confirmed,
-    /// Too few nodes answered. The others are asked again; in the worst case the keys expire.
+    /// Too few nodes replied. The release is retried on the other nodes; at worst the keys expire.
     Unconfirmed {
         /// When the last key will have expired.
         expires_at: Instant,
     },
 }
 
-/// The lock is not in a state in which it could do this. Nothing has changed.
+/// The lock's state does not allow this call. Nothing has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum WrongPhase {
     /// `acquire`: the lock is being acquired, held, or released.

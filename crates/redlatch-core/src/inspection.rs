@@ -6,10 +6,10 @@ use crate::wire::{self, KeyState, REPLACE, Value};
 
 /// The error code for a key that does not hold a string.
 pub const WRONG_TYPE: &str = "WRONGTYPE";
-/// [`Content::Foreign`] and [`Content::Record`], for people.
+/// User-facing descriptions of [`Content::Foreign`] and [`Content::Record`].
 pub const FOREIGN_TEXT: &str = "a text that expires, as the locks of other libraries are";
 pub const RECORD_TEXT: &str = "a value that is no lock at all";
-/// The same two, in the place of a lock's holder.
+/// The same two kinds of content, worded for messages that name a lock's holder.
 pub const FOREIGN_HOLDER: &str = "another library, or by the application's data";
 pub const RECORD_HOLDER: &str =
     "a key that never expires, such as the application's data (give locks a key prefix)";
@@ -17,8 +17,8 @@ pub const RECORD_HOLDER: &str =
 /// node from one that was restarted or flushed.
 pub const QUARANTINE_TEXT: &str =
     "the restart guard quarantines nodes that are new or may have lost data";
-/// Explains a missing quorum if enough nodes have answered. A Worker's clock stands still while it
-/// computes, so there the next answer only seems late.
+/// Explains a missing quorum although enough nodes have replied. A Worker's clock is frozen while
+/// it computes, so on a Worker the next reply only seems late.
 pub const LATE_TEXT: &str =
     "the answers came after the node timeout, because the nodes were slow or the program was busy";
 
@@ -28,7 +28,7 @@ pub const LATE_TEXT: &str =
 pub enum Content {
     /// There is no key.
     Free,
-    /// The node keeps the key for the next waiter.
+    /// The node has reserved the key for the next waiter.
     Reserved,
     /// The token of an attempt or of a holder.
     Lock,
@@ -36,17 +36,17 @@ pub enum Content {
     Done,
     /// Readers hold the lock.
     Readers,
-    /// An operator has taken the lock away.
+    /// An operator has revoked the lock.
     Revoked,
-    /// Another text that expires, such as the lock of another library.
+    /// Any other string with a ttl, such as another library's lock.
     Foreign,
-    /// A value that never expires or is no text, such as the record of an application.
+    /// A value that has no ttl or is not a string, such as an application's record.
     Record,
 }
 
 impl Content {
-    /// Whether an operator may revoke this content. `is_foreign` also allows the locks of other
-    /// libraries. If one node has content that may not be revoked, no node is changed.
+    /// Returns `true` if an operator may revoke this content. `is_foreign` also allows the locks of
+    /// other libraries. If one node has content that may not be revoked, no node is changed.
     #[must_use]
     pub const fn may_revoke(self, is_foreign: bool) -> bool {
         match self {
@@ -62,7 +62,7 @@ impl Content {
     }
 }
 
-/// One node's answer to [`Wire::encode_look`](wire::Wire::encode_look).
+/// One node's reply to [`Wire::encode_look`](wire::Wire::encode_look).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sighting {
     pub key: KeyState,
@@ -71,7 +71,7 @@ pub struct Sighting {
 }
 
 impl Sighting {
-    /// Reads an answer. Returns `None` if it is not the answer to a look.
+    /// Parses a reply. Returns `None` if it is not a reply to `encode_look`.
     #[must_use]
     pub fn of(value: &Value<'_>) -> Option<Self> {
         let token = if let Value::Array([Value::Bytes(held), ..]) = value {
@@ -82,7 +82,7 @@ impl Sighting {
         Some(Self { key: KeyState::of(value)?, token })
     }
 
-    /// Reads the error that a node has answered. Returns `None` if it says nothing about the key.
+    /// Parses a node's error reply. Returns `None` if the error says nothing about the key.
     #[must_use]
     pub fn of_error(error: &[u8]) -> Option<Self> {
         let key = KeyState { holder: Some(0), remaining: None, fence: None };
@@ -114,32 +114,32 @@ pub struct Replacement {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Old {
-    /// This token, or its mark.
+    /// This token, or a mark with the same nonce.
     Token(Token),
     AnyToken,
     AnyText,
 }
 
 impl Replacement {
-    /// Notes that the holder of this token has finished its job, on a node that lacks
-    /// [`MARK`](wire::MARK).
+    /// Creates the replacement that marks the job of this token's holder as done, for a node that
+    /// lacks [`MARK`](wire::MARK).
     #[must_use]
     pub const fn done(token: Token) -> Self {
         Self { token: token.done(), old: Old::Token(token) }
     }
 
-    /// Takes a lock away from its holder: see [`Content::may_revoke`].
+    /// Creates the replacement that revokes a lock: see [`Content::may_revoke`].
     #[must_use]
     pub const fn revoke(nonce: [u8; 16], is_foreign: bool) -> Self {
         let old = if is_foreign { Old::AnyText } else { Old::AnyToken };
         Self { token: Token::revoking(nonce), old }
     }
 
-    /// Returns the replacement for only the writer that was seen, if a writer was seen.
+    /// Narrows this replacement to the writer in `sighting`. Returns `None` if it shows no writer.
     ///
-    /// Its repair can land on a node that was free, and pass probation before the other nodes are
-    /// revoked (R22). So a revocation sends this to the nodes that had no key, until none accepts.
-    /// Any other token there belongs to a later attempt.
+    /// The writer's repair can land on a node that was free, and pass probation before the other
+    /// nodes are revoked (R22). So a revocation sends this replacement to the nodes that had no
+    /// key, until none accepts. Any other token on those nodes belongs to a later attempt.
     #[doc(hidden)]
     #[must_use]
     pub fn of_writer(self, sighting: &Sighting) -> Option<Self> {
@@ -147,7 +147,7 @@ impl Replacement {
         Some(Self { token: self.token, old: Old::Token(writer) })
     }
 
-    /// Passes on the command with which a node checks and replaces `key` in one step.
+    /// Calls `read` with the command that atomically compares and replaces `key`.
     pub fn encode<T>(&self, key: &[u8], read: impl FnOnce(&[&[u8]]) -> T) -> T {
         let pattern: &[u8] = match self.old {
             Old::Token(token) => &token.to_hex()[..2 * token.nonce().len()],
@@ -157,13 +157,14 @@ impl Replacement {
         read(&[b"EVALSHA", REPLACE.sha1.as_bytes(), b"1", key, &self.token.to_hex(), pattern])
     }
 
-    /// Whether the answer to that command says that the key was replaced.
+    /// Returns `true` if the reply to `encode`'s command says that the key was replaced.
     #[must_use]
     pub fn is_accepted(answer: &Value<'_>) -> bool {
         matches!(answer, Value::Array([Value::Int(crate::names::ACCEPTED)]))
     }
 
-    /// Makes the script's check in the client, for a user who may not run the script.
+    /// Runs the script's check in the client, for a user without the ACL permission to run the
+    /// script.
     #[must_use]
     pub fn applies_to(&self, sighting: &Sighting) -> bool {
         sighting.key.remaining.is_some()
@@ -175,7 +176,8 @@ impl Replacement {
     }
 }
 
-/// Whether only late answers explain that an attempt on so many `nodes` had no quorum.
+/// Returns `true` if only late replies can explain why an attempt on this many `nodes` had no
+/// quorum.
 #[must_use]
 pub const fn is_late(nodes: usize, accepted: usize, failed: usize) -> bool {
     failed == 0 || accepted > nodes / 2

@@ -1,4 +1,4 @@
-//! Tokens, fences, and how long a promise is good for. All arithmetic of validity lives here.
+//! Tokens, fences, and how long a promise is valid. All validity arithmetic lives here.
 
 use core::fmt;
 use core::num::NonZeroU64;
@@ -22,84 +22,87 @@ pub struct Token {
 }
 
 impl Token {
-    /// Bytes of a token on the wire.
+    /// The length of a token on the wire, in bytes.
     pub const HEX_LEN: usize = names::TOKEN_DIGITS;
 
-    /// The value of the lock key while readers have it (R19). To all other clients, it is taken.
+    /// The value of the lock key while readers hold the lock (R19). All other clients see it as
+    /// locked.
     pub const READERS: Self = Self::new([u8::MAX; 16], mark(names::READERS_MARK));
-    /// The most attempts with one nonce. The first digit of the number is left for marks.
+    /// The maximum number of attempts with one nonce. The number's first digit is reserved for
+    /// marks.
     pub(crate) const MAX_ATTEMPTS: u32 = 0x0FFF_FFFF;
     const SHARED: u32 = mark(names::READER_DIGIT) << 28;
     const RESERVED: u32 = mark(names::RESERVED_MARK);
     const DONE: u32 = mark(names::DONE_MARK);
     const REVOKED: u32 = mark(names::REVOKED_MARK);
 
-    /// The token of one attempt.
+    /// Creates the token of one attempt.
     #[must_use]
     pub const fn new(nonce: [u8; 16], attempt: u32) -> Self {
         Self { nonce, attempt }
     }
 
-    /// The token of this attempt for a reader (R19).
+    /// Returns the reader's token for this attempt (R19).
     #[must_use]
     pub const fn shared(self) -> Self {
         Self { attempt: self.attempt & Self::MAX_ATTEMPTS | Self::SHARED, ..self }
     }
 
-    /// Whether it is a reader's.
+    /// Returns `true` if this is a reader's token.
     #[must_use]
     pub const fn is_shared(&self) -> bool {
         self.attempt & !Self::MAX_ATTEMPTS == Self::SHARED
     }
 
-    /// The value of the lock key while this token holds the lock.
+    /// Returns the value of the lock key while this token holds the lock.
     #[must_use]
     pub const fn in_key(self) -> Self {
         if self.is_shared() { Self::READERS } else { self }
     }
 
-    /// The token of an operator that takes a lock away from its holder. No attempt has its number.
+    /// Creates the token with which an operator revokes a lock. No attempt has its attempt number.
     #[must_use]
     pub const fn revoking(nonce: [u8; 16]) -> Self {
         Self { nonce, attempt: Self::REVOKED }
     }
 
-    /// Whether the lock was taken away from its holder.
+    /// Returns `true` if this token marks a revoked lock.
     #[must_use]
     pub const fn is_revoked(&self) -> bool {
         self.attempt == Self::REVOKED
     }
 
-    /// The token that replaces this one when its holder has finished a job that runs once.
+    /// Returns the token that replaces this token when its holder has finished a job that runs
+    /// once.
     #[must_use]
     pub const fn done(self) -> Self {
         Self { attempt: Self::DONE, ..self }
     }
 
-    /// Whether the key only remembers that a job is done.
+    /// Returns `true` if this token only marks a job as done.
     #[must_use]
     pub const fn is_done(&self) -> bool {
         self.attempt == Self::DONE
     }
 
-    /// Whether the key is only reserved for a waiter (R18).
+    /// Returns `true` if this token only reserves the key for a waiter (R18).
     pub(crate) const fn is_reserved(&self) -> bool {
         self.attempt == Self::RESERVED
     }
 
-    /// The random bytes that all attempts of one `acquire` call share.
+    /// Returns the random bytes that all attempts of one `acquire` call share.
     #[must_use]
     pub const fn nonce(&self) -> [u8; 16] {
         self.nonce
     }
 
-    /// The number of the attempt.
+    /// Returns the attempt number.
     #[must_use]
     pub const fn attempt(&self) -> u32 {
         self.attempt
     }
 
-    /// The token as nodes store it.
+    /// Returns the token as nodes store it.
     #[must_use]
     pub const fn to_hex(&self) -> [u8; Self::HEX_LEN] {
         let mut hex = [0; Self::HEX_LEN];
@@ -120,7 +123,7 @@ impl Token {
         }
     }
 
-    /// The token that [`Token::to_hex`] wrote.
+    /// Parses the output of [`Token::to_hex`].
     ///
     /// # Errors
     /// [`TokenError`] for anything but 40 lowercase hexadecimal digits.
@@ -145,8 +148,8 @@ const fn mark(digits: &str) -> u32 {
     }
 }
 
-/// Computes all eight digits at once, each in one byte of a word. A loop over them would make a
-/// cycle on five nodes a quarter slower.
+/// Computes all eight digits in parallel, each in one byte of a word. A loop over them would make a
+/// lock cycle on five nodes a quarter slower.
 const fn hex_digits(number: u32) -> [u8; 8] {
     const ONES: u64 = 0x0101_0101_0101_0101;
     let mut digits = number as u64;
@@ -184,8 +187,8 @@ impl fmt::Display for TokenError {
 
 impl core::error::Error for TokenError {}
 
-/// A fencing token: larger than that of every grant that was over before this one was asked for,
-/// and never given twice (R15).
+/// A fencing token. It is larger than the fence of every grant that completed before this lock was
+/// requested, and is never issued twice (R15).
 ///
 /// A resource that rejects a fence lower than the highest it has seen is safe from a holder that
 /// acts after its lease has ended. Fences stay below 2^53, so that Lua and JavaScript hold them
@@ -197,7 +200,7 @@ impl Fence {
     /// The largest fence, 2^53 − 1.
     pub const MAX: u64 = (1 << 53) - 1;
 
-    /// The fence with this number; `None` for 0 and above [`Fence::MAX`].
+    /// Returns the fence with this number, or `None` for 0 and above [`Fence::MAX`].
     #[must_use]
     pub const fn new(number: u64) -> Option<Self> {
         match NonZeroU64::new(number) {
@@ -206,7 +209,7 @@ impl Fence {
         }
     }
 
-    /// The number.
+    /// Returns the fence as a number.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0.get()
@@ -221,17 +224,17 @@ impl fmt::Display for Fence {
 
 /// The fence that a client proposes: its wall clock.
 ///
-/// It makes all nodes answer the same number, so that one round trip is the usual case. Uniqueness
-/// and order of fences never depend on it.
+/// The proposal makes all nodes reply with the same number, so that one round trip is the usual
+/// case. Uniqueness and order of fences never depend on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Proposal(Fence);
 
 impl Proposal {
-    /// The largest proposal, 2^52, which leaves half of all fences to counting.
+    /// The largest proposal, 2^52, which leaves half of the fence range for increments.
     pub const MAX: u64 = 1 << 52;
 
-    /// A proposal from a wall clock in microseconds since 1970, which reaches [`Proposal::MAX`] in
-    /// the year 2112.
+    /// Creates a proposal from a wall clock in microseconds since 1970, which reaches
+    /// [`Proposal::MAX`] in the year 2112.
     ///
     /// # Errors
     /// [`ProposalError`] for 0 and above [`Proposal::MAX`].
@@ -242,14 +245,14 @@ impl Proposal {
         }
     }
 
-    /// The proposed fence.
+    /// Returns the proposed fence.
     #[must_use]
     pub const fn fence(self) -> Fence {
         self.0
     }
 
-    /// This proposal after `elapsed` more time, and above the largest fence that a node reported:
-    /// at most [`Proposal::MAX`].
+    /// Returns this proposal advanced by `elapsed` and raised above the largest fence that a node
+    /// reported, capped at [`Proposal::MAX`].
     pub(crate) fn advanced(self, elapsed: Duration, largest_fence: u64) -> Self {
         let micros = nanos(elapsed) / 1_000;
         let number = self.0.get().saturating_add(micros).max(largest_fence.saturating_add(1));
@@ -277,7 +280,7 @@ impl fmt::Display for ProposalError {
 
 impl core::error::Error for ProposalError {}
 
-/// How long a node is asked to keep a key: 1 ms to 100 years, in whole milliseconds.
+/// A key's time to live: 1 ms to 100 years, in whole milliseconds.
 ///
 /// ```
 /// use core::time::Duration;
@@ -291,8 +294,8 @@ impl core::error::Error for ProposalError {}
 pub struct Ttl(u64);
 
 impl Ttl {
-    /// Marks the ttl of a [repair](crate::Op::is_repair). `Op` is exhaustive and released, so only
-    /// an opaque value in it can carry more. The bit is above [`Ttl::LIMIT`].
+    /// Marks the ttl of a [repair](crate::Op::is_repair). `Op` is an exhaustive enum in the
+    /// released API, so only an opaque field can carry a new flag. The bit is above [`Ttl::LIMIT`].
     const REPAIR: u64 = 1 << 48;
 
     /// The longest time to live, 100 years. Instants are nanoseconds in 64 bits.
@@ -300,7 +303,7 @@ impl Ttl {
     /// 24 h. Not the [limit](Self::LIMIT): programs use it as a ttl and as a restart guard.
     pub const MAX: Self = Self(24 * 60 * 60 * 1000);
 
-    /// A time to live of `duration`.
+    /// Creates a time to live of `duration`.
     ///
     /// # Errors
     /// [`TtlError`] outside 1 ms…100 years or if `duration` is not a whole number of milliseconds.
@@ -313,7 +316,7 @@ impl Ttl {
         Ok(Self(millis))
     }
 
-    /// A time to live of `millis` milliseconds.
+    /// Creates a time to live of `millis` milliseconds.
     ///
     /// # Errors
     /// [`TtlError`] for 0 and above [`Ttl::LIMIT`].
@@ -321,7 +324,7 @@ impl Ttl {
         Self::new(Duration::from_millis(millis))
     }
 
-    /// Milliseconds.
+    /// Returns the ttl in milliseconds.
     #[must_use]
     pub const fn millis(self) -> u64 {
         self.0 & !Self::REPAIR
@@ -335,14 +338,14 @@ impl Ttl {
         self.0 & Self::REPAIR != 0
     }
 
-    /// Milliseconds, but at most `u32::MAX`, which is 49 days. Send [`millis`](Self::millis) to
-    /// nodes.
+    /// Returns the ttl in milliseconds, saturating at `u32::MAX`, which is 49 days. Send
+    /// [`millis`](Self::millis) to nodes.
     #[must_use]
     pub const fn as_millis(self) -> u32 {
         if self.millis() > u32::MAX as u64 { u32::MAX } else { self.millis() as u32 }
     }
 
-    /// As a duration.
+    /// Returns the ttl as a duration.
     #[must_use]
     pub const fn as_duration(self) -> Duration {
         Duration::from_millis(self.millis())
@@ -367,11 +370,10 @@ impl fmt::Display for TtlError {
 
 impl core::error::Error for TtlError {}
 
-/// How much of a ttl is given away to clocks that run at different rates.
+/// The part of a ttl that is set aside for clock drift.
 ///
-/// The margin is `ttl · rate + 2 ms`. It is safe while the rates of a node's clock and of the
-/// holder's clock differ from true time by less than `rate` together; the 2 ms cover the
-/// granularity of both.
+/// The margin is `ttl · rate + 2 ms`. It is safe while the combined rate error of a node's clock
+/// and the holder's clock is less than `rate`; the 2 ms cover the granularity of both clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Drift {
     parts_per_million: u32,
@@ -380,11 +382,11 @@ pub struct Drift {
 impl Drift {
     /// The usual allowance: 1 % of the ttl.
     pub const DEFAULT: Self = Self { parts_per_million: 10_000 };
-    /// One step of a node's clock (Redis expires by whole milliseconds) and one of the holder's
-    /// timer.
+    /// One tick of a node's clock (Redis expires by whole milliseconds) plus one tick of the
+    /// holder's timer.
     const GRANULARITY_NANOS: u64 = 2 * NANOS_PER_MILLI;
 
-    /// A drift of `parts_per_million` of the ttl, at most 500,000 (half of it).
+    /// Creates a drift of `parts_per_million` of the ttl, at most 500,000 (half of the ttl).
     #[must_use]
     pub const fn from_ppm(parts_per_million: u32) -> Option<Self> {
         if parts_per_million > 500_000 {
@@ -393,14 +395,14 @@ impl Drift {
         Some(Self { parts_per_million })
     }
 
-    /// The two parts of a margin: the parts per million of the ttl, and the fixed time.
+    /// Returns the two parts of a margin: the parts per million of the ttl, and the fixed time.
     #[doc(hidden)]
     #[must_use]
     pub const fn parts(self) -> (u32, Duration) {
         (self.parts_per_million, Duration::from_nanos(Self::GRANULARITY_NANOS))
     }
 
-    /// The margin for `ttl`.
+    /// Returns the margin for `ttl`.
     #[must_use]
     pub const fn margin(self, ttl: Ttl) -> Duration {
         Duration::from_nanos(self.margin_nanos(ttl))
@@ -412,7 +414,8 @@ impl Drift {
         ttl.millis() * self.parts_per_million as u64 + Self::GRANULARITY_NANOS
     }
 
-    /// How long a promise of `ttl` may be relied on, counted from before its command was sent (R1).
+    /// Returns how long a promise of `ttl` may be relied on, counted from before its command was
+    /// sent (R1).
     #[must_use]
     pub const fn validity(self, ttl: Ttl) -> Duration {
         Duration::from_nanos(self.validity_nanos(ttl))
@@ -422,7 +425,8 @@ impl Drift {
         (ttl.millis() * NANOS_PER_MILLI).saturating_sub(self.margin_nanos(ttl))
     }
 
-    /// How long it takes, on the holder's clock, until a key of `ttl` has expired on every node.
+    /// Returns how long it takes, on the holder's clock, until a key with `ttl` has expired on
+    /// every node.
     #[must_use]
     pub(crate) const fn expiry_nanos(self, ttl: Ttl) -> u64 {
         ttl.millis() * NANOS_PER_MILLI + self.margin_nanos(ttl)
@@ -440,9 +444,9 @@ impl Default for Drift {
 pub struct Lease {
     /// The value on the nodes.
     pub token: Token,
-    /// The fence, if one was asked for.
+    /// The fence, if one was requested.
     pub fence: Option<Fence>,
-    /// When the lock stops being held, whatever the nodes say.
+    /// When the lock stops being held, whatever the nodes reply.
     pub valid_until: Instant,
 }
 
@@ -468,7 +472,7 @@ impl Promises {
         *promise = until.max(*promise);
     }
 
-    /// The node does not keep its promise any longer than `now`.
+    /// Ends the node's promise at `now`.
     pub(crate) const fn end(&mut self, node: crate::NodeId, now: Instant) {
         self.0[node.index()] = now;
     }
@@ -477,13 +481,14 @@ impl Promises {
         self.0[node.index()]
     }
 
-    /// Whether a majority keeps its promise beyond `now`.
+    /// Returns `true` if a majority's promises last beyond `now`.
     pub(crate) fn hold(&self, quorum: Quorum, now: Instant) -> bool {
         let nodes = &self.0[..quorum.nodes().len()];
         nodes.iter().filter(|until| now < **until).count() >= quorum.majority()
     }
 
-    /// R1: the lock is held while a majority keeps its promise, that is until the q-th largest.
+    /// R1: returns the q-th largest promise, because the lock is held while a majority keeps its
+    /// promise.
     pub(crate) fn valid_until(&self, quorum: Quorum) -> Instant {
         let mut sorted = self.0;
         let nodes = &mut sorted[..quorum.nodes().len()];

@@ -1,7 +1,8 @@
-//! The lists of nodes that clients register on their nodes, for the doctor and for diagnostics.
+//! The node lists that clients register on their nodes, for the doctor and for diagnostics.
 //!
-//! A driver [asks](Comparison::encode) all nodes for their ids and [judges](Comparison::judge) the
-//! answers. Then it asks once more, which registers its list. [`Schedule`] says when.
+//! A driver [queries](Comparison::encode) all nodes for their ids and
+//! [evaluates](Comparison::judge) the replies. A second round then registers its list. [`Schedule`]
+//! decides when to do this.
 //!
 //! A registered list must not refuse or delay a lock. To a client, "two of my three servers
 //! restarted empty" looks like "two of my three servers are not those of the others".
@@ -12,7 +13,7 @@ use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
 use crate::time::Instant;
 use crate::wire::{LISTS, fingerprint};
 
-/// How long a driver waits for a majority to answer.
+/// How long a driver waits for a majority to reply.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the driver then waits for the other nodes. One of them may be the only node that two
 /// lists share.
@@ -20,7 +21,8 @@ pub const GRACE: Duration = Duration::from_millis(200);
 
 /// The maximum and minimum time that a list stays registered after its client's last lock ends.
 const MARGIN: (Duration, Duration) = (Duration::from_secs(120), Duration::from_secs(60));
-/// With a longer ttl, the doctor would report a list long after its client has gone.
+/// Caps the ttl that a registration covers. Otherwise the doctor would report a list long after its
+/// client has gone.
 const MAX_TTL: Duration = Duration::from_secs(24 * 3_600);
 /// Nodes report whole seconds, and a client's two rounds may be several seconds apart.
 const SLACK_MS: u64 = 5_000;
@@ -45,8 +47,8 @@ impl Schedule {
         false
     }
 
-    /// Notes that a lock is asked for or extended. If a comparison is due, returns for how long it
-    /// registers the list.
+    /// Records that a lock is being acquired or extended. If a comparison is due, returns how long
+    /// the list should stay registered.
     pub fn poll(&mut self, now: Instant, ttl: Duration) -> Option<Duration> {
         let ttl = ttl.min(MAX_TTL);
         (now.saturating_add(ttl) > self.covers).then(|| {
@@ -55,7 +57,7 @@ impl Schedule {
         })
     }
 
-    /// Notes the end of a comparison. One that most nodes missed is repeated with the next lock.
+    /// Records the end of a comparison. If most nodes missed it, it is retried with the next lock.
     pub const fn finish(&mut self, is_registered: bool) {
         if !is_registered {
             self.covers = Instant::ZERO;
@@ -66,17 +68,17 @@ impl Schedule {
 /// A problem with a client's list of nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Conflict<'a> {
-    /// These two nodes are one server.
+    /// These two nodes are the same server.
     SameServer(NodeId, NodeId),
-    /// A majority of another client's nodes need not share a node with a majority of ours.
+    /// Another client's list and ours allow disjoint majorities.
     OtherList {
-        /// Its name, with `_` for spaces; empty if it is not known.
+        /// The other client's name, with `_` for spaces; empty if unknown.
         client: &'a [u8],
-        /// How many nodes it has.
+        /// The number of nodes in the other list.
         nodes: usize,
         /// The nodes that both lists contain.
         common: NodeSet,
-        /// How long its list counts unless it is renewed.
+        /// How long the other list stays registered unless it is renewed.
         remaining: Duration,
     },
 }
@@ -84,25 +86,25 @@ pub enum Conflict<'a> {
 /// The settings that a client registers.
 #[derive(Clone, Copy, Debug)]
 pub struct Registration<'a> {
-    /// Its restart guard; 0 without one.
+    /// The client's restart guard; 0 if it has none.
     pub restart_guard_ms: u64,
-    /// Its name.
+    /// The client's name.
     pub client: &'a [u8],
-    /// From [`Schedule::poll`].
+    /// How long the list stays registered, from [`Schedule::poll`].
     pub keep: Duration,
 }
 
-/// One comparison of a client's list with those on its nodes.
+/// One comparison of a client's list with the lists registered on its nodes.
 ///
-/// Clients may have different names for a node, and its `run_id` changes with each restart. So a
-/// node has an id: a hash of the name that its first client had for it.
+/// Clients may have different names for a node, and its `run_id` changes with each restart. So each
+/// node stores an id: a hash of the name by which its first client knew it.
 #[derive(Clone, Copy, Debug)]
 pub struct Comparison {
     quorum: Quorum,
     random: u64,
     /// The ids that this client would give to its nodes.
     proposed: [u64; MAX_NODES],
-    /// The id of each node that has answered.
+    /// The id of each node that has replied.
     ids: [Option<u64>; MAX_NODES],
     /// How long each node has had its id, in milliseconds.
     ages: [u64; MAX_NODES],
@@ -125,15 +127,15 @@ impl Comparison {
         Self { quorum, random, proposed, ids, ages, names }
     }
 
-    /// Passes on the arguments of a command that only reads. `key` is `redlatch:settings`, with a
-    /// colon and the key prefix if there is one.
+    /// Calls `arg` with each argument of a read-only query. `key` is `redlatch:settings`, followed
+    /// by a colon and the key prefix if there is one.
     pub fn encode_read(&self, key: &[u8], node: NodeId, arg: &mut dyn FnMut(&[u8])) {
         self.encode_head(key, node, arg);
         arg(b"");
     }
 
-    /// Passes on the arguments of the command for a client that wants to lock. `registration` is
-    /// `None` in the first round.
+    /// Calls `arg` with each argument of the command for a client that takes locks. `registration`
+    /// is `None` in the first round.
     pub fn encode(
         &self,
         key: &[u8],
@@ -164,7 +166,8 @@ impl Comparison {
         digits(node.index() as u64, 10, arg);
     }
 
-    /// Takes the answers of a round, in the order of the nodes. A missing answer is empty.
+    /// Checks the replies of a round, in node order, for a conflict. Pass an empty slice for a
+    /// missing reply.
     pub fn judge<'a>(&mut self, answers: &'a [impl AsRef<[u8]>]) -> Option<Conflict<'a>> {
         self.note_ids(answers);
         match same_server(answers) {
@@ -173,7 +176,7 @@ impl Comparison {
         }
     }
 
-    /// Takes the ids of the nodes from the answers of a round. That is enough to register the list.
+    /// Records the node ids from the replies of a round. The ids are enough to register the list.
     pub fn note_ids(&mut self, answers: &[impl AsRef<[u8]>]) {
         for (node, answer) in self.quorum.nodes().iter().zip(answers.iter().map(AsRef::as_ref)) {
             let Some(id) = field(answer, b"id=") else { continue };
@@ -184,7 +187,7 @@ impl Comparison {
         }
     }
 
-    /// Finds a list in the answer of a node whose majorities can miss ours.
+    /// Searches a node's reply for a list whose majorities can be disjoint from ours.
     fn other_list<'a>(&self, answer: &'a [u8]) -> Option<Conflict<'a>> {
         let own = List::all(answer).find(|list| list.names == self.names && list.missing() == 0);
         List::all(answer).find_map(|list| {
@@ -203,7 +206,8 @@ impl Comparison {
         })
     }
 
-    /// Returns the nodes that are known to be in the list, and how many may be.
+    /// Returns our nodes that are known to be in `list`, and an upper bound on the number of shared
+    /// nodes.
     fn common(&self, list: &List<'_>) -> (NodeSet, usize) {
         let nodes = self.quorum.nodes();
         let (mut common, mut unknown, mut young) = (NodeSet::EMPTY, 0, 0);
@@ -235,7 +239,7 @@ impl Comparison {
         (common, at_most.min(nodes.len()).min(list.nodes))
     }
 
-    /// Whether the ids of these nodes come from this client's names, as far as they are known.
+    /// Returns `true` if all known ids of these nodes derive from this client's names for them.
     fn has_named(&self, nodes: NodeSet) -> bool {
         nodes
             .iter()
@@ -243,8 +247,8 @@ impl Comparison {
     }
 }
 
-/// Finds two nodes that are one server. Each answer is one to a [`Comparison`] or to `INFO server`,
-/// in the order of the nodes. A missing answer is empty.
+/// Finds two nodes that are the same server. Pass the replies to a [`Comparison`] or to
+/// `INFO server` in node order, with an empty slice for a missing reply.
 #[must_use]
 pub fn same_server(answers: &[impl AsRef<[u8]>]) -> Option<(NodeId, NodeId)> {
     let ids = answers.iter().map(|answer| server_id(answer.as_ref())).enumerate();
@@ -254,15 +258,15 @@ pub fn same_server(answers: &[impl AsRef<[u8]>]) -> Option<(NodeId, NodeId)> {
     })
 }
 
-/// Returns the id of a server from its answer to a [`Comparison`] or to `INFO server`, if it has
-/// one that tells it from other servers.
+/// Returns a server's id from its reply to a [`Comparison`] or to `INFO server`, if that id
+/// distinguishes it from other servers.
 #[must_use]
 pub fn server_id(answer: &[u8]) -> Option<&[u8]> {
     let id = field(answer, b"server=").or_else(|| field(answer, b"run_id:"))?;
     (id.len() > MIN_ID_DIGITS && id.iter().any(|digit| *digit != b'0')).then_some(id)
 }
 
-/// Reads the previous client's restart guard from a node's answer; zero if that client had none.
+/// Reads the previous client's restart guard from a node's reply; zero if that client had none.
 #[must_use]
 pub fn restart_guard(answer: &[u8]) -> Option<Duration> {
     let millis = field(answer, b"guard=").filter(|millis| !millis.is_empty())?;
@@ -275,10 +279,10 @@ struct List<'a> {
     names: u64,
     is_by_names: bool,
     ids: &'a [u8],
-    /// How many ms ago it was renewed.
+    /// Milliseconds since the list was renewed.
     age: u64,
     remaining: Duration,
-    /// `_` and its name; empty for a client of commit 45a02a2.
+    /// `_` followed by the client's name; empty for a client of commit 45a02a2.
     client: &'a [u8],
 }
 
@@ -288,7 +292,7 @@ impl<'a> List<'a> {
         fields(answer, b"list=").map(move |list| Self::parse(list, now))
     }
 
-    /// How many of its nodes did not answer its client.
+    /// Returns how many of the list's nodes did not reply to the client that registered it.
     fn missing(&self) -> usize {
         self.nodes.saturating_sub(self.ids.split(|byte| *byte == b',').count())
     }
@@ -325,7 +329,7 @@ fn number(digits: &[u8], radix: u64) -> u64 {
     digits.fold(0, |number, digit| number.wrapping_mul(radix).wrapping_add(digit.into()))
 }
 
-/// Passes a number on as text, without the formatting machinery, which is large on edge workers.
+/// Calls `arg` with a number as text. Avoids `core::fmt`, whose code is large for edge workers.
 fn digits(mut number: u64, radix: u64, arg: &mut dyn FnMut(&[u8])) {
     let (mut text, mut at) = ([0; 20], 20);
     while number > 0 || at == text.len() {

@@ -2,8 +2,8 @@
 //!
 //! A node timeout runs from the moment at which the state machine hands a command out. If the
 //! command then queues in the transport, its attempt fails, and the releases and retries add to the
-//! load. So an attempt needs a slot in its client's window, and other calls queue in the client.
-//! All clients follow one [`Policy`]:
+//! load. So the client applies backpressure: an attempt needs a slot in the client's window, and
+//! other calls queue in the client. All clients follow one [`Policy`]:
 //!
 //! 1. An attempt keeps its slot until a majority has replied or timed out. A cancelled attempt
 //!    keeps it for its release too: see [`SlotUse`].
@@ -14,7 +14,7 @@
 //!    queued call fails when the outage has used up its wait.
 //! 5. A cluster has a window for each primary.
 //!
-//! The Rust clients keep their queued calls in a `Window`. The npm package has its twin in
+//! The Rust clients keep their queued calls in a `Window`. The npm package has its equivalent in
 //! `quorum/window.ts`.
 
 mod policy;
@@ -36,25 +36,26 @@ use crate::{Response, Session};
 pub enum SlotUse {
     /// A majority still owes a reply to the attempt, or to the release that undoes it.
     InFlight,
-    /// A majority has replied, so the slot can be freed. The attempt goes on: it seals its fence,
+    /// A majority has replied, so the slot can be freed. The attempt continues: it seals its fence,
     /// or its vote is split and it waits for a node that may hang.
     Replied,
-    /// The slot can be freed, and has measured nothing.
+    /// The slot can be freed, and yields no latency sample.
     Idle,
 }
 
-/// Identifies the lock on these resources in a queue. A collision only keeps two calls in order.
+/// Returns the hash that identifies the lock on these resources in a queue. A collision is
+/// harmless: it only keeps two calls in FIFO order.
 pub fn hash<'a>(names: impl IntoIterator<Item = &'a [u8]>) -> u64 {
     names.into_iter().fold(0, |hash: u64, name| hash.rotate_left(1) ^ fingerprint(name))
 }
 
-/// Whether an attempt has met an outage. `errors` has a text for each node, which is empty unless
-/// the node has failed or timed out.
+/// Returns `true` if an attempt's errors indicate an outage. `errors` has a message for each node,
+/// which is empty unless the node has failed or timed out.
 pub fn is_outage(errors: &[impl AsRef<[u8]>]) -> bool {
     2 * errors.iter().filter(|error| concerns_all_locks(error.as_ref())).count() >= errors.len()
 }
 
-/// As [`is_outage`], for the latest attempt of a session. `text_of` returns the text of a failure.
+/// Like [`is_outage`], for the latest attempt of a session. `text_of` returns a failure's message.
 pub fn has_met_outage<E>(session: &Session<E>, text_of: impl Fn(&E) -> &str) -> bool {
     let is_unavailable = |response: &Response<&E>| match response {
         Response::Failed(failure) => concerns_all_locks(text_of(failure).as_bytes()),
@@ -67,47 +68,49 @@ pub fn has_met_outage<E>(session: &Session<E>, text_of: impl Fn(&E) -> &str) -> 
     2 * session.responses().filter(is_unavailable).count() >= session.responses().len()
 }
 
-/// A denial, or a key of another type, may concern only one lock.
+/// Returns `true` for an error that affects all locks. An access denial or a key of the wrong type
+/// may affect only one lock.
 fn concerns_all_locks(error: &[u8]) -> bool {
     !error.is_empty() && !is_denied(error) && !contains(error, WRONG_TYPE.as_bytes())
 }
 
-/// How long a call waits for a slot at most.
+/// The maximum time that a call waits for a slot.
 pub const MAX_ADMISSION: Duration = Duration::from_secs(300);
-/// How often a window looks for calls whose time is over.
+/// How often a window checks for queued calls that have timed out.
 pub const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
-/// The reason and the remedy for a call that got no slot in time.
+/// The error message and hint for a call that got no slot in time.
 pub const OVERLOADED: &str =
     "this client is overloaded, and could not begin the call in time; start fewer calls at once";
 
-/// How many locks without an owner may wait for late replies and ask silent nodes again.
+/// How many locks without an owner may wait for late replies and retry releases on unresponsive
+/// nodes.
 #[doc(hidden)]
 pub const MAX_LINGERING: usize = 4_096;
 
-/// A node with so many unanswered acquires gets no further ones while a majority keeps up.
+/// A node with this many acquires in flight is sent no more acquires while a majority keeps up.
 pub const MAX_BACKLOG: usize = 1_024;
 
-/// The longest answers of a proxy, to a command and to a pipeline. Ours are tiny, and longer ones
-/// would only fill the memory.
+/// The size limits for a proxy's response to a command and to a pipeline. Valid responses are tiny,
+/// and larger ones would only fill the memory.
 pub const MAX_BODY_KIB: usize = 256;
 pub const MAX_PIPELINE_KIB: usize = 1_024;
 
-/// The most commands in one request.
+/// The maximum number of commands in one request.
 pub const MAX_PIPELINE: usize = 64;
-/// The most open requests of a node with pipelines. With only one, a lost request would hold up all
-/// commands, and a slow node would not get its release before the worker is frozen.
+/// The maximum number of in-flight requests to a node with pipelines. With only one, a lost request
+/// would block all commands, and a slow node would not get its release before the worker is frozen.
 pub const MAX_OPEN_REQUESTS: usize = 2;
-/// A command waits for an open request only if its timeout has room for so many round trips like
-/// the node's latest.
+/// A command waits for an in-flight request only if its timeout leaves room for this many round
+/// trips, at the node's latest round-trip time.
 pub const WAITING_TRIPS: u32 = 3;
-/// The round trip of a node that has not answered yet.
+/// The assumed round-trip time of a node that has not responded yet.
 pub const ASSUMED_TRIP: Duration = Duration::from_millis(200);
-/// Outside of Workers, each full pipeline that a node answers allows one more full one, up to this
-/// many open requests. Thousands of locks could not be renewed in time otherwise.
+/// Outside of Workers, each response to a full pipeline allows one more full pipeline, up to this
+/// many in-flight requests. Thousands of locks could not be renewed in time otherwise.
 pub const MAX_FULL_REQUESTS: usize = 32;
-/// The statuses with which a proxy answers a path that it does not have.
+/// The HTTP statuses with which a proxy responds to an unknown path.
 pub const NO_PIPELINE_STATUSES: [u16; 5] = [400, 403, 404, 405, 501];
-/// How long such a proxy gets single commands.
+/// How long a proxy without pipeline support is sent single commands.
 pub const PIPELINE_PAUSE: Duration = Duration::from_secs(60);
-/// How many busy invocations of a Worker one client tells apart.
+/// How many busy invocations of a Worker one client distinguishes.
 pub const MAX_INVOCATIONS: usize = 8;

@@ -1,11 +1,11 @@
-//! The names and numbers of the format. The scripts, the model of a node and the npm package take
-//! them from here.
+//! The names and numbers of the storage format. The scripts, the node model and the npm package
+//! take them from here.
 
 /// The prefix of the library's own keys.
 pub(crate) const OWN_PREFIX: &[u8] = b"redlatch:";
 /// The prefix of the key in which a node keeps a resource's fence number.
 pub(crate) const FENCE: &[u8] = b"redlatch:fence:";
-/// The prefix of the key in which a node keeps who waits for a resource.
+/// The prefix of the key in which a node keeps the waiters for a resource.
 pub const QUEUE: &[u8] = b"redlatch:queue:";
 /// The prefix of the key with the readers of a shared lock.
 pub(crate) const READERS: &[u8] = b"redlatch:readers:";
@@ -15,31 +15,31 @@ pub const CLIENT_KEY: &str = "redlatch:client:";
 /// The key with the settings of the clients. A colon and the key prefix follow, if there is one.
 pub const SETTINGS_KEY: &str = "redlatch:settings";
 
-/// Stands between the name of a job and that of a run.
+/// Separates the name of a job from the name of a run.
 pub const RUN_SEPARATOR: &str = "@";
-/// Stands between the name of a semaphore and the number of a permit.
+/// Separates the name of a semaphore from the number of a permit.
 pub const PERMIT_SEPARATOR: &str = "#";
 /// Replaces the permit number in the name of the key that stores the number of permits.
 pub const PERMIT_COUNT: &str = "permits";
 
-/// In place of the attempt of a token: the key is reserved for the waiter with this nonce (R18).
+/// Replaces a token's attempt number if the key is reserved for the waiter with this nonce (R18).
 pub const RESERVED_MARK: &str = "00000000";
 /// Readers hold the lock (R19). The nonce consists of the digit `f`.
 pub const READERS_MARK: &str = "fffffffd";
 /// The client with this nonce has finished a job that runs once.
 pub const DONE_MARK: &str = "fffffffe";
-/// An operator has taken the lock away from its holder.
+/// An operator has revoked the lock.
 pub const REVOKED_MARK: &str = "ffffffff";
 /// The first digit of the attempt in a reader's own token.
 pub const READER_DIGIT: &str = "e";
 
-/// The patterns for `replace.lua` that match every token, and every text.
+/// The patterns for `replace.lua` that match every token, and every string.
 pub const ANY_TOKEN: &str = "^[0-9a-f]*$";
 pub const ANY_TEXT: &str = "";
 
 /// The prefix of the channel on which a client's waiters are notified.
 pub const NOTIFY_CHANNEL: &str = "redlatch:notify:";
-/// The same for clients of commit c9ff9eb.
+/// The channel prefix for clients of commit c9ff9eb.
 pub const CALL_CHANNEL: &str = "redlatch:call:";
 
 /// How long a free key is reserved for the next waiter (R18).
@@ -51,31 +51,32 @@ pub const QUEUE_MS: u64 = 60_000;
 pub const PLACE_MS: u64 = 6_000;
 /// By how much a proposed fence may differ from the node's time (R15).
 pub const PROPOSAL_TOLERANCE_US: u64 = 250_000;
-/// How many members of a queue a node looks at in one step.
+/// How many members of a queue a node scans in one step.
 pub const MAX_STEPS: u64 = 100;
 
-/// The first number of a script's answer.
+/// The status codes with which a script's reply begins.
 pub(crate) const REJECTED: i64 = 0;
 pub(crate) const ACCEPTED: i64 = 1;
 pub(crate) const QUARANTINED: i64 = 2;
-/// A batch has not run this command. It has to be sent alone.
+/// The batch did not run this command, which must be sent on its own.
 pub const ALONE: i64 = 3;
 
-/// In place of the number of waiters ahead of a poller.
+/// Sentinel values that replace the number of waiters ahead of a poller.
 pub const TURN: i64 = -1;
 pub const JOIN: i64 = -2;
 
-/// The letters by which a release says how its client waits.
+/// The letters that encode a client's waiting mode in a release.
 pub const LISTENS: u8 = b'l';
 pub const POLLS: u8 = b'p';
 pub const OUTSIDE: u8 = b'o';
 pub const LEAVES: u8 = b'x';
 
-/// In a queue: the prefix of a poller's nonce, and what is added to its score.
+/// In a queue: the prefix of a poller's nonce, and the offset added to its score.
 pub const POLLER: &[u8] = b".";
 pub const POLLER_SCORE: u64 = 2_000_000_000_000_000;
 
-/// The hexadecimal digits of a token: those of a nonce, and eight for an attempt or a mark.
+/// The number of hexadecimal digits in a token: the nonce's digits, plus eight for an attempt or a
+/// mark.
 pub const TOKEN_DIGITS: usize = 40;
 const NONCE_DIGITS: u64 = 32;
 
@@ -90,7 +91,7 @@ pub(crate) enum Constant {
     Number(u64),
     Negative(i64),
     Text(&'static [u8]),
-    /// An expression, as it stands.
+    /// A Lua expression, inserted verbatim.
     Code(&'static str),
 }
 

@@ -1,4 +1,4 @@
-//! A client's list of nodes, and what it has seen of the lists of others (R20).
+//! A client's node list, and what it has seen of other clients' lists (R20).
 
 use core::time::Duration;
 
@@ -8,16 +8,16 @@ use crate::quorum::{NodeSet, Quorum};
 use crate::time::{Instant, nanos};
 use crate::wire::fingerprint;
 
-/// A client's list of nodes, and what the holders of locks have shown it of other lists (R20).
+/// A client's node list, and the other lists that it has seen in the tokens of lock holders (R20).
 ///
 /// Two clients with different lists can each get a majority. So a token begins with a digest of its
-/// client's list, and a rejection tells that of the holder. An attempt fails, also with a majority,
-/// if one node has the key of a client whose majorities may miss ours.
+/// client's list, and a rejection reports the holder's digest. An attempt fails, even with a
+/// majority, if one node has the key of a client whose majorities may be disjoint from ours.
 ///
-/// This is a safety net. It misses a holder that has no key on a common node, a common node that
-/// answers late when two clients first meet, and readers.
+/// This check is best-effort. It misses a holder that has no key on a shared node, a shared node
+/// that replies late when two clients first contend, and readers.
 ///
-/// A driver keeps one for all its locks, and passes it to [`Session::acquire_on`] and
+/// A driver keeps one `NodeList` for all its locks, and passes it to [`Session::acquire_on`] and
 /// [`Session::handle_answer`].
 ///
 /// [`Session::acquire_on`]: crate::Session::acquire_on
@@ -25,32 +25,33 @@ use crate::wire::fingerprint;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct NodeList {
     quorum: Quorum,
-    /// `None` if the client neither marks its tokens nor judges those of others.
+    /// This list's digest, or `None` if the client neither marks its tokens nor checks other
+    /// clients' tokens.
     own: Option<Digest>,
-    /// 0 once a node has answered.
+    /// 0 once a node has replied.
     first_wait_nanos: u64,
     others: [Other; MAX_OTHERS],
     warning: Option<OtherList>,
     has_warned: bool,
     servers: Servers,
-    /// The wall clocks of the nodes, by the holder's clock. All clients order their waiters by the
-    /// median, also if only some nodes have answered a waiter.
+    /// The nodes' wall clocks, relative to the holder's clock. All clients order their waiters by
+    /// the median, even if only some nodes have replied to a waiter.
     pub(crate) clock: NodeClock,
 }
 
-/// The list of another client, whose majorities may miss ours.
+/// Another client's list, whose majorities may be disjoint from ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct OtherList {
-    /// How many nodes it has.
+    /// The number of nodes in the other list.
     pub nodes: usize,
-    /// Our nodes on which that client was seen.
+    /// Our nodes on which the other client's keys were seen.
     pub common: NodeSet,
 }
 
-/// How many other lists a client remembers. A further one replaces the one that it saw longest ago.
+/// How many other lists a client remembers. A further list evicts the least recently seen.
 const MAX_OTHERS: usize = 4;
-/// For how long a list is remembered. Until then, locks wait for its nodes, which may be far away.
+/// How long a list is remembered. During that time, locks wait for its nodes, which may be distant.
 const MEMORY_NANOS: u64 = nanos(Duration::from_secs(3_600));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -72,10 +73,13 @@ impl NodeList {
     /// The default for [`with_first_wait`](Self::with_first_wait).
     pub const FIRST_WAIT: Duration = Duration::from_millis(25);
 
-    /// The list of the nodes at these addresses, in any order: `HOST:PORT`, and `/DATABASE` unless
-    /// that is 0. If an address is missing or empty, the client neither marks nor judges.
+    /// Creates the list of the nodes at these addresses, in any order.
     ///
-    /// Clients may have different addresses for one server. That costs them an attempt at times.
+    /// An address is `HOST:PORT`, followed by `/DATABASE` unless the database is 0. If an address
+    /// is missing or empty, the client neither marks its tokens nor checks other clients' tokens.
+    ///
+    /// Clients may use different addresses for the same server. That occasionally costs them an
+    /// attempt.
     pub fn new<'a>(quorum: Quorum, addresses: impl Iterator<Item = &'a [u8]>) -> Self {
         Self {
             own: Digest::of_list(quorum, addresses),
@@ -85,7 +89,7 @@ impl NodeList {
         }
     }
 
-    /// The list of a client that accepts any other list, and does not check its servers.
+    /// Creates a list for a client that accepts any other list, and does not check its servers.
     #[must_use]
     pub const fn unchecked(quorum: Quorum) -> Self {
         let none = Other { digest: Digest(0), seen_on: NodeSet::EMPTY, forget_at: Instant::ZERO };
@@ -110,29 +114,31 @@ impl NodeList {
         Self { first_wait_nanos: if is_checked { nanos(wait) } else { 0 }, ..self }
     }
 
-    /// Writes the digest of this list over the first four of these random bytes: a nonce, or the id
-    /// of the client, with which its nonces begin.
+    /// Overwrites the first four of these random bytes with this list's digest. `bytes` is a nonce,
+    /// or the client id with which the client's nonces begin.
     pub fn mark(&self, bytes: &mut [u8]) {
         if let (Some(Digest(digest)), Some(head)) = (self.own, bytes.first_chunk_mut()) {
             *head = digest.to_be_bytes();
         }
     }
 
-    /// Returns a list to warn the application of, once for each client.
+    /// Returns a conflicting list to warn the application about, at most once per client.
     pub const fn poll_warning(&mut self) -> Option<OtherList> {
         self.warning.take()
     }
 
-    /// Whether two of the nodes may be one server. Ask before and after each acquire. If so, ask
-    /// the nodes [who they are](crate::lists::same_server), and call
+    /// Returns `true` if two of the nodes may be the same server.
+    ///
+    /// Call this before and after each acquire. If it returns `true`,
+    /// [compare the server ids](crate::lists::same_server), and call
     /// [`set_same_server`](Self::set_same_server).
     #[must_use]
     pub const fn needs_server_check(&self) -> bool {
         matches!(self.servers, Servers::Doubted)
     }
 
-    /// Notes whether two of the nodes are one server. If so, the driver refuses the lock, and
-    /// checks again before the next one: an address may lead elsewhere by then.
+    /// Records whether two of the nodes are the same server. If so, the driver refuses the lock,
+    /// and checks again before the next lock: an address may lead to another server by then.
     pub const fn set_same_server(&mut self, is_same: bool) {
         self.servers = if is_same { Servers::Doubted } else { Servers::Independent };
     }
@@ -141,7 +147,7 @@ impl NodeList {
         self.first_wait_nanos
     }
 
-    /// Notes the answer to an acquire. Returns the digest of the holder's list if that list may
+    /// Records the reply to an acquire. Returns the digest of the holder's list if that list may
     /// conflict with ours.
     pub(crate) fn observe(
         &mut self,
@@ -153,7 +159,8 @@ impl NodeList {
             self.clock.narrow(id.node, id.sent.as_nanos() / 1_000, now.as_nanos() / 1_000, millis);
         }
         self.first_wait_nanos = 0;
-        // Our token was there already. Two nodes may be one server, or a proxy repeated a command.
+        // The key already had our token. Two nodes may be the same server, or a proxy replayed a
+        // command.
         if hints.may_have_had_token && self.servers == Servers::Unchecked {
             self.servers = Servers::Doubted;
         }
@@ -169,7 +176,7 @@ impl NodeList {
         other.is_suspect(self.quorum).then_some(digest)
     }
 
-    /// The nodes that have reported a list that may conflict with ours.
+    /// Returns the nodes that have reported a list that may conflict with ours.
     pub(crate) fn suspect_nodes(&self, now: Instant) -> NodeSet {
         let suspects =
             self.others.iter().filter(|it| now < it.forget_at && it.is_suspect(self.quorum));
@@ -187,15 +194,17 @@ impl NodeList {
 }
 
 impl Other {
-    /// Whether this list may conflict with ours. It is harmless once it was seen on enough of our
-    /// nodes that all majorities overlap, as with other names for them or one step of a migration.
+    /// Returns `true` if this list may conflict with ours.
+    ///
+    /// It is harmless once it was seen on enough of our nodes that all majorities overlap. Examples
+    /// are a list with other names for the same nodes, and one step of a migration.
     fn is_suspect(&self, ours: Quorum) -> bool {
         Quorum::of(self.digest.nodes()).is_ok_and(|theirs| !ours.meets(theirs, self.seen_on.len()))
     }
 }
 
-/// The first eight digits of a token: three of a mark, one for the number of nodes less one, and
-/// four of a hash of their addresses.
+/// The first eight hexadecimal digits of a token: three for `MARK`, one for the number of nodes
+/// minus one, and four for a hash of their addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Digest(u32);
 

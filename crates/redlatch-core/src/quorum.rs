@@ -2,7 +2,7 @@
 
 use core::fmt;
 
-/// The most nodes that a lock may have.
+/// The maximum number of nodes for a lock.
 pub const MAX_NODES: usize = 16;
 
 /// One of the lock's Redis nodes, by its index in the list that all clients share.
@@ -10,13 +10,13 @@ pub const MAX_NODES: usize = 16;
 pub struct NodeId(u8);
 
 impl NodeId {
-    /// The node at `index`, counted from 0; `None` from [`MAX_NODES`] on.
+    /// Returns the node at the zero-based `index`, or `None` from [`MAX_NODES`] on.
     #[must_use]
     pub const fn new(index: usize) -> Option<Self> {
         if index < MAX_NODES { Some(Self(index as u8)) } else { None }
     }
 
-    /// The node's index in the list, from 0.
+    /// Returns the node's zero-based index in the list.
     #[must_use]
     pub const fn index(self) -> usize {
         self.0 as usize
@@ -42,68 +42,68 @@ impl fmt::Debug for NodeId {
 pub struct NodeSet(u16);
 
 impl NodeSet {
-    /// No node.
+    /// The empty set.
     pub const EMPTY: Self = Self(0);
 
-    /// The first `len` nodes, at most [`MAX_NODES`].
+    /// Returns the first `len` nodes, at most [`MAX_NODES`].
     #[must_use]
     pub const fn first(len: usize) -> Self {
         if len >= MAX_NODES { Self(u16::MAX) } else { Self((1 << len) - 1) }
     }
 
-    /// How many nodes are in the set.
+    /// Returns the number of nodes in the set.
     #[must_use]
     pub const fn len(self) -> usize {
         self.0.count_ones() as usize
     }
 
-    /// Whether the set is empty.
+    /// Returns `true` if the set is empty.
     #[must_use]
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// Whether `node` is in the set.
+    /// Returns `true` if `node` is in the set.
     #[must_use]
     pub const fn contains(self, node: NodeId) -> bool {
         self.0 & (1 << node.0) != 0
     }
 
-    /// Puts `node` into the set.
+    /// Adds `node` to the set.
     pub const fn insert(&mut self, node: NodeId) {
         self.0 |= 1 << node.0;
     }
 
-    /// Takes `node` out of the set.
+    /// Removes `node` from the set.
     pub const fn remove(&mut self, node: NodeId) {
         self.0 &= !(1 << node.0);
     }
 
-    /// The nodes in either set.
+    /// Returns the nodes in either set.
     #[must_use]
     pub const fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// The nodes of this set that are not in `other`.
+    /// Returns the nodes of this set that are not in `other`.
     #[must_use]
     pub const fn minus(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
 
-    /// The nodes in both sets.
+    /// Returns the nodes in both sets.
     #[must_use]
     pub const fn intersection(self, other: Self) -> Self {
         Self(self.0 & other.0)
     }
 
-    /// The nodes in the order of the list.
+    /// Returns an iterator over the nodes, in list order.
     #[must_use]
     pub const fn iter(self) -> Nodes {
         Nodes(self)
     }
 
-    /// Takes the first node out of the set.
+    /// Removes and returns the first node.
     pub(crate) const fn pop(&mut self) -> Option<NodeId> {
         if self.is_empty() {
             return None;
@@ -139,7 +139,7 @@ impl FromIterator<NodeId> for NodeSet {
     }
 }
 
-/// The nodes of a [`NodeSet`], first to last.
+/// An iterator over the nodes of a [`NodeSet`], in list order.
 #[derive(Clone, Debug)]
 pub struct Nodes(NodeSet);
 
@@ -171,7 +171,7 @@ impl Iterator for Nodes {
 pub struct Quorum(u8);
 
 impl Quorum {
-    /// A quorum over `nodes` nodes, 1 to [`MAX_NODES`].
+    /// Creates a quorum over `nodes` nodes, 1 to [`MAX_NODES`].
     ///
     /// # Errors
     /// [`QuorumError`] for any other number.
@@ -182,32 +182,34 @@ impl Quorum {
         Ok(Self(nodes as u8))
     }
 
-    /// Every node.
+    /// Returns the set of all nodes.
     #[must_use]
     pub const fn nodes(self) -> NodeSet {
         NodeSet::first(self.0 as usize)
     }
 
-    /// q = ⌊n/2⌋ + 1: any two sets of this size share a node.
+    /// Returns q = ⌊n/2⌋ + 1. Any two sets of this size share a node.
     #[must_use]
     pub const fn majority(self) -> usize {
         self.0 as usize / 2 + 1
     }
 
-    /// Whether every majority of these nodes shares a node with every majority of `other`, if the
-    /// two lists have `common` nodes in common. If not, a client of each can hold the same lock.
+    /// Returns `true` if every majority of these nodes overlaps every majority of `other`, given
+    /// that the two lists share `common` nodes. If not, one client of each list can hold the same
+    /// lock.
+    #[doc(alias = "overlaps")]
     #[must_use]
     pub const fn meets(self, other: Self, common: usize) -> bool {
         self.fewest_of(common) + other.fewest_of(common) > common
     }
 
-    /// How many of `common` nodes a majority needs if it has all others.
+    /// Returns how many of the `common` nodes a majority needs if it includes all other nodes.
     const fn fewest_of(self, common: usize) -> usize {
         self.majority().saturating_sub((self.0 as usize).saturating_sub(common))
     }
 
-    /// Whether `tally` is won or lost. It is decided as soon as arithmetic permits, in both
-    /// directions (R8): a tie can no longer be won, so it fails.
+    /// Returns whether `tally` is won, lost or still pending. Both a win and a loss are decided as
+    /// soon as they are certain (R8): a tie can no longer be won, so it fails.
     #[must_use]
     pub const fn verdict(self, tally: &Tally) -> Verdict {
         let accepted = tally.accepted.len();
@@ -240,29 +242,30 @@ impl fmt::Display for QuorumError {
 
 impl core::error::Error for QuorumError {}
 
-/// The votes of one round. A node in none of the sets has not answered yet.
+/// The votes of one round. A node in none of the sets has not replied yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Tally {
-    /// Nodes that did what they were asked.
+    /// Nodes that accepted the command.
     pub accepted: NodeSet,
-    /// Nodes that said no, because another token, or none, is in the key.
+    /// Nodes that rejected the command, because the key has another token or is missing.
     pub rejected: NodeSet,
-    /// Nodes without a usable answer: nothing in time, an error, a broken connection. Never
-    /// counted as a yes, never treated as a no (R5).
+    /// Nodes without a usable reply: a timeout, an error, or a broken connection. They count
+    /// neither as accepting nor as rejecting (R5).
     pub unknown: NodeSet,
-    /// Those of the `unknown` that do not vote yet, because they may have forgotten keys (R16).
+    /// The `unknown` nodes that do not vote yet, because they may have lost keys (R16).
     pub quarantined: NodeSet,
 }
 
 impl Tally {
-    /// Every node that is not silent.
+    /// Returns the nodes whose vote is no longer pending: accepted, rejected or unknown.
+    #[doc(alias = "replied")]
     #[must_use]
     pub const fn answered(&self) -> NodeSet {
         self.accepted.union(self.rejected).union(self.unknown)
     }
 
     /// Counts the `vote` of `node` once (R7). An acceptance or a rejection is final, but a later
-    /// answer replaces an unknown vote.
+    /// reply replaces an unknown vote.
     pub(crate) const fn record(&mut self, node: NodeId, vote: Vote) {
         if self.accepted.union(self.rejected).contains(node) {
             return;
@@ -293,10 +296,10 @@ pub(crate) enum Vote {
 /// The result of a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
-    /// The silent nodes decide.
+    /// The outcome depends on the nodes that have not replied yet.
     Pending,
     /// A majority accepted.
     Won,
-    /// Not even all silent nodes together could make a majority.
+    /// No majority is possible, even if all pending nodes accept.
     Failed,
 }

@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use crate::time::{Instant, nanos};
 
-/// Automatic renewal, which is asked for explicitly and always bounded (R14).
+/// Automatic renewal, which is opt-in and always bounded (R14).
 ///
 /// ```
 /// use core::time::Duration;
@@ -35,28 +35,28 @@ impl Renewal {
         self.max_hold_nanos.get()
     }
 
-    /// The longest time from grant to loss.
+    /// Returns the maximum time from grant to loss.
     #[must_use]
     pub const fn max_hold(&self) -> Duration {
         Duration::from_nanos(self.max_hold_nanos.get())
     }
 }
 
-/// When to extend a lease that is good for `validity_nanos`: when a third of it is used up. Two
-/// thirds are left for tries that miss.
+/// Returns when to renew a lease that is valid for `validity_nanos`: after a third of that time.
+/// Two thirds remain for retries.
 pub(crate) fn renew_at(now: Instant, valid_until: Instant, validity_nanos: u64) -> Instant {
     // A validity is at most 100 years, so doubling it does not overflow.
     valid_until.minus_nanos(validity_nanos * 2 / 3).max(now.plus_nanos(min_step(validity_nanos)))
 }
 
-/// When to try again after an extension that missed: each time after a quarter of what is left, so
-/// that the tries come closer as the deadline does.
+/// Returns when to retry a failed extension: after a quarter of the remaining validity, so that
+/// retries become more frequent as the deadline nears.
 pub(crate) fn try_again_at(now: Instant, valid_until: Instant, validity_nanos: u64) -> Instant {
     let left = valid_until.as_nanos().saturating_sub(now.as_nanos());
     now.plus_nanos((left / 4).max(min_step(validity_nanos)))
 }
 
-/// The least time between two tries: it bounds them to 64 in one validity.
+/// Returns the minimum time between two tries, which limits them to 64 per validity period.
 const fn min_step(validity_nanos: u64) -> u64 {
     validity_nanos / 64
 }

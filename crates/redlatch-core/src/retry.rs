@@ -1,4 +1,4 @@
-//! When to try again: a policy that is data, and a jitter that is a function of the attempt.
+//! The retry policy: exponential backoff, with jitter that is derived from the attempt's token.
 
 use core::num::NonZeroU32;
 use core::time::Duration;
@@ -30,24 +30,24 @@ pub struct Retry {
     covers_wait: bool,
 }
 
-/// When the first attempt ends.
+/// The deadline of the first attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum First {
-    /// When its time is over, however short the wait.
+    /// The first attempt gets its full time, however short the wait.
     InFull,
-    /// With the wait, as all others do.
+    /// The first attempt ends with the wait, like all later attempts.
     WithTheWait,
 }
 
 /// The lowest initial ceiling for delays, so that they grow even if the minimum delay is zero.
 const CEILING_MIN_NANOS: u64 = 1_000_000;
-/// A waiter that is in queues asks again at least this often, because a queue that no waiter joins
-/// expires after a minute.
+/// A queued waiter retries at least this often, because a queue that no waiter joins expires after
+/// a minute.
 const QUEUED_MAX_NANOS: u64 = 30_000_000_000;
 /// How many times longer a queued waiter sleeps. It retries only in case a notification is lost.
 const QUEUED_FACTOR: u64 = 5;
 /// How long before the end of a wait the last of a few attempts begins. With less, a distant node
-/// has no time to connect and reply. With more, the attempt misses the end of more outages.
+/// has no time to connect and reply. With more, fewer outages are over before that attempt.
 pub(crate) const LAST_ATTEMPT_NANOS: u64 = 500_000_000;
 
 impl Retry {
@@ -60,13 +60,13 @@ impl Retry {
     /// How many attempts are free by default: enough to settle a split vote among a dozen clients.
     pub const FREE_ATTEMPTS: u8 = 8;
 
-    /// One attempt, which is repeated only if the vote was split.
+    /// Creates a policy with one attempt, which is retried only after a split vote.
     #[must_use]
     pub const fn never() -> Self {
         Self::attempts(NonZeroU32::MIN)
     }
 
-    /// At most `max_attempts` attempts, however long they take.
+    /// Creates a policy with at most `max_attempts` attempts, however long they take.
     #[must_use]
     pub const fn attempts(max_attempts: NonZeroU32) -> Self {
         Self {
@@ -81,16 +81,18 @@ impl Retry {
         }
     }
 
-    /// As many attempts as fit into `wait`. The first attempt is made in any case and gets its full
-    /// time; every later one ends when the wait ends. While a burst holds back the first attempt in
-    /// an `Endpoint`, only an outage uses up the wait.
+    /// Creates a policy with as many attempts as fit into `wait`.
+    ///
+    /// The first attempt is always made, and gets its full time; every later attempt ends when the
+    /// wait ends. While an `Endpoint` holds back the first attempt during a burst, only an outage
+    /// uses up the wait.
     #[must_use]
     pub const fn within(wait: Duration) -> Self {
         Self { wait_nanos: nanos(wait), ..Self::attempts(NonZeroU32::MAX) }
     }
 
-    /// The same, with a first attempt that ends when the wait ends, too: nothing is granted after
-    /// it. The wait counts from the call, also in an `Endpoint` that holds the call back.
+    /// Makes the first attempt end with the wait too, so that nothing is granted after the wait.
+    /// The wait counts from the call, even in an `Endpoint` that holds the call back.
     ///
     /// ```
     /// use core::time::Duration;
@@ -104,22 +106,24 @@ impl Retry {
         Self { first: First::WithTheWait, ..self }
     }
 
-    /// The same, with at most `max_attempts` attempts.
+    /// Limits the policy to `max_attempts` attempts.
     #[must_use]
     pub const fn with_max_attempts(self, max_attempts: NonZeroU32) -> Self {
         Self { max_attempts: max_attempts.get(), ..self }
     }
 
-    /// The same, with at most `free_attempts` that do not count towards the maximum. An attempt is
-    /// free if some nodes accepted it and others did not, because several clients asked at the same
-    /// moment and the lock may have no owner; or if the waiter made it only to [start
-    /// listening](crate::Lock::handle_listening).
+    /// Allows up to `free_attempts` attempts that do not count towards the maximum.
+    ///
+    /// An attempt is free if some nodes accepted it and others did not, because several clients
+    /// tried concurrently and the lock may have no owner. It is also free if the waiter made it
+    /// only to [start listening](crate::Lock::handle_listening).
     #[must_use]
     pub const fn with_free_attempts(self, free_attempts: u8) -> Self {
         Self { free_attempts, ..self }
     }
 
-    /// The same, with delays that grow from `min` to `max`. A `max` below `min` counts as `min`.
+    /// Sets the bounds of the exponential backoff. A `max` below `min` counts as `min`.
+    #[doc(alias = "backoff")]
     #[must_use]
     pub const fn with_delays(self, min: Duration, max: Duration) -> Self {
         Self { min_delay_nanos: nanos(min), max_delay_nanos: nanos(max), ..self }
@@ -151,48 +155,47 @@ impl Retry {
         self.is_exact
     }
 
-    /// Whether nothing is granted after the wait.
+    /// Returns `true` if nothing is granted after the wait.
     pub(crate) const fn ends_in_time(&self) -> bool {
         matches!(self.first, First::WithTheWait)
     }
 
-    /// Whether there is more than one attempt, free ones aside.
+    /// Returns `true` if the policy allows more than one attempt, not counting free attempts.
     pub(crate) const fn can_wait(&self) -> bool {
         self.max_attempts > 1 && self.wait_nanos > 0
     }
 
-    /// Whether the application relies on the timing of its attempts: the policy is exact, or the
-    /// attempts run out before the wait does.
+    /// Returns `true` if the application relies on the timing of its attempts: the policy is exact,
+    /// or the attempts run out before the wait does.
     pub(crate) const fn is_counted(&self) -> bool {
         let span = self.max_delay_nanos.saturating_mul(self.max_attempts as u64 + 1);
         self.is_exact || self.max_attempts < u32::MAX && span < self.wait_nanos
     }
 
-    /// How long an `acquire` tries.
+    /// Returns how long an `acquire` keeps trying.
     #[must_use]
     pub const fn wait(&self) -> Duration {
         Duration::from_nanos(self.wait_nanos)
     }
 
-    /// The most attempts, free ones aside.
+    /// Returns the maximum number of attempts, not counting free attempts.
     #[must_use]
     pub const fn max_attempts(&self) -> u32 {
         self.max_attempts
     }
 
-    /// The shortest and the longest delay between two attempts.
+    /// Returns the minimum and maximum delay between two attempts.
     #[must_use]
     pub const fn delays(&self) -> (Duration, Duration) {
         (Duration::from_nanos(self.min_delay_nanos), Duration::from_nanos(self.max_delay_nanos))
     }
 
-    /// When an `acquire` that began at `started` gives up.
+    /// Returns when an `acquire` that began at `started` times out.
     pub(crate) const fn give_up_at(&self, started: Instant) -> Instant {
         Instant::from_nanos(started.as_nanos().saturating_add(self.wait_nanos))
     }
 
-    /// By when the `tries`-th attempt of an `acquire` that began at `started` is over at the
-    /// latest.
+    /// Returns the deadline of attempt number `tries` of an `acquire` that began at `started`.
     pub(crate) fn attempt_ends_by(&self, started: Instant, tries: u32) -> Instant {
         if tries == 1 && self.first == First::InFull {
             Instant::MAX
@@ -201,15 +204,16 @@ impl Retry {
         }
     }
 
-    /// How many attempts an `acquire` may make of which `free` were free.
+    /// Returns how many attempts an `acquire` may make, given that `free` of its attempts were
+    /// free.
     pub(crate) fn max_attempts_with(&self, free: u8) -> u32 {
         self.max_attempts.saturating_add(free.min(self.free_attempts).into())
     }
 
-    /// When to try again after the attempt of `token`, the `tries`-th, failed; `None` when that
-    /// would not be within the bounds (there is no sleep after the last try, R13).
+    /// Returns when to retry after attempt number `tries`, with `token`, has failed. Returns `None`
+    /// if the retry would be out of bounds: there is no sleep after the last try (R13).
     ///
-    /// `useful` is the earliest time at which a majority could be free, as far as rejections told.
+    /// `useful` is the time until a majority could be free, according to the rejections.
     pub(crate) fn retry_at(
         &self,
         now: Instant,
@@ -245,7 +249,7 @@ impl Retry {
         if at < give_up_at && !self.is_exact { at.max(retry_at) } else { retry_at }
     }
 
-    /// A random share of a ceiling that doubles with every try.
+    /// Returns the backoff with jitter: a random share of a ceiling that doubles with every try.
     fn own_delay(&self, tries: u32, jitter: u64) -> u64 {
         let first = self.min_delay_nanos.max(CEILING_MIN_NANOS);
         // `leading_zeros` limits the shift, so that it cannot overflow.
@@ -255,8 +259,8 @@ impl Retry {
     }
 }
 
-/// If a majority can be free before a waiter's `own` delay ends, the waiter tries at a random time
-/// in between: not before it is useful, and not together with all other waiters.
+/// Returns the retry delay. If a majority can be free before the waiter's `own` delay ends, picks a
+/// random time in between: not before a retry is useful, and not together with all other waiters.
 fn useful_delay(own: u64, jitter: u64, useful: Option<Duration>) -> u64 {
     match useful.map(nanos) {
         Some(useful) if useful < own => useful + share(own - useful, jitter),
@@ -264,13 +268,13 @@ fn useful_delay(own: u64, jitter: u64, useful: Option<Duration>) -> u64 {
     }
 }
 
-/// The part of `whole` that `jitter` picks, 0 to `whole`.
+/// Scales `jitter` to a value from 0 to `whole`.
 const fn share(whole: u64, jitter: u64) -> u64 {
     ((whole as u128 * jitter as u128) >> 64) as u64
 }
 
-/// Sixty-four well-mixed bits of a token. The nonce is random and the attempt counts, so this is as
-/// good as a generator that is seeded with the nonce, and needs no state.
+/// Hashes a token to 64 well-mixed bits. The nonce is random and the attempt is a counter, so this
+/// is as good as a generator that is seeded with the nonce, and needs no state.
 fn jitter(token: &Token) -> u64 {
     // Not `from_be_bytes`, which takes 30 operations on a 32-bit machine without a byte swap.
     let halves = token.nonce().as_chunks::<8>().0.iter().fold(0, |mixed, half| {

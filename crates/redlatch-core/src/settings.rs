@@ -6,31 +6,32 @@ use crate::lease::Ttl;
 use crate::renewal::Renewal;
 use crate::wire::{Compare, Dialect};
 
-/// How long an acquire waits for a lock that is taken.
+/// How long an acquire waits for a lock that another client holds.
 pub const WAIT: Duration = Duration::from_secs(10);
 /// How long a lock is renewed while its work runs.
 pub const MAX_HOLD: Duration = Duration::from_secs(3_600);
-/// How long a node may take to answer a question that no lock depends on.
+/// The timeout for a query that no lock depends on.
 pub const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node that stays a replica gets a new connection at most this often.
 pub const REPLICA_PAUSE: Duration = Duration::from_secs(1);
-/// A timeout that ends this much too late shows that the clock had stood still, as that of a Worker
-/// does during computation.
+/// A timer that fires this late shows that the clock was frozen, as a Worker's clock is during
+/// computation.
 // Against Spectre, Cloudflare advances `Date.now` and `performance.now` only after I/O:
 // <https://developers.cloudflare.com/workers/runtime-apis/performance>
 pub const LATE_TIMER: Duration = Duration::from_millis(50);
-/// The longest time for which an HTTP request of a Worker may compute, and its clock stand still.
+/// The maximum time that a Worker's HTTP request may compute, with its clock frozen.
 // This is the limit on "CPU time" in <https://developers.cloudflare.com/workers/platform/limits/>.
 pub const MAX_COMPUTATION: Duration = Duration::from_secs(300);
 
-/// The requests of one call, if each command is an HTTP request. The free plan of Cloudflare
-/// Workers has 50 for each call of a Worker, and its work needs some, too.
+/// The request budget of one call, if each command is an HTTP request. The free plan of Cloudflare
+/// Workers allows 50 subrequests per invocation, and the application needs some too.
 // See "Subrequests" in <https://developers.cloudflare.com/workers/platform/limits/>.
 pub const MAX_REQUESTS: u32 = 40;
-/// A long wait is worth more requests: a lock that was released should not stay free for minutes.
+/// The maximum poll interval. A long wait is worth more requests, because a released lock should
+/// not stay free for minutes.
 pub const MAX_POLL_DELAY: Duration = Duration::from_secs(5);
 
-/// How often a client that calls the scripts of an earlier release looks for the current ones.
+/// How often a client that calls the scripts of an earlier release checks for the current scripts.
 pub const SCRIPT_RECHECK: Duration = Duration::from_secs(30);
 
 const MIN_FENCE_RETENTION_SECS: u64 = 60;
@@ -38,7 +39,7 @@ const MIN_FENCE_RETENTION_SECS: u64 = 60;
 /// The reason why a setting is invalid.
 pub type Refusal = &'static str;
 
-/// Chooses how a client speaks to its nodes.
+/// Chooses the dialect that a client uses with its nodes.
 pub fn dialect(
     is_plain: bool,
     restart_guard: Option<Duration>,
@@ -61,7 +62,8 @@ pub fn dialect(
     Ok(Dialect::Scripts { restart_guard, fence_retention })
 }
 
-/// A restarted node could forget such a lock, and vote while it is still held (R16).
+/// The refusal of a ttl above the restart guard. A restarted node could lose that lock's key, and
+/// vote while the lock is still held (R16).
 pub const ABOVE_GUARD: Refusal = "the ttl is longer than the restart guard";
 
 /// Returns the restart guard of a dialect, if it has one.

@@ -5,9 +5,10 @@ use core::time::Duration;
 
 use crate::time::{Instant, nanos};
 
-/// Only a call that has been queued for less than this may overtake others. If it were longer,
-/// overtaking would start calls whose callers are about to give up. If it were shorter than a round
-/// trip, a call could age before the next slots come free.
+/// Only a call that has been queued for less than this may overtake others.
+///
+/// If it were longer, overtaking would start calls whose callers are about to time out. If it were
+/// shorter than a round trip, a call could go stale before the next slots come free.
 pub const FRESH: Duration = Duration::from_millis(1000);
 
 /// How many calls may overtake for each call that was abandoned. With fewer, the queue returns to
@@ -30,8 +31,8 @@ pub enum Link {
     Requests,
 }
 
-/// A class of queued calls. The lanes share the slots, so that the retries of waiters cannot hold
-/// up calls for free locks, nor new calls starve retries.
+/// A class of queued calls. The lanes share the slots, so that waiters' retries cannot block calls
+/// for free locks, and new calls cannot starve retries.
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
@@ -51,22 +52,22 @@ pub enum Next {
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
     pub sent_at: Instant,
-    /// The slots that were in use then, including this attempt's.
+    /// The slots that were in use at `sent_at`, including this attempt's.
     pub in_flight: u32,
     pub node_timeout: Duration,
 }
 
 /// The admission control of one window. The driver counts the used slots, and keeps the queue.
 ///
-/// **Size.** As in TCP Vegas, the size follows the queueing delay: the smoothed latency less the
-/// base latency of an empty link. Each reply moves it by one slot, towards the size that has the
-/// target delay. So the window is large on a distant link, and small on a narrow one or in a busy
-/// process.
+/// **Size.** As in TCP Vegas, the size follows the queueing delay: the smoothed latency minus the
+/// base latency of an empty link. Each reply moves the size by one slot, towards the size that has
+/// the target delay. So the window is large on a distant link, and small on a low-bandwidth link or
+/// in a busy process.
 ///
 /// **Outages.** A timeout says nothing about the link's capacity. So the size stays, the limit
-/// drops to a few probes, and the first reply restores it. On a distant link that stutters, that
-/// would stop the attempts just when they can succeed. So there, after a spurious outage, the next
-/// one has to be confirmed before the limit drops.
+/// drops to a few probes, and the first reply restores the limit. On a distant link with
+/// intermittent stalls, throttling would stop the attempts just when they can succeed. So after a
+/// spurious outage on a distant link, the next outage must be confirmed before the limit drops.
 ///
 /// **Order.** If callers have deadlines, a FIFO queue is metastable: after a hang, it starts only
 /// calls that are about to be cancelled, and never drains (Bronson et al., "Metastable Failures in
@@ -82,20 +83,22 @@ pub struct Policy {
     smoothed_nanos: u64,
     /// The lowest `smoothed_nanos` since the link was last nearly empty.
     base_nanos: u64,
-    /// Set once more than the initial window has got through with a base latency above half the
-    /// node timeout. The base alone would not show distance: a very slow transport has one as high.
+    /// Set once more attempts than the initial window have succeeded with a base latency above half
+    /// the node timeout. The base alone would not show distance: a very slow transport has an
+    /// equally high base.
     is_distant: bool,
     /// Set while each reply is slower than the target.
     slow_since: Option<Instant>,
     /// When the newest attempt that got its replies was sent.
     newest_replied: Instant,
-    /// When the commands of the latest outage have left the link.
+    /// When the commands of the latest outage will have drained from the link.
     settled_at: Instant,
     /// Set from a failed attempt until the next reply.
     outage: Option<Outage>,
     /// Whether the latest outage ended before it was confirmed.
     was_spurious: bool,
-    /// Set for a node timeout after an attempt has failed although a later one had got through.
+    /// Set for one node timeout after an attempt has failed although a later attempt got its
+    /// replies.
     partial_outage_until: Option<Instant>,
     /// The total length of the confirmed outages before `outage`.
     past_outage_nanos: u64,
@@ -108,7 +111,7 @@ struct Outage {
     began_at: Instant,
     /// One failure proves nothing, because a stalled process misses all its deadlines.
     confirmed_at: Instant,
-    /// From when on the latest failure says nothing about the nodes.
+    /// When the latest failure becomes too old to say anything about the nodes.
     stale_at: Instant,
     /// Whether nodes reply, but late.
     is_congested: bool,
@@ -116,7 +119,7 @@ struct Outage {
     is_throttled: bool,
 }
 
-/// Numbers of slots.
+/// The slot limits of one kind of link.
 struct Bounds {
     /// The limit in an outage.
     probes: u32,
@@ -164,7 +167,8 @@ impl Policy {
         match lane {
             // Retries may be stuck until their timeout, so they cannot keep all slots.
             Lane::First => is_free || first < self.limit() / 2,
-            // The retries for a hung shard behind a proxy would otherwise pile up there.
+            // Without this cap, the retries for a hung shard behind a proxy would pile up on that
+            // shard.
             Lane::Retry if self.partial_outage_until.is_some() => {
                 is_free && retries < self.link.bounds().initial
             }
@@ -210,8 +214,8 @@ impl Policy {
         self.overtakes = 0;
     }
 
-    /// Records that a majority has replied to an attempt. `is_limited` says that first attempts are
-    /// queued.
+    /// Records that a majority has replied to an attempt. `is_limited` means that first attempts
+    /// are queued.
     pub fn on_reply(&mut self, now: Instant, sample: Sample, is_limited: bool) {
         if self.outage.is_some() {
             self.end_outage(now);
@@ -231,8 +235,8 @@ impl Policy {
         let weight = if self.smoothed_nanos == 0 { 1 } else { sample.in_flight.clamp(1, 8).into() };
         self.smoothed_nanos = self.smoothed_nanos - self.smoothed_nanos / weight + latency / weight;
 
-        // The base rises if the network itself has become slower. That shows with few attempts in
-        // flight, or if a smaller window has not helped for longer than any stall lasts.
+        // The base rises if the network itself has become slower. That is evident with few attempts
+        // in flight, or if a smaller window has not helped for longer than any stall lasts.
         let Bounds { probes, min, initial, .. } = self.link.bounds();
         let few = min.max(probes.min(self.size / 2));
         let is_link_empty = sample.in_flight <= few && sample.sent_at >= self.settled_at;
@@ -263,7 +267,7 @@ impl Policy {
             }
             self.threshold -= 1;
         } else if upper <= target && is_limited {
-            // The fitting size is rounded down, so a small window would never exceed itself.
+            // The fitting size is rounded down, so with `<` a small window would never grow.
             if self.size < self.threshold || self.size <= fitting_size(sample, target, upper) {
                 self.size = max.min(self.size + 1);
             }
@@ -281,7 +285,7 @@ impl Policy {
     /// Records that an attempt has failed because too few nodes replied: see
     /// [`is_outage`](super::is_outage).
     pub fn on_failure(&mut self, now: Instant, sample: Sample) {
-        // A later attempt has got through, so only this attempt's key or request was affected.
+        // A later attempt got its replies, so only this attempt's key or request was affected.
         let later = now.saturating_add(sample.node_timeout);
         if sample.sent_at < self.newest_replied {
             self.partial_outage_until = Some(later);
@@ -298,17 +302,19 @@ impl Policy {
         };
         let outage = self.outage.get_or_insert(new);
         outage.stale_at = later;
-        // This attempt was sent after the first one had failed.
+        // Throttle if this attempt was sent after the outage's first attempt had timed out.
         outage.is_throttled |=
             sample.sent_at >= outage.began_at.saturating_add(sample.node_timeout);
     }
 
-    /// Records a reply that has missed its node timeout. In an outage, the nodes may then only be
-    /// working off this client's own commands, which even the probes can keep up on a very slow
-    /// transport. So one probe remains, and the outage is confirmed up to ten timeouts later.
+    /// Records a reply that has missed its node timeout.
+    ///
+    /// In an outage, a late reply suggests that the nodes are only draining this client's own
+    /// backlog. On a very slow transport, even the probes can sustain that backlog. So only one
+    /// probe remains, and the outage is confirmed up to ten timeouts later.
     pub fn on_late_reply(&mut self, now: Instant, node_timeout: Duration) {
         let Some(outage) = &mut self.outage else { return };
-        // Before a hang, replies are fast. Before a congestion, they approach the timeout.
+        // Before a hang, replies are fast. Before congestion, their latency approaches the timeout.
         outage.is_congested = self.smoothed_nanos > self.base_nanos.midpoint(nanos(node_timeout));
 
         if now < outage.confirmed_at {
@@ -317,8 +323,8 @@ impl Policy {
         }
     }
 
-    /// Records that a call has found the window empty. It has then not seen whether the nodes are
-    /// back, so an outage ends unless an attempt has just failed.
+    /// Records that a call has found the window empty. An idle client cannot have seen the nodes
+    /// recover, so the outage ends unless an attempt has just failed.
     pub fn on_idle(&mut self, now: Instant) {
         if self.outage.is_some_and(|outage| now >= outage.stale_at) {
             self.end_outage(now);
@@ -327,7 +333,7 @@ impl Policy {
 
     fn end_outage(&mut self, now: Instant) {
         self.was_spurious = !self.is_outage(now);
-        // A whole window at once would queue on the link until it times out.
+        // A full window sent in one burst would queue on the link until its attempts time out.
         if !self.was_spurious {
             self.size = self.size.min(self.link.bounds().initial).max(self.size / 2);
         }
@@ -361,8 +367,9 @@ impl Policy {
         let (base, timeout) = (self.base_nanos, nanos(node_timeout));
 
         // Most of the time until the timeout stays in reserve, because the size overshoots for a
-        // round trip. With a third of it, a queue 300 ms away delays proposals so much that the
-        // nodes replace them, and each fence needs a seal.
+        // round trip. If the target used a third of that time, queueing on a link with 300 ms of
+        // latency would delay proposals so much that the nodes replace them, and each fence would
+        // need a seal.
         let reserve_limit = timeout.saturating_sub(base) / 4;
         base.saturating_add((timeout / 8).max(base / 2).min(reserve_limit))
     }
@@ -370,8 +377,8 @@ impl Policy {
 
 /// Returns the size that would have the `target` latency if the link is full, by Little's law.
 ///
-/// It starts from the attempts that were in flight with the sample. The current size has moved on
-/// since, and correcting that again for each sample would make it oscillate.
+/// The calculation starts from the attempts that were in flight with the sample. The current size
+/// has changed since, and correcting it again for each sample would make it oscillate.
 fn fitting_size(sample: Sample, target_nanos: u64, latency_nanos: u64) -> u32 {
     let size = u64::from(sample.in_flight).saturating_mul(target_nanos) / latency_nanos.max(1);
     size.try_into().unwrap_or(u32::MAX)
@@ -392,8 +399,8 @@ impl Link {
     }
 }
 
-/// Returns how long newer calls may overtake a queued call with this `wait`: three quarters of it,
-/// so that the rest remains for its attempts.
+/// Returns how long newer calls may overtake a queued call with this `wait`: three quarters of the
+/// wait, so that the rest remains for the call's attempts.
 ///
 /// A wait counts as at least 10 s, or callers with a short wait and a deadline would keep the queue
 /// FIFO. It counts as at most 40 s, because only the oldest call of a lane is checked.

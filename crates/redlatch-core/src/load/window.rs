@@ -8,7 +8,7 @@ use core::time::Duration;
 use super::policy::{FRESH, Lane, Link, Next, Policy, Sample, max_overtaken};
 use crate::Instant;
 
-/// Applies a [`Policy`] to a queue of calls, each of which the driver knows as a `T`.
+/// Applies a [`Policy`] to a queue of calls. `T` is the driver's handle for a call.
 pub struct Window<T> {
     policy: Policy,
     /// The slots in use, for each lane. Each [`Slot`] counts until it is [freed](Self::free).
@@ -25,7 +25,7 @@ pub struct Window<T> {
 struct Queued<T> {
     call: T,
     lock: u64,
-    /// From this time on, no other call may overtake it.
+    /// From this time on, no other call may overtake this call.
     due_at: Instant,
 }
 
@@ -36,7 +36,7 @@ pub struct Ticket {
     number: u64,
 }
 
-/// The permission for one attempt.
+/// The permit for one attempt.
 #[derive(Debug)]
 #[must_use]
 pub struct Slot {
@@ -101,7 +101,7 @@ impl<T> Window<T> {
         Slot { lane, in_flight: self.in_flight(), sent_at: now }
     }
 
-    /// Queues a call. `lock` is a hash of its resources, and `wait` the rest of its wait.
+    /// Queues a call. `lock` is a hash of its resources, and `wait` is its remaining wait time.
     pub fn push(&mut self, now: Instant, lane: Lane, lock: u64, wait: Duration, call: T) -> Ticket {
         self.last_number += 1;
         let number = self.last_number;
@@ -138,7 +138,7 @@ impl<T> Window<T> {
         Some((self.remove(ticket)?, self.take(now, ticket.lane)))
     }
 
-    /// Takes a call out of the queue, if it is still there.
+    /// Removes a call from the queue, if it is still there.
     pub fn remove(&mut self, Ticket { lane, number }: Ticket) -> Option<T> {
         let Queued { call, lock, .. } = self.lanes[lane as usize].remove(&number)?;
         if lane == Lane::First
@@ -170,18 +170,18 @@ impl<T> Window<T> {
         self.free(slot);
     }
 
-    /// Frees the slot of an attempt that has met [an outage](super::is_outage).
+    /// Frees the slot of an attempt that failed because of [an outage](super::is_outage).
     pub fn on_failure(&mut self, now: Instant, slot: Slot, node_timeout: Duration) {
         self.policy.on_failure(now, slot.sample(node_timeout));
         self.free(slot);
     }
 
-    /// As [`Policy::on_late_reply`].
+    /// See [`Policy::on_late_reply`].
     pub fn on_late_reply(&mut self, now: Instant, node_timeout: Duration) {
         self.policy.on_late_reply(now, node_timeout);
     }
 
-    /// Frees a slot that has measured nothing.
+    /// Frees a slot without recording a latency sample.
     pub const fn free(&mut self, slot: Slot) {
         self.used[slot.lane as usize] -= 1;
     }

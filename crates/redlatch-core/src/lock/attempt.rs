@@ -10,15 +10,16 @@ use crate::lease::{Fence, Proposal, Token, sort};
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum, Tally, Verdict, Vote};
 use crate::time::{Instant, nanos};
 
-/// Acquire commands to all nodes, and seals where their fence numbers differ.
+/// One round of acquire commands to all nodes, followed by seals if their fences differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Attempt {
     token: Token,
     proposal: Option<Proposal>,
     round: Round,
-    /// No grant from here on, because the application does not wait any longer (R13).
+    /// The end of the application's wait. Nothing is granted from then on (R13).
     give_up_at: Instant,
-    /// How long the key of each node that rejected, or the quarantine, still lives; rounded up.
+    /// For each node that rejected or is quarantined, the key's ttl or the quarantine's remaining
+    /// time, rounded up.
     remaining_ms: [u32; MAX_NODES],
     sealing: Sealing,
     pub(crate) grant: Grant,
@@ -28,9 +29,9 @@ pub(crate) struct Attempt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Grant {
     AtOnce,
-    /// The session waits for more answers.
+    /// The session waits for more replies.
     Deferred,
-    /// A node has the key of a client that may have a majority of other nodes.
+    /// A node has the key of a client whose majority may be disjoint from ours.
     Vetoed,
 }
 
@@ -38,9 +39,9 @@ pub(crate) enum Grant {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Majority {
     pub(crate) sent: Instant,
-    /// No grant from here on.
+    /// The deadline for the grant.
     pub(crate) limit: Instant,
-    /// Nodes that may still answer in time.
+    /// Nodes that may still reply in time.
     pub(crate) open: NodeSet,
 }
 
@@ -82,22 +83,24 @@ impl Attempt {
         self.round.tally
     }
 
-    /// The promise of every yes to this attempt: all commands were sent at one instant (R1).
+    /// Returns the promise of every acceptance of this attempt. All its commands count as sent at
+    /// the same instant (R1).
     pub(crate) const fn valid_until(&self, config: &Config) -> Instant {
         self.round.sent.plus_nanos(config.validity_nanos())
     }
 
-    /// No grant from here on: too little validity would be left (R2), or the wait is over (R13).
+    /// Returns the deadline for a grant: from then on, too little validity would be left (R2), or
+    /// the wait is over (R13).
     fn limit(&self, config: &Config) -> Instant {
         self.round.sent.plus_nanos(config.grant_limit_nanos()).min(self.give_up_at)
     }
 
-    /// The deadline of a command that is sent at `now` (R9).
+    /// Returns the deadline of a command that is sent at `now` (R9).
     fn deadline(&self, config: &Config, now: Instant) -> Instant {
         now.plus_nanos(config.node_timeout_nanos()).min(self.limit(config))
     }
 
-    /// R4: every node that may have been reached, whatever it answered.
+    /// R4: returns every node that may have received the acquire, whatever it replied.
     pub(crate) const fn asked(&self) -> NodeSet {
         self.round.asked
     }
@@ -130,7 +133,7 @@ impl Attempt {
         accepted.union(rejected).union(quarantined).len() >= quorum.majority()
     }
 
-    /// When the attempt has to be looked at again.
+    /// Returns the attempt's next timer deadline.
     pub(crate) fn timeout(&self, config: &Config) -> Instant {
         let round = if self.round.is_open() { self.round.deadline } else { Instant::MAX };
         let seal =
@@ -196,17 +199,18 @@ impl Attempt {
             && self.sealing.best(holding).1.len() < quorum.majority()
     }
 
-    /// Returns when sealing may begin. A reader waits for pending answers, which may show that a
-    /// majority already has the fence of other readers (R19). It waits for only half of the round:
-    /// if a node hangs, the seals need the other half.
+    /// Returns when sealing may begin. A reader waits for pending replies, which may show that a
+    /// majority already has the fence of other readers (R19).
+    ///
+    /// It waits for only half of the round: if a node hangs, the seals need the other half.
     fn seal_from(&self) -> Instant {
         let Round { sent, deadline, .. } = self.round;
         let waits = self.token.is_shared() && self.round.is_open();
         sent.plus_nanos(if waits { deadline.nanos_since(sent) / 2 } else { 0 })
     }
 
-    /// Ends the wait for nodes that have been silent for long, if they are the only ones left and
-    /// another client has the lock: their silence then counts as an answer (R5).
+    /// Stops waiting for unresponsive nodes if only they are pending and another client has the
+    /// lock. Their votes then count as unknown (R5).
     pub(crate) fn pass_over(&mut self, silent: NodeSet) {
         let is_contended = !self.round.tally.rejected.union(self.sealing.rejected).is_empty();
         let open = self.round.silent().union(self.sealing.open());
@@ -219,12 +223,12 @@ impl Attempt {
         }
     }
 
-    /// Nodes that said yes and have not said since that the token is gone.
+    /// Returns the nodes that accepted, and have not since reported that the token is gone.
     pub(crate) const fn holding(&self) -> NodeSet {
         self.round.tally.accepted.minus(self.sealing.rejected)
     }
 
-    /// R8: decided as soon as arithmetic permits, at the latest when time is up.
+    /// R8: decides as soon as the outcome is certain, and at the latest at the deadline.
     pub(crate) fn decide(&mut self, config: &Config, now: Instant) -> Decision {
         self.round.expire(now);
         self.sealing.expire(now);
@@ -246,7 +250,7 @@ impl Attempt {
         }
     }
 
-    /// Returns its majority if only a deferral keeps it from being granted.
+    /// Returns the attempt's majority if only a deferral keeps it from being granted.
     pub(crate) fn deferred(&self, config: &Config, silent: NodeSet) -> Option<Majority> {
         if self.grant != Grant::Deferred || self.verdict(config.quorum()) != Verdict::Won {
             return None;
@@ -274,7 +278,7 @@ impl Attempt {
         let (accepted, open) = if silent.is_empty() {
             (self.sealing.registered(holding, self.sealing.mark), self.sealing.open())
         } else {
-            // A node that has not answered may report a fence that the others can be sealed to.
+            // A node that has not replied may report a fence that the other nodes can be sealed to.
             (holding, silent)
         };
         let possible = accepted.union(open);
@@ -291,9 +295,11 @@ impl Attempt {
         Fence::new(number)
     }
 
-    /// Returns why the attempt failed. Unless time ran out, the cause is contention if a node
-    /// rejected and a majority answered or still may. It is quarantine if the quarantined nodes
-    /// would complete such a majority. Otherwise too few nodes answered.
+    /// Returns why the attempt failed.
+    ///
+    /// Unless time ran out, the cause is contention if a node rejected and a majority has replied
+    /// or still may. It is quarantine if the quarantined nodes would complete that majority.
+    /// Otherwise too few nodes replied.
     fn cause(&self, config: &Config, now: Instant) -> Cause {
         let quorum = config.quorum();
         let tally = self.round.tally;
@@ -317,16 +323,16 @@ impl Attempt {
         }
     }
 
-    /// Whether some nodes were free and others were not. The lock may then have no owner: several
-    /// clients asked at the same moment, and none of them got a majority (R8).
+    /// Returns `true` for a split vote: some nodes were free and others were not. The lock may then
+    /// have no owner, because several clients tried concurrently and none got a majority (R8).
     pub(crate) const fn is_split(&self, quorum: Quorum) -> bool {
         let Tally { accepted, rejected, .. } = self.round.tally;
         let is_short = accepted.len() < quorum.majority() || matches!(self.grant, Grant::Vetoed);
         !accepted.is_empty() && is_short && !rejected.is_empty()
     }
 
-    /// After how long a majority of keys can be free: the q-th smallest of what the nodes told
-    /// (R13). A key that this attempt got is free when it is given back.
+    /// Returns the time until a majority of keys can be free: the q-th smallest time that the nodes
+    /// reported (R13). A key that this attempt set counts as free, because it will be released.
     pub(crate) fn useful_after(&self, quorum: Quorum) -> Option<Duration> {
         let tally = self.round.tally;
         let mut sorted = [u32::MAX; MAX_NODES];
@@ -346,23 +352,23 @@ impl Attempt {
     }
 }
 
-/// Milliseconds, rounded up: a wait that is a fraction too short is a wasted try.
+/// Converts to milliseconds, rounding up: a retry that is slightly early is wasted.
 fn millis(duration: Duration) -> u32 {
     u32::try_from(nanos(duration).div_ceil(1_000_000)).unwrap_or(u32::MAX)
 }
 
-/// The second half of a fenced acquire: making a majority of nodes report one number.
+/// The second phase of a fenced acquire, which gets a majority of nodes to report the same fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Sealing {
-    /// The last number that each node reported with the token in its key; 0 for none.
+    /// The last fence that each node reported while its key had the token; 0 for none.
     reported: [u64; MAX_NODES],
-    /// The number that the other nodes are raised to; 0 while nothing needs to be sealed.
+    /// The fence that the other nodes are raised to; 0 while nothing needs to be sealed.
     mark: u64,
     /// The deadline of the latest seals. It also applies to earlier seals that are still pending.
     deadline: Instant,
     unsent: NodeSet,
     asked: NodeSet,
-    /// The token was gone from the key.
+    /// Nodes whose key no longer had the token.
     rejected: NodeSet,
     unknown: NodeSet,
 }
@@ -378,7 +384,7 @@ impl Sealing {
         unknown: NodeSet::EMPTY,
     };
 
-    /// A node's number never falls, so of two reports the larger is the later.
+    /// Records a node's fence. It never decreases, so the larger of two reports is the later.
     fn note(&mut self, node: NodeId, fence: Option<Fence>) {
         let reported = &mut self.reported[node.index()];
         *reported = fence.map_or(0, Fence::get).max(*reported);
@@ -424,12 +430,14 @@ impl Sealing {
         }
     }
 
-    /// The nodes of `holding` that reported exactly `number` (R15). A higher number does not count.
+    /// Returns the nodes in `holding` that reported exactly `number` (R15). A higher number does
+    /// not count.
     fn registered(&self, holding: NodeSet, number: u64) -> NodeSet {
         holding.iter().filter(|node| self.reported[node.index()] == number).collect()
     }
 
-    /// The number that most of `holding` reported, and those nodes. Of equals, the largest number.
+    /// Returns the fence that most nodes in `holding` reported, and those nodes. Ties go to the
+    /// largest fence.
     fn best(&self, holding: NodeSet) -> (u64, NodeSet) {
         let mut best = (0, NodeSet::EMPTY);
         for node in holding {
@@ -442,7 +450,8 @@ impl Sealing {
         best
     }
 
-    /// Asks the nodes of `holding` that are below the largest number reported to be raised to it.
+    /// Schedules seals that raise the nodes in `holding` to the largest fence that any of them
+    /// reported.
     fn start(&mut self, holding: NodeSet, deadline: Instant) {
         let largest = holding.iter().map(|node| self.reported[node.index()]).max().unwrap_or(0);
         let behind: NodeSet =
@@ -462,19 +471,19 @@ impl Sealing {
         }
     }
 
-    /// Nodes that may still answer a seal in time.
+    /// Returns the nodes that may still reply to a seal in time.
     const fn open(&self) -> NodeSet {
         self.unsent.union(self.asked)
     }
 
-    /// R9, for seals.
+    /// R9: times out the pending seals at their deadline.
     fn expire(&mut self, now: Instant) {
         if now >= self.deadline {
             self.give_up();
         }
     }
 
-    /// Nodes that have not answered count as unknown from now on.
+    /// Counts the nodes that have not replied as unknown.
     const fn give_up(&mut self) {
         self.unknown = self.unknown.union(self.open());
         self.unsent = NodeSet::EMPTY;

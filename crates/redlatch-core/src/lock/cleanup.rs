@@ -7,29 +7,28 @@ use crate::queue::QueuePosition;
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
 use crate::time::Instant;
 
-/// Release commands for the token of an attempt or lease that is over: to every node that may have
-/// it (R4), and again to those without a usable answer, at growing intervals, until all keys have
-/// expired (R12).
+/// Releases the token of a finished attempt or lease on every node that may have it (R4). Retries
+/// nodes without a usable reply, with exponential backoff, until all keys have expired (R12).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Cleanup {
     token: Token,
     /// The number of the latest round.
     round: u32,
-    /// When its commands were sent.
+    /// When the latest round's commands were sent.
     sent: Instant,
     asks: u32,
     /// Nodes that may still have the token in their key.
     owed: NodeSet,
-    /// The round since which each node's answers count: that of its latest reopening.
+    /// For each node, the first round whose replies count: the round of its latest `reopen`.
     counts_since: [u32; MAX_NODES],
     unsent: NodeSet,
-    /// Nodes whose last release had no usable answer.
+    /// Nodes whose last release got no usable reply.
     unknown: NodeSet,
     /// Nodes that have not replied to a repair, which may land after their release (R22).
     repairing: NodeSet,
     /// Nodes in `repairing` whose release has found no key.
     empty: NodeSet,
-    /// When the nodes in `owed` are asked again; each interval is twice the one before.
+    /// When to retry the nodes in `owed`. The interval doubles each time.
     ask_again_at: Instant,
     interval_nanos: u64,
     /// When the last key will have expired.
@@ -37,7 +36,7 @@ pub(crate) struct Cleanup {
     then: Then,
 }
 
-/// The step after a clean-up.
+/// The step after a cleanup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Then {
     /// The application waits for [`Event::Released`](crate::Event::Released).
@@ -87,24 +86,24 @@ impl Cleanup {
         self.token
     }
 
-    /// Whether this is a release of its token.
+    /// Returns `true` if `id` is a release of this cleanup's token.
     pub(crate) fn has_sent(&self, id: &CommandId) -> bool {
         self.token == id.token && id.kind == Kind::Release
     }
 
-    /// Whether the releases put the waiter into the nodes' queues.
+    /// Returns `true` if the releases put the waiter into the nodes' queues.
     pub(crate) const fn queues(&self) -> bool {
         matches!(self.then, Then::Queue)
     }
 
-    /// The wait is over: the remaining releases carry no position.
+    /// Ends the wait, so that the remaining releases carry no queue position.
     pub(crate) const fn leave_queues(&mut self) {
         if self.queues() {
             self.then = Then::Nothing;
         }
     }
 
-    /// Nodes that may still have the token in their key.
+    /// Returns the nodes that may still have the token in their key.
     pub(crate) const fn owed(&self) -> NodeSet {
         self.owed
     }
@@ -121,12 +120,12 @@ impl Cleanup {
         self.owed.is_empty()
     }
 
-    /// When the next releases are due.
+    /// Returns when the next releases are due.
     pub(crate) const fn timeout(&self) -> Instant {
         if self.is_done() { Instant::MAX } else { self.ask_again_at }
     }
 
-    /// The next node that has to be sent a release.
+    /// Returns the next node to send a release to.
     pub(crate) const fn poll_node(&mut self) -> Option<NodeId> {
         self.unsent.pop()
     }
@@ -152,7 +151,7 @@ impl Cleanup {
             }
             // A rejection means that the key was already gone.
             Reply::Accepted { .. } | Reply::Rejected { .. } => self.mark_released(id.node),
-            // R5: a node without an answer never counts as released.
+            // R5: a node without a usable reply never counts as released.
             Reply::Unknown | Reply::Quarantined { .. } if self.owed.contains(id.node) => {
                 self.unknown.insert(id.node);
             }
@@ -160,7 +159,8 @@ impl Cleanup {
         }
     }
 
-    /// Takes the reply to a repair. The caller handles an acceptance as any late one (R6).
+    /// Handles the reply to a repair. The caller treats an acceptance like any late acceptance
+    /// (R6).
     pub(crate) fn on_repair_reply(&mut self, node: NodeId, reply: &Reply) {
         match reply {
             Reply::Unknown => return,
@@ -179,8 +179,8 @@ impl Cleanup {
         self.unknown.remove(node);
     }
 
-    /// R6: `node` accepted a command of the dead token after all, so it is asked (once more) to
-    /// release it.
+    /// R6: sends `node` another release, because it accepted a command with the abandoned token
+    /// after all.
     pub(crate) fn reopen(
         &mut self,
         now: Instant,
@@ -200,18 +200,19 @@ impl Cleanup {
         self.unknown.remove(node);
     }
 
-    /// Sends `node` one more release. Unlike after `reopen`, its earlier answers still count.
+    /// Sends `node` one more release. Unlike after `reopen`, its earlier replies still count.
     pub(crate) fn repeat(&mut self, now: Instant, rounds: &mut u32, node: NodeId) {
         self.begin_round(now, rounds);
         self.unsent.insert(node);
     }
 
-    /// R7: answers to earlier rounds do not count any more.
+    /// R7: ignores replies to earlier rounds from now on.
     pub(crate) const fn start_over(&mut self) {
         self.counts_since = [self.round; MAX_NODES];
     }
 
-    /// Asks the remaining nodes again when it is time, and ends when every key has expired.
+    /// Retries the remaining nodes when the backoff has elapsed, and ends when every key has
+    /// expired.
     pub(crate) fn advance(&mut self, now: Instant, rounds: &mut u32) {
         if self.is_done() || now < self.ask_again_at {
             return;
@@ -242,7 +243,7 @@ impl Cleanup {
         self.interval_nanos = self.interval_nanos.saturating_add(self.interval_nanos);
     }
 
-    /// Returns how the release ended, once, as soon as that is certain.
+    /// Returns the release's outcome once, as soon as the outcome is certain.
     pub(crate) fn report(&mut self, quorum: Quorum) -> Option<Released> {
         let majority = quorum.majority();
         let free = quorum.nodes().minus(self.owed).minus(self.unknown).len();
@@ -265,7 +266,7 @@ impl Cleanup {
     }
 }
 
-/// One release command to one node.
+/// Creates a release command for one node.
 pub(crate) fn release(
     token: Token,
     position: Option<QueuePosition>,

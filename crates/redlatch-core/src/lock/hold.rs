@@ -20,7 +20,7 @@ pub(crate) struct Hold {
     promises: Promises,
     /// Nodes that rejected an extension or a seal: the token is gone there.
     rejected: NodeSet,
-    /// When the longest hold ends (R14).
+    /// When the maximum hold time ends (R14).
     hold_until: Instant,
     /// When the last key will have expired.
     expires_at: Instant,
@@ -33,9 +33,9 @@ pub(crate) struct Hold {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct LongExtension {
     ttl: Ttl,
-    /// The latest round with this ttl.
+    /// The latest round that used `ttl`.
     round: u32,
-    /// Until a majority has accepted it, each new round has this ttl.
+    /// Set until a majority has accepted the extension. While it is set, each new round uses `ttl`.
     is_pending: bool,
 }
 
@@ -48,7 +48,7 @@ enum Extension {
 }
 
 impl Hold {
-    /// The hold that a won attempt leads to.
+    /// Creates the hold for an attempt that won a majority.
     pub(crate) fn granted(
         config: &Config,
         now: Instant,
@@ -130,7 +130,7 @@ impl Hold {
         self.expires_at
     }
 
-    /// Until when the lock is held: computed from the promises each time, never stored (R11).
+    /// Returns when the lease ends. Computed from the promises each time, never stored (R11).
     pub(crate) fn valid_until(&self, config: &Config) -> Instant {
         self.promises.valid_until(config.quorum()).min(self.hold_until)
     }
@@ -139,7 +139,7 @@ impl Hold {
         Lease { token: self.token, fence: self.fence, valid_until: self.valid_until(config) }
     }
 
-    /// Whether time ends the lease, and why (R11).
+    /// Returns the reason for the loss, if the lease has ended by `now` (R11).
     pub(crate) fn timed_out(&self, config: &Config, now: Instant) -> Option<Loss> {
         if now >= self.hold_until {
             Some(Loss::MaxHold)
@@ -150,7 +150,7 @@ impl Hold {
         }
     }
 
-    /// Whether a majority keeps its promise beyond `now`.
+    /// Returns `true` if a majority's promises last beyond `now`.
     pub(crate) fn is_backed(&self, config: &Config, now: Instant) -> bool {
         self.promises.hold(config.quorum(), now)
     }
@@ -186,7 +186,7 @@ impl Hold {
         })
     }
 
-    /// When the lease has to be looked at again.
+    /// Returns the hold's next timer deadline.
     pub(crate) fn timeout(&self, config: &Config) -> Instant {
         let extension = match &self.extension {
             Extension::Resting => Instant::MAX,
@@ -196,8 +196,8 @@ impl Hold {
         extension.min(self.valid_until(config))
     }
 
-    /// Starts an extension, or does nothing if one is running. `is_due` says that the timer starts
-    /// it, and not the application.
+    /// Starts an extension, unless one is in flight. `is_due` means that the timer starts it,
+    /// rather than the application.
     pub(crate) fn extend(&mut self, config: &Config, now: Instant, number: u32, is_due: bool) {
         if matches!(self.extension, Extension::Running(_)) {
             return;
@@ -205,13 +205,15 @@ impl Hold {
 
         let deadline = now.plus_nanos(config.node_timeout_nanos()).min(self.valid_until(config));
         let mut round = Round::new(number, now, deadline, self.asked);
-        // Nodes that were never asked have no key, and nodes on probation do not vote (R22).
+        // Nodes that were never sent an acquire have no key, and nodes on probation do not vote
+        // (R22).
         round.tally.unknown = config.quorum().nodes().minus(self.asked).union(self.on_probation());
         self.extension = Extension::Running(round);
 
         // Readers do not repair: a waiting writer rejects them, and their acquire raises the fence.
         if config.renewal().is_some() && !self.token.is_shared() {
-            // The timer also repeats the application's long extension, which a hand-over may follow.
+            // The timer also retries the application's long extension. That is not a renewal,
+            // because a hand-over may follow it.
             let is_renewal = is_due && self.wanted_ttl(config) == config.ttl();
             self.repairs.on_extension(now, number, is_renewal);
         }
@@ -232,24 +234,26 @@ impl Hold {
         let is_longer = ttl > self.wanted_ttl(config);
         if is_longer {
             self.long = Some(LongExtension { ttl, round: number, is_pending: true });
-            // Abandon a running round: it asks for a shorter ttl, and must not count for this one.
+            // Abandon a round in flight: its ttl is shorter, so it must not count for this
+            // extension.
             self.extension = Extension::Resting;
         }
         is_longer
     }
 
-    /// The ttl of the running extension, or else of the next one.
+    /// Returns the ttl of the extension in flight, or else of the next extension.
     fn wanted_ttl(&self, config: &Config) -> Ttl {
         self.long.filter(|long| long.is_pending).map_or(config.ttl(), |long| long.ttl)
     }
 
-    /// Abandons the extension that is running or due. Only its end would schedule another one.
+    /// Cancels the extension that is in flight or scheduled. Only a completed extension schedules
+    /// the next, so renewal stops.
     pub(crate) const fn stop_renewing(&mut self) {
         self.repairs.stop();
         self.extension = Extension::Resting;
     }
 
-    /// Whether the next extension is due.
+    /// Returns `true` if the next extension is due.
     pub(crate) fn extension_due(&self, now: Instant) -> bool {
         matches!(self.extension, Extension::Due(at) if now >= at)
     }
@@ -300,7 +304,7 @@ impl Hold {
         }
 
         let Extension::Running(round) = &mut self.extension else { return };
-        // R7: as a vote, a reply counts only for its own round. R22: and not during a probation.
+        // R7: a reply votes only in its own round. R22: a node on probation does not vote.
         let may_vote = !self.repairs.on_probation().contains(id.node);
         if id.kind == Kind::Extend && id.round == round.number && may_vote {
             let vote = match reply {
@@ -343,7 +347,8 @@ impl Hold {
         }
     }
 
-    /// R10: silence changes nothing but when to try again.
+    /// R10: an extension that misses its majority leaves the lease unchanged, and schedules a
+    /// retry.
     fn missed(&mut self, config: &Config, now: Instant, tally: Tally) -> Event {
         let lease = self.lease(config);
         let at = renewal::try_again_at(now, lease.valid_until, config.validity_nanos());

@@ -2,14 +2,14 @@
 //!
 //! ```text
 //!   counts ──── rejects a renewal that a majority accepts ────▶ on probation, and is repaired
-//!     ▲                                                             │ replies that it has the token
+//!     ▲                                                             │ confirms it has the token
 //!     │                                                             ▼
 //!     └── accepts a later extension, as a majority without it does ─ restored
 //! ```
 //!
-//! The reply to a repair proves too little to count. A delayed repair can land after another client
-//! has held the lock, and a repeated one does not extend the key. But a majority that has had the
-//! token throughout shows that no other client has held the lock.
+//! The reply to a repair proves too little to count as a vote. A delayed repair can land after
+//! another client has held the lock, and a replayed repair does not extend the key. But a majority
+//! that has had the token throughout shows that no other client has held the lock.
 
 use crate::command::{CommandId, Kind, Reply};
 use crate::quorum::{NodeId, NodeSet};
@@ -28,14 +28,14 @@ pub(super) struct Repairs {
     latest: Option<Extension>,
 }
 
-/// The latest extension. It outlives its round, because the majority often replies first.
+/// The latest extension. It outlives its round, because some nodes often reply after the majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Extension {
     round: u32,
     sent: Instant,
     is_renewal: bool,
     is_won: bool,
-    /// The nodes that were `restored` before it began.
+    /// The nodes that were `restored` before this extension began.
     candidates: NodeSet,
     accepted: NodeSet,
     rejected: NodeSet,
@@ -73,7 +73,7 @@ impl Repairs {
         }
     }
 
-    /// Lets the latest extension cause no further repair.
+    /// Prevents the latest extension from causing further repairs.
     pub(super) const fn stop(&mut self) {
         if let Some(latest) = &mut self.latest {
             latest.is_renewal = false;

@@ -31,7 +31,7 @@ impl Round {
         }
     }
 
-    /// Hands out the command for the next node.
+    /// Returns the command for the next node.
     pub(crate) fn poll(&mut self, token: Token, kind: Kind, op: Op) -> Option<Command> {
         let node = self.unsent.pop()?;
         self.asked.insert(node);
@@ -42,17 +42,17 @@ impl Round {
         CommandId { token, sent: self.sent, round: self.number, node, kind, joins: false }
     }
 
-    /// Nodes that may still answer in time.
+    /// Returns the nodes that may still reply in time.
     pub(crate) const fn silent(&self) -> NodeSet {
         self.unsent.union(self.asked).minus(self.tally.answered())
     }
 
-    /// Whether there is something to wait for.
+    /// Returns `true` if any reply is still pending.
     pub(crate) const fn is_open(&self) -> bool {
         !self.silent().is_empty()
     }
 
-    /// R9: at the deadline, nodes that have not answered count as unknown, and commands that were
+    /// R9: at the deadline, nodes that have not replied count as unknown, and commands that were
     /// not handed out are dropped.
     pub(crate) fn expire(&mut self, now: Instant) {
         if now < self.deadline {

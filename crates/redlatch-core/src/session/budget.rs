@@ -1,10 +1,10 @@
-//! The limit on the commands of one lock.
+//! The command budget of one lock.
 
 use crate::command::{CommandId, Kind};
 use crate::lease::Token;
 use crate::quorum::NodeSet;
 
-/// How many commands a lock has cost, and may cost.
+/// How many commands a lock has sent, and may send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Budget {
     pub(crate) max: u32,
@@ -19,14 +19,15 @@ impl Budget {
     pub(crate) const UNLIMITED: Self =
         Self { max: u32::MAX, used: 0, released: None, asked: NodeSet::EMPTY };
 
-    /// Counts a command, or returns `false` if it is a release that can be left out.
+    /// Counts a command, or returns `false` if it is a repeated release that can be skipped.
     pub(crate) fn allows(&mut self, id: &CommandId, is_acquiring: bool) -> bool {
         if self.max == u32::MAX || matches!(id.kind, Kind::Extend | Kind::Repair) {
             return true;
         }
 
         if id.kind == Kind::Release {
-            // Only a newer token resets `asked`. An older one follows one node's late acceptance.
+            // Only a newer token resets `asked`. An older token is released only after a single
+            // node's late acceptance.
             if self.released.is_none_or(|released| released.attempt() < id.token.attempt()) {
                 self.released = Some(id.token);
                 self.asked = NodeSet::EMPTY;
@@ -43,19 +44,19 @@ impl Budget {
         true
     }
 
-    /// R6: a node that has accepted the token after its release has to be asked again.
+    /// R6: a node that has accepted the token after its release needs another release.
     pub(crate) fn accepted(&mut self, id: &CommandId) {
         if id.kind != Kind::Release {
             self.asked.remove(id.node);
         }
     }
 
-    /// Stops treating the next release to each node as a repetition, because its content differs.
+    /// Stops treating the next release to each node as a duplicate, because its arguments differ.
     pub(crate) const fn forget_releases(&mut self) {
         self.asked = NodeSet::EMPTY;
     }
 
-    /// How many commands are left besides those of one attempt. `None` without a limit.
+    /// Returns how many commands remain after reserving one attempt, or `None` without a limit.
     pub(crate) fn spare(&self, nodes: usize) -> Option<u32> {
         if self.max == u32::MAX {
             return None;
@@ -67,7 +68,7 @@ impl Budget {
         self.used >= self.max
     }
 
-    /// An attempt asks each node for the lock, perhaps to seal it, and to release it.
+    /// Returns `true` if the budget covers an acquire, a seal and a release on each node.
     pub(crate) const fn has_room_for_attempt(&self, nodes: usize) -> bool {
         self.used.saturating_add(3 * nodes as u32) <= self.max
     }

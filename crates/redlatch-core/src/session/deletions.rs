@@ -1,4 +1,4 @@
-//! Finds out from the answers to a release whether the lease had been lost.
+//! Infers from the replies to a release whether the lease had already been lost.
 
 use crate::command::Reply;
 use crate::quorum::{MAX_NODES, NodeId, NodeSet, Quorum};
@@ -9,7 +9,7 @@ use crate::time::Instant;
 pub(super) struct Deletions {
     /// The end of the lease. Later, a key may be missing because it has expired.
     valid_until: Instant,
-    /// How many releases each node has not answered.
+    /// The number of releases in flight to each node.
     unanswered: [u8; MAX_NODES],
     /// Nodes on which one of our releases may have deleted the key.
     deleted: NodeSet,
@@ -24,8 +24,8 @@ impl Deletions {
         Self { valid_until, unanswered, deleted: NodeSet::EMPTY, missing: on_probation }
     }
 
-    /// Notes a release. Of two that overlap, one finds no key in any case, so they prove nothing
-    /// unless the session `waits_for_both`.
+    /// Records that a release was sent. Of two concurrent releases, one always finds no key, so
+    /// they prove nothing unless the session `waits_for_both`.
     pub(super) const fn ask(&mut self, node: NodeId, waits_for_both: bool) {
         let unanswered = &mut self.unanswered[node.index()];
         *unanswered = unanswered.saturating_add(1);
@@ -34,7 +34,7 @@ impl Deletions {
         }
     }
 
-    /// Notes the end of a release that the node has certainly not run.
+    /// Removes a release from those in flight, without counting it as a possible deletion.
     pub(super) const fn withdraw(&mut self, node: NodeId) {
         self.unanswered[node.index()] = self.unanswered[node.index()].saturating_sub(1);
     }
@@ -54,7 +54,7 @@ impl Deletions {
         quorum.nodes().minus(self.missing).len() < quorum.majority()
     }
 
-    /// Whether the answers that are still due could prove a loss.
+    /// Returns `true` if the pending replies could still prove a loss.
     pub(super) fn are_undecided(&self, quorum: Quorum) -> bool {
         let is_settled =
             |node: &NodeId| self.unanswered[node.index()] == 0 || self.deleted.contains(*node);

@@ -5,14 +5,14 @@ use crate::node_list::Digest;
 use crate::quorum::NodeSet;
 use crate::time::Instant;
 
-/// The answers that the attempts of one acquire wait for after reaching a majority.
+/// The replies that the attempts of one acquire wait for after reaching a majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct GrantDelay {
     /// Nodes that have reported a conflicting list. They get the full node timeout.
     pub(crate) awaited: NodeSet,
-    /// The least wait for all other nodes; 0 unless this is the client's first acquire.
+    /// The minimum wait for all other nodes; 0 unless this is the client's first acquire.
     pub(crate) first_wait_nanos: u64,
-    /// The list that has rejected the latest attempt.
+    /// The conflicting node list that vetoed the latest attempt.
     pub(crate) suspect: Option<Digest>,
     /// When the latest attempt got its majority.
     won_at: Option<Instant>,
@@ -22,7 +22,7 @@ impl GrantDelay {
     pub(crate) const NONE: Self =
         Self { awaited: NodeSet::EMPTY, first_wait_nanos: 0, suspect: None, won_at: None };
 
-    /// An attempt begins. Returns whether its grant has to be held back.
+    /// Resets the state for a new attempt. Returns `true` if its grant must be deferred.
     pub(crate) const fn begin(&mut self) -> bool {
         self.suspect = None;
         self.won_at = None;
@@ -33,7 +33,7 @@ impl GrantDelay {
         self.won_at.get_or_insert(now);
     }
 
-    /// When the lock is granted, unless a node objects before.
+    /// Returns when the lock is granted, unless a node's reply vetoes it first.
     pub(crate) fn grant_at(&self, majority: &Majority) -> Instant {
         let Some(won_at) = self.won_at else { return Instant::ZERO };
         let wait = if !majority.open.intersection(self.awaited).is_empty() {

@@ -1,28 +1,48 @@
-//! When a poller asks next where it stands (R18).
+//! Schedules a poller's peeks, the commands that query its queue position (R18).
+//!
+//! # Model
+//!
+//! A poller gets no notifications. Peeking early wastes a command. Peeking late leaves the lock
+//! unused, and risks missing the poller's reservation of 500 ms.
+//!
+//! The queue is modelled as moving at a steady rate of one holder per *turn*. The estimated turn is
+//! the largest of the measured time per holder, the time since the queue last moved, and three
+//! round trips. With the current holder half done, the expected wait is `(ahead + 1/2) * turn`. The
+//! poller sleeps for half of that and peeks again, so its pauses shrink as it nears the front.
+//! Turns may suddenly get shorter, so a pause is capped at `MAX_PAUSE_NANOS` plus two round trips
+//! for each waiter ahead. A reader's cap ignores the waiters ahead.
+//!
+//! A command budget limits the number of peeks, which adjusts the pause:
+//!
+//! - With ample peeks, a writer caps its pauses further, to correct a wrong estimate early.
+//! - While the queue stands still, pauses grow until the peeks are spread evenly over the wait.
+//! - A lower bound makes the peeks last for the whole wait if each pause is three times the
+//!   previous one. With scarce peeks, a second lower bound spaces them out.
 
 use crate::time::Instant;
 
 const MILLI: u64 = 1_000_000;
-/// The next in line asks at least this often, so that it finds its reservation of 500 ms.
+/// The first waiter peeks at least this often, so that it finds its reservation of 500 ms.
 const MAX_PAUSE_NANOS: u64 = 400 * MILLI;
-/// A queue counts as moving for this long: the waiter ahead may use up its reservation, and work.
+/// How long a queue counts as moving after it has advanced. The waiter ahead may need its whole
+/// reservation, and then time for its work.
 const MAX_MOVING_NANOS: u64 = 1_200 * MILLI;
 /// With more peeks than this in its budget, a poller spends some to correct its estimates.
 const AMPLE_PEEKS: u32 = 15;
-/// With ample peeks, the longest pause beyond the time that the quickest turns would take.
+/// With ample peeks, how far a pause may exceed the time that the fastest turns would take.
 const MAX_AMPLE_PAUSE_NANOS: u64 = 50 * MILLI;
 /// With this many peeks or fewer, a poller spaces them out.
 const SCARCE_PEEKS: u32 = 13;
 /// The resolution of timers.
 const MIN_PAUSE_NANOS: u64 = MILLI;
-/// A poller with a budget cannot afford to follow quicker turns.
+/// The shortest turn that a poller with a budget assumes. It cannot afford to track faster turns.
 const MIN_LIMITED_TURN_NANOS: u64 = 20 * MILLI;
 
 /// A poller's estimate of how fast its queue moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Pace {
     pub(crate) round_trip_nanos: u64,
-    /// The fewest waiters that were ahead so far. Nodes may be a turn apart.
+    /// The lowest number of waiters ahead seen so far. Nodes may be one turn apart.
     fewest_ahead: u32,
     /// When `fewest_ahead` last changed.
     moved_at: Instant,
@@ -30,9 +50,10 @@ pub(crate) struct Pace {
     observed_at: Instant,
     /// Until when the queue counts as moving.
     moves_until: Instant,
-    /// How long each of the latest holders took.
+    /// The estimated time per holder, from the latest turns.
     turn_nanos: u64,
-    /// A reader comes in with the readers ahead of it, so its turn can be near however many wait.
+    /// A reader is admitted together with the readers ahead of it, so its turn can be near however
+    /// long the queue is.
     is_reader: bool,
 }
 
@@ -49,33 +70,33 @@ impl Pace {
         }
     }
 
-    /// Forgets the queue, which the poller joins anew.
+    /// Resets the estimate when the poller joins the queue afresh.
     pub(crate) const fn restart(&mut self, now: Instant) {
         self.fewest_ahead = u32::MAX;
         self.moved_at = now;
         self.turn_nanos = 0;
     }
 
-    /// Notes the time that an answer took. The first ones include the time to connect, so a
-    /// shorter one counts at once.
+    /// Records a round-trip time. The first samples include the time to connect, so a lower sample
+    /// replaces the estimate immediately.
     pub(crate) fn note_round_trip(&mut self, nanos: u64) {
         self.round_trip_nanos = self.round_trip_nanos.midpoint(nanos).min(nanos);
     }
 
-    /// Notes how many waiters are ahead, and whether the key `is_reserved` for one. Returns whether
-    /// the queue has moved.
+    /// Records how many waiters are ahead, and whether the key `is_reserved` for a waiter. Returns
+    /// `true` if the queue has moved.
     pub(crate) fn observe(&mut self, now: Instant, ahead: u32, is_reserved: bool) -> bool {
         let is_first_report = self.fewest_ahead == u32::MAX;
         let has_moved = ahead < self.fewest_ahead && !is_first_report;
-        // Trust only the first reservation: a holder with a short ttl always looks like one.
+        // Trust only the first report: a holder with a short ttl always looks like a reservation.
         let is_moving = has_moved || (is_reserved && is_first_report);
         if is_moving {
             self.moves_until = now.plus_nanos(MAX_MOVING_NANOS);
         }
 
         if has_moved {
-            // The first estimate adds a turn for the first holder, which may be unusually slow. Too
-            // short an estimate costs a peek, but too long a one leaves the lock unused.
+            // The first estimate adds a turn for the first holder, which may be unusually slow. An
+            // underestimate costs a peek, but an overestimate leaves the lock unused.
             let turns = u64::from(self.fewest_ahead - ahead);
             self.turn_nanos = match self.turn_nanos {
                 0 => now.nanos_since(self.observed_at) / (turns + 1),
@@ -92,12 +113,13 @@ impl Pace {
         has_moved
     }
 
-    /// Whether so few waiters were ahead that its turn may have come since.
+    /// Returns `true` if so few waiters were ahead that the poller's turn may have come since.
     pub(crate) const fn is_near(&self) -> bool {
         self.is_reader || self.fewest_ahead <= 1 || self.fewest_ahead == u32::MAX
     }
 
-    /// Whether it is at the front of a queue that moves, so that its reservation is about to come.
+    /// Returns `true` if the poller is at the front of a moving queue, so its reservation is
+    /// imminent.
     pub(crate) fn is_imminent(&self, now: Instant) -> bool {
         self.fewest_ahead <= 1 && now < self.moves_until
     }
@@ -116,7 +138,7 @@ impl Pace {
         let ahead = u64::from(ahead);
         let standstill = now.nanos_since(self.moved_at);
 
-        // A turn takes a release, a peek and an acquire at least.
+        // A turn takes at least three round trips: a release, a peek and an acquire.
         let turn = self.turn_nanos.max(standstill).max(3 * round_trip);
         let turn = if peeks.is_some() { turn.max(MIN_LIMITED_TURN_NANOS) } else { turn };
 
@@ -126,7 +148,7 @@ impl Pace {
         let Some(peeks) = peeks else { return pause.max(MIN_PAUSE_NANOS) };
 
         // While many waiters arrive, turns and round trips are unusually slow, and a waiter that
-        // sleeps too long delays all others. So its wait at most triples between two peeks.
+        // sleeps too long delays all others. So the time waited at most triples between two peeks.
         let soonest = quickest.max(ahead * MIN_LIMITED_TURN_NANOS) + MAX_AMPLE_PAUSE_NANOS;
         let cautious = soonest.min(waited_nanos.saturating_mul(2).max(MAX_PAUSE_NANOS));
         let is_ample = peeks > AMPLE_PEEKS && !self.is_reader;
@@ -136,7 +158,7 @@ impl Pace {
         // The peeks are then spread evenly, followed by the last attempt.
         let even = rest_nanos / (u64::from(peeks) + 1);
 
-        // Pause at least so long that tripling pauses make the peeks last for the whole wait.
+        // The minimum pause for which the peeks last the whole wait, if each pause triples.
         let least = rest_nanos / 3_u64.saturating_pow(peeks);
         let least = if self.is_imminent(now) { least.min(MAX_PAUSE_NANOS) } else { least };
         // Even with short round trips, the poller must not spend its last peeks within one turn.

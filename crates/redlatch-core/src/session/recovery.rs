@@ -1,11 +1,13 @@
-//! Lets a call outlast a short disturbance, if its driver can recognize one (R21).
+//! Lets a call survive a transient failure, if its driver can recognize such failures (R21).
 //!
-//! - A node is *away* if it has no connection, or answers that it cannot write for the moment.
-//!   While a released lease blocks a majority, such a node gets *reminders*: further releases.
-//! - A node is *cold* if its connection has to be made, or may have died while it was idle. If a
-//!   release or an only attempt times out on such nodes, its verdict is held back. In that
-//!   *overtime*, a majority can answer the release. That confirms it, or allows a second attempt,
-//!   which then cannot meet the keys of the first.
+//! - A node is *away* (unavailable) if it has no connection, or replies that it temporarily cannot
+//!   write. While a released lease blocks a majority, that node gets *reminders*, which are retries
+//!   of the release.
+//! - A node is *cold* if it needs a new connection, or its connection may have died while idle. If
+//!   a release or a single-attempt acquire times out on cold nodes, its verdict is withheld for a
+//!   grace period, the *overtime*. If a majority replies to the release in that period, the release
+//!   is confirmed, or the acquire makes a second attempt, which the keys of the first attempt can
+//!   no longer reject.
 
 use core::mem;
 use core::time::Duration;
@@ -17,17 +19,17 @@ use crate::event::{Cause, Event, Released};
 use crate::quorum::{NodeId, NodeSet};
 use crate::time::{Instant, nanos};
 
-/// The time between two reminders while the application waits, and afterwards.
+/// The interval between reminders while the application waits, and after it has its result.
 const AWAITED_PAUSE_NANOS: u64 = 50_000_000;
 const BACKGROUND_PAUSE_NANOS: u64 = 1_000_000_000;
-/// The overtime for a node that returns just before its timeout.
+/// The overtime for a node that becomes available just before its timeout.
 const RETURN_OVERTIME: Duration = Duration::from_secs(1);
 
-/// A repeated release on which a majority depends. See [`Session::reminder`].
+/// A retry of a release that is needed to free a majority. See [`Session::reminder`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Reminder {
-    /// The application waits for it, so reconnect without a pause.
+    /// The application is waiting for the release, so reconnect without backoff.
     Awaited,
     /// The application has its result, but the keys still block other clients.
     Background,
@@ -36,27 +38,27 @@ pub enum Reminder {
 /// Whether a node may have run a command that has failed. See [`Session::handle_absence`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Execution {
-    /// The command was never written, or the node has answered each copy of it with an error that
-    /// [will pass](crate::wire::is_passing).
+    /// The command was never written, or the node replied to every copy of it with a
+    /// [transient error](crate::wire::is_passing).
     NotRun,
     /// The command may have reached the node. Choose this if in doubt: a wrong `NotRun` can make a
     /// release [report a loss](Session::was_lost_before_release) because of its own deletion.
     MayHaveRun,
 }
 
-/// The state of these rules for one acquire, or for the release of one lease.
+/// The recovery state of one acquire, or of the release of one lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Recovery {
     /// When the application released its lease. Failed attempts get no reminders after their
-    /// verdict, because their number has no bound.
+    /// verdict, because there can be any number of failed attempts.
     released_at: Option<Instant>,
     /// The nodes that get a reminder at `remind_at`.
     away: NodeSet,
     remind_at: Instant,
-    /// The nodes whose next command is that reminder.
+    /// The nodes whose next command is a reminder.
     pub(super) reminded: NodeSet,
     pub(super) cold: NodeSet,
-    /// The nodes that have answered a release, and accepted no acquire since.
+    /// The nodes that have replied to a release, and accepted no acquire since.
     cleared: NodeSet,
     overtime: Overtime,
 }
@@ -93,7 +95,7 @@ impl Recovery {
         (at < Instant::MAX).then_some(at)
     }
 
-    /// Notes the end of a command. It `is_late` after its node timeout.
+    /// Records that a command has completed. It `is_late` if its node timeout has passed.
     pub(super) fn note(&mut self, id: &CommandId, reply: &Reply, is_late: bool) {
         let is_answered = matches!(reply, Reply::Accepted { .. } | Reply::Rejected { .. });
         if id.kind == Kind::Release && is_answered && self.overtime != Overtime::Over {
@@ -118,14 +120,15 @@ impl Recovery {
 }
 
 impl<E> Session<E> {
-    /// Notes that `node` may need a new connection, which can take up to `overtime` (R21).
+    /// Records that `node` may need a new connection, which can take up to `overtime` (R21).
     ///
-    /// Call it after [`acquire`](Self::acquire) or [`release`](Self::release); it holds for that
-    /// call. If a release times out on such nodes, it gets the longest of their overtimes. So does
-    /// an acquire that does not wait, which then makes a second attempt if a majority answers.
+    /// Call this after [`acquire`](Self::acquire) or [`release`](Self::release); it applies to that
+    /// call only. If a release times out on cold nodes, its deadline is extended by the longest of
+    /// their overtimes. The same applies to an acquire that does not wait, which then makes a
+    /// second attempt if a majority replies.
     ///
-    /// A second suits most networks. The overtime ends early if these nodes fail again: it covers a
-    /// slow connection, not a longer outage. Leave out nodes that are known to be down.
+    /// One second suits most networks. The overtime ends early if the cold nodes fail again: it
+    /// covers a slow connection, not a longer outage. Leave out nodes that are known to be down.
     pub fn note_cold(&mut self, node: NodeId, overtime: Duration) {
         if let Overtime::Unused { length_nanos } = &mut self.recovery.overtime {
             *length_nanos = nanos(overtime).max(*length_nanos);
@@ -133,17 +136,18 @@ impl<E> Session<E> {
         }
     }
 
-    /// As [`handle_failure`](Self::handle_failure), for a node that has no connection, or whose
-    /// error [will pass](crate::wire::is_passing) (R21).
+    /// Like [`handle_failure`](Self::handle_failure), for a node that has no connection or replied
+    /// with a [transient error](crate::wire::is_passing) (R21).
     ///
     /// If the session [is stuck](Self::is_stuck), its release does not fail before the node
-    /// timeout, and is repeated soon. Any other command fails as usual.
+    /// timeout, and is retried soon. Any other command fails as usual.
+    #[doc(alias = "handle_unavailable")]
     pub fn handle_absence(&mut self, now: Instant, id: CommandId, error: E, execution: Execution) {
         if !(self.is_stuck() && self.lock.is_releasing(&id)) {
             return self.handle_failure(now, id, error, false);
         }
 
-        // The lock gets no reply, so the node has as much time as one that is silent.
+        // The lock sees no reply, so this node gets as much time as an unresponsive node.
         self.unanswered = self.unanswered.saturating_sub(1);
         self.lock.handle_timeout(now);
         self.responses.begin(self.now);
@@ -156,7 +160,7 @@ impl<E> Session<E> {
 
         let mut at = now.plus_nanos(AWAITED_PAUSE_NANOS);
         if !self.is_awaited() {
-            // Rounded, so that the reminders of many locks share one attempt to connect.
+            // Rounded, so that the reminders of many locks share one connection attempt.
             let due = id.sent.plus_nanos(BACKGROUND_PAUSE_NANOS).as_nanos();
             at = at.max(Instant::from_nanos(due - due % AWAITED_PAUSE_NANOS));
         }
@@ -166,16 +170,18 @@ impl<E> Session<E> {
         self.settle(now);
     }
 
-    /// Whether a lease was released, but no majority is known to be free of it. If the driver
-    /// drops such a session, other clients may have to wait for the ttl.
+    /// Returns `true` if a lease was released, but no majority is known to be free of its token. If
+    /// the driver drops the session now, other clients may have to wait for the ttl.
     #[must_use]
     pub fn is_stuck(&self) -> bool {
         self.recovery.released_at.is_some() && self.lock.blocks_majority()
     }
 
-    /// Says whether the command that [`poll_command`](Self::poll_command) has just returned is a
-    /// reminder (R21). That cannot help on a silent connection, so it is worth a new one. Keep
-    /// reading the old one, because a late answer may show a key to release (R6).
+    /// Returns the kind of reminder, if the command that [`poll_command`](Self::poll_command) has
+    /// just returned is a reminder (R21).
+    ///
+    /// A reminder is useless on an unresponsive connection, so open a new connection for it. Keep
+    /// reading from the old connection, because a late reply may reveal a key to release (R6).
     #[must_use]
     pub fn reminder(&self, id: CommandId) -> Option<Reminder> {
         let first_sent = match (self.recovery.released_at, self.recovery.overtime) {
@@ -186,14 +192,14 @@ impl<E> Session<E> {
         (id.sent > first_sent && self.lock.blocks_majority()).then_some(kind)
     }
 
-    /// Plans a reminder for a node that is silent, while its commands may still be answered.
+    /// Schedules a reminder for an unresponsive node whose commands are still in flight.
     #[cfg(feature = "alloc")]
     pub(crate) fn remind_later(&mut self, node: NodeId) {
         let at = self.now.plus_nanos(BACKGROUND_PAUSE_NANOS);
         self.recovery.remind(NodeSet::from_iter([node]), at);
     }
 
-    /// Begins the overtime, if that can change this event. Returns whether it has.
+    /// Starts the overtime if it could change `verdict`. Returns `true` if it was started.
     pub(super) fn hold_back(&mut self, verdict: Event) -> bool {
         let Overtime::Unused { length_nanos } = self.recovery.overtime else { return false };
         let cold = self.recovery.cold;
@@ -221,7 +227,7 @@ impl<E> Session<E> {
         true
     }
 
-    /// Cancels an acquire that is in overtime. Returns whether there is one.
+    /// Cancels an acquire that is in overtime. Returns `true` if there was such an acquire.
     pub(super) fn cancel_overtime(&mut self) -> bool {
         let Overtime::Running { verdict: Event::Failed { tally, .. }, .. } = self.recovery.overtime
         else {
@@ -233,13 +239,14 @@ impl<E> Session<E> {
         true
     }
 
-    /// Whether the keys of a first attempt can explain that these nodes reject the second.
+    /// Returns `true` if these nodes may have rejected the second attempt because of the first
+    /// attempt's keys.
     pub(super) fn may_be_own_keys(&self, rejected: NodeSet) -> bool {
         let Recovery { overtime, cleared, .. } = self.recovery;
         overtime == Overtime::Over && rejected.intersection(cleared).is_empty()
     }
 
-    /// Ends the overtime and sends reminders, if that is due.
+    /// Ends the overtime and sends reminders when they are due.
     pub(super) fn recover(&mut self) {
         if let Overtime::Running { until, verdict, .. } = self.recovery.overtime {
             self.settle_overtime(until, verdict);

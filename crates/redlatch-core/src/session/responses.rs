@@ -1,4 +1,4 @@
-//! The answers of the nodes that explain an event.
+//! The nodes' responses that explain an event.
 
 use core::time::Duration;
 
@@ -6,26 +6,28 @@ use crate::command::{CommandId, Kind, Question, Reply};
 use crate::quorum::{MAX_NODES, NodeId, NodeSet};
 use crate::time::Instant;
 
-/// A node's answer to the latest question of a [`Session`](crate::Session).
+/// A node's response to the latest request of a [`Session`](crate::Session).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Response<E = ()> {
-    /// It did what it was asked. If that was a release, there may have been nothing to delete.
+    /// The node accepted the command. For a release, there may have been nothing to delete.
     Accepted,
-    /// It did not, because its key has another token, or none.
+    /// The node rejected the command, because its key has another token or is missing.
     Rejected {
-        /// How long the key still lives, if the node says so.
+        /// The key's remaining ttl, if the node reported it.
         remaining: Option<Duration>,
     },
-    /// It does not vote yet, because it may have forgotten locks (R16).
+    /// The node does not vote yet, because it may have lost its keys (R16).
     Quarantined {
-        /// When it votes again.
+        /// The time until the node votes again.
         remaining: Duration,
     },
-    /// It could not be asked, or its answer was not understood.
+    /// The command could not be sent, or its reply was not understood.
     Failed(E),
-    /// It has not answered in time.
+    /// The node did not reply in time.
+    #[doc(alias = "TimedOut")]
     Overdue,
-    /// It had not answered yet when the result was clear. This says nothing about its health.
+    /// The node had not replied yet when the result was decided. This says nothing about its
+    /// health.
     Pending,
 }
 
@@ -54,20 +56,20 @@ impl<E> Response<E> {
     }
 }
 
-/// The responses to the latest question, and to the earlier tries of the same call.
+/// The responses to the latest `Question`, and to the earlier tries of the same call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Responses<E> {
     pub(crate) question: Option<Question>,
-    /// When each node should have answered.
+    /// The deadline for the replies to `question`.
     pub(crate) due: Instant,
     /// The next question and its deadline. It takes effect only after the event that ended the
     /// previous question was reported: a late timer can end one extension and begin the next.
     next: Option<(Question, Instant)>,
     by_node: [Response<E>; MAX_NODES],
-    /// The nodes whose entry answers the latest question, and not an earlier try.
+    /// The nodes whose entry belongs to the latest question, and not to an earlier try.
     current: NodeSet,
-    /// The nodes that have answered anything since the try that was due at `heard_by`. Tries can
-    /// follow each other so quickly that a hung node is never late for the latest one.
+    /// The nodes that have sent any reply since the try that was due at `heard_by`. Tries can
+    /// follow each other so quickly that a hung node never misses the latest try's deadline.
     heard: NodeSet,
     heard_by: Instant,
 }
@@ -92,7 +94,7 @@ impl<E> Responses<E> {
         self.next = None;
     }
 
-    /// Goes on to the question that was asked last.
+    /// Switches to the question from the latest `ask`.
     pub(crate) fn begin(&mut self, now: Instant) {
         let Some((question, due)) = self.next.take() else { return };
 
@@ -119,7 +121,8 @@ impl<E> Responses<E> {
         self.due = due;
     }
 
-    /// Notes a response. The failure of a command that `is_cut_short` replaces no earlier failure.
+    /// Records a response. If the command `is_cut_short`, its failure does not replace an earlier
+    /// failure.
     pub(crate) fn note(&mut self, id: &CommandId, response: Response<E>, is_cut_short: bool) {
         let is_current = self.question == Some(id.question());
         let is_late = self.is_about(&id.question()) && !self.current.contains(id.node);
@@ -131,7 +134,7 @@ impl<E> Responses<E> {
         } else if !is_late {
             return;
         } else if matches!(response, Response::Accepted) {
-            // A late acceptance is no vote, but shows that the node is not hung.
+            // A late acceptance does not count as a vote, but shows that the node is not hung.
             self.heard.insert(id.node);
             return;
         }
@@ -159,7 +162,8 @@ impl<E> Responses<E> {
         }
     }
 
-    /// Whether a node has been silent for a node timeout, with no error that would say more.
+    /// Returns `true` if the node has been unresponsive for a node timeout, and has no more
+    /// informative error.
     fn is_hung(&self, node: NodeId, now: Instant) -> bool {
         let has_missed_all = now >= self.heard_by && !self.heard.contains(node);
         let has_missed_latest = now >= self.due && !self.current.contains(node);

@@ -1,12 +1,13 @@
 //! How a session waits in the queues of the nodes, as a listener or as a poller (R18).
 //!
-//! The [`Lock`] makes the attempts, and the releases that join and leave the queues. A waiter says
-//! in these how it waits, repeats them before its place lapses, and peeks in between:
+//! The [`Lock`] makes the attempts, and sends the releases that join and leave the queues. The
+//! waiter adds its waiting mode to those releases, and repeats them before its queue entry expires.
+//! In between it *peeks*, which queries a node for the waiter's standing:
 //!
 //! ```text
 //!              rejected            `Behind`, after a pause
 //!   attempt ─────────────▶ join ───────────────────────────▶ peek ──┐ `Behind`, after a pause
-//!      ▲   (all nodes)      │ ▲  `Join`, or the place lapses  │ ▲───┘ (one node at a time)
+//!      ▲   (all nodes)      │ ▲  `Join`, or an entry expires  │ ▲───┘ (one node at a time)
 //!      │                    │ └───────────────────────────────┤
 //!      └────────────────────┴─────────────────────────────────┘ `Turn`
 //! ```
@@ -24,48 +25,52 @@ use crate::time::{Instant, nanos};
 
 const MILLI: u64 = 1_000_000;
 const PLACE_NANOS: u64 = PLACE_MS * MILLI;
-/// How long before it lapses a place is renewed: time for a late timer and a slow network.
+/// How long before its expiry a queue entry is renewed, to allow for a late timer and a slow
+/// network.
 const RENEWAL_MARGIN_NANOS: u64 = 900 * MILLI;
 
-/// The wait of one acquire.
+/// The queueing state of one acquire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Waiter {
     started: Instant,
-    /// How long the call had waited in the client before.
+    /// How long the call waited in the client before this acquire started.
     pub(crate) waited_nanos: u64,
-    /// When the acquire began by the client's own wall clock, in µs, if it has proposed that.
+    /// When the acquire started by the client's wall clock, in µs. Known only if it proposed a
+    /// fence.
     started_micros: Option<u64>,
     /// Whether this waiter, rather than the driver, has set the lock's queue position.
     pub(crate) has_set_position: bool,
-    /// Whether the position is final. If it differed among the nodes, each could choose another
-    /// waiter.
+    /// Whether the position is final. If it differed among the nodes, each node could choose a
+    /// different waiter.
     has_position: bool,
     /// Nodes whose notifications the driver receives.
     listening: NodeSet,
     /// When the latest releases that join the queues were sent; `None` while not queued.
     joined_at: Option<Instant>,
-    /// The nodes that answered those releases with a standing. `turn` has those that said `Turn`.
+    /// The nodes that replied to those releases with a standing. `turn` has the nodes that reported
+    /// `Turn`.
     placed: NodeSet,
     turn: NodeSet,
-    /// Nodes to peek at. One that does not answer is left out.
+    /// Nodes to peek at. A node is excluded until it replies to its latest peek.
     watched: NodeSet,
-    /// Nodes that have answered a peek with `Turn` or `Join`. One that lacks the holder's key
-    /// would do it again and again.
+    /// Nodes that have replied to a peek with `Turn` or `Join`. A node that lacks the holder's key
+    /// would keep raising this false alarm.
     doubted: NodeSet,
-    /// The index of the node to peek at next, or of one before it.
+    /// The round-robin cursor: the next peek goes to the first eligible node from this index on.
     cursor: u8,
     peek_at: Instant,
     /// A peek that was not handed out yet.
     peek: Option<NodeId>,
     /// How many attempts have followed a `Turn`.
     turns: u8,
-    /// Whether the attempt after a `Turn` is scheduled. Later answers do not move it.
+    /// Whether the attempt after a `Turn` is scheduled. Later replies do not reschedule it.
     has_turn: bool,
     pace: Pace,
 }
 
 impl Waiter {
-    /// A driver that has given the `lock` a position listens to all nodes until it says otherwise.
+    /// Creates a waiter. If the driver has given `lock` a position, it is assumed to listen to all
+    /// nodes until it reports otherwise.
     pub(crate) fn new(
         now: Instant,
         lock: &Lock,
@@ -85,7 +90,7 @@ impl Waiter {
             turn: NodeSet::EMPTY,
             watched: NodeSet::EMPTY,
             doubted: NodeSet::EMPTY,
-            // Start at a random node, so that pollers do not all ask the same one.
+            // Start at a random node, so that pollers do not all query the same node.
             cursor: nonce[15] % lock.config().quorum().nodes().len() as u8,
             peek_at: Instant::MAX,
             peek: None,
@@ -115,7 +120,7 @@ impl Waiter {
         lock.set_queue_position(Some(QueuePosition::since_millis(since)));
     }
 
-    /// Joins again if the waiter changes from a poller to a listener, or back.
+    /// Rejoins the queues if the waiter changes from a poller to a listener, or back.
     pub(crate) fn on_listening(&mut self, lock: &mut Lock, budget: &mut Budget, nodes: NodeSet) {
         let quorum = lock.config().quorum();
         let listens = |nodes: NodeSet| nodes.len() >= quorum.majority();
@@ -128,7 +133,7 @@ impl Waiter {
         }
     }
 
-    /// Adds this client's way of waiting to a command of the lock.
+    /// Adds this client's waiting mode to a command from the lock.
     pub(crate) fn describe(&mut self, command: &mut Command, lock: &mut Lock, budget: &mut Budget) {
         let CommandId { token, sent, node, .. } = command.id;
         match &mut command.op {
@@ -155,7 +160,8 @@ impl Waiter {
                 if lock.queued_wait().is_none() && self.stop() {
                     budget.forget_releases();
                 }
-                // R19: without `Leaves`, nodes would infer from a second attempt that it waits.
+                // R19: without `Leaves`, nodes would infer from a second attempt that the writer is
+                // waiting.
                 if token.attempt() > 1 && !token.is_shared() {
                     *position = Some(QueuePosition::since_millis(0).of(Waiting::Leaves));
                 }
@@ -167,7 +173,7 @@ impl Waiter {
         }
     }
 
-    /// Takes the answer to a peek or to a release, after the lock has.
+    /// Handles the reply to a peek or a release. Call this after the lock has handled the reply.
     pub(crate) fn on_standing(
         &mut self,
         now: Instant,
@@ -177,7 +183,7 @@ impl Waiter {
         standing: Standing,
     ) {
         let Some(wait) = lock.queued_wait() else { return };
-        // An answer from before the latest join describes a place that the waiter may have lost.
+        // A reply from before the latest join describes a queue entry that may be gone.
         let is_stale = wait.token != id.token || self.joined_at.is_none_or(|at| id.sent < at);
         if is_stale || self.has_turn {
             return;
@@ -239,7 +245,7 @@ impl Waiter {
         }
     }
 
-    /// Does what is due.
+    /// Renews the queue entry, peeks, or schedules a retry, whichever is due.
     pub(crate) fn advance(&mut self, now: Instant, lock: &mut Lock, budget: &mut Budget) {
         let Some(wait) = lock.queued_wait() else { return };
         if now >= self.renew_at(lock, budget, &wait) {
@@ -259,7 +265,7 @@ impl Waiter {
         {
             self.peek = Some(node);
             self.cursor = node.index() as u8 + 1;
-            // Plan the next peek now, at another node, in case this one does not answer.
+            // Schedule the next peek now, at another node, in case this node does not reply.
             self.watched.remove(node);
             self.peek_at = now.plus_nanos(3 * self.pace.round_trip_nanos + 50 * MILLI);
         } else if self.can_join(lock, budget) {
@@ -280,7 +286,7 @@ impl Waiter {
         })
     }
 
-    /// When to call [`advance`](Self::advance).
+    /// Returns when to call [`advance`](Self::advance).
     pub(crate) fn timeout(&self, lock: &Lock, budget: &Budget) -> Option<Instant> {
         let at = self.peek_at.min(self.renew_at(lock, budget, &lock.queued_wait()?));
         if self.peek.is_some() { Some(Instant::ZERO) } else { (at < Instant::MAX).then_some(at) }
@@ -299,7 +305,7 @@ impl Waiter {
         self.watched = NodeSet::EMPTY;
         self.has_turn = false;
 
-        // Delay the next attempt until the nodes have said where this poller stands.
+        // Delay the next attempt until the nodes have reported this poller's standing.
         let answered_at = now.plus_nanos(2 * self.pace.round_trip_nanos);
         let awaits_standing = self.polls(lock) && !lock.config().retry().is_counted();
         if awaits_standing && answered_at < wait.give_up_at {
@@ -316,7 +322,7 @@ impl Waiter {
         }
     }
 
-    /// Ends a stay in the queues. Returns whether there was one.
+    /// Clears the queue state. Returns `true` if the waiter was queued.
     fn stop(&mut self) -> bool {
         self.placed = NodeSet::EMPTY;
         self.watched = NodeSet::EMPTY;
@@ -325,8 +331,9 @@ impl Waiter {
         self.joined_at.take().is_some()
     }
 
-    /// Schedules an attempt, with a growing delay after repeated failures. Nodes keep answering
-    /// `Turn` while something else fails the attempts, such as a holder with other nodes (R20).
+    /// Schedules an attempt, with exponential backoff after repeated failures. Nodes keep replying
+    /// `Turn` while attempts fail for another reason, such as a holder with a different node list
+    /// (R20).
     fn take_turn(&mut self, now: Instant, lock: &mut Lock, budget: &Budget) {
         let nodes = lock.config().quorum().nodes().len();
         let rest = self.last_attempt_at(lock).nanos_since(now);
@@ -377,15 +384,15 @@ impl Waiter {
     /// expires unused, no release follows that would notify the listener.
     fn after_reservation(&self, lock: &Lock, wait: &QueuedWait) -> Option<Instant> {
         let free_in = nanos(wait.free_in?);
-        // Jitter keeps the listeners from all retrying at once.
+        // Jitter keeps the listeners from all retrying at the same time.
         let jitter = u64::from(wait.token.nonce()[14]) * MILLI;
         let is_needed = free_in <= RESERVATION_MS * MILLI && !self.polls(lock);
         let at = self.joined_at?.plus_nanos(free_in).plus_nanos(jitter);
         (is_needed && !lock.config().retry().is_counted()).then_some(at)
     }
 
-    /// Whether to ask a second node before an attempt: the turn comes as a surprise, or the budget
-    /// may allow no further attempt.
+    /// Returns `true` if a second node should confirm a `Turn` before the attempt: the turn is
+    /// unexpected, or the budget may allow no further attempt.
     fn needs_confirmation(&self, now: Instant, lock: &Lock, budget: &Budget) -> bool {
         let nodes = lock.config().quorum().nodes().len();
         let is_last = budget.spare(nodes).is_some_and(|spare| spare as usize <= 3 * nodes);
@@ -397,24 +404,26 @@ impl Waiter {
             && now < self.last_attempt_at(lock)
     }
 
-    /// The latest time at which a peek, an attempt and a seal still fit into the wait.
+    /// Returns the latest time at which a peek, an attempt and a seal still fit into the wait.
     fn last_attempt_at(&self, lock: &Lock) -> Instant {
         lock.give_up_at().minus_nanos(4 * self.pace.round_trip_nanos + 10 * MILLI)
     }
 
-    /// Whether too few nodes would notify this waiter.
+    /// Returns `true` if fewer than a majority of the nodes would notify this waiter.
     fn polls(&self, lock: &Lock) -> bool {
         self.listening.minus(self.placed).len() < lock.config().quorum().majority()
     }
 
-    /// The nodes take turns. Those that said `Turn` or raised a false alarm come last.
+    /// Picks the node to peek at, round-robin. Nodes that reported `Turn` or raised a false alarm
+    /// come last.
     fn next_node(&self) -> Option<NodeId> {
         let trusted = self.watched.minus(self.turn).minus(self.doubted);
         let nodes = if trusted.is_empty() { self.watched } else { trusted };
         nodes.minus(NodeSet::first(self.cursor.into())).iter().chain(nodes).next()
     }
 
-    /// How many peeks the budget allows, besides an attempt and the renewals of the whole wait.
+    /// Returns how many peeks the budget allows, after reserving one attempt and the queue renewals
+    /// for the whole wait.
     fn peeks(&self, now: Instant, lock: &Lock, budget: &Budget) -> Option<u32> {
         let nodes = lock.config().quorum().nodes().len();
         if self.pace.is_imminent(now) {
@@ -434,8 +443,8 @@ impl Waiter {
         budget.spare(nodes).is_none_or(|spare| spare as usize >= nodes)
     }
 
-    /// When to join again so that the place does not lapse, unless an attempt or the end of the
-    /// wait comes in time.
+    /// Returns when to rejoin so that the queue entry does not expire, or `Instant::MAX` if an
+    /// attempt or the end of the wait comes first.
     fn renew_at(&self, lock: &Lock, budget: &Budget, wait: &QueuedWait) -> Instant {
         let Some(lapses_at) = self.joined_at.map(|at| at.plus_nanos(PLACE_NANOS)) else {
             return Instant::MAX;
@@ -448,18 +457,18 @@ impl Waiter {
     }
 }
 
-/// Returns how long a node has to keep the place of a waiter that waits for `rest_nanos` more.
+/// Returns how long a node must keep the queue entry of a waiter that waits for `rest_nanos` more.
 fn place_millis(rest_nanos: u64) -> u16 {
     let millis = (rest_nanos / MILLI + 1).min(PLACE_MS);
 
-    // A reservation sets a poller's deadline. If that changes nothing, the script concludes that
-    // the place is gone, and the reservation cannot move to an earlier waiter.
+    // A reservation overwrites a poller's deadline. If the value is unchanged, the script concludes
+    // that the queue entry is gone, and the reservation cannot move to an earlier waiter.
     let millis = if millis == RESERVATION_MS { millis + 1 } else { millis };
     millis as u16
 }
 
-/// Whether the wait has a deadline. Without one there is no time to spread a budget over, and the
-/// attempts keep the delays of the retry policy.
+/// Returns `true` if the wait has a deadline. Without a deadline there is no period to spread a
+/// budget over, and the attempts keep the delays of the retry policy.
 fn has_end(lock: &Lock) -> bool {
     lock.give_up_at() < Instant::MAX
 }
