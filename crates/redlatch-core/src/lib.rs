@@ -39,7 +39,7 @@
 //! #     if endpoint.is_quiet() { std::process::exit(0) }
 //! # };
 //! loop {
-//!     endpoint.handle_timeout(now()); // every pass, or steady input starves the timers
+//!     endpoint.handle_timeout(now()); // on each turn, or steady input starves the timers
 //!     application(&mut endpoint); // acquires and releases any number of locks
 //!     while let Some(action) = endpoint.poll_action() {
 //!         match action {
