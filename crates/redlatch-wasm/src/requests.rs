@@ -41,8 +41,10 @@ pub(crate) fn extra(
 }
 
 /// Returns retries that are spread evenly over `wait`, and the maximum number of commands,
-/// including cleanup. By default, the attempts use the budget minus the `others` requests that the
-/// call needs elsewhere. A lock with a queue position spends them on peeks instead.
+/// including cleanup.
+///
+/// By default, the attempts use the budget minus the `others` requests that the call needs
+/// elsewhere. A lock with a queue position spends them on peeks instead.
 pub(crate) fn spread(
     wait: Duration,
     nodes: u32,

@@ -229,9 +229,10 @@ impl Guard {
         self.extend_for(ttl.as_duration()).await
     }
 
-    /// Extends the lock, so that it is held for `ttl` from now, less the allowance for drift. The
-    /// lock never gets less than its configured ttl, or less than it had left. Later renewals use
-    /// the configured ttl.
+    /// Extends the lock, so that it is held for `ttl` from now, less the allowance for drift.
+    ///
+    /// The lock never gets less than its configured ttl, or less than it had left. Later renewals
+    /// use the configured ttl.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -261,8 +262,10 @@ impl Guard {
     }
 
     /// Releases the lock. Returns when a majority of the nodes has confirmed it or cannot be
-    /// reached. The client retries unresponsive nodes in the background. If the lock was lost,
-    /// returns when its remaining keys are released, so the request may end in either case.
+    /// reached.
+    ///
+    /// The client retries unresponsive nodes in the background. If the lock was lost, returns when
+    /// its remaining keys are released, so the request may end in either case.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));

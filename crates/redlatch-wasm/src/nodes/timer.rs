@@ -1,5 +1,7 @@
-//! Timeouts. Each timeout clears its timer, because a pending `setTimeout` keeps a Durable Object
-//! from hibernating, and Cloudflare charges for that time. See "Lifecycle of a Durable Object" in
+//! Timeouts.
+//!
+//! Each timeout clears its timer, because a pending `setTimeout` keeps a Durable Object from
+//! hibernating, and Cloudflare charges for that time. See "Lifecycle of a Durable Object" in
 //! Cloudflare's documentation.
 //!
 //! The garbage collector drops the guard of an evicted Durable Object outside of any request. There

@@ -82,7 +82,9 @@ impl Upstash {
 
     /// Creates a node from the environment variables that Upstash sets, `UPSTASH_REDIS_REST_URL`
     /// and `UPSTASH_REDIS_REST_TOKEN`, or else from Vercel's `KV_REST_API_URL` and
-    /// `KV_REST_API_TOKEN`. In a Worker: `Upstash::from_env(|name| env.var(name).ok())`.
+    /// `KV_REST_API_TOKEN`.
+    ///
+    /// In a Worker: `Upstash::from_env(|name| env.var(name).ok())`.
     ///
     /// # Errors
     /// [`Error::Invalid`] if neither pair is set.
@@ -143,8 +145,10 @@ impl Upstash {
     }
 
     /// Leaves out the flag `allow-key-locking`, so that Upstash locks the whole database while a
-    /// script runs. Use this if Upstash refuses a command of the scripts under that flag, such as
-    /// `TIME`, or refuses releases when the database is full.
+    /// script runs.
+    ///
+    /// Use this if Upstash refuses a command of the scripts under that flag, such as `TIME`, or
+    /// refuses releases when the database is full.
     #[must_use]
     pub fn without_key_locking(self) -> Self {
         Self { locks_keys_only: false, ..self }

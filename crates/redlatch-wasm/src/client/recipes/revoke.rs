@@ -44,9 +44,10 @@ impl Redlatch {
         self.take_away(resources.into(), false, false).await
     }
 
-    /// Like [`revoke`](Self::revoke), but other clients can get the lock immediately. The previous
-    /// holder may not know yet that it has lost the lock, so **only the fence protects your data**
-    /// until its lease ends.
+    /// Like [`revoke`](Self::revoke), but other clients can get the lock immediately.
+    ///
+    /// The previous holder may not know yet that it has lost the lock, so **only the fence protects
+    /// your data** until its lease ends.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
