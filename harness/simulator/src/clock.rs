@@ -38,7 +38,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock that reads `reading` at the beginning and is off by `ppm` of true time.
+    /// Creates a clock that reads `reading` at the beginning and is off by `ppm` of true time.
     #[must_use]
     pub fn new(reading: u64, ppm: i64) -> Self {
         // `set_rate` fills in the rate and its inverse.
@@ -54,8 +54,8 @@ impl Clock {
         self.base_reading + ((elapsed as u128 * self.rate as u128) >> FRACTION_BITS) as u64
     }
 
-    /// The earliest true time, from its last change on, at which the clock reads `reading` or more;
-    /// `TrueTime::MAX` for never.
+    /// Returns the earliest true time, from its last change on, at which the clock reads `reading`
+    /// or more; `TrueTime::MAX` for never.
     #[must_use]
     pub const fn when(&self, reading: u64) -> TrueTime {
         if reading <= self.base_reading {

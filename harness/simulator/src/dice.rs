@@ -119,13 +119,13 @@ impl Dice {
         Self(mix(seed ^ DICE_SALT))
     }
 
-    /// The next sixty-four bits.
+    /// Returns the next 64 bits.
     pub const fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(GOLDEN);
         mix(self.0)
     }
 
-    /// A number from `low` to `high`, both included.
+    /// Returns a number in `low..=high`.
     pub const fn between(&mut self, low: u64, high: u64) -> u64 {
         let span = high.saturating_sub(low).saturating_add(1);
         // Treat the 64 bits as a fraction below 1, and multiply `span` by it.
@@ -137,7 +137,7 @@ impl Dice {
         self.between(0, 999) < permille
     }
 
-    /// One of `choices`, which must not be empty.
+    /// Returns one of `choices`, which must not be empty.
     pub const fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.between(0, choices.len() as u64 - 1) as usize]
     }

@@ -209,29 +209,29 @@ pub enum What {
         /// How many copies of the request were sent before this one.
         copy: u8,
     },
-    /// A node ran a request, and sent its answer.
+    /// A node ran a request, and sent its reply.
     Executed {
         /// The request's number, as in `Sent`.
         message: u32,
         /// The kind of the request.
         asked: Asked,
-        /// The answer.
+        /// The reply.
         answered: Answered,
-        /// The fence number in the answer; 0 for none.
+        /// The fence number in the reply; 0 for none.
         fence: u64,
     },
-    /// An answer reached its client.
+    /// A reply reached its client.
     Answer {
         /// The request's number, as in `Sent`.
         message: u32,
-        /// The answer.
+        /// The reply.
         answered: Answered,
     },
-    /// A message, or the answer to it, was lost.
+    /// A request, or its reply, was lost.
     Dropped {
         /// The request's number, as in `Sent`.
         message: u32,
-        /// Whether the answer was lost, rather than the request.
+        /// Whether the reply was lost, rather than the request.
         answer: bool,
     },
     /// A node's key changed.
@@ -391,7 +391,7 @@ pub struct History {
 }
 
 impl History {
-    /// A history that keeps its events.
+    /// Creates a history that keeps its events.
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub const fn recording() -> Self {
@@ -417,14 +417,14 @@ impl History {
         }
     }
 
-    /// Whether events are kept.
+    /// Returns `true` if events are recorded.
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub const fn is_recording(&self) -> bool {
         self.recording
     }
 
-    /// The hash of all events so far, recorded or not.
+    /// Returns the hash of all events so far, recorded or not.
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub const fn hash(&self) -> u64 {
@@ -450,7 +450,7 @@ impl History {
         Ok(())
     }
 
-    /// The lines of [`History::write_json_lines`].
+    /// Returns the lines of [`History::write_json_lines`].
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub fn to_json_lines(&self) -> String {

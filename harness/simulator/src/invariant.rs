@@ -30,7 +30,7 @@ macro_rules! invariants {
             /// Every invariant, I1 to I13.
             pub const ALL: [Self; [$(Self::$invariant),+].len()] = [$(Self::$invariant),+];
 
-            /// Its name, as in JSON.
+            /// Returns the invariant's name, as in JSON.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -46,7 +46,8 @@ macro_rules! invariants {
                 }
             }
 
-            /// Its assumptions, beside unique tokens, atomic nodes and one list of nodes.
+            /// Returns the invariant's assumptions, besides unique tokens, atomic nodes and one
+            /// list of nodes.
             #[must_use]
             pub const fn needs(self) -> &'static [Assumption] {
                 match self {
@@ -81,8 +82,9 @@ invariants! {
     FenceOrder "fence-order" needs []
     "A client that asks for a lock after another one got it must get a larger fence."
 
-    /// I5: each holder has the largest fence granted so far. So readers that overlap have the same,
-    /// unless a reader had to seal its fence without some node, or has lost its key on one.
+    /// I5: each holder has the largest fence granted so far. So readers that overlap have the same
+    /// fence, unless a reader had to seal its fence without some node, or has lost its key on a
+    /// node.
     HoldOrder "hold-order" needs [Retain Rate OrderedFences]
     "The holder of a lock must have the largest fence granted so far."
 
@@ -107,14 +109,15 @@ invariants! {
     NoGhost "no-ghost" needs []
     "No key of an attempt that is over may be left behind."
 
-    /// I10: after all faults have ended, clients get the lock in time, and get a free lock at once.
+    /// I10: after all faults have ended, clients get the lock in time, and get a free lock
+    /// immediately.
     Progress "progress" needs []
     "While a majority of nodes works, a free lock must be granted."
 
     /// I11: every operation ends by its deadline.
     ///
-    /// An acquire ends at once if most nodes deny access. It stays within its budget of commands,
-    /// not counting extensions, repeated seals, and releases of late acceptances.
+    /// An acquire ends immediately if most nodes deny access. It stays within its budget of
+    /// commands, not counting extensions, repeated seals, and releases of late acceptances.
     Termination "termination" needs []
     "Every operation must end by its deadline."
 
@@ -127,7 +130,7 @@ invariants! {
     /// A client holds no lease without a grant, nor after the deadline, a release or a loss, or
     /// once its application has seen the lease end. It does not rely on keys that it is releasing.
     /// Notifications never trigger two consecutive attempts. Errors and inspections match what the
-    /// nodes answered.
+    /// nodes replied.
     Api "api" needs []
     "A client must hold no lock before a grant or after a release, and an error must name its cause."
 }
@@ -149,7 +152,7 @@ pub enum Assumption {
 }
 
 impl Invariant {
-    /// Whether its assumptions hold under `plan`.
+    /// Returns `true` if the invariant's assumptions hold under `plan`.
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub fn holds_under(self, plan: &Plan) -> bool {
@@ -191,7 +194,7 @@ impl Invariants {
         subset
     }
 
-    /// Whether the set contains `invariant`.
+    /// Returns `true` if the set contains `invariant`.
     #[must_use]
     pub const fn contains(self, invariant: Invariant) -> bool {
         self.0 & Self::bit(invariant) != 0

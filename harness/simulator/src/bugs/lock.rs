@@ -31,7 +31,8 @@ pub enum LockBug {
     HalfIsEnough,
     /// All attempts use the token of the first one, those of later calls as well.
     SameToken,
-    /// A reply counts for the latest acquire that was sent to its node, whatever it answers.
+    /// A reply counts for the latest acquire that was sent to its node, whichever command it
+    /// replies to.
     AnyReply,
     /// A node's acceptance that arrives twice counts as two votes.
     DuplicateYes,
@@ -50,14 +51,14 @@ pub enum LockBug {
     LargestFence,
     /// The client takes the smallest fence that a majority reports, and skips the seal round.
     SmallestFence,
-    /// A node that answers a seal counts as sealed, whatever number it answers.
+    /// Any node that accepts a seal counts as sealed, whatever fence it returns.
     AnySeal,
-    /// Like `AnySeal`, and a node that answers the acquire late is sealed too, although its number
-    /// should raise the fence.
+    /// Like `AnySeal`, and a node that replies to the acquire late is sealed too, although its
+    /// fence should raise the fence.
     AnySealOfLatecomers,
     /// An extension revives a lease that has expired.
     Revived,
-    /// The client treats a rejected extension as unanswered.
+    /// The client treats a rejected extension as a missing reply.
     RejectionIsSilence,
     /// The client does not release the keys of a failed attempt.
     NoUndo,
@@ -67,7 +68,7 @@ pub enum LockBug {
     NoRefusals,
     /// All delays between attempts are equal.
     NoJitter,
-    /// The client asks one node after the other, and waits for each reply without a deadline.
+    /// The client queries the nodes sequentially, and waits for each reply without a deadline.
     OneByOne,
     /// A node's notification counts as its acceptance of the acquire.
     NotifiedIsYes,
@@ -81,7 +82,7 @@ pub enum LockBug {
     /// The client swaps neighbouring fences when it reports them. They are still unique, but in the
     /// wrong order.
     SwappedFences,
-    /// The client reports the end of a release a whole ttl too late if a node does not answer.
+    /// The client reports the end of a release a whole ttl too late if a node does not reply.
     LateRelease,
     /// The client reserves half of the ttl for drift, so it loses the lock early.
     HalfValidity,

@@ -84,7 +84,7 @@ impl PlantedLock {
         self.client.lock.config()
     }
 
-    /// Whether an attempt waits for the replies to its acquires.
+    /// Returns `true` if an attempt is waiting for the replies to its acquires.
     fn is_acquiring(&self) -> bool {
         self.latest_command == Some(Asked::Acquire) && self.client.lock.lease().is_none()
     }
@@ -182,7 +182,7 @@ impl PlantedLock {
 
         match (self.bug, &mut command.op) {
             (LockBug::NeverReleases, Op::Release { .. }) => return None,
-            // The queue sends the command when the node before it has answered.
+            // The queue sends the command when the previous node has replied.
             (LockBug::OneByOne, Op::Acquire { .. }) => {
                 self.acquire_queue.push(command);
                 return None;
@@ -255,7 +255,8 @@ impl PlantedLock {
         *position = None;
     }
 
-    /// Whether `node` is the first of three or more, so that the others are still a majority.
+    /// Returns `true` if `node` is the first of three or more, so that the others are still a
+    /// majority.
     fn is_spare_node(&self, node: NodeId) -> bool {
         node.index() == 0 && self.config().quorum().nodes().len() > 2
     }
@@ -314,7 +315,7 @@ impl PlantedLock {
         }
     }
 
-    /// Returns what the lock hears instead of `reply`.
+    /// Returns the reply that the lock sees instead of `reply`.
     fn distort_reply(&self, id: CommandId, op: &Op, reply: Reply) -> Reply {
         match (self.bug, op, reply) {
             (LockBug::QuarantineIsYes, _, Reply::Quarantined { .. }) => {
@@ -327,8 +328,8 @@ impl PlantedLock {
             (LockBug::ShortFirstExtension, ..) if self.first_extension.contains(id) => {
                 Reply::Rejected { remaining: None, fence: None }
             }
-            // A seal asks a node to store a fence. The lock hears that very fence confirmed, even
-            // if the node has answered with a larger one.
+            // A seal asks a node to store a fence. The lock sees that same fence confirmed, even if
+            // the node replied with a larger fence.
             (
                 LockBug::AnySeal | LockBug::AnySealOfLatecomers,
                 Op::Seal { fence, .. },
@@ -341,7 +342,7 @@ impl PlantedLock {
         }
     }
 
-    /// Gives `reply` to the correct lock, as the answer to the command `id`.
+    /// Gives `reply` to the correct lock, as the reply to the command `id`.
     fn deliver(&mut self, now: Instant, id: CommandId, reply: Reply) {
         self.client.lock.handle_reply(now, id, reply);
     }
@@ -482,7 +483,8 @@ impl PlantedLock {
     }
 
     // Fences that the nodes have not agreed on. The correct lock seals the largest fence, and
-    // starts over if it then hears of a still larger one. These bugs hide the differences from it.
+    // starts over if it then sees an even larger fence. These bugs hide the differences from the
+    // lock.
 
     /// Holds acceptances back until they are a majority, and then delivers them all with the same
     /// fence, so that the lock sees no need for a seal.
@@ -508,10 +510,10 @@ impl PlantedLock {
         self.latest_attempt.fence_to_grant = self.latest_attempt.fence_to_grant.max(Some(fence));
     }
 
-    /// Returns the fence that the lock hears when a node accepts an acquire with `answered`.
+    /// Returns the fence that the lock sees when a node accepts an acquire with `answered`.
     ///
-    /// A *latecomer* answers after the seal has begun. If the lock is sealing 7 and the latecomer
-    /// answers 9, the lock hears 6. So it sends that node the seal of 7, instead of starting over.
+    /// A *latecomer* replies after the seal has begun. If the lock is sealing 7 and the latecomer
+    /// returns 9, the lock sees 6. So it sends that node the seal of 7, instead of starting over.
     fn cap_fence_of_latecomer(&self, answered: Fence) -> Fence {
         if let Some(being_sealed) = self.latest_attempt.fence_to_grant
             && let Some(just_below) = Fence::new(being_sealed.get() - 1)
@@ -665,11 +667,11 @@ fn with_half_validity(config: Config) -> Option<Config> {
     config.with_drift(drift).ok()
 }
 
-/// The unanswered acquires of the latest attempt.
+/// The pending acquires of the latest attempt.
 ///
-/// The correct lock sends its acquires to all nodes at once. `OneByOne` puts them into a queue, and
-/// sends only the head. A reply removes the head, so that the next node is asked. With any other
-/// bug, the queue stays empty.
+/// The correct lock sends its acquires to all nodes concurrently. `OneByOne` puts them into a
+/// queue, and sends only the head. A reply removes the head, so that the next node is queried. With
+/// any other bug, the queue stays empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct AcquireQueue(Round);
 

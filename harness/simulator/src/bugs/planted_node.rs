@@ -1,7 +1,7 @@
 //! A node whose scripts have a planted bug, to test that the harness finds the bug.
 //!
-//! [`PlantedNode`] changes a correct [`Cell`] before or after a script runs, or answers in its
-//! place.
+//! [`PlantedNode`] changes a correct [`Cell`] before or after a script runs, or replies in the
+//! cell's place.
 
 use redlatch_core::{Fence, Op, Reply, Token};
 use redlatch_node::{Cell, Key, Notify, WallMillis, is_reservation, no_listener, reservation};

@@ -1,7 +1,8 @@
-//! The results of searching for planted bugs, and the table in which the command prints them.
+//! The results of searching for planted bugs, and the table in which the CLI prints them.
 //!
 //! Each bug names the invariant that must find it. Some bugs must also be missed by all other
-//! invariants, which shows that their own is needed. A [`Row`] has the [`Verdict`] of each search.
+//! invariants, which shows that the named invariant is needed. A [`Row`] has the [`Verdict`] of
+//! each search.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -67,7 +68,8 @@ pub struct Row {
 }
 
 impl Row {
-    /// Whether the expected invariant found the bug and, if required, all others missed it.
+    /// Returns `true` if the expected invariant found the bug and, if required, all others missed
+    /// it.
     #[must_use]
     pub fn is_as_expected(&self) -> bool {
         let found =

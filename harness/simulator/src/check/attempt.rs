@@ -83,7 +83,7 @@ impl Checker {
         }
     }
 
-    /// Records that a client without notifications joins a node's queue, or asks for its turn.
+    /// Records that a client without notifications joins a node's queue, or polls for its turn.
     pub(crate) fn observe_poll(&mut self, client: usize, client_time: u64, token: &Token) {
         let attempt = &mut self.clients[client].attempt;
         if attempt.token == Some(*token) {
@@ -134,8 +134,8 @@ impl Checker {
 }
 
 impl ClientView {
-    /// Whether `token` is newer than all before it. On a new connection, the commands of earlier
-    /// attempts may be sent late.
+    /// Returns `true` if `token` is newer than all earlier tokens. On a new connection, the
+    /// commands of earlier attempts may be sent late.
     fn is_new_attempt(&self, token: &Token) -> bool {
         // The names of tokens sort by their acquire, and then by their attempt.
         let name = TokenName::of(token);
@@ -151,7 +151,7 @@ fn max_attempt_time(limits: &Limits, number: u32, waited: u64) -> u64 {
     if number == 1 { limits.ttl } else { limits.ttl.min(wait_left) }
 }
 
-/// Whether an acquire may begin attempt `number`, counted from 1, after it has `waited`.
+/// Returns `true` if an acquire may begin attempt `number`, counted from 1, after it has `waited`.
 fn is_attempt_allowed(limits: &Limits, number: u32, waited: u64) -> bool {
     if number > limits.max_attempts {
         return false;
@@ -166,7 +166,7 @@ fn is_attempt_allowed(limits: &Limits, number: u32, waited: u64) -> bool {
 /// The checker's view of the session of a client's latest acquire.
 #[derive(Debug, Default)]
 pub(super) struct SessionView {
-    /// The nodes that denied access with their latest answer.
+    /// The nodes that denied access in their latest reply.
     pub(super) denied: NodeSet,
     /// The number of commands so far that count towards the budget.
     commands: u32,
@@ -184,8 +184,8 @@ impl SessionView {
         self.max_commands.is_some()
     }
 
-    /// Records whether `node` denies access, according to its latest answer.
-    /// A denied seal, the second round of an attempt, counts like a denied acquire.
+    /// Records whether `node` denies access, according to its latest reply. A denied seal, the
+    /// second round of an attempt, counts like a denied acquire.
     pub(super) fn note_access(&mut self, node: NodeId, answer: &Answer) {
         if !answer.is_denied {
             self.denied.remove(node);
@@ -201,11 +201,11 @@ impl SessionView {
     }
 }
 
-/// The pauses of one acquire.
+/// The backoff state of one acquire.
 ///
-/// A client that finds the lock taken has to pause. It may cut the pause short when a node notifies
-/// it that the lock is free. But it must not do so twice in a row, or waiters could keep waking
-/// each other.
+/// A client that finds the lock taken has to back off. It may cut the backoff short when a node
+/// notifies it that the lock is free. But it must not do so twice in a row, or waiters could keep
+/// waking each other.
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
     /// The current pause; `None` during an attempt.
@@ -218,12 +218,12 @@ pub(super) struct Backoff {
 enum Pause {
     /// The lock was taken, so the client has to wait.
     Required { until: u64 },
-    /// The attempt failed for another reason, so the next may follow at once.
+    /// The attempt failed for another reason, so the retry may follow immediately.
     Optional,
 }
 
 impl Backoff {
-    /// Begins the pause after an attempt that failed because of `cause`.
+    /// Begins the backoff after an attempt that failed because of `cause`.
     pub(super) fn begin_pause(&mut self, client_time: u64, cause: &Cause, min_delay: u64) {
         let Cause::Contended { retry_after } = cause else {
             self.pause = Some(Pause::Optional);
@@ -238,7 +238,7 @@ impl Backoff {
         self.pause = Some(Pause::Required { until: client_time + length });
     }
 
-    /// Ends the pause, because an attempt begins.
+    /// Ends the backoff, because an attempt begins.
     fn end_pause(&mut self, client_time: u64, is_handling_notification: bool) {
         let is_early = match self.pause.take() {
             Some(Pause::Required { until }) => client_time + ROUNDING_SLACK < until,

@@ -85,18 +85,19 @@ impl Checker {
         }
     }
 
-    /// Whether any client has a belief in `resource`, even one that has expired unnoticed.
+    /// Returns `true` if any client has a belief in `resource`, even one that has expired
+    /// unnoticed.
     pub(crate) fn is_believed(&self, resource: usize) -> bool {
         self.clients.iter().any(|view| view.belief.is_some() && view.resource == resource)
     }
 
-    /// Whether a client currently relies on a lease with this token.
+    /// Returns `true` if a client currently relies on a lease with this token.
     pub(crate) fn is_relied_on(&self, token: &Token, now: TrueTime) -> bool {
         let mut beliefs = self.clients.iter().filter_map(|view| view.belief.as_ref());
         beliefs.any(|belief| belief.token == *token && now < belief.ends)
     }
 
-    /// Whether any checked invariant depends on the backing of leases.
+    /// Returns `true` if any checked invariant depends on the backing of leases.
     pub(crate) const fn is_backing_checked(&self) -> bool {
         self.checked.contains(Invariant::Witness) || self.checked.contains(Invariant::LeaseSound)
     }

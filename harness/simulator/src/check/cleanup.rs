@@ -1,10 +1,10 @@
 //! Checks that a simulated client leaves no keys behind on the nodes (invariant I9).
 //!
 //! Each attempt may create a key on each node. The client has to keep working until each node has
-//! answered a release, or a ttl has passed.
+//! replied to a release, or a ttl has passed.
 //!
-//! A release can overtake its acquire, so a node may still accept a token that the client has given
-//! up. The client has to answer such a *late acceptance* at once with another release.
+//! A release can overtake its acquire, so a node may still accept a token that the client has
+//! abandoned. The client has to follow such a *late acceptance* immediately with another release.
 
 use redlatch_core::Token;
 
@@ -87,7 +87,8 @@ impl Cleanup {
             return;
         }
 
-        // Names grow with each attempt, and a release says nothing about the key of a later one.
+        // Token names grow with each attempt, and a release says nothing about the key of a later
+        // attempt.
         let released = TokenName::of(&answer.token);
         if self.unreleased[answer.node].is_some_and(|key| key.token <= released) {
             self.unreleased[answer.node] = None;
@@ -100,10 +101,10 @@ impl Cleanup {
     }
 }
 
-/// Recognizes the late acceptances among the answers to one client.
+/// Recognizes the late acceptances among the replies to one client.
 #[derive(Debug, Default)]
 pub(super) struct LateAcceptances {
-    /// The client has given up this token and all earlier ones, which have smaller names.
+    /// The client has abandoned this token and all earlier ones, which have smaller names.
     last_given_up: Option<TokenName>,
     /// The late acceptance that the client is handling, until it sends the release.
     pending: Option<LateAcceptance>,
@@ -118,7 +119,7 @@ struct LateAcceptance {
 }
 
 impl LateAcceptances {
-    /// Records that the client has given `token` up.
+    /// Records that the client has abandoned `token`.
     pub(super) fn give_up(&mut self, token: &Token) {
         if !self.is_given_up(token) {
             self.last_given_up = Some(TokenName::of(token));
@@ -155,7 +156,7 @@ impl LateAcceptances {
     }
 }
 
-/// Whether a late acceptance may go without an immediate release.
+/// Returns `true` if a late acceptance may go without an immediate release.
 const fn is_excused(client_time: u64, answer: &Answer, limits: &Limits) -> bool {
     // After a ttl, the client may leave the key to expire.
     let has_ttl_passed = client_time >= answer.sent + limits.ttl;

@@ -20,7 +20,7 @@ macro_rules! situations {
             /// Every situation.
             pub const ALL: [Self; [$(Self::$situation),+].len()] = [$(Self::$situation),+];
 
-            /// Its name, as the command prints it.
+            /// Returns the situation's name, as the CLI prints it.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -104,7 +104,7 @@ situations! {
 }
 
 impl Situation {
-    /// Whether a campaign of `profile` must reach this situation in at least one run.
+    /// Returns `true` if a campaign of `profile` must reach this situation in at least one run.
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub const fn is_required(self, profile: Profile) -> bool {
@@ -141,7 +141,7 @@ impl Coverage {
         self.0 |= 1 << situation as u8;
     }
 
-    /// Whether `situation` was met.
+    /// Returns `true` if `situation` was reached.
     #[must_use]
     pub const fn contains(self, situation: Situation) -> bool {
         self.0 & (1 << situation as u8) != 0
@@ -154,7 +154,7 @@ impl Coverage {
         Self(self.0 | other.0)
     }
 
-    /// The situations that were met.
+    /// Returns the situations that were reached.
     pub fn iter(self) -> impl Iterator<Item = Situation> {
         Situation::ALL.into_iter().filter(move |situation| self.contains(*situation))
     }

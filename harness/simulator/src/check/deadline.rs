@@ -49,8 +49,8 @@ impl ClientView {
     /// Returns by when the client has to act; `None` if it waits for nothing.
     fn deadline(&self, client_time: u64, lease: Option<&Lease>) -> Option<u64> {
         let deadline = match self.operation {
-            // A lease that was seen to expire and a cancelled acquire have to end at once, without
-            // a timer. `observe_state` has separate checks for them.
+            // A lease that was seen to expire and a cancelled acquire have to end immediately,
+            // without a timer. `observe_state` has separate checks for them.
             Operation::None | Operation::SeenOver | Operation::Cancelled => return None,
             Operation::Acquiring { began, .. } if self.limits.must_connect => {
                 self.estimate_acquire_deadline(client_time, began)

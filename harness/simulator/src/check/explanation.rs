@@ -1,7 +1,7 @@
-//! Checks that a simulated client truthfully reports what the nodes answered (invariant I13).
+//! Checks that a simulated client truthfully reports what the nodes replied (invariant I13).
 //!
 //! A client *explains* a failure by listing each node's vote, which must match the [`Tally`] that
-//! its lock counted. It *inspects* a lock by reading the key on each node. Each node's answer is a
+//! its lock counted. It *inspects* a lock by reading the key on each node. Each node's reply is a
 //! *sighting*, and the client must conclude what a majority of them shows.
 
 use redlatch_core::{Agreement, Cause, Event, NodeId, NodeSet, Tally, Token};
@@ -63,8 +63,8 @@ impl Checker {
     fn possibly_changed_votes(&self, client: usize, event: &Event, tally: &Tally) -> NodeSet {
         let view = &self.clients[client];
 
-        // The input that caused the event may be an answer just after the deadline. The lock has
-        // then counted its node as unknown, but the client reports the answer.
+        // The input that caused the event may be a reply just after the deadline. The lock has then
+        // counted its node as unknown, but the client reports the reply.
         let mut changed = view.answering_node.intersection(tally.unknown);
 
         // A node that has accepted the acquire can reject the second round, which seals the fence.
@@ -81,7 +81,7 @@ impl Checker {
         }
 
         // An acquire that ends between two attempts has the tally of the last attempt. Slow nodes
-        // may have answered since.
+        // may have replied since.
         if view.backoff.is_pausing() {
             let decided = tally.accepted.union(tally.rejected);
             let undecided = NodeSet::first(MAX_NODES).minus(decided);
@@ -90,7 +90,7 @@ impl Checker {
         changed
     }
 
-    /// Checks that too few nodes answered an acquire that failed for lack of a quorum.
+    /// Checks that too few nodes replied to an acquire that failed for lack of a quorum.
     fn check_quorum(&mut self, client: usize, now: TrueTime, tally: &Tally) {
         let view = &self.clients[client];
         let unavailable = tally.unknown.union(view.session.denied);
@@ -129,7 +129,8 @@ impl Checker {
     }
 }
 
-/// Whether `verdict` follows from `sightings`, which has `None` for a node that did not answer.
+/// Returns `true` if `verdict` follows from `sightings`, which has `None` for a node that did not
+/// reply.
 fn is_verdict_correct(verdict: Agreement, sightings: &[Option<Sighting>], majority: usize) -> bool {
     let answers = || sightings.iter().flatten();
 
@@ -148,7 +149,7 @@ fn is_verdict_correct(verdict: Agreement, sightings: &[Option<Sighting>], majori
             same_owner.filter(|answer| answer.lasts_at_least(reported_ms)).count() >= majority
         }
 
-        // Each answer is that of a minority.
+        // No reply has a majority.
         Agreement::Undecided => answers().all(|answer| {
             let same_owner = answers().filter(|other| other.owner == answer.owner);
             same_owner.count() < majority
@@ -156,7 +157,7 @@ fn is_verdict_correct(verdict: Agreement, sightings: &[Option<Sighting>], majori
     }
 }
 
-/// Whether the reported votes are those that counted, except on the `ignored` nodes.
+/// Returns `true` if the reported votes are those that counted, except on the `ignored` nodes.
 fn votes_agree(reported: &Tally, counted: &Tally, ignored: NodeSet) -> bool {
     let agree = |left: NodeSet, right: NodeSet| left.minus(ignored) == right.minus(ignored);
     // An attempt can end before a node is late, so fewer nodes may be reported as unknown.
@@ -168,7 +169,7 @@ fn votes_agree(reported: &Tally, counted: &Tally, ignored: NodeSet) -> bool {
         && wrongly_unknown.is_empty()
 }
 
-/// Formats the key of each node that answered an inspection.
+/// Formats the key of each node that replied to an inspection.
 fn describe_owners(sightings: &[Option<Sighting>]) -> String {
     let mut owners = Vec::new();
     for (node, sighting) in sightings.iter().enumerate() {

@@ -98,7 +98,7 @@ impl Checker {
         self.latest_node_clock_ms = self.latest_node_clock_ms.max(latest);
     }
 
-    /// Drops the floors that rely on the nodes' clocks, because one of those is set back.
+    /// Drops the floors that rely on the nodes' clocks, because one of those clocks is set back.
     pub(crate) fn node_clock_goes_back(&mut self) {
         if self.fence_guarantee == FenceGuarantee::ClocksOnly {
             for view in &mut self.clients {
@@ -147,7 +147,7 @@ impl Checker {
         self.report(now, grant.client, duplicate);
     }
 
-    /// Checks that the fence exceeds its floor (I4), and those of all rivals so far (I5).
+    /// Checks that the fence exceeds its floor (I4), and all rivals' fences so far (I5).
     fn check_order(&mut self, now: TrueTime, grant: &Grant) {
         let view = &self.clients[grant.client];
         let fences = &self.fences[view.resource];
@@ -249,7 +249,7 @@ impl Checker {
         }
     }
 
-    /// Checks that the `fence` of a new reader is that of all current readers.
+    /// Checks that a new reader's `fence` equals the fence of all current readers.
     fn check_readers_share_fence(
         &mut self,
         nodes: &impl Nodes,
@@ -358,7 +358,7 @@ impl ClientView {
         client_time + time_for_attempt / 2
     }
 
-    /// Whether any node has lost the key of this client's `token`.
+    /// Returns `true` if any node has lost the key of this client's `token`.
     fn has_lost_a_key(&self, token: &Token, nodes: &impl Nodes, now: TrueTime) -> bool {
         (0..nodes.count()).any(|node| {
             let has_key_now = nodes.has(node, self.resource, now, token);

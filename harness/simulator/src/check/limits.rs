@@ -1,7 +1,7 @@
 //! The deadlines and counts that the checker holds a simulated client to.
 //!
-//! They follow from the client's settings in the plan, its [`Shape`]. The arithmetic repeats that
-//! of the lock on purpose, so that a mistake in the lock does not hide itself.
+//! They follow from the client's settings in the plan, its [`Shape`]. The arithmetic duplicates the
+//! lock's on purpose, so that a mistake in the lock does not hide itself.
 
 use redlatch_core::Retry;
 

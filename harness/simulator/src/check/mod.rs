@@ -50,15 +50,17 @@ pub trait Nodes {
     /// Returns the token in the node's key of `resource` at time `at`, assuming that no command
     /// runs until then; `None` if there is no key.
     fn owner(&self, node: usize, resource: usize, at: TrueTime) -> Option<Token>;
-    /// Whether the node has `token` at time `at`, as the key's owner or as one of its readers.
+    /// Returns `true` if the node has `token` at time `at`, as the key's owner or as one of its
+    /// readers.
     fn has(&self, node: usize, resource: usize, at: TrueTime, token: &Token) -> bool {
         self.owner(node, resource, at) == Some(*token)
     }
-    /// Whether the node is barred from voting at this time, if nothing else changes until then.
+    /// Returns `true` if the node is barred from voting at this time, if nothing else changes until
+    /// then.
     fn is_withheld(&self, node: usize, at: TrueTime) -> bool;
-    /// The node's wall clock, in milliseconds.
+    /// Returns the node's wall clock, in milliseconds.
     fn wall(&self, node: usize, at: TrueTime) -> u64;
-    /// The node's fence number of `resource`.
+    /// Returns the node's fence for `resource`.
     fn fence(&self, node: usize, resource: usize) -> u64;
 }
 
@@ -111,7 +113,7 @@ struct ClientView {
     session: SessionView,
     /// Whether the current input is a notification.
     is_handling_notification: bool,
-    /// The node whose answer is the current input; empty for any other input.
+    /// The node whose reply is the current input; empty for any other input.
     answering_node: NodeSet,
 }
 

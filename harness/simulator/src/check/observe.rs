@@ -31,7 +31,7 @@ pub(crate) struct Answer {
     pub(crate) number: u32,
     /// When the request was sent, on the client's clock.
     pub(crate) sent: u64,
-    /// Whether the request was duplicated. The client may ignore the second answer.
+    /// Whether the request was duplicated. The client may ignore the second reply.
     pub(crate) is_duplicated: bool,
     /// Whether the node denied access, and the client distinguishes that from other errors.
     pub(crate) is_denied: bool,
@@ -40,12 +40,12 @@ pub(crate) struct Answer {
 /// An input to a client's lock, as far as it matters to the checker.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Handled {
-    /// A node has told a waiter that it is its turn.
+    /// A node has notified a waiter that it is its turn.
     Notification,
-    /// A node has answered a request.
+    /// A node has replied to a request.
     Answer {
         answer: Answer,
-        /// Whether the lock took the answer. It does not if the connection or session has ended.
+        /// Whether the lock received the reply. It does not if the connection or session has ended.
         is_taken: bool,
     },
     /// The application has seen its lease expire.
@@ -116,7 +116,7 @@ impl Checker {
                 view.belief = None;
             }
             Handled::Answer { answer, is_taken } => {
-                // Even an answer that the lock does not take shows what the node has done.
+                // Even a reply that the lock does not receive shows what the node has done.
                 if !answer.is_repair {
                     view.attempt.note_answer(client_time, answer);
                 }
@@ -129,7 +129,7 @@ impl Checker {
         }
     }
 
-    /// Records what the lock learns from an answer: that a key is gone, or that access is denied.
+    /// Records what the lock learns from a reply: that a key is gone, or that access is denied.
     /// Also notes the node, because the events of this input may not have counted its vote yet.
     fn note_taken_answer(&mut self, client: usize, answer: &Answer) {
         let view = &mut self.clients[client];

@@ -23,11 +23,11 @@ pub(super) enum Operation {
         /// When this attempt, or the wait for the next, must be over.
         due: u64,
     },
-    /// An acquire was cancelled, and has to end at once.
+    /// An acquire was cancelled, and has to end immediately.
     Cancelled,
     /// The lock is held.
     Held { granted: u64 },
-    /// The application has seen the end of its lease, which has to be reported as lost at once.
+    /// The application has seen the end of its lease, which has to be reported as lost immediately.
     SeenOver,
     /// A release is in progress.
     Releasing {

@@ -208,7 +208,8 @@ impl Promises {
         longest_first[majority - 1]
     }
 
-    /// Whether `node` has lost the key: it has said so, or it lacks a key that it accepted.
+    /// Returns `true` if `node` has lost the key: it has said so, or it lacks a key that it
+    /// accepted.
     pub(super) const fn has_lost_key(&self, node: usize, has_key_now: bool) -> bool {
         let promise = self.by_node[node];
         promise.withdrawn_at.is_some() || (promise.kept_until.is_some() && !has_key_now)

@@ -47,7 +47,7 @@ enum State {
     Idle,
     Acquiring {
         call: Call<Result<Guard, Error>>,
-        /// Whether `observe` has reported a failure. The call goes on, to look up the holder.
+        /// Whether `observe` has reported a failure. The call continues, to look up the holder.
         is_failure_reported: bool,
     },
     Holding {
@@ -147,7 +147,7 @@ impl Application {
                     self.state = State::Releasing { call: Box::pin(guard.release()), lease };
                 } else {
                     // The style is `DropGuard`, or the lease has expired. The client releases in
-                    // the background, so the application is done at once.
+                    // the background, so the application is done immediately.
                     drop(guard);
                     out.tell(Event::Released(Released::Confirmed));
                 }

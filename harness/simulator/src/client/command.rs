@@ -4,8 +4,8 @@
 //! The simulator's replies have no room for details. So a node writes those into the [`Command`],
 //! which comes back with the reply, and both together are then encoded for the client.
 //!
-//! Simulated nodes know only the operations on a lock. The answer to any other command, such as a
-//! login or a subscription, does not depend on their state, so it is worked out here.
+//! Simulated nodes know only the operations on a lock. The answer to any other command, such as
+//! authentication or a subscription, does not depend on their state, so it is worked out here.
 
 use redlatch_core::names::{JOIN, TURN};
 use redlatch_core::wire::batch;
@@ -35,7 +35,7 @@ pub struct Command {
     pub(super) time: Option<WallMillis>,
     /// Whether the node replaced the client's timestamp with its own time.
     is_corrected: bool,
-    /// The client's place in the node's queue; `None` unless the client polls.
+    /// The client's position in the node's queue; `None` unless the client polls.
     pub(super) standing: Option<Standing>,
 }
 
@@ -43,8 +43,8 @@ pub struct Command {
 pub(super) enum Kind {
     /// A script that acts on the lock.
     Lock(Op),
-    /// A command that changes no lock, such as a login or a subscription. The token only identifies
-    /// the client's latest acquire.
+    /// A command that changes no lock, such as authentication or a subscription. The token only
+    /// identifies the client's latest acquire.
     Connect(Token),
 }
 
@@ -104,7 +104,7 @@ pub(super) enum Decoded {
     Other { answer: Vec<u8> },
 }
 
-/// Whether a server knows the client's scripts, so that it can run them by their hash.
+/// Whether a server has cached the client's scripts, so that it can run them by their SHA.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ScriptCache {
     Empty,
@@ -150,7 +150,7 @@ pub(super) fn encode_reply(command: &Command, op: &Op, reply: &Reply) -> Vec<u8>
     if *reply == Reply::Unknown {
         return b"-ERR the script was stopped\r\n".to_vec();
     }
-    // Only a waiter that polls gets a standing: its place in the queue.
+    // Only a waiter that polls gets a standing: its position in the queue.
     if let Some(standing) = command.standing {
         return encode_standing(standing).encode();
     }

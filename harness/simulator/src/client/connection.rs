@@ -65,7 +65,7 @@ impl Connection {
         }
     }
 
-    /// Whether the server closes the connection for being idle.
+    /// Returns `true` if the server closes the connection for being idle.
     pub(super) fn has_timed_out(&self, now: Instant) -> bool {
         let idle = now.saturating_duration_since(self.used_at);
         !self.is_subscribed && idle >= MAX_IDLE
@@ -98,7 +98,7 @@ impl Connection {
 
     /// Passes one Redis command to the simulator; for a batch, each of its members.
     fn forward_command(&mut self, args: &[&[u8]], tokens: &mut Tokens, out: &mut Outbox<Command>) {
-        // Redis caches a script that it gets in full.
+        // Redis caches a script when it receives the source.
         if matches!(args, [b"EVAL", ..]) {
             self.scripts = ScriptCache::Loaded;
         }
@@ -209,20 +209,20 @@ fn translate(command: &Decoded, tokens: &mut Tokens) -> Kind {
     }
 }
 
-/// Whether this answers `SUBSCRIBE`. No other answer names the channel.
+/// Returns `true` if this answers `SUBSCRIBE`. No other answer names the channel.
 fn confirms_subscription(answer: &[u8]) -> bool {
     let channel = b":notify:";
     answer.windows(channel.len()).any(|part| part == channel)
 }
 
-/// The unanswered commands of one connection.
+/// The in-flight commands of one connection.
 ///
 /// Redis answers each command once, and in order. But the simulator can repeat a reply, lose it, or
 /// report that the command has failed. `Pipeline` numbers the commands, and decides what the client
 /// would see on a real connection in each case.
 #[derive(Default)]
 pub(super) struct Pipeline {
-    /// One entry for each unanswered command, oldest first.
+    /// One entry for each in-flight command, oldest first.
     pending: VecDeque<Pending>,
     /// The sequence number of the first command in `pending`.
     next_to_answer: u32,

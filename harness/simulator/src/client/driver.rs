@@ -86,8 +86,8 @@ impl NativeClient {
         self.wall_ahead_us = wall_us.saturating_sub(self.now.as_nanos() / MICROSECOND);
     }
 
-    /// Whether the commands for `input` should be sent in a batch: one script call with several
-    /// commands. The random nonce of the acquire decides.
+    /// Returns `true` if the commands for `input` should be sent in a batch: one script call with
+    /// several commands. The random nonce of the acquire decides.
     fn is_batched(&self, input: &Input<Command>) -> bool {
         match input {
             Input::Acquire { nonce, .. } => variation::batches_acquire(nonce),

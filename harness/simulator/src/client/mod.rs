@@ -43,7 +43,7 @@ use crate::system::{Environment, System};
 pub enum Bug {
     /// A lock is not released if its caller drops the future that would return it.
     ForgottenRelease,
-    /// A renewed lease counts from when the nodes answered, not from when they were asked.
+    /// A renewed lease counts from when the nodes replied, not from when the commands were sent.
     LateRenewal,
     /// A command gets the answer to the one before it.
     SwappedAnswers,

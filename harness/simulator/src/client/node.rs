@@ -1,6 +1,7 @@
 //! The simulated node that runs the commands of the real Rust client.
 //!
-//! [`NativeNode`] passes lock commands to a [`Cell`], and accepts all others, such as a login.
+//! [`NativeNode`] passes lock commands to a [`Cell`], and accepts all others, such as
+//! authentication.
 
 use redlatch_core::{Reply, Token};
 use redlatch_node::{Cell, Notify, Readers, WallMillis};
@@ -25,7 +26,7 @@ impl Node for NativeNode {
 
     fn add_hints(&self, now: WallMillis, request: &mut Command) {
         if let Kind::Lock(op) = &request.kind {
-            // `Readers` computes a waiter's place in the queue, even for a lock without readers.
+            // `Readers` computes a waiter's position in the queue, even for a lock without readers.
             let no_readers = Readers::<0>::default();
             request.standing = no_readers.standing(&self.0, now, op);
         }

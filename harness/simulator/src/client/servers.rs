@@ -81,7 +81,7 @@ impl Servers {
         }
     }
 
-    /// Whether the client knows that a majority of nodes will notify it.
+    /// Returns `true` if the client knows that a majority of nodes will notify it.
     pub(super) fn is_subscribed(&self) -> bool {
         // A node counts once, even if it has several connections.
         let subscribed = self.connections.iter().filter(|connection| connection.is_subscribed);

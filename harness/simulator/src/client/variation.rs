@@ -18,11 +18,11 @@ use tokio::runtime::Handle;
 /// An unrelated resource, whose releases only serve to fill batches. Nodes accept them all.
 pub(super) const BYSTANDER: &str = "bystander";
 
-/// The number of unrelated releases that force a batch. The client sends the first three at once,
-/// and the others with its next command.
+/// The number of unrelated releases that force a batch. The client sends the first three
+/// immediately, and the others with its next command.
 const BYSTANDERS: u32 = 7;
 
-/// How the application gives up a lock.
+/// How the application releases a lock.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReleaseStyle {
     /// It calls `Guard::release`, and waits for the result.
@@ -36,12 +36,13 @@ pub(super) fn release_style(nonce: &Nonce) -> ReleaseStyle {
     if random_bits(nonce) & 0b1 == 0 { ReleaseStyle::Explicit } else { ReleaseStyle::DropGuard }
 }
 
-/// Whether the acquire is sent in a batch with other commands. One in eight is.
+/// Returns `true` if the acquire is sent in a batch with other commands, as one in eight is.
 pub(super) fn batches_acquire(nonce: &Nonce) -> bool {
     random_bits(nonce) & 0b111 == 0b010
 }
 
-/// Whether the lock's extensions and its release are sent in batches. For one in eight they are.
+/// Returns `true` if the lock's extensions and its release are sent in batches. For one in eight
+/// they are.
 pub(super) fn batches_extend_and_release(nonce: &Nonce) -> bool {
     // Leave out the lowest bit, so that both styles of release get batches.
     random_bits(nonce) & 0b1110 == 0b0100
