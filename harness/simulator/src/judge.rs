@@ -164,8 +164,8 @@ impl Lock {
         fence: Option<u64>,
         lease: Lease,
     ) -> Option<Broken> {
-        // A lease may ask a live client, so time passes between two calls. Read the older lease
-        // first: if the new one is still valid afterwards, both were valid at once.
+        // A lease may query a live client, so time passes between two calls. Read the older lease
+        // first: if the new one is still valid afterwards, both were valid at the same time.
         let overlaps = self.holders.iter().map(|other| {
             let other_remaining = (other.lease)(now);
             Overlap { holder: other.client, duration: other_remaining.min(lease(now)) }
@@ -404,7 +404,7 @@ impl Fences {
     }
 
     /// Returns the rival grant before `cutoff` with the largest fence. The rivals of a reader
-    /// (`is_shared`) are the writers, and those of a writer are all clients.
+    /// (`is_shared`) are the writers, and a writer's rivals are all clients.
     pub(crate) fn largest_rival(&self, is_shared: bool, cutoff: Duration) -> Option<Grant> {
         if is_shared {
             self.writers.values().rfind(|writer| writer.at < cutoff).copied()
@@ -429,7 +429,7 @@ impl Fences {
 }
 
 impl Grant {
-    /// Whether this fence is in order after that of `earlier`.
+    /// Returns `true` if this fence may follow `earlier`'s fence.
     const fn may_follow(&self, earlier: &Self) -> bool {
         let are_readers = self.is_shared && earlier.is_shared;
         self.fence > earlier.fence || (are_readers && self.fence == earlier.fence)

@@ -33,7 +33,7 @@
 //!   acquire, plus the number of the attempt. A *budget* limits the commands of one acquire.
 //! - A *session* is the state machine of one acquire, from its first attempt until its last key is
 //!   released. It wraps the lock, cleans up after it, and explains its errors.
-//! - A *round* is the commands that a lock sends to all nodes at once.
+//! - A *round* is the commands that a lock sends to all nodes concurrently.
 //! - A *lease* is the token and the fence of a grant, and the time until which the application may
 //!   rely on it. Its *validity* is the ttl of its keys, less a margin for clock drift.
 //! - A *belief* is a lease that a client thinks it holds. A node *backs* it if no rival can get
@@ -41,8 +41,8 @@
 //! - A *fence*, or fencing token, is a number that grows with each grant, so that the *resource*
 //!   behind the lock can reject a former holder. Its *floor* is the largest fence that was granted
 //!   before its acquire began.
-//! - A *seal* is the second round of an acquire, which raises the nodes to one fence if they have
-//!   answered with different ones.
+//! - A *seal* is the second round of an acquire, which raises the nodes to one fence if they
+//!   replied with different fences.
 //! - A *writer* holds a lock alone. *Readers* hold it together, and their tokens are *shared*.
 //!
 //! Of a node:

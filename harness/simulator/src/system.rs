@@ -56,7 +56,7 @@ pub trait System {
         Environment::CORRECT
     }
 
-    /// Decides which client holds a lock, from the nodes' answers to an inspection.
+    /// Decides which client holds a lock, from the nodes' replies to an inspection.
     fn agreement(&self, quorum: Quorum, answers: &[Option<KeyState>]) -> Agreement {
         Agreement::of(quorum, answers)
     }
@@ -133,10 +133,10 @@ pub trait Client: Debug {
     /// The checker expects the same events as from [`redlatch_core::Lock`]: an acquire ends with
     /// `Granted` or `Failed`, a hold with `Lost` (no later than the lease's `valid_until`) or a
     /// release, and a release with `Released`. A release while the lock is being acquired ends with
-    /// `Failed` at once.
+    /// `Failed` immediately.
     fn input(&mut self, now: Instant, input: Input<Self::Request>, out: &mut Outbox<Self::Request>);
-    /// Handles the answer of a node that denies access. Returns whether the client distinguishes
-    /// this from other errors. If so, it must give up an acquire once denials rule out a majority.
+    /// Handles the reply of a node that denies access. Returns whether the client distinguishes
+    /// this from other errors. If so, it must abandon an acquire once denials rule out a majority.
     fn handle_denial(
         &mut self,
         now: Instant,
@@ -163,7 +163,7 @@ pub trait Client: Debug {
     /// set, and polls otherwise.
     #[doc(hidden)]
     fn set_waiting(&mut self, _listens: bool) {}
-    /// Returns the nodes' answers that led to the latest event, if the client reports them.
+    /// Returns the nodes' replies that led to the latest event, if the client reports them.
     fn votes(&self) -> Option<Tally> {
         None
     }
@@ -207,9 +207,9 @@ pub enum Input<R> {
     Extend,
     /// The application releases the lock, or cancels the acquire.
     Release,
-    /// A node answers.
+    /// A node replies.
     Reply {
-        /// The index of the node that answered.
+        /// The index of the node that replied.
         node: usize,
         /// The request.
         request: R,

@@ -68,7 +68,7 @@ pub struct Bounds {
     /// for any of them, or for none. A client with several attempts may either listen for
     /// notifications or poll; both are explored.
     pub queues: bool,
-    /// Whether a client may give up in the middle of an `acquire`.
+    /// Whether a client may cancel a running `acquire`.
     pub cancels: bool,
     /// State-space reductions, which cannot change the verdict.
     pub reductions: Reductions,

@@ -32,7 +32,7 @@ pub(crate) struct Setup<Client> {
     /// The fence that each client proposes. `None` if the model has no fences.
     proposals: Option<[Proposal; MAX_CLIENTS]>,
     pub(crate) time: Time,
-    /// Whether a client may give up in the middle of an acquire.
+    /// Whether a client may cancel a running acquire.
     cancels: bool,
     /// Whether waiters queue on the nodes.
     queues: bool,
@@ -71,7 +71,7 @@ pub(crate) struct App {
 /// The stage of the application's current operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Stage {
-    /// Nothing is under way.
+    /// No operation is running.
     Ready,
     Acquiring,
     BetweenAttempts,
@@ -251,7 +251,7 @@ impl<Client: ModelClient> ClientState<Client> {
         !self.lock.is_idle() && self.lock.lease().is_none() && self.lock.wake_at().is_none()
     }
 
-    /// Whether an `acquire` is under way.
+    /// Returns `true` if an `acquire` is running.
     pub(crate) const fn is_acquiring(&self) -> bool {
         match self.app.stage {
             Stage::Acquiring | Stage::BetweenAttempts => true,
@@ -329,7 +329,7 @@ impl<Client: ModelClient> ClientState<Client> {
         }
     }
 
-    /// Returns the client with `reply` on its way, in answer to the request at `index`.
+    /// Returns the client with `reply` in flight for the request at `index`.
     pub(crate) fn with_reply(
         &self,
         setup: &Setup<Client>,
@@ -386,7 +386,7 @@ impl<Client: ModelClient> ClientState<Client> {
         if self.may_release(setup) {
             let mut next = self.clone();
             let effects = next.handle_input(Input::Release);
-            // A release ends the operation at once, even if the lock reports that only later.
+            // A release ends the operation immediately, even if the lock reports that only later.
             next.app.stage = Stage::CleaningUp;
             results.push(ActionResult { action: Action::Release, next, effects });
         }
@@ -538,8 +538,8 @@ impl<Client: ModelClient> ClientState<Client> {
                 if self.has_visible_effect(&result) {
                     results.push(result);
                 } else if silent.are_all_below(last) {
-                    // `last` is silent too, so the batch goes on. The order of silent replies does
-                    // not matter, so each set is built only once, in ascending order.
+                    // `last` is silent too, so the batch continues. The order of silent replies
+                    // does not matter, so each set is built only once, in ascending order.
                     silent_sets.push_back(silent.with(last));
                 }
             }

@@ -69,7 +69,7 @@ enum Expected {
     AnyField,
     /// The previous write was the length 16.
     TableOrNonce,
-    /// A table is arriving one entry at a time, and that of `node` is next.
+    /// A table is arriving one entry at a time, and the entry for `node` is next.
     TableEntry {
         node: usize,
     },
@@ -121,7 +121,7 @@ impl Dissector {
         }
     }
 
-    /// Records one entry of a table, and expects that of the next node.
+    /// Records one entry of a table, and expects the next node's entry.
     fn push_table_entry(&mut self, node: usize, entry: u64) {
         // Entries beyond the model's `MAX_NODES` are empty, and are skipped.
         if let Some(list) = self.nodes.get_mut(node) {
@@ -306,7 +306,7 @@ mod tests {
             while self.lock.poll_event().is_some() {}
         }
 
-        /// Answers the latest pending command to `node`, if there is one.
+        /// Replies to the latest pending command to `node`, if there is one.
         fn reply(&mut self, node: usize, reply: Reply) {
             if let Some(command) = self.pending[node].pop() {
                 self.lock.handle_reply(Instant::from_nanos(self.now), command.id, reply);

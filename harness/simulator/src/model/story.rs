@@ -228,9 +228,10 @@ enum Validity {
 
 /// Describes each step as events and as a sentence.
 ///
-/// A sentence begins with a cause, and goes on with its consequences: "c0 asks for the lock, sends
-/// acquire to n0". The model does not record consequences, so the narrator finds them by comparing
-/// each client and node before and after the step. The events feed the timeline of a report.
+/// A sentence begins with a cause, and continues with its consequences: "c0 asks for the lock,
+/// sends acquire to n0". The model does not record consequences, so the narrator finds them by
+/// comparing each client and node before and after the step. The events feed the timeline of a
+/// report.
 #[derive(Debug)]
 struct Narrator<'a, Client, Node> {
     space: &'a Space<Client, Node>,
@@ -401,7 +402,7 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
                     What::Extended { token: TokenName::of(&new.token), until: AFTER_THE_STORY };
                 self.record(process, extended, format_args!("may keep the lock for longer"));
             }
-            // The lease goes on.
+            // The lease continues.
             (Some(_), Some(_)) => {}
             // `describe_action` has already reported the release.
             (Some(_), None) if is_release => {}
@@ -525,7 +526,7 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
         self.record(Process::Client(client), event, clause);
     }
 
-    /// Describes the delivery of a request. `reply` is the node's answer if the request arrives.
+    /// Describes the delivery of a request. `reply` is the node's reply if the request arrives.
     fn describe_delivery(
         &mut self,
         client: u8,

@@ -1,5 +1,5 @@
-//! The states that the model checker has visited. The table maps the fingerprint of each to that of
-//! its predecessor, so that the path to a violation can be traced back.
+//! The states that the model checker has visited. The table maps the fingerprint of each state to
+//! its predecessor's fingerprint, so that the path to a violation can be traced back.
 //!
 //! A large model spends nearly all its time on lookups: the table is much larger than any cache,
 //! and nine of ten lookups find a known state. So a lookup reads one cache line and needs no lock

@@ -48,7 +48,7 @@ pub(super) fn check(plan: &Plan) -> Result<(), PlanError> {
 }
 
 /// Checks that clients of an older release lack at most one node. If they lacked more, their
-/// majority and that of a newer client could be disjoint.
+/// majority and a newer client's majority could be disjoint.
 fn check_majorities_overlap(plan: &Plan) -> Result<(), PlanError> {
     if plan.shape.older.is_some_and(|older| older.nodes + 1 < plan.shape.nodes) {
         return Err(outside_profile(plan.profile, "lists of nodes differ by more than one"));

@@ -68,7 +68,8 @@ pub(super) fn draw(plan: &mut Plan, seed: u64, profile: Profile, sizes: Sizes) {
     plan.profile = profile;
     plan.shape = draw_shape(dice, profile, sizes);
 
-    // A second generator, from the inverted seed, so that these draws do not shift those of `dice`.
+    // A second generator, from the inverted seed, so that these draws do not shift the draws from
+    // `dice`.
     let feature_dice = &mut Dice::new(!seed ^ profile as u64);
     plan.shape.queues = feature_dice.chance(600);
     if feature_dice.chance(200) {
@@ -194,7 +195,7 @@ fn draw_latency_us(dice: &mut Dice, profile: Profile, ttl_ms: u32) -> u32 {
     latency_us.min(max_percent * one_percent_us)
 }
 
-/// Draws a timeout within which a healthy node can answer.
+/// Draws a timeout within which a healthy node can reply.
 fn draw_node_timeout_ms(dice: &mut Dice, latency_us: u32, ttl_ms: u32) -> u32 {
     let two_round_trips_ms = latency_us * 4 / 1_000;
     let timeout_ms = dice.pick(&[ttl_ms / 10, ttl_ms / 5, ttl_ms / 2, ttl_ms]);

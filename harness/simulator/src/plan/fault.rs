@@ -84,7 +84,7 @@ pub enum FaultKind {
         /// The data that a node still has when it is started again.
         keep: Keep,
     },
-    /// The process does not run. Its clock goes on, and messages wait for it.
+    /// The process does not run. Its clock keeps running, and messages wait for it.
     Pause,
     /// The machine sleeps, and the clock by which leases are measured stands still meanwhile.
     Suspend,
@@ -110,7 +110,7 @@ pub enum FaultKind {
         /// The node that all clients can reach.
         node: u8,
     },
-    /// Each client reaches a different majority: that of client c begins at node c + `first`.
+    /// Each client reaches a different majority: client c's majority begins at node c + `first`.
     MajoritiesRing {
         /// Where the majority of client 0 begins.
         first: u8,
@@ -167,10 +167,10 @@ pub enum FaultKind {
     /// The node's script cache is flushed repeatedly.
     #[serde(alias = "scripts_forgotten")]
     ForgetScripts,
-    /// The node becomes a replica: it keeps its data, and answers each write with an error.
+    /// The node becomes a replica: it keeps its data, and replies to each write with an error.
     ReadOnly,
     /// Connections are reset, and new ones refused. In the simulator, the node denies access: it
-    /// answers each command with an error.
+    /// replies to each command with an error.
     #[serde(alias = "refused")]
     Refuse,
     /// The next command that names a lock's key is held back until the fault ends.

@@ -41,7 +41,7 @@ pub struct Shape {
     pub horizon_ms: u32,
     /// The lock's time to live.
     pub ttl_ms: u32,
-    /// How long a node may take to answer.
+    /// How long a node may take to reply.
     pub node_timeout_ms: u32,
     /// The lock's allowance for drift, in parts per million of the ttl.
     pub drift_ppm: u32,
@@ -200,8 +200,8 @@ pub struct Work {
     /// The share of acquires that are cancelled, in thousandths.
     pub cancel_permille: u16,
     /// Whether all workers pause between a read and its write, and then write without checking
-    /// their lock. Otherwise they write at once, only sometimes skip the check, and some accesses
-    /// are delayed.
+    /// their lock. Otherwise they write immediately, only sometimes skip the check, and some
+    /// accesses are delayed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub careless: bool,
 }

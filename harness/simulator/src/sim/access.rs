@@ -1,6 +1,6 @@
 //! A holder's use of the resource, the register that the lock protects.
 //!
-//! A holder reads the value and then writes, so two holders at once can lose an update. One such
+//! A holder reads the value and then writes, so two concurrent holders can lose an update. One such
 //! `Access` takes up to four trips, each a `Step`. The resource may reject a read or a write whose
 //! fence is older than one that it has seen.
 //!
@@ -25,7 +25,7 @@ const MAX_STALL_TTLS: u64 = 2;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Access {
     client: u8,
-    /// The client's number of crashes so far, so that a restarted client does not get the answer.
+    /// The client's number of crashes so far, so that a restarted client does not get the response.
     incarnation: u16,
     token: Token,
     fence: u64,
@@ -124,7 +124,7 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Goes on to the write, or ends the access. An answer waits for a paused client, and is lost
+    /// Proceeds to the write, or ends the access. A response waits for a paused client, and is lost
     /// on a crashed one.
     fn access_answer_arrives(&mut self, access: Access) {
         let client = usize::from(access.client);
@@ -148,7 +148,7 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Lets the resource accept or reject a read, and sends its answer.
+    /// Lets the resource accept or reject a read, and sends its response.
     fn serve_read(&mut self, access: Access) {
         self.events += 1;
         let Access { client, token, fence, .. } = access;
@@ -195,7 +195,7 @@ impl<S: System> World<'_, S> {
         is_held || skips_check
     }
 
-    /// Lets the resource accept or reject a write, and sends its answer.
+    /// Lets the resource accept or reject a write, and sends its response.
     fn serve_write(&mut self, access: Access, value_read: u64) {
         self.events += 1;
         let Access { client, token, fence, .. } = access;

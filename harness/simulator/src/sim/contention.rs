@@ -54,7 +54,7 @@ pub struct Workers {
     pub delay: u64,
     /// Whether workers queue on the nodes.
     pub queues: bool,
-    /// How many of five nodes take requests and never answer.
+    /// How many of five nodes receive requests and never reply.
     pub hung: usize,
     /// How far the clock of the second of the workers' two hosts is behind, in milliseconds.
     pub behind: u64,
@@ -111,7 +111,7 @@ impl Workers {
 pub struct Measured {
     /// Critical sections per second.
     pub sections: f64,
-    /// The throughput as a fraction of that of one worker without contention.
+    /// The throughput as a fraction of one worker's throughput without contention.
     pub share: f64,
     /// The longest wait for the lock, divided by the time in which each worker has one turn.
     pub longest_wait: f64,

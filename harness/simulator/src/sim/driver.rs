@@ -136,7 +136,7 @@ impl<S: System> World<'_, S> {
     fn handle_events(&mut self, client: usize, events: &[Event]) {
         let now = self.now();
         let latest_reading = self.clients[client].latest_reading;
-        // Some locks explain a failure with the nodes' answers, which the checker then verifies.
+        // Some locks explain a failure with the nodes' replies, which the checker then verifies.
         let votes = self.clients[client].lock.votes();
 
         for event in events {

@@ -1,7 +1,7 @@
 //! Inspections: now and then a client asks all nodes who holds its lock.
 //!
-//! The system under test combines the answers into a verdict, such as "free" or "held". The checker
-//! compares that verdict with the `Sighting`s, the keys that the answering nodes really had.
+//! The system under test combines the replies into a verdict, such as "free" or "held". The checker
+//! compares that verdict with the `Sighting`s, the keys that the replying nodes really had.
 //! Inspections change nothing on the nodes, and stop when the period with faults ends.
 
 use redlatch_core::wire::{KeyState, Value};
@@ -17,9 +17,9 @@ use crate::system::{Node, System};
 
 /// The longest pause between two inspections, in ttls.
 const MAX_PAUSE_TTLS: u64 = 4;
-/// The answer of `PTTL` for a key that does not expire.
+/// The reply to `PTTL` for a key that does not expire.
 const NO_EXPIRY: i64 = -1;
-/// The fence number in every answer. The check is only about the holder.
+/// The fence number in every reply. The check is only about the holder.
 const NO_FENCE: i64 = 0;
 
 /// The latest inspection. There is one at a time.
@@ -27,7 +27,7 @@ const NO_FENCE: i64 = 0;
 pub(super) struct Inspection {
     number: u64,
     client: usize,
-    /// The deadline for answers.
+    /// The deadline for replies.
     deadline: TrueTime,
     sightings: [Option<Sighting>; MAX_NODES],
 }
@@ -71,7 +71,7 @@ impl<S: System> World<'_, S> {
         self.schedule.add(deadline, Due::Inspection(InspectionStep::Ends));
     }
 
-    /// Returns when the request to `node`, or its answer, arrives; `None` if it is lost or late.
+    /// Returns when the request to `node`, or its reply, arrives; `None` if it is lost or late.
     fn inspection_arrival(&self, node: usize, trip: Trip) -> Option<TrueTime> {
         let Inspection { number, client, deadline, .. } = self.inspection;
         // Each node and direction gets its own series of random bits.
@@ -82,7 +82,7 @@ impl<S: System> World<'_, S> {
         if arrival < deadline { Some(arrival) } else { None }
     }
 
-    /// Records the node's key, if the node answers and its answer will arrive in time.
+    /// Records the node's key, if the node replies and its reply will arrive in time.
     fn answer_inspection(&mut self, node: usize) {
         let now = self.now();
         let server = &self.cluster.nodes[node];

@@ -39,7 +39,7 @@ pub(super) struct Link {
     /// The token of the last release that the node ran, to notice if its acquire arrives later.
     pub(super) released: Option<Token>,
     /// The token of the last acquire that the node may have accepted after the client stopped
-    /// waiting for the answer.
+    /// waiting for the reply.
     pub(super) unanswered: Option<Token>,
 }
 
@@ -167,7 +167,7 @@ impl<S: System> World<'_, S> {
     }
 
     /// Returns a one-way latency without faults. It is short enough for a client to connect and get
-    /// an answer within its node timeout.
+    /// a reply within its node timeout.
     fn calm_latency(&self, random: RandomBits) -> u64 {
         let max_average = self.settings.node_timeout / CALM_TRIPS_PER_TIMEOUT;
         TripChoices::new(random).latency.around(self.settings.latency.min(max_average))
@@ -235,7 +235,7 @@ impl Identity {
     }
 
     /// Identifies a node's `ordinal`th notification to a client. The topic, a tag in the highest
-    /// byte, keeps its bits independent of those of requests.
+    /// byte, keeps its bits independent of the bits of requests.
     pub(super) fn of_notification(client: usize, node: usize, ordinal: u32) -> Self {
         let link = client as u64 | (node as u64) << NODE_SHIFT;
         Self { stream: topic::NOTIFICATION | link, index: ordinal.into() }

@@ -193,7 +193,7 @@ impl<S: System> World<'_, S> {
         self.transmit(message);
     }
 
-    /// Runs the request if the node is healthy. Returns `None` if the node stays silent.
+    /// Runs the request if the node is healthy. Returns `None` if the node does not reply.
     fn respond(&mut self, node: usize, message: &mut Message<S::Request>) -> Option<Response> {
         let server = &self.cluster.nodes[node];
         let random = message.identity.execution_bits(self.settings.seed);
@@ -267,7 +267,7 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Checks an answer after the lock has reacted to it.
+    /// Checks a reply after the lock has reacted to it.
     fn check_taken_answer(&mut self, client: usize, answer: &Answer) {
         let reading = self.clients[client].latest_reading;
         self.checker.observe_reply(client, self.now(), reading, answer);
@@ -279,8 +279,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Handles an answer that came after the client had stopped waiting. The client cannot know
-    /// about a key that its request has set, so the cleanup checks must excuse that key.
+    /// Handles a reply that came after the client had stopped waiting. The client cannot know about
+    /// a key that its request has set, so the cleanup checks must excuse that key.
     fn excuse_unknown_key(&mut self, client: usize, answer: &Answer) {
         let may_have_key = answer.asked == Asked::Acquire && answer.answered != Answered::Rejected;
         // Only a client with connections is excused, because closing one loses its replies.
@@ -337,7 +337,7 @@ impl<S: System> World<'_, S> {
     }
 }
 
-/// A notification on its way from a node to a waiter.
+/// A notification in flight from a node to a waiter.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Notification {
     node: u8,
@@ -347,7 +347,7 @@ pub(super) struct Notification {
     nonce: Nonce,
 }
 
-/// Returns a waiter's name in the history: that of the token which reserves a key for it.
+/// Returns a waiter's name in the history: the name of the token that reserves a key for it.
 const fn waiter_name(nonce: &Nonce) -> TokenName {
     TokenName::of(&reservation(nonce))
 }

@@ -54,14 +54,14 @@ pub(crate) struct SimNode<N> {
     pub(crate) script_abort_permille: u16,
     /// How many active faults make the node deny access.
     pub(crate) active_denials: u8,
-    /// Whether the node receives requests and never answers them.
+    /// Whether the node receives requests and never replies.
     pub(crate) hung: bool,
     /// For each resource, the reservation in its key after the latest request, if any.
     pub(super) reserved: [Option<Token>; MAX_RESOURCES],
 }
 
 impl<N: Node> SimNode<N> {
-    /// Creates a node that is declared fresh, so that its restart guard lets it vote at once.
+    /// Creates a node that is declared fresh, so that its restart guard lets it vote immediately.
     pub(crate) fn new(cell: N, clock: Clock, ppm: i64, sync_interval: u64) -> Self {
         let mut data = Data { cells: [cell; MAX_RESOURCES], guard: Guard::default() };
         data.guard.declare_fresh(FIRST_RUN_ID);

@@ -234,7 +234,7 @@ impl<S: System> World<'_, S> {
         self.progress.granted_clients() > 0
     }
 
-    /// Whether all clients are idle and nothing is under way.
+    /// Returns `true` if all clients are idle and nothing is in flight.
     fn is_quiet(&self) -> bool {
         let is_under_way =
             |due: &Due<_>| matches!(due, Due::Message(_) | Due::Notification(_) | Due::Access(_));
@@ -372,7 +372,7 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// A client cannot know about a key if the answer came after it had stopped waiting.
+    /// A client cannot know about a key if the reply came after it had stopped waiting.
     fn is_excused(&self, node: usize, token: Token) -> bool {
         let client = usize::from(TokenName::of(&token).client);
         self.links.get(client).is_some_and(|links| links[node].unanswered == Some(token))

@@ -136,7 +136,7 @@ pub(super) struct Limits {
     pub(super) lingering_delay: u64,
     /// Whether the lock tries often enough, and at times that differ enough, to break a tie.
     pub(super) can_break_ties: bool,
-    /// Whether a client may never get a busy lock, because it always gives up before its turn.
+    /// Whether a client may never get a busy lock, because it always stops waiting before its turn.
     pub(super) may_starve: bool,
 }
 
@@ -152,7 +152,7 @@ impl Limits {
         let reservation = if shape.queues { RESERVATION } else { 0 };
         // A node that may have lost keys does not vote for a while.
         let quarantine = ms_to_nanos(shape.restart_guard_ms.unwrap_or(0));
-        // A writer that has given up still keeps readers out for a while.
+        // A writer that has stopped waiting still keeps readers out for a while.
         let writer_claim = if has_readers(shape, system)? { WANTED_MS * MILLISECOND } else { 0 };
         let lingering_delay: u64 = plan.faults.iter().map(lingering_delay_of).sum();
 
@@ -230,8 +230,8 @@ fn are_positions_fair(plan: &Plan, environment: Environment, waiting: &Waiting) 
     clocks_agree(plan) && medians_agree
 }
 
-/// Whether clients that have split the votes can separate: their random retry delays must be able
-/// to differ by several round trips before they give up.
+/// Returns `true` if clients that have split the votes can separate: their random retry delays must
+/// be able to differ by several round trips before they stop retrying.
 fn can_break_ties(shape: &Shape, budget: Option<u32>) -> bool {
     let spread = delay_spread(shape, max_retries(shape, budget));
     let round_trip = 2 * u64::from(shape.network.latency_us) * MICROSECOND;

@@ -32,7 +32,7 @@ pub(super) struct Worker {
     activity: Activity,
     /// When the worker takes its next step; `NEVER` if no step is scheduled.
     pub(super) next_step_at: TrueTime,
-    /// Whether an access of the resource is under way.
+    /// Whether an access to the resource is in flight.
     pub(super) is_accessing: bool,
 }
 
@@ -189,7 +189,7 @@ impl<S: System> World<'_, S> {
 
         let process = &mut self.clients[client];
         let current_deadline = process.lock.lease().map(|lease| lease.valid_until.as_nanos());
-        // An application may miss an extension, and give up a lease that the lock still holds.
+        // An application may miss an extension, and abandon a lease that the lock still holds.
         let is_stale = for_stale_deadline.one_in(STALE_DEADLINE_ONE_IN);
         let deadline = if is_stale { hold.previous_deadline } else { current_deadline };
         let has_lease_ended = process.clock.read(now) >= deadline.unwrap_or(NEVER);

@@ -73,7 +73,7 @@ pub(super) enum Due<R> {
     Message(Message<R>),
     /// A node's notification arrives at a waiter.
     Notification(Notification),
-    /// A read or write arrives at a resource, or its answer at the client.
+    /// A read or write arrives at a resource, or its response at the client.
     Access(Access),
     /// A step of an inspection.
     Inspection(InspectionStep),

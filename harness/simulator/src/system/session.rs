@@ -65,7 +65,7 @@ pub struct SessionClient {
     is_busy: bool,
     /// Whether a session got the latest reply.
     got_reply: bool,
-    /// The answers that explain the latest event.
+    /// The replies that explain the latest event.
     votes: Tally,
 }
 
@@ -86,7 +86,7 @@ struct ActiveSession {
     /// The random bytes that identify the acquire in tokens and notifications.
     nonce: Nonce,
     session: PlantedSession,
-    /// Commands without an answer. A proxy may repeat a command, but its client gets one answer.
+    /// In-flight commands. A proxy may replay a command, but its client gets only one reply.
     pending: Vec<CommandId>,
     wake_at: Option<Instant>,
 }
@@ -159,7 +159,7 @@ impl SessionClient {
             }
             WaitMode::Listening => {
                 session.acquire_on(self.now, &self.node_list, nonce, proposal).unwrap_or(());
-                // Subscriptions are not simulated, so they all succeed at once.
+                // Subscriptions are not simulated, so they all succeed immediately.
                 session.handle_listening(self.now, self.config.quorum().nodes());
             }
         }
@@ -211,7 +211,8 @@ impl SessionClient {
         Some(index)
     }
 
-    /// Marks a command as answered, and returns the index of the session that waits for it, if any.
+    /// Removes a command from the in-flight list, and returns the index of the session that waits
+    /// for it, if any.
     fn take_pending(&mut self, id: CommandId) -> Option<usize> {
         self.sessions.iter_mut().position(|active| active.remove_pending(id))
     }
@@ -356,19 +357,19 @@ pub(crate) enum SessionBug {
     None,
     /// A session is over as soon as its lock is idle.
     EndsWhenIdle,
-    /// A node's acceptance in one round also counts in the next, until the node answers again.
+    /// A node's acceptance in one round also counts in the next, until the node replies again.
     EarlierAnswers,
     /// An extension revives a lease after the application has seen its end.
     Revived,
-    /// The most frequent answer says who holds a lock, with or without a majority.
+    /// The most frequent reply decides who holds a lock, with or without a majority.
     Plurality,
-    /// An acquire is given up when one node denies access.
+    /// An acquire is abandoned when one node denies access.
     OneDenial,
-    /// An acquire goes on when most nodes deny access.
+    /// An acquire continues when most nodes deny access.
     NoDenial,
     /// Releases are repeated even beyond the budget of commands.
     CostlyReleases,
-    /// A release is not repeated when a node answers it with an error.
+    /// A release is not retried when a node replies with an error.
     OneRelease,
 }
 
@@ -379,7 +380,7 @@ impl SessionBug {
             return Agreement::of(quorum, answers);
         }
 
-        // Shrink the quorum until some answer wins, even without a majority.
+        // Shrink the quorum until some reply wins, even without a majority.
         for nodes in (1..=answers.len()).rev() {
             let Ok(smaller_quorum) = Quorum::of(nodes) else { continue };
             let verdict = Agreement::of(smaller_quorum, answers);
@@ -435,7 +436,7 @@ impl PlantedSession {
     /// Ends the lease for good, because the application has seen it expire.
     fn handle_end_of_lease(&mut self, now: Instant) {
         if self.bug == SessionBug::Revived {
-            // The session only learns the time, so a lease that was just extended goes on.
+            // The session only learns the time, so a lease that was just extended stays valid.
             self.session.handle_timeout(now);
             return;
         }
@@ -453,7 +454,7 @@ impl PlantedSession {
     /// Returns `event` as the application gets it. Two bugs act when an acquire fails.
     fn prepare_event(&mut self, mut event: Event) -> Event {
         if let Event::Failed { cause, .. } = &mut event {
-            // `OneDenial` gives up by cancelling, so replace the cause `Cancelled`.
+            // `OneDenial` abandons the acquire by cancelling it, so replace the cause `Cancelled`.
             if self.is_given_up {
                 *cause = Cause::NoQuorum;
             }

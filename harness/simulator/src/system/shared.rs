@@ -60,7 +60,7 @@ pub(crate) enum SharedBug {
     FirstReleaseFrees,
     /// A reader that joins does not extend the key.
     FirstReaderSetsExpiry,
-    /// A reader's fence has nothing to do with those of writers.
+    /// A reader's fence is unrelated to the writers' fences.
     FenceOfItsOwn,
     /// A reader gets the fence of the last writer.
     FenceOfWriter,

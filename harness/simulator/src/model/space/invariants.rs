@@ -59,7 +59,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
 
         let Some(fence) = lease.fence else { return Ok(()) };
         let fence = fence_to_u32(fence.get());
-        // A grant uses up the floor, even if a faulty lock goes on acquiring.
+        // A grant uses up the floor, even if a faulty lock keeps acquiring.
         state.fence_floors[client] = NO_FENCE;
 
         if let Some(violated) = self.check_fence(state, &lease.token, fence, floor) {
@@ -111,7 +111,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         has_writer && self.beliefs(state).count() > 1
     }
 
-    /// Whether a node has the key of a client that has nothing under way.
+    /// Returns `true` if a node has the key of a client that has nothing in flight.
     fn has_orphaned_key(&self, state: &State) -> bool {
         for &node_id in &state.nodes[..self.bounds.nodes] {
             let Some(token) = self.node(node_id).owner else { continue };
@@ -197,7 +197,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
             // In a model without writers and faults, overlapping readers must have equal fences.
             self.beliefs(state).any(|other| other.fence > belief.fence)
         } else {
-            // Other readers may be ahead, but a reader's fence must exceed that of every writer.
+            // Other readers may be ahead, but a reader's fence must exceed every writer's fence.
             belief.fence <= state.granted_fences.largest_of_writers()
         }
     }

@@ -238,7 +238,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         })
     }
 
-    /// Puts a reply on its way to a client, and returns the id of the client's next state.
+    /// Sends a reply to a client, and returns the id of the client's next state.
     fn answer(&self, key: AnswerKey, cache: &mut Cache) -> ClientStateId {
         *cache.answers.entry(key).or_insert_with(|| {
             let reply = *self.replies.get(key.reply_id);
@@ -331,7 +331,7 @@ struct Execution {
     reply_id: u32,
 }
 
-/// Everything on which a client's state depends once its request is answered.
+/// Everything on which a client's state depends once its request has a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct AnswerKey {
     client_state: ClientStateId,
