@@ -126,6 +126,7 @@ pub enum Asked {
 /// The kind of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
+#[doc(alias = "reply")]
 pub enum Answered {
     /// The node accepted the request.
     Accepted,
@@ -221,6 +222,7 @@ pub enum What {
         fence: u64,
     },
     /// A reply reached its client.
+    #[doc(alias = "reply")]
     Answer {
         /// The request's number, as in `Sent`.
         message: u32,
