@@ -12,7 +12,7 @@ use crate::{Config, Event, Instant, Lease, Loss, Ttl};
 /// Events are optional, so a driver may never take them.
 const MAX_EVENTS: usize = 16;
 
-/// One lock on one resource, with connections of its own. For more than one, use an [`Endpoint`].
+/// One lock on one resource, with its own connections. For more than one, use an [`Endpoint`].
 ///
 /// Unlike an endpoint, it releases a lost lock automatically. If other threads work with a copy of
 /// the lease, update that copy before you send anything, or two clients can hold the lock.
@@ -21,7 +21,7 @@ pub struct Client {
     endpoint: Endpoint,
     resource: String,
     config: Config,
-    /// The latest acquire. Before the first, it names no lock.
+    /// The latest acquire. Before the first acquire, this id refers to no lock.
     lock: LockId,
     /// Whether that lock is being acquired, held or released.
     is_busy: bool,
@@ -39,9 +39,9 @@ impl Client {
         Self::on(Endpoint::new(nodes)?, resource, config)
     }
 
-    /// Creates another lock with the same nodes and settings. It knows what this one has learned:
-    /// the nodes' clocks and scripts, and the lists of other clients. A new client can need one
-    /// more round trip, and waits up to 25 ms for a node that hangs (R20).
+    /// Creates another lock with the same nodes and settings. It inherits this client's cached
+    /// state: the nodes' clocks and scripts, and other clients' node lists. A new client can need
+    /// one more round trip, and waits up to 25 ms for a node that hangs (R20).
     ///
     /// # Errors
     /// If the resource is invalid.
@@ -83,8 +83,8 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the result of the latest acquire, or `None` until it is decided. The lease is that
-    /// of the grant: ask [`remaining`](Self::remaining) whether it still holds.
+    /// Returns the result of the latest acquire, or `None` until it is decided. The lease is a
+    /// snapshot from the grant: call [`remaining`](Self::remaining) to check that it still holds.
     #[must_use]
     pub fn outcome(&self) -> Option<Result<Lease, Error>> {
         self.outcome.clone()
@@ -137,8 +137,8 @@ impl Client {
         self.with(|endpoint, _| endpoint.handle_timeout(now));
     }
 
-    /// Whether the lock has ended, and each node has answered or timed out. A program that cannot
-    /// wait until the client [is over](Self::is_over) should wait for this before it exits.
+    /// Returns `true` if the lock has ended, and each node has replied or timed out. A program that
+    /// cannot wait until the client [is over](Self::is_over) should wait for this before it exits.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
         self.endpoint.is_lock_quiet(self.lock)
@@ -194,7 +194,7 @@ impl Client {
         })
     }
 
-    /// Calls the endpoint, and copies the results that it forgets with the lock.
+    /// Calls the endpoint, and copies the results that the endpoint drops when it removes the lock.
     fn with<T>(&mut self, call: impl FnOnce(&mut Endpoint, LockId) -> T) -> T {
         let output = call(&mut self.endpoint, self.lock);
         while let Some((lock, event)) = self.endpoint.poll_event() {

@@ -24,11 +24,11 @@ use crate::{
     WrongPhase, settings,
 };
 
-/// How many locks that a release has found gone are remembered at least.
+/// The minimum number of locks to remember in `found_gone`.
 const MIN_FOUND_GONE: usize = 4_096;
-/// For each lock. Events are optional, so a driver may never take them.
+/// The event queue's capacity per lock. Events are optional, so a driver may never take them.
 const MAX_EVENTS: usize = 4;
-/// The time for a new connection and its first answer (R21).
+/// The extra time allowed for a new connection and its first reply (R21).
 const OVERTIME: Duration = Duration::from_secs(1);
 
 /// Any number of locks with fencing tokens, on one connection for each node and with one timer.
@@ -36,9 +36,9 @@ const OVERTIME: Duration = Duration::from_secs(1);
 ///
 /// # In a busy service
 ///
-/// - Calls for the same lock queue locally, and only the first asks the nodes. Each call keeps its
-///   wait and its position among other clients' waiters. Readers and calls with a limit on attempts
-///   skip this queue.
+/// - Calls for the same lock queue locally, and only the first is sent to the nodes. Each call
+///   keeps its wait and its position among other clients' waiters. Readers and calls with a limit
+///   on attempts skip this queue.
 /// - Bursts queue too. The endpoint runs 4 to 512 attempts at a time, as many as its link carries
 ///   without delay. The oldest call goes first, but the newest while callers cancel queued calls.
 ///   Renewals and releases never queue.
@@ -48,16 +48,16 @@ const OVERTIME: Duration = Duration::from_secs(1);
 ///
 /// # When connections fail
 ///
-/// With byte streams, the endpoint replaces a connection that has died or stalls, within the call.
+/// With byte streams, the endpoint replaces a connection that has died or stalls, during the call.
 /// An acquire without retries fails if the other side resets the connection. After a failover, it
-/// reconnects on `READONLY` or `MASTERDOWN`, at most once a second. A release waits for a node that
-/// is away, so one to a majority that is down takes the node timeout.
+/// reconnects on `READONLY` or `MASTERDOWN`, at most once a second. A release waits for an
+/// unavailable node, so it takes the node timeout if a majority is down.
 ///
-/// A transport for requests must reconnect itself. A release then waits only if the server answers,
-/// as with `LOADING`. After an error of the transport it fails, and is repeated in the background.
+/// A request transport must reconnect itself. A release then waits only if the server replies, as
+/// with `LOADING`. After a transport error, the release fails and is retried in the background.
 ///
 /// If a restart has lost the key, the release can report that loss only if the connection failed
-/// before `AUTH` or `SELECT` was answered: otherwise an earlier try may have deleted the key.
+/// before the reply to `AUTH` or `SELECT`: otherwise an earlier try may have deleted the key.
 pub struct Endpoint {
     nodes: Vec<Node>,
     quorum: Quorum,
@@ -73,10 +73,10 @@ pub struct Endpoint {
     last_id: u64,
     locks: BTreeMap<LockId, Box<Entry>>,
     admission: Admission,
-    /// Locks that only clean up.
+    /// Locks that have ended, and are only cleaning up.
     ended: BTreeSet<LockId>,
     timers: BTreeSet<(Instant, LockId)>,
-    /// The latest locks whose release has found them gone, newest first.
+    /// The latest locks that turned out to be lost when they were released, newest first.
     found_gone: VecDeque<LockId>,
     events: VecDeque<Report>,
     max_events: usize,
@@ -87,29 +87,29 @@ pub struct Endpoint {
 /// An event that the driver has not taken yet.
 struct Report {
     lock: LockId,
-    /// How many extensions the application had asked for by then.
+    /// How many extensions the application had requested when the event occurred.
     extensions: u32,
     event: Event,
 }
 
 struct Entry {
     session: Session<Failure>,
-    /// `Some` until the acquire may ask the nodes.
+    /// `Some` until the acquire is admitted.
     call: Option<Call>,
-    /// How many extensions the application has asked for.
+    /// How many extensions the application has requested.
     extensions: u32,
     /// The key prefix and the resource.
     key: String,
     outcome: Option<Result<Lease, Error>>,
-    /// Whether the application has yet to release it or to hand it over.
+    /// Whether the application has yet to release the lock or to hand it over.
     is_owned: bool,
-    /// Whether its session has been quiet. Repeated releases do not undo that.
+    /// Whether the session has ever been quiet. Retried releases do not reset this flag.
     was_quiet: bool,
     has_met_other_list: bool,
     timer: Option<Instant>,
-    /// For each node.
+    /// The id of the latest request to each node.
     latest_requests: Vec<Option<RequestId>>,
-    /// Nodes that may have its key, and were sent no release since.
+    /// Nodes that may hold the lock's key, and have not been sent a release since.
     unreleased: NodeSet,
 }
 
@@ -120,7 +120,7 @@ impl Endpoint {
     /// `redis+unix:///run/redis.sock?db=2`, or a bare address. They must be different servers, and
     /// all clients should name them alike.
     ///
-    /// Its query may have only `db`, `user` and `pass`.
+    /// A URL's query may have only `db`, `user` and `pass`.
     ///
     /// # Errors
     /// If a node is invalid, or there are none or too many.
@@ -146,10 +146,10 @@ impl Endpoint {
 
     /// Keeps an idle connection open for this long, instead of a second. A service needs that if a
     /// new connection takes much of the node timeout, as with TLS. Stay below the idle timeout of
-    /// any load balancer on the way: a connection that it has dropped costs a node timeout.
+    /// any load balancer in between: a connection that it has dropped costs a node timeout.
     ///
-    /// The endpoint [is over](Self::is_over) as much later, so exit when it
-    /// [is quiet](Self::is_quiet).
+    /// The endpoint [is over](Self::is_over) correspondingly later, so exit when it [is
+    /// quiet](Self::is_quiet).
     #[must_use]
     pub const fn with_max_idle(mut self, max_idle: Duration) -> Self {
         self.streams.max_idle = max_idle;
@@ -163,9 +163,9 @@ impl Endpoint {
     }
 
     /// Begins to acquire a lock. Drive the endpoint until the lock has an
-    /// [`outcome`](Self::outcome), and [`release`](Self::release) it whatever that is.
+    /// [`outcome`](Self::outcome), and [`release`](Self::release) it whatever the outcome.
     ///
-    /// In a burst, later calls begin as earlier ones get their answers, and until then only an
+    /// In a burst, later calls begin as earlier ones get their replies, and until then only an
     /// outage uses up their wait. Calls that wait for one resource are served in order.
     ///
     /// `random` must be new each time. `unix_time` only proposes a fence: a wrong one costs a round
@@ -189,14 +189,15 @@ impl Endpoint {
     }
 
     /// Returns the result of the acquire, from its decision until the lock is released. The lease
-    /// is that of the grant: ask [`remaining`](Self::remaining) whether it still holds.
+    /// is a snapshot from the grant: call [`remaining`](Self::remaining) to check that it still
+    /// holds.
     #[must_use]
     pub fn outcome(&self, lock: LockId) -> Option<Result<Lease, Error>> {
         self.owned(lock)?.outcome.clone()
     }
 
     /// Returns how long the lock is still held. Once a held lock has returned zero, it stays lost,
-    /// even if the answer to an extension was on its way (R11).
+    /// even if the reply to an extension was in flight (R11).
     pub fn remaining(&mut self, now: Instant, lock: LockId) -> Duration {
         self.catch_up(now, lock);
         let until = self.lease(lock).map_or(Instant::ZERO, |it| it.valid_until);
@@ -236,23 +237,23 @@ impl Endpoint {
         self.release_for_outcome(now, lock);
     }
 
-    /// Whether a release still waits for a majority to confirm it, or to time out.
+    /// Returns `true` if a release is still waiting for a majority to confirm it or to time out.
     #[must_use]
     pub fn is_releasing(&self, lock: LockId) -> bool {
         self.locks.get(&lock).is_some_and(|it| !it.is_owned) && !self.ended.contains(&lock)
     }
 
-    /// Whether the release found that no majority had the lock any more, as
+    /// Returns `true` if the release found that no majority had the lock any more, as
     /// [`Session::was_lost_before_release`]. Another client may have held it during the work.
     ///
-    /// Ask when it has stopped [releasing](Self::is_releasing). The endpoint remembers at least the
-    /// latest 4,096 such locks.
+    /// Call this once the lock has stopped [releasing](Self::is_releasing). The endpoint remembers
+    /// at least the latest 4,096 such locks.
     #[must_use]
     pub fn was_lost_before_release(&self, lock: LockId) -> bool {
         self.found_gone.contains(&lock)
     }
 
-    /// Takes the lock out as a line of text, for [`adopt`](Self::adopt), `redlatch extend` or
+    /// Exports the lock as a line of text, for [`adopt`](Self::adopt), `redlatch extend` or
     /// `redlatch release`. Until then it is neither renewed nor released. Keep the text secret:
     /// anyone who has it can release the lock.
     ///
@@ -279,13 +280,14 @@ impl Endpoint {
     }
 
     /// Takes over a lock from [`hand_over`](Self::hand_over), `redlatch acquire` or the npm
-    /// package, as a line or as JSON. It asks no node, so the nodes and the key prefix must be
-    /// those of the previous owner. The ttl is that of the text; the time for renewals starts anew.
+    /// package, as a line or as JSON. It contacts no node, so the nodes and the key prefix must be
+    /// those of the previous owner. The ttl comes from the text; the time allowed for renewals
+    /// restarts.
     ///
-    /// The lock has its [`outcome`](Self::outcome) at once, without [`Event::Granted`]. A text
-    /// that was released before looks held all the same: confirm it with [`extend`](Self::extend).
+    /// The lock has its [`outcome`](Self::outcome) immediately, without [`Event::Granted`]. A lease
+    /// that was already released still looks held: confirm it with [`extend`](Self::extend).
     ///
-    /// The wall clocks of both machines must agree to within the allowance for drift, which this
+    /// The wall clocks of both machines must agree to within the drift margin, which this method
     /// subtracts once more. `random` must be new each time.
     ///
     /// # Errors
@@ -314,7 +316,7 @@ impl Endpoint {
     /// | `Granted`, `Failed` | The acquire has its [`outcome`](Self::outcome). An adopted lock gets no `Granted`. A call that you cancel before its first attempt gets no event. |
     /// | `Retrying` | An attempt has failed, and another one follows. |
     /// | `Extended` | An extension or a renewal has succeeded. |
-    /// | `AtRisk` | An extension has failed. The endpoint retries. Late answers can keep the lock until you release it, without `Extended` or `Lost`. |
+    /// | `AtRisk` | An extension has failed. The endpoint retries. Late replies can keep the lock until you release it, without `Extended` or `Lost`. |
     /// | `Lost` | You must stop working, and still release the lock. |
     /// | `Released` | A majority has confirmed the release, or has timed out. Failed and lost locks do not get this event. |
     pub fn poll_event(&mut self) -> Option<(LockId, Event)> {
@@ -339,14 +341,14 @@ impl Endpoint {
         [locks, streams, releases].into_iter().flatten().min()
     }
 
-    /// Does what is due at `now`. Early, late and repeated calls are harmless, so call it on each
-    /// turn of your loop. The other `handle_` methods end with it.
+    /// Fires the timers that are due at `now`. Early, late and repeated calls are harmless, so call
+    /// it on each iteration of your loop. The other `handle_` methods call it before they return.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.now = self.now.max(now);
 
         let due = self.timers.iter().take_while(|(at, _)| *at <= self.now);
         for timer @ (_, lock) in due.copied().collect::<Vec<_>>() {
-            // An earlier one may have let this lock go on.
+            // An earlier timer may already have advanced this lock.
             if self.timers.contains(&timer) {
                 self.handle_timer(lock);
             }
@@ -356,18 +358,19 @@ impl Endpoint {
         self.close_unused(self.now);
     }
 
-    /// Whether all locks have ended, and each node has answered their releases or has been silent
-    /// for a node timeout. A program should wait for this before it exits.
+    /// Returns `true` if all locks have ended, and each node has replied to their releases or has
+    /// been unresponsive for a node timeout. A program should wait for this before it exits.
     ///
-    /// If the release of a lease needs a node that refuses connections or cannot write for the
-    /// moment, that node gets a node timeout too (R21).
+    /// If the release of a lease needs a node that refuses connections or is temporarily unable to
+    /// write, that node gets a node timeout too (R21).
     #[must_use]
     pub fn is_quiet(&self) -> bool {
         self.requests.releases_awaited_until(self.now).is_none()
             && self.locks.values().all(|entry| entry.was_quiet)
     }
 
-    /// Whether all locks are released, no late answer matters, and all connections are closed.
+    /// Returns `true` if all locks are released, no late reply matters, and all connections are
+    /// closed.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.locks.is_empty() && self.streams.is_empty()
@@ -397,7 +400,8 @@ impl Endpoint {
         }
     }
 
-    /// Creates an endpoint without locks that knows what this one has learned about the nodes.
+    /// Creates an endpoint without locks that inherits this endpoint's cached state about the
+    /// nodes.
     pub(super) fn sibling(&self) -> Self {
         let Self { restart_guard, list, clock, .. } = *self;
         Self { restart_guard, list, clock, ..Self::on(self.nodes.clone(), self.quorum) }
@@ -423,7 +427,7 @@ impl Endpoint {
             self.ended.insert(lock);
         }
 
-        // A lost lock gets no `Event::Released` that would wake the line.
+        // A lost lock gets no `Event::Released` that would wake the next local waiter.
         if let Some(entry) = self.locks.get(&lock)
             && entry.session.loss().is_some()
         {
@@ -482,7 +486,7 @@ impl Endpoint {
         self.check(&key, session.config())?;
 
         if self.last_id == 0 {
-            // Start at a random id, or a late answer for another endpoint could grant a lock here.
+            // Start at a random id, or a late reply for another endpoint could grant a lock here.
             self.last_id = fingerprint(&random) >> 2;
         }
 
@@ -525,7 +529,7 @@ impl Endpoint {
         time.as_micros().try_into().unwrap_or(u64::MAX)
     }
 
-    /// Gives the session of a lock an input. Returns `None` if there is no such lock.
+    /// Feeds an input to a lock's session. Returns `None` if there is no such lock.
     fn input<T>(
         &mut self,
         now: Instant,
@@ -538,7 +542,7 @@ impl Endpoint {
         Some(output)
     }
 
-    /// Collects the output of a lock, and lets the acquires go on for which that makes room.
+    /// Collects the output of a lock, and admits queued acquires if that frees a slot.
     fn advance(&mut self, lock: LockId) {
         self.drain(lock);
         self.admission.settle(self.now, lock, self.locks.get(&lock).map(Box::as_ref));
@@ -613,7 +617,7 @@ impl Endpoint {
         self.events.push_back(Report { lock, extensions, event });
     }
 
-    /// Explains the failure of an acquire by the answers that the `witness` has got.
+    /// Explains the failure of an acquire from the replies that the `witness` lock received.
     fn error_of(&self, entry: &Entry, witness: &Entry, cause: Cause) -> Error {
         let resource = entry.resource(&self.key_prefix);
         let Entry { session, has_met_other_list, .. } = witness;
@@ -622,13 +626,13 @@ impl Endpoint {
 
     /// Reports what is due for a lock that is held, such as its loss.
     fn catch_up(&mut self, now: Instant, lock: LockId) {
-        // Skip a lost lock: its releases would get their deadlines now, long before they leave.
+        // Skip a lost lock: its releases would get their deadlines now, long before they are sent.
         if self.lease(lock).is_some() {
             self.input(now, lock, Session::handle_timeout);
         }
     }
 
-    /// Begins an extension, after which unread events of earlier ones are not reported.
+    /// Begins an extension, after which unread events of earlier extensions are not reported.
     fn begin_extension(&mut self, now: Instant, lock: LockId, ttl: Ttl) -> Result<(), WrongPhase> {
         self.catch_up(now, lock);
         let entry = self.locks.get_mut(&lock).ok_or(WrongPhase::NotHeld)?;
@@ -671,7 +675,7 @@ impl Entry {
         self.key.strip_prefix(key_prefix).unwrap_or(&self.key)
     }
 
-    /// Whether the lease has ended, but the application may still rely on it (R12).
+    /// Returns `true` if the lease has ended, but the application may still rely on it (R12).
     fn awaits_release(&self) -> bool {
         self.is_owned && matches!(self.outcome, Some(Ok(_))) && self.session.lease().is_none()
     }
@@ -687,7 +691,7 @@ pub(super) const fn is_of_extension(event: &Event) -> bool {
     matches!(event, Event::Extended(_) | Event::AtRisk { .. })
 }
 
-/// Shows how much the endpoint keeps.
+/// Shows the numbers of locks and requests.
 impl fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut fields = f.debug_struct("Endpoint");

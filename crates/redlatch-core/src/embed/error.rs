@@ -17,11 +17,11 @@ use crate::{Cause, Response, Session};
 pub(super) const SILENT: &str = "no answer in time";
 pub(super) const UNEXPECTED: &str = "its answer is not that of a Redis server to this command";
 const MAX_QUOTED_CHARS: usize = 300;
-/// So many hexadecimal digits in a row may be a part of a token.
+/// A run of this many hexadecimal digits may be part of a token.
 const MIN_SECRET_DIGITS: usize = 12;
 
-/// The reason why a lock was not acquired, or why a setting is invalid. It has no password and no
-/// token.
+/// The reason why a lock was not acquired, or why a setting is invalid. It contains no password and
+/// no token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Error {
     message: String,
@@ -36,7 +36,8 @@ impl Error {
         self.cause
     }
 
-    /// Whether too many nodes refuse the login or a right, so that another try will fail too.
+    /// Returns `true` if too many nodes deny authentication or an ACL permission, so that a retry
+    /// will fail too.
     #[must_use]
     pub const fn is_denied(&self) -> bool {
         self.is_denied
@@ -94,7 +95,7 @@ impl Error {
         }
         message.extend(advice.into_iter().flat_map(|it| ["; ", advice_for(it)]));
 
-        // A quota that is used up ends the wait too, but passes without a change of settings.
+        // An exhausted quota ends the wait too, but clears without a change of settings.
         let is_denied = session.is_denied() && !is_suspended;
         Self { message, cause: Some(cause), is_denied }
     }
@@ -126,7 +127,7 @@ impl fmt::Display for Error {
     }
 }
 
-/// The message alone, because a `main` that returns an error prints this.
+/// Prints only the message, because a `main` that returns an error prints this.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)

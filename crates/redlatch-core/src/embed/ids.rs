@@ -1,7 +1,7 @@
-//! The names of locks, requests and connections. Each endpoint counts from a random number, so no
-//! id is valid for two of them.
+//! The ids of locks, requests and connections. Each endpoint counts from a random number, so no id
+//! is valid for two endpoints.
 
-/// Names one lock of one endpoint. It converts to and from `u64`, for other languages.
+/// Identifies one lock of one endpoint. It converts to and from `u64`, for other languages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LockId(u64);
 
@@ -17,8 +17,8 @@ impl From<LockId> for u64 {
     }
 }
 
-/// Names a request. An endpoint ignores an id that is not its own, or that was answered before.
-/// It converts to and from `u64`, for other languages.
+/// Identifies a request. An endpoint ignores an id that is not its own, or whose request has
+/// already completed. It converts to and from `u64`, for other languages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RequestId(pub(super) u64);
 
@@ -34,7 +34,7 @@ impl From<RequestId> for u64 {
     }
 }
 
-/// Names a connection. No id is used twice, so late bytes do no harm.
+/// Identifies a connection. No id is used twice, so late bytes do no harm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId {
     pub(super) node: usize,
@@ -43,14 +43,14 @@ pub struct ConnectionId {
 }
 
 impl ConnectionId {
-    /// Returns the node's place in the list, from 0.
+    /// Returns the node's index in the list, from 0.
     #[must_use]
     pub const fn node(self) -> usize {
         self.node
     }
 
-    /// Whether the node's URL is `rediss://`, or has a login and an unknown scheme. A driver
-    /// without TLS must fail the connection, or it would send the password in clear text.
+    /// Returns `true` if the node's URL is `rediss://`, or has credentials and an unknown scheme. A
+    /// driver without TLS must fail the connection, or it would send the password in clear text.
     #[must_use]
     pub const fn needs_tls(self) -> bool {
         self.needs_tls

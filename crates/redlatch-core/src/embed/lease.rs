@@ -1,4 +1,4 @@
-//! A lease as text, in the two forms of the command's lease files.
+//! A lease as text, in the two forms of the CLI's lease files.
 
 use alloc::format;
 use alloc::string::String;
@@ -23,7 +23,7 @@ pub struct LeaseText {
     pub token: Token,
     pub fence: Option<u64>,
     pub ttl_ms: u64,
-    /// By the wall clock, and rounded down, so that the lease does not grow.
+    /// Wall-clock time, rounded down, so that the lease does not grow.
     pub valid_until_ms: u64,
 }
 

@@ -1,5 +1,6 @@
-//! An endpoint's waiters for each key. Only the first asks the nodes: hundreds of pollers would
-//! each sleep through the reservation that a release makes for them.
+//! An endpoint's local queue ("line") of waiters for each key. Only the first waiter contacts the
+//! nodes: hundreds of pollers would each sleep through the reservation that a release makes for
+//! them.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -15,19 +16,19 @@ pub(super) struct Lines {
 struct Line {
     /// Ids grow, so this is the order of arrival.
     waiters: BTreeSet<LockId>,
-    /// Whether the latest attempt for this key has shown or made a holder.
+    /// Whether the latest attempt for this key found the lock held, or acquired it.
     is_held: bool,
 }
 
 impl Lines {
-    /// Returns whether the lock is the first in its line.
+    /// Appends `lock` to the line for `key`. Returns `true` if it is the first waiter.
     pub(super) fn enter(&mut self, key: &str, lock: LockId) -> bool {
         let line = self.lines.entry(key.into()).or_default();
         line.waiters.insert(lock);
         line.waiters.len() == 1
     }
 
-    /// Returns the lock that has become the first by this.
+    /// Removes `lock` from its line. If it was the first waiter, returns the next one.
     pub(super) fn leave(&mut self, key: &str, lock: LockId) -> Option<LockId> {
         let waiters = &mut self.lines.get_mut(key)?.waiters;
         let was_first = waiters.first() == Some(&lock);

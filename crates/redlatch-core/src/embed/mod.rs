@@ -1,4 +1,4 @@
-//! A whole lock client without I/O: bytes in, bytes out. Needs the feature `alloc`.
+//! A complete sans-I/O lock client: bytes in, bytes out. Needs the feature `alloc`.
 //!
 //! An [`Endpoint`] has any number of locks. Your *driver* carries its messages in one of two ways:
 //!
@@ -7,7 +7,7 @@
 //! | byte streams: TCP, TLS, a tunnel | [`Endpoint::poll_action`] | [`Endpoint::handle_bytes`], [`Endpoint::handle_closed`] |
 //! | requests: HTTP, a Redis client | [`Endpoint::poll_request`] | [`Endpoint::handle_reply`], [`Endpoint::handle_error`] |
 //!
-//! After each call that takes `now`, take all that there is, and set a timer for
+//! After each call that takes `now`, poll until there is no more output, and set a timer for
 //! [`Endpoint::poll_timeout`]. The [first page](crate#embed-it) shows the loop and your duties.
 
 #[expect(deprecated, reason = "it implements the deprecated type")]

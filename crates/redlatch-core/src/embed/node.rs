@@ -1,4 +1,4 @@
-//! A node's address and login, from its URL.
+//! Parses a node's address and credentials from its URL.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -14,23 +14,23 @@ const INVALID_HOST: &str = "the host or port is not valid; write redis://USER:PA
 const ENCODE: &str =
     "percent-encode the special characters of a password: # as %23, / as %2F, ? as %3F, % as %25";
 
-/// One server on TCP, read as the native client and `connect` read its URL.
+/// One TCP server, whose URL is parsed as the native client and `connect` parse it.
 #[derive(Clone, Debug)]
 pub struct Server {
     pub node: Node,
     /// The parameter that has turned TLS on, if the scheme has not.
     pub tls_parameter: Option<&'static str>,
-    /// Whether it asks to accept any certificate.
+    /// Whether the URL disables certificate verification.
     pub is_insecure: bool,
     pub has_unused_parts: bool,
 }
 
 impl Server {
-    /// Settles what [`Endpoint`](super::Endpoint) refuses or reads in its own way, and leaves the
-    /// rest to its parser.
+    /// Handles the URL parts that [`Endpoint`](super::Endpoint) rejects or reads differently, and
+    /// leaves the rest to the endpoint's parser.
     ///
     /// # Errors
-    /// The reason and the remedy, which show nothing of the URL.
+    /// Returns the reason and a hint, neither of which quotes the URL.
     pub fn parse(url: &str) -> Result<Self, &'static str> {
         let explain = |why| if is_connection_string(url) { CONNECTION_STRING } else { why };
         Self::read(url.trim()).map_err(explain)
@@ -43,7 +43,7 @@ impl Server {
         let (authority, path) = split(rest, '/');
         let query = Vec::from_iter(query.split_terminator('&').map(|pair| split(pair, '=')));
 
-        // What comes before such an `@` is a part of a password, and no host.
+        // An `@` after the authority means that the apparent host is part of a password.
         let is_name =
             |key: &str| key.len() > 3 && key.chars().all(|it| it.is_alphabetic() || it == '_');
         let has_password_in_query = query.iter().any(|(key, value)| {
@@ -81,7 +81,7 @@ impl Server {
         (decode(&self.node.user), decode(&self.node.password))
     }
 
-    /// Returns the commands with which a connection begins. A user alone is no login.
+    /// Returns the handshake commands. A user without a password does not authenticate.
     #[must_use]
     pub fn handshake(&self) -> Vec<Vec<u8>> {
         let mut node = self.node.clone();
@@ -97,7 +97,7 @@ pub struct Node {
     /// `host:port`, or a path.
     pub address: String,
     pub needs_tls: bool,
-    /// The way to call scripts that has worked last.
+    /// The script call method that succeeded most recently.
     pub(super) call: ScriptCall,
     /// The user and the password are percent-encoded, and empty if the URL has none.
     user: String,
@@ -106,7 +106,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// An error names a node by its place, because its URL may have a password.
+    /// Errors identify a node by its position, because its URL may contain a password.
     pub(super) fn parse_all<'a>(urls: impl Iterator<Item = &'a str>) -> Result<Vec<Self>, String> {
         let mut nodes: Vec<Self> = Vec::new();
         for (place, url) in (1..).zip(urls) {
@@ -178,7 +178,7 @@ impl Node {
         })
     }
 
-    /// Returns its name in a [`NodeList`](crate::NodeList).
+    /// Returns the node's name in a [`NodeList`](crate::NodeList).
     #[must_use]
     pub fn name(&self) -> String {
         match self.database {
@@ -187,7 +187,7 @@ impl Node {
         }
     }
 
-    /// Returns the commands with which a connection begins. Each is answered with `OK`.
+    /// Returns the handshake commands. The server replies `OK` to each.
     pub(super) fn handshake(&self) -> Vec<Vec<u8>> {
         let user = decode(&self.user);
         let password = decode(&self.password);
@@ -217,7 +217,7 @@ impl fmt::Debug for Node {
     }
 }
 
-/// Returns the scheme and what follows it, if the URL is that of one server on TCP.
+/// Returns the scheme and what follows it, if the URL names a single TCP server.
 fn tcp_scheme(url: &str) -> Result<(&str, &str), &'static str> {
     if url.starts_with(['"', '\'']) {
         return Err("there are quotation marks around the address: leave them out");
@@ -236,7 +236,7 @@ fn tcp_scheme(url: &str) -> Result<(&str, &str), &'static str> {
     Ok((scheme, rest))
 }
 
-/// Writes `host:port` as the other clients do, which would otherwise see another list of nodes.
+/// Normalizes `host:port` as the other clients do. Otherwise they would see a different node list.
 fn normalized(address: &str) -> Result<String, &'static str> {
     let (host, port) = address.rsplit_once(':').ok_or(INVALID_HOST)?;
     let port: u16 = port.parse().map_err(|_| INVALID_HOST)?;
@@ -268,7 +268,8 @@ fn number_of(database: &str) -> Result<u32, &'static str> {
     digits.parse().map_err(|_| "has a database that is not a number")
 }
 
-/// An unknown scheme may be another client's word for TLS, so it gets no login in clear text.
+/// An unknown scheme may be another client's name for TLS, so credentials are not sent in clear
+/// text.
 fn needs_tls(scheme: &str, has_login: bool) -> bool {
     scheme.split('+').any(|word| match word {
         "" | "redis" | "valkey" | "tcp" | "unix" => false,
@@ -277,7 +278,7 @@ fn needs_tls(scheme: &str, has_login: bool) -> bool {
     })
 }
 
-/// Errors show the address, so it must not be the rest of a mistyped login.
+/// Errors show the address, so it must not be a fragment of mistyped credentials.
 fn is_address(text: &str) -> bool {
     let host = text.split('/').next().unwrap_or_default();
     let port = host.rsplit(']').next().and_then(|it| it.split_once(':'));

@@ -1,4 +1,4 @@
-//! The requests without a reply, and what they show about the nodes.
+//! Tracks in-flight requests, and infers each node's health from them.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
@@ -12,7 +12,8 @@ use crate::{Command, CommandId, Instant, NodeId, NodeSet, Op, Quorum};
 
 /// A request that is overdue for this long is forgotten.
 pub(super) const MAX_LATE: Duration = Duration::from_secs(30);
-/// So many overdue requests put a node behind: if the others are a majority, and if it is needed.
+/// A node counts as behind at this many overdue requests. The first limit applies if the other
+/// nodes form a majority, the second if the node is needed for one.
 const MAX_OVERDUE: usize = 64;
 const MAX_OVERDUE_IF_NEEDED: usize = 1_024;
 
@@ -21,13 +22,13 @@ const MAX_OVERDUE_IF_NEEDED: usize = 1_024;
 pub struct Request {
     /// Pass it back with the reply or the error.
     pub id: RequestId,
-    /// The node's place in the list, from 0.
+    /// The node's index in the list, from 0.
     pub node: usize,
-    /// The name of the command, and its arguments. Do not log them: they have the lock's token.
+    /// The name of the command, and its arguments. Do not log them: they contain the lock's token.
     pub args: Vec<Vec<u8>>,
     /// How long the lock waits for this node. A later reply only helps to clean up.
     pub timeout: Duration,
-    /// When even a late reply is not worth waiting for. Give up then, and report an error.
+    /// When to stop waiting even for a late reply. Time the request out then, and report an error.
     pub deadline: Instant,
 }
 
@@ -60,7 +61,8 @@ impl Pending {
         Request { id, node: self.command.id.node().index(), args, timeout: self.timeout, deadline }
     }
 
-    /// Not the command's deadline, which the end of a wait can cut short on a healthy node.
+    /// Returns when the request becomes overdue. This is not the command's deadline, which the end
+    /// of a wait can cut short even on a healthy node.
     const fn due(&self) -> Instant {
         self.command.id.sent().saturating_add(self.timeout)
     }
@@ -72,16 +74,16 @@ pub(super) struct Requests {
     unsent: VecDeque<RequestId>,
 }
 
-/// The requests to one node, by their ids, which grow.
+/// The requests to one node, keyed by their increasing ids.
 #[derive(Default)]
 struct NodeRequests {
     pending: BTreeMap<u64, Pending>,
     newest_answered: u64,
-    /// Whether a later request has failed.
+    /// Whether a request newer than `newest_answered` has failed.
     has_failed: bool,
     /// How many of the pending requests are releases.
     releases: usize,
-    /// One node timeout after its latest answer.
+    /// One node timeout after the node's latest reply.
     healthy_until: Option<Instant>,
     /// The latest request that has carried the source of each script, by the script's SHA.
     sources: BTreeMap<Vec<u8>, RequestId>,
@@ -141,14 +143,14 @@ impl Requests {
         self.nodes.iter().map(|node| node.pending.len()).sum()
     }
 
-    /// Returns the nodes that have not answered in time lately.
+    /// Returns the unresponsive nodes: those with an overdue request.
     pub(super) fn silent(&self, now: Instant) -> NodeSet {
         let is_silent = |node: &NodeId| self.nodes[node.index()].has_overdue(now, 1);
         self.quorum.nodes().iter().filter(is_silent).collect()
     }
 
-    /// Returns until when to wait for a node that owes answers to releases. One that works off a
-    /// backlog misses their deadlines, but is healthy for as long as it keeps answering.
+    /// Returns until when to wait for nodes with releases in flight. A node that works off a
+    /// backlog misses the releases' deadlines, but is healthy as long as it keeps replying.
     pub(super) fn releases_awaited_until(&self, now: Instant) -> Option<Instant> {
         let owing = self.nodes.iter().filter(|node| node.releases > 0);
         owing.filter_map(|node| node.healthy_until).filter(|until| now < *until).max()
@@ -195,7 +197,8 @@ impl Requests {
         is_needed
     }
 
-    /// Whether the same command still waits as the request `id`, in a backlog that moves.
+    /// Returns `true` if the same command is still in flight as request `id`, in a backlog that is
+    /// draining.
     pub(super) fn is_on_its_way(&self, now: Instant, id: RequestId, command: &Command) -> bool {
         let node = &self.nodes[command.id.node().index()];
         let is_same = node.pending.get(&id.0).is_some_and(|it| it.command.op == command.op);
@@ -203,7 +206,7 @@ impl Requests {
         is_same && id.0 > node.newest_answered && node.has_backlog(now)
     }
 
-    /// Whether a node has neither failed nor missed a request since its latest answer.
+    /// Returns `true` if no request to `node` has failed or become overdue since its latest reply.
     pub(super) fn works(&self, now: Instant, node: NodeId) -> bool {
         let node = &self.nodes[node.index()];
         !node.has_failed && !node.has_overdue(now, 1)
@@ -214,14 +217,14 @@ impl Requests {
         working.count() >= self.quorum.majority()
     }
 
-    /// Whether a node owes so many answers that further requests would only pile up.
+    /// Returns `true` if `node` has so many overdue requests that further ones would only pile up.
     pub(super) fn is_behind(&self, now: Instant, node: NodeId) -> bool {
         let node = &self.nodes[node.index()];
         node.has_overdue(now, MAX_OVERDUE)
             && (self.has_majority(now) || node.has_overdue(now, MAX_OVERDUE_IF_NEEDED))
     }
 
-    /// Whether only a new request can show that the node is back.
+    /// Returns `true` if only a new request can show that `node` has recovered.
     pub(super) fn needs_probe(&self, now: Instant, node: NodeId) -> bool {
         self.nodes[node.index()].pending.last_key_value().is_none_or(|(_, it)| it.due() <= now)
     }
@@ -238,7 +241,8 @@ impl NodeRequests {
         Some(now) < self.healthy_until && self.has_overdue(now, 1)
     }
 
-    /// Ignores requests before an answered one: they show a dead connection, not a silent node.
+    /// Ignores requests older than the newest one with a reply: they indicate a dead connection,
+    /// not an unresponsive node.
     fn has_overdue(&self, now: Instant, count: usize) -> bool {
         let open = self.pending.range(self.newest_answered..);
         open.take_while(|(_, it)| it.due() <= now).nth(count - 1).is_some()

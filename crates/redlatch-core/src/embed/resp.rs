@@ -1,11 +1,11 @@
-//! The part of the Redis protocol that logins and the scripts use.
+//! The subset of RESP, the Redis protocol, that the handshake and the scripts use.
 
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::{fmt, mem};
 
-/// The longest error of Redis, about its protected mode, has a third of this.
+/// Redis's longest error, about protected mode, is a third of this length.
 const MAX_LINE_BYTES: usize = 4_096;
 const MAX_INTEGERS: i64 = 16;
 /// The longest reply to our commands is far shorter.
@@ -17,14 +17,14 @@ pub enum Frame {
     Ok,
     Integers(Vec<i64>),
     Error(String),
-    /// Only [`Parser::for_all_replies`] gives this and the next.
+    /// Only [`Parser::for_all_replies`] produces this variant and `Items`.
     Item(Item),
     Items(Vec<Item>),
     /// Nothing after it on this connection can be trusted.
     Invalid,
 }
 
-/// A value that is no array.
+/// A value that is not an array.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Item {
     Nil,
@@ -32,14 +32,14 @@ pub enum Item {
     Text(Vec<u8>),
 }
 
-/// Splits the bytes of one connection into replies. By default, it takes only those to logins and
-/// to the commands of a lock.
+/// Splits the bytes of one connection into replies. By default, it accepts only replies to the
+/// handshake and to lock commands.
 #[derive(Default)]
 pub struct Parser {
     takes_all: bool,
     /// The current line or string.
     bytes: Vec<u8>,
-    /// How many bytes the current string still lacks, with the end of its line.
+    /// How many bytes the current string still lacks, including the final CRLF.
     missing_bytes: u64,
     items: Vec<Item>,
     /// How many items the current array still lacks.
@@ -49,7 +49,7 @@ pub struct Parser {
 }
 
 impl Parser {
-    /// Also takes strings, nil and bare integers.
+    /// Creates a parser that also accepts strings, nil and bare integers.
     #[must_use]
     pub fn for_all_replies() -> Self {
         Self { takes_all: true, ..Self::default() }

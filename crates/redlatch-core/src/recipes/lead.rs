@@ -1,4 +1,4 @@
-//! Leader election: a candidate gives up on permanent failures and retries after all others.
+//! Leader election: a candidate stops on permanent failures and retries after all others.
 
 use core::time::Duration;
 
@@ -6,7 +6,7 @@ use super::Failure;
 
 /// How long a candidate waits in the queues of the nodes before it joins them again.
 pub const CAMPAIGN: Duration = Duration::from_secs(3_600);
-/// The pause after a term or a campaign. With some options, both end at once.
+/// The pause after a term or a campaign. With some options, both end immediately.
 pub const SHORT_PAUSE: Duration = Duration::from_millis(250);
 const LONG_PAUSE: Duration = Duration::from_secs(1);
 /// A server that has just started may not have its users yet, and a client that fetches its
@@ -16,7 +16,7 @@ const MAX_DENIALS: u32 = 6;
 /// The campaigns of a candidate until it is elected.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Candidacy {
-    /// The denials since the nodes last answered.
+    /// The denials since the nodes last replied.
     pub denials: u32,
 }
 

@@ -1,7 +1,7 @@
 //! The last step of a job that runs once: its winner stores the mark "done" on a majority.
 //!
-//! The step is repeated at growing intervals, as a release is. The caller waits for the first few
-//! rounds, because a short process would otherwise end without the mark.
+//! The step is retried with exponential backoff, as a release is. The caller waits for the first
+//! few rounds, because a short process would otherwise end without the mark.
 //!
 //! The winner of a race often has only a bare majority, and the mark must survive the failure of
 //! one of these nodes. So the driver *fills* the other nodes with `SET key MARK NX PX ttl`.
@@ -17,7 +17,7 @@ const MAX_AWAITED: Duration = Duration::from_secs(5);
 // A later round would be cancelled. See `waitUntil` in
 // <https://developers.cloudflare.com/workers/runtime-apis/context/>.
 const MAX_OVER_HTTP: Duration = Duration::from_secs(25);
-/// The pause after the first round. Each later one is twice as long.
+/// The backoff after the first round. It doubles with each round.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 
 /// Follows the name of a job whose mark is [unconfirmed](MarkEnd::Unconfirmed).
@@ -39,13 +39,14 @@ pub struct Marking {
     pub filled: NodeSet,
 }
 
-/// After a pause, the driver sends the mark to these nodes, and waits until they have had their
-/// time or the marking has an [end](Marking::end).
+/// After a pause, the driver sends the mark to these nodes, and waits until they have replied or
+/// timed out, or until the marking has an [end](Marking::end).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MarkRound {
     pub after: Duration,
     pub nodes: NodeSet,
-    /// The ttl of the mark. A late one is shorter, or it would skip the next scheduled run.
+    /// The ttl of the mark. A late mark gets a shorter ttl, or it would skip the next scheduled
+    /// run.
     pub ttl_ms: u64,
 }
 
@@ -58,7 +59,7 @@ pub enum MarkEnd {
     /// The lock was lost before the job ended.
     Lost,
     /// Too few nodes have confirmed the mark. A driver whose caller has waited reports that, and
-    /// goes on in the background.
+    /// keeps retrying in the background.
     Unconfirmed,
 }
 
@@ -107,8 +108,8 @@ impl Marking {
         })
     }
 
-    /// Returns the nodes to fill now, each of them once. The driver asks after each answer, also a
-    /// late one, and when a round is over. Only the answer `OK` counts, as stored.
+    /// Returns the nodes to fill now, each of them once. The driver calls this after each reply,
+    /// even a late one, and when a round is over. Only the reply `OK` to a fill counts as stored.
     pub fn take_fills(&mut self, elapsed: Duration, is_round_over: bool) -> MarkRound {
         let due = if self.may_fill(is_round_over) { self.rejected } else { NodeSet::EMPTY };
         let nodes = due.minus(self.filled);
@@ -116,9 +117,9 @@ impl Marking {
         MarkRound { after: Duration::ZERO, nodes, ttl_ms: self.ttl_ms(nanos(elapsed)) }
     }
 
-    /// Whether the answers rule out that the lock was lost. Earlier fills could make a majority for
-    /// a job whose keys are gone. Waiting for a majority of marks would be too late if one of the
-    /// winner's nodes hangs.
+    /// Returns `true` if the replies rule out that the lock was lost. Earlier fills could make a
+    /// majority for a job whose keys are gone. Waiting for a majority of marks would be too late if
+    /// one of the winner's nodes hangs.
     #[must_use]
     pub fn may_fill(&self, is_round_over: bool) -> bool {
         let has_majority = self.stored.union(self.rejected).len() >= self.quorum.majority();
@@ -140,7 +141,7 @@ impl Marking {
         }
     }
 
-    /// Returns the outcome, if the answers so far decide it.
+    /// Returns the outcome, if the replies so far decide it.
     #[must_use]
     pub fn end(&self) -> Option<MarkEnd> {
         let majority = self.quorum.majority();

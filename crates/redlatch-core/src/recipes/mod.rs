@@ -20,27 +20,27 @@ pub const QUOTA_WORDS: [&str; 3] = ["limit exceeded", "quota exceeded", "rate-li
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// Other keys were in the way.
+    /// Another client holds the lock.
     Contended,
     /// Too few nodes voted in time.
     Outage,
     /// The nodes deny access for now: a quota is used up, or their scripts were not loaded yet.
     Suspended,
-    /// The nodes reject the client's password, or its user lacks a right.
+    /// The nodes reject the client's password, or its user lacks an ACL permission.
     Denied,
     /// The settings can never work, or the client was closed.
     Invalid,
 }
 
 impl Failure {
-    /// Whether a call should go on for as long as its wait lasts.
+    /// Returns `true` if a call should keep retrying for as long as its wait lasts.
     #[must_use]
     pub const fn is_worth_waiting(self) -> bool {
         matches!(self, Self::Contended | Self::Outage)
     }
 }
 
-/// Whether the error of a node that has denied access means [`Failure::Suspended`].
+/// Returns `true` if the error of a node that has denied access means [`Failure::Suspended`].
 #[must_use]
 pub fn is_suspension(error: &[u8]) -> bool {
     Diagnosis::of(error).is_some_and(Diagnosis::is_suspension)

@@ -10,9 +10,9 @@
 //!                                         └──────────────────────┘
 //! ```
 //!
-//! On sockets the call also waits in queues, and over HTTP it only polls: the module `waiting` has
-//! all that differs. The last read comes at the end of the wait, and the permits that it shows free
-//! are tried, over HTTP for as long as the requests last.
+//! On sockets the call also waits in queues, and over HTTP it only polls: the module `waiting`
+//! contains the differences. The last read comes at the end of the wait, and the permits that it
+//! shows free are tried, over HTTP for as long as the request budget lasts.
 
 mod permits;
 mod waiting;
@@ -32,8 +32,9 @@ pub const MAX_PERMITS: usize = permits::MAX_PERMITS;
 pub const PERMITS_OUT_OF_RANGE: Refusal = "a semaphore has 1 to 100 permits";
 /// How long the nodes remember the number of permits, at most. They forget it with the fences.
 pub const COUNT_RETENTION: Duration = Duration::from_secs(86_400);
-/// In native Rust and in Node, at most 4 × permits + 16 calls for a semaphore search at once.
-/// Further ones wait in the client, or thousands of calls would spend their time on asking.
+/// In native Rust and in Node.js, at most 4 × permits + 16 calls for a semaphore search
+/// concurrently. The rest queue in the client, or thousands of calls would spend their time
+/// polling.
 pub const SEARCHES_PER_PERMIT: usize = 4;
 pub const EXTRA_SEARCHES: usize = 16;
 
@@ -43,8 +44,8 @@ pub const EXTRA_SEARCHES: usize = 16;
 pub enum Step {
     /// Make one attempt at the permit with this number.
     Try(usize),
-    /// After this time, read all permits on these nodes, until they have had their time or
-    /// [`Search::handle_keys`] needs no more.
+    /// After this time, read all permits on these nodes, until they have replied or timed out, or
+    /// until [`Search::handle_keys`] needs no more.
     Read { after: Duration, nodes: NodeSet },
     /// Fail, because all permits are taken.
     Full,
@@ -63,15 +64,15 @@ pub struct Search {
     phase: Phase,
     sight: Sight,
     wait_nanos: u64,
-    /// Whether the read at the end of the wait has been ordered.
+    /// Whether the read at the end of the wait has been issued.
     is_ending: bool,
     /// Why the call has no permit, by its latest attempt or read.
     failure: Failure,
     /// How much of the wait had passed at the end of the latest attempt.
     failed_at_nanos: u64,
-    /// The nodes that have answered lately.
+    /// The nodes that have replied recently.
     answering: NodeSet,
-    /// The nodes that have answered the latest read.
+    /// The nodes that have replied to the latest read.
     heard: NodeSet,
     reads: u32,
 }
@@ -87,12 +88,14 @@ enum Phase {
 /// How the call learns which permits are free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sight {
-    /// A read shows it. That is good for one attempt, because all waiters see the same.
+    /// A read shows them. Each read justifies only one attempt, because all waiters see the same
+    /// permits.
     Reads,
-    /// No node has answered the read: the user may not send `MGET`, a cluster has refused it, or
-    /// the nodes are out. The call tries each permit.
+    /// No node has replied to the read: the user may not send `MGET`, a cluster has refused it, or
+    /// the nodes are unavailable. The call tries each permit.
     TriesAll,
-    /// It has done that, and cannot afford it again. After each pause it tries the next permit.
+    /// The call has tried each permit, and has no budget to do so again. After each pause it tries
+    /// the next permit.
     TriesInTurn,
 }
 
@@ -117,7 +120,7 @@ impl Search {
         }
     }
 
-    /// Lifts the default budget of a search over HTTP, by this many `requests`.
+    /// Raises the default budget of a search over HTTP, by this many `requests`.
     #[doc(hidden)]
     #[must_use]
     pub const fn with_extra_requests(mut self, requests: Option<u32>) -> Self {
@@ -127,15 +130,15 @@ impl Search {
         self
     }
 
-    /// Whether the default budget allowed no more polling when the last pause began.
+    /// Returns `true` if the default budget allowed no more polling when the last pause began.
     #[doc(hidden)]
     #[must_use]
     pub const fn has_spent_budget(&self) -> bool {
         self.waiting.is_spent()
     }
 
-    /// The most HTTP requests of an attempt: it asks each node, and releases once. If it
-    /// `is_granted`, it gets all that are left, to repeat its release.
+    /// Returns the maximum number of HTTP requests for an attempt, which sends to each node and
+    /// releases once. If it `is_granted`, it gets the rest of the budget, to retry its release.
     #[must_use]
     pub fn max_requests(&self, is_granted: bool) -> u32 {
         self.waiting.max_requests(is_granted)
@@ -147,8 +150,8 @@ impl Search {
         self.answering = voters;
     }
 
-    /// Takes a node's answer to a read: the value of each permit, which is empty if it is free.
-    /// Returns `true` if the answers of the others are not needed.
+    /// Takes a node's reply to a read: the value of each permit, which is empty if it is free.
+    /// Returns `true` if the other nodes' replies are not needed.
     pub fn handle_keys(&mut self, node: NodeId, values: &[impl AsRef<[u8]>]) -> bool {
         if self.heard.is_empty() {
             self.permits.note_first_answer(values);
@@ -204,12 +207,12 @@ impl Search {
         let all = self.quorum.nodes();
         if !self.heard.is_empty() {
             self.sight = Sight::Reads;
-            // The nodes are back, if they were out.
+            // Any outage is over.
             self.failure = Failure::Contended;
         } else if asked == all || self.sight == Sight::TriesInTurn {
             self.go_on_blind();
         } else {
-            // The fault may be that of the one node whose turn it was.
+            // Only one node was read, and the fault may be local to that node.
             return self.read(0, all);
         }
 
@@ -223,7 +226,8 @@ impl Search {
             self.queues = [0; 2];
         }
 
-        // The last read can cost more than its reserve, and a blind call has only its attempts.
+        // The last read can cost more than its reserve, and a call that cannot read has only its
+        // attempts.
         let is_only_chance = self.is_ending || self.sight != Sight::Reads;
         let ignores_budget = is_only_chance && self.failure == Failure::Contended;
         let tries = ignores_budget || self.waiting.can_afford_attempt();
@@ -233,7 +237,7 @@ impl Search {
         self.pause(elapsed)
     }
 
-    /// Takes the permits for free that are to be tried, because no node can be read.
+    /// Assumes that the permits to be tried are free, because no node can be read.
     fn go_on_blind(&mut self) {
         if self.sight == Sight::Reads || self.is_ending {
             self.sight = Sight::TriesAll;
@@ -260,13 +264,13 @@ impl Search {
         Some(Step::Try(permit))
     }
 
-    /// Orders the next read, or ends the search after the last one.
+    /// Schedules the next read, or ends the search after the last one.
     fn pause(&mut self, elapsed: u64) -> Step {
         if self.is_ending {
             return if self.failure == Failure::Contended { Step::Full } else { Step::Fail };
         }
 
-        // The first read comes at once, because only one random permit was tried so far.
+        // The first read is immediate, because only one random permit was tried so far.
         let left = self.wait_nanos.saturating_sub(elapsed);
         let mut pause = 0;
         if self.reads > 0 {

@@ -1,4 +1,4 @@
-//! A list of byte strings, some of them written into a lent buffer.
+//! A list of byte strings, some of them written into a caller-provided buffer.
 
 use core::fmt;
 
@@ -9,7 +9,7 @@ use crate::lease::Token;
 use crate::names::{LEAVES, LISTENS, OUTSIDE, POLLS};
 use crate::queue::{QueuePosition, Waiting};
 
-/// `EVALSHA`, hash, number of keys; lock keys and fence or queue keys, marker and quarantine; seven
+/// `EVALSHA`, SHA, number of keys; lock keys and fence or queue keys, marker and quarantine; seven
 /// arguments.
 const MAX_ARGS: usize = 3 + 2 * Keys::MAX + 2 + 7;
 
@@ -85,7 +85,7 @@ impl<'a> Writer<'_, 'a> {
         self.own_keys(prefix, own);
     }
 
-    /// A key of the restart guard of one application.
+    /// Writes one of an application's restart guard keys.
     pub(super) fn guard_key(&mut self, key: &'static [u8], application: &[u8]) {
         if application.is_empty() {
             return self.push(key);
@@ -112,7 +112,7 @@ impl<'a> Writer<'_, 'a> {
         }
     }
 
-    /// Decimal digits.
+    /// Writes `number` in decimal.
     pub(super) fn number(&mut self, number: u64) {
         if let Some(digit) = usize::try_from(number).ok().and_then(|digit| DIGITS.get(digit)) {
             self.push(core::slice::from_ref(digit));
@@ -122,7 +122,7 @@ impl<'a> Writer<'_, 'a> {
         self.push_from(start);
     }
 
-    /// How a client waits, such as `p6000/1790000000000`: see `release.lua`.
+    /// Writes how a client waits, such as `p6000/1790000000000`: see `release.lua`.
     pub(super) fn wait(&mut self, position: QueuePosition) {
         let (kind, millis) = match position.waiting() {
             Some(Waiting::Listens(millis)) => (LISTENS, millis),

@@ -1,4 +1,4 @@
-//! Puts a script together from its source in `lua/`, while the crate is compiled.
+//! Assembles and minifies a script from its source in `lua/`, at compile time.
 //!
 //! | in the source | in the script |
 //! | --- | --- |
@@ -11,7 +11,7 @@
 //!
 //! Keys are words that are replaced, and not variables, because Alibaba Cloud accepts only scripts
 //! that pass `KEYS[1]` literally: see the comment above `ACQUIRE_SEVERAL` in `script.rs`. A mistake
-//! in a source is an error of the compiler.
+//! in a source is a compile error.
 //!
 //! A part lists the variables and functions of the including file that it reads, and those that it
 //! sets: by assignment, or by defining them for that file. `NAME?` is read only by code that a
@@ -88,7 +88,7 @@ short_names! {
     b"was_whole" AO, b"answer" AP, b"is_partial" AQ, b"by_names" AR, b"j" AS, b"other" AT,
 }
 
-/// The room for the text of a script.
+/// The maximum length of an assembled script.
 pub(super) const MAX_LEN: usize = 16 * 1024;
 
 /// Returns the script of `source`, and its length.
@@ -210,7 +210,8 @@ const fn token_len(code: &[u8]) -> usize {
     }
 }
 
-/// Whether Lua reads two tokens as one without a space between these bytes, as in `1..2` or `a--1`.
+/// Returns `true` if Lua reads two tokens as one without a space between these bytes, as in `1..2`
+/// or `a--1`.
 const fn would_merge(last: u8, next: u8) -> bool {
     is_of_word(last) && is_of_word(next)
         || matches!((last, next), (b'0'..=b'9' | b'.', b'.') | (b'-', b'-'))

@@ -14,18 +14,20 @@ use crate::names::{ACCEPTED, REJECTED};
 
 /// The most commands in a batch. Without waiters, they take a node less than half a millisecond.
 pub const MAX_LEN: usize = 64;
-/// Fewer commands gain little, and would lose a round trip whenever their case is unusual.
+/// Fewer commands gain little, and would lose a round trip whenever one of them has to be resent
+/// alone.
 pub const MIN_LEN: usize = 4;
-/// The codes of errors that come before the script begins. After any other, a part of the batch may
-/// have run.
+/// The error codes that mean that the script has not started. After any other error, a part of the
+/// batch may have run.
 pub const REFUSALS: &[&str] = &["NOSCRIPT", "NOPERM", "CROSSSLOT", "BUSY", "LOADING", "MASTERDOWN"];
-/// How many keys must lead to the same server before it gets a batch. They miss a shard with a
-/// tenth of all keys once in 850 times, and one with a third of them practically never.
+/// How many keys must lead to the same server before it gets a batch. That many samples miss a
+/// shard with a tenth of all keys once in 850 times, and one with a third of them practically
+/// never.
 pub const SHARD_SAMPLES: u64 = 64;
-/// How long to wait after such a check has failed. It doubles each time. The server may be busy, or
-/// lack the script until an operator loads it.
+/// The initial backoff after a shard check has failed. It doubles each time. The server may be
+/// busy, or lack the script until an operator loads it.
 pub const MIN_CHECK_PAUSE: Duration = Duration::from_millis(50);
-/// The longest pause between two checks.
+/// The maximum backoff between two shard checks.
 pub const MAX_CHECK_PAUSE: Duration = Duration::from_secs(60);
 
 /// A form of command that can be in a batch.
@@ -37,8 +39,9 @@ pub struct Kind {
     pub script: &'static Script,
     /// How many keys it has.
     pub keys: usize,
-    /// The arguments that follow them. A batch leaves out those that are always the same, because
-    /// each one costs a node as much as a fifth of a command. One that varies is empty here.
+    /// The arguments that follow the keys. A batch leaves out those that are always the same,
+    /// because each one costs a node as much as a fifth of a command. An argument that varies is
+    /// empty here.
     pub args: &'static [&'static [u8]],
 }
 
@@ -56,7 +59,7 @@ pub const KINDS: [Kind; 5] = [
     Kind { letter: b'e', script: &EXTEND, keys: 1, args: &[ANY, ANY] },
 ];
 
-/// `EVALSHA`, the hash, and the number of keys.
+/// `EVALSHA`, the SHA, and the number of keys.
 const HEAD: usize = 3;
 
 impl Kind {
@@ -73,12 +76,12 @@ impl Kind {
         })
     }
 
-    /// Returns the keys of such a command.
+    /// Returns the keys of a command of this kind.
     pub fn keys_of<'a>(self, command: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
         command.iter().skip(HEAD).take(self.keys).copied()
     }
 
-    /// Returns the arguments of such a command that a batch has.
+    /// Returns the arguments that a batch carries for a command of this kind.
     pub fn args_of<'a>(self, command: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
         let args = command.iter().skip(HEAD + self.keys).zip(self.args);
         args.filter(|(_, form)| **form == ANY).map(|(arg, _)| *arg)
@@ -135,7 +138,7 @@ pub fn split<'a>(command: &'a [&'a [u8]]) -> Option<impl Iterator<Item = Member<
 
 /// Decodes a batch's `answer` to `op`. Returns `None` if the node has not run the command, which
 /// then has to be sent alone. A rejected acquire is not decoded here: instead of a number, it gets
-/// the same answer as outside a batch.
+/// the same reply as outside a batch.
 #[must_use]
 pub fn decode(op: &Op, answer: i64) -> Option<Reply> {
     match (op, answer) {

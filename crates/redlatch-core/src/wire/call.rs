@@ -5,7 +5,7 @@ use super::script::{RELEASE, VERSIONS, Versions};
 /// A way to call a script, and the ways that have failed for one command.
 ///
 /// Encode the command in [`Form::Sha1`](super::Form::Sha1), and replace its first two arguments by
-/// [`head`](Self::head). If the node answers with an error, ask [`after`](Self::after). Once a way
+/// [`head`](Self::head). If the node replies with an error, call [`after`](Self::after). Once a way
 /// has worked, begin the next commands for that node with [`remembered`](Self::remembered).
 ///
 /// ```
@@ -27,13 +27,13 @@ pub struct ScriptCall {
     failed: u8,
 }
 
-/// The reason why no other way is tried.
+/// The reason why no fallback is left to try.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ScriptFailure {
     /// The node has no version of the script, and the user may not send it. That stays so until an
     /// operator loads the scripts.
     Missing,
-    /// The user may run no script, neither by its hash nor by its text.
+    /// The user may run no script, neither with `EVALSHA` nor with `EVAL`.
     Forbidden,
     /// The error is about something else.
     Other,
@@ -41,7 +41,7 @@ pub enum ScriptFailure {
 
 const HASH: u8 = 0;
 const TEXT: u8 = 1;
-/// The hash of the latest release. Those of earlier ones follow.
+/// The way that uses the latest release's SHA. The ways for earlier releases follow.
 const RELEASED: u8 = 2;
 /// The node does not allow `EVALSHA`.
 const NO_HASHES: u8 = 1 << 7;
@@ -57,25 +57,26 @@ const _: () = {
 };
 
 impl ScriptCall {
-    /// Begins with the hash, which saves bytes.
+    /// Begins with the script's SHA (`EVALSHA`), which saves bytes.
     pub const HASH: Self = Self { way: HASH, failed: 0 };
-    /// Begins with the text, for transports that may not know `EVALSHA`.
+    /// Begins with the script's source (`EVAL`), for transports that may not know `EVALSHA`.
     pub const TEXT: Self = Self { way: TEXT, failed: 0 };
 
-    /// Asks whether a node has the current scripts. Without keys, the script fails before it
+    /// Probes whether a node has the current scripts. Without keys, the script fails before it
     /// writes.
     #[doc(hidden)]
     pub const PROBE: [&str; 3] = ["EVALSHA", RELEASE.sha1, "0"];
 
-    /// The way to begin with after a node has answered [`PROBE`](Self::PROBE) with this `error`.
+    /// Returns the way to begin with after a node has replied to [`PROBE`](Self::PROBE) with this
+    /// `error`.
     #[doc(hidden)]
     #[must_use]
     pub fn after_probe(self, error: &[u8]) -> Self {
         if contains(error, b"ERR ") && !is_missing(error) { Self::HASH } else { self }
     }
 
-    /// The command and the script, for the one whose hash is `sha1`. `None` if there is no such
-    /// script.
+    /// Returns the first two arguments that call the script whose SHA is `sha1`, or `None` if there
+    /// is no such script.
     #[must_use]
     pub fn head(self, sha1: &[u8]) -> Option<[&'static str; 2]> {
         let script = find(sha1)?;
@@ -86,8 +87,8 @@ impl ScriptCall {
         })
     }
 
-    /// The next way to try after the node has answered with this `error`. The node has not run the
-    /// script.
+    /// Returns the next way to try after the node has replied with this `error`. The node has not
+    /// run the script.
     ///
     /// # Errors
     /// [`ScriptFailure`] if no other way can help.
@@ -111,29 +112,29 @@ impl ScriptCall {
         way.map(|way| Self { way, failed }).ok_or(failure)
     }
 
-    /// The way to begin with on a node on which this one has worked.
+    /// Returns the way to begin with on a node where this call has succeeded.
     #[must_use]
     pub const fn remembered(self) -> Self {
-        // `EVAL` has cached the missing script, so its hash works from now on.
+        // `EVAL` has cached the missing script, so its SHA works from now on.
         let was_missing = self.way == TEXT && self.failed & (1 << HASH | NO_HASHES) == 1 << HASH;
         if was_missing { Self::HASH } else { Self { way: self.way, failed: 0 } }
     }
 
-    /// Whether it calls the script of an earlier release. That one locks as safely, but may give no
-    /// [hints](crate::Hints).
+    /// Returns `true` if this calls the script of an earlier release. That script locks as safely,
+    /// but may give no [hints](crate::Hints).
     #[must_use]
     pub const fn is_released(self) -> bool {
         self.way >= RELEASED
     }
 
-    /// As a number, for an atomic or another language.
+    /// Returns the call as a number, for an atomic or another language.
     #[doc(hidden)]
     #[must_use]
     pub const fn to_bits(self) -> u16 {
         u16::from_le_bytes([self.way, self.failed])
     }
 
-    /// The call that [`to_bits`](Self::to_bits) stands for.
+    /// Returns the call that [`to_bits`](Self::to_bits) stands for.
     #[doc(hidden)]
     #[must_use]
     pub const fn from_bits(bits: u16) -> Self {
@@ -155,7 +156,7 @@ const fn ways(script: &Versions) -> u8 {
     first_released(script) + script.released.len() as u8
 }
 
-/// The way of the latest release that has another text.
+/// Returns the way for the latest release whose source differs from the current one.
 const fn first_released(script: &Versions) -> u8 {
     RELEASED + script.unchanged_in
 }
@@ -164,19 +165,19 @@ fn find(sha1: &[u8]) -> Option<&'static Versions> {
     VERSIONS.iter().find(|script| script.current.sha1.as_bytes() == sha1)
 }
 
-/// Whether the node lacks the script.
+/// Returns `true` if the node lacks the script.
 ///
 /// redis-rs 1.8 prints the name of its `ServerErrorKind` in place of the code (`Display` in its
-/// `errors/server_error.rs`), so a driver that passes on its text would otherwise never send a
-/// script.
+/// `errors/server_error.rs`), so a driver that passes on the error's text would otherwise never
+/// send a script.
 fn is_missing(error: &[u8]) -> bool {
     contains(error, b"NOSCRIPT") || contains(error, b"NoScript")
 }
 
-/// Whether the user may not run the command, or the server or its proxy does not have it. A missing
-/// permission for a key does not count.
+/// Returns `true` if the user may not run the command, or the server or its proxy does not have it.
+/// A missing permission for a key does not count.
 fn is_forbidden(error: &[u8]) -> bool {
-    // Webdis answers with a status alone: see `SIGNS` in `diagnosis.rs`. A proxy may name the
+    // Webdis responds with a status alone: see `SIGNS` in `diagnosis.rs`. A proxy may name the
     // command that it lacks in other words than "unknown command", and would then never get `EVAL`.
     // It is unconfirmed which proxy does so.
     const SIGNS: [&[u8]; 4] = [b"unknown command", b"HTTP 403", b"EVALSHA", b"evalsha"];
@@ -184,7 +185,7 @@ fn is_forbidden(error: &[u8]) -> bool {
         || !is_missing(error) && SIGNS.iter().any(|sign| contains(error, sign))
 }
 
-/// Whether `part` occurs anywhere in `error`. A proxy may prefix the node's message.
+/// Returns `true` if `part` occurs anywhere in `error`. A proxy may prefix the node's message.
 pub(crate) fn contains(error: &[u8], part: &[u8]) -> bool {
     error.windows(part.len()).any(|window| window == part)
 }

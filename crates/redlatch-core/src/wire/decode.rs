@@ -1,8 +1,8 @@
-//! Turns the value that a node has answered into a reply.
+//! Decodes the Redis value that a node has returned into a reply.
 //!
-//! The scripts in `lua/` answer with these arrays:
+//! The scripts in `lua/` return these arrays:
 //!
-//! | command | answer | when |
+//! | command | reply | when |
 //! | --- | --- | --- |
 //! | acquire | `[ACCEPTED, fence]` | the node has set the key |
 //! | | `[ACCEPTED, fence, time]` | the same, but the proposed fence is far from the node's time |
@@ -24,9 +24,9 @@
 //! - `holder` is the digest of the holder's list of nodes (R20), or 0.
 //! - `standing` is the number of waiters ahead, or `TURN`, or `JOIN`.
 //!
-//! Without a script, the answer is that of a plain command:
+//! Without a script, the reply comes from a plain command:
 //!
-//! | command | sent as | answer |
+//! | command | sent as | reply |
 //! | --- | --- | --- |
 //! | acquire, extend | `SET` | `OK` if accepted, nil if rejected |
 //! | release | `DELEX` or `DELIFEQ` | 1 if accepted, 0 if rejected |
@@ -41,8 +41,8 @@ use crate::lease::{Fence, Ttl};
 use crate::names::{ACCEPTED, JOIN, QUARANTINED, REJECTED, TURN};
 use crate::queue::Standing;
 
-/// One Redis value, as a node answered it. Attributes, maps and pushes have no place in an answer
-/// to these commands. `Debug` hides strings: a token may be among them.
+/// One Redis value, as a node returned it. Attributes, maps and pushes never occur in a reply to
+/// these commands. `Debug` hides strings: a token may be among them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Value<'a> {
     /// Null, also a Lua `false`.
@@ -51,7 +51,7 @@ pub enum Value<'a> {
     Int(i64),
     /// A bulk or simple string.
     Bytes(&'a [u8]),
-    /// An array; the answers to these commands are flat.
+    /// An array; the replies to these commands are flat.
     Array(&'a [Value<'a>]),
     /// An error, beginning with its code.
     Error(&'a [u8]),
@@ -74,8 +74,8 @@ impl fmt::Debug for Value<'_> {
 pub enum Answer {
     /// The reply to hand to the [`Lock`](crate::Lock).
     Reply(Reply),
-    /// The node does not have the script: send the same command again in [`Form::Text`]. It was not
-    /// carried out, so it counts as sent when it was first handed out.
+    /// The node does not have the script: send the same command again in [`Form::Text`]. The
+    /// command did not run, and keeps its original send time.
     ///
     /// [`Form::Text`]: super::Form::Text
     ScriptMissing,
@@ -84,8 +84,8 @@ pub enum Answer {
 /// The key of a lock on one node, without the token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyState {
-    /// A fingerprint of the token, which is equal on all nodes that have the same; `None` if the
-    /// key is free.
+    /// A fingerprint of the token, which is equal on all nodes that have the same token; `None` if
+    /// the key is free.
     pub holder: Option<u64>,
     /// How long the key still lives; `None` if it is free or never expires.
     pub remaining: Option<Duration>,
@@ -94,8 +94,7 @@ pub struct KeyState {
 }
 
 impl Dialect {
-    /// The reply that `value` is to `op`. Anything but an answer of the expected form is
-    /// [`Reply::Unknown`].
+    /// Decodes `value` as the reply to `op`. Any value of an unexpected form is [`Reply::Unknown`].
     #[must_use]
     pub fn decode(self, op: &Op, value: &Value<'_>) -> Answer {
         let reply = match *value {
@@ -111,7 +110,7 @@ impl Dialect {
         Answer::Reply(reply.unwrap_or(Reply::Unknown))
     }
 
-    /// The hints in `value`, which is the answer to an `op` that was encoded [with
+    /// Returns the hints in `value`, which is the reply to an `op` that was encoded [with
     /// hints](super::Wire::with_hints).
     #[must_use]
     pub fn hints(self, op: &Op, value: &Value<'_>) -> Hints {
@@ -147,7 +146,8 @@ impl Dialect {
 }
 
 impl KeyState {
-    /// Reads the answer to an [inspection](super::Wire::encode_inspect); `None` for any other.
+    /// Decodes the reply to an [inspection](super::Wire::encode_inspect); `None` for any other
+    /// value.
     #[must_use]
     pub fn of(value: &Value<'_>) -> Option<Self> {
         match *value {
@@ -168,7 +168,7 @@ impl KeyState {
     }
 }
 
-/// `SET` answers OK or nothing, `DELEX` and `DELIFEQ` how many keys they deleted.
+/// `SET` replies OK or nil. `DELEX` and `DELIFEQ` reply with the number of keys deleted.
 const fn decode_plain(op: &Op, value: &Value<'_>) -> Option<Reply> {
     match (op, value) {
         (Op::Acquire { .. } | Op::Extend { .. }, Value::Bytes(_))
@@ -181,7 +181,7 @@ const fn decode_plain(op: &Op, value: &Value<'_>) -> Option<Reply> {
     }
 }
 
-/// Scripts answer an array that begins with 1 (accepted), 0 (rejected) or 2 (quarantined).
+/// Scripts return an array that begins with 1 (accepted), 0 (rejected) or 2 (quarantined).
 fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
     let mut ints = [0; 5];
     let ints = ints.get_mut(..items.len())?;
@@ -214,11 +214,13 @@ fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
     }
 }
 
-/// The wall clock of a node that told its time in its answer to an acquire, in milliseconds since
+/// Returns the node's wall-clock time from its reply to an acquire, in milliseconds since 1970.
 /// 1970. It does so when another client has the lock, or when the proposed fence is not near its
 /// own time. See [`NodeClock`](crate::NodeClock).
 ///
-/// Pass only the answer to an acquire. The answer to a poller has another number at that index.
+/// A node reports its time when another client has the lock, or when the proposed fence is far from
+/// that time. See [`NodeClock`](crate::NodeClock). Pass only the reply to an acquire: the reply to
+/// a poller has another number at that index.
 #[must_use]
 pub fn node_time(answer: &Value<'_>) -> Option<u64> {
     match *answer {

@@ -2,13 +2,13 @@
 
 use super::call::contains;
 
-/// The known cause of an error that a node has answered.
+/// The known cause of an error reply from a node.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Diagnosis {
     /// The password or token is missing or wrong.
     Login,
-    /// The user lacks the right to a command or a key.
+    /// The user lacks the ACL permission for a command or a key.
     Rights,
     /// An HTTP proxy or a gateway refuses the request, for a reason that is not from Redis.
     Gateway,
@@ -22,7 +22,7 @@ pub enum Diagnosis {
     NoScripts,
     /// A managed service has suspended the database.
     Quota,
-    /// The server is a part of a cluster, and another part has the key.
+    /// The server is a cluster shard, and another shard has the key.
     Cluster,
     /// The keys of one script are in different slots of a cluster.
     CrossSlot,
@@ -34,7 +34,7 @@ pub enum Diagnosis {
     CannotSave,
     NoReplicas,
     TooManyClients,
-    /// A key of the lock holds something else than a text.
+    /// A key of the lock holds a value that is not a string.
     WrongType,
     /// The server does not have the database of the address.
     Database,
@@ -75,10 +75,10 @@ const SIGNS: &[(&str, Diagnosis)] = {
         ("NOAUTH", Login),
         ("WRONGPASS", Login),
         ("Authentication required", Login),
-        // Some servers refuse a login with the code `ERR`, so a call would retry as in an outage.
-        // These two phrases and "Client sent AUTH" are in twemproxy 0.5.0 (`nc_redis.c`), Envoy
-        // (`redis_proxy/proxy_filter.cc`, commit 022e700) and Kvrocks (`cmd_server.cc`, commit
-        // 0057cb2). They are unconfirmed for services that are built on Redis 5.
+        // Some servers reject authentication with the code `ERR`, so a call would retry as in an
+        // outage. These two phrases and "Client sent AUTH" are in twemproxy 0.5.0 (`nc_redis.c`),
+        // Envoy (`redis_proxy/proxy_filter.cc`, commit 022e700) and Kvrocks (`cmd_server.cc`,
+        // commit 0057cb2). They are unconfirmed for services that are built on Redis 5.
         ("invalid password", Login),
         ("Invalid password", Login),
         // Clients hide the password in an error, even if it is the word "password".
@@ -88,8 +88,8 @@ const SIGNS: &[(&str, Diagnosis)] = {
         ("but no password is set", Login),
         // Of our commands, only `AUTH USER PASSWORD` gets this, from a server without users.
         ("wrong number of arguments", Login),
-        // Before a login, Redis answers a command of more than 10 arguments with a protocol error,
-        // not with `NOAUTH` (redis/redis#9588; redis/node-redis#2286 quotes Redis 7.0.4).
+        // Before authentication, Redis rejects a command of more than 10 arguments with a protocol
+        // error, not with `NOAUTH` (redis/redis#9588; redis/node-redis#2286 quotes Redis 7.0.4).
         ("error: unauthenticated", Login),
         // It is unconfirmed which server or proxy sends this phrase.
         ("authentication failed", Login),
@@ -126,7 +126,7 @@ const SIGNS: &[(&str, Diagnosis)] = {
         ("HTTP 403", Rights),
         ("DB index", Database),
         ("SELECT is not allowed", Database),
-        // Upstash's answer to `SELECT`, according to its users. tbphp/gpt-load#124 (August 2025)
+        // Upstash's reply to `SELECT`, according to its users. tbphp/gpt-load#124 (August 2025)
         // quotes the error, without naming the service.
         ("Only 0th database", Database),
         // The npm package's words for any other error of `SELECT`.
@@ -146,7 +146,7 @@ impl Diagnosis {
         (!is_followed).then_some(*diagnosis)
     }
 
-    /// Whether the node answers the same however often it is asked.
+    /// Returns `true` if the error is persistent: a retry gets the same reply.
     #[must_use]
     pub const fn is_lasting(self) -> bool {
         self.is_suspension()
@@ -164,19 +164,20 @@ impl Diagnosis {
             )
     }
 
-    /// Whether the error persists for a while, but ends without a change to the client or its user.
+    /// Returns `true` if the error persists for a while, but ends without a change to the client or
+    /// its user.
     #[must_use]
     pub const fn is_suspension(self) -> bool {
         matches!(self, Self::Quota | Self::NoScripts)
     }
 
-    /// Says what to do about an error that is known, unless a Worker has added its own advice.
+    /// Returns the advice for a known error, unless a Worker has added its own advice.
     #[must_use]
     pub fn advice_on(error: &[u8]) -> Option<&'static str> {
         Self::of(error).filter(|_| !contains(error, b"a Worker cannot")).map(Self::advice)
     }
 
-    /// Says what to do.
+    /// Returns advice on how to fix the error.
     #[must_use]
     pub const fn advice(self) -> &'static str {
         match self {
@@ -224,27 +225,27 @@ impl Diagnosis {
     }
 }
 
-/// Whether the error that a node answered denies access or says that a quota is used up: it stays
-/// the same however often the node is asked.
+/// Returns `true` if a node's error denies access or reports an exhausted quota, so that a retry
+/// gets the same error.
 #[must_use]
 pub fn is_denied(error: &[u8]) -> bool {
     Diagnosis::of(error).is_some_and(Diagnosis::is_lasting)
 }
 
-/// Whether an error is that of a restart, a failover or a slow script. The node has not run the
-/// command, and may do so in a moment.
+/// Returns `true` if an error is transient: caused by a restart, a failover or a slow script. The
+/// node has not run the command, and a retry may soon succeed.
 #[must_use]
 pub fn is_passing(error: &[u8]) -> bool {
     use Diagnosis::{Busy, Cluster, Loading, NoReplicas, ReadOnly};
     matches!(Diagnosis::of(error), Some(Loading | ReadOnly | NoReplicas | Busy | Cluster))
 }
 
-/// The codes, besides those of a replica, after which a new connection to the same address can
-/// help: it may lead to the new primary, and it logs in again.
+/// The codes, besides a replica's errors, after which a new connection to the same address can
+/// help: it may lead to the new primary, and it authenticates again.
 #[doc(hidden)]
 pub const STALE_CONNECTION: &[&str] = &["MOVED", "REDIRECT", "CLUSTERDOWN", "NOREPLICAS", "NOAUTH"];
 
-/// Whether `words` stand in `error`, and not inside longer words.
+/// Returns `true` if `words` occur in `error`, and not inside longer words.
 fn has_words(error: &[u8], words: &[u8]) -> bool {
     let is_letter = |at: usize| error.get(at).is_some_and(u8::is_ascii_alphabetic);
     error.windows(words.len()).enumerate().any(|(at, window)| {

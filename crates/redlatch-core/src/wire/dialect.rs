@@ -11,8 +11,8 @@ pub enum Dialect {
     /// Each command is one script. Fences, several keys and the restart guard need this dialect. It
     /// reports how long another client's key still lives, and recognises a repeated acquire.
     Scripts {
-        /// The longest ttl that any client uses, if nodes that may have forgotten keys are to be
-        /// kept from voting for that long (R16). Every client of the nodes must use the same.
+        /// The longest ttl that any client uses. If set, a node that may have lost keys does not
+        /// vote for that long (R16). Every client of the nodes must use the same value.
         restart_guard: Option<Ttl>,
         /// A node forgets a fence number when its clock is this much past it, 100 years at most.
         /// Fences stay in order unless a node's clock is set back by more than that (R15).
@@ -33,7 +33,7 @@ impl Dialect {
     pub const SCRIPTS: Self =
         Self::Scripts { restart_guard: None, fence_retention: Self::FENCE_RETENTION };
 
-    /// Whether `op` is carried out by a script.
+    /// Returns `true` if `op` is executed by a script.
     pub(super) const fn is_script(self, op: &Op) -> bool {
         match (self, op) {
             (Self::Scripts { .. }, _) => true,
@@ -58,11 +58,11 @@ pub enum Compare {
 }
 
 impl Compare {
-    /// The best way that a server has, by its answer to `INFO server`.
+    /// Returns the best method that a server supports, from its reply to `INFO server`.
     #[must_use]
     pub fn of_server(info: &[u8]) -> Self {
         // Valkey reports a `redis_version` as well, frozen at 7.2 (`REDIS_VERSION` in `version.h`
-        // of Valkey 8.0). By that field, it would never get its own commands.
+        // of Valkey 8.0). Going by that field, we would never use Valkey's own commands.
         if version(info, b"valkey_version:") >= Some((9, 0)) {
             Self::Delifeq
         } else if version(info, b"redis_version:") >= Some((8, 4)) {
@@ -73,7 +73,7 @@ impl Compare {
     }
 }
 
-/// The major and minor number behind `field`.
+/// Returns the major and minor version after `field`.
 fn version(info: &[u8], field: &[u8]) -> Option<(u32, u32)> {
     let line = info.split(|&byte| byte == b'\n').find_map(|line| line.strip_prefix(field))?;
     let mut numbers = line.split(|&byte| byte == b'.').map(|number| {

@@ -12,12 +12,12 @@ use crate::names::{FENCE, QUEUE, READERS};
 use crate::queue::{QueuePosition, Waiting};
 use crate::time::nanos;
 
-/// Whether a script is named or sent.
+/// Whether a script is called by its SHA or sent as source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     /// `EVALSHA`: to be tried first.
     Sha1,
-    /// `EVAL`: after [`Answer::ScriptMissing`]. The node then knows the script.
+    /// `EVAL`: after [`Answer::ScriptMissing`]. The node then caches the script.
     Text,
 }
 
@@ -31,7 +31,7 @@ pub struct Wire<'a> {
 }
 
 impl<'a> Wire<'a> {
-    /// Commands for `keys` in `dialect`.
+    /// Creates an encoder for `keys` in `dialect`.
     ///
     /// # Errors
     /// [`WireError::PlainKeys`] for several keys in the plain dialect.
@@ -42,29 +42,28 @@ impl<'a> Wire<'a> {
         Ok(Self { keys, dialect, application: b"", wants_hints: false })
     }
 
-    /// The same, for an application that shares the nodes with others. Each has its own restart
-    /// guard, so that they need not agree on the longest ttl. If its resources have a prefix, that
-    /// is a good name for it.
+    /// Names the application, which shares the nodes with others. Each application has its own
+    /// restart guard, so they need not agree on the longest ttl. Its key prefix, if any, is a good
+    /// name.
     #[must_use]
     pub const fn of_application(self, application: &'a [u8]) -> Self {
         Self { application, ..self }
     }
 
-    /// The same, with longer answers to an acquire, from which [`Dialect::hints`] reads: arrays of
-    /// up to five integers.
+    /// Requests longer replies to an acquire, which [`Dialect::hints`] decodes: arrays of up to
+    /// five integers.
     #[must_use]
     pub const fn with_hints(self) -> Self {
         Self { wants_hints: true, ..self }
     }
 
-    /// Whether waiters of this lock can wait in the queues of the nodes (R18). Only then is there
-    /// any use in a [position](crate::Lock::set_queue_position); a release that has one is written
-    /// without it otherwise.
+    /// Returns `true` if waiters for this lock can queue on the nodes (R18). Otherwise a
+    /// [position](crate::Lock::set_queue_position) is useless, and a release is encoded without it.
     ///
     /// Three kinds of lock cannot queue. With several keys, a notification is useless while one key
     /// is reserved and another is locked. In the plain dialect, `SET … NX` fails even on a key that
     /// is reserved for the caller. And a name has no queue in its slot if it has a `}` but no hash
-    /// tag, or is only a hash tag (`{b}`, whose queue would be that of `b`).
+    /// tag, or is only a hash tag (`{b}`, which would share the queue of `b`).
     #[must_use]
     pub fn can_queue(&self) -> bool {
         matches!(self.dialect, Dialect::Scripts { .. })
@@ -80,7 +79,7 @@ impl<'a> Wire<'a> {
         if self.can_queue() { Ok(()) } else { Err(WireError::Shared) }
     }
 
-    /// Bytes of a buffer that is large enough for every command.
+    /// Returns the size of a buffer that is large enough for every command.
     #[must_use]
     pub fn buffer_len(&self) -> usize {
         /// A token, six numbers of at most 20 digits, and the braces and prefixes of fence keys.
@@ -92,7 +91,7 @@ impl<'a> Wire<'a> {
         FIXED + guard + copies * names.iter().map(|name| name.len()).sum::<usize>()
     }
 
-    /// The list of byte strings for `op`, which uses parts of `buffer`.
+    /// Encodes `op` as a list of byte strings, some of which borrow from `buffer`.
     ///
     /// # Errors
     /// [`WireError::BufferTooSmall`] if `buffer` is shorter than this command needs
@@ -153,7 +152,7 @@ impl<'a> Wire<'a> {
                 w.token(&token);
                 let number = proposal.map_or(0, |proposal| proposal.fence().get());
                 // A repair has no fence, so an expiry of 0 is free to mark it. Released scripts
-                // ignore that, and run it as an acquire.
+                // ignore the mark, and run it as an acquire.
                 let expiry_ms = (number / 1_000 + retention_ms).max(1);
                 let expiry_ms = if op.is_repair() { 0 } else { expiry_ms };
                 let guard_ms = restart_guard.map_or(0, Ttl::millis);
@@ -294,8 +293,7 @@ impl<'a> Wire<'a> {
         self.dialect.decode(op, value)
     }
 
-    /// The list of byte strings that asks a node who holds the lock. In the plain dialect it is
-    /// `PTTL`.
+    /// Encodes a query for who holds the lock. In the plain dialect it is `PTTL`.
     ///
     /// # Errors
     /// As [`Wire::encode`].
@@ -311,9 +309,9 @@ impl<'a> Wire<'a> {
         self.encode_sight(!is_plain, true, form, buffer)
     }
 
-    /// As [`encode_inspect`](Self::encode_inspect), but the answer has the token also in the plain
-    /// dialect, if that uses scripts. It has the fence only if the caller `wants_fence`: users
-    /// whose locks have none need no right to its key.
+    /// As [`encode_inspect`](Self::encode_inspect), but the reply has the token even in the plain
+    /// dialect, if that uses scripts. It has the fence only if the caller `wants_fence`, so
+    /// unfenced users need no ACL permission for the fence key.
     #[doc(hidden)]
     pub fn encode_look<'b>(
         &self,
@@ -350,9 +348,9 @@ impl<'a> Wire<'a> {
         })
     }
 
-    /// The list of byte strings that asks a node for the nonces of the first 100 waiters of the
-    /// first key, as hexadecimal digits. Pollers follow the listeners, and have a `.` before
-    /// theirs. `None` if the lock has no queue.
+    /// Encodes a query for the hexadecimal nonces of the first key's first 100 waiters. Pollers
+    /// follow the listeners, with a `.` before their nonces. Returns `None` if the lock has no
+    /// queue.
     ///
     /// # Errors
     /// As [`Wire::encode`].
@@ -379,8 +377,8 @@ impl<'a> Wire<'a> {
 // The command would fail with "invalid expire time": see `t_string.c` of Redis 7.0.15.
 const MAX_RETENTION_MS: u64 = 100 * 365 * 24 * 60 * 60 * 1000;
 
-/// The list of byte strings that tells a node it is new and has forgotten no lock of this
-/// [application](Wire::of_application) (R16); the node answers `[1]`, or `[0]` if it has been seen
+/// Encodes the command that declares that a node is new and has forgotten no lock of this
+/// [application](Wire::of_application) (R16); the node replies `[1]`, or `[0]` if it has been seen
 /// before.
 ///
 /// # Errors
@@ -397,7 +395,7 @@ pub fn encode_declare_fresh<'a>(
     })
 }
 
-/// The position of a listener. Released scripts put nobody else into their queues.
+/// Returns the position if the waiter is a listener. Released scripts queue no other waiters.
 fn listens_since(position: QueuePosition) -> Option<u64> {
     matches!(position.waiting(), None | Some(Waiting::Listens(_))).then_some(position.as_millis())
 }

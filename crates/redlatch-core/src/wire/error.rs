@@ -4,17 +4,17 @@ use core::fmt;
 
 use super::KeysError;
 
-/// A command cannot be put into bytes.
+/// A command cannot be encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WireError {
-    /// The lent buffer is too small.
+    /// The caller's buffer is too small.
     BufferTooSmall,
     /// The plain dialect was asked for a fence.
     PlainFence,
     /// The plain dialect was given several keys.
     PlainKeys,
-    /// The keys do not allow it.
+    /// The keys are not valid for this command.
     Keys(KeysError),
     /// The lock cannot be shared.
     Shared,

@@ -36,7 +36,7 @@ impl<'a> Keys<'a> {
     /// The longest name of a resource, in bytes.
     pub const MAX_NAME: usize = 1024;
 
-    /// The keys of `resources`.
+    /// Creates the keys for `resources`.
     ///
     /// # Errors
     /// [`KeysError`] if there are none or more than [`Keys::MAX`], one is empty, longer than
@@ -68,13 +68,14 @@ impl<'a> Keys<'a> {
         Ok(Self { names, len: resources.len() })
     }
 
-    /// The names, in the order in which they were given.
+    /// Returns the names, in the order in which they were given.
     #[must_use]
     pub fn names(&self) -> &[&'a [u8]] {
         &self.names[..self.len]
     }
 
-    /// Whether every name has a fence key in its own slot: not one that has a `}` but no hash tag.
+    /// Checks that every name has a fence key in its slot. A name with a `}` but no hash tag has
+    /// none.
     ///
     /// # Errors
     /// [`KeysError::FenceSlot`] otherwise.
@@ -85,8 +86,8 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Whether every name has a queue of its own in its slot: not `{b}`, whose queue would be that
-    /// of `b`.
+    /// Returns `true` if every name has its own queue in its slot. `{b}` does not: it would share
+    /// the queue of `b`.
     pub(super) fn have_queues(&self) -> bool {
         self.names().iter().all(|name| match hash_tag(name) {
             Some(tag) => tag.len() + 2 < name.len(),
@@ -142,7 +143,7 @@ pub fn slot(key: &[u8]) -> u16 {
     crc16(hash_tag(key).unwrap_or(key)) % 16_384
 }
 
-/// CRC-16/XMODEM, as the Redis Cluster specification asks for.
+/// CRC-16/XMODEM, as the Redis Cluster specification requires.
 fn crc16(bytes: &[u8]) -> u16 {
     let mut crc = 0_u16;
     for &byte in bytes {
@@ -177,7 +178,7 @@ pub enum KeysError {
     },
     /// A name was given before.
     Duplicate {
-        /// The place of the second one, from 0.
+        /// The index of the duplicate, from 0.
         index: usize,
     },
     /// A name is in another slot than the first.

@@ -1,9 +1,9 @@
-//! The bytes: a command becomes a list of byte strings, a Redis value becomes a reply.
+//! The wire format: a command becomes a list of byte strings, a Redis value becomes a reply.
 //!
 //! This is the only place that knows Redis. A transport sends the list as one Redis command, in
 //! whatever form it likes (RESP, a JSON array over HTTP, arguments of a client library), and hands
-//! back the one value that the node answers. Nothing is allocated: names and script texts are
-//! borrowed, the rest is written into a buffer that the caller lends.
+//! back the one value that the node returns. Nothing is allocated: names and script sources are
+//! borrowed, the rest is written into a buffer that the caller provides.
 //!
 //! The [example of `Session`](crate::Session#example) takes and releases a lock with a [`Wire`].
 //!
@@ -64,17 +64,17 @@ pub use script::{
     SCRIPTS, SEAL, SEAL_SEVERAL, SHARED, Script, VERSIONS, Versions, all_scripts,
 };
 
-/// The key in which a node with a restart guard keeps the `run_id` it last answered under. If the
-/// application has a name, it follows behind a colon.
+/// The key in which a node with a restart guard keeps the `run_id` that it last replied under. The
+/// application's name, if any, is appended after a colon.
 pub const MARKER: &[u8] = b"redlatch:run_id";
-/// The key that keeps a node with a restart guard from voting while it is there. If the application
-/// has a name, it follows behind a colon.
+/// The key that keeps a node with a restart guard from voting while the key exists. The
+/// application's name, if any, is appended after a colon.
 pub const QUARANTINE: &[u8] = b"redlatch:quarantine";
 
-/// The number of the format of keys, channels and tokens, which `docs/format.md` describes.
+/// The version of the format of keys, channels and tokens, which `docs/format.md` describes.
 pub const FORMAT: u32 = 1;
 
-/// FNV-1a: equal tokens have equal fingerprints, and a fingerprint does not tell the token.
+/// FNV-1a: equal tokens have equal fingerprints, and a fingerprint does not reveal the token.
 pub(crate) fn fingerprint(token: &[u8]) -> u64 {
     token.iter().fold(0xCBF2_9CE4_8422_2325, |hash, &byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01B3)

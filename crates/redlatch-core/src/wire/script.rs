@@ -1,18 +1,18 @@
-//! The Lua texts and their SHA-1.
+//! The Lua scripts and their SHA-1 digests.
 
 use super::assemble::{MAX_LEN, assemble, utf8};
 
 /// A script that nodes run: each is one atomic step of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Script {
-    /// The Lua text, for `EVAL` and `SCRIPT LOAD`: without the comments, spaces and long names of
-    /// its source, because edge workers carry it in their bundles.
+    /// The Lua source, for `EVAL` and `SCRIPT LOAD`. It is minified (no comments, spaces or long
+    /// names), because edge workers carry it in their bundles.
     pub text: &'static str,
     /// Its SHA-1 in lowercase hexadecimal digits, for `EVALSHA`.
     pub sha1: &'static str,
 }
 
-/// The script whose source is in `lua/`. A test compares the hash.
+/// The script whose source is in `lua/`. A test checks the SHA.
 macro_rules! script {
     ($file:literal, $sha1:literal) => {{
         const SOURCE: &[u8] = include_bytes!(concat!("lua/", $file));
@@ -24,7 +24,7 @@ macro_rules! script {
     }};
 }
 
-/// The script of a release. Nodes know it by its hash, so its text never changes.
+/// The script of a release. Nodes know it by its SHA, so its source never changes.
 macro_rules! released {
     ($file:literal, $sha1:literal) => {
         Script { text: include_str!(concat!("lua/released/", $file)), sha1: $sha1 }
@@ -34,11 +34,11 @@ macro_rules! released {
 // Several lines of the scripts work around a server:
 //
 // - `string.format('%.0f', …)`: Redis 7.2.4 passes a round Lua number to a command with an
-//   exponent, which is no integer to `PXAT` (`fpconv_dtoa` in `script_lua.c`; fixed in 7.2.5).
-//   Lua's own conversion keeps 14 digits (`LUA_NUMBER_FMT`), and a fence has 16.
-// - `math.floor` in `parts/queue.lua` and `parts/standing.lua`: Dragonfly has Lua 5.4, and answers
+//   exponent, which `PXAT` rejects as not an integer (`fpconv_dtoa` in `script_lua.c`; fixed in
+//   7.2.5). Lua's own conversion keeps 14 digits (`LUA_NUMBER_FMT`), and a fence has 16.
+// - `math.floor` in `parts/queue.lua` and `parts/standing.lua`: Dragonfly has Lua 5.4, and returns
 //   a float as a string, which the client would not understand (dragonflydb/dragonfly#2672).
-// - `now + 1` in `shared.lua`: Valkey 8.0 does not keep a key whose `PXAT` has come
+// - `now + 1` in `shared.lua`: Valkey 8.0 does not keep a key whose `PXAT` has been reached
 //   (`checkAlreadyExpired` in `t_string.c`), so the readers' key would vanish within the script.
 // - `tonumber` around the fence of readers: in arithmetic, gopher-lua reads a string with a leading
 //   zero as octal (its `parseNumber`), which would give a wrong fence.
@@ -50,11 +50,11 @@ macro_rules! released {
 pub const ACQUIRE: Script = script!("acquire.lua", "2f3eb6cb720d190eb7273fdad7f9d520e742c134");
 /// Raises the fence number of a key that holds a token.
 pub const SEAL: Script = script!("seal.lua", "f8d3430479c85d6458ffdb0bd1565509de94df80");
-/// Lets a key that holds a token live longer.
+/// Extends the expiry of a key that holds a token.
 pub const EXTEND: Script = script!("extend.lua", "5ff0837103e3bcc54d13b83e8dff6fc73f4ba7e1");
 /// Deletes a key that holds a token.
 pub const RELEASE: Script = script!("release.lua", "46981448638edf8db03bc43d54940a34a0f57071");
-/// Reads who holds a key, and for how long still.
+/// Reads who holds a key, and its remaining ttl.
 pub const INSPECT: Script = script!("inspect.lua", "888cd407dda2f2514783f4e99b1043937023bb96");
 
 // The same for several keys. Clusters of Alibaba Cloud reject a script that computes which key it
@@ -79,7 +79,7 @@ pub const RELEASE_SEVERAL: Script =
 pub const INSPECT_SEVERAL: Script =
     script!("inspect_several.lua", "48722e01b00911ef59015dd2ff2e9ab63e1b01d3");
 
-/// Tells a poller where it stands in a queue (R18).
+/// Returns a poller's position in a queue (R18).
 pub const PEEK: Script = script!("peek.lua", "94a0c9058a18c4c61eecb19ad3f57a8a7091b4ab");
 
 /// Every command of a reader (R19).
@@ -122,9 +122,9 @@ pub(super) const BATCHES: [Script; 3] = [
 pub struct Versions {
     pub name: &'static str,
     pub current: Script,
-    /// How many of the latest sets of released scripts have the current text.
+    /// How many of the latest sets of released scripts have the current source.
     pub unchanged_in: u8,
-    /// The other hashes, the latest first. Edge workers need not carry the texts.
+    /// The SHAs of the other versions, newest first. Edge workers need not carry their sources.
     pub released: &'static [&'static str],
 }
 
@@ -139,7 +139,7 @@ macro_rules! versions {
         }),+];
 
         /// Every script that a client of any release calls, for `SCRIPT LOAD`. Users who may not
-        /// send scripts call them by their hashes.
+        /// send scripts call them by their SHAs.
         pub fn all_scripts() -> impl Iterator<Item = Script> {
             // `BATCH` is optional, so it stays out of `VERSIONS` and the bundles of edge workers.
             [$($current, $($released,)*)+].into_iter().chain(BATCHES)

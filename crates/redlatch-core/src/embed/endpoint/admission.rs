@@ -1,4 +1,4 @@
-//! Decides when an acquire may send its attempts. [`crate::load`] has the rules.
+//! Admission control: decides when an acquire may send its attempts. [`crate::load`] has the rules.
 //!
 //! ```text
 //!             ┌──────────────────────────▶ lane of first attempts ──▶ attempt ──▶ outcome
@@ -7,8 +7,9 @@
 //!                  for its key                    ▲────────────────────────┘
 //! ```
 //!
-//! A call that counts its attempts skips the line, because it may have no wait that would end its
-//! time there. For the same reason, its retries do not wait for the end of an outage.
+//! The "line" is the local queue of waiters for one key. A call with an attempt limit skips the
+//! line, because it may have no timeout that would end its time there. For the same reason, its
+//! retries do not wait for the end of an outage.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -27,7 +28,7 @@ pub(super) struct Admission {
     /// The locks that are queued in the window, and those that have one of its slots.
     tickets: BTreeMap<LockId, Ticket>,
     slots: BTreeMap<LockId, Slot>,
-    /// The earliest time to look again for queued calls whose wait an outage has used up.
+    /// The earliest time of the next sweep for queued calls whose wait an outage has used up.
     sweep_at: Instant,
     /// The locks that the window has admitted, which have yet to use their slot.
     admitted: VecDeque<LockId>,
@@ -35,7 +36,7 @@ pub(super) struct Admission {
     woken: VecDeque<LockId>,
 }
 
-/// An acquire that has not asked the nodes yet.
+/// An acquire that has not been sent to the nodes yet.
 #[derive(Clone, Copy)]
 pub(super) struct Call {
     random: [u8; 16],
@@ -47,8 +48,9 @@ pub(super) struct Call {
 enum Place {
     /// Behind another waiter for its key.
     InLine,
-    /// Here only an outage uses up its wait, so that a burst gets slower and does not fail. It
-    /// fails at `until`: as overloaded, or because it has to end in time.
+    /// Queued for a slot. Only an outage uses up the call's wait here, so that a burst slows down
+    /// instead of failing. The call fails at `until`: as overloaded, or because it has a hard
+    /// deadline.
     BeforeWindow { wait: Duration, outages_before: Duration, until: Instant },
 }
 
@@ -58,7 +60,8 @@ impl Call {
         config.retry().give_up_at(self.arrived_at).saturating_duration_since(now)
     }
 
-    /// Whether it has to end in time, and that time has come.
+    /// Returns `true` if the call has a hard deadline (`ends_in_time`), and that deadline has
+    /// passed.
     fn is_overdue(&self, now: Instant, config: &Config) -> bool {
         config.retry().ends_in_time() && self.rest_of_wait(now, config).is_zero()
     }
@@ -77,7 +80,7 @@ impl Admission {
         }
     }
 
-    /// Returns when a lock needs its timer, if that is not up to its session.
+    /// Returns a queued lock's timeout, which overrides its session's timeout.
     pub(super) fn timeout_of(&mut self, lock: LockId, entry: &Entry) -> Option<Instant> {
         match entry.call {
             Some(Call { place: Place::InLine, arrived_at, .. }) => {
@@ -88,7 +91,7 @@ impl Admission {
                 self.tickets.contains_key(&lock).then(|| entry.session.give_up_at())
             }
             None => {
-                // It was woken for a reservation, which is too short to wait for a slot.
+                // The lock was woken for a reservation, which is too short to wait for a slot.
                 self.dequeue(lock);
                 None
             }
@@ -132,7 +135,7 @@ impl Admission {
         }
     }
 
-    /// Returns a lock that has got a slot.
+    /// Returns a lock that has been given a slot.
     fn next(&mut self, now: Instant) -> Option<LockId> {
         self.admitted.pop_front().or_else(|| {
             let (lock, slot) = self.window.pop(now)?;
@@ -161,7 +164,8 @@ impl Admission {
         Place::BeforeWindow { wait, outages_before: self.window.policy().outage_time(now), until }
     }
 
-    /// Returns what outages have left of the wait of a call before a window.
+    /// Returns the remaining wait of a call that is queued for a slot. Only outages count against
+    /// it.
     fn wait_left(&self, now: Instant, call: &Call, limit: Duration) -> Duration {
         let Place::BeforeWindow { wait, outages_before, .. } = call.place else { return limit };
         wait.min(limit)
@@ -170,7 +174,7 @@ impl Admission {
 }
 
 impl Endpoint {
-    /// Puts a new acquire into its line, or before the window.
+    /// Puts a new acquire into its line, or queues it for a slot.
     pub(super) fn enter(&mut self, lock: LockId, random: [u8; 16]) {
         let Some(entry) = self.locks.get_mut(&lock) else { return };
         let admission = &mut self.admission;
@@ -195,7 +199,8 @@ impl Endpoint {
         }
     }
 
-    /// Handles the timer of a lock. To a session that has to wait for a slot, it is merely late.
+    /// Handles the timer of a lock. While a retry is queued for a slot, its timeout is deferred.
+    /// The session tolerates late timers.
     pub(super) fn handle_timer(&mut self, lock: LockId) {
         let Some(entry) = self.locks.get(&lock) else { return };
 
@@ -220,7 +225,7 @@ impl Endpoint {
         self.advance(lock);
     }
 
-    /// Lets all locks go on that were woken, or for which there is a slot.
+    /// Advances every lock that was woken or has been given a slot.
     pub(super) fn admit(&mut self) {
         loop {
             if let Some(lock) = self.admission.woken.pop_front() {
@@ -233,11 +238,12 @@ impl Endpoint {
         }
     }
 
-    /// Ends an attempt, which has failed for this `cause` or was granted.
+    /// Records that an attempt has failed with `cause`, or was granted if `cause` is `None`.
     pub(super) fn note_verdict(&mut self, lock: LockId, entry: &Entry, cause: Option<Cause>) {
         let admission = &mut self.admission;
         match cause {
-            // An attempt that was cut short measures nothing, and keeps its slot for its release.
+            // An attempt that was cut short gives no latency sample, and keeps its slot for its
+            // release.
             Some(Cause::Cancelled | Cause::DeadlineExceeded) => {}
             Some(Cause::NoQuorum) if load::has_met_outage(&entry.session, Failure::text) => {
                 admission.lines.set_held(&entry.key, false);
@@ -274,7 +280,7 @@ impl Endpoint {
             call.rest_of_wait(self.now, config),
         );
         self.admission.enqueue(self.now, Lane::Retry, lock, entry);
-        // This replaces the timer that it had in the line.
+        // This replaces the timer that the call had in the line.
         self.drain(lock);
     }
 
@@ -289,14 +295,14 @@ impl Endpoint {
             let error = self.error_of(first, first, Cause::Contended { retry_after: None });
             self.refuse(lock, error);
         } else {
-            // Nothing shows that the lock is taken, so the call makes one attempt of its own.
+            // There is no evidence that the lock is held, so the call makes one attempt itself.
             lines.leave(key, lock);
             self.move_before_window(lock);
         }
     }
 
     /// Fails the queued calls whose wait the outage has used up. Otherwise their timeouts would add
-    /// up. The `witness` is an attempt that has just met the outage.
+    /// up. The `witness` is an attempt that has just failed because of the outage.
     fn sweep(&mut self, witness: &Entry) {
         for lock in self.admission.tickets.keys().copied().collect::<Vec<_>>() {
             let Some(entry) = self.locks.get(&lock) else { continue };
@@ -319,7 +325,7 @@ impl Endpoint {
         }
     }
 
-    /// Fails a call that has not asked the nodes.
+    /// Fails a call that has not been sent to the nodes.
     fn refuse(&mut self, lock: LockId, error: Error) {
         let Some(entry) = self.locks.get_mut(&lock) else { return };
         let cause = error.cause().unwrap_or(Cause::Cancelled);
@@ -330,7 +336,7 @@ impl Endpoint {
         self.drain(lock);
     }
 
-    /// Ends an acquire if it has not asked the nodes yet.
+    /// Cancels an acquire if it has not been sent to the nodes yet.
     pub(super) fn cancel_call(&mut self, lock: LockId) {
         if let Some(entry) = self.locks.get_mut(&lock)
             && entry.call.take().is_some()
@@ -355,7 +361,7 @@ impl Endpoint {
         }
     }
 
-    /// Begins the acquire, or gives the session the timer that it has been waiting for.
+    /// Begins the acquire, or delivers the session's deferred timeout.
     fn use_slot(&mut self, lock: LockId) {
         let proposal = self.proposal();
         let cold = self.cold_nodes(self.now);
@@ -392,7 +398,7 @@ impl Endpoint {
     }
 }
 
-/// Readers can hold the lock together, and a call that counts its attempts has to make them.
+/// Readers can hold the lock together, and a call with an attempt limit has to make those attempts.
 const fn skips_line(config: &Config) -> bool {
     config.is_shared() || !config.retry().can_wait() || config.retry().is_counted()
 }

@@ -152,7 +152,7 @@ fn is_name(token: &str) -> bool {
     token.starts_with(char::is_lowercase) && !OF_LUA.split(' ').any(|word| word == token)
 }
 
-/// Whether the name before these tokens is assigned to.
+/// Returns `true` if the name before these tokens is assigned to.
 fn is_assignment(tokens: &[&str]) -> bool {
     match tokens {
         ["=", next, ..] => *next != "=",
