@@ -1,4 +1,4 @@
-//! How a server is configured, and the command line that makes it so.
+//! The configuration of a test server, and the command line that applies it.
 
 use std::ffi::OsString;
 use std::io;
@@ -17,17 +17,19 @@ use crate::server::RedisServer;
 use crate::tls::{Certificates, ClientAuth};
 use crate::virtual_time::VirtualTime;
 
-/// The user that the fixture itself logs in as: it may do everything, whatever a test forbids.
+/// The user that the fixture authenticates as. It has all ACL permissions, whatever a test forbids.
 const ORACLE: &str = "fixture";
 
-/// Longest silence that [`RedisServer::command`] bears: more than a `DEBUG SLEEP` of a test, less
-/// than `PATIENCE`, so that the panic names the command and not the wait around it.
+/// The timeout of [`RedisServer::command`].
+///
+/// It is longer than any test's `DEBUG SLEEP`. It is shorter than `PATIENCE`, so that the panic
+/// names the command and not the wait around it.
 const ORACLE_PATIENCE: Duration = Duration::from_secs(15);
 
-/// How often a start may lose its port to another process. On Linux that cannot happen.
+/// The maximum number of starts if another process takes the port. On Linux that cannot happen.
 const MAX_PORTS: usize = 5;
 
-/// How a server is to be started; made by [`RedisServer::builder`].
+/// A builder for a [`RedisServer`], returned by [`RedisServer::builder`].
 #[derive(Clone, Debug)]
 pub struct RedisServerBuilder {
     program: OsString,
@@ -39,7 +41,7 @@ pub struct RedisServerBuilder {
     append_only: AppendOnly,
     cluster: ClusterMode,
     args: Vec<String>,
-    /// The clock of the test, if that runs in virtual time.
+    /// The test's clock, if the test runs in virtual time.
     pub(crate) time: Option<Arc<VirtualTime>>,
 }
 
@@ -92,18 +94,18 @@ impl Default for RedisServerBuilder {
 }
 
 impl RedisServerBuilder {
-    /// Another server program, by name or path; it must know the options of Redis 7.0.
+    /// Sets the server program, by name or path. The program must support the options of Redis 7.0.
     #[must_use]
     pub fn program(mut self, program: impl Into<OsString>) -> Self {
         self.program = program.into();
         self
     }
 
-    /// Demands a password of the default user (`requirepass`).
+    /// Requires a password for the default user (`requirepass`).
     ///
     /// # Panics
     ///
-    /// If it has characters that a URL would have to escape.
+    /// If the password has characters that a URL would have to escape.
     #[must_use]
     pub fn password(mut self, password: &str) -> Self {
         self.password = Some(plain(password));
@@ -114,7 +116,7 @@ impl RedisServerBuilder {
     ///
     /// # Panics
     ///
-    /// If name or password has characters that a URL would have to escape.
+    /// If the name or the password has characters that a URL would have to escape.
     #[must_use]
     pub fn user(mut self, name: &str, password: &str, rules: &[&str]) -> Self {
         let rules = rules.iter().map(|&rule| rule.to_owned()).collect();
@@ -122,14 +124,14 @@ impl RedisServerBuilder {
         self
     }
 
-    /// Switches the default user off, so that every client must log in.
+    /// Disables the default user, so that every client must authenticate.
     #[must_use]
     pub fn without_default_user(mut self) -> Self {
         self.default_user = DefaultUser::Off;
         self
     }
 
-    /// Listens on the unix socket alone, not on TCP; without this call on both.
+    /// Listens only on the unix socket. By default, the server also listens on TCP.
     #[must_use]
     pub fn unix_only(mut self) -> Self {
         self.tcp = Tcp::Off;
@@ -157,25 +159,25 @@ impl RedisServerBuilder {
         self
     }
 
-    /// Adds one argument to the command line, after those of the fixture.
+    /// Appends one argument to the command line, after the fixture's arguments.
     #[must_use]
     pub fn arg(mut self, arg: &str) -> Self {
         self.args.push(arg.to_owned());
         self
     }
 
-    /// Adds arguments to the command line, after those of the fixture.
+    /// Appends arguments to the command line, after the fixture's arguments.
     #[must_use]
     pub fn args(self, args: &[&str]) -> Self {
         args.iter().fold(self, |builder, arg| builder.arg(arg))
     }
 
-    /// Starts the server and returns when it answers.
+    /// Starts the server and waits until it responds.
     ///
     /// # Panics
     ///
-    /// If there is no such program, or it does not answer within 10 s; the message has the
-    /// server's output.
+    /// If the program does not exist, or does not respond within 10 s. The panic message includes
+    /// the server's output.
     #[must_use]
     pub fn start(self) -> RedisServer {
         let mut reason = String::new();
@@ -194,7 +196,7 @@ impl RedisServerBuilder {
         panic!("{reason}");
     }
 
-    /// Starts the process at its place, for the first time or again.
+    /// Starts or restarts the process with the ports and the directory of `place`.
     pub(crate) fn spawn(&self, place: &Place) -> io::Result<Process> {
         let mut command = Command::new(&self.program);
         self.write_args(&mut command, place);
@@ -204,7 +206,7 @@ impl RedisServerBuilder {
         if let Some(time) = &self.time {
             time.show_to(&mut command);
         }
-        // Last, so that a test can overrule anything above.
+        // Last, so that a test can override anything above.
         command.args(&self.args);
         launch(command, place.directory.path(), || place.query::<String>(&["PING"]))
     }
@@ -216,14 +218,14 @@ impl RedisServerBuilder {
         command.arg("--unixsocket").arg(place.socket());
         command.args(["--unixsocketperm", "700", "--save", "", "--appendonly"]);
         command.arg(if self.append_only == AppendOnly::Yes { "yes" } else { "no" });
-        // Otherwise Redis answers before it writes to the file while the disk is busy.
+        // Otherwise, while the disk is busy, Redis replies before it writes to the file.
         command.args(["--appendfsync", "always"]);
         if self.cluster == ClusterMode::On {
-            // The default, the server's port plus 10,000, may be taken or no port at all.
+            // The default, the server's port plus 10,000, may be in use or out of range.
             let bus = place.bus_port.number().to_string();
             command.args(["--cluster-enabled", "yes", "--cluster-port", &bus]);
         }
-        // For DEBUG SLEEP and its like.
+        // For `DEBUG SLEEP` and similar commands.
         command.args(["--enable-debug-command", "local"]);
         command.args(["--user", ORACLE, "on", "nopass", "~*", "&*", "+@all"]);
         if let Some(password) = &self.password {
@@ -259,7 +261,7 @@ fn write_tls_args(
     command.arg("--tls-ca-cert-file").arg(certificates.ca());
 }
 
-/// Where a server lives: what stays the same when it is started again.
+/// A server's ports, certificates and directory, which stay the same across restarts.
 #[derive(Debug)]
 pub(crate) struct Place {
     pub(crate) port: Port,
@@ -297,7 +299,7 @@ impl Place {
     }
 }
 
-/// Refuses what would need escaping in a URL, so that URLs can be put together as they are.
+/// Panics if `text` would need escaping in a URL, so that URLs can be built by concatenation.
 fn plain(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._~".contains(c);
     assert!(!text.is_empty() && text.chars().all(is_plain), "needs escaping in a URL: {text:?}");

@@ -22,8 +22,10 @@ pub fn new_client<U: AsRef<str>>(urls: impl IntoIterator<Item = U>) -> Redlatch 
     urls.into_iter().fold(client_builder(), Builder::node).build().expect("a client")
 }
 
-/// Begins a client. [In virtual time](crate::in_virtual_time) it has the default timeouts, and runs
-/// on the thread of the test. Otherwise it has timeouts that only a hang can reach.
+/// Returns a client builder.
+///
+/// [In virtual time](crate::in_virtual_time) the client has the default timeouts, and runs on the
+/// test's thread. Otherwise it has timeouts that only a hang can reach.
 pub fn client_builder() -> Builder {
     match VirtualTime::current() {
         Some(_) => Redlatch::builder().runtime(Handle::current()),
@@ -34,7 +36,7 @@ pub fn client_builder() -> Builder {
     }
 }
 
-/// Opens a connection of redis-rs, whose own timeouts are a second or less.
+/// Opens a redis-rs connection with long timeouts. The defaults are a second or less.
 ///
 /// # Errors
 ///
@@ -46,8 +48,8 @@ pub async fn connect(url: String) -> redis::RedisResult<MultiplexedConnection> {
     redis::Client::open(url)?.get_multiplexed_async_connection_with_config(&config).await
 }
 
-/// Awaits a call of a library whose timeouts cannot be set, such as rslock. Its timers belong to a
-/// runtime whose clock stands still.
+/// Awaits a call into a library whose timeouts are not configurable, such as rslock. The call's
+/// timers are registered with a runtime whose clock is paused.
 ///
 /// # Panics
 ///

@@ -14,7 +14,7 @@ use crate::wait::{PATIENCE, eventually};
 
 /// Independent [`RedisServer`]s; nothing to do with Redis Cluster.
 ///
-/// A call of a client returns when a majority has answered, so a test that looks at a node right
+/// A client's call returns when a majority has replied, so a test that inspects a node right
 /// afterwards has a race. The async methods wait for all nodes, and panic after [`PATIENCE`].
 #[derive(Debug)]
 pub struct Cluster {
@@ -22,13 +22,13 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `count` plain servers at the same time.
+    /// Starts `count` plain servers concurrently.
     #[must_use]
     pub fn start(count: usize) -> Self {
         Self::start_with(count, |_, builder| builder)
     }
 
-    /// Starts `count` servers at the same time, each configured by its index.
+    /// Starts `count` servers concurrently, each configured according to its index.
     #[must_use]
     pub fn start_with(
         count: usize,
@@ -46,37 +46,37 @@ impl Cluster {
         Self { servers }
     }
 
-    /// The `redis://` URL of each server.
+    /// Returns the `redis://` URL of each server.
     #[must_use]
     pub fn urls(&self) -> Vec<String> {
         self.iter().map(RedisServer::url).collect()
     }
 
-    /// Runs one command on each server, as [`RedisServer::command`].
+    /// Runs one command on each server, like [`RedisServer::command`].
     pub fn command(&self, args: &[&str]) {
         self.iter().for_each(|server| drop(server.command(args)));
     }
 
-    /// The holder of `resource` on each node.
+    /// Returns the holder of `resource` on each node.
     #[must_use]
     pub fn owner_of(&self, resource: &str) -> Vec<Owner> {
         self.iter().map(|server| server.owner_of(resource)).collect()
     }
 
-    /// On how many nodes `token` holds `resource`.
+    /// Returns the number of nodes on which `token` holds `resource`.
     #[must_use]
     pub fn holds(&self, resource: &str, token: &str) -> usize {
         let holder = Owner::Token(token.to_owned());
         self.owner_of(resource).into_iter().filter(|owner| *owner == holder).count()
     }
 
-    /// The time left to `resource` on each node, as [`RedisServer::pttl_ms`].
+    /// Returns the remaining ttl of `resource` on each node, like [`RedisServer::pttl_ms`].
     #[must_use]
     pub fn pttl_ms(&self, resource: &str) -> Vec<Option<i64>> {
         self.iter().map(|server| server.pttl_ms(resource)).collect()
     }
 
-    /// Whether no node that answers has a key for `resource` at this moment.
+    /// Returns `true` if no responsive node currently has a key for `resource`.
     #[must_use]
     pub fn is_free(&self, resource: &str) -> bool {
         !self.owner_of(resource).iter().any(|owner| matches!(owner, Owner::Token(_)))
@@ -100,13 +100,13 @@ impl Cluster {
         }
     }
 
-    /// Waits until each node that answers has a key for `resource`.
+    /// Waits until each responsive node has a key for `resource`.
     pub async fn taken(&self, resource: &str) {
         self.all(&format!("{resource} is taken"), |it| it.owner_of(resource) != Owner::Nobody)
             .await;
     }
 
-    /// Waits until no node that answers has a key for `resource`.
+    /// Waits until no responsive node has a key for `resource`.
     pub async fn freed(&self, resource: &str) {
         eventually(&format!("{resource} is free"), async || self.is_free(resource)).await;
     }

@@ -1,22 +1,21 @@
-//! Fixtures of every test that needs a real Redis: servers, sets of servers, and faults between
-//! them.
+//! Fixtures for tests that need a real Redis: servers, sets of servers, and network faults.
 //!
-//! [`RedisServer`] is one `redis-server` process and [`Cluster`] is n of them. [`FaultProxy`]
-//! stands in front of a server and does to single commands what a network may do to them: it is a
-//! link of `redlatch_harness::live`. [`Sentinels`] watch a server and its replicas, and
-//! [`redis_cluster()`] is a node of several servers. [`Certificates`] are made afresh for TLS,
-//! [`unique_resource`] names a lock that no other test touches, and [`eventually`] waits for a
-//! condition.
+//! [`RedisServer`] is one `redis-server` process and [`Cluster`] is n of them. [`FaultProxy`] sits
+//! in front of a server and injects network faults into single commands: it is a link of
+//! `redlatch_harness::live`. [`Sentinels`] monitor a server and its replicas, and
+//! [`redis_cluster()`] starts a node that consists of several servers. [`Certificates`] are
+//! generated for TLS, [`unique_resource`] names a lock that no other test touches, and
+//! [`eventually`] waits for a condition.
 //!
-//! A test in which a ttl or a timeout has to pass runs [`in_virtual_time`]. Any other test uses
-//! times that only a hang can reach.
+//! A test in which a ttl or a timeout has to expire runs [`in_virtual_time`]. Any other test uses
+//! timeouts that only a hang can reach.
 //!
-//! A fixture never skips: without `redis-server` the test fails and says what installs it. A
-//! fixture panics on any failure, because the test cannot continue without it. Every wait is
-//! bounded by [`PATIENCE`] or less.
+//! A fixture never skips a test: without `redis-server` the test fails and says how to install it.
+//! A fixture panics on any failure, because the test cannot continue without the fixture. Every
+//! wait is bounded by [`PATIENCE`] or less.
 //!
 //! Calls on servers block the calling thread, at most for a few seconds and normally for less than
-//! a millisecond. A proxy lives on a thread of its own, so it works on while a test blocks.
+//! a millisecond. A proxy runs on a separate thread, so it keeps working while a test blocks.
 
 mod builder;
 mod client;

@@ -8,14 +8,14 @@ use redlatch_harness::live::proxy::{Command, Connections, Fate, Fault, Link, Mat
 use crate::server::RedisServer;
 use crate::virtual_time::VirtualTime;
 
-/// A [`Link`] in front of one server; it works on a thread of its own.
+/// A [`Link`] in front of one server. It runs on a separate thread.
 #[derive(Debug)]
 pub struct FaultProxy {
     link: Arc<Link>,
 }
 
 impl FaultProxy {
-    /// Starts a proxy in front of `server`'s plain TCP port; it stays valid over restarts.
+    /// Starts a proxy in front of `server`'s plain TCP port. The proxy survives server restarts.
     ///
     /// # Panics
     ///
@@ -30,29 +30,29 @@ impl FaultProxy {
         Self { link }
     }
 
-    /// `redis://` URL of the server's default user, by way of this proxy.
+    /// Returns the `redis://` URL of the server's default user, through this proxy.
     #[must_use]
     pub fn url(&self) -> String {
         self.link.url()
     }
 
-    /// The address that the proxy listens on.
+    /// Returns the address that the proxy listens on.
     #[must_use]
     pub fn addr(&self) -> SocketAddr {
         self.link.addr()
     }
 
-    /// As [`Link::inject`].
+    /// Injects a fault. See [`Link::inject`].
     pub fn inject(&self, matcher: Match, fault: Fault) -> Rule {
         Rule(self.link.inject(matcher, fault))
     }
 
-    /// As [`Link::connections`].
+    /// Sets how new connections are handled. See [`Link::connections`].
     pub fn connections(&self, mode: Connections) {
         self.link.connections(mode).expect("the proxy obeys");
     }
 
-    /// As [`Link::reset_all`].
+    /// Resets all connections. See [`Link::reset_all`].
     pub fn reset_all(&self) {
         self.link.reset_all().expect("the proxy obeys");
     }
@@ -63,19 +63,19 @@ impl FaultProxy {
         self.reset_all();
     }
 
-    /// As [`Link::heal`].
+    /// Ends the faults. See [`Link::heal`].
     pub fn heal(&self) {
         self.link.heal().expect("the proxy obeys");
     }
 
-    /// All commands seen, in the order in which they came from the clients.
+    /// Returns all commands seen, in the order in which they arrived from the clients.
     ///
-    /// Each counts once, whether it was duplicated, held or dropped later. The handshakes of
-    /// clients (`CLIENT SETINFO`, `AUTH`, `HELLO`) are commands too.
+    /// Each command appears once, even if it was later duplicated, held or dropped. The log
+    /// includes the clients' handshakes (`CLIENT SETINFO`, `AUTH`, `HELLO`).
     ///
     /// # Panics
     ///
-    /// If there were too many since the last [`clear_log`](Self::clear_log).
+    /// If the log has overflowed since the last [`clear_log`](Self::clear_log).
     #[must_use]
     pub fn log(&self) -> Vec<Command> {
         let log = self.link.log();
@@ -85,40 +85,42 @@ impl FaultProxy {
         from_client.map(|logged| logged.command).collect()
     }
 
-    /// How many commands of this name were seen, by the [`log`](Self::log).
+    /// Returns the number of commands with this name in the [`log`](Self::log).
     ///
     /// # Panics
     ///
-    /// As [`log`](Self::log).
+    /// If the log has overflowed, like [`log`](Self::log).
     #[must_use]
     pub fn count(&self, name: &str) -> usize {
         self.log().iter().filter(|command| command.is(name)).count()
     }
 
-    /// Forgets the commands seen so far.
+    /// Clears the command log.
     pub fn clear_log(&self) {
         self.link.clear_log();
     }
 }
 
-/// An injected fault, as [`redlatch_harness::live::proxy::Rule`].
+/// An injected fault. Wraps [`redlatch_harness::live::proxy::Rule`].
 #[derive(Clone, Debug)]
 pub struct Rule(redlatch_harness::live::proxy::Rule);
 
 impl Rule {
-    /// How many commands it struck; a held one counts from the moment it is held.
+    /// Returns the number of commands that the fault has hit. A held command counts from the moment
+    /// it is held.
     #[must_use]
     pub fn struck(&self) -> usize {
         self.0.struck()
     }
 
-    /// How many of those the server has answered, whether or not the client got the answer.
+    /// Returns the number of hit commands that the server has replied to, whether or not the client
+    /// received the reply.
     #[must_use]
     pub fn answered(&self) -> usize {
         self.0.answered()
     }
 
-    /// Waits until it struck `n` commands in all.
+    /// Waits until the fault has hit `n` commands in total.
     ///
     /// # Panics
     ///
@@ -127,8 +129,8 @@ impl Rule {
         self.0.wait_struck(n).await.unwrap_or_else(|error| panic!("{error}"));
     }
 
-    /// Waits until the server has answered `n` of the commands that it struck, and so has surely
-    /// handled them; both copies of a duplicated one.
+    /// Waits until the server has replied to `n` of the hit commands, and so has certainly executed
+    /// them. A duplicated command needs the replies to both copies.
     ///
     /// # Panics
     ///

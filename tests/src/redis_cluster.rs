@@ -14,8 +14,8 @@ const SLOTS: [&str; 3] = ["0-5460", "5461-10922", "10923-16383"];
 /// `configure` applies to all servers; `port` returns the port that a server announces to the
 /// others.
 ///
-/// Each server reads its peers from its `nodes.conf`. After `CLUSTER MEET` they would learn of each
-/// other by gossip, which picks at random what it passes on: usually that takes two seconds, but
+/// Each server reads its peers from its `nodes.conf`. After `CLUSTER MEET` the servers would
+/// discover each other by gossip, which is randomized: that usually takes two seconds, but
 /// sometimes more than ten.
 ///
 /// # Panics

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::PATIENCE;
 use crate::server::RedisServer;
 
-/// Real sentinels (`redis-server --sentinel`) that watch one master; gone when this is dropped.
+/// Real sentinels (`redis-server --sentinel`) that monitor one master. They stop on drop.
 #[derive(Debug)]
 pub struct Sentinels {
     sentinels: Vec<Sentinel>,
@@ -23,7 +23,7 @@ pub struct Sentinels {
 struct Sentinel {
     process: Process,
     port: Port,
-    // Last: the process is gone before its directory.
+    // Dropped last, so that the process exits before its directory is removed.
     _directory: TempDir,
 }
 
@@ -31,7 +31,7 @@ impl Sentinels {
     /// The name of the master.
     pub const MASTER: &str = "mymaster";
 
-    /// Starts `count` sentinels that ask for `password`. The servers may ask for one of their own.
+    /// Starts `count` sentinels that require `password`. `servers` is the password of the servers.
     ///
     /// # Panics
     ///
@@ -42,9 +42,10 @@ impl Sentinels {
         Self { sentinels: (0..count).map(start).collect() }
     }
 
-    /// As [`start`](Self::start), with TLS everywhere: sentinels listen with the master's
-    /// certificate and on nothing else, and reach the servers, one another and their replicas by
-    /// TLS.
+    /// Like [`start`](Self::start), but with TLS everywhere.
+    ///
+    /// The sentinels listen only on TLS, with the master's certificate. They also use TLS to reach
+    /// the servers, the replicas and each other.
     ///
     /// # Panics
     ///
@@ -55,29 +56,29 @@ impl Sentinels {
         Self { sentinels: (0..count).map(start).collect() }
     }
 
-    /// Host and port of each, separated by commas.
+    /// Returns the host and port of each sentinel, separated by commas.
     #[must_use]
     pub fn hosts(&self) -> String {
         let hosts: Vec<_> = self.sentinels.iter().map(|it| it.port.addr().to_string()).collect();
         hosts.join(",")
     }
 
-    /// Stops the processes of all (SIGSTOP).
+    /// Pauses all sentinels (SIGSTOP).
     ///
     /// # Panics
     ///
-    /// If one of them does not run.
+    /// If a sentinel is not running.
     pub fn pause(&mut self) {
         for sentinel in &mut self.sentinels {
             sentinel.process.pause().expect("the sentinel runs");
         }
     }
 
-    /// Lets paused processes go on (SIGCONT).
+    /// Resumes all sentinels (SIGCONT).
     ///
     /// # Panics
     ///
-    /// If one of them does not run.
+    /// If a sentinel is not running.
     pub fn resume(&mut self) {
         for sentinel in &mut self.sentinels {
             sentinel.process.resume().expect("the sentinel runs");
@@ -88,7 +89,7 @@ impl Sentinels {
     ///
     /// # Errors
     ///
-    /// Whatever the sentinel answered, or why it did not.
+    /// The sentinel's error reply, or the reason why it did not reply.
     pub fn try_query<T: FromRedisValue>(&self, password: &str, args: &[&str]) -> RedisResult<T> {
         let url = format!("redis://:{password}@{}", self.sentinels[0].port.addr());
         ask(url, &[&["SENTINEL"], args].concat(), PATIENCE)

@@ -11,20 +11,20 @@ use crate::tls::Certificates;
 use redis::{FromRedisValue, RedisResult, Value};
 use redlatch_harness::live::process::Process;
 
-/// A running `redis-server` on 127.0.0.1 with a data directory of its own.
+/// A running `redis-server` on 127.0.0.1 with its own data directory.
 ///
-/// All calls take `&self`, so tasks can share a server. The fixture's own commands go through a
-/// unix socket that every server has, as a user of their own: they work whatever ports, passwords,
-/// rules and proxies a test sets up, and are never answered by somebody else's server.
+/// All methods take `&self`, so tasks can share a server. The fixture sends its own commands over a
+/// unix socket that every server has, as a dedicated user. They therefore work whatever ports,
+/// passwords, ACL rules and proxies a test sets up, and never reach an unrelated server.
 ///
-/// `Drop` ends the process, also while a test panics and when the server is paused. A test process
-/// that is killed takes its servers with it on Linux (the reason and the limits are described at
-/// [`redlatch_harness::live::process`]).
+/// `Drop` kills the process, even during a panic and when the server is paused. On Linux, the
+/// servers also die if the test process is killed ([`redlatch_harness::live::process`] describes
+/// the reason and the limits).
 #[derive(Debug)]
 pub struct RedisServer {
     config: RedisServerBuilder,
     process: Arc<Mutex<Process>>,
-    // Last: the process is gone before its directory.
+    // Dropped last, so that the process exits before its directory is removed.
     place: Place,
 }
 
@@ -33,9 +33,9 @@ pub struct RedisServer {
 pub enum Owner {
     /// The key does not exist.
     Nobody,
-    /// The key exists and this is its value, escaped if it is no UTF-8.
+    /// The key exists and has this value, escaped if it is not valid UTF-8.
     Token(String),
-    /// The node is paused or not running, so nobody can ask it.
+    /// The node is paused or not running, so it cannot be queried.
     Unknown,
 }
 
@@ -46,13 +46,13 @@ impl RedisServer {
         Self::builder().start()
     }
 
-    /// A server to be configured before it starts.
+    /// Returns a builder to configure a server before it starts.
     #[must_use]
     pub fn builder() -> RedisServerBuilder {
         RedisServerBuilder::default()
     }
 
-    /// `redis://` URL as the default user, with the password if there is one.
+    /// Returns the default user's `redis://` URL, with the password if there is one.
     ///
     /// # Panics
     ///
@@ -62,7 +62,7 @@ impl RedisServer {
         format!("redis://{}{}", self.config.default_login(), self.addr())
     }
 
-    /// `redis://` URL as a user made by [`RedisServerBuilder::user`].
+    /// Returns the `redis://` URL of a user that [`RedisServerBuilder::user`] added.
     ///
     /// # Panics
     ///
@@ -74,7 +74,7 @@ impl RedisServer {
         format!("redis://{}:{}@{}", user.name, user.password, self.addr())
     }
 
-    /// `rediss://` URL as the default user.
+    /// Returns the default user's `rediss://` URL.
     ///
     /// # Panics
     ///
@@ -85,7 +85,7 @@ impl RedisServer {
         format!("rediss://{}{}", self.config.default_login(), self.place.tls_port.addr())
     }
 
-    /// `redis+unix://` URL as the default user.
+    /// Returns the default user's `redis+unix://` URL.
     #[must_use]
     pub fn unix_url(&self) -> String {
         let password = self.config.password.as_ref();
@@ -93,7 +93,7 @@ impl RedisServer {
         format!("redis+unix://{}{query}", self.place.socket().display())
     }
 
-    /// The plain TCP address.
+    /// Returns the plain TCP address.
     ///
     /// # Panics
     ///
@@ -104,13 +104,13 @@ impl RedisServer {
         self.place.port.addr()
     }
 
-    /// The plain TCP port; panics as [`addr`](Self::addr).
+    /// Returns the plain TCP port. Panics like [`addr`](Self::addr).
     #[must_use]
     pub fn port(&self) -> u16 {
         self.addr().port()
     }
 
-    /// The port that it listens on with TLS.
+    /// Returns the TLS port.
     ///
     /// # Panics
     ///
@@ -121,13 +121,13 @@ impl RedisServer {
         self.place.tls_port.number()
     }
 
-    /// The port of the cluster bus, used only in cluster mode.
+    /// Returns the port of the cluster bus, which is used only in cluster mode.
     #[must_use]
     pub fn bus_port(&self) -> u16 {
         self.place.bus_port.number()
     }
 
-    /// The certificates of a server with TLS.
+    /// Returns the server's TLS certificates.
     ///
     /// # Panics
     ///
@@ -137,27 +137,27 @@ impl RedisServer {
         self.place.certificates.as_ref().expect("this server was started without TLS")
     }
 
-    /// The directory of the server's data, output and socket.
+    /// Returns the directory of the server's data, output and socket.
     #[must_use]
     pub fn directory(&self) -> PathBuf {
         self.place.directory.path().to_owned()
     }
 
-    /// The id of the latest process, which may have ended.
+    /// Returns the id of the latest process, which may have exited.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.process().id()
     }
 
-    /// Whether the process exists; a paused one does.
+    /// Returns `true` if the process exists, even if it is paused.
     #[must_use]
     pub fn is_running(&self) -> bool {
         self.process().is_running()
     }
 
-    /// Stops the process (SIGSTOP) and returns once it stands still.
+    /// Pauses the process (SIGSTOP) and waits until it has stopped.
     ///
-    /// The kernel goes on accepting connections and bytes for it, so clients see pure silence.
+    /// The kernel still accepts connections and data, so clients see an unresponsive server.
     ///
     /// # Panics
     ///
@@ -166,7 +166,7 @@ impl RedisServer {
         self.process().pause().expect("the server runs");
     }
 
-    /// Lets a paused process go on (SIGCONT); it then handles what came in meanwhile.
+    /// Resumes a paused process (SIGCONT), which then handles the input that arrived meanwhile.
     ///
     /// # Panics
     ///
@@ -175,7 +175,7 @@ impl RedisServer {
         self.process().resume().expect("the server runs");
     }
 
-    /// Ends the process at once (SIGKILL), paused or not, and waits until it is gone.
+    /// Kills the process immediately (SIGKILL), paused or not, and waits until it has exited.
     ///
     /// Connections to its port are refused from then on. A second call does nothing.
     pub fn kill(&self) {
@@ -184,7 +184,7 @@ impl RedisServer {
 
     /// Starts the server again on the same ports, with the same arguments and directory.
     ///
-    /// One that still runs is killed first. Without
+    /// A server that is still running is killed first. Without
     /// [`append_only`](RedisServerBuilder::append_only) the data is lost.
     pub fn restart(&self) {
         let mut process = self.process();
@@ -192,31 +192,31 @@ impl RedisServer {
         *process = self.config.spawn(&self.place).unwrap_or_else(|error| panic!("{error}"));
     }
 
-    /// Runs one command as an all-powerful user over a fresh connection and returns its reply.
+    /// Runs one command on a new connection, with all ACL permissions, and returns the reply.
     ///
     /// # Panics
     ///
-    /// If the server refuses the command or is silent for 15 s.
+    /// If the server rejects the command or does not reply within 15 s.
     pub fn command(&self, args: &[&str]) -> Value {
         self.query(args)
     }
 
-    /// As [`command`](Self::command), with the reply as a type of choice.
+    /// Like [`command`](Self::command), but converts the reply to `T`.
     #[must_use]
     pub fn query<T: FromRedisValue>(&self, args: &[&str]) -> T {
         self.try_query(args).unwrap_or_else(|error| panic!("oracle {args:?}: {error}"))
     }
 
-    /// As [`query`](Self::query), with refusals and silence as an error.
+    /// Like [`query`](Self::query), but returns rejections and timeouts as errors.
     ///
     /// # Errors
     ///
-    /// Whatever the server answered, or why it did not within 15 s.
+    /// The server's error reply, or the reason why it did not reply within 15 s.
     pub fn try_query<T: FromRedisValue>(&self, args: &[&str]) -> RedisResult<T> {
         self.place.query(args)
     }
 
-    /// Who holds `resource` on this node.
+    /// Returns the holder of `resource` on this node.
     #[must_use]
     pub fn owner_of(&self, resource: &str) -> Owner {
         if !can_answer(&self.process) {
@@ -228,14 +228,14 @@ impl RedisServer {
         }
     }
 
-    /// Returns `PTTL`: the time left, -1 for a key without one, -2 for no key; `None` from a node
-    /// that is paused or not running.
+    /// Returns the reply to `PTTL`: the remaining ttl, -1 for a key without a ttl, -2 for a missing
+    /// key. Returns `None` if the node is paused or not running.
     #[must_use]
     pub fn pttl_ms(&self, resource: &str) -> Option<i64> {
         can_answer(&self.process).then(|| self.query(&["PTTL", resource]))
     }
 
-    /// Even after a test panicked while it held the lock, `Drop` must get at the process.
+    /// Locks the process, ignoring poisoning: `Drop` needs it even after a test has panicked.
     fn process(&self) -> MutexGuard<'_, Process> {
         self.process.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
@@ -247,7 +247,8 @@ impl RedisServer {
             let (process, socket) = (Arc::downgrade(&process), place.socket());
             time.wait_for(move || {
                 if process.upgrade().is_some_and(|process| can_answer(&process)) {
-                    // A server that has refused or closed the connection has had its turn, too.
+                    // Ignore errors: a server that refused or closed the connection has also had
+                    // time to run.
                     drop(ping(&socket));
                 }
             });
@@ -266,7 +267,7 @@ fn can_answer(process: &Mutex<Process>) -> bool {
     process.lock().is_ok_and(|mut process| process.is_running() && !process.is_paused())
 }
 
-/// Returns when the server has handled what it had received before.
+/// Waits until the server has handled everything that it received earlier.
 fn ping(socket: &Path) -> io::Result<()> {
     let mut stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(crate::PATIENCE))?;

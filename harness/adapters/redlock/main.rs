@@ -1,11 +1,11 @@
-//! The crate `redlock`, as its README uses it. It has no extension.
+//! The adapter for the crate `redlock`, used as in its README. The crate cannot extend a lock.
 
 use std::time::Duration;
 
 use redlatch_adapters::{Client, Events, Failure, Granted, Options, serve};
 use redlock::{Lock, RedLock};
 
-/// The library's own delay between two attempts, at most, in milliseconds.
+/// The library's default maximum delay between two attempts, in milliseconds.
 const RETRY_DELAY: u32 = 200;
 
 struct Redlock(RedLock);
@@ -32,7 +32,7 @@ impl Client for Redlock {
         wait: Duration,
         _events: Events,
     ) -> Result<Granted<Held>, Failure> {
-        // Its delays are random below the limit, so half of it on average.
+        // The library picks a random delay below the maximum, so the average is half the maximum.
         let retries = 2 * wait.as_millis() / u128::from(RETRY_DELAY);
         self.0.set_retry(1 + u32::try_from(retries).unwrap_or(u32::MAX - 1), RETRY_DELAY);
         let ttl_ms = usize::try_from(ttl.as_millis()).unwrap_or(usize::MAX);

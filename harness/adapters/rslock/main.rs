@@ -1,11 +1,11 @@
-//! The crate `rslock`, as its README uses it.
+//! The adapter for the crate `rslock`, used as in its README.
 
 use std::time::Duration;
 
 use redlatch_adapters::{Client, Events, Failure, Granted, Options, serve};
 use rslock::{Lock, LockError, LockManager};
 
-/// The library's own delay between two attempts, at most.
+/// The library's default maximum delay between two attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 struct Rslock(LockManager);
@@ -26,7 +26,7 @@ impl Client for Rslock {
         wait: Duration,
         _events: Events,
     ) -> Result<Granted<Lock>, Failure> {
-        // Its delays are random below the limit, so half of it on average.
+        // The library picks a random delay below the maximum, so the average is half the maximum.
         let retries = 2 * wait.as_millis() / RETRY_DELAY.as_millis();
         self.0.set_retry(1 + u32::try_from(retries).unwrap_or(u32::MAX - 1), RETRY_DELAY);
         let lock = self.0.lock(resource, ttl).await.map_err(failure)?;
@@ -48,7 +48,7 @@ fn validity(lock: &Lock) -> Duration {
     Duration::from_millis(u64::try_from(lock.validity_time).unwrap_or(u64::MAX))
 }
 
-/// It says `Unavailable` whether the lock is taken or the nodes are silent.
+/// Converts an error. rslock returns `Unavailable` both for contention and for unresponsive nodes.
 fn failure(error: LockError) -> Failure {
     match error {
         LockError::Unavailable

@@ -10,7 +10,7 @@ use redis::{Client, Cmd, Connection, FromRedisValue, Parser, RedisError, RedisRe
 
 use crate::traits::{Bug, Style, Traits};
 
-/// The longest pause between two attempts.
+/// The maximum delay between two attempts.
 const RETRY_MS: u64 = 30;
 const SLOW_RETRY_MS: u64 = 200;
 
@@ -25,7 +25,7 @@ enum Step {
 }
 
 impl Step {
-    /// Whether it waits for all nodes, and succeeds however long that has taken.
+    /// Returns `true` if the step waits for all nodes, and succeeds however long that took.
     fn accepts_expired(self, traits: &Traits) -> bool {
         match self {
             Self::Acquire => traits.has(Bug::GrantExpired),
@@ -35,13 +35,13 @@ impl Step {
     }
 }
 
-/// A client of some nodes.
+/// A Redlock client for a set of nodes.
 pub(crate) struct Redlock {
     nodes: Vec<Node>,
     traits: Traits,
-    /// How many locks were asked for: part of their tokens.
+    /// The number of attempts so far, which is part of each token.
     count: u64,
-    /// How many attempts have lacked the answer of a node.
+    /// The number of attempts in which some node did not reply.
     incomplete: u64,
 }
 
@@ -51,16 +51,16 @@ struct Node {
     /// Replaces `connection` for `Bug::StaleReply`, because redis-rs skips late replies.
     socket: Option<(TcpStream, Parser)>,
     was_connected: bool,
-    /// Whether this command has no timeout.
+    /// Whether the current command has no timeout.
     is_patient: bool,
-    /// Why the last command has failed.
+    /// The error of the last command, if it failed.
     error: Option<RedisError>,
-    /// The longest time for one command.
+    /// The timeout of one command.
     timeout: Option<Duration>,
     traits: Traits,
-    /// Scripts that were loaded, with their hashes.
+    /// The loaded scripts, each with its SHA.
     hashes: HashMap<String, String>,
-    /// The keys that it has used.
+    /// The keys that the client has used on this node.
     keys: HashSet<String>,
 }
 
@@ -71,11 +71,11 @@ pub(crate) struct Lock {
     token: String,
 }
 
-/// Why a lock was not granted.
+/// The reason why a lock was not granted.
 pub(crate) enum Failure {
-    /// Another client has it.
+    /// Another client holds the lock.
     Contended,
-    /// Too few nodes answer.
+    /// Too few nodes replied.
     Unavailable,
 }
 
@@ -104,7 +104,7 @@ impl Redlock {
         Ok(Self { nodes, traits: traits.clone(), count: 0, incomplete: 0 })
     }
 
-    /// Another client of the same nodes, for another thread.
+    /// Creates a second client for the same nodes, for use on another thread.
     pub(crate) fn twin(&self) -> Self {
         let twin = |node: &Node| Node {
             client: node.client.clone(),
@@ -148,7 +148,7 @@ impl Redlock {
                 false => format!("toy-{}-{}", std::process::id(), self.count),
             };
             let is_dated = self.traits.is(Style::Dated) || self.has(Bug::TakeoverByWallClock);
-            // No extension changes the token, so its deadline leaves room for several.
+            // Extensions do not change the token, so its deadline allows for several extensions.
             let token = if is_dated { format!("{token}-{}", wall_ms(ttl * 20)) } else { token };
             let lock = Lock { resource: resource.to_owned(), token };
             let begin = Instant::now();
@@ -175,8 +175,8 @@ impl Redlock {
                     answers <= self.nodes.len() / 2 || self.traits.is(Style::BusyIsError);
                 return Err(if is_outage { Failure::Unavailable } else { Failure::Contended });
             }
-            // Different for each client, so that they do not split the votes again and again.
-            // A timed wait of the standard library, which a faked clock would keep from ending.
+            // Add jitter, so that clients do not split the vote repeatedly. Use a timed wait of the
+            // standard library, which would never end under a faked clock.
             let most = if self.traits.is(Style::SlowRetries) { SLOW_RETRY_MS } else { RETRY_MS };
             thread::park_timeout(Duration::from_millis(1 + now_ns() / 1_000 % most));
         }
@@ -265,7 +265,7 @@ impl Redlock {
         Some(seconds * 1_000_000 + micros)
     }
 
-    /// Asks the nodes. Returns the reply of each that answers.
+    /// Runs a step on the nodes. Returns each node's reply, or `None` if its command failed.
     fn run(&mut self, step: Step, lock: &Lock, ttl: Duration) -> Vec<Option<u64>> {
         let spared = usize::from(
             matches!(step, Step::Release | Step::Undo) && self.traits.is(Style::LeavesKey),
@@ -327,7 +327,7 @@ impl Node {
         if is_allowed { self.ask(&second) } else { Ok(0) }
     }
 
-    /// The beginning of the command that runs the script of a step.
+    /// Returns the start of the `EVAL` or `EVALSHA` command that runs the step's script.
     fn call(&mut self, step: Step) -> RedisResult<Cmd> {
         let script = self.script(step);
         if !self.has(Bug::NoRetryOnNoscript) {
@@ -380,7 +380,7 @@ impl Node {
                  if held and tonumber(held:match('%d+$')) > {now_ms} then return 0 end {}",
                 set_with("'PX', ARGV[2]")
             ),
-            // The second copy of this command deletes what the first one has set.
+            // Not idempotent: a duplicate of this command deletes the key that the original set.
             Step::Acquire if self.has(Bug::Toggle) => {
                 format!(
                     "if {is_ours} then redis.call('DEL', KEYS[1]) return 0 end {}",
@@ -412,7 +412,8 @@ impl Node {
         Ok(reply)
     }
 
-    /// Sends a command, and returns the next reply, even if that belongs to an earlier command.
+    /// Sends a command, and returns the next reply, even if the reply belongs to an earlier
+    /// command.
     fn ask_on_socket<T: FromRedisValue>(&mut self, cmd: &Cmd) -> RedisResult<T> {
         let (mut socket, mut parser) = if let Some(open) = self.socket.take() {
             open
@@ -431,7 +432,7 @@ impl Node {
     }
 }
 
-/// Returns what the wall clock will show `after` this time.
+/// Returns the wall clock time `after` from now, in Unix milliseconds.
 fn wall_ms(after: Duration) -> u128 {
     (Duration::from_nanos(now_ns()) + after).as_millis()
 }

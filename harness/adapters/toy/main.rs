@@ -1,5 +1,7 @@
-//! A lock that is broken on purpose: each argument plants a [bug](traits::Bug). The harness has to
-//! find them all. Without bugs it is correct, in any [style](traits::Style), and must pass.
+//! A deliberately broken lock client: each argument plants a [bug](traits::Bug).
+//!
+//! The harness must find every bug. Without bugs the client is correct, in any
+//! [style](traits::Style), and must pass.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +15,7 @@ use lock::{Lock, Redlock};
 use timers::Timer;
 use traits::{Bug, Traits};
 
-/// How long one node may take, unless the harness says it.
+/// The node timeout, unless the harness sets one.
 const NODE_TIMEOUT_MS: u64 = 5_000;
 
 pub(crate) struct Held {
@@ -64,7 +66,7 @@ impl Client for Redlock {
 
     async fn extend(&mut self, held: &mut Held, ttl: Duration) -> Result<Duration, Failure> {
         let lost = || Failure::new("lost", "too few nodes have extended the lock");
-        // It must not delete what has just been extended.
+        // Cancel the timer, so that it does not delete the keys after they have been extended.
         held.timer = None;
         let valid = Self::extend(self, &held.lock, ttl).ok_or_else(lost)?;
         let traits = Traits::of_arguments();

@@ -9,7 +9,7 @@ use redlatch_adapters::Events;
 use crate::lock::{Lock, Redlock};
 use crate::traits::{Bug, Style, Traits};
 
-/// Dropping it ends its thread.
+/// The handle of a timer thread. Dropping the handle stops the thread.
 pub(crate) type Timer = Sender<()>;
 
 impl Redlock {

@@ -12,15 +12,15 @@ pub(crate) enum Bug {
     OneNode,
     /// Half of the nodes are a majority.
     Half,
-    /// Only the nodes that answer count.
+    /// The majority is computed only from the nodes that reply.
     MajorityOfAnswers,
-    /// A majority and one more is needed.
+    /// The quorum is one vote more than a majority.
     OneVoteTooMany,
     /// Every node has to grant the lock.
     AllNodes,
     /// Despite `AllNodes`, one attempt of one client succeeds while a node fails.
     LuckyOnce,
-    /// An acquire fails as soon as one node answers with an error.
+    /// An acquire fails as soon as one node replies with an error.
     GivesUpAtError,
     /// An acquire makes only one attempt, however long it may wait.
     NoWait,
@@ -28,38 +28,38 @@ pub(crate) enum Bug {
     Overwrite,
     /// Releasing deletes the key of another client.
     DeleteAny,
-    /// A new connection deletes the keys that the client knows, because it may have left them.
+    /// On connecting, the client deletes all keys that it has used, in case it left them behind.
     DeleteOnConnect,
     /// Acquiring a lock twice with the same token releases it.
     Toggle,
     /// The key never expires.
     NoTtl,
-    /// The validity is not reduced by the drift of clocks.
+    /// The validity is not reduced to allow for clock drift.
     NoDriftMargin,
     /// The validity is counted from the last reply, not from the first request.
     ValidityFromReply,
-    /// The validity of a lock that took longer than its ttl becomes negative, and so very long.
+    /// If an acquire takes longer than the ttl, the validity underflows and becomes very long.
     EndlessValidity,
-    /// An extension counts however few nodes confirm it.
+    /// An extension succeeds however few nodes confirm it.
     BlindExtension,
-    /// A node may take as long as it likes.
+    /// Commands have no timeout.
     NoTimeout,
-    /// A connection that broke is not replaced.
+    /// The client does not reconnect after a connection breaks.
     NoReconnect,
     /// A connection is reused after a timeout, so the next command reads the late reply.
     StaleReply,
-    /// Scripts are loaded once, and NOSCRIPT is an error.
+    /// Scripts are loaded once, and `NOSCRIPT` is an error.
     NoRetryOnNoscript,
-    /// Claims `cleanup`, but does not remove the keys of a failed attempt.
+    /// Declares `cleanup`, but does not remove the keys of a failed attempt.
     NoCleanup,
-    /// Claims `cleanup`, but removes the keys of a failed attempt only once, however late its
-    /// commands arrive.
+    /// Declares `cleanup`, but removes the keys of a failed attempt only once, however late the
+    /// attempt's commands arrive.
     DropLateReplies,
-    /// Claims `guard`, but counts the votes of nodes that have lost their data.
+    /// Declares `guard`, but counts the votes of nodes that have lost their data.
     NoGuard,
-    /// Claims `fence`, but each client counts on its own.
+    /// Declares `fence`, but each client has a separate counter.
     OwnFences,
-    /// Claims `fence`, but takes the time of any node for one.
+    /// Declares `fence`, but uses the time of an arbitrary node as the fence.
     FenceFromNodeClock,
     /// Releasing reads the token, and deletes the key with a second command.
     GetThenDelete,
@@ -75,53 +75,53 @@ pub(crate) enum Bug {
     TtlInMilliseconds,
     /// The allowance for drift is added to the validity.
     DriftAdded,
-    /// Only the nodes that answer at the start are used.
+    /// The client uses only the nodes that reply at startup.
     MajorityAtStart,
-    /// An acquire waits for all nodes, and is granted however long that has taken.
+    /// An acquire waits for all nodes, and succeeds however long that took.
     GrantExpired,
-    /// The same for an extension.
+    /// An extension waits for all nodes, and succeeds however long that took.
     ExtendExpired,
-    /// A node that refuses counts as one that has accepted.
+    /// A rejection counts as a vote.
     RefusalsAsVotes,
-    /// The votes of attempts that have failed still count.
+    /// Votes from failed attempts still count.
     StaleVotes,
-    /// The time of the attempt is taken off the validity in seconds, as if they were milliseconds.
+    /// The elapsed time is subtracted from the validity in seconds, as if they were milliseconds.
     ElapsedInSeconds,
     /// All locks have the same token.
     SameToken,
-    /// Renewal goes on without a word when it fails.
+    /// Renewal does not report a failure, and keeps running.
     SilentRenewal,
-    /// A node that is read-only beside one that is down is taken for a failover, during which the
-    /// client goes on without the lock. It takes two faults at once.
+    /// The client mistakes one read-only node plus one node that is down for a failover, and then
+    /// proceeds without the lock. This bug needs two concurrent faults.
     FailOpen,
     /// Renewal is never started.
     NoRenewal,
-    /// The key has a deadline by its holder's wall clock. A client whose own clock is past that
-    /// takes the lock over.
+    /// The key holds a deadline by its holder's wall clock. A client whose own clock is past that
+    /// deadline takes over the lock.
     TakeoverByWallClock,
     /// The key expires at a time that the client has read from its wall clock.
     ExpiryByWallClock,
-    /// Acquires are correct: the bugs of the majority and of the validity are only in extensions.
+    /// Restricts the quorum and validity bugs to extensions. Acquires are correct.
     InExtension,
 }
 
-/// Ways in which a correct client may differ from Redlatch. Without any, it has no timer.
+/// A way in which a correct client may differ from Redlatch. With no style, the toy has no timer.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Hash)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Style {
-    /// Nodes are asked one after the other.
+    /// The client queries the nodes sequentially.
     OneByOne,
     /// The key on the last node is never released, and left to expire.
     LeavesKey,
     /// A timer deletes the keys when the validity ends.
     DeletesAtEnd,
-    /// It waits for up to 200 ms between two attempts.
+    /// The client waits for up to 200 ms between two attempts.
     SlowRetries,
-    /// The key is a hash, and the token its field.
+    /// The key is a Redis hash, and the token is its field.
     Hash,
-    /// The key has the time of the node after the token.
+    /// The key's value is the token followed by the node's time.
     Stamped,
-    /// The token has a deadline by the client's wall clock, on which nobody acts.
+    /// The token contains a deadline by the client's wall clock, which no client acts on.
     Dated,
     /// All locks of a process have one token, as a reentrant lock has for each thread.
     OneToken,
@@ -140,7 +140,7 @@ enum Trait {
 pub(crate) struct Traits(HashSet<Trait>);
 
 impl Traits {
-    /// Reads the arguments of this program, and ends it if one is unknown.
+    /// Parses the command-line arguments. Exits the process if an argument is unknown.
     pub(crate) fn of_arguments() -> Self {
         let parse = |name: String| {
             serde_json::from_value(name.as_str().into()).unwrap_or_else(|_| {
@@ -151,7 +151,7 @@ impl Traits {
         Self(std::env::args().skip(1).map(parse).collect())
     }
 
-    /// The capabilities that its bugs claim.
+    /// Returns the capabilities that the planted bugs falsely declare.
     pub(crate) fn false_claims(self) -> impl Iterator<Item = &'static str> {
         let claims = [
             (Bug::NoCleanup, "cleanup"),

@@ -1,5 +1,5 @@
-//! The demo finds nothing where nothing is wrong, and two holders where nodes are broken. Its exit
-//! code says so.
+//! The demo finds no violation with correct nodes, and two holders with broken nodes. Its exit code
+//! reports the result.
 
 use std::fs;
 use std::process::Command;

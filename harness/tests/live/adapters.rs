@@ -1,4 +1,4 @@
-//! The line protocol: what comes with the harness keeps to it, and what does not is told so.
+//! Tests of the line protocol: the bundled adapters conform, and each violation is reported.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,12 +19,12 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("adapters")
 }
 
-/// The adapter in Python that `docs/adapters.md` links to.
+/// Returns the source of the Python adapter that `docs/adapters.md` links to.
 pub(crate) fn example() -> String {
     fs::read_to_string(folder().join("plain/adapter.py")).expect("the adapter plain")
 }
 
-/// The interpreter of the adapter `plain`, which has all that the example needs.
+/// Returns the interpreter of the adapter `plain`, which has all dependencies of the example.
 pub(crate) fn python() -> String {
     let plain = AdapterCommand::load(&folder().join("plain")).expect("the adapter plain");
     assert!(plain.is_installed(), "the adapter plain is not installed; run: just setup");
@@ -51,7 +51,7 @@ fn assert_passes(words: &[&str]) {
     }
 }
 
-/// A program of `source`, and how it is started.
+/// Writes `source` to a temporary folder. Returns the folder and the command that runs the file.
 fn program(source: &str) -> (tempfile::TempDir, AdapterCommand) {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("adapter.py");
@@ -138,7 +138,7 @@ fn every_adapter_has_a_manifest() {
     }
 }
 
-/// An adapter that is like the example but for one mistake, and the line that has to tell of it.
+/// Plants `mistakes` in the example adapter, and asserts that `rule` fails with the text `told`.
 fn assert_caught(rule: &str, told: &str, mistakes: &[(&str, &str)]) {
     assert_marked(("FAILED", 1), rule, told, mistakes);
 }
@@ -180,7 +180,7 @@ fn a_wrong_id_is_caught() {
 #[test]
 #[ignore = "needs the adapters of `just setup`"]
 fn stdout_that_is_never_flushed_is_caught() {
-    // Said so, because the environment may switch buffers off.
+    // Buffer stdout explicitly, because the environment may disable buffering.
     let buffer = ("import redis\n", "import redis\nsys.stdout = open(1, \"w\", 65536)\n");
     assert_caught("start", "flush stdout", &[("flush=True", "flush=False"), buffer]);
 }
@@ -357,7 +357,7 @@ fn a_client_that_cannot_read_a_stale_reply_is_not_accused() {
 #[test]
 #[ignore = "needs the adapters of `just setup`"]
 fn a_waiter_that_sleeps_through_an_expiry_is_noted() {
-    // It sleeps first, so the test does not depend on whether it arrives before the expiry.
+    // The waiter sleeps first, so it does not matter whether it arrives before the expiry.
     let mistake = ("    while True:", "    time.sleep(request['wait_ms'] / 1000)\n    while True:");
     assert_marked(("note", 0), "wake", "try again when the holder's ttl ends", &[mistake]);
 }

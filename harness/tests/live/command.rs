@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::adapters::{example, python};
 
-/// A lock client that asks nobody and grants everything.
+/// A lock client that contacts no node and grants every lock.
 const LIAR: &str = r#"
 echo "lie 0" >&2
 while read -r line; do
@@ -130,7 +130,7 @@ fn a_client_that_is_wrong_is_told_with_a_picture_and_a_command_that_does_it_agai
     let output = harness(folder.path(), &["replay", artefacts]);
     assert_status(&output, 1);
 
-    // The same plan, with a client that is right.
+    // The same plan passes with a correct client.
     let plan = format!("{artefacts}/plan.json");
     assert_status(&harness(folder.path(), &["live", "--simulated", "--plan", &plan]), 0);
 }

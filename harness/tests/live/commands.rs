@@ -1,4 +1,4 @@
-//! The commands that doubt: what they print, what they leave behind, and how they exit.
+//! Tests of the checking subcommands: their output, their artefacts and their exit codes.
 
 use std::fs;
 use std::path::Path;

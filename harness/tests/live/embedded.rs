@@ -1,4 +1,4 @@
-//! Embedded nodes work with the real driver and have the faults that they promise.
+//! Embedded nodes work with the real driver, and their faults behave as documented.
 
 use std::io::{ErrorKind, Read};
 use std::net::TcpStream;
@@ -34,7 +34,7 @@ fn patient() -> Options {
     Options::new(TTL).node_timeout(PATIENCE).wait(PATIENCE)
 }
 
-/// On how many nodes the same client has the lock on `resource`.
+/// Returns the largest number of nodes on which one client holds the lock on `resource`.
 fn holders(cluster: &Cluster, resource: &str) -> usize {
     let owners: Vec<_> = cluster.iter().filter_map(|node| node.owner(resource)).collect();
     let count = |owner| owners.iter().filter(|other| *other == owner).count();
@@ -89,12 +89,12 @@ async fn the_health_check_finds_nothing_but_that_they_keep_no_data() {
     assert_eq!(kinds, ["not_persistent"; 3], "{report:?}");
 }
 
-/// R4, R6: what a hung node does late is undone as well.
+/// R4, R6: commands that a hung node executes late are undone as well.
 #[tokio::test]
 async fn commands_that_waited_in_a_hung_node_are_carried_out_late_and_undone() {
     let cluster = cluster(3);
     let redlatch = driver(&cluster);
-    // A connection to every node, before one hangs.
+    // Connect to every node before one of them hangs.
     redlatch.acquire("warm-up", patient()).await.unwrap().release().await.unwrap();
     eventually("all are free", async || holders(&cluster, "warm-up") == 0).await;
     let before = cluster[0].commands();
@@ -129,7 +129,7 @@ async fn a_node_that_was_killed_refuses_connections_and_comes_back() {
     .await;
 }
 
-/// R16, by the driver and over the wire.
+/// R16, end to end: with the real driver, over TCP.
 #[tokio::test]
 async fn a_node_that_forgot_does_not_vote() {
     let cluster = cluster(3);
@@ -140,7 +140,7 @@ async fn a_node_that_forgot_does_not_vote() {
     for index in [0, 1] {
         cluster[index].restart(Keep::Nothing).unwrap();
     }
-    // Without a guard two empty nodes would be a majority for somebody else.
+    // Without the restart guard, the two empty nodes would be a majority for another client.
     eventually("both say that they may have forgotten", async || {
         let error = redlatch.try_acquire("report", patient()).await.unwrap_err();
         let votes = error.votes().unwrap();
@@ -197,7 +197,7 @@ async fn the_plain_dialect_works_too() {
     assert_eq!(holders(&cluster, "report"), 0);
 }
 
-/// R18. A waiter that listens asks once an hour unless a node notifies it.
+/// R18. A subscribed waiter polls only once an hour here, unless a node notifies it.
 #[tokio::test]
 async fn nodes_notify_waiters() {
     const HOUR: Duration = Duration::from_secs(3600);
@@ -217,7 +217,7 @@ async fn nodes_notify_waiters() {
     let options = options.wait(10 * HOUR).retry_delay(HOUR, HOUR);
     let waiting = tokio::spawn(async move { waiter.acquire("report", options).await.unwrap() });
 
-    // Until then, its first attempt or a peek would find the free lock without a notification.
+    // Before that, the first attempt or a peek would find the free lock without a notification.
     eventually("the waiter listens in the queue", async || HAS_LISTENER.load(Ordering::Relaxed))
         .await;
     guard.release().await.unwrap();
@@ -248,7 +248,8 @@ fn a_port_that_is_taken_is_told() {
     assert!(error.to_string().contains(&port.to_string()), "{error}");
 }
 
-/// A child that another test is just starting has a copy of the listener until its `exec`.
+/// Waits until `address` refuses connections. A child that another test is just spawning has a copy
+/// of the listener until its `exec`.
 async fn refused(address: std::net::SocketAddr) {
     eventually("connections are refused", async || TcpStream::connect(address).is_err()).await;
 }

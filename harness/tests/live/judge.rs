@@ -1,5 +1,5 @@
-//! The judge of live runs, on records written by hand: for each finding one that shows it, and one
-//! that is just not it.
+//! Tests of the judge of live runs, on handwritten records. Each kind of violation has one record
+//! that shows it, and one near miss.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -24,7 +24,7 @@ fn span(from: u64, to: u64) -> Range<Duration> {
 const CAPS: [Ability; 5] =
     [Ability::Extend, Ability::Fence, Ability::LostEvent, Ability::Guard, Ability::Cleanup];
 
-/// Three nodes, two clients, one resource; locks that live for 400 ms.
+/// Returns a record of three nodes, two clients and one resource, with a ttl of 400 ms.
 fn calm() -> Record {
     Record {
         nodes: 3,
@@ -41,7 +41,7 @@ fn record_of(acquires: Vec<Acquire>) -> Record {
     Record { acquires, ..calm() }
 }
 
-/// A lock that was granted at `at`, is good until `until`, and was given up at `over`.
+/// Returns an acquire whose lock is granted at `at`, valid until `until`, and released at `over`.
 fn granted(client: usize, at: u64, until: u64, over: u64) -> Acquire {
     let hold = Hold {
         at: ms(at),
@@ -69,7 +69,7 @@ fn kept(node: usize, from: u64, to: u64, content: Content) -> Kept {
     Kept { node, resource: 0, during: span(from, to), content }
 }
 
-/// The key of the client's acquire, whose last command was run at `last`.
+/// Returns the key of the client's acquire, whose last command ran at `last`.
 fn key(client: usize, last: u64) -> Content {
     Content::Key { client, acquire: 1, last: ms(last) }
 }
@@ -126,7 +126,7 @@ fn to_wait_for_a_holder_is_no_lack_of_progress() {
 
 #[test]
 fn a_majority_that_grants_locks_has_to_extend_them_too() {
-    // Each hold begins at its first time, and its extension ends at the second.
+    // Each tuple has the start of a hold, the end of its extension, and whether that succeeded.
     let with_extensions = |holds: &[(u64, u64, bool)]| {
         let acquire = |&(at, ended, is_extended): &(u64, u64, bool)| {
             let until = is_extended.then(|| ms(at + 390));
@@ -193,7 +193,7 @@ fn two_at_once_are_too_many() {
 #[test]
 fn a_line_may_have_been_waiting_in_a_pipe() {
     let second_at = |at| {
-        // Nobody gave the first one up: it ends by itself, 20 ms before it says so at the latest.
+        // The first lock is not released in time. It expires, up to 20 ms before the reported time.
         let first = with(granted(0, 100, 480, 900), |hold| hold.lost = Some(ms(500)));
         found(&record_of(vec![first, granted(1, at, 880, 800)]))
     };
@@ -343,7 +343,7 @@ fn a_key_that_outlives_its_ttl_is_a_ghost_and_one_that_nobody_removes_is_left() 
     assert_eq!(seen_until(390), NOTHING, "it is given some time to clean up");
 }
 
-/// R18: a key that is kept for a waiter is nobody's lock, and goes by itself.
+/// R18: a key that is reserved for a waiter is not a held lock, and it expires.
 #[test]
 fn a_key_that_is_kept_for_a_waiter_is_no_ghost_for_as_long_as_that_may_take() {
     let seen_until = |to| {
@@ -353,7 +353,7 @@ fn a_key_that_is_kept_for_a_waiter_is_no_ghost_for_as_long_as_that_may_take() {
     };
     assert_eq!(seen_until(940), NOTHING);
     assert_eq!(seen_until(960), [(Invariant::NoGhost, Problem::KeyBeyondTtl)]);
-    // Nor does it back that client, should it rely on the lock.
+    // Nor does a reservation count as that client's vote, if the client relies on the lock.
     let backed_by = |content| {
         let mut record = record_of(vec![granted(0, 100, 500, 400)]);
         record.kept = (0..3).map(|node| kept(node, 90, 290, content)).collect();

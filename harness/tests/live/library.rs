@@ -1,4 +1,4 @@
-//! The library form of the live harness, and what its documentation says.
+//! Tests of the live harness as a library, and of its documentation.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ fn the_guide_shows_the_tests_of_the_example() {
     let blocks: Vec<_> = guide.split("```rust\n").skip(1).collect();
     assert!(blocks.len() >= 3, "there are blocks to look at");
     for (block, _) in blocks.into_iter().filter_map(|rest| rest.split_once("```")) {
-        // Each paragraph, because the guide leaves some lines out.
+        // Compare paragraph by paragraph, because the guide omits some lines.
         for part in block.split("\n\n") {
             assert!(example.contains(&unindented(part)), "copy this from the example:\n{part}");
         }

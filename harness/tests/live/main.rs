@@ -1,4 +1,4 @@
-//! The harness on real servers, and its command. One program, because each takes long to link.
+//! Tests of the harness on real servers, and of its CLI. One binary, because linking is slow.
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod adapters;

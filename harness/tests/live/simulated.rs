@@ -1,5 +1,5 @@
-//! Scenarios in the simulator. There it is known who is innocent, and runs are cheap: so they test
-//! the judge of real runs.
+//! Runs scenarios in the simulator, to test the judge of live runs. In the simulator it is known
+//! which client is correct, and runs are cheap.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ fn plans(scenario: &str) -> impl Iterator<Item = Plan> {
     plans_to_search(scenario).take(3)
 }
 
-/// Not every run shows a fault. A search ends with the first one, so spare plans cost nothing.
+/// Returns many plans, because not every run shows a fault. A search stops at the first match, so
+/// spare plans cost nothing.
 fn plans_to_search(scenario: &str) -> impl Iterator<Item = Plan> {
     let scenario = Scenario::named(scenario).unwrap();
     seeds(50).map(move |seed| scenario.plan(seed, SIZES))
@@ -45,10 +46,10 @@ fn neither_the_judge_nor_the_checker_accuses_a_lock_that_is_right() {
 #[test]
 fn faults_that_take_a_key_show_on_a_lock_without_guard_and_fences() {
     let scenarios = SCENARIOS.iter().filter(|scenario| scenario.breaks != Breaks::Nothing);
-    // Here client 0 asks right after a release, so a node's disk may still have the earlier key.
+    // Client 0 acquires right after a release, so a node's disk may still have the earlier key.
     let after_release =
         Scenario::named("restart-everysec").unwrap().plan(3_255_468_541_000_002, SIZES);
-    // Here all early holders release before a fast clock could take their keys.
+    // All early holders release before a fast clock could expire their keys.
     let short_holds = Scenario::named("clock-fast").unwrap().plan(2_841_315_561_000_304, SIZES);
     for plan in scenarios.flat_map(|it| plans(it.name)).chain([after_release, short_holds]) {
         let run = simulate(&Sessions::default(), &[], &plan).unwrap();
@@ -57,7 +58,7 @@ fn faults_that_take_a_key_show_on_a_lock_without_guard_and_fences() {
     }
 }
 
-/// Half of the seeds have clients that poll, but not if the plan has a long jump.
+/// Half of the seeds have clients that poll, unless the plan has a long clock jump.
 #[test]
 fn a_jump_of_the_clocks_meets_its_holder_however_clients_wait() {
     for plan in plans_to_search("clock-jump").take(12) {
@@ -96,7 +97,7 @@ fn a_long_ttl_leaves_a_slow_link_within_a_fixed_timeout_of_half_a_second() {
     let scale = Scale::new(Pace::Quick, Some(Duration::from_secs(8)));
     for fault in plans("slow-link").flat_map(|plan| scale.plan(&plan).faults) {
         let FaultKind::Slow { by_us } = fault.kind else { panic!("{fault}") };
-        // There and back, it still exceeds the margin for drift, which would hide it.
+        // The round trip must still exceed the drift margin, which would otherwise hide the delay.
         assert!((80_000..500_000).contains(&(2 * by_us)), "{fault}");
     }
 }

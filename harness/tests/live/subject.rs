@@ -1,4 +1,4 @@
-//! A lock client under test in `cargo test`. The example project has a correct one.
+//! Tests of `Subject`, a lock client under `cargo test`. The example project has a correct client.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use redlatch_harness::plan::FaultKind;
 use crate::adapters::{example, python};
 use crate::command::{assert_status, harness};
 
-/// The adapter of the docs with these edits, on servers without libfaketime.
+/// Returns the example adapter of the docs with these edits, on servers without libfaketime.
 fn subject(edits: &[(&str, &str)]) -> Subject {
     let source = edits.iter().fold(example(), |source, (old, new)| {
         assert!(source.contains(old), "{old}");
@@ -33,7 +33,7 @@ fn calm_plan(subject: &Subject) -> Plan {
     Plan { faults: Vec::new(), ..plans(subject).next().expect("a plan") }
 }
 
-/// Returns the folder of the failure.
+/// Asserts that a calm plan fails with `cause`, and returns the folder of the failure.
 #[track_caller]
 fn assert_fails(subject: &Subject, cause: &str) -> PathBuf {
     let plan = calm_plan(subject);
@@ -73,7 +73,7 @@ fn the_command_replays_the_folder_of_a_failure() {
 #[test]
 #[ignore = "needs the adapters of `just setup`"]
 fn a_slow_first_connection_is_no_grant_of_an_expired_lock() {
-    // The adapter counts the validity from the start of its call, so it has none to report.
+    // The adapter counts the validity from the start of its call, so no validity remains.
     let subject = subject(&[
         ("    while True:", "    time.sleep(0 if count else ttl_ms / 900)\n    while True:"),
         (": valid_ms}", ": valid_ms if count > 1 else 0}"),
@@ -129,7 +129,7 @@ fn calm_fails_a_renewal_that_outlives_a_failed_release() {
 
 #[test]
 fn all_scenarios_that_apply_are_run_and_one_that_proves_nothing_does_not_pass() {
-    // It answers only the first start, which has a ttl that no scenario has.
+    // The adapter replies only on its first start, whose ttl no scenario uses.
     let hello = r#"{"id":1,"ok":true,"name":"quitter","caps":[],"one_server":true}"#;
     let script = format!("read it; case $it in *ttl_max_ms?:1000,*) echo '{hello}'; read it; esac");
     let servers = Processes::new().without_clocks();

@@ -14,7 +14,7 @@ use redlatch_harness::plan::Direction;
 
 use crate::eventually;
 
-/// How long something must stay silent to count as hanging: longer than an answer takes.
+/// The time without a reply after which a node counts as hung. A normal reply takes less.
 const SILENCE: Duration = Duration::from_millis(100);
 
 pub(crate) struct Check {
@@ -99,7 +99,7 @@ fn killed(node: &dyn Node) {
     node.start(Keep::All).expect("it starts");
     assert_eq!(node.addr(), addr);
     assert_ne!(run_id(node), before);
-    // Also while it runs.
+    // Starting also works while the node is running.
     node.start(Keep::All).expect("it starts");
 }
 
@@ -149,7 +149,7 @@ fn power(node: &dyn Node) {
         node.start(Keep::Synced).expect("it starts");
         assert_eq!(has(node, "key"), keeps, "{fsync:?}");
     }
-    // Written in the second before the end, and longer ago: the server's own seconds tell.
+    // Write one key just before the power loss, and one well before it by the server's clock.
     node.start(Keep::Nothing).expect("it starts");
     node.set_fsync(Fsync::EverySecond).expect("an append-only file");
     set(node, "old", "600000");
@@ -160,7 +160,7 @@ fn power(node: &dyn Node) {
         let before = Instant::now();
         set(node, "new", "600000");
         node.kill().expect("it can be killed");
-        // A machine that took a second for this has shown nothing.
+        // If the write and the kill took a second, this attempt proves nothing.
         let is_quick = before.elapsed() < Duration::from_secs(1);
         node.start(Keep::Synced).expect("it starts");
         assert!(has(node, "old"));
@@ -171,7 +171,7 @@ fn power(node: &dyn Node) {
     node.set_fsync(Fsync::Off).expect("no append-only file");
 }
 
-/// A connection whose reads end.
+/// Opens a connection with a read timeout.
 fn connect(node: &dyn Node) -> TcpStream {
     let stream = TcpStream::connect(node.addr()).expect("a connection");
     stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
@@ -183,13 +183,13 @@ fn paused(node: &dyn Node) {
     let mut answer = [0; 5];
     stream.write_all(b"PING\r\n").expect("some bytes");
     stream.read_exact(&mut [0; 7]).expect("an answer");
-    // Often, because a pause that is not waited for would let some answer slip through.
+    // Repeat, because a `pause` that returned too early would let only some replies through.
     for _ in 0..5 {
         node.pause().expect("it can be paused");
         stream.write_all(b"GET x\r\n").expect("the kernel takes it");
         stream.set_read_timeout(Some(SILENCE)).expect("a timeout");
         assert!(stream.read(&mut answer).is_err(), "expected silence");
-        // The kernel lets clients in all the same.
+        // The kernel still accepts connections.
         let _ = TcpStream::connect(node.addr()).expect("a connection");
         node.resume().expect("it goes on");
         stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
@@ -241,7 +241,7 @@ fn evicts(node: &dyn Node) {
     let gone = node.evict(&["lock:a", "lock:b"]).expect("they can be evicted");
     assert!(gone >= 2, "{gone}");
     assert!(!has(node, "lock:a") && !has(node, "lock:b") && has(node, "marker"));
-    // The server takes new ones.
+    // The server accepts new keys again.
     set(node, "lock:a", "60000");
     assert!(has(node, "lock:a"));
     assert!(node.evict(&["marker"]).is_err(), "what does not expire is not evicted");
@@ -260,7 +260,7 @@ fn jumps(node: &dyn Node) {
     assert!((300_001..=900_000).contains(&left_ms(node, "long")));
 }
 
-/// How far ahead of true time the server's clock is, in ms: at least and at most.
+/// Returns the lower and upper bound of how far the server's clock is ahead, in ms.
 fn ahead_ms(node: &dyn Node) -> (i128, i128) {
     let true_ms =
         || SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_millis() as i128;
@@ -285,7 +285,7 @@ fn clock_jumps(node: &dyn Node) {
     assert!(left_ms(node, "lock") > 3_600_000);
     node.start(Keep::All).expect("it starts");
     is_ahead(-3_600_000);
-    // One that is down has it at its next start.
+    // A node that is down gets the new offset at its next start.
     node.kill().expect("it can be killed");
     node.set_clock(5_500, 0).expect("it jumps");
     node.start(Keep::All).expect("it starts");
@@ -299,7 +299,7 @@ fn clock_runs(node: &dyn Node) {
         node.set_clock(0, rate_ppm).expect("it runs at another rate");
         let (begin, from) = (Instant::now(), node.clock().expect("TIME"));
         let after_from = Instant::now();
-        // Long enough that the rate shows beside what two questions take.
+        // Long enough that the rate stands out from the latency of the two `TIME` commands.
         eventually("half a second of its own", || {
             node.clock().expect("TIME") - from >= Duration::from_millis(500)
         });
@@ -317,10 +317,10 @@ fn clock_runs(node: &dyn Node) {
     assert!(least <= 0 && 0 <= most);
 }
 
-/// A node can follow another one, and then serve alone.
+/// Checks that a node can replicate another node, and then be promoted.
 pub(crate) fn follows(nodes: &[Arc<dyn Node>]) {
     let (node, replica) = (nodes[0].as_ref(), nodes[1].as_ref());
-    // Else a server waits for further replicas for some seconds.
+    // Otherwise the primary waits several seconds for more replicas.
     let _ = node.command(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]).expect("CONFIG");
     set(node, "lock", "600000");
     let addr = node.addr_among_nodes().expect("it runs");
@@ -335,7 +335,7 @@ pub(crate) fn follows(nodes: &[Arc<dyn Node>]) {
     replica.start(Keep::Nothing).expect("it starts");
 }
 
-/// The network works before these nodes as before any other.
+/// Checks that the network's proxies work in front of these nodes, as with any other backend.
 pub(crate) fn network(nodes: &[Arc<dyn Node>]) {
     nodes.iter().for_each(|node| {
         let _ = node.command(&["DEL", "lock"]).expect("DEL");
@@ -382,8 +382,8 @@ async fn ask(link: &Link, line: &str) -> redis::RedisResult<String> {
     command.arg(words.collect::<Vec<_>>()).query_async(&mut connection).await
 }
 
-/// One command is held while a later one passes; a cut holds all, in one direction; a reset is
-/// seen.
+/// Checks three faults: a later command overtakes a held one, a cut holds all traffic in its
+/// direction, and the client sees a reset.
 async fn faults(nodes: &[Arc<dyn Node>], network: &Network) {
     let (held, free) = (network.link(0, 0), network.link(1, 0));
     let owner = || nodes[0].query::<Option<String>>(&["GET", "lock"]).expect("GET");
@@ -404,12 +404,12 @@ async fn faults(nodes: &[Arc<dyn Node>], network: &Network) {
     {
         let _ = nodes[0].command(&["DEL", "count"]).expect("DEL");
         let mut incr = std::pin::pin!(async {
-            // On a connection from before the cut, as on one that begins within it.
+            // The same applies to a connection opened before the cut and to one opened during it.
             ask(free, "INCR count").await
         });
         free.cut(Some(direction));
         assert!(tokio::time::timeout(SILENCE, &mut incr).await.is_err(), "{direction:?}");
-        // The handshake already waits for its replies, so a raw client tells whether requests pass.
+        // The handshake blocks on its replies, so use a raw client to see whether requests pass.
         let mut raw = TcpStream::connect(free.addr()).expect("a connection");
         let login = if nodes[0].url().contains('@') { "AUTH s3cret\r\n" } else { "" };
         raw.write_all(format!("{login}INCR count\r\n").as_bytes()).expect("some bytes");

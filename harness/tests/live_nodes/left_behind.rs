@@ -1,4 +1,4 @@
-//! However a process ends, nothing of it is left: no server, no container, no folder.
+//! However a process exits, it leaves no server, container or folder behind.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -15,19 +15,19 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use crate::eventually;
 
-/// Tells a victim which backend it starts, and how it ends by itself: `processes panic`.
+/// The variable that selects a victim's backend and how it exits, such as `processes Panics`.
 const VICTIM: &str = "REDLATCH_LIVE_VICTIM";
 
-/// Marks the line by which a victim tells its folder and where its nodes are.
+/// The prefix of the line in which a victim reports its folder and its nodes' addresses.
 const HERE: &str = "here: ";
 
-/// How a victim comes to its end.
+/// The way in which a victim process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Returns,
     Panics,
     Aborts,
-    /// Ctrl-C on a terminal: to all processes of the group.
+    /// Ctrl-C in a terminal, which sends `SIGINT` to the whole process group.
     Interrupted,
     Terminated,
     Killed,
@@ -51,14 +51,14 @@ fn nothing_of_containers_is_left_however_we_end() {
     }
 }
 
-/// Not even somebody who waits for the end is left: the next process does it.
+/// If the cleaner process is killed too, the next process cleans up.
 #[test]
 #[ignore = "needs Docker"]
 fn what_the_heir_could_not_do_the_next_process_does() {
     let mut victim = Victim::start("containers", End::Killed);
     let cleaner = victim.cleaner();
     kill_process(cleaner, Signal::KILL).expect("the cleaner is there");
-    // Looked at before its end: after that, any other process may already have cleared it away.
+    // Check before the victim dies: afterwards, any other process may already have cleaned up.
     assert!(victim.folder.exists() && !victim.containers().is_empty(), "the canary");
     victim.child.kill().expect("the victim is ours");
     victim.child.wait().expect("the victim is ours");
@@ -97,7 +97,7 @@ struct Victim {
     child: Child,
     folder: PathBuf,
     nodes: Vec<SocketAddr>,
-    /// The shared memory that other programs had left before it started.
+    /// The shared memory that other programs had left behind before the victim started.
     foreign_memory: Vec<String>,
 }
 
@@ -158,7 +158,7 @@ impl Victim {
         assert_eq!(left, Vec::<String>::new(), "{end:?}");
     }
 
-    /// The containers of its workspace, by the engine's own word.
+    /// Lists the containers of the victim's workspace, as Docker reports them.
     fn containers(&self) -> Vec<String> {
         let filter = format!("label={LABEL}");
         let format = format!("{{{{.ID}}}} {{{{.Label \"{LABEL}\"}}}}");
@@ -172,7 +172,7 @@ impl Victim {
         text.lines().filter(|line| line.ends_with(&folder)).map(str::to_owned).collect()
     }
 
-    /// The process that waits for the victim's end.
+    /// Finds the cleaner, the process that waits for the victim to exit.
     fn cleaner(&self) -> Pid {
         let is_cleaner = |process: &Path| {
             let line = fs::read(process.join("cmdline")).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! One conformance test that every backend passes: what a node says it can do it does, and what it
-//! cannot do it refuses with a reason.
+//! A conformance test for all backends: a node performs each ability that it declares, and rejects
+//! the others with a reason.
 
 mod checks;
 mod left_behind;
@@ -14,7 +14,7 @@ use redlatch_harness::live::node::{
 };
 use redlatch_harness::live::observe::{Guard, Seen, Watch};
 
-/// Runs all checks on nodes of one backend; those whose abilities it lacks must be refused.
+/// Runs all checks on the nodes of one backend. The nodes must reject abilities that they lack.
 fn conforms(backend: &dyn Backend) -> Vec<Arc<dyn Node>> {
     let nodes = backend.start(2).expect("two nodes");
     assert_eq!(nodes.iter().map(|node| node.name()).collect::<Vec<_>>(), ["n0", "n1"]);
@@ -23,7 +23,7 @@ fn conforms(backend: &dyn Backend) -> Vec<Arc<dyn Node>> {
         println!("{}: {}", backend.name(), check.name);
         if check.needs.iter().all(|ability| nodes[0].can(*ability)) {
             (check.run)(nodes[0].as_ref());
-            // Whatever a check did, the next begins with a node that runs and is empty.
+            // Whatever a check did, the next check starts with a running, empty node.
             assert_eq!(
                 nodes[0].query::<String>(&["PING"]).as_deref(),
                 Ok("PONG"),
@@ -59,7 +59,7 @@ fn refused(node: &dyn Node, ability: Ability) -> Result<(), NodeError> {
     }
 }
 
-/// Waits until something holds that no call can wait for.
+/// Polls until a condition holds. For conditions that no blocking call can wait for.
 fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + 3 * PATIENCE;
     while !holds() {
@@ -68,8 +68,8 @@ fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Nothing is left out for want of something on the machine: that is a failure, and says what to
-/// do.
+/// Asserts that the nodes have every ability. If the machine lacks a dependency, the test is not
+/// skipped: it fails and says what to install.
 fn can_do_everything(nodes: &[Arc<dyn Node>]) {
     for ability in Ability::ALL {
         let can = nodes.iter().all(|node| node.can(ability));
@@ -91,7 +91,7 @@ fn containers_conform() {
     can_do_everything(&conforms(&Containers::new()));
 }
 
-/// With a password, which no output may show.
+/// The servers have a password, which must not appear in any output.
 #[test]
 fn external_servers_conform_as_far_as_they_can() {
     let servers = Processes::new().start(2).expect("servers");
@@ -131,11 +131,11 @@ fn external_servers_conform_as_far_as_they_can() {
     }
 }
 
-/// A node that redlatch's restart guard keeps from voting can be locked by nobody, so it supports
-/// whoever believes.
+/// No client can lock a node that Redlatch's restart guard keeps from voting, so that node counts
+/// in favour of any client that believes that it holds the lock.
 #[test]
 fn a_node_in_quarantine_is_seen_to_give_no_lock() {
-    // Any beginning of the key can be the client's key prefix.
+    // Any prefix of the key can be the client's key prefix.
     for suffix in ["", ":app:", ":app:jobs:"] {
         let marker = format!("redlatch:run_id{suffix}");
         watch_quarantine("app:jobs:a", &marker, &format!("redlatch:quarantine{suffix}"));

@@ -1,5 +1,5 @@
-//! A check that never failed proves nothing: each scenario has to convict a client with a planted
-//! bug.
+//! A check that has never failed proves nothing, so each scenario must catch a client with a
+//! planted bug.
 
 use std::path::Path;
 use std::process::Command;
@@ -22,10 +22,10 @@ use redlatch_harness::plan::FaultKind;
 
 use crate::alone;
 
-/// Faults wait for clients, but processes wait for processors: a run in which the fault met nobody
-/// is made again.
+/// The maximum number of runs. Faults wait for clients, but scheduling delays can still make a
+/// fault miss every client. Such a run is repeated.
 const MAX_RUNS: u64 = 8;
-/// How many scenarios run at the same time. More would stall two cores, and so cause repeats.
+/// The number of concurrent scenarios. More would stall two cores, and so cause repeats.
 const JOBS: usize = 2;
 pub(crate) const SIZES: Sizes = Sizes { nodes: 5, clients: 3, pace: Pace::Quick };
 
@@ -33,7 +33,7 @@ pub(crate) fn adapter(name: &str) -> AdapterCommand {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("adapters").join(name);
     let mut adapter = AdapterCommand::load(&folder).expect("an adapter of the tree");
     adapter.install().expect("an adapter that can be installed");
-    // In a test the harness is another program.
+    // In a test, the current executable is not the harness, so substitute the harness's path.
     let this = std::env::current_exe().expect("the path of this program");
     let words = adapter.argv.iter_mut().filter(|word| **word == this.to_string_lossy());
     words.for_each(|word| *word = env!("CARGO_BIN_EXE_redlatch-harness").to_owned());
@@ -215,7 +215,7 @@ fn run_with(adapter: AdapterCommand, scenario: &str, seed: u64) -> Run {
     run_plan(adapter, Scenario::named(scenario).expect("a scenario").plan(seed, SIZES))
 }
 
-/// Makes one run as a campaign does: with longer times if the machine is too slow.
+/// Performs one run as a campaign does, with longer times if the machine is too slow.
 fn run_plan(adapter: AdapterCommand, plan: Plan) -> Run {
     let _alone = alone();
     let setup = Setup { backend: Arc::new(Processes::new()), adapter, prefix: "one".to_owned() };

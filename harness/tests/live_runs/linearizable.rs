@@ -1,9 +1,9 @@
-//! The second opinion: a checker of histories that others wrote, stateright's, agrees with ours.
+//! A second opinion: stateright's independent history checker agrees with ours.
 //!
-//! To it, a fenced lock is an object with two operations. `Acquire` returns a fence that is higher
-//! than all before, if nobody holds the lock. `Release` frees it, and so does time. A history is
-//! right if its operations can be put in an order that this object allows, each between its start
-//! and its end.
+//! For that checker, a fenced lock is an object with two operations. If the lock is free, `Acquire`
+//! returns a fence that is higher than all earlier fences. `Release` frees the lock, and so does
+//! expiry. A history is linearizable if its operations can be put in an order that this object
+//! allows, each between its start and its end.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -58,7 +58,7 @@ impl SequentialSpec for FencedLock {
         }
     }
 
-    /// Any higher fence will do, or 0 if the lock has none.
+    /// Accepts any higher fence, or 0 if the lock has no fence.
     fn is_valid_step(&mut self, operation: &Operation, returned: &Returned) -> bool {
         let Returned::Fence(fence) = *returned else {
             return mem::replace(&mut self.is_held, false);
@@ -78,7 +78,7 @@ struct Grant {
     fence: u64,
     asked: u64,
     granted: u64,
-    /// When the client gave it up, lost it or died, or its time was over.
+    /// The time when the client released the lock, lost it or died, or when the lock expired.
     ended: u64,
 }
 
@@ -115,13 +115,13 @@ fn grants(events: &[Event]) -> Vec<Grant> {
     grants
 }
 
-/// Asks the other checker. `delay` is how much later than it happened the end of a lock may have
-/// been noted.
+/// Runs stateright's checker. `delay` is the maximum delay between the end of a lock and the time
+/// in its event.
 fn is_linearizable(history: &History, delay: u64) -> bool {
     let grants = grants(history.events());
     assert!(grants.len() > 5, "there is something to look at");
     let resources = grants.iter().map(|grant| grant.resource).max().unwrap_or_default();
-    // Locks are independent, so each may be looked at by itself.
+    // Locks are independent, so each can be checked separately.
     (0..=resources).all(|resource| {
         let mut steps = Vec::new();
         for grant in grants.iter().filter(|grant| grant.resource == resource) {
@@ -147,7 +147,7 @@ fn is_linearizable(history: &History, delay: u64) -> bool {
 }
 
 fn simulated<S: System>(seed: u64, system: &S) -> History {
-    // What is wrong is for the other checker to find.
+    // Disable our invariants, so that stateright's checker has to find any violation.
     replay(&Plan::draw(seed, Profile::Synchronous), system, Invariants::NONE).expect("a plan").1
 }
 
@@ -168,7 +168,7 @@ fn histories_of_real_servers_are_linearizable() {
     };
     let scenario = Scenario::named("restart-with-data").expect("a scenario");
     let run = run_at(&setup, &scenario.plan(1, SIZES), Scale::ONE).expect("a run");
-    // The harness reads a client's line this late at most.
+    // The maximum delay with which the harness reads a client's line.
     let delay = (PIPE + run.stall).as_nanos().try_into().expect("less than centuries");
     assert!(is_linearizable(&run.into_run().case.history, delay));
 }

@@ -1,4 +1,4 @@
-//! Runs of the live harness on real servers. They are a program of their own, and take turns,
+//! Runs of the live harness on real servers. They have a separate binary and run one at a time,
 //! because runs on a busy machine need longer times.
 
 use std::fs::File;
@@ -7,8 +7,8 @@ mod canaries;
 mod linearizable;
 mod stress;
 
-/// Waits until no other test of this program runs. It locks a file, because nextest gives each test
-/// a process of its own.
+/// Waits until no other test of this binary is running. Uses a file lock, because nextest runs each
+/// test in a separate process.
 fn alone() -> File {
     let turn = File::create(concat!(env!("CARGO_TARGET_TMPDIR"), "/live-runs.lock"));
     let turn = turn.expect("a file in cargo's folder");

@@ -1,6 +1,7 @@
-//! `redlatch-harness stress` and `soak` find what is wrong on purpose. That they find nothing in
-//! what is right are runs of their own, of minutes and hours: `just harness stress`, one of `just
-//! test-faults`, and `just harness soak`.
+//! `redlatch-harness stress` and `soak` find planted bugs.
+//!
+//! Separate runs, which take minutes and hours, show that they find nothing in correct code:
+//! `just harness stress` (part of `just test-faults`) and `just harness soak`.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -19,7 +20,8 @@ fn text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(out), String::from_utf8_lossy(errors))
 }
 
-/// Each is told as what it is. Memory takes more acquires to be seen than a test should ask for.
+/// Each bug is reported by its kind. A memory leak needs more acquires to show than a test can
+/// afford.
 #[test]
 fn what_is_wrong_on_purpose_is_found() {
     let _alone = alone();

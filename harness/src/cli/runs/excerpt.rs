@@ -2,11 +2,11 @@
 
 use redlatch_harness::live::text::shorten;
 
-/// How much of a program's output a report quotes. GitHub refuses a summary of more than 1 MiB.
+/// The maximum output that a report quotes. GitHub rejects a summary of more than 1 MiB.
 const MAX_LINES: usize = 60;
 const MAX_BYTES: usize = 6_000;
 
-/// How much of a program's output fits into a message of one line.
+/// The maximum output in a one-line message.
 const MAX_GIST_BYTES: usize = 400;
 
 /// Returns the last lines of a program's output.
@@ -30,7 +30,7 @@ pub(super) fn gist(error: &str) -> String {
     parts.join(" ")
 }
 
-/// Hides the passwords in the URLs of a command. The rest stays, so that the command still runs.
+/// Redacts the passwords in a command's URLs. The rest is unchanged, so the command still runs.
 pub(super) fn without_passwords(command: &str) -> String {
     let hide = |part: &str| {
         let word = part.trim_end();

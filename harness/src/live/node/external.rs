@@ -11,7 +11,7 @@ use redis::{ConnectionAddr, IntoConnectionInfo};
 use super::launch::ping;
 use super::{Ability, Backend, Keep, Node, NodeError, in_parallel};
 
-/// Why a node cannot be started, stopped or paused.
+/// The reason why a node cannot be started, stopped or paused.
 const NOT_OURS: &str = "the harness did not start this server, so it can only disturb its network; use \
                         `--backend processes` for this fault";
 

@@ -9,7 +9,7 @@ use crate::live::node::{Ability, Backend, Fsync, Node, NodeError};
 use crate::live::plan::Plan;
 use crate::plan::{FaultKind, Keep};
 
-/// How long a replica may take for its initial sync.
+/// The timeout of a replica's initial sync.
 const MAX_INITIAL_SYNC: Duration = Duration::from_secs(5);
 
 /// Starts and configures the nodes for a plan. For a failover, appends a replica of the first node.

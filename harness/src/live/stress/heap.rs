@@ -1,7 +1,7 @@
-//! Measures how much heap memory this process has allocated and not freed.
+//! Measures the live heap memory of this process: allocated and not yet freed.
 //!
-//! Resident memory hides leaks: the allocator keeps freed memory, and a leak can fill that for a
-//! long time before the process grows.
+//! Resident memory hides leaks: the allocator retains freed memory, and a leak can reuse that
+//! memory for a long time before the process grows.
 
 /// Returns the allocated bytes according to `mallinfo2`, or 0 if glibc is older than 2.33.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -39,7 +39,7 @@ pub(super) fn in_use() -> u64 {
         mallinfo2()
     };
 
-    // The bytes in ordinary allocations, plus those in large ones that have their own mapping.
+    // The bytes in ordinary allocations, plus the bytes in large allocations that are mmapped.
     (info.uordblks + info.hblkhd) as u64
 }
 

@@ -1,7 +1,7 @@
 //! Two fixed sequences of calls, which workers make after the random workload has stopped.
 //!
 //! The faults are over by then, and the other clients are idle. As always, a worker only records
-//! what its client does, and the judge evaluates that later.
+//! what its client does, and the judge evaluates the record later.
 //!
 //! Each call records its own failure, so the results of releases are dropped here.
 

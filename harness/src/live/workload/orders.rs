@@ -1,7 +1,7 @@
 //! The part of a worker that waits between two calls, and meanwhile pauses or kills its client.
 //!
-//! The worker owns the client's process, so a fault sends it an `Order`. The reply says whether the
-//! client held a lock, which shows that the fault had its intended effect.
+//! The worker owns the client's process, so a fault sends the worker an `Order`. The reply says
+//! whether the client held a lock, which shows that the fault had its intended effect.
 
 use std::time::Instant;
 
@@ -11,10 +11,10 @@ use tokio::time::sleep_until;
 use super::{Lease, Order, Stopped, Worker};
 use crate::history::What;
 
-/// Why `idle_until` returned.
+/// The reason why `idle_until` returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wakeup {
-    /// The time has passed.
+    /// The deadline has passed.
     Elapsed,
     /// The client was paused while it held a lock, and has resumed.
     Paused,
@@ -32,7 +32,7 @@ impl Worker {
         let holds_lock = lease.is_some();
         loop {
             tokio::select! {
-                // Handle orders and losses first, even if the time has already passed.
+                // Handle orders and losses first, even if the deadline has already passed.
                 biased;
                 order = self.orders.recv() => match order {
                     Some(Order::Pause(reply)) => {
@@ -85,7 +85,7 @@ impl Worker {
         }
     }
 
-    /// Kills the client's process, and tells the fault whether it held a lock.
+    /// Kills the client's process, and reports to the fault whether the client held a lock.
     fn kill_client(&mut self, reply: oneshot::Sender<bool>, holds_lock: bool) -> Stopped {
         // Record the crash before the kill: from here on, the client relies on no lock.
         self.is_killed = true;
