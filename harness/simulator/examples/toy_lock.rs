@@ -1,8 +1,8 @@
-//! A lock with a bug, and a plan that shows it: its release deletes the key without checking the
-//! owner.
+//! A lock with a bug, and a plan that exposes the bug: the release deletes the key without checking
+//! the owner.
 //!
-//! Apart from that it does what Redlock asks for: one token for each attempt, a majority of nodes
-//! that accept, and a deadline that counts from before the first request was sent.
+//! Otherwise, the lock follows Redlock: one token for each attempt, a majority of nodes that
+//! accept, and a deadline that counts from before the first request was sent.
 
 use proptest::test_runner::{TestCaseError, TestRunner};
 use redlatch_core::{Cause, Config, Event, Instant, Lease, Loss, NodeSet, Released};
@@ -12,7 +12,7 @@ use redlatch_simulator::plan::{Profile, plans};
 use redlatch_simulator::sim::plain::{PlainNode, PlainRequest};
 use redlatch_simulator::sim::{self, Client, Input, Outbox, System};
 
-/// The system under test. With `COMPARES`, its release is as it should be.
+/// The system under test. If `COMPARES` is true, its release checks the owner, which is correct.
 struct Toy<const COMPARES: bool>;
 
 impl<const COMPARES: bool> System for Toy<COMPARES> {
@@ -62,7 +62,7 @@ impl<const COMPARES: bool> ToyLock<COMPARES> {
         out.tell(Event::Failed { cause, tally: Tally::default() });
     }
 
-    /// Handles everything that is due.
+    /// Advances the state machine: completes the attempt or expires the lease, if either is due.
     fn settle(&mut self, now: Instant, out: &mut Outbox<PlainRequest>) {
         match self.phase {
             Phase::Acquiring { token, began, yes, no } => {
@@ -125,7 +125,7 @@ impl<const COMPARES: bool> Client for ToyLock<COMPARES> {
                 }
             }
 
-            // It does not wait in queues, so no node notifies it.
+            // This lock does not join queues, so no node notifies it.
             (Input::Notification { .. }, _) => {}
             (Input::Release | Input::Reply { .. } | Input::Extend | Input::Timeout, _) => {}
         }
@@ -155,10 +155,10 @@ impl<const COMPARES: bool> Client for ToyLock<COMPARES> {
     }
 }
 
-/// Draws hostile plans until one shows two believers, or a believer without a majority, and makes
-/// that plan simple. In a test of your own: the body of a `proptest!`.
+/// Generates fault plans until one shows two holders, or a holder without a majority, and shrinks
+/// that plan. In your own test, this would be the body of a `proptest!`.
 pub(crate) fn find_a_flaw<const COMPARES: bool>() -> Option<String> {
-    // A toy need not have fences, nor be tidy.
+    // Check only mutual exclusion: a toy lock needs neither fences nor cleanup.
     let exclusion = Invariants::NONE.with(Invariant::Witness).with(Invariant::Mutex);
     let tested =
         TestRunner::deterministic().run(

@@ -1,4 +1,4 @@
-//! The rules of safety, for simulated and for real runs.
+//! The safety rules, for simulated and for real runs.
 //!
 //! The two kinds of run differ in their evidence. The simulator's [checker](crate::check) sees each
 //! node and clock. Real clients are seen from outside, through a [`Lock`] with a [`Tolerance`].
@@ -15,10 +15,11 @@ use std::time::Duration;
 
 use crate::invariant::Invariant;
 
-/// Returns for how long a holder may still rely on its lock, at the time given; zero if it may not.
+/// A function that returns a holder's remaining validity at the given time; zero if the lease has
+/// ended.
 pub type Lease = Box<dyn Fn(Duration) -> Duration + Send>;
 
-/// A broken invariant.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broken {
     /// The violated invariant.
@@ -88,13 +89,13 @@ impl Lock {
         }
     }
 
-    /// Notes that `client` is about to ask for the lock. [`grant`](Self::grant) or
+    /// Records that `client` is about to request the lock. [`grant`](Self::grant) or
     /// [`reject`](Self::reject) has to follow.
     pub fn ask(&mut self, now: Duration, client: usize) {
         self.pending.push(PendingAcquire { client, began: now });
     }
 
-    /// Notes that `client` was not granted the lock.
+    /// Records that `client` was not granted the lock.
     pub fn reject(&mut self, client: usize) {
         self.end_acquire(client);
     }
@@ -103,7 +104,8 @@ impl Lock {
         self.pending.retain(|acquire| acquire.client != client);
     }
 
-    /// Notes that `client` was granted the lock, and judges its fence and its exclusion (I2 to I5).
+    /// Records that `client` was granted the lock, and checks its fence and mutual exclusion (I2 to
+    /// I5).
     pub fn grant(
         &mut self,
         now: Duration,
@@ -115,8 +117,8 @@ impl Lock {
         let mut broken = Vec::new();
 
         if let Some(fence) = fence {
-            // A grant that really came first may be recorded up to `delay` after this one. So this
-            // one only counts against other grants once that time has passed.
+            // A grant that really came first may be recorded up to `delay` after this grant. So
+            // this grant only counts against other grants once `delay` has passed.
             let at = now + self.tolerance.delay;
             let grant = Grant { at, client, fence, is_shared: false };
             broken.extend(self.judge_fence(now, &grant, is_lease_valid));
@@ -143,7 +145,7 @@ impl Lock {
             return Some(broken);
         }
 
-        // I4: it exceeds all that were granted before this acquire began.
+        // I4: the fence exceeds all fences that were granted before this acquire began.
         let acquire = self.pending.iter().find(|acquire| acquire.client == grant.client);
         // Without a call of `ask`, the acquire counts as beginning now.
         let began = acquire.map_or(now, |acquire| acquire.began);
@@ -152,11 +154,12 @@ impl Lock {
             return Some(broken);
         }
 
-        // I5: it is the largest so far, unless the lease has expired before it arrived.
+        // I5: the fence is the largest so far, unless the lease expired before the grant arrived.
         if is_lease_valid { self.fences.judge_holder(grant, now) } else { None }
     }
 
-    /// Notes that `client` relies on the lock from now on, and judges whether another one does: I2.
+    /// Records that `client` relies on the lock from now on, and checks that no other client does
+    /// (I2).
     pub fn hold(
         &mut self,
         now: Duration,
@@ -165,7 +168,7 @@ impl Lock {
         lease: Lease,
     ) -> Option<Broken> {
         // A lease may query a live client, so time passes between two calls. Read the older lease
-        // first: if the new one is still valid afterwards, both were valid at the same time.
+        // first: if the new lease is still valid afterwards, both were valid at the same time.
         let overlaps = self.holders.iter().map(|other| {
             let other_remaining = (other.lease)(now);
             Overlap { holder: other.client, duration: other_remaining.min(lease(now)) }
@@ -176,7 +179,7 @@ impl Lock {
         broken
     }
 
-    /// Notes that `client` does not rely on the lock any more. Call it before the lock is released.
+    /// Records that `client` no longer relies on the lock. Call this before the lock is released.
     pub fn give_up(&mut self, client: usize) {
         self.holders.retain(|holder| holder.client != client);
     }
@@ -219,13 +222,14 @@ impl Lock {
     }
 }
 
-/// The time for which the lease of an earlier `holder` overlaps a new one.
+/// The time for which the lease of an earlier `holder` overlaps a new lease.
 pub(crate) struct Overlap {
     pub(crate) holder: usize,
     pub(crate) duration: Duration,
 }
 
-/// Judges that the new lease of `client` overlaps no other client's for more than `tolerated` (I2).
+/// Checks that the new lease of `client` overlaps no other client's lease for more than `tolerated`
+/// (I2).
 pub(crate) fn judge_exclusion(
     resource: usize,
     client: usize,
@@ -243,7 +247,7 @@ pub(crate) fn judge_exclusion(
     Some(Broken { invariant: Invariant::Mutex, story })
 }
 
-/// Describes a write that overwrote one that its client had not read (I7).
+/// Describes a write that overwrote a value that the writer had not read (I7).
 pub(crate) fn lost_update(resource: usize, client: usize, fence: Option<u64>) -> Broken {
     let story = format!(
         "c{client} wrote to r{resource} with {}, over a write that it had not read, and the \
@@ -301,7 +305,7 @@ pub fn judge_backing(
     })
 }
 
-/// Whether `backers` are a majority of `nodes`.
+/// Returns `true` if `backers` are a majority of `nodes`.
 pub(crate) const fn is_backed(backers: usize, nodes: usize) -> bool {
     backers > nodes / 2
 }
@@ -332,7 +336,7 @@ pub(crate) struct Grant {
 
 /// The fences that were granted for one resource.
 ///
-/// Each new grant is judged against the earlier ones, and then inserted.
+/// Each new grant is judged against the earlier grants, and then inserted.
 #[derive(Debug)]
 pub(crate) struct Fences {
     resource: usize,
@@ -340,7 +344,7 @@ pub(crate) struct Fences {
     writers: BTreeMap<u64, Grant>,
     /// The first reader that was granted each fence.
     readers: BTreeMap<u64, Grant>,
-    /// Answers `largest_before` without a scan of all grants.
+    /// Lets `largest_before` avoid a scan of all grants.
     largest: RunningMax,
 }
 
@@ -385,7 +389,7 @@ impl Fences {
         earlier.map(|earlier| self.violation(Invariant::FenceUnique, new, earlier, "already"))
     }
 
-    /// Checks the fence against `floor`, the largest one from before `new` was asked for (I4).
+    /// Checks the fence against `floor`, the largest fence from before `new` was requested (I4).
     pub(crate) fn judge_order(&self, new: &Grant, floor: Option<Grant>) -> Option<Broken> {
         let floor = floor?;
         if new.may_follow(&floor) {
@@ -439,7 +443,8 @@ impl Grant {
 /// The largest fence over time.
 #[derive(Debug)]
 struct RunningMax {
-    /// The grants that raised it, oldest first. Of the fences 3, 5, 4 and 7, these are 3, 5 and 7.
+    /// The grants that raised the maximum, oldest first. For the fences 3, 5, 4 and 7, the steps
+    /// are 3, 5 and 7.
     steps: Vec<Grant>,
 }
 
@@ -484,7 +489,7 @@ impl Resource {
         self.accepts(fence).then_some(self.value)
     }
 
-    /// Writes a new value, which is based on what was `read`.
+    /// Writes a new value, which is based on the earlier value `read`.
     pub fn write(&mut self, fence: Option<u64>, read: u64) -> Access {
         if !self.accepts(fence) {
             return Access::Rejected;
@@ -501,12 +506,13 @@ impl Resource {
         self.value
     }
 
-    /// Whether the resource has seen no larger fencing token. Unlike a read, this records nothing.
+    /// Returns `true` if the resource has seen no larger fencing token. Unlike a read, this records
+    /// nothing.
     pub(crate) fn is_current(&self, fence: Option<u64>) -> bool {
         fence.is_none_or(|fence| fence >= self.highest)
     }
 
-    /// Checks a fencing token and records it. An access without one is always accepted.
+    /// Checks a fencing token and records it. An access without a token is always accepted.
     fn accepts(&mut self, fence: Option<u64>) -> bool {
         let is_current = self.is_current(fence);
         self.highest = self.highest.max(fence.unwrap_or(0));
@@ -559,8 +565,8 @@ mod tests {
 
     #[test]
     fn a_fence_is_granted_once_and_grows() {
-        // Client 1 asks at `asked`, and is granted the lock at 30 ms. Client 0 was granted fence 7
-        // at 20 ms.
+        // Client 1 requests the lock at `asked`, and is granted it at 30 ms. Client 0 was granted
+        // fence 7 at 20 ms.
         let grant = |fence, asked| {
             let mut lock = lock();
             lock.ask(at(5), 1);

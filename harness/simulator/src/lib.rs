@@ -1,17 +1,17 @@
 //! Tests lock protocols: a simulator and an exhaustive model checker, in virtual time.
 //!
-//! | module | what |
+//! | module | contents |
 //! | --- | --- |
-//! | [`sim`] | a lock under test in a hostile world; one seed, one history |
+//! | [`sim`] | a deterministic simulator that runs a lock under injected faults |
 //! | [`model`] | every interleaving of small worlds |
 //! | `client` | the whole Rust client as a lock under test (feature `client`) |
 //! | [`plan`], [`history`], [`check`], [`report`] | faults, events, invariants and timelines |
 //!
-//! `redlatch-harness` exports all of it, and adds real servers.
+//! `redlatch-harness` re-exports all these modules, and adds real servers.
 //!
 //! # Glossary
 //!
-//! Of a test:
+//! Tests:
 //!
 //! - A *tier* is a way to run a test: for example simulated, on embedded nodes, or on real servers.
 //! - A *plan* describes one simulated *run*: a seed, a *shape* (the parameters of the world) and
@@ -27,7 +27,7 @@
 //!   which may drift.
 //! - A *fingerprint* is the 64-bit hash by which the model checker recognizes a state.
 //!
-//! Of a lock:
+//! Locks:
 //!
 //! - An acquire consists of *attempts*. Each has a *token*: the *nonce*, 16 bytes that identify the
 //!   acquire, plus the number of the attempt. A *budget* limits the commands of one acquire.
@@ -45,12 +45,12 @@
 //!   replied with different fences.
 //! - A *writer* holds a lock alone. *Readers* hold it together, and their tokens are *shared*.
 //!
-//! Of a node:
+//! Nodes:
 //!
 //! - A *cell* is a node's data for one resource: the lock key, the queue, and the *fence number*,
 //!   which is the largest fence that it has seen.
-//! - A *waiter* is a client in the queue, and its *position* there is a timestamp. A *listener*
-//!   gets a *notification* when it is its turn, and a *poller* has to ask.
+//! - A *waiter* is a client in the queue, and its queue *position* is a timestamp. A *listener*
+//!   gets a *notification* when it is its turn, and a *poller* has to poll.
 //! - A *reservation* is a key that a node keeps for the next waiter.
 //! - The *restart guard* puts a node that may have lost keys into *quarantine*, where it does not
 //!   vote until those keys would have expired.

@@ -1,13 +1,14 @@
 //! Fault plans, which describe a simulated run as data.
 //!
-//! A [`Plan`] is a seed, a [`Shape`] (how many nodes and clients, what the lock is configured with,
-//! what the network and the clocks are like, what the workers do) and a list of [`Fault`]s. It is
+//! A [`Plan`] is a seed, a [`Shape`] (the numbers of nodes and clients, the lock's configuration,
+//! and the behaviour of the network, the clocks and the workers) and a list of [`Fault`]s. It is
 //! drawn from a seed ([`Plan::draw`]) or by proptest (`plans`, feature `proptest`), printed by
-//! `Display`, and stored as JSON with a version. Equal plans give equal runs.
+//! `Display`, and stored as versioned JSON. Runs are deterministic: equal plans give equal runs.
 //!
-//! Every choice that the plan leaves open is a hash of the seed and the event's identity: the fate
-//! of the second acquire of client 1 to node 2 is the same whatever else is in the plan. So a plan
-//! can be shrunk by deleting irrelevant parts, and a replay survives changes elsewhere.
+//! Every choice that the plan leaves open is a hash of the seed and the event's identity. For
+//! example, whether and when the second acquire of client 1 reaches node 2 is drawn independently
+//! of the rest of the plan. So a plan can be shrunk by deleting irrelevant parts, and a replay
+//! survives unrelated changes.
 
 mod assume;
 mod draw;
@@ -58,7 +59,7 @@ impl Profile {
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub const ALL: [Self; 3] = [Self::Synchronous, Self::Lossy, Self::Asynchronous];
 
-    /// Its name, as in JSON.
+    /// Returns the profile's name, as in JSON.
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub const fn name(self) -> &'static str {
@@ -88,7 +89,7 @@ impl std::str::FromStr for Profile {
     }
 }
 
-/// One world and its faults.
+/// The description of one simulated run: a world and its faults.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
@@ -101,7 +102,7 @@ pub struct Plan {
     pub profile: Profile,
     /// The parameters of the world.
     pub shape: Shape,
-    /// Its faults, in no particular order.
+    /// The faults, in no particular order.
     pub faults: Vec<Fault>,
 }
 
@@ -192,7 +193,7 @@ impl Plan {
         assume::check(self)
     }
 
-    /// Whether some node may lose a fence number that still matters.
+    /// Returns `true` if some node may lose a fence number that still matters.
     pub(crate) fn forgets_fences(&self) -> bool {
         assume::forgets_fences(self)
     }
@@ -209,12 +210,14 @@ impl Plan {
         rollbacks.map(|fault| fault.at_us).min()
     }
 
-    /// Whether all clients know the same nodes. Those with older settings may know fewer.
+    /// Returns `true` if all clients know the same nodes. Clients with older settings may know
+    /// fewer nodes.
     pub(crate) fn has_one_node_list(&self) -> bool {
         self.shape.older.is_none_or(|older| older.nodes == self.shape.nodes)
     }
 
-    /// Whether each fence must exceed all earlier ones, however close in time the grants are.
+    /// Returns `true` if each fence must exceed all earlier fences, however close in time the
+    /// grants are.
     ///
     /// This is not the opposite of `forgets_fences`: a long restart guard keeps fences in order
     /// even if nodes lose their fence numbers.
@@ -247,7 +250,7 @@ pub struct PlanError(String);
 /// Checks that a plan of version `found` can be read by a program that reads version `reads`.
 ///
 /// # Errors
-/// [`PlanError`] if it cannot.
+/// [`PlanError`] if the versions differ.
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn check_version(found: u32, reads: u32) -> Result<(), PlanError> {
     if found == reads {
@@ -273,7 +276,7 @@ impl fmt::Display for PlanError {
 
 impl std::error::Error for PlanError {}
 
-/// Writes a seed as a hexadecimal text, for `serialize_with`.
+/// Writes a seed as a hexadecimal string, for `serialize_with`.
 ///
 /// # Errors
 /// If the serializer fails.
@@ -295,7 +298,7 @@ pub fn from_hex<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Er
 /// Parses a seed: decimal, or hexadecimal after `0x`.
 ///
 /// # Errors
-/// [`PlanError`] if it is neither.
+/// [`PlanError`] if `text` is neither.
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn parse_seed(text: &str) -> Result<u64, PlanError> {
     let parsed = match text.strip_prefix("0x") {

@@ -1,7 +1,7 @@
 //! Lists the bugs that can be planted around a correct lock, to test that the harness finds them.
 //!
-//! Each takes away something that the protocol relies on, such as the quarantine. In the simulator
-//! the bug is a wrong [`Environment`]. In the model checker it lies in the [`Bounds`].
+//! Each bug removes something that the protocol relies on, such as the quarantine. In the
+//! simulator, the bug is a wrong [`Environment`]. In the model checker, it is in the [`Bounds`].
 
 use super::models::{ALL_REDUCTIONS, ONE_NODE_FAR_AHEAD, crashing, fencing};
 use super::registry::Place::Model;

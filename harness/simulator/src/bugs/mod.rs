@@ -1,16 +1,17 @@
 //! Planted bugs: realistic mistakes in a lock, one at a time, which the harness must find.
 //!
 //! A [`Planted`] system is the shipped lock and the shipped model of a node, with one [`LockBug`],
-//! one [`NodeBug`], or a wrong [`Environment`]. The list of all bugs, [`BUGS`], says which
-//! invariant finds each of them, and at which [`Place`]; [`run_one`] shows it.
+//! one [`NodeBug`], or a wrong [`Environment`]. [`BUGS`] lists all bugs, with the invariant that
+//! finds each bug and the [`Place`] where it does so. [`run_one`] searches for one bug.
 //!
 //! The letter of an id names the area: M for the protocol, L for liveness, Q for queues, S for
 //! sessions, W for readers and writers, and P for repair and probation. The X bugs give every
 //! invariant a bug that no other invariant finds in the same place ([`Seen::Once`]), so that no
 //! check can be removed unnoticed.
 //!
-//! There is no bug for an acquire that takes a key which is reserved for another client. It breaks
-//! no promise, because a reservation is no lock; it only makes waiting unfair.
+//! There is no bug for an acquire that takes a key which is reserved for another client. Such an
+//! acquire violates no invariant, because a reservation is not a lock; it only makes waiting
+//! unfair.
 
 mod environment;
 mod lock;

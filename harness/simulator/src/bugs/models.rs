@@ -1,8 +1,8 @@
 //! The small worlds in which the model checker looks for planted bugs.
 //!
 //! The checker tries every interleaving within some [`Bounds`], so each model allows only what its
-//! bugs need. Its reductions assume a correct lock and correct nodes, so a model turns off those
-//! that its bugs make unsound.
+//! bugs need. The checker's reductions assume a correct lock and correct nodes, so a model disables
+//! the reductions that its bugs make unsound.
 
 use crate::check::Invariant;
 use crate::model::{Bounds, Fences, Reductions};
@@ -10,9 +10,9 @@ use crate::model::{Bounds, Fences, Reductions};
 const NODES: usize = 3;
 const CLIENTS: usize = 2;
 
-/// Reductions for a bug that leaves all of them sound.
+/// All reductions, for a bug that makes no reduction unsound.
 pub(super) const ALL_REDUCTIONS: Reductions = Reductions::ALL;
-/// Reductions for a faulty node, on which a request without an effect now may have one later.
+/// Reductions for a faulty node, on which a request that is a no-op now may take effect later.
 pub(super) const KEEP_ALL_REQUESTS: Reductions = Reductions { dead: false, ..Reductions::ALL };
 /// Reductions for a faulty lock that does not treat nodes as interchangeable.
 pub(super) const NO_NODE_SYMMETRY: Reductions = Reductions { nodes: false, ..Reductions::ALL };
@@ -24,10 +24,10 @@ type InitialFences = [u64; 5];
 pub(super) const FENCES_AT_ZERO: InitialFences = [0; 5];
 /// The first grants get the fences 2 and 3.
 pub(super) const FENCES_AT_ONE: InitialFences = [1; 5];
-/// A failed attempt has raised the number of the first node only.
+/// A failed attempt has raised the fence number of the first node only.
 pub(super) const ONE_NODE_AHEAD: InitialFences = [1, 0, 0, 0, 0];
-/// The first node is so far ahead that the others cannot catch up by counting grants. They have to
-/// learn its number from a client, and keep it.
+/// The first node is so far ahead that the other nodes cannot catch up by counting grants. They
+/// have to learn its fence number from a client, and store it.
 pub(super) const ONE_NODE_FAR_AHEAD: InitialFences = [5, 1, 1, 0, 0];
 
 /// Returns a model of two clients on three nodes, which the models below vary.
@@ -35,43 +35,46 @@ pub(super) fn two_clients() -> Bounds {
     Bounds::exclusion(NODES, CLIENTS)
 }
 
-/// The order of the nodes matters to the lock.
+/// Returns a model in which the order of the nodes matters to the lock.
 pub(super) fn distinct_nodes() -> Bounds {
     Bounds { reductions: NO_NODE_SYMMETRY, ..two_clients() }
 }
 
-/// Any request may change a node, even one that a correct node would reject.
+/// Returns a model in which any request may change a node, even a request that a correct node would
+/// reject.
 pub(super) fn faulty_nodes() -> Bounds {
     Bounds { reductions: KEEP_ALL_REQUESTS, ..two_clients() }
 }
 
-/// The first client may make a second attempt. `tries` has an entry for each possible client.
+/// Returns a model in which the first client may make a second attempt. `tries` has an entry for
+/// each possible client.
 pub(super) fn retrying() -> Bounds {
     Bounds { tries: [2, 1, 1], ..two_clients() }
 }
 
-/// A holder may extend its lease this many times.
+/// Returns a model in which a holder may extend its lease `extensions` times.
 pub(super) fn extending(extensions: u8) -> Bounds {
     Bounds { extensions, ..distinct_nodes() }
 }
 
-/// One node may crash, and lose its key.
+/// Returns a model in which one node may crash and lose its key.
 pub(super) fn crashing() -> Bounds {
     Bounds { crashes: 1, ..two_clients() }
 }
 
-/// Clients wait in the queues of faulty nodes.
+/// Returns a model in which clients wait in the queues of faulty nodes.
 pub(super) fn queueing() -> Bounds {
     Bounds { queues: true, ..faulty_nodes() }
 }
 
-/// Clients ask for fences.
+/// Returns a model in which clients request fences.
 pub(super) fn fencing(reductions: Reductions, initial: InitialFences) -> Bounds {
     let fences = Fences { initial, ..Fences::COUNTED };
     Bounds { fences: Some(fences), reductions, ..Bounds::fencing(NODES, CLIENTS) }
 }
 
-/// A client may extend its lease after its rival was granted a larger fence.
+/// Returns a model in which a client may extend its lease after its rival was granted a larger
+/// fence.
 pub(super) fn reviving() -> Bounds {
     Bounds { fences: Some(Fences::COUNTED), extensions: 1, ..two_clients() }
 }
@@ -87,7 +90,7 @@ pub(super) fn one_client(invariant: Invariant) -> Bounds {
     }
 }
 
-/// A single client takes the lock twice, and gets a fence each time.
+/// Returns a model in which a single client acquires the lock twice, and gets a fence each time.
 pub(super) fn one_client_acquiring_twice() -> Bounds {
     Bounds { clients: 1, acquires: [2, 1, 1], ..fencing(ALL_REDUCTIONS, FENCES_AT_ZERO) }
 }

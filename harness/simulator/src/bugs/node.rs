@@ -22,22 +22,22 @@ pub enum NodeBug {
     AcquireDoesNotRaise,
     /// Acquire rejects the owner of the key.
     AcquireRejectsOwner,
-    /// No operation raises the fence, once there is one.
+    /// No operation raises an existing fence.
     FenceNeverRises,
-    /// Seal raises the fence for any client.
+    /// Seal raises the fence without checking the owner.
     SealDoesNotCompare,
-    /// Seal reports the new fence, and does not store it.
+    /// Seal reports the new fence, but does not store it.
     SealStoresNothing,
-    /// Extend prolongs the key for any client.
+    /// Extend resets the key's ttl without checking the owner.
     ExtendDoesNotCompare,
-    /// Extend sets the ttl even if that shortens it. This is harmless as long as all commands ask
-    /// for the same ttl.
+    /// Extend sets the ttl even if that shortens it. This is harmless as long as all commands
+    /// request the same ttl.
     ExtendShortens,
     /// Extend creates the key if it has expired.
     ExtendCreates,
-    /// Release deletes the key for any client.
+    /// Release deletes the key without checking the owner.
     ReleaseDoesNotCompare,
-    /// Release reports that the key is deleted, and keeps it.
+    /// Release reports that the key is deleted, but keeps it.
     ReleaseKeepsTheKey,
     /// The fence is deleted together with the key.
     FenceExpires,
@@ -49,7 +49,7 @@ pub enum NodeBug {
     ReservationDoesNotRaise,
     /// The reservation of a key never expires.
     ReservationForever,
-    /// A client that joins the queue deletes the key of its owner.
+    /// A client that joins the queue deletes the holder's key.
     QueueingDeletes,
     /// Release reserves the key for the next waiter, even if another client owns it.
     ReservesWhatIsHeld,

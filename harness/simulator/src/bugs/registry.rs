@@ -20,9 +20,9 @@ pub struct PlantedBug {
     /// A description in one line.
     pub description: &'static str,
     /// The system that has the bug; [`Planted::NONE`] for a bug in sessions, in reader-writer
-    /// locks, in repairs or in the bounds of a model, which this type cannot express.
+    /// locks, in repairs or in the bounds of a model, which [`Planted`] cannot express.
     pub system: Planted,
-    /// The invariant that finds it.
+    /// The invariant that finds the bug.
     pub found_by: Invariant,
     /// Whether other invariants may find the bug too.
     pub seen: Seen,
@@ -30,7 +30,7 @@ pub struct PlantedBug {
     pub place: Place,
 }
 
-/// How many invariants find a bug, of those that are checked in its [`Place`].
+/// How many of the invariants that are checked in a bug's [`Place`] find the bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seen {
     /// Only the expected invariant finds the bug; all others pass.
@@ -62,7 +62,7 @@ impl Place {
 /// A row in a table of bugs.
 ///
 /// It differs from [`PlantedBug`] only in `system`, which can also be a session or a reader-writer
-/// lock. The public field cannot change its type without breaking its users.
+/// lock. Changing the type of the public field would be a breaking change.
 #[derive(Clone, Copy)]
 pub(super) struct Entry {
     pub(super) id: &'static str,
@@ -80,7 +80,7 @@ pub(super) enum FaultySystem {
     Exclusive(Planted),
     /// A reader-writer lock.
     Shared(SharedBug),
-    /// A session: the layer around a lock that cleans up after it, and explains its errors.
+    /// A session: the layer around a lock that cleans up the lock's keys and explains its errors.
     Session(SessionBug),
     /// A lock that is renewed and repaired, and its nodes and opponents in this model.
     Repair(RepairModel, RepairBug),
@@ -99,13 +99,13 @@ impl Entry {
     }
 }
 
-/// Begins an entry. Its system is correct until one of the `in_` methods plants a bug in it.
-/// Call at most one of them, because each replaces the whole system.
+/// Starts building an entry. Its system is correct until one of the `in_` methods plants a bug.
+/// Call at most one of these methods, because each replaces the whole system.
 pub(super) const fn bug(id: &'static str, description: &'static str) -> EntryBuilder {
     EntryBuilder { id, description, system: FaultySystem::Exclusive(Planted::NONE) }
 }
 
-/// An entry that does not say yet how its bug is found.
+/// An entry that does not yet specify how its bug is found.
 #[derive(Clone, Copy)]
 pub(super) struct EntryBuilder {
     id: &'static str,
@@ -148,7 +148,7 @@ impl EntryBuilder {
         Entry { id, description, system, found_by: invariant, seen: Seen::Often, place }
     }
 
-    /// Requires that `invariant` finds the bug in `place`, and that all others miss it there.
+    /// Requires that `invariant` finds the bug in `place`, and that no other invariant does.
     pub(super) const fn found_only_by(self, invariant: Invariant, place: Place) -> Entry {
         Entry { seen: Seen::Once, ..self.found_by(invariant, place) }
     }

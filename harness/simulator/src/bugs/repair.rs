@@ -9,7 +9,7 @@ use crate::model::RepairBug;
 use crate::model::RepairModel::{Alone, Guarded, Revoked, Unguarded};
 
 pub(super) const BUGS: &[Entry] = &[
-    // A second repair finds the token of the first, and does not extend its key.
+    // A second repair finds the first repair's token, and does not extend the key.
     bug("P1", "the reply to a repair counts as a promise")
         .in_repair(Alone, RepairBug::ReplyIsPromise)
         .found_by(Invariant::Witness, Model(|| Alone.bounds())),

@@ -2,7 +2,7 @@
 //!
 //! Each bug names the invariant that must find it, and the [`Place`] to search: the model checker
 //! or the simulator. For some bugs, a second search with all other invariants must find nothing,
-//! which shows that the named one is needed.
+//! which shows that the named invariant is needed.
 
 use std::num::NonZeroUsize;
 use std::time::Instant;
@@ -18,7 +18,7 @@ use crate::system::{Sessions, Shared, Shipped, System};
 /// The value of `Campaign::jobs` that lets the campaign choose its number of threads.
 const AUTOMATIC_JOBS: usize = 0;
 
-/// Looks for the planted bug with this id; `None` if there is none.
+/// Searches for the planted bug with this id. Returns `None` if the id is unknown.
 #[must_use]
 pub fn run_one(id: &str, budget: Budget) -> Option<Row> {
     // The result refers to the public description, but only the entry has every kind of system.
@@ -32,19 +32,19 @@ pub fn run_one(id: &str, budget: Budget) -> Option<Row> {
     Some(Row { bug, verdict, others })
 }
 
-/// The invariants with which a search looks for a bug.
+/// The invariants that a search checks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
     ExpectedInvariant,
     OtherInvariants,
 }
 
-/// Looks for `bug` in the place that its entry names.
+/// Searches for `bug` in the place that its entry names.
 fn search(bug: &Entry, scope: Scope, budget: Budget) -> Verdict {
     match bug.place {
         Place::Model(make_bounds) => {
-            // A model brings its own list of invariants. The first search keeps them all, so the
-            // expected one has to find the bug before any other does.
+            // A model has its own list of invariants. The first search checks them all, so the
+            // expected invariant has to find the bug before any other does.
             let mut bounds = make_bounds();
             if scope == Scope::OtherInvariants {
                 bounds.invariants.retain(|invariant| *invariant != bug.found_by);
@@ -119,7 +119,7 @@ fn judge_search(result: Result<Outcome, BoundsError>) -> Verdict {
     }))
 }
 
-/// Runs the campaign's seeds, and shrinks the plan of the first one that fails.
+/// Runs the campaign's seeds, and shrinks the plan of the first failing seed.
 fn simulate(system: &(impl System + Sync), campaign: &Campaign, profile: Profile) -> Verdict {
     let started = Instant::now();
     let report = campaign.run(system, |_| {});

@@ -1,7 +1,7 @@
 //! Lists the bugs that can be planted in reader-writer locks, to test that the harness finds them.
 //!
-//! `system::shared` implements them. A bug has two entries, `a` and `b`, if both the simulator and
-//! the model checker must find it. "The number" is a node's latest fence.
+//! `system::shared` implements the bugs. A bug has two entries, `a` and `b`, if both the simulator
+//! and the model checker must find it. In the descriptions, "the number" is a node's latest fence.
 
 use super::registry::Place::Model;
 use super::registry::{Entry, SYNCHRONOUS_SIMULATION, bug};

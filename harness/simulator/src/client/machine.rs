@@ -1,8 +1,8 @@
 //! Simulated machines for clients.
 //!
-//! A client on a simulated [`Machine`] is the normal client: its engine, tasks, sockets and
-//! parsers. Only what the system provides is simulated: clocks, timers, random numbers, and
-//! connections.
+//! A client on a simulated [`Machine`] is the normal client, with its real engine, tasks, sockets
+//! and parsers. Only the operating system's services are simulated: clocks, timers, random numbers,
+//! and connections.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -33,9 +33,9 @@ struct State {
     random: u64,
     timers: BTreeMap<TimerId, Waker>,
     last_timer_serial: u64,
-    /// New connections that the servers have not taken yet.
+    /// New connections that the servers have not accepted yet.
     opened: Vec<ServerEnd>,
-    /// Events of the client's locks that the application has not taken yet.
+    /// Events of the client's locks that the application has not consumed yet.
     events: Vec<Event>,
 }
 
@@ -52,21 +52,21 @@ impl Machine {
         environment::enter(Arc::new(self.clone()), f)
     }
 
-    /// Sets the clock that measures validity, and the wall clock. Ends the timers that are due.
+    /// Sets the clock that measures validity, and the wall clock. Fires the timers that are due.
     pub(super) fn set_time(&self, now: Instant, wall: Duration) {
         let mut state = lock(&self.state);
         state.now = now;
         state.reads = 0;
         state.wall = wall;
 
-        // The largest serial sorts after all timers that end exactly now.
+        // The largest serial sorts after all timers whose deadline is exactly now.
         let later = state.timers.split_off(&TimerId { deadline: now, serial: u64::MAX });
         let due = std::mem::replace(&mut state.timers, later);
         drop(state);
         due.into_values().for_each(Waker::wake);
     }
 
-    /// Returns when the next timer ends.
+    /// Returns the deadline of the next timer.
     pub(super) fn next_timer(&self) -> Option<Instant> {
         lock(&self.state).timers.keys().next().map(|id| id.deadline)
     }
@@ -81,7 +81,7 @@ impl Machine {
         std::mem::take(&mut lock(&self.state).opened)
     }
 
-    /// Returns what the state machines of locks have reported since the last call.
+    /// Returns the events that the locks' state machines have emitted since the last call.
     pub(super) fn take_events(&self) -> Vec<Event> {
         std::mem::take(&mut lock(&self.state).events)
     }
@@ -170,19 +170,20 @@ pub(super) struct ServerEnd {
 #[derive(Default)]
 struct Pipe {
     to_server: Vec<u8>,
-    /// How many more bytes the client can send until the server reads.
+    /// The free space in the send buffer: how many more bytes the client can write until the server
+    /// reads.
     room: usize,
     to_client: Vec<u8>,
     /// Whether the server has dropped its end.
     is_closed_by_server: bool,
     /// The client's task that waits to read.
     reader: Option<Waker>,
-    /// The client's task that waits for room.
+    /// The client's task that waits for space in the send buffer.
     writer: Option<Waker>,
 }
 
 impl ServerEnd {
-    /// The address that the client connected to, as `HOST:PORT`.
+    /// Returns the address that the client connected to, as `HOST:PORT`.
     pub(super) fn address(&self) -> &str {
         &self.address
     }

@@ -1,8 +1,8 @@
-//! Translates between the tokens of the real client and those of the harness.
+//! Translates between the real client's tokens and the harness's tokens.
 //!
-//! The checker needs the harness's nonces, but the real client makes its own from a random number.
-//! So the harness hides the index of the acquire in that number, and finds it again in each token
-//! that the client sends:
+//! The checker needs the harness's nonces, but the real client derives its nonce from a random
+//! number. So the harness embeds the index of the acquire in that number, and extracts the index
+//! from each token that the client sends:
 //!
 //! ```text
 //! the random number of acquire 3:      00 00 00 00 03 xx xx xx
@@ -18,7 +18,7 @@ use crate::dice::mix;
 /// How many of the upper bytes of its random number the client puts at the end of a nonce.
 const INDEX_BYTES: usize = 5;
 
-/// Maps the client's tokens to those of the harness, which name the client and its acquire.
+/// Maps the client's tokens to the harness's tokens, which identify the client and its acquire.
 #[derive(Default)]
 pub(super) struct Tokens {
     /// One entry for each acquire of this process.
@@ -33,8 +33,8 @@ struct Nonces {
 }
 
 impl Tokens {
-    /// Adds an acquire, and returns the random number that the client must draw for it. Its upper
-    /// bytes are the index of the acquire.
+    /// Adds an acquire, and returns the random number that the client must draw for it. The
+    /// number's upper bytes are the index of the acquire.
     pub(super) fn add(&mut self, nonce: Nonce) -> u64 {
         let index = self.acquires.len() as u64;
         self.acquires.push(Nonces { harness: nonce, client: None });

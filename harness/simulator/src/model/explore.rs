@@ -1,8 +1,8 @@
 //! The model checker's search: breadth first through all states, on several threads.
 //!
-//! A *level* holds the states that are equally many steps from the initial one. The threads share
-//! the work of each level, and the search stops after the first level with a violation, so the path
-//! to it is a shortest one. Of earlier levels, only the fingerprints are kept.
+//! A *level* holds the states at the same distance from the initial state. The threads share the
+//! work of each level, and the search stops after the first level with a violation, so it finds a
+//! shortest counterexample. For earlier levels, only the fingerprints are kept.
 
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -30,8 +30,8 @@ pub struct Budget {
 }
 
 impl Default for Budget {
-    /// Uses all cores, and stops after 100 million states. The table of that many states alone
-    /// peaks at 5 to 10 GiB of memory.
+    /// Uses all cores, and stops after 100 million states. At that size, the table of visited
+    /// states alone peaks at 5 to 10 GiB of memory.
     fn default() -> Self {
         Self { threads: None, max_states: 100_000_000 }
     }
@@ -43,23 +43,23 @@ impl Default for Budget {
 pub struct Outcome {
     /// A short description of the model's bounds.
     pub name: String,
-    /// The number of states, not counting those that differ only by names.
+    /// The number of states. States that differ only in the names of clients and nodes count once.
     pub states: usize,
     /// The number of steps that were tried, including those that led to a known state.
     pub transitions: u64,
-    /// The number of steps from the initial state to the farthest one.
+    /// The number of steps from the initial state to the farthest state.
     pub depth: usize,
     /// The number of states in the largest level.
     pub widest: usize,
     /// The number of distinct client states, and of distinct node states.
     pub parts: (usize, usize),
-    /// Threads that were used.
+    /// The number of threads that were used.
     pub threads: usize,
     /// The duration of the search.
     pub elapsed: Duration,
-    /// Whether every state was seen.
+    /// Whether the search visited every state.
     pub complete: bool,
-    /// The situations that were met.
+    /// The situations that the search reached.
     pub coverage: Coverage,
     /// The expected situations that the search did not reach. If there are any, the run proves less
     /// than its bounds suggest.
@@ -69,7 +69,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// Transitions per second and thread.
+    /// Returns the number of transitions per second and thread.
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub fn rate(&self) -> u64 {
@@ -193,8 +193,8 @@ pub fn explore<S: System<Client: ModelClient, Node: ModelNode>>(
 
 /// Lets the workers find the successors of all states of `level`.
 ///
-/// `visited` cannot grow while threads share it. So the workers return when it is too full, and
-/// resume at `next_index` after it has grown.
+/// `visited` cannot grow while threads share it. So the workers return when `visited` is too full,
+/// and resume at `next_index` after it has grown.
 fn expand_level<Client: ModelClient, Node: ModelNode>(
     space: &Space<Client, Node>,
     visited: &mut Visited,
@@ -236,7 +236,7 @@ struct Successor {
     violated: Option<Invariant>,
 }
 
-/// One thread's share of a level.
+/// The state of one search thread.
 #[derive(Debug, Default)]
 struct Worker {
     cache: Cache,
@@ -250,7 +250,7 @@ struct Worker {
 }
 
 impl Worker {
-    /// Takes states until none is left, or `visited` has to grow.
+    /// Expands states until the level is exhausted, or `visited` has to grow.
     fn run<Client: ModelClient, Node: ModelNode>(
         &mut self,
         space: &Space<Client, Node>,
@@ -288,10 +288,10 @@ impl Worker {
             let is_new = to.fingerprint != from.fingerprint
                 && visited.insert(to.fingerprint, from.fingerprint);
             let violated = match to.violated {
-                // The step itself is wrong, wherever it leads.
+                // The step itself violates an invariant, whichever state it leads to.
                 Some(invariant) => Some(invariant),
                 None if is_new => space.check_state(&to.state),
-                // The search has dealt with this state before.
+                // The state was already visited.
                 None => continue,
             };
 

@@ -1,7 +1,7 @@
 //! An interner that the model checker's threads share: it stores each value once, under a small id.
 //!
-//! Keys are mapped to ids by several hash maps (*shards*), each with its own mutex. Values lie in
-//! an arena that grows by *segments*, so they never move, and can be read without a lock.
+//! Keys are mapped to ids by several hash maps (*shards*), each with its own mutex. Values are
+//! stored in an arena that grows by *segments*, so they never move, and can be read without a lock.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -13,7 +13,7 @@ use rustc_hash::FxBuildHasher;
 
 /// Enough shards that a few dozen threads rarely contend.
 const SHARDS: usize = 64;
-/// The low bits of a hash that do not choose its shard, because the shard's map uses them.
+/// The number of low hash bits that shard selection skips, because the shard's map uses them.
 const SHARD_SHIFT: u32 = 7;
 /// The number of slots in the first segment of the arena. Each further segment doubles in size.
 const FIRST_SEGMENT_LEN: usize = 1 << 10;
@@ -50,7 +50,7 @@ impl<K: Hash + Eq, V> Interner<K, V> {
         }
     }
 
-    /// The value with this id.
+    /// Returns the value with this id.
     pub(crate) fn get(&self, id: u32) -> &V {
         let Some(value) = self.slot(id).get() else {
             unreachable!("a number is handed out when its value is in place")

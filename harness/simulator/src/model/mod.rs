@@ -1,20 +1,22 @@
 //! The exhaustive model: every interleaving of clients and nodes, within bounds.
 //!
-//! Each client runs the shipped [`Lock`](redlatch_core::Lock) (or one with a planted bug), and each
-//! node is a [`Cell`](redlatch_node::Cell). A step is one of these: an application acquires,
-//! extends, releases or cancels; a node runs a request; a client takes replies; a timer fires; a
+//! Each client runs the shipped [`Lock`](redlatch_core::Lock) (or a lock with a planted bug), and
+//! each node is a [`Cell`](redlatch_node::Cell). A step is one of these: an application acquires,
+//! extends, releases or cancels; a node runs a request; a client receives replies; a timer fires; a
 //! key expires; a node crashes; a millisecond passes. Every [`Invariant`](crate::check::Invariant)
-//! is checked after each step. The search is breadth first, so the story of a violation is as short
-//! as possible.
+//! is checked after each step. The search is breadth first, so the trace of a violation (its
+//! *story*) is as short as possible.
 //!
 //! The modules build on each other: `client` and `node` define what one process does, `space`
-//! combines them into states and steps, `explore` searches those, and `story` explains a violation.
-//! `repair` is a narrower model with its own search, for a lock that is renewed and repaired.
+//! combines the processes into states and steps, `explore` searches the state space, and `story`
+//! explains a violation. `repair` is a narrower model with its own search, for a lock that is
+//! renewed and repaired.
 //!
 //! # Time without clocks
 //!
-//! Clocks matter to the protocol through two numbers only: how long a key is kept at least, and how
-//! long a client relies on it at most. Time passes in *ticks* of one millisecond.
+//! Clocks matter to the protocol through two numbers only: the minimum time that a node keeps a
+//! key, and the maximum time that a client relies on the key. Time passes in *ticks* of one
+//! millisecond.
 //!
 //! For example, with a ttl of 4 ms and a margin for drift of 2 ms, a lease is valid for 2 ticks.
 //! The model assumes that drift may use up the whole margin: the key may expire 2 ticks after the
@@ -22,17 +24,17 @@
 //! their bounds. The search finds a client that relies on its lease one tick too long, and a
 //! quarantine that ends one tick too early.
 //!
-//! The untimed model has no bounds: keys expire at any moment, and timers fire at any moment. Only
-//! fences are checked there.
+//! The untimed model has no bounds on clocks: keys expire at any moment, and timers fire at any
+//! moment. It checks only fences.
 //!
 //! # Reductions
 //!
-//! The model treats a lost message as one that is delayed forever. The [`Reductions`] leave out
-//! states that differ only by names or by the origin of time, and steps that commute with all
-//! others. Switching them off does not change the verdict.
+//! The model treats a lost message as a message that is delayed forever. The [`Reductions`] omit
+//! states that differ only by names or by the origin of time, and steps that commute with all other
+//! steps. Disabling the reductions does not change the verdict.
 //!
-//! The checks use no arithmetic of the core: a client relies on a lease until the instant that it
-//! names, and a node backs it if it has the token now.
+//! The checks do not reuse the core's arithmetic: a client relies on a lease until the lease's
+//! deadline, and a node backs the lease if the node currently has its token.
 //!
 //! ```
 //! use redlatch_simulator::model::{Bounds, Budget, explore};

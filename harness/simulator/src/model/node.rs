@@ -9,10 +9,11 @@ use super::bounds::{FOR_GOOD, Keep, MARGIN_MS, MAX_CLIENTS, TICK_MS};
 use super::dissect::{Dissector, NODE_EPOCH, TimeFrame};
 use crate::system::{CoreRequest, ModelNode};
 
-/// The queue position of every listener. All are equal, so the model chooses whom to notify first.
+/// The queue position of every listener. All positions are equal, so the model chooses which waiter
+/// to notify first.
 pub(crate) const LISTENER_POSITION: QueuePosition = QueuePosition::since_millis(1);
-/// The position of a poller. It lapses on the node's next tick, which may come before or after any
-/// command.
+/// The queue position of a poller. It expires on the node's next tick, which may come before or
+/// after any command.
 pub(crate) const POLLER_POSITION: QueuePosition = LISTENER_POSITION.of(Waiting::Polls(0));
 
 /// A maximum age that no instant reaches, so that a node's instants are never merged.
@@ -23,27 +24,28 @@ const FOREIGN_NONCE: Nonce = [FOREIGN_CLIENT; 16];
 
 /// The waiter that receives a node's notification.
 ///
-/// A release notifies the queued waiters in turn until one is subscribed, and reserves the key for
-/// that one. The model does not track subscriptions, so the search tries each possibility.
+/// A release notifies the queued waiters in order until it finds a subscriber, and reserves the key
+/// for that waiter. The model does not track subscriptions, so the search tries each possibility.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Subscriber {
-    /// No waiter is subscribed, or the request notifies none.
+    /// No waiter is subscribed, or the request notifies no waiter.
     Absent,
-    /// The waiter that the node tries at this turn, counted from 1.
+    /// The n-th waiter that the node tries to notify, counted from 1.
     AtTurn(u8),
 }
 
 impl Subscriber {
-    /// All possibilities, by the number of waiters that they need. Each client queues at most once.
+    /// All possibilities, sorted by the number of waiters that they need. Each client queues at
+    /// most once.
     pub(crate) const ALL: [Self; MAX_CLIENTS + 1] =
         [Self::Absent, Self::AtTurn(1), Self::AtTurn(2), Self::AtTurn(3)];
 }
 
-/// How far a node's key is in its life.
+/// The stage of a key's lifetime on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum KeyStatus {
     Absent,
-    /// Every clock within its bounds still keeps the key.
+    /// The key cannot have expired yet on any clock within the drift bounds.
     Guaranteed,
     MayExpire,
 }
@@ -64,7 +66,7 @@ impl<Node: ModelNode> NodeState<Node> {
         let mut node = Self { cell, clock: NODE_EPOCH, quarantine: 0 };
 
         // Only a request can set the fence number, so an earlier holder proposes `fence`, and then
-        // loses its key. A `fence` of 0 is not a valid proposal, and leaves the node as it is.
+        // loses its key. A `fence` of 0 is not a valid proposal, and leaves the node unchanged.
         if let Ok(proposal) = Proposal::from_unix_micros(fence)
             && let Ok(ttl) = Ttl::from_millis(1)
         {
@@ -93,7 +95,7 @@ impl<Node: ModelNode> NodeState<Node> {
         self.cell.owner(self.clock)
     }
 
-    /// Whether the node keeps the key for `token`, alone or among readers.
+    /// Returns `true` if the node keeps the key for `token`, alone or among readers.
     pub(crate) fn has(&self, token: &Token) -> bool {
         self.cell.has(self.clock, token)
     }
@@ -155,15 +157,15 @@ impl<Node: ModelNode> NodeState<Node> {
             FOR_GOOD => FOR_GOOD,
             ticks => ticks.saturating_sub(1),
         };
-        // The clock stops short of the key's expiry, so that only `expired` lets it expire.
+        // The clock stops short of the key's expiry, so that only `expired` removes the key.
         if self.key_status() == KeyStatus::Guaranteed {
             next.clock += TICK_MS;
         }
         next
     }
 
-    /// Returns the node without its key, if the key may expire now. In an untimed model it always
-    /// may.
+    /// Returns the node without its key, if the key may expire now. In an untimed model, a key may
+    /// always expire.
     pub(crate) fn expired(&self, is_timed: bool) -> Option<Self> {
         match self.key_status() {
             KeyStatus::Absent => None,
@@ -176,7 +178,7 @@ impl<Node: ModelNode> NodeState<Node> {
         }
     }
 
-    /// The node after a crash.
+    /// Returns the node after a crash.
     pub(crate) fn crashed(&self, keep: Keep, quarantine_ticks: u8) -> Self {
         let mut next = *self;
         match keep {
@@ -199,7 +201,7 @@ impl<Node: ModelNode> NodeState<Node> {
 }
 
 impl<const WAITERS: usize> NodeState<Cell<WAITERS>> {
-    /// Replaces the token in the key, if there is one, and keeps its expiry.
+    /// Replaces the token in the key, if there is a key, and keeps the key's expiry.
     pub(crate) const fn replace_token(&mut self, token: Token) {
         if let Some(key) = &mut self.cell.key {
             key.token = token;

@@ -1,13 +1,13 @@
-//! The models that are explored on every commit, and the larger ones that take a night.
+//! The models that are explored on every commit, and the larger models that run nightly.
 //!
-//! Each varies one of two bases: `Bounds::exclusion(nodes, clients)` checks mutual exclusion with
-//! bounded clocks, and `Bounds::fencing(nodes, clients)` checks fences with arbitrary clocks. Most
-//! add only one kind of fault, because each kind multiplies the number of states.
+//! Each model varies one of two bases: `Bounds::exclusion(nodes, clients)` checks mutual exclusion
+//! with bounded clocks, and `Bounds::fencing(nodes, clients)` checks fences with arbitrary clocks.
+//! Most models add only one kind of fault, because each kind multiplies the number of states.
 
 use super::bounds::{Bounds, Fences, Keep, Reductions, Time};
 use crate::check::Invariant;
 
-/// Models that together take less than a minute on two cores.
+/// Returns models that together take less than a minute on two cores.
 #[must_use]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn every_commit() -> Vec<Bounds> {
@@ -46,8 +46,9 @@ pub fn every_commit() -> Vec<Bounds> {
     ]
 }
 
-/// Returns the models of [`every_commit`], and larger ones that need minutes and up to 8 GB. Fences
-/// on five nodes are left out, because that model has more than 110 million states.
+/// Returns the models of [`every_commit`], and larger models that need minutes and up to 8 GB.
+///
+/// Fences on five nodes are omitted, because that model has more than 110 million states.
 #[must_use]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn nightly() -> Vec<Bounds> {
@@ -60,7 +61,8 @@ pub fn nightly() -> Vec<Bounds> {
     models
 }
 
-/// Models for [`Shared`](crate::system::Shared): the first client writes, and the others read.
+/// Returns models for [`Shared`](crate::system::Shared), in which the first client writes and the
+/// other clients read.
 #[must_use]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn with_readers() -> Vec<Bounds> {
@@ -89,7 +91,7 @@ pub(crate) fn reader_and_writer() -> Bounds {
 }
 
 /// Returns a model in which two readers must agree on a fence, although each node starts with a
-/// different number.
+/// different fence number.
 pub(crate) fn only_readers() -> Bounds {
     without_client_symmetry(Bounds {
         acquires: [0, 1, 1],
@@ -106,13 +108,14 @@ pub(crate) fn poller_and_reader() -> Bounds {
     without_client_symmetry(Bounds { cancels: false, ..two_waiters() })
 }
 
-/// Switches off the symmetry of clients, because a reader and a writer are not interchangeable.
+/// Disables the symmetry reduction for clients, because a reader and a writer are not
+/// interchangeable.
 fn without_client_symmetry(bounds: Bounds) -> Bounds {
     Bounds { reductions: Reductions { clients: false, ..bounds.reductions }, ..bounds }
 }
 
-/// Three nodes and two clients, with a fence, an extension, a crash and a request that arrives
-/// twice.
+/// Returns a model of three nodes and two clients, with a fence, an extension, a crash and a
+/// duplicated request.
 fn combined_faults() -> Bounds {
     let mut invariants = Bounds::exclusion(3, 2).invariants;
     invariants.extend([Invariant::FenceUnique, Invariant::FenceOrder]);
@@ -126,14 +129,17 @@ fn combined_faults() -> Bounds {
     }
 }
 
-/// Two waiters on one node. The first tries twice, as a poller or a listener; the second listens.
+/// Returns a model of two waiters on one node. The first waiter tries twice, as a poller or a
+/// listener; the second listens.
 fn two_waiters() -> Bounds {
     Bounds { queues: true, tries: [2, 1, 1], ..Bounds::exclusion(1, 2) }
 }
 
-/// One client on one node, to check cleanup: the client is never rejected, every operation ends,
-/// and no failed attempt leaves a key. These checks rule out the reductions that drop messages, and
-/// without those, two nodes have too many states.
+/// Returns a model of one client on one node, to check cleanup: the client is never rejected, every
+/// operation terminates, and no failed attempt leaves a key.
+///
+/// These checks rule out the reductions that drop messages, and without those reductions, a model
+/// of two nodes has too many states.
 fn cleanup() -> Bounds {
     let reductions = Reductions { nodes: true, lazy: true, ..Reductions::NONE };
     Bounds {

@@ -1,18 +1,19 @@
 //! The model of a lock that is renewed and repaired (R22 in `docs/protocol.md`).
 //!
 //! In the general model, any message can be in flight forever. A renewal sends a command to each
-//! node on each tick, so that model has too many states before the first probation ends. This one
-//! runs the same [`Lock`] on the same nodes, and is narrower in other ways:
+//! node on each tick, so that model has too many states before the first probation ends. This model
+//! runs the same [`Lock`] on the same nodes, but is narrower in other ways:
 //!
 //! - It begins with a grant by all nodes but the last, whose acquire is lost.
 //! - A repair and its reply can be delayed for any time. An extension gets its reply within its
-//!   tick or is lost, except for a bounded number of *late* ones.
+//!   tick or is lost, except for a bounded number of *late* extensions.
 //! - A rival takes a majority in one step, and releases it in one step.
 //! - Time ends after `Bounds::extensions` ticks, each of which has at most one renewal.
 //!
-//! A revocation breaks exclusion on purpose, and so does a crash without a quarantine. There, the
-//! holder only has to notice: a renewal must fail if it begins after a rival's grant, or after a
-//! completed revocation. That is reported as [`Invariant::Api`].
+//! A revocation breaks mutual exclusion on purpose, and so does a crash without a quarantine. In
+//! these cases, the holder only has to detect the loss: a renewal must fail if it begins after a
+//! rival's grant, or after a completed revocation. A violation of this rule is reported as
+//! [`Invariant::Api`].
 
 use std::fmt;
 use std::hash::Hash;
@@ -47,9 +48,9 @@ const CLIENT_NAMES: [u8; MAX_CLIENTS] = [0, 1, 2];
 pub enum RepairModel {
     /// The holder is alone, and one extension or its reply may be late.
     Alone,
-    /// A rival wants the lock, and a node that crashes is quarantined.
+    /// A rival contends for the lock, and a node that crashes is quarantined.
     Guarded,
-    /// A rival wants the lock, and a node that crashes votes immediately.
+    /// A rival contends for the lock, and a node that crashes votes immediately.
     Unguarded,
     /// An operator revokes the lock, and cannot reach one of the nodes.
     Revoked,
@@ -59,11 +60,11 @@ pub enum RepairModel {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "bugs"), expect(dead_code, reason = "only `bugs` plants them"))]
 pub(crate) enum RepairBug {
-    /// The reply to a repair is a promise.
+    /// The reply to a repair counts as a promise.
     ReplyIsPromise,
     /// A repaired node counts as soon as it accepts an extension.
     NoProbation,
-    /// The revoker looks at each node only once.
+    /// The revoker visits each node only once.
     RevokerLooksOnce,
     /// A repair replaces another client's key.
     TakesAnyKey,
@@ -73,7 +74,7 @@ impl RepairModel {
     /// All models. Together they take seconds.
     pub const ALL: [Self; 4] = [Self::Alone, Self::Guarded, Self::Unguarded, Self::Revoked];
 
-    /// Returns the usual bounds. A search reads only `extensions`, `validity_ticks`, `crashes`,
+    /// Returns the default bounds. A search reads only `extensions`, `validity_ticks`, `crashes`,
     /// `keep`, `quarantine_ticks` and `invariants`.
     #[must_use]
     pub fn bounds(self) -> Bounds {
@@ -126,13 +127,13 @@ struct State {
     repaired_secretly: NodeSet,
 }
 
-/// A command of the holder that is in flight, or its reply.
+/// An in-flight command of the holder, or the reply to that command.
 #[derive(Clone, Copy, Debug)]
 struct Message {
     id: CommandId,
     op: Op,
     reply: Option<Reply>,
-    /// Whether it outlasts the current tick.
+    /// Whether the message outlasts the current tick.
     is_late: bool,
 }
 
@@ -158,17 +159,19 @@ enum Tenure {
     Unbroken,
     /// A rival was granted the lock, or a revocation is complete.
     Broken,
-    /// A renewal has begun since then, and must fail.
+    /// A renewal has begun after the tenure was broken, and must fail.
     RenewingInVain,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// The holder gets the reply to a message, which its node first runs if it has not yet.
+    /// The holder receives the reply to a message. The node first runs the message, unless it
+    /// already has.
     Deliver(usize),
     /// A node runs a message, and its reply is late.
     Execute(usize),
-    /// Time passes. Messages that are not late are lost, except for this one, which becomes late.
+    /// Time passes. Messages that are not late are lost, except for the message at this index,
+    /// which becomes late.
     Tick(Option<usize>),
     Expire(NodeId),
     Crash(NodeId),
@@ -206,7 +209,8 @@ impl Search<'_> {
     fn run(mut self, budget: &Budget) -> Outcome {
         let started = std::time::Instant::now();
         let mut visited = FxHashSet::default();
-        // The predecessor of each state, and the step from there. The initial state has no entry.
+        // The predecessor of each state, and the step from that predecessor. The initial state has
+        // no entry.
         let mut trail: Vec<(Option<usize>, Step)> = Vec::new();
         let mut level = vec![(None, self.initial())];
         let mut violation = None;
@@ -405,10 +409,11 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Sends the lock's commands, and checks its event. Returns whether that is an extension.
+    /// Sends the lock's commands, and checks its event. Returns `true` if the event is an
+    /// extension.
     fn drain(&mut self, state: &mut State) -> Result<bool, Invariant> {
         if state.lock.lease().is_none() {
-            // Releases are left out, so that only the repairs in flight can still change a node.
+            // Releases are omitted, so that only the repairs in flight can still change a node.
             state.lock = Lock::new(self.config);
             state.messages.retain(|message| message.op.is_repair() && message.reply.is_none());
             return Ok(false);
@@ -439,8 +444,8 @@ impl Search<'_> {
                 }
             }
 
-            // Probation begins when the lock hands out the repair, so a bug lets only the fork do
-            // that. The lock then offers the same repair again after each input.
+            // Probation begins when the lock emits the repair, so a planted bug polls the repair
+            // only from the fork. The lock then offers the same repair again after each input.
             if op.is_repair() && skips_probation {
                 if state.repaired_secretly.contains(id.node()) {
                     continue;
@@ -456,16 +461,16 @@ impl Search<'_> {
         }
     }
 
-    /// Returns the id of an extension that is sent to `node` now. It has the round number of the
-    /// acquire, so its reply is a promise, but no vote.
+    /// Returns the id of an extension that is sent to `node` now. The id has the round number of
+    /// the acquire, so the reply counts as a promise, but not as a vote.
     fn forge_extension(&self, state: &State, node: NodeId) -> Option<CommandId> {
         let mut twin = Lock::adopt(self.config, state.now(), &state.lock.lease()?);
         twin.extend(state.now()).ok()?;
         std::iter::from_fn(|| twin.poll_command()).map(|it| it.id).find(|id| id.node() == node)
     }
 
-    /// Lets the revoker replace the holder's token on `node`. It repeats its pass until it finds
-    /// the token nowhere.
+    /// Lets the revoker replace the holder's token on `node`. The revoker repeats its pass until it
+    /// finds the token on no node.
     fn revoke_on(&self, state: &mut State, node: NodeId) {
         let Opponent::Revoking { reached, mut seen, mut has_found_token } = state.opponent else {
             return;

@@ -1,11 +1,11 @@
 //! The state space that the model checker searches: its states, and the steps between them.
 //!
-//! Millions of states are made of far fewer client states and node states. So these are *interned*:
-//! each is stored once, as an *entry* that caches its properties and successors, and a [`State`]
-//! only holds the ids of its entries.
+//! Millions of states are made of far fewer client states and node states. So client and node
+//! states are *interned*: each is stored once, as an *entry* that caches its properties and
+//! successors, and a [`State`] only holds the ids of its entries.
 //!
 //! A [`Step`] leads from one state to the next. One kind of step is an [`Action`], which a client
-//! takes by itself.
+//! initiates.
 //!
 //! `successors` enumerates the steps from a state, and `invariants` checks them.
 //!
@@ -50,8 +50,9 @@ pub(crate) struct Space<Client, Node> {
     empty_cell: Node,
     is_timed: bool,
     is_reader: [bool; MAX_CLIENTS],
-    /// Whether readers that overlap must have the same fence (R19 in `docs/protocol.md`). That
-    /// holds if all nodes accept each reader: without writers, crashes and errors.
+    /// Whether readers that overlap must have the same fence (R19 in `docs/protocol.md`). The rule
+    /// holds if all nodes accept each reader, which requires a model without writers, crashes and
+    /// errors.
     readers_share_fence: bool,
     /// The permutations of clients under which states count as equal.
     permutations: Vec<Permutation>,
@@ -103,8 +104,8 @@ pub(crate) struct ClientEntry<Client> {
     is_stuck: bool,
     /// Whether the lock is idle and no message is pending.
     is_quiescent: bool,
-    /// The nodes to which the client has requests that may be useless, such as a release for a key
-    /// that is gone. Empty if the reduction that drops (*prunes*) such requests is off.
+    /// The nodes to which the client has pending requests that may be no-ops, such as a release for
+    /// a key that is gone. Empty if the reduction that drops (*prunes*) such requests is off.
     prunable_nodes: NodeSet,
     requests: Box<[Request]>,
 
@@ -125,7 +126,7 @@ pub(crate) struct Belief {
 /// A pending request.
 #[derive(Clone, Copy, Debug)]
 struct Request {
-    /// Its index in the client's messages.
+    /// The request's index in the client's messages.
     index: u8,
     node: u8,
     /// The id of its operation in `Space::ops`.
@@ -294,7 +295,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
 
     /// Returns the id of a node state. States with the same canonical form share an id.
     fn intern_node(&self, node: NodeState<Node>) -> NodeStateId {
-        // `IDENTITY` renames no client: an entry has to tell which client owns the lock.
+        // `IDENTITY` renames no client: an entry has to identify the client that owns the lock.
         let key = node.canonical_form(IDENTITY);
         self.nodes.intern(key.into(), || NodeEntry {
             digests: self.digests_by_permutation(&node),
@@ -323,7 +324,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     }
 
     /// Hashes the clients and nodes under each permutation, and returns the least hash. The
-    /// *digests* in their entries are precomputed hashes of their parts.
+    /// *digests* in the entries are precomputed hashes of the clients' and nodes' parts.
     fn symmetric_hash(&self, state: &State) -> u64 {
         // This runs for every transition, so each entry is looked up only once. Slots beyond the
         // bounds hold a valid id, and are cut off below.
@@ -378,8 +379,8 @@ fn mix_into_nodes<Client>(node_hashes: &mut [u64], client: &ClientEntry<Client>)
     }
 }
 
-/// Hashes the clients in `order`: their fields that concern no particular node, and what `state`
-/// remembers about their fences.
+/// Hashes the clients in `order`: their fields that concern no particular node, and the fences that
+/// `state` records for them.
 fn hash_clients<Client>(
     state: &State,
     clients: &[&ClientEntry<Client>; MAX_CLIENTS],

@@ -1,11 +1,11 @@
 //! Candidates for shrinking a plan.
 //!
 //! When a plan fails, the shrinker runs these candidates in order, and continues with the first
-//! that still fails. Each has one change, to its faults or to its shape.
+//! that still fails. Each candidate has one change, to its faults or to its shape.
 
 use crate::plan::{Fault, FaultKind, Plan, Shape};
 
-/// Plans that are simpler than `plan` by one step, the largest steps first.
+/// Returns the plans that are one step simpler than `plan`, the largest steps first.
 pub(crate) fn simpler(plan: &Plan) -> Vec<Plan> {
     let mut candidates = Vec::new();
     fewer_faults(plan, &mut candidates);

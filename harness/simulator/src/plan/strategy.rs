@@ -1,4 +1,5 @@
-//! Plans for proptest: drawn as [`Plan::draw`] does, shrunk by leaving out what does not matter.
+//! A proptest strategy that generates plans with [`Plan::draw`], and shrinks them by removing
+//! irrelevant parts.
 
 use proptest::prelude::Rng as _;
 use proptest::strategy::{NewTree, Strategy, ValueTree};
@@ -6,8 +7,10 @@ use proptest::test_runner::TestRunner;
 
 use crate::plan::{Plan, Profile, simpler};
 
-/// Plans of one profile, as a strategy. Shrinking leaves faults out, shortens them, and simplifies
-/// the shape; the seed stays, and with it the fate of every message that is left.
+/// Returns a strategy that generates plans of one profile.
+///
+/// Shrinking removes faults, shortens them, and simplifies the shape. It keeps the seed, so the
+/// random choices for the remaining messages do not change.
 ///
 /// ```
 /// use proptest::prelude::*;
@@ -23,7 +26,7 @@ pub const fn plans(profile: Profile) -> Plans {
     Plans(profile)
 }
 
-/// See [`plans`].
+/// The strategy that [`plans`] returns.
 #[derive(Clone, Copy, Debug)]
 pub struct Plans(Profile);
 

@@ -1,7 +1,7 @@
 //! The content of a report: one run of the harness, which is called a *case*.
 //!
 //! Each tier, such as the simulator or the model checker, converts its result to a [`Case`]. The
-//! timeline page and the JUnit file are made from that alone.
+//! timeline page and the JUnit file are generated from the case alone.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use crate::sim::Counterexample;
 /// One run of a scenario, with its history and its violation, if any.
 #[derive(Clone, Debug, Default)]
 pub struct Case {
-    /// The tier that ran it: `sim`, `model`, `bugs`, `demo`.
+    /// The tier that ran the scenario: `sim`, `model`, `bugs`, `demo`.
     pub tier: String,
-    /// The scenario, in a few words: the headline.
+    /// A short description of the scenario, used as the headline.
     pub title: String,
     /// The seed of the run; `None` if it has no seed.
     pub seed: Option<u64>,
@@ -27,7 +27,7 @@ pub struct Case {
     pub elapsed: Duration,
     /// The size of the run, and its faults.
     pub shape: Shape,
-    /// The plan as JSON, made as simple as possible, if there is a plan.
+    /// The shrunk plan as JSON, if there is a plan.
     pub plan: Option<String>,
     /// The history.
     pub history: History,
@@ -72,7 +72,7 @@ pub enum Axis {
     /// Nanoseconds.
     #[default]
     Time,
-    /// The number of the step times [`STEP`]. Only the order is meaningful.
+    /// The step number multiplied by [`STEP`]. Only the order is meaningful.
     Steps,
 }
 
@@ -82,16 +82,16 @@ pub use crate::plan::Effect;
 /// The size of a run, and its faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Shape {
-    /// How many nodes.
+    /// The number of nodes.
     pub nodes: usize,
-    /// How many clients.
+    /// The number of clients.
     pub clients: usize,
-    /// How many resources; client c wants resource c modulo this, unless its history says
+    /// The number of resources. Client `c` locks resource `c % resources`, unless the history says
     /// otherwise.
     pub resources: usize,
-    /// How many nodes are a majority.
+    /// The number of nodes that form a majority.
     pub majority: usize,
-    /// Whether nodes that may have forgotten something are kept from voting (the restart guard).
+    /// Whether nodes that may have lost data are kept from voting (the restart guard).
     pub guarded: bool,
     /// The faults. The events `FaultBegan` and `FaultEnded` refer to them by index.
     pub faults: Vec<Fault>,

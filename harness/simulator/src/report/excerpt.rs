@@ -1,4 +1,4 @@
-//! Selects the events that a timeline page shows if a history is too long for it.
+//! Selects the events that a timeline page shows if the whole history does not fit.
 //!
 //! The page shows a *window* of consecutive events: around the violation, or else where the most
 //! faults are. It also needs some *context*: the earlier events that still apply when the window
@@ -26,7 +26,7 @@ pub(super) struct Excerpt {
 }
 
 impl Excerpt {
-    /// Selects events of `case` that fit into `max_bytes`, given the size of each in bytes.
+    /// Selects events of `case` that fit into `max_bytes`, given each event's size in bytes.
     pub(super) fn select(
         case: &Case,
         event_sizes: impl Iterator<Item = usize>,
@@ -45,7 +45,7 @@ impl Excerpt {
     }
 }
 
-/// Selects all events if they fit, or else those around the violation or with the most faults.
+/// Selects all events if they fit, or else the window around the violation or with the most faults.
 fn select_window(case: &Case, offsets: &Offsets, max_bytes: usize) -> Range<usize> {
     if offsets.total_bytes() <= max_bytes {
         return 0..offsets.event_count();
@@ -62,8 +62,8 @@ fn select_window(case: &Case, offsets: &Offsets, max_bytes: usize) -> Range<usiz
     }
 }
 
-/// Of the windows that begin at a fault, returns the one in which the most faults begin. Without
-/// faults, the window begins with the history.
+/// Returns the window in which the most faults begin, among the windows that start at a fault.
+/// Without faults, the window starts at the first event.
 fn window_with_most_faults(events: &[Event], offsets: &Offsets, bytes: usize) -> Range<usize> {
     let mut faults = Vec::new();
     for (index, event) in events.iter().enumerate() {
@@ -146,7 +146,7 @@ impl Offsets {
     }
 }
 
-/// A part of a process's state. An event on a topic supersedes the earlier ones.
+/// A part of a process's state. An event supersedes earlier events on the same topic.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Topic {
     Acquire,

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::junit::{Outcome, Suite, junit};
 use super::{Case, timeline_html};
 
-/// Where the artefacts of a case are.
+/// The paths of a case's artefacts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct Files {
@@ -45,7 +45,7 @@ impl Files {
     }
 }
 
-/// Writes all artefacts of `case` into `folder`, which is made if it does not exist.
+/// Writes all artefacts of `case` into `folder`, which is created if it does not exist.
 ///
 /// # Errors
 /// If the folder or a file cannot be written.

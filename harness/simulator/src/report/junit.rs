@@ -15,15 +15,15 @@ use super::{Case, Files};
 pub struct Suite {
     /// The name of the suite.
     pub name: String,
-    /// How each scenario went.
+    /// The outcome of each scenario.
     pub outcomes: Vec<Outcome>,
 }
 
-/// How one scenario went.
+/// The outcome of one scenario.
 #[derive(Clone, Debug)]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct Outcome {
-    /// The tier that ran it: `sim`, `model`, `bugs`, `demo`.
+    /// The tier that ran the scenario: `sim`, `model`, `bugs`, `demo`.
     pub tier: String,
     /// The scenario.
     pub name: String,
@@ -35,13 +35,13 @@ pub struct Outcome {
     pub attachments: Vec<PathBuf>,
 }
 
-/// The outcome of a scenario.
+/// The verdict on a scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub enum CaseResult {
-    /// Nothing was violated.
+    /// No invariant was violated.
     Valid,
-    /// Something was violated.
+    /// An invariant was violated.
     Violated {
         /// The violated invariant, such as `I1 witness`.
         invariant: String,
@@ -50,12 +50,12 @@ pub enum CaseResult {
         /// The command that reproduces the violation.
         replay: String,
     },
-    /// The client violated an invariant that it does not claim to keep.
+    /// The client violated an invariant that it does not claim to uphold.
     Skipped {
         /// The violation, with a note that the client does not promise to prevent it.
         why: String,
     },
-    /// Nothing was violated, but the run proves little.
+    /// No invariant was violated, but the run is inconclusive.
     Unknown {
         /// The reason why the run is inconclusive.
         why: String,
@@ -123,7 +123,7 @@ impl Outcome {
     }
 }
 
-/// A whole run as JUnit XML: one case per scenario.
+/// Renders `suite` as JUnit XML, with one test case per scenario.
 #[must_use]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub fn junit(suite: &Suite) -> String {

@@ -1,14 +1,14 @@
 //! The artefacts of a run: a timeline for people, a report for CI, and the files for a replay.
 //!
-//! A [`Case`] says what was run, how to run it again, what happened and what is wrong. `write`
-//! (feature `junit`) puts it into one folder:
+//! A [`Case`] holds a run's scenario, replay command, history and violation. `write` (feature
+//! `junit`) saves it to one folder:
 //!
-//! | file | what is in it |
+//! | file | contents |
 //! | --- | --- |
 //! | `timeline.html` | a picture of the run and every step in words; loads nothing from elsewhere |
 //! | `replay.txt` | the command that reproduces the run |
 //! | `plan.json` | the plan, if there was one |
-//! | `history.jsonl` | everything that happened, one JSON object a line |
+//! | `history.jsonl` | all events, one JSON object per line |
 //! | `junit.xml` | the failure as CI systems read it, with the other files attached |
 //!
 //! ```
@@ -43,8 +43,8 @@ pub use files::{Files, write};
 pub use junit::{CaseResult, Outcome, Suite, junit};
 pub use page::MAX_PAGE_BYTES;
 
-/// Returns the timeline of a case as one HTML page that stands alone. If the history is long, the
-/// page shows the part that matters, and stays below [`MAX_PAGE_BYTES`].
+/// Returns the timeline of a case as one self-contained HTML page. If the history is long, the page
+/// shows the relevant excerpt, and stays below [`MAX_PAGE_BYTES`].
 #[must_use]
 pub fn timeline_html(case: &Case) -> String {
     page::html(case)

@@ -1,4 +1,4 @@
-//! Builds `timeline.html` for one run (a [`Case`]), as a single file that loads nothing.
+//! Builds `timeline.html` for one run (a [`Case`]), as a single self-contained file.
 //!
 //! The style, the scripts and the run's history as JSON replace placeholders in a template. If the
 //! history is too long for a page, `excerpt` selects the events to show.
@@ -8,7 +8,8 @@ use serde_json::json;
 use super::excerpt::Excerpt;
 use super::{Axis, Case, Effect, Fault};
 
-/// The maximum size of a page. Only events are cut to fit, so very long texts can exceed it.
+/// The maximum size of a page. Only events are dropped to fit, so a page with very long strings can
+/// exceed the limit.
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub const MAX_PAGE_BYTES: usize = 300_000;
 
@@ -16,16 +17,16 @@ const EVENT_SEPARATOR: &str = ",\n";
 
 const TEMPLATE: &str = include_str!("page/page.html");
 const STYLE: &str = include_str!("page/page.css");
-/// The page's scripts, each after those that it imports.
+/// The page's scripts, in dependency order.
 const SCRIPTS: [&str; 3] = [
     include_str!("page/history.mjs"),
     include_str!("page/timeline.mjs"),
     include_str!("page/page.mjs"),
 ];
 
-/// The page of a case.
+/// Renders the HTML page of a case.
 pub(super) fn html(case: &Case) -> String {
-    // The scripts are concatenated into one scope, so their imports must go.
+    // The scripts are concatenated into one scope, so strip their imports.
     let is_not_import = |line: &&str| !line.starts_with("import ");
     let script: Vec<&str> =
         SCRIPTS.iter().flat_map(|script| script.lines()).filter(is_not_import).collect();
@@ -42,7 +43,7 @@ pub(super) fn json(case: &Case, max_bytes: usize) -> String {
     let history = case.history.to_json_lines();
     let lines: Vec<&str> = history.lines().collect();
 
-    // The metadata has two counts from the excerpt, so estimate its size with an empty one.
+    // The metadata has two counts from the excerpt, so estimate its size with an empty excerpt.
     let available_bytes = max_bytes.saturating_sub(metadata(case, &Excerpt::default()).len());
     let event_sizes = lines.iter().map(|line| line.len() + EVENT_SEPARATOR.len());
     let excerpt = Excerpt::select(case, event_sizes, available_bytes);
@@ -54,7 +55,7 @@ pub(super) fn json(case: &Case, max_bytes: usize) -> String {
     format!("{{{metadata},\n\"events\":[\n{}\n]}}", shown.join(EVENT_SEPARATOR))
 }
 
-/// Everything but the events, as the members of a JSON object.
+/// Returns everything except the events, as the members of a JSON object.
 fn metadata(case: &Case, excerpt: &Excerpt) -> String {
     let shape = &case.shape;
     let violation = case.violation.as_ref().map(|violation| {
@@ -86,8 +87,8 @@ fn metadata(case: &Case, excerpt: &Excerpt) -> String {
         },
         "violation": violation,
         "story": case.story,
-        // The number of events at the start of the list that only give the state before the part
-        // that the page shows.
+        // The number of leading events that only provide context: the state before the window that
+        // the page shows.
         "standing": excerpt.context.len(),
         "left_out": excerpt.omitted,
     });

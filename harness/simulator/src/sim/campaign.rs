@@ -1,8 +1,7 @@
 //! Runs many seeds in parallel.
 //!
-//! A [`Campaign`] draws one plan from each seed, simulates it, and adds the outcomes up in a
-//! [`Report`]. The report also has the coverage. A campaign that misses a required situation is
-//! inconclusive.
+//! A [`Campaign`] draws one plan from each seed, simulates it, and aggregates the outcomes and the
+//! coverage in a [`Report`]. A campaign that misses a required situation is inconclusive.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,9 +28,9 @@ pub struct Campaign {
     pub sizes: Sizes,
     /// The first seed.
     pub first: u64,
-    /// How many seeds.
+    /// The number of seeds.
     pub seeds: u64,
-    /// How many threads; 0 for one per core.
+    /// The number of threads; 0 for one per core.
     pub jobs: usize,
     /// The invariants to check, in each plan that meets their assumptions.
     pub checked: Invariants,
@@ -52,7 +51,8 @@ pub struct Report {
     pub events: u64,
     /// The number of locks granted in all runs.
     pub grants: u64,
-    /// For each fault's name, how often it began while a lock was held or a message was in transit.
+    /// For each fault's name, how often the fault began while a lock was held or a message was in
+    /// flight.
     pub struck: BTreeMap<&'static str, u64>,
     /// The total virtual time of all runs, in nanoseconds.
     pub simulated: u128,
@@ -70,12 +70,12 @@ pub struct Report {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub enum Verdict {
-    /// Nothing was violated, and each required situation occurred.
+    /// No invariant was violated, and each required situation occurred.
     Valid,
-    /// Something was violated.
+    /// An invariant was violated.
     Violated,
-    /// Nothing was violated, but these required situations never occurred, so the run proves
-    /// little.
+    /// No invariant was violated, but these required situations never occurred, so the campaign is
+    /// inconclusive.
     Unknown(Vec<Situation>),
 }
 
@@ -199,7 +199,8 @@ impl Campaign {
         report
     }
 
-    /// One thread: takes chunks of seeds in order, until there are none or a lower seed has failed.
+    /// Runs one thread, which takes chunks of seeds in order until none are left or a lower seed
+    /// has failed.
     fn run_thread<S: System>(&self, system: &S, shared: &Shared, progress: &(impl Fn(u64) + Sync)) {
         // Each seed overwrites this plan, to reuse its allocation.
         let mut plan = Plan::draw_sized(self.first, self.profile, self.sizes);
@@ -245,7 +246,8 @@ impl Campaign {
 struct Shared {
     /// The start of the next chunk, counted from the first seed.
     next_chunk: AtomicU64,
-    /// The lowest seed that failed, as an offset from the first; `u64::MAX` if none has.
+    /// The lowest seed that failed, as an offset from the first seed; `u64::MAX` if no seed has
+    /// failed.
     lowest_failure: AtomicU64,
     report: Mutex<Report>,
     began: Instant,

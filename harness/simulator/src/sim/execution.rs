@@ -1,10 +1,10 @@
 //! Runs a request that has arrived at its node, and records what it changed.
 //!
 //! A request is one Lua script, which acts on a cell. A script that frees the key may put a
-//! reservation for the next waiter into it, and notify that waiter.
+//! reservation for the next waiter into the key, and notify that waiter.
 //!
-//! `node` is always an index, and `server` the node's state. `wall` is the time on its clock, and a
-//! cell's *owner* is the token in its lock key.
+//! `node` is always an index, and `server` the node's state. `wall` is the time on the node's
+//! clock, and a cell's *owner* is the token in its lock key.
 
 use redlatch_core::{Reply, Token};
 use redlatch_node::{Guard, Nonce, Notified, is_reservation, reservation};
@@ -20,7 +20,7 @@ use crate::system::{Node, Request, System};
 /// On a lossy network, one in this many scripts finds that a waiter has lost its subscription.
 const LOST_SUBSCRIPTION_ONE_IN: u64 = 16;
 
-/// A node's state before a script, to tell what the script has changed.
+/// A node's state before a script, to detect what the script has changed.
 struct Snapshot<N> {
     cell: N,
     owner: Option<Token>,
@@ -37,8 +37,8 @@ struct Mishaps {
 impl<S: System> World<'_, S> {
     /// Runs `request`, and checks what it has changed.
     ///
-    /// The request travels back with the reply, so the node writes its *hints* into it: its time,
-    /// and the client's position in the queue.
+    /// The request travels back with the reply, so the node writes its *hints* into the request:
+    /// the node's time, and the client's queue position.
     pub(super) fn execute(
         &mut self,
         client: usize,
@@ -100,7 +100,7 @@ impl<S: System> World<'_, S> {
         request: &mut S::Request,
         mishaps: Mishaps,
     ) -> Reply {
-        // The script calls `notify` to publish, and learns whether the waiter still listens.
+        // The script calls `notify` to publish, and learns whether the waiter is still subscribed.
         let clients = &self.clients;
         let mut notified = None;
         let mut notify = |nonce: &Nonce| match find_waiter(clients, nonce) {
@@ -134,7 +134,8 @@ impl<S: System> World<'_, S> {
         reply
     }
 
-    /// Remembers the key's reservation, to notice at the next request if it has expired unused.
+    /// Records the key's reservation, so that the next request can detect whether it expired
+    /// unused.
     fn track_reservation(&mut self, node: usize, resource: usize, before: &Snapshot<S::Node>) {
         let now = self.now();
         let server = &mut self.cluster.nodes[node];
@@ -167,8 +168,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// The restart guard changes when it begins a quarantine. Holders are safe from that node only
-    /// until the quarantine ends.
+    /// Rechecks all holders if the script has begun a quarantine, which changes the restart guard.
+    /// The node protects the holders only until the quarantine ends.
     fn check_guard_change(&mut self, node: usize, before: &Snapshot<S::Node>) {
         let has_quarantine_begun = self.cluster.nodes[node].data.guard != before.guard;
         if has_quarantine_begun {

@@ -12,23 +12,23 @@ use crate::system::System;
 /// The maximum number of runs for shrinking one plan; each takes a millisecond or two.
 const MAX_RUNS: u32 = 4_000;
 
-/// Why a plan did not pass.
+/// The reason why a plan did not pass.
 #[derive(Clone, Debug)]
 pub enum Failure {
     /// The plan is invalid.
     Plan(PlanError),
-    /// Something was violated.
+    /// An invariant was violated.
     Violated(Box<Counterexample>),
 }
 
 /// A plan that shows a violation.
 #[derive(Clone, Debug)]
 pub struct Counterexample {
-    /// The plan; run again, it gives the same history.
+    /// The plan. Replaying it gives the same history.
     pub plan: Plan,
     /// The violation.
     pub violation: Violation,
-    /// Everything that happened, up to the violation.
+    /// All events up to the violation.
     pub history: History,
 }
 
@@ -62,7 +62,7 @@ impl std::error::Error for Failure {}
 /// Runs `plan` on `system` and checks every invariant that has to hold under it.
 ///
 /// # Errors
-/// [`Failure`], with the history, if one is violated.
+/// [`Failure`], with the history, if an invariant is violated.
 pub fn check<S: System>(plan: &Plan, system: &S) -> Result<Outcome, Failure> {
     check_only(plan, system, Invariants::ALL)
 }
@@ -71,7 +71,7 @@ pub fn check<S: System>(plan: &Plan, system: &S) -> Result<Outcome, Failure> {
 /// reports losses late, can still be checked for exclusion.
 ///
 /// # Errors
-/// [`Failure`], with the history, if one is violated.
+/// [`Failure`], with the history, if an invariant is violated.
 pub fn check_only<S: System>(
     plan: &Plan,
     system: &S,
@@ -86,7 +86,7 @@ pub fn check_only<S: System>(
     Err(Failure::Violated(Box::new(Counterexample { plan, violation, history })))
 }
 
-/// Runs `plan` and keeps the history, violation or not.
+/// Runs `plan` and records the history, whether or not there is a violation.
 ///
 /// # Errors
 /// [`PlanError`] if the plan is invalid.
@@ -131,7 +131,7 @@ struct Search<'a, S> {
 }
 
 impl<S: System> Search<'_, S> {
-    /// Returns the plan without the time after its violation, if it then still fails.
+    /// Returns the plan truncated at its violation, if the truncated plan still fails.
     fn end_at_violation(&mut self, plan: &Plan) -> Option<Plan> {
         let time = self.violated_at(plan)?;
         let horizon_ms = u32::try_from(time / MILLISECOND + 1).unwrap_or(u32::MAX);
@@ -158,7 +158,7 @@ impl<S: System> Search<'_, S> {
         None
     }
 
-    /// Runs `plan`, and returns when it violates the invariant.
+    /// Runs `plan`, and returns the time at which it violates the invariant.
     fn violated_at(&mut self, plan: &Plan) -> Option<TrueTime> {
         self.runs += 1;
 

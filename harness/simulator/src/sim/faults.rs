@@ -1,4 +1,4 @@
-//! Injects the faults of a plan: what each does to the world when it begins and when it ends.
+//! Injects the faults of a plan: applies each fault when it begins, and reverts it when it ends.
 //!
 //! A fault acts on nodes, clients, or the links between them. Faults may overlap, so crashes are
 //! counted, and clock rates and links are recomputed from all active faults. An instant fault, such
@@ -17,7 +17,7 @@ use crate::system::{Client, Node, System};
 /// The drift of a stopped clock, in parts per million.
 const STOPPED_CLOCK_PPM: i64 = -1_000_000;
 
-/// Returns when `fault` ends. That is at the latest at `horizon`, the end of all faults.
+/// Returns when `fault` ends, which is no later than `horizon`, the end of all faults.
 pub(super) fn end_of(fault: &Fault, horizon: TrueTime) -> TrueTime {
     fault.at_us.saturating_add(fault.for_us).saturating_mul(MICROSECOND).min(horizon)
 }
@@ -87,14 +87,14 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Whether a request of this kind, or its reply, is in transit.
+    /// Returns `true` if a request of this kind, or its reply, is in flight.
     fn is_in_transit(&self, asked: Asked) -> bool {
         self.schedule
             .pending()
             .any(|due| matches!(due, Due::Message(message) if message.asked == asked))
     }
 
-    /// Applies a fault to one of its nodes. A pause ends by itself, at `paused_until`.
+    /// Applies a fault to one of its nodes. A pause ends automatically at `paused_until`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults do not act on nodes")]
     fn begin_node_fault(&mut self, node: usize, fault: &Fault) {
         let now = self.now();
@@ -272,7 +272,7 @@ impl<S: System> World<'_, S> {
         numbers.map(|number| &self.faults[number])
     }
 
-    /// Returns the drift in ppm that active faults give a clock. The last one in the plan counts.
+    /// Returns the drift in ppm that active faults give a clock. The last fault in the plan wins.
     fn active_drift_ppm(&self, includes_clock: impl Fn(Target) -> bool) -> Option<i64> {
         let faults = self.active_faults().filter(|fault| includes_clock(fault.target));
         faults.filter_map(|fault| drift_ppm_of(&fault.kind)).last()
@@ -315,7 +315,7 @@ impl<S: System> World<'_, S> {
 
     // Network faults, which become an `Impairment` for each link.
 
-    /// Works out what the active faults do to each link.
+    /// Recomputes each link's impairment from the active faults.
     fn impair_links(&mut self) {
         for client in 0..self.clients.len() {
             for node in 0..self.cluster.nodes.len() {
@@ -338,7 +338,8 @@ impl<S: System> World<'_, S> {
     }
 }
 
-/// Whether `kind` is a partition of the whole network that separates this client from this node.
+/// Returns `true` if `kind` is a partition of the whole network that separates this client from
+/// this node.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are not partitions")]
 fn is_partitioned(kind: FaultKind, client: usize, node: usize, node_count: usize) -> bool {
     let side = |mask: u8, index: usize| (mask >> index) & 1;

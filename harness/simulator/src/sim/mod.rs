@@ -1,16 +1,17 @@
-//! The simulator: a lock under test in a hostile world, in virtual time.
+//! A deterministic simulator that runs a lock under injected faults, in virtual time.
 //!
-//! A [`World`] is made of a [`Plan`](crate::plan::Plan) and a [`System`]: clients with clocks of
-//! their own, links that lose, delay, repeat and reorder messages, nodes that crash, forget, pause
-//! and drift, and a resource that the lock is to guard. Nothing in it is random but the plan; equal
-//! plans give equal histories.
+//! A [`World`] is built from a [`Plan`](crate::plan::Plan) and a [`System`]. It has clients with
+//! independent clocks; links that drop, delay, duplicate and reorder messages; nodes that crash,
+//! lose data, pause and drift; and a resource that the lock protects. The plan is the only source
+//! of randomness, so equal plans give equal histories.
 //!
-//! [`check`] runs one plan, [`Campaign`] runs many, and [`shrink()`] simplifies a plan that fails.
+//! [`check`] runs one plan, [`Campaign`] runs many plans, and [`shrink()`] simplifies a plan that
+//! fails.
 //!
 //! # A lock of one's own
 //!
-//! Any [`System`] can be checked; [`plain`] has the usual Redis commands for it. This is
-//! `examples/toy_lock.rs`:
+//! Any [`System`] can be checked, and [`plain`] provides the usual Redis commands. The following
+//! example is `examples/toy_lock.rs`:
 //!
 //! ```
 #![doc = include_str!("../../examples/toy_lock.rs")]
@@ -50,7 +51,7 @@ pub mod clock {
     pub use crate::clock::{Clock, TrueTime};
 }
 
-/// Randomness that depends on nothing but its arguments.
+/// Deterministic randomness, which depends only on its arguments.
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub mod dice {
     pub use crate::dice::{Dice, fate, happens, mix, part};

@@ -28,12 +28,12 @@ pub(super) struct SimClient<L> {
     pub(super) ppm: i64,
     /// The latest clock reading that the lock has seen, in nanoseconds.
     pub(super) latest_reading: u64,
-    /// How far its wall clock is off, in microseconds.
+    /// The skew of the wall clock, in microseconds.
     pub(super) wall_skew_us: i64,
 
     /// The number of crashes so far, which identifies messages for an earlier process.
     pub(super) incarnation: u16,
-    /// How many faults keep the process down.
+    /// The number of active faults that keep the process down.
     pub(super) active_crashes: u8,
     pub(super) paused_until: TrueTime,
 
@@ -47,9 +47,9 @@ pub(super) struct SimClient<L> {
     pub(super) notified_attempt: Option<Token>,
 
     // These counts identify messages, and so determine their random delays.
-    /// How many requests of each kind went to each node in this acquire.
+    /// The number of requests of each kind that were sent to each node in this acquire.
     pub(super) request_counts: [[u16; REQUEST_KINDS]; MAX_NODES],
-    /// How many notifications each node has sent to the client.
+    /// The number of notifications that each node has sent to the client.
     pub(super) notifications: [u32; MAX_NODES],
 }
 
@@ -79,7 +79,7 @@ impl<L> SimClient<L> {
         self.active_crashes > 0
     }
 
-    /// Whether the process with this incarnation is still running.
+    /// Returns `true` if the process with this incarnation is still running.
     pub(super) const fn is_alive(&self, incarnation: u16) -> bool {
         !self.is_down() && self.incarnation == incarnation
     }
@@ -129,11 +129,11 @@ impl<S: System> World<'_, S> {
 
     // The timer wakes a client when its lock's timeout or its worker's next step is due.
     //
-    // Each client has one timer, for the earlier of the two. The schedule cannot cancel an event,
-    // so an earlier timer is added beside the old one, which is then ignored. A timer that has
-    // become too early just fires, finds nothing to do, and is set again.
+    // Each client has one timer, for the earlier of the two deadlines. The schedule cannot cancel
+    // an event, so an earlier timer is added beside the old timer, which is then ignored. If the
+    // deadline has moved later, the timer fires spuriously and is rearmed.
 
-    /// Puts the client's next timer into the schedule, unless an earlier one is there.
+    /// Schedules the client's next timer, unless an earlier timer is already scheduled.
     pub(super) fn set_timer(&mut self, client: usize) {
         let now = self.now();
         let process = &mut self.clients[client];
@@ -164,8 +164,8 @@ impl<S: System> World<'_, S> {
         }
         self.events += 1;
 
-        // A process that wakes up late may do its own work before it looks at the timers of its
-        // lock. Alternate between the two orders.
+        // A process that wakes up late may do its own work before it polls its lock's timers.
+        // Alternate between the two orders.
         let works_first = process.acquires.is_multiple_of(2);
         if works_first {
             self.step_worker_if_due(client);
@@ -188,7 +188,7 @@ impl<S: System> World<'_, S> {
 /// The timer of one client.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timer {
-    /// The time of the scheduled event that counts.
+    /// The time of the current scheduled event. Timer events at other times are stale.
     fires_at: TrueTime,
     lock_timeout: Deadline,
 }
@@ -197,7 +197,7 @@ pub(super) struct Timer {
 #[derive(Clone, Copy, Debug)]
 struct Deadline {
     reading: u64,
-    /// When the clock will show `reading`. It is cached, because each input needs it.
+    /// The true time at which the clock will show `reading`. Cached, because each input needs it.
     true_time: TrueTime,
 }
 

@@ -5,8 +5,8 @@ use crate::clock::TrueTime;
 /// The event loop of everything that runs in virtual time.
 ///
 /// Time jumps from one event to the next. Events that are due at the same time happen in the order
-/// in which they were added, so equal inputs give equal runs. The schedule reads no clock and waits
-/// for nothing: its owner takes the next event when it likes, in a loop, or one for each frame of
+/// in which they were added, so equal inputs give equal runs. The schedule never reads a clock and
+/// never blocks: the caller drives it, for example in a loop, or with one event for each frame of
 /// an animation.
 ///
 /// ```
@@ -45,7 +45,7 @@ impl<E> Default for Schedule<E> {
 }
 
 impl<E> Schedule<E> {
-    /// The time of the latest event.
+    /// Returns the current virtual time, which is the time of the latest event.
     #[must_use]
     pub const fn now(&self) -> TrueTime {
         self.now
@@ -70,7 +70,7 @@ impl<E> Schedule<E> {
         self.pending.insert(index, Pending { at, slot });
     }
 
-    /// Moves time forward to the next event and returns it; `None` if nothing is going to happen.
+    /// Advances time to the next event and returns that event; `None` if no event is pending.
     pub fn advance(&mut self) -> Option<E> {
         let Pending { at, slot } = self.pending.pop()?;
         self.now = at;
@@ -78,14 +78,14 @@ impl<E> Schedule<E> {
         self.events[slot as usize].take()
     }
 
-    /// When the next event is due.
+    /// Returns when the next event is due.
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub fn next_at(&self) -> Option<TrueTime> {
         self.pending.last().map(|next| next.at)
     }
 
-    /// The events that are still to come, in no particular order.
+    /// Returns the pending events, in no particular order.
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub fn pending(&self) -> impl Iterator<Item = &E> {
         self.events.iter().flatten()

@@ -1,7 +1,7 @@
 //! The stages of a simulated run: how long each may take, and how workers behave in it.
 //!
-//! Faults are injected only in the first stage. The others check that the lock works again;
-//! `recovery` moves a run from one to the next. All times are in nanoseconds.
+//! Faults are injected only in the first stage. The other stages check that the lock works again;
+//! `recovery` moves a run from one stage to the next. All times are in nanoseconds.
 
 use redlatch_node::QUEUE_MS;
 
@@ -16,7 +16,7 @@ const SETTLE_MARGIN: u64 = 10 * MILLISECOND;
 /// The factor on the lifetime of anything that a node stores, because its clock may be slow.
 const SLOW_CLOCK_FACTOR: u64 = 2;
 /// In `Contend`, a worker pauses for up to this many round trips plus a fraction of the ttl, so
-/// that the others get a chance.
+/// that the other workers can get the lock.
 const CONTEND_PAUSE_ROUND_TRIPS: u64 = 2;
 const CONTEND_PAUSE_TTL_DIVISOR: u64 = 4;
 /// The length of `LoneRelease`, in node timeouts.
@@ -27,10 +27,10 @@ const LONE_RELEASE_TIMEOUTS: u64 = 4;
 pub(super) enum Stage {
     /// Anything may fail.
     Chaos,
-    /// Nothing fails; all clients want the lock, and each must get it.
+    /// There are no faults. All clients contend for the lock, and each must get it.
     Contend,
-    /// Continues `Contend` if the plan lets clients starve: only those that have not had the lock
-    /// still acquire.
+    /// Continues `Contend` if the plan lets clients starve: only the clients that have not had the
+    /// lock still acquire.
     ContendStarved,
     /// No client acquires any more, and all must become idle.
     Drain,
@@ -68,7 +68,7 @@ impl Stage {
         }
     }
 
-    /// Whether workers may acquire in this stage.
+    /// Returns `true` if workers may acquire in this stage.
     pub(super) const fn may_acquire(self) -> bool {
         !matches!(
             self,
@@ -129,7 +129,7 @@ impl Stage {
         if self == Self::Lockstep { at.next_multiple_of(settings.ttl) } else { at }
     }
 
-    /// Whether a proxy repeats each request because it did not get the reply.
+    /// Returns `true` if a proxy replays each request in this stage, as if it had lost the reply.
     pub(super) fn is_repeated_by_proxy(self) -> bool {
         matches!(self, Self::Lone | Self::LoneRelease)
     }

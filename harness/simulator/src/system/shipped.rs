@@ -32,13 +32,13 @@ impl System for Shipped {
     }
 }
 
-/// A [`Command`] of the core without its deadline, which the lock keeps itself.
+/// A [`Command`] of the core without its deadline, which the lock enforces itself.
 #[derive(Clone, Copy, Debug)]
 pub struct CoreRequest {
-    /// The id for the reply; `None` if the client does not wait for one.
+    /// The id that correlates the reply; `None` if the client does not wait for a reply.
     pub(crate) id: Option<CommandId>,
     pub(crate) op: Op,
-    /// The hints that the node returns with its reply; `None` until it has run the request.
+    /// The hints that the node returns with its reply; `None` until the node has run the request.
     pub(crate) hints: Option<Hints>,
 }
 
@@ -47,7 +47,8 @@ impl CoreRequest {
         Self { id, op, hints: None }
     }
 
-    /// Attaches what a real node adds to its reply: its clock, and the client's place in the queue.
+    /// Attaches the hints that a real node adds to its reply: its time, and the client's queue
+    /// position.
     pub(crate) fn add_hints<const READERS: usize, const WAITERS: usize>(
         &mut self,
         now: WallMillis,
@@ -85,24 +86,26 @@ impl Request for CoreRequest {
     }
 }
 
-/// Returns the kind of request that `op` is for the checker and the history.
+/// Classifies `op` for the checker and the history.
 pub(crate) fn asked(op: &Op) -> Asked {
     match op {
         Op::Acquire { .. } => Asked::Acquire,
         Op::Seal { .. } => Asked::Seal,
         Op::Extend { .. } => Asked::Extend,
-        // A peek only asks for a waiter's turn. `Connect` stands for all that changes no lock.
+        // A peek only queries whether it is a waiter's turn. `Connect` stands for every request
+        // that changes no lock.
         Op::Release { .. } if waiting(op) == Some(Waiting::Peeks) => Asked::Connect,
         Op::Release { .. } => Asked::Release,
     }
 }
 
-/// Whether a waiter that gets no notifications joins the queue with `op`, or asks for its turn.
+/// Returns `true` if `op` is a poll: a waiter that gets no notifications joins the queue, or
+/// queries whether it is its turn.
 pub(crate) fn is_poll(op: &Op) -> bool {
     matches!(waiting(op), Some(Waiting::Polls(_) | Waiting::Peeks))
 }
 
-/// Returns how the sender of `op` waits. Commands for the queue travel as releases.
+/// Returns how the sender of `op` waits. Queue commands are encoded as releases.
 fn waiting(op: &Op) -> Option<Waiting> {
     let Op::Release { position, .. } = op else { return None };
     position.and_then(QueuePosition::waiting)
@@ -134,7 +137,7 @@ impl CoreClient {
             }
             Input::Notification { node, nonce } => match NodeId::new(node) {
                 Some(node) if nonce == self.nonce => lock.handle_notification(now, node),
-                // A notification for an earlier acquire only tells the lock the time.
+                // A notification for an earlier acquire only advances the lock's time.
                 Some(_) | None => lock.handle_timeout(now),
             },
             Input::Extend => lock.extend(now).unwrap_or(()),
@@ -142,7 +145,7 @@ impl CoreClient {
             Input::Reply { request: CoreRequest { id: Some(id), .. }, reply, .. } => {
                 lock.handle_reply(now, id, reply);
             }
-            // A reply that nothing waits for still tells the lock the time.
+            // A reply that no command waits for still advances the lock's time.
             Input::Reply { .. } | Input::Timeout => lock.handle_timeout(now),
         }
     }
@@ -192,7 +195,7 @@ impl<const WAITERS: usize> Node for Cell<WAITERS> {
     }
 
     fn add_hints(&self, now: WallMillis, request: &mut CoreRequest) {
-        // `Readers` computes a waiter's place in the queue, even for a lock without readers.
+        // `Readers` computes a waiter's queue position, even for a lock without readers.
         let no_readers = Readers::<0>::default();
         request.add_hints(now, self, &no_readers);
     }
