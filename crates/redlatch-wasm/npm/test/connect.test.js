@@ -84,13 +84,13 @@ test("addresses are read as the Rust client reads them", async () => {
     const valid = rows.filter((row) => row.length > 2);
     const texts = valid.map(([text]) => text);
     for (const list of [texts, texts.join(), `${texts.join(", ")}\n`]) {
-        const found = parseAddresses(list).map(({ name, address, login, sentinels }, index) => {
-            const logins = sentinels ? [login, sentinels.login] : [login];
+        const found = parseAddresses(list).map(({ name, address, auth, sentinels }, index) => {
+            const auths = sentinels ? [auth, sentinels.auth] : [auth];
             return [
                 texts[index],
                 name,
                 address,
-                ...logins.map((it) => `${it.username}:${it.password}`),
+                ...auths.map((it) => `${it.username}:${it.password}`),
             ];
         });
         assert.deepEqual(found, valid);

@@ -62,7 +62,7 @@ export function nodeError(error: unknown, secrets: readonly string[] = []): Node
 /**
  * Creates an error from a node's error reply. Its first word is the code, if it looks like one.
  */
-export function answeredError(text: string, secrets: readonly string[]): NodeError {
+export function replyError(text: string, secrets: readonly string[]): NodeError {
     const message = redact(text, secrets);
     return new NodeError(message, codeOf(message));
 }

@@ -47,12 +47,12 @@ const FLAGS: { readonly [content: number]: keyof Inspection } = {
 /** @internal */
 export async function inspect(context: Context, names: readonly string[]): Promise<Inspection> {
     const wantsFence = true;
-    const answers = await inspectNodes(context, names, ASK_TIMEOUT, undefined, wantsFence);
-    const nodes = context.nodes.map(({ name }, index) => nodeSightingOf(name, answers[index]));
+    const replies = await inspectNodes(context, names, ASK_TIMEOUT, undefined, wantsFence);
+    const nodes = context.nodes.map(({ name }, index) => nodeSightingOf(name, replies[index]));
 
     // The index of a node that agrees with the majority, or a negative code if no key has one.
-    const node = agreement(context, answers);
-    const agreed = answers[node];
+    const node = agreement(context, replies);
+    const agreed = replies[node];
     if (!agreed) return { state: node === FREE ? "free" : "undecided", nodes };
 
     const flag = FLAGS[contentOf(context, agreed)];
@@ -60,8 +60,8 @@ export async function inspect(context: Context, names: readonly string[]): Promi
     return { state: "held", ...(flag && { [flag]: true }), remaining, nodes };
 }
 
-function nodeSightingOf(node: string, answer: Sighting | undefined): NodeSighting {
-    const { holder, remaining = Infinity, fence, error } = answer ?? {};
+function nodeSightingOf(node: string, reply: Sighting | undefined): NodeSighting {
+    const { holder, remaining = Infinity, fence, error } = reply ?? {};
     if (holder === undefined) return { node, state: "unknown", ...(error && { error }) };
 
     const fenceIfKnown = fence === undefined ? {} : { fence };

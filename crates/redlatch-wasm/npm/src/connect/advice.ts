@@ -15,7 +15,7 @@ import {
 import { NodeError } from "../base/error.js";
 import { nodeError } from "../base/node-error.js";
 import type { TcpBinding } from "./binding.js";
-import { CLUSTER, type Login } from "./url.js";
+import { CLUSTER, type Auth } from "./url.js";
 
 /** The steps that make a connection ready for locks. */
 export type Step = "sentinels" | "lookup" | "connection" | "tls" | "credentials" | "login";
@@ -27,8 +27,8 @@ export interface Access {
     readonly tls: object | undefined;
     readonly tlsParameter: string | undefined;
     /** The credentials in the address. */
-    readonly login: Login;
-    /** The application's function, whose result overrides `login`. */
+    readonly auth: Auth;
+    /** The application's function, whose result overrides `auth`. */
     readonly credentials?: (() => unknown) | undefined;
     readonly database: number;
     readonly hasSentinels: boolean;
@@ -37,12 +37,12 @@ export interface Access {
 }
 
 /** The server rejected authentication. */
-export class LoginError extends NodeError {}
+export class AuthError extends NodeError {}
 
 /** Wraps an error's message in a prefix and a suffix, and keeps its class and its code. */
 export function explained(before: string, cause: unknown, after = ""): NodeError {
     const { message, code } = nodeError(cause);
-    const Kind = cause instanceof LoginError ? LoginError : NodeError;
+    const Kind = cause instanceof AuthError ? AuthError : NodeError;
     return new Kind(before + message + after, code);
 }
 
@@ -53,7 +53,7 @@ export function withAdvice(error: NodeError, step: Step, access: Access): NodeEr
     }
 
     const advice =
-        error instanceof LoginError ? ofLogin(error, access) : ofTransport(error, step, access);
+        error instanceof AuthError ? ofAuth(error, access) : ofTransport(error, step, access);
     return advice ? explained("", error, ` (${advice})`) : error;
 }
 
@@ -90,9 +90,9 @@ function awaited(step: Step, access: Access): string {
     }
 }
 
-function ofLogin(
+function ofAuth(
     { code, message }: NodeError,
-    { login: { username }, credentials, hasSentinels, isInWorker }: Access,
+    { auth: { username }, credentials, hasSentinels, isInWorker }: Access,
 ): string {
     if (code === "NOAUTH") {
         return (

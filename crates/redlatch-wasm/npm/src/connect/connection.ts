@@ -44,7 +44,7 @@ export class Connection {
     readonly name: string;
     /** Why the connection has ended. */
     error: NodeError | undefined;
-    /** Receives every reply except the replies to `ask`. If it throws, the connection is closed. */
+    /** Receives all replies except those to `query`. If it throws, the connection is closed. */
     onReply: (reply: Reply | NodeError) => void = refuse;
     readonly #place: Place;
     readonly #tlsOptions: object | undefined;
@@ -53,8 +53,8 @@ export class Connection {
     #stream: Socket;
     readonly #parser = new Parser([]);
     readonly #onEnd: ((error: NodeError) => void)[] = [];
-    /** The callbacks for the replies to `ask`. */
-    readonly #asked: ((reply: Reply | NodeError) => void)[] = [];
+    /** The callbacks for the replies to `query`. */
+    readonly #callbacks: ((reply: Reply | NodeError) => void)[] = [];
     /** Buffered commands that will share one write. Set only while the connection is corked. */
     #unsent: string | undefined;
     #waitingBytes = 0;
@@ -127,12 +127,12 @@ export class Connection {
      * with errors that contain none of the `secrets`. If the connection ends first, the remaining
      * commands get the connection's error.
      */
-    async ask(commands: string[][], secrets: string[] = []): Promise<(Reply | NodeError)[]> {
+    async query(commands: string[][], secrets: string[] = []): Promise<(Reply | NodeError)[]> {
         this.#parser.secrets = secrets;
         const replies = commands.map(
             (args) =>
                 new Promise<Reply | NodeError>((resolve) => {
-                    this.#asked.push(resolve);
+                    this.#callbacks.push(resolve);
                     this.onEnd(resolve);
                     this.write(args);
                 }),
@@ -231,7 +231,7 @@ export class Connection {
             while (!this.error) {
                 const reply = this.#parser.next();
                 if (reply === undefined) return;
-                (this.#asked.shift() ?? this.onReply)(reply);
+                (this.#callbacks.shift() ?? this.onReply)(reply);
             }
         } catch (error) {
             this.reset(nodeError(error));

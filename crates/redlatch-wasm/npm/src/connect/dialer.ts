@@ -3,13 +3,13 @@ import { sleep } from "../base/clock.js";
 import { REPLICA_PAUSE } from "../base/constants.js";
 import { NodeError } from "../base/error.js";
 import { nodeError, sendError } from "../base/node-error.js";
-import { LoginError, type Step } from "./advice.js";
+import { AuthError, type Step } from "./advice.js";
 import type { Connection, Open } from "./connection.js";
 import { since } from "./ticks.js";
 
 /** The backoff grows by this much per failure, from the second failure on. */
-const PAUSE_STEP_MS = 5;
-const MAX_PAUSE_MS = 100;
+const BACKOFF_STEP_MS = 5;
+const MAX_BACKOFF_MS = 100;
 /** How much longer than its last handshake a healthy node may take for the next. */
 const MARGIN_MS = 1000;
 /** A longer handshake most likely means that the process was frozen. */
@@ -24,14 +24,14 @@ interface Attempt {
 interface Failure {
     readonly error: NodeError;
     readonly at: number;
-    readonly pauseMs: number;
+    readonly backoffMs: number;
 }
 
 export class Dialer {
     /** The failure of the last attempt. */
     failure: Failure | undefined;
     /** How long a new connection may take before the node counts as hung. */
-    patienceMs = MARGIN_MS;
+    hungAfterMs = MARGIN_MS;
     connectedAt = 0;
     #replacedAt = 0;
     readonly #open: Open;
@@ -46,7 +46,7 @@ export class Dialer {
 
     /** How long the latest connection took to open, which is at least one round trip. */
     get handshakeMs(): number {
-        return this.patienceMs - MARGIN_MS;
+        return this.hungAfterMs - MARGIN_MS;
     }
 
     /** The step that the oldest attempt has reached. */
@@ -66,7 +66,7 @@ export class Dialer {
         const { signal } = attempt.controller;
         for (const other of this.#attempts.splice(1, 1, attempt)) other.controller.abort();
 
-        if (this.#pauseLeft() > 0) await sleep(this.#pauseLeft());
+        if (this.#backoffLeft() > 0) await sleep(this.#backoffLeft());
         const result = await this.#open(signal, (step) => (attempt.step = step)).catch(nodeError);
         if (result instanceof NodeError) {
             if (!signal.aborted) this.#handleFailure(attempt, result);
@@ -79,7 +79,7 @@ export class Dialer {
 
         this.cancel();
         this.connectedAt = Date.now();
-        this.patienceMs = MARGIN_MS + Math.min(since(attempt.begunAt), MAX_HANDSHAKE_MS);
+        this.hungAfterMs = MARGIN_MS + Math.min(since(attempt.begunAt), MAX_HANDSHAKE_MS);
         this.#onResult(result);
         return true;
     }
@@ -95,7 +95,7 @@ export class Dialer {
         if (!this.failure) return undefined;
 
         const { error, at } = this.failure;
-        if (!(error instanceof LoginError)) return this.#pauseLeft() > 0 ? error : undefined;
+        if (!(error instanceof AuthError)) return this.#backoffLeft() > 0 ? error : undefined;
 
         // An authentication failure ends a call, so the command waits for the next authentication,
         // which may succeed. But releases that are retried after failed calls must not each trigger
@@ -113,22 +113,22 @@ export class Dialer {
 
     /** A gateway may have accepted the connection during an outage, and never forward it. */
     #mayBeForgotten({ step, begunAt }: Attempt): boolean {
-        return (step === "tls" || step === "login") && since(begunAt) >= this.patienceMs;
+        return (step === "tls" || step === "login") && since(begunAt) >= this.hungAfterMs;
     }
 
     #handleFailure(attempt: Attempt, error: NodeError): void {
         this.#attempts = this.#attempts.filter((it) => it !== attempt);
 
-        const pauseMs = this.failure ? this.failure.pauseMs + PAUSE_STEP_MS : 0;
+        const backoffMs = this.failure ? this.failure.backoffMs + BACKOFF_STEP_MS : 0;
         this.failure = {
-            error: error instanceof LoginError ? error : sendError(error, false),
+            error: error instanceof AuthError ? error : sendError(error, false),
             at: Date.now(),
-            pauseMs: Math.min(pauseMs, MAX_PAUSE_MS),
+            backoffMs: Math.min(backoffMs, MAX_BACKOFF_MS),
         };
         this.#onResult(this.failure.error);
     }
 
-    #pauseLeft(): number {
-        return this.failure ? this.failure.pauseMs - since(this.failure.at) : 0;
+    #backoffLeft(): number {
+        return this.failure ? this.failure.backoffMs - since(this.failure.at) : 0;
     }
 }

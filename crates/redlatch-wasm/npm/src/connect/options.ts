@@ -52,7 +52,7 @@ export interface Credentials {
 }
 
 /** How long `connect` and `close` wait, and a server may take for a handshake. @internal */
-export const PATIENCE_MS = 2000;
+export const CONNECT_TIMEOUT_MS = 2000;
 
 /** IDs for the functions and instances in options, which are compared by identity. */
 const identities = new WeakMap<object, number>();
@@ -66,16 +66,16 @@ export function checkUse(addresses: readonly Address[], options: ConnectOptions)
 
 /** @internal */
 export function settingsOf(address: Address, options: ConnectOptions): Settings {
-    const { name, login, database, isTls, tlsParameter, isInsecure } = address;
+    const { name, auth, database, isTls, tlsParameter, isInsecure } = address;
     const { tls, credentials, nodeTimeout } = options;
     return {
         tls: isTls ? { ...(isInsecure && { rejectUnauthorized: false }), ...tls } : undefined,
         tlsParameter,
-        login,
+        auth,
         credentials: credentials && (() => credentials(name)),
         database,
         hasSentinels: address.sentinels !== undefined,
-        timeout: Math.max(PATIENCE_MS, Number(nodeTimeout) || 0),
+        timeout: Math.max(CONNECT_TIMEOUT_MS, Number(nodeTimeout) || 0),
     };
 }
 
@@ -108,7 +108,7 @@ function problemOf(addresses: readonly Address[], options: ConnectOptions): stri
     if (token && overRest.length === 0) {
         return "the option `token` needs the address of a REST API, which begins with https; write a password as redis://:PASSWORD@HOST";
     }
-    if (token && overRest.every(({ login }) => login.password)) {
+    if (token && overRest.every(({ auth }) => auth.password)) {
         return "the address has a token already; leave out that, or the option `token`";
     }
     // In ioredis 5.11, the option `tls` alone turns TLS on (`connectors/StandaloneConnector.js`),

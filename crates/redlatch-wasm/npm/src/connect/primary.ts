@@ -4,7 +4,7 @@
 import type { Place } from "./url.js";
 
 /** A sentinel's view of the primary. */
-export interface Answer {
+export interface SentinelReply {
     readonly place: Place;
     /** `place` as a string. */
     readonly name: string;
@@ -20,28 +20,29 @@ export interface Answer {
 }
 
 /** Has an entry for each listed sentinel. */
-export type Answers = readonly (Answer | undefined)[];
+export type Replies = readonly (SentinelReply | undefined)[];
 
 /**
  * Returns the reply to follow, or in a tie one reply for each server. `followed` is the previous
  * choice.
  */
-export function choose(latest: Answers, followed: Answer | undefined): Answer[] {
-    const answers = latest.filter((it) => it !== undefined);
+export function choose(latest: Replies, followed: SentinelReply | undefined): SentinelReply[] {
+    const replies = latest.filter((it) => it !== undefined);
     const agreed = agreedOn(latest);
-    const hasEpochs = answers.every((it) => it.epoch !== undefined);
-    const epoch = (it: Answer): number => (hasEpochs ? Number(it.epoch) : 0);
+    const hasEpochs = replies.every((it) => it.epoch !== undefined);
+    const epoch = (it: SentinelReply): number => (hasEpochs ? Number(it.epoch) : 0);
 
     // A sentinel that is left over from an earlier set-up keeps its high epoch for ever.
-    const isOutvoted = (it: Answer): boolean => agreed !== undefined && agreed !== it.name;
-    const isUsable = (it: Answer): boolean => !it.isDown && !it.isReplica;
-    const credible = answers.filter((it) => isUsable(it) || !isOutvoted(it));
+    const isOutvoted = (it: SentinelReply): boolean => agreed !== undefined && agreed !== it.name;
+    const isUsable = (it: SentinelReply): boolean => !it.isDown && !it.isReplica;
+    const credible = replies.filter((it) => isUsable(it) || !isOutvoted(it));
     const best = highest(highest(credible, epoch), (it) => votes(latest, it.name));
 
     // Without a majority, the up-to-date sentinels may be the unresponsive ones.
     if (followed && !agreed) {
         const known = hasEpochs ? followed.epoch : undefined;
-        const isNewer = (it: Answer) => (known === undefined ? it.hasSwitched : epoch(it) > known);
+        const isNewer = (it: SentinelReply) =>
+            known === undefined ? it.hasSwitched : epoch(it) > known;
         if (!best.some((it) => isUsable(it) && isNewer(it))) return [followed];
     }
 
@@ -49,16 +50,19 @@ export function choose(latest: Answers, followed: Answer | undefined): Answer[] 
 }
 
 /** Returns the server that a majority of the listed sentinels name. */
-export function agreedOn(latest: Answers): string | undefined {
+export function agreedOn(latest: Replies): string | undefined {
     return latest.find((it) => it && 2 * votes(latest, it.name) > latest.length)?.name;
 }
 
 /** A replica gets no votes, because it cannot grant a lock. */
-function votes(latest: Answers, name: string): number {
+function votes(latest: Replies, name: string): number {
     return latest.filter((it) => it?.name === name && !it.isReplica).length;
 }
 
-function highest(answers: Answer[], rank: (answer: Answer) => number): Answer[] {
-    const top = Math.max(...answers.map(rank));
-    return answers.filter((it) => rank(it) === top);
+function highest(
+    replies: SentinelReply[],
+    rank: (reply: SentinelReply) => number,
+): SentinelReply[] {
+    const top = Math.max(...replies.map(rank));
+    return replies.filter((it) => rank(it) === top);
 }

@@ -4,11 +4,11 @@ import { NodeError } from "../base/error.js";
 import { nodeError, unexpectedReplyError } from "../base/node-error.js";
 import type { Reply } from "../base/node.js";
 import { placeOf } from "../nodes/address.js";
-import { LoginError, explained, withAdvice } from "./advice.js";
+import { AuthError, explained, withAdvice } from "./advice.js";
 import { type Open, openAt } from "./connection.js";
 import { Link } from "./link.js";
 import type { Settings } from "./open.js";
-import type { Answer } from "./primary.js";
+import type { SentinelReply } from "./primary.js";
 import { Subscriber } from "./subscribe.js";
 import { within } from "./ticks.js";
 import type { Place } from "./url.js";
@@ -16,13 +16,13 @@ import type { Place } from "./url.js";
 /** A sentinel pings its primary each second. By default, it takes 30 s to declare it down. */
 const DOWN_MS = 3000;
 /** The backoff after a sentinel has denied `SENTINEL MASTER`. Each denial goes into its ACL log. */
-const REFUSAL_PAUSE_MS = 60_000;
-const LOGIN =
+const REFUSAL_BACKOFF_MS = 60_000;
+const AUTH_HINT =
     " (sentinels have their own login, which is set by `?sentinel_username=…&sentinel_password=…`)";
 
 export class Sentinel {
     /** The sentinel's latest reply, unless a query has failed since. */
-    latest: Answer | undefined;
+    latest: SentinelReply | undefined;
     readonly #name: string;
     readonly #primary: string;
     readonly #settings: Settings;
@@ -31,7 +31,7 @@ export class Sentinel {
     readonly #link: Link;
     /** Whether to subscribe to `+switch-master`, which happens once per connection of the link. */
     #needsSubscription = true;
-    #mayAskStateAt = 0;
+    #mayQueryStateAt = 0;
     #named: string | undefined;
 
     /** `onChange` is called whenever the sentinel replies or fails. */
@@ -44,18 +44,18 @@ export class Sentinel {
         this.#link = new Link(this.#open);
     }
 
-    async ask(): Promise<Answer> {
-        const { timeout, login } = this.#settings;
+    async poll(): Promise<SentinelReply> {
+        const { timeout, auth } = this.#settings;
         try {
             this.latest = await within(timeout, this.#query());
             if (this.#needsSubscription) this.#subscribe();
             return this.latest;
         } catch (error) {
             this.latest = undefined;
-            const lacksLogin = error instanceof LoginError && !login.password;
+            const lacksCredentials = error instanceof AuthError && !auth.password;
             const { step } = this.#link.dialer;
             const cause = step ? withAdvice(nodeError(error), step, this.#settings) : error;
-            throw explained(`sentinel ${this.#name}: `, cause, lacksLogin ? LOGIN : "");
+            throw explained(`sentinel ${this.#name}: `, cause, lacksCredentials ? AUTH_HINT : "");
         } finally {
             this.#onChange();
         }
@@ -63,30 +63,30 @@ export class Sentinel {
 
     close(): void {
         this.#link.close();
-        // A reply may have arrived that `ask` has not seen yet.
+        // A reply may have arrived that `poll` has not seen yet.
         this.#needsSubscription = false;
     }
 
-    async #query(): Promise<Answer> {
+    async #query(): Promise<SentinelReply> {
         const { timeout } = this.#settings;
         const send = (question: string): Promise<Reply> =>
             this.#link.send(["SENTINEL", question, this.#primary], { timeout });
 
         // Query the state first, so that the address is never older than the epoch.
-        const mayAskState = performance.now() >= this.#mayAskStateAt;
+        const mayQueryState = performance.now() >= this.#mayQueryStateAt;
         const [state, address] = await Promise.all([
-            mayAskState && send("MASTER").catch(ignore),
+            mayQueryState && send("MASTER").catch(ignore),
             send("GET-MASTER-ADDR-BY-NAME"),
         ]);
         if (address === null) throw new NodeError(`knows no primary ${this.#primary}`);
         if (!Array.isArray(address) || address.length !== 2) throw unexpectedReplyError();
 
-        if (mayAskState && !state) this.#mayAskStateAt = performance.now() + REFUSAL_PAUSE_MS;
+        if (mayQueryState && !state) this.#mayQueryStateAt = performance.now() + REFUSAL_BACKOFF_MS;
 
-        const answer = readAnswer(address, Array.isArray(state) ? state : []);
-        const hasSwitched = this.#named !== undefined && this.#named !== answer.name;
-        this.#named = answer.name;
-        return { ...answer, hasSwitched };
+        const reply = parseReply(address, Array.isArray(state) ? state : []);
+        const hasSwitched = this.#named !== undefined && this.#named !== reply.name;
+        this.#named = reply.name;
+        return { ...reply, hasSwitched };
     }
 
     #subscribe(): void {
@@ -97,15 +97,15 @@ export class Sentinel {
             subscription.abort();
         };
 
-        const ask = (): void => void this.ask().catch(ignore);
+        const poll = (): void => void this.poll().catch(ignore);
         new Subscriber(this.#open)
-            .subscribe("+switch-master", ask, subscription)
+            .subscribe("+switch-master", poll, subscription)
             .catch(() => subscription.abort());
     }
 }
 
 /** Joins an address with the names and values that `SENTINEL MASTER` has returned. */
-function readAnswer([host, port]: readonly Reply[], state: readonly Reply[]): Answer {
+function parseReply([host, port]: readonly Reply[], state: readonly Reply[]): SentinelReply {
     const fields = new Map<unknown, unknown>();
     for (let at = 0; at < state.length; at += 2) fields.set(state[at], state[at + 1]);
 

@@ -5,13 +5,13 @@
 import { ignore, onAbort } from "../base/abort.js";
 import type { Timer } from "../base/clock.js";
 import { NodeError } from "../base/error.js";
-import { LoginError, type OnStep, explained } from "./advice.js";
+import { AuthError, type OnStep, explained } from "./advice.js";
 import { type Connection, openAt } from "./connection.js";
 import type { Settings } from "./open.js";
-import { type Answer, type Answers, agreedOn, choose } from "./primary.js";
+import { type SentinelReply, type Replies, agreedOn, choose } from "./primary.js";
 import { Sentinel } from "./sentinel.js";
 import { inBackground } from "./ticks.js";
-import type { Login, Place } from "./url.js";
+import type { Auth, Place } from "./url.js";
 
 const INTERVAL_MS = 1000;
 /** How long a new connection waits for the other sentinels after the first reply. */
@@ -31,18 +31,18 @@ export class Sentinels {
     readonly #connections = new Set<Connection>();
     #attempts = 0;
     /** The previous choice, so that a broken connection does not lead back to a former primary. */
-    #followed: Answer | undefined;
+    #followed: SentinelReply | undefined;
     /**
      * After a failed attempt, the next one ignores `#followed`: the sentinels may have been
      * rebuilt.
      */
     #hasFailed = false;
 
-    constructor(places: readonly Place[], primary: string, login: Login, settings: Settings) {
+    constructor(places: readonly Place[], primary: string, auth: Auth, settings: Settings) {
         this.#places = places;
         this.#primary = primary;
         this.#ofPrimary = { ...settings, mustBePrimary: true };
-        this.#ofSentinels = { ...settings, login, credentials: undefined, database: 0 };
+        this.#ofSentinels = { ...settings, auth, credentials: undefined, database: 0 };
     }
 
     async open(signal: AbortSignal, onStep: OnStep = ignore): Promise<Connection> {
@@ -54,9 +54,9 @@ export class Sentinels {
         this.#attempts += 1;
         try {
             onStep("sentinels");
-            const answers = await askAll(this.#sentinels);
+            const replies = await pollAll(this.#sentinels);
             const missing = this.#sentinels.filter((it) => !it.latest);
-            const connection = await this.#openChosen(answers, race, onStep);
+            const connection = await this.#openChosen(replies, race, onStep);
 
             // A slow sentinel may have reported a new primary during the handshake.
             if (missing.some((it) => it.latest)) this.#leaveFormerPrimaries();
@@ -75,26 +75,26 @@ export class Sentinels {
 
     /** Connects to the server that the sentinels choose: in a tie, the first that is a primary. */
     async #openChosen(
-        answers: Answers,
+        replies: Replies,
         race: AbortController,
         onStep: OnStep,
     ): Promise<Connection> {
         const followed = this.#hasFailed ? undefined : this.#followed;
         const errors = new Map<string, NodeError>();
 
-        const attempt = (answer: Answer): Promise<Connection> =>
-            this.#openNamed(answer, race, onStep).catch((error) => {
-                errors.set(answer.name, explained(`the primary ${answer.name}: `, error));
+        const attempt = (reply: SentinelReply): Promise<Connection> =>
+            this.#openNamed(reply, race, onStep).catch((error) => {
+                errors.set(reply.name, explained(`the primary ${reply.name}: `, error));
                 throw error;
             });
         // Only `SENTINEL MASTER` shows that a sentinel names a replica (`role-reported` in
         // `sentinel.c` of Redis 7.0.15), and the user may lack the ACL permission for it. Without
         // this correction, `choose` would stay with the replica.
-        const corrected = (it: Answer | undefined): Answer | undefined =>
+        const corrected = (it: SentinelReply | undefined): SentinelReply | undefined =>
             it && errors.get(it.name)?.code === "READONLY" ? { ...it, isReplica: true } : it;
 
         for (;;) {
-            const chosen = choose(answers.map(corrected), followed);
+            const chosen = choose(replies.map(corrected), followed);
             const untried = chosen.filter((it) => !errors.has(it.name));
             if (untried.length === 0) break;
 
@@ -108,13 +108,17 @@ export class Sentinels {
     }
 
     /** Connects to a server, and follows it if it wins the race. */
-    async #openNamed(answer: Answer, race: AbortController, onStep: OnStep): Promise<Connection> {
-        const connection = await openAt(answer.place, this.#ofPrimary, race.signal, onStep);
+    async #openNamed(
+        reply: SentinelReply,
+        race: AbortController,
+        onStep: OnStep,
+    ): Promise<Connection> {
+        const connection = await openAt(reply.place, this.#ofPrimary, race.signal, onStep);
         if (race.signal.aborted) connection.close();
         race.signal.throwIfAborted();
         race.abort();
 
-        this.#followed = answer;
+        this.#followed = reply;
         this.#hasFailed = false;
         this.#connections.add(connection);
         connection.onEnd(() => this.#connections.delete(connection));
@@ -133,7 +137,7 @@ export class Sentinels {
         if (this.#connections.size + this.#attempts === 0) return this.close();
 
         this.#timer = inBackground(INTERVAL_MS, () => this.#poll());
-        for (const sentinel of this.#sentinels) sentinel.ask().catch(ignore);
+        for (const sentinel of this.#sentinels) sentinel.poll().catch(ignore);
     }
 
     #leaveFormerPrimaries(): void {
@@ -151,31 +155,31 @@ export class Sentinels {
 }
 
 /** Waits until all sentinels have replied, but only briefly for a sentinel that hangs. */
-async function askAll(sentinels: readonly Sentinel[]): Promise<Answers> {
-    const answers: (Answer | undefined)[] = sentinels.map(() => undefined);
-    const questions = sentinels.map(async (sentinel, index) => {
-        answers[index] = await sentinel.ask();
+async function pollAll(sentinels: readonly Sentinel[]): Promise<Replies> {
+    const replies: (SentinelReply | undefined)[] = sentinels.map(() => undefined);
+    const polls = sentinels.map(async (sentinel, index) => {
+        replies[index] = await sentinel.poll();
     });
-    await Promise.any(questions).catch(({ errors }) => Promise.reject(joinErrors(errors)));
+    await Promise.any(polls).catch(({ errors }) => Promise.reject(joinErrors(errors)));
 
     await new Promise<void>((resolve) => {
         // The second timer lets a process that was blocked read the replies that have arrived.
         const endAfter = (ms: number): Timer => inBackground(ms, () => inBackground(1, resolve));
 
         endAfter(AFTER_FIRST_MS);
-        for (const question of questions) {
-            question.then(() => agreedOn(answers) && endAfter(AFTER_MAJORITY_MS), ignore);
+        for (const poll of polls) {
+            poll.then(() => agreedOn(replies) && endAfter(AFTER_MAJORITY_MS), ignore);
         }
-        void Promise.allSettled(questions).then(() => resolve());
+        void Promise.allSettled(polls).then(() => resolve());
     });
-    return answers;
+    return replies;
 }
 
 /** Returns one error for attempts that have all failed. */
 function joinErrors(errors: readonly NodeError[]): NodeError {
     // An authentication or ACL error in the message would end the call, although the other servers
     // may recover.
-    const outages = errors.filter((it) => !(it instanceof LoginError) && it.code !== "NOPERM");
+    const outages = errors.filter((it) => !(it instanceof AuthError) && it.code !== "NOPERM");
     const [first, ...others] = outages.length > 0 ? outages : errors.slice(0, 1);
     return explained("", first, others.map(({ message }) => `; ${message}`).join(""));
 }

@@ -51,10 +51,10 @@ class Server implements Health {
     #subscribers: Subscriber[] = [];
     #connecting: Promise<boolean> | undefined;
 
-    constructor({ address, login, places, sentinels: group }: Address, settings: Settings) {
-        this.account = `${login.username}@${address}`;
+    constructor({ address, auth, places, sentinels: group }: Address, settings: Settings) {
+        this.account = `${auth.username}@${address}`;
         this.#settings = settings;
-        this.#sentinels = group && new Sentinels(places, group.primary, group.login, settings);
+        this.#sentinels = group && new Sentinels(places, group.primary, group.auth, settings);
         this.#open = (signal, onStep) =>
             this.#sentinels?.open(signal, onStep) ??
             openAt(places[0] as Place, settings, signal, onStep);

@@ -8,7 +8,7 @@ import { Queue } from "./queue.js";
 import { within } from "./ticks.js";
 
 /** A connection with a reply outstanding for this long counts as dead. */
-const SILENCE_MS = 5000;
+const REPLY_TIMEOUT_MS = 5000;
 /**
  * Channels stay until their connection ends, because `UNSUBSCRIBE` needs another ACL permission.
  */
@@ -22,7 +22,7 @@ export class Subscriber {
     readonly #opened: Promise<Connection>;
     readonly #channels = new Map<string, { listener: Listener; subscription: Subscription }>();
     /** The callbacks for the replies to `SUBSCRIBE`. */
-    readonly #asked = new Queue<(reply: Reply | NodeError) => void>();
+    readonly #callbacks = new Queue<(reply: Reply | NodeError) => void>();
     #channelCount = 0;
 
     constructor(open: Open) {
@@ -31,7 +31,7 @@ export class Subscriber {
             (connection) => {
                 connection.onReply = (reply) => this.#handleReply(reply);
                 connection.onEnd((error) => {
-                    for (const callback of this.#asked.takeAll()) callback(error);
+                    for (const callback of this.#callbacks.takeAll()) callback(error);
                     this.close();
                 });
             },
@@ -63,11 +63,11 @@ export class Subscriber {
         const connection = await this.#opened;
         if (connection.error) throw connection.error;
 
-        const asked = new Promise((resolve) => this.#asked.push(resolve));
+        const pending = new Promise((resolve) => this.#callbacks.push(resolve));
         connection.write(["SUBSCRIBE", channel]);
-        within(SILENCE_MS, asked).catch(() => this.close());
+        within(REPLY_TIMEOUT_MS, pending).catch(() => this.close());
 
-        const reply = await asked;
+        const reply = await pending;
         if (reply instanceof NodeError) throw reply;
     }
 
@@ -83,6 +83,6 @@ export class Subscriber {
     #handleReply(reply: Reply | NodeError): void {
         const [kind, channel, message] = Array.isArray(reply) ? reply : [];
         if (kind === "message") this.#channels.get(channel)?.listener(`${message}`);
-        else (this.#asked.shift() ?? refuse)(reply);
+        else (this.#callbacks.shift() ?? refuse)(reply);
     }
 }

@@ -9,7 +9,7 @@ import { addressOf, isLoopback, placeOf } from "../nodes/address.js";
 export type Place = { readonly host: string; readonly port: number } | { readonly path: string };
 
 /** Each part is empty if the address lacks it. */
-export interface Login {
+export interface Auth {
     readonly username: string;
     readonly password: string;
 }
@@ -21,8 +21,8 @@ export interface Address {
     readonly address: string | undefined;
     /** The server, or else the sentinels. */
     readonly places: readonly Place[];
-    readonly sentinels?: { readonly primary: string; readonly login: Login };
-    readonly login: Login;
+    readonly sentinels?: { readonly primary: string; readonly auth: Auth };
+    readonly auth: Auth;
     readonly database: number;
     readonly isTls: boolean;
     /** The query parameter that turned TLS on, if the scheme did not. */
@@ -37,7 +37,7 @@ export interface Address {
 interface Parts {
     readonly isTls: boolean;
     /** Without the `@`. */
-    readonly login: string | undefined;
+    readonly auth: string | undefined;
     readonly hosts: string;
     /** Without slashes at its ends. */
     readonly path: string;
@@ -138,11 +138,11 @@ function partsOf(text: string, kind: "server" | "socket" | "sentinels", isTls: b
     const [beforeFragment, fragment] = isHashInPassword ? [text, ""] : splitOnce(text, "#");
     const [beforeQuery, search] = splitOnce(beforeFragment, "?");
     const [authority, path] = splitOnce(beforeQuery, "/");
-    const [, login, hosts = ""] = /^(?:(.*)@)?(.*)$/s.exec(authority) ?? [];
+    const [, auth, hosts = ""] = /^(?:(.*)@)?(.*)$/s.exec(authority) ?? [];
     const query = search.split("&").flatMap((pair) => (pair ? [splitOnce(pair, "=")] : []));
 
     const hasPasswordInQuery = query.some(([key, value]) => {
-        const isParameter = login !== undefined || /^[a-z_]{4,40}$/i.test(key);
+        const isParameter = auth !== undefined || /^[a-z_]{4,40}$/i.test(key);
         return key.includes("@") || (value.includes("@") && !isParameter);
     });
     const hasPasswordInPath = path.includes("@") && kind !== "socket";
@@ -157,7 +157,7 @@ function partsOf(text: string, kind: "server" | "socket" | "sentinels", isTls: b
     if (isTls && fragment !== "" && fragment !== "insecure") {
         throw new Error("with TLS, only `#insecure` may stand at its end");
     }
-    return { isTls, login, hosts, path: path.replace(/\/+$/, ""), query, fragment };
+    return { isTls, auth, hosts, path: path.replace(/\/+$/, ""), query, fragment };
 }
 
 function server(parts: Parts): Address {
@@ -169,7 +169,7 @@ function server(parts: Parts): Address {
 
     return {
         ...located([hostOf(parts.hosts, 6379)], databaseOf(parts, parts.path)),
-        login: loginOf(...splitOnce(parts.login ?? "", ":")),
+        auth: authOf(...splitOnce(parts.auth ?? "", ":")),
         ...tlsOf(parts),
         isInsecure: parts.isTls && parts.fragment === "insecure",
         unused: unusedOf(parts, tlsParameters(parts)),
@@ -198,7 +198,7 @@ function restApi(text: string, hasBinding: boolean): Address {
     return {
         ...located([], 0),
         restUrl: origin + pathname,
-        login: loginOf(username, password),
+        auth: authOf(username, password),
         isTls: false,
         unused: [],
     };
@@ -206,7 +206,7 @@ function restApi(text: string, hasBinding: boolean): Address {
 
 function socket(parts: Parts): Address {
     if (parts.path === "") throw new Error("the path of the socket is missing");
-    if (parts.login !== undefined || !["", "localhost"].includes(parts.hosts)) {
+    if (parts.auth !== undefined || !["", "localhost"].includes(parts.hosts)) {
         throw new Error("write a socket as redis+unix:///PATH?user=…&pass=…");
     }
 
@@ -214,7 +214,7 @@ function socket(parts: Parts): Address {
     const field = (name: string) => parameter(parts, name)?.replaceAll("+", " ");
     return {
         ...located([{ path }], databaseOf(parts, "")),
-        login: loginOf(field("user"), field("pass")),
+        auth: authOf(field("user"), field("pass")),
         isTls: false,
         unused: unusedOf(parts, ["user", "pass"]),
     };
@@ -244,8 +244,8 @@ function sentinels(parts: Parts): Address {
     const places = parts.hosts.split(",").map((host) => hostOf(host, 26_379));
     return {
         ...located(places, databaseOf(parts, database), primary),
-        sentinels: { primary, login: loginOf(username, password) },
-        login: loginOf(...splitOnce(parts.login ?? "", ":")),
+        sentinels: { primary, auth: authOf(username, password) },
+        auth: authOf(...splitOnce(parts.auth ?? "", ":")),
         ...tlsOf(parts),
         unused: [],
     };
@@ -316,7 +316,7 @@ function parameter({ query }: Parts, name: string): string | undefined {
     return query.find(([key]) => key === name)?.[1];
 }
 
-function loginOf(username = "", password = ""): Login {
+function authOf(username = "", password = ""): Auth {
     return { username: percentDecode(username), password: percentDecode(password) };
 }
 

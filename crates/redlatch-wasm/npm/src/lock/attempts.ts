@@ -9,7 +9,7 @@ import type { Call } from "./call.js";
 
 export class Attempts {
     readonly #call: Call;
-    readonly #giveUpAt: number;
+    readonly #deadline: number;
     /** The window of the latest slot. */
     #window: Window;
     #slot: Slot | undefined;
@@ -25,7 +25,7 @@ export class Attempts {
         this.#call = call;
         this.#window = slot.window;
         this.#slot = slot;
-        this.#giveUpAt = call.context.clock.performance() + wait;
+        this.#deadline = call.context.clock.performance() + wait;
     }
 
     /**
@@ -94,7 +94,7 @@ export class Attempts {
 
         this.#delayedWake = wake;
         const { context, names } = this.#call;
-        const admission = context.windows.of(names).enter(Lane.Retry, "", Infinity, this.#giveUpAt);
+        const admission = context.windows.of(names).enter(Lane.Retry, "", Infinity, this.#deadline);
         if (admission instanceof Promise) void admission.then(proceed);
         else proceed(admission);
     }

@@ -101,8 +101,8 @@ export class LockLoop implements Output {
         }
 
         if (!isOver) {
-            const givesUp = isQuiet && hold.context.platform.skipsLateReleases;
-            if (!givesUp) return keepProcess(hold.lifetime.timer, hold.isAwaited);
+            const shouldAbandon = isQuiet && hold.context.platform.skipsLateReleases;
+            if (!shouldAbandon) return keepProcess(hold.lifetime.timer, hold.isAwaited);
             hold.sender.input(Input.Forget);
         }
 

@@ -18,7 +18,7 @@ export interface VoteObserver {
 
 /** @internal */
 export interface VoteRecorder {
-    asked(node: number): void;
+    onSend(node: number): void;
     vote(node: number, vote: Answer, error: NodeError | undefined): void;
     /** Records that the remaining nodes timed out. */
     end(): void;
@@ -111,13 +111,13 @@ export class Round {
         return this.#controller.signal as Signal;
     }
 
-    asked(node: number, { isOrdered, backlog }: Peer): void {
+    onSend(node: number, { isOrdered, backlog }: Peer): void {
         if (isOrdered && this.isRelease) this.#backlogs[node] = backlog;
         this.#pending += 1;
-        this.recorder?.asked(node);
+        this.recorder?.onSend(node);
     }
 
-    answered(node: number, vote: Answer, error: NodeError | undefined): void {
+    onReply(node: number, vote: Answer, error: NodeError | undefined): void {
         this.#pending -= 1;
         this.#backlogs[node] &&= undefined;
         if (this.#pending === 0) clearTimeout(this.#timer);
@@ -158,13 +158,13 @@ export class Round {
 
     /** Times the round out after `steps` consecutive timers of `ms` each. */
     #timeOutAfter(steps: number, ms: number): void {
-        const answersBefore = this.#backlogs.map((backlog) => backlog?.answers);
+        const repliesBefore = this.#backlogs.map((backlog) => backlog?.replies);
 
         this.#timer = this.#platform.wakeAfter(ms, () => {
             // A node that is still replying to earlier commands is not late: the client has sent
             // more than it can read in time. The timeout restarts, in two halves.
             const isCatchingUp = this.#backlogs.some(
-                (backlog, node) => backlog && backlog.answers > (answersBefore[node] ?? Infinity),
+                (backlog, node) => backlog && backlog.replies > (repliesBefore[node] ?? Infinity),
             );
             if (isCatchingUp) return this.#timeOutAfter(2, this.timeout / 2);
             if (steps > 1) return this.#timeOutAfter(steps - 1, ms);

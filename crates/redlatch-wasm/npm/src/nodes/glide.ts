@@ -77,8 +77,8 @@ function glideSubscriber(client: any, configuration: object): Subscribe {
         // GLIDE's `subscribe` would wait for the confirmation, but floods a server that rejects it,
         // as described above. So this subscribes lazily, and polls for the confirmation.
         await subscriber.subscribeLazy(channels);
-        for (let pause = 1; !subscription.signal.aborted; pause *= 2) {
-            await sleep(pause);
+        for (let backoff = 1; !subscription.signal.aborted; backoff *= 2) {
+            await sleep(backoff);
             const { actualSubscriptions } = await subscriber.getSubscriptions();
             if (actualSubscriptions[exact]?.size > 0) return;
         }

@@ -5,9 +5,9 @@ import type { Node, OwnSend, Reply } from "../base/node.js";
 import { type Server, addressOf } from "./address.js";
 import { corkOf } from "./cork.js";
 import { refuseLibrary } from "./library.js";
-import { watchLogin } from "./login.js";
+import { watchAuth } from "./auth.js";
 import { Reconnect } from "./reconnect.js";
-import { type Subscribe, afterRepetition, isOfReplica, nameIfAny, onEnd } from "./shared.js";
+import { type Subscribe, afterReplay, isOfReplica, nameIfAny, onEnd } from "./shared.js";
 import { slotOf } from "./slot.js";
 
 /** The part of an ioredis client or cluster that this package uses. */
@@ -83,7 +83,7 @@ export function commands(client: IoredisLike, name?: string): Node {
     // (`Redis.js` of 5.11). A cluster has neither that queue nor the socket that `senderOf` needs.
     const sendOn = "commandQueue" in client ? senderOf(client) : call;
     const cork = corkOf(client);
-    const refusal = watchLogin(client);
+    const refusal = watchAuth(client);
 
     const send: OwnSend = (args, options) => {
         if (refusal()) return Promise.reject(refusal());
@@ -159,7 +159,7 @@ function senderOf(client: any): Send {
                 // After a reconnect, ioredis 5.11 replays the pending commands (`prevCommandQueue`
                 // in `redis/event_handler.js`). A replayed command is not idempotent: if it had
                 // already run, a release would report a lost lock, and `SET NX` a contended lock.
-                return afterRepetition((args) => call(client, args), command, isRelease, reply);
+                return afterReplay((args) => call(client, args), command, isRelease, reply);
             },
             (error) => {
                 if (isOfReplica(error)) reconnect.leaveReplica();

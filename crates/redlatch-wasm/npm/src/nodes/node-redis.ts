@@ -4,7 +4,7 @@ import { sendError } from "../base/node-error.js";
 import type { Node, Reply, Signal } from "../base/node.js";
 import { type Server, addressOf } from "./address.js";
 import { refuseLibrary } from "./library.js";
-import { watchLogin } from "./login.js";
+import { watchAuth } from "./auth.js";
 import {
     type Subscribe,
     firstKey,
@@ -27,7 +27,7 @@ type NodeRedisRouter = { masters: unknown } | { commandOptions: unknown };
 export function nodeRedis(client: NodeRedisLike | NodeRedisRouter, name?: string): Node {
     checkNodeRedis(client);
 
-    const refusal = watchLogin(client);
+    const refusal = watchAuth(client);
     const explain = (error: Error): never => {
         if (error?.message === "The client is offline") throw sendError(error, false);
         // node-redis 5.12 stops listening to the signal when it writes a command

@@ -8,7 +8,7 @@ import { sleep } from "../base/clock.js";
  * this.
  */
 const IDLE_MS = 30_000;
-const SILENCE_MS = 2000;
+const UNRESPONSIVE_AFTER_MS = 2000;
 const MIN_INTERVAL_MS = 5000;
 
 // biome-ignore lint/suspicious/noExplicitAny: a client of any version, with its private parts
@@ -20,11 +20,11 @@ export class Reconnect {
     /** The socket that we listen to. */
     #stream: unknown;
     /** When bytes last arrived, or else when we began to listen. */
-    #silentSince = performance.now();
+    #idleSince = performance.now();
     /**
      * Until this is set, the connection may have been idle for any time before we began to listen.
      */
-    #hasAnswered = false;
+    #hasReplied = false;
     /** The first arguments of the commands that we have sent since the connection was idle. */
     #sent: Set<unknown> | undefined;
     #allowedAt = -Infinity;
@@ -41,12 +41,12 @@ export class Reconnect {
     /** Records a command. Reconnects if the command shows that an idle connection is dead. */
     noteSent(command: readonly string[]): void {
         this.#listen();
-        const untilIdle = Math.max(this.#silentSince + IDLE_MS - performance.now(), 0);
-        if (this.#hasAnswered && untilIdle > 0) return;
+        const untilIdle = Math.max(this.#idleSince + IDLE_MS - performance.now(), 0);
+        if (this.#hasReplied && untilIdle > 0) return;
 
         if (!this.#sent) {
             this.#sent = new Set();
-            void this.#watch(this.#sent, untilIdle + SILENCE_MS);
+            void this.#watch(this.#sent, untilIdle + UNRESPONSIVE_AFTER_MS);
         }
         this.#sent.add(command[1]);
     }
@@ -73,9 +73,9 @@ export class Reconnect {
         stream.on("data", () => this.#reset(true));
     }
 
-    #reset(hasAnswered: boolean): void {
-        this.#silentSince = performance.now();
-        this.#hasAnswered = hasAnswered;
+    #reset(hasReplied: boolean): void {
+        this.#idleSince = performance.now();
+        this.#hasReplied = hasReplied;
         this.#sent = undefined;
     }
 

@@ -1,6 +1,6 @@
 // The subset of RESP2 that servers and sentinels use in replies to our commands.
 import { NodeError } from "../base/error.js";
-import { answeredError, unexpectedReplyError } from "../base/node-error.js";
+import { replyError, unexpectedReplyError } from "../base/node-error.js";
 import type { Reply } from "../base/node.js";
 import { decode, encode } from "../base/text.js";
 
@@ -135,7 +135,7 @@ export class Parser {
             case PLUS:
                 return decode(bytes.subarray(start, end));
             case MINUS:
-                return answeredError(decode(bytes.subarray(start, end)), this.secrets);
+                return replyError(decode(bytes.subarray(start, end)), this.secrets);
             case COLON:
                 return integer(bytes, start, end);
             case DOLLAR:

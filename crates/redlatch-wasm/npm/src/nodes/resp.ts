@@ -45,7 +45,7 @@ export function resp(options: RespOptions | RespOptions["connect"]): Node {
     }
 
     const users = user === undefined ? [] : [user];
-    const login = password === undefined ? [] : [["AUTH", ...users, password]];
+    const auth = password === undefined ? [] : [["AUTH", ...users, password]];
     const secrets = password === undefined ? [] : [password];
 
     return {
@@ -58,7 +58,7 @@ export function resp(options: RespOptions | RespOptions["connect"]): Node {
         async send(args, { signal }) {
             try {
                 const parser = new Parser(secrets);
-                return await exchange(connect, [...login, args], parser, signal as Signal);
+                return await exchange(connect, [...auth, args], parser, signal as Signal);
             } catch (error) {
                 throw nodeError(error, secrets);
             }
@@ -69,7 +69,7 @@ export function resp(options: RespOptions | RespOptions["connect"]): Node {
             if (subscription.signal.aborted) return channel.close();
 
             subscription.signal.addEventListener("abort", () => channel.close());
-            await converse(channel, [...login, ["SUBSCRIBE", name]], parser);
+            await converse(channel, [...auth, ["SUBSCRIBE", name]], parser);
 
             const receive = async (): Promise<never> => {
                 for (;;) {

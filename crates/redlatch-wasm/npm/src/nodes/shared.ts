@@ -56,7 +56,7 @@ export function afterRelease(again: Promise<Reply>): Promise<Reply> {
 }
 
 /** Corrects the reply to a replayed command, which may have run twice and is not idempotent. */
-export async function afterRepetition(
+export async function afterReplay(
     send: (args: string[]) => Promise<Reply>,
     [name, key = "", token, ...flags]: readonly string[],
     isRelease: boolean | undefined,

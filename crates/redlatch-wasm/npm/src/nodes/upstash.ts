@@ -8,7 +8,7 @@ import {
     WAITING_TRIPS,
 } from "../base/constants.js";
 import { InvalidRequestError, NodeError } from "../base/error.js";
-import { answeredError } from "../base/node-error.js";
+import { replyError } from "../base/node-error.js";
 import type { Node, Reply, Signal } from "../base/node.js";
 import { PerInvocation } from "../base/runtime.js";
 import {
@@ -171,7 +171,7 @@ function errorOf(json: unknown): string | undefined {
 /** Extracts the value from `{"result": …}`, ignoring unknown members. */
 function result(json: unknown, secrets: readonly string[]): Reply {
     const error = errorOf(json);
-    if (error !== undefined) throw answeredError(error, secrets);
+    if (error !== undefined) throw replyError(error, secrets);
     if (typeof json !== "object" || json === null || !Object.hasOwn(json, "result")) {
         throw new NodeError("the answer has no result");
     }
@@ -190,8 +190,8 @@ function withPipelines(sendAlone: Send, proxy: HttpProxy, secrets: readonly stri
         }
 
         const body = JSON.stringify(commands.map(({ args }) => args));
-        const answers = await proxy.post("/pipeline", body, signal).catch(unlessPathIsMissing);
-        if (answers === undefined) {
+        const responses = await proxy.post("/pipeline", body, signal).catch(unlessPathIsMissing);
+        if (responses === undefined) {
             pausedUntil = Date.now() + PIPELINE_PAUSE;
             for (const { args, signal, resolve } of commands) resolve(sendAlone(args, signal));
             return;
@@ -202,15 +202,15 @@ function withPipelines(sendAlone: Send, proxy: HttpProxy, secrets: readonly stri
         // would go on waiting. The status is unconfirmed: edge.test.js only imitates it, in "a
         // database that is rate-limited ends the wait". For the phrase, see the core's
         // `wire/diagnosis.rs`.
-        const refusal = errorOf(answers);
-        if (refusal !== undefined) throw answeredError(refusal, secrets);
-        if (!Array.isArray(answers) || answers.length !== commands.length) {
+        const refusal = errorOf(responses);
+        if (refusal !== undefined) throw replyError(refusal, secrets);
+        if (!Array.isArray(responses) || responses.length !== commands.length) {
             throw new NodeError("the answer to a pipeline has another length");
         }
 
         for (const [index, { resolve, reject }] of commands.entries()) {
             try {
-                resolve(result(answers[index], secrets));
+                resolve(result(responses[index], secrets));
             } catch (error) {
                 reject(error);
             }

@@ -1,10 +1,10 @@
 // The adapter for Webdis, an HTTP proxy for Redis.
 import { InvalidRequestError, NodeError } from "../base/error.js";
-import { answeredError } from "../base/node-error.js";
+import { replyError } from "../base/node-error.js";
 import type { Node, Reply, Signal } from "../base/node.js";
 import { type HttpOptions, checkHttpOptions, httpProxy } from "./http.js";
 
-const OTHER_ANSWER = "the answer is not to this request";
+const MISMATCHED_RESPONSE = "the answer is not to this request";
 
 /** A Webdis server. */
 export interface WebdisOptions extends HttpOptions {
@@ -46,7 +46,7 @@ export function webdis(options: WebdisOptions): Node {
             let isOurs = false;
             const jsonOf = (text: string): string => {
                 isOurs = text.startsWith(`${callback}(`);
-                if (!isOurs && /^r\w+\(/.test(text)) throw new NodeError(OTHER_ANSWER);
+                if (!isOurs && /^r\w+\(/.test(text)) throw new NodeError(MISMATCHED_RESPONSE);
                 return isOurs ? text.slice(callback.length + 1, text.lastIndexOf(")")) : text;
             };
 
@@ -57,9 +57,9 @@ export function webdis(options: WebdisOptions): Node {
                 jsonOf,
             );
 
-            const answer = reply(json, args[0] as string, secrets);
-            if (!isOurs) throw new NodeError(OTHER_ANSWER);
-            return answer;
+            const result = reply(json, args[0] as string, secrets);
+            if (!isOurs) throw new NodeError(MISMATCHED_RESPONSE);
+            return result;
         },
     };
 }
@@ -107,7 +107,7 @@ function reply(json: unknown, name: string, secrets: readonly string[]): Reply {
 
     const [isStatus, text] = value as [boolean, unknown];
     if (isStatus) return text as Reply;
-    throw answeredError(String(text), secrets);
+    throw replyError(String(text), secrets);
 }
 
 function base64(text: string): string {

@@ -1,7 +1,7 @@
 // Edge runtimes get no batches, so that their bundles need not carry the code and the script. This
 // file is their `#batch`, and `batcher.ts` is the `#batch` of Node.js: see src/package.json.
 import type { Node } from "../base/node.js";
-import type { Send } from "./ask.js";
+import type { Send } from "./query.js";
 
 export function withBatches(_node: Node, sendAlone: Send): Send {
     return sendAlone;

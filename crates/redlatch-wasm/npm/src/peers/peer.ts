@@ -3,7 +3,7 @@ import { withBatches } from "#batch";
 import type { NodeError } from "../base/error.js";
 import type { Health, Node, OwnSend } from "../base/node.js";
 import type { Core } from "../base/wasm.js";
-import type { Send } from "./ask.js";
+import type { Send } from "./query.js";
 import { Backlog } from "./backlog.js";
 import { ScriptCalls } from "./scripts.js";
 

@@ -14,8 +14,8 @@ import type { Node, Reply, Signal } from "../base/node.js";
 import { encode, hex } from "../base/text.js";
 import { type Core, withOutput } from "../base/wasm.js";
 import { afterRelease } from "../nodes/shared.js";
-import { ask } from "./ask.js";
-import { withRepetition } from "./repeat.js";
+import { query } from "./query.js";
+import { withRetry } from "./retry.js";
 
 /** Caches the first two arguments by call and SHA. Decoding a script for each command is slow. */
 const heads: Record<string, string[]> = {};
@@ -44,7 +44,7 @@ export class ScriptCalls {
         this.#core = core;
         this.#node = node;
         // A long-lived connection replays its own commands, in order.
-        this.#transport = node.isHttp ? { send: withRepetition(node) } : node;
+        this.#transport = node.isHttp ? { send: withRetry(node) } : node;
         this.#remembered = node.prefersHashes ? BY_HASH : BY_TEXT;
         this.#loaded = node.logsErrors ? new Set() : undefined;
     }
@@ -65,8 +65,8 @@ export class ScriptCalls {
         if (call !== BY_HASH) sent.splice(0, 2, ...this.#head(call, sha1));
 
         const header = sent[1] === sha1 && this.#node.scriptHeader;
-        const answer = header ? this.#sendWith(header, sent, options) : this.#send(sent, options);
-        return answer.then(
+        const pending = header ? this.#sendWith(header, sent, options) : this.#send(sent, options);
+        return pending.then(
             (reply) => {
                 if (call === retry) this.#remember(call, sha1);
                 this.#loaded?.add(sha1);
@@ -148,7 +148,7 @@ export class ScriptCalls {
     #recheck(): void {
         this.#recheckAt = performance.now() + SCRIPT_RECHECK;
         // Without keys, the script fails before it writes.
-        ask(this.#node, ["EVALSHA", RELEASE, "0"]).catch((error) => {
+        query(this.#node, ["EVALSHA", RELEASE, "0"]).catch((error) => {
             const message = encode(nodeError(error).message);
             this.#remembered = this.#core.script_after_probe(this.#remembered, message);
         });

@@ -11,7 +11,7 @@ import {
 } from "../base/constants.js";
 import type { Node } from "../base/node.js";
 import { textOf } from "../base/text.js";
-import { ask } from "./ask.js";
+import { query } from "./query.js";
 
 /**
  * The delay before the next check, after a check has shown that the node does not support batches.
@@ -23,7 +23,7 @@ export class ShardCheck {
     readonly #node: Node;
     /** Results expire, because the application's client reconnects without telling us. */
     #dueAt = -Infinity;
-    #pause = MIN_CHECK_PAUSE;
+    #backoff = MIN_CHECK_PAUSE;
     /** Whether the server has returned its id. Until then, a check sends only one command. */
     #isIdentified = false;
 
@@ -41,7 +41,7 @@ export class ShardCheck {
     }
 
     batchWorked(): void {
-        this.#pause = MIN_CHECK_PAUSE;
+        this.#backoff = MIN_CHECK_PAUSE;
     }
 
     batchFailed(): void {
@@ -55,7 +55,7 @@ export class ShardCheck {
 
         try {
             // The failure may have been due to a missing script.
-            const hasFailedBefore = this.#pause > MIN_CHECK_PAUSE;
+            const hasFailedBefore = this.#backoff > MIN_CHECK_PAUSE;
             const servers = await serversOf(this.#node, key, samples, hasFailedBefore);
 
             this.#isIdentified = servers.size === 1 && !servers.has("");
@@ -70,8 +70,8 @@ export class ShardCheck {
     }
 
     #backOff(): void {
-        this.#setResult(false, this.#pause);
-        this.#pause = Math.min(2 * this.#pause, MAX_CHECK_PAUSE);
+        this.#setResult(false, this.#backoff);
+        this.#backoff = Math.min(2 * this.#backoff, MAX_CHECK_PAUSE);
     }
 
     /** Records whether batches are allowed, and makes the next check due in `ms`. */
@@ -93,7 +93,7 @@ async function serversOf(
     sendsScript: boolean,
 ): Promise<Set<string>> {
     const serverOf = (head: string[], sample: number): Promise<string> =>
-        ask(node, [...head, "1", sampleKey(key, sample), ""]).then(textOf);
+        query(node, [...head, "1", sampleKey(key, sample), ""]).then(textOf);
 
     // Ignore errors: a user who may not `EVAL` needs only the `EVALSHA` calls.
     if (sendsScript) serverOf(["EVAL", BATCH_TEXT], 0).catch(() => {});

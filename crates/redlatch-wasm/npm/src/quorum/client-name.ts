@@ -3,7 +3,7 @@ import { ignore } from "../base/abort.js";
 import { ASK_TIMEOUT, CLIENT_KEY, Content, RECORD_HOLDER, WRONG_TYPE } from "../base/constants.js";
 import { ContendedError, quoted } from "../base/error.js";
 import { textOf } from "../base/text.js";
-import { ask } from "../peers/ask.js";
+import { query } from "../peers/query.js";
 import type { Context } from "./context.js";
 import { contentOf, inspectNodes } from "./inspect.js";
 
@@ -39,7 +39,7 @@ export async function withHolder(
     if (content === Content.Done) return heldBy("a job that is finished");
     if (content !== Content.Lock) return error;
 
-    const asked = ask(node, ["GET", nameKey(context, key?.holder as string)], timeout);
-    const name = await asked.then(textOf, ignore);
+    const reply = query(node, ["GET", nameKey(context, key?.holder as string)], timeout);
+    const name = await reply.then(textOf, ignore);
     return name ? heldBy(printable(name)) : error;
 }

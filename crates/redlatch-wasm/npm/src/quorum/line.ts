@@ -7,7 +7,7 @@ import type { Signal } from "../base/node.js";
 /** @internal */
 interface Line {
     /** How many calls are at the head, and may contact the nodes. */
-    asking: number;
+    active: number;
     /** The callbacks that wake the waiting calls. */
     behind?: Set<(isFirst: boolean) => void>;
 }
@@ -17,10 +17,10 @@ export class Lines {
 
     /** Admits the caller if fewer than `width` calls are active. It must then {@link leave}. */
     tryEnter(key: string, width = 1): boolean {
-        const line = this.#lines.get(key) ?? { asking: 0 };
-        if (line.asking >= width) return false;
+        const line = this.#lines.get(key) ?? { active: 0 };
+        if (line.active >= width) return false;
 
-        line.asking += 1;
+        line.active += 1;
         this.#lines.set(key, line);
         return true;
     }
@@ -54,8 +54,8 @@ export class Lines {
         if (next) {
             next(true);
         } else {
-            line.asking -= 1;
-            if (line.asking === 0) this.#lines.delete(key);
+            line.active -= 1;
+            if (line.active === 0) this.#lines.delete(key);
         }
     }
 

@@ -9,7 +9,7 @@ import { withOutput } from "../base/wasm.js";
 import type { Context } from "./context.js";
 
 /** Each node's reply: empty for an error reply, and `undefined` if the node did not reply. */
-type Answers = (string | undefined)[];
+type Replies = (string | undefined)[];
 
 export function needsServerCheck({ core, nodes, hasTwins }: Context): boolean {
     return hasTwins || (nodes.length > 1 && core.needs_server_check());
@@ -25,9 +25,9 @@ export async function checkServers(context: Context, timeout: number): Promise<v
 
     // A proxy may route by access token, so equal addresses do not prove that it is one server.
     if (same.length === 0 || same[0]?.isHttp) {
-        const answers = await askEach(context, commandsOf(context), timeout);
-        const isConclusive = isMajority(answers, (answer) => answer !== undefined);
-        const bits = context.core.same_server(encodeAll(answers), isConclusive);
+        const replies = await queryEach(context, commandsOf(context), timeout);
+        const isConclusive = isMajority(replies, (reply) => reply !== undefined);
+        const bits = context.core.same_server(encodeAll(replies), isConclusive);
         same = nodes.filter((_, index) => (bits >> index) & 1);
         if (isConclusive) context.hasTwins = false;
     }
@@ -52,7 +52,8 @@ export function registerIfDue(context: Context, ttl: number, isInUse: () => bool
 async function register(context: Context, keep: number, isInUse: () => boolean): Promise<void> {
     const { core } = context;
     const first =
-        context.firstRound ?? (await askEach(context, commandsOf(context), LISTS_TIMEOUT, isInUse));
+        context.firstRound ??
+        (await queryEach(context, commandsOf(context), LISTS_TIMEOUT, isInUse));
     context.firstRound = undefined;
     if (core.same_server(encodeAll(first), false)) return;
 
@@ -63,13 +64,13 @@ async function register(context: Context, keep: number, isInUse: () => boolean):
         core.postpone_lists();
     } else if (isMajority(first, Boolean)) {
         const commands = commandsOf(context, first, keep);
-        const toAnswered = commands.map((command, node) => (first[node] ? command : undefined));
-        await askEach(context, toAnswered, LISTS_TIMEOUT, isInUse);
+        const toResponsive = commands.map((command, node) => (first[node] ? command : undefined));
+        await queryEach(context, toResponsive, LISTS_TIMEOUT, isInUse);
     }
 }
 
 /** Returns each node's command for the first or the second round. */
-function commandsOf(context: Context, first: Answers = [], keep = 0): string[][] {
+function commandsOf(context: Context, first: Replies = [], keep = 0): string[][] {
     const { core, nodes, keyPrefix, name, restartGuard } = context;
     const key = `${SETTINGS_KEY}${keyPrefix && ":"}${keyPrefix}`;
     const addresses = encodeAll(nodes.map(({ address }) => address));
@@ -93,18 +94,18 @@ function commandsOf(context: Context, first: Answers = [], keep = 0): string[][]
     });
 }
 
-function isMajority(answers: Answers, counts: (answer: string | undefined) => boolean): boolean {
-    return answers.filter(counts).length > answers.length / 2;
+function isMajority(replies: Replies, counts: (reply: string | undefined) => boolean): boolean {
+    return replies.filter(counts).length > replies.length / 2;
 }
 
 /** Sends each node its command. With `isInUse`, the commands run in the background. */
-function askEach(
+function queryEach(
     { nodes }: Context,
     commands: (string[] | undefined)[],
     timeout: number,
     isInUse?: () => boolean,
-): Promise<Answers> {
-    const answers: Answers = nodes.map(() => undefined);
+): Promise<Replies> {
+    const replies: Replies = nodes.map(() => undefined);
     const controller = new AbortController();
     const options = { signal: controller.signal };
 
@@ -113,7 +114,7 @@ function askEach(
         const end = (): void => {
             timers.forEach(clearTimeout);
             if (pending > 0) controller.abort();
-            resolve([...answers]);
+            resolve([...replies]);
         };
         const timers = [wakeAfter(timeout, end)];
         for (const timer of timers) keepProcess(timer, !isInUse);
@@ -121,16 +122,16 @@ function askEach(
         nodes.forEach(async (node, index) => {
             const command = commands[index];
             // A Redis user without access to this script or its key may still run `INFO server`.
-            const askForInfo = (): string | Promise<Reply> =>
+            const queryInfo = (): string | Promise<Reply> =>
                 isInUse || options.signal.aborted ? "" : node.send(["INFO", "server"], options);
-            const answer =
+            const reply =
                 command &&
                 node
                     .send(command, options, isInUse)
-                    .catch(askForInfo)
+                    .catch(queryInfo)
                     .then(textOf)
                     .catch(() => "");
-            answers[index] = await answer;
+            replies[index] = await reply;
 
             pending -= 1;
             if (pending === 0) return end();

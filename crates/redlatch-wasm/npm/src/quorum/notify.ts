@@ -13,8 +13,8 @@ const MAX_UNUSED_MS = 1000;
  * The timeout for subscribing, and the maximum backoff after a failure. Some Redis users are never
  * allowed to subscribe.
  */
-const PATIENCE_MS = 5000;
-const MIN_PAUSE_MS = 20;
+const SUBSCRIBE_TIMEOUT_MS = 5000;
+const MIN_BACKOFF_MS = 20;
 
 /** @internal */
 export interface Waiter {
@@ -65,17 +65,17 @@ export class Notifications {
     }
 
     /** Subscribes, and resubscribes with exponential backoff for as long as locks wait. */
-    async #subscribe(node: number, channel: string, pause: number): Promise<void> {
+    async #subscribe(node: number, channel: string, backoff: number): Promise<void> {
         const subscription = new AbortController();
         this.#tries[node] = subscription;
 
-        const deadline = wakeAfter(PATIENCE_MS, () => subscription.abort());
+        const deadline = wakeAfter(SUBSCRIBE_TIMEOUT_MS, () => subscription.abort());
         keepProcess(deadline, false);
 
         subscription.signal.addEventListener("abort", () => {
             this.#announce(this.subscribed & ~(1 << node));
 
-            const next = Math.min(2 * pause || MIN_PAUSE_MS, PATIENCE_MS);
+            const next = Math.min(2 * backoff || MIN_BACKOFF_MS, SUBSCRIBE_TIMEOUT_MS);
             const again = wakeAfter(next, () => {
                 this.#tries[node] = undefined;
                 if (this.#waiters.size > 0) void this.#subscribe(node, channel, next);
@@ -86,7 +86,7 @@ export class Notifications {
         try {
             const listener = (nonce: string): void => this.#waiters.get(nonce)?.notify(node);
             await this.#nodes[node]?.subscribe?.(channel, listener, subscription);
-            pause = 0;
+            backoff = 0;
             if (!subscription.signal.aborted) this.#announce(this.subscribed | (1 << node));
         } catch {
             subscription.abort();

@@ -49,7 +49,7 @@ interface Diagnosis {
     readonly failure: Failure;
     readonly advice: string | undefined;
     readonly adviceForDropIn: string | undefined;
-    readonly isPassing: boolean;
+    readonly isTransient: boolean;
 }
 
 /**
@@ -65,8 +65,8 @@ export function diagnose(core: Core, error: NodeError): Diagnosis {
     const bytes = encode(words);
     const [failure, texts] = withOutput((output) => core.diagnose(output, bytes));
     const [advice, adviceForDropIn] = texts ?? [];
-    const isPassing = core.is_passing(bytes);
-    latest = { words, diagnosis: { failure, advice, adviceForDropIn, isPassing } };
+    const isTransient = core.is_passing(bytes);
+    latest = { words, diagnosis: { failure, advice, adviceForDropIn, isTransient } };
     return latest.diagnosis;
 }
 
@@ -135,9 +135,9 @@ export function deadlineExceeded(
     votes: readonly Vote[],
     isContended: boolean,
 ): AcquireError {
-    const silent = nodes[votes.findIndex((it) => it.vote === "silent")];
+    const pendingNode = nodes[votes.findIndex((it) => it.vote === "silent")];
     // If the lock was contended, the nodes are responsive, so the hint does not apply.
-    const hint = !isContended && silent?.timeoutHint;
+    const hint = !isContended && pendingNode?.timeoutHint;
     const text = `${names} was not locked: the wait ended before enough nodes accepted`;
     return withAdvice(core, new DeadlineExceededError(hint ? `${text} (${hint})` : text, votes));
 }

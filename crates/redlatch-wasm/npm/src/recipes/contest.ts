@@ -26,7 +26,7 @@ import {
     quoted,
 } from "../base/error.js";
 import type { LockOptions } from "../base/options.js";
-import { endOfTurn } from "../base/runtime.js";
+import { endOfTick } from "../base/runtime.js";
 import { encode } from "../base/text.js";
 import type { Core } from "../base/wasm.js";
 import type { Client } from "../client/client.js";
@@ -115,7 +115,7 @@ async function attempt(entry: Entry, since: number, extras: Extras): Promise<Loc
 
         // Keep the next read out of the releases' request, so that a single job never needs
         // `/pipeline`.
-        if (context.isHttp) await endOfTurn();
+        if (context.isHttp) await endOfTick();
         return { error, failedExtensions: [] };
     }
 
@@ -176,8 +176,8 @@ export async function readStateUntil(
     nodes: readonly Peer[],
 ): Promise<Progress> {
     let progress = Progress.Open;
-    await inspectNodes({ ...context, nodes }, [name], ASK_TIMEOUT, (answers, index) => {
-        const key = keyIn(answers[index]);
+    await inspectNodes({ ...context, nodes }, [name], ASK_TIMEOUT, (replies, index) => {
+        const key = keyIn(replies[index]);
         const node = context.nodes.indexOf(nodes[index] as Peer);
         if (key) progress = contest.contest_sighting(...keyOf(key), node);
         return progress >= goal;
@@ -193,7 +193,7 @@ async function extendClaim(
     const { redlatch, context, keep, ttl, options } = entry;
     const { token, fence } = claim;
     const remaining = claim.remaining();
-    if (remaining === 0) return giveUp(entry, claim, claim.notHeld(), []);
+    if (remaining === 0) return abandon(entry, claim, claim.notHeld(), []);
 
     // An extension that overtook the acquire would leave its node with only the short claim.
     const lease: Adopted = {
@@ -215,8 +215,8 @@ async function extendClaim(
         } catch (error) {
             failedExtensions.push(token);
 
-            const givesUp = hold.remaining() <= LAST_EXTENSION || options.signal?.aborted;
-            if (givesUp) return giveUp(entry, hold, error, failedExtensions);
+            const shouldAbandon = hold.remaining() <= LAST_EXTENSION || options.signal?.aborted;
+            if (shouldAbandon) return abandon(entry, hold, error, failedExtensions);
         }
 
         const isAwaited = true;
@@ -225,7 +225,7 @@ async function extendClaim(
 }
 
 /** Releases a claim that was not extended. Rejects if another attempt could not succeed either. */
-async function giveUp(
+async function abandon(
     { context, name, options }: Entry,
     claim: Hold,
     error: unknown,

@@ -3,7 +3,7 @@ import { namesOf } from "../base/arguments.js";
 import { ASK_TIMEOUT, Content } from "../base/constants.js";
 import { hex } from "../base/text.js";
 import type { Client } from "../client/client.js";
-import { askAll } from "../peers/ask.js";
+import { queryAll } from "../peers/query.js";
 import { nameKey, printable } from "../quorum/client-name.js";
 import { agreement, contentOf, inspectNodes } from "../quorum/inspect.js";
 
@@ -19,7 +19,7 @@ export async function announce(redlatch: Client, name: string): Promise<void> {
     context.name = name;
 
     const key = nameKey(context, hex(context.id));
-    await askAll(context, ["SET", key, name, "EX", `${NAME_RETENTION_S}`]);
+    await queryAll(context, ["SET", key, name, "EX", `${NAME_RETENTION_S}`]);
 }
 
 /** The client that holds a lock. */
@@ -40,12 +40,12 @@ export async function holder(redlatch: Client, resource: string): Promise<Holder
 
     const names = namesOf(resource);
     const wantsFence = true;
-    const answers = await inspectNodes(context, names, ASK_TIMEOUT, undefined, wantsFence);
-    const agreed = answers[agreement(context, answers)];
+    const replies = await inspectNodes(context, names, ASK_TIMEOUT, undefined, wantsFence);
+    const agreed = replies[agreement(context, replies)];
     if (!agreed?.holder || contentOf(context, agreed) !== Content.Lock) return undefined;
 
     const { holder: token, fence = 0 } = agreed;
-    const announced = await askAll(context, ["GET", nameKey(context, token)]);
+    const announced = await queryAll(context, ["GET", nameKey(context, token)]);
     const name = announced.find((text) => text);
     if (!name) return undefined;
 

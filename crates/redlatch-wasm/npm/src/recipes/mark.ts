@@ -21,7 +21,7 @@ import type { Reply } from "../base/node.js";
 import type { LockOptions } from "../base/options.js";
 import { keepAlive } from "../lock/lifetime.js";
 import type { Lock } from "../lock/lock.js";
-import { ask } from "../peers/ask.js";
+import { query } from "../peers/query.js";
 import type { Peer } from "../peers/peer.js";
 import type { Context } from "../quorum/context.js";
 import { isDenied } from "../quorum/votes.js";
@@ -96,7 +96,7 @@ class Mark {
     #stored = 0;
     #rejected = 0;
     /** The commands of the latest round. */
-    #answers: Promise<void>[] = [];
+    #replies: Promise<void>[] = [];
     /** The fill command of each node that was sent one. */
     readonly #fills: Promise<unknown>[] = [];
 
@@ -119,8 +119,8 @@ class Mark {
         await this.#sendRound(ttl);
 
         const elapsed = this.#context.clock.performance() - this.#begunAt;
-        const hasAnswer = (this.#stored | this.#rejected) !== 0;
-        if (!hasAnswer && elapsed > this.#timeout + LATE_TIMER) {
+        const hasReply = (this.#stored | this.#rejected) !== 0;
+        if (!hasReply && elapsed > this.#timeout + LATE_TIMER) {
             this.#rounds = 0;
             // With zero validity, the round would end at its first reply, and detect no loss.
             this.#validity = Math.max(this.#validity - elapsed, 1);
@@ -144,7 +144,7 @@ class Mark {
 
     /** Resolves when every node has replied or timed out. */
     async settled(): Promise<void> {
-        await Promise.allSettled(this.#answers);
+        await Promise.allSettled(this.#replies);
         this.#fillRejecting(true);
         await Promise.all(this.#fills);
     }
@@ -189,7 +189,7 @@ class Mark {
 
         // `NX`, because another client may have locked this node meanwhile.
         const command = ["SET", keyPrefix + resources[0], mark, "NX", "PX", `${ttl}`];
-        const reply = await this.#ask(nodes[node] as Peer, command).catch(ignore);
+        const reply = await this.#query(nodes[node] as Peer, command).catch(ignore);
         if (reply) this.#stored |= 1 << node;
     }
 
@@ -223,10 +223,10 @@ class Mark {
     #sendRound(ttl: number): Promise<void> {
         this.#rounds += 1;
         return new Promise((resolve) => {
-            this.#answers = this.#context.nodes.map(async (node, index) => {
+            this.#replies = this.#context.nodes.map(async (node, index) => {
                 const bit = 1 << index;
-                const hasAnswered = (this.#stored | this.#rejected) & bit;
-                if (hasAnswered) return;
+                const hasReplied = (this.#stored | this.#rejected) & bit;
+                if (hasReplied) return;
 
                 const isStored = await this.#store(node, `${ttl}`);
                 if (isStored) this.#stored |= bit;
@@ -247,7 +247,7 @@ class Mark {
         const { token } = this.#lock.hold;
         const key = context.keyPrefix + name;
         const run = (script: string): Promise<Reply> =>
-            this.#ask(node, ["EVALSHA", script, "1", key, token, ttl]);
+            this.#query(node, ["EVALSHA", script, "1", key, token, ttl]);
 
         try {
             return `${await run(MARK)}` === "1";
@@ -263,12 +263,12 @@ class Mark {
         const isStored = await replace(context, node, name, nonce + DONE_MARK, nonce);
 
         // The winner's key may outlive `keep`, and an extension does not shorten it.
-        if (isStored) await ask(node, ["PEXPIRE", key, ttl]).catch(ignore);
+        if (isStored) await query(node, ["PEXPIRE", key, ttl]).catch(ignore);
         return isStored;
     }
 
-    #ask(node: Peer, command: string[]): Promise<Reply> {
-        const reply = ask(node, command, this.#timeout, { endsLock: true });
+    #query(node: Peer, command: string[]): Promise<Reply> {
+        const reply = query(node, command, this.#timeout, { endsLock: true });
         reply.then(
             () => this.errors.delete(node),
             (error) => this.errors.set(node, `${node.name}: ${nodeError(error).message}`),

@@ -17,7 +17,7 @@ import { nodeError, timeoutError } from "../base/node-error.js";
 import { hex } from "../base/text.js";
 import type { Client } from "../client/client.js";
 import type { Adopted } from "../lock/hold.js";
-import { ask } from "../peers/ask.js";
+import { query } from "../peers/query.js";
 import type { Peer } from "../peers/peer.js";
 import type { Context } from "../quorum/context.js";
 import {
@@ -84,8 +84,8 @@ export async function revoke(
         await revokeRepairs(context, names, token, writer as string, votes);
     }
 
-    const unanswered = votes.filter((vote) => vote === undefined).length;
-    const lacksMajority = 2 * unanswered >= votes.length;
+    const missingVotes = votes.filter((vote) => vote === undefined).length;
+    const lacksMajority = 2 * missingVotes >= votes.length;
     if (lacksMajority) {
         throw new NoQuorumError(`${label} was not revoked: too few nodes answered`);
     }
@@ -141,7 +141,7 @@ export async function replace(
 ): Promise<boolean> {
     const key = context.keyPrefix + name;
     try {
-        return `${await ask(node, ["EVALSHA", REPLACE, "1", key, token, pattern])}` === "1";
+        return `${await query(node, ["EVALSHA", REPLACE, "1", key, token, pattern])}` === "1";
     } catch (error) {
         // The Redis user may not send this script, and the node has only the scripts of an earlier
         // version.
@@ -157,7 +157,7 @@ export async function replace(
     if (!matches || remaining === Infinity) return false;
 
     // `XX`, because the key may have expired since it was read, and a new key would have no ttl.
-    return (await ask(node, ["SET", key, token, "XX", "KEEPTTL"])) !== null;
+    return (await query(node, ["SET", key, token, "XX", "KEEPTTL"])) !== null;
 }
 
 /** Throws if a key holds something that must not be revoked. */

@@ -22,7 +22,7 @@ import type { Client } from "../client/client.js";
 import { type Work, workAndRelease, workOf } from "../client/work.js";
 import type { Extras } from "../lock/call.js";
 import type { Lock } from "../lock/lock.js";
-import { ask, askAll } from "../peers/ask.js";
+import { query, queryAll } from "../peers/query.js";
 import type { Context } from "../quorum/context.js";
 import { noteSpentBudget } from "../quorum/votes.js";
 import {
@@ -153,7 +153,14 @@ export class Semaphore {
         const { fenceRetention = constants.FENCE_RETENTION } = context.options;
         const seconds = Math.floor(Math.min(fenceRetention, constants.COUNT_RETENTION) / 1000);
 
-        const previous = await askAll(context, ["SET", key, `${ours}`, "EX", `${seconds}`, "GET"]);
+        const previous = await queryAll(context, [
+            "SET",
+            key,
+            `${ours}`,
+            "EX",
+            `${seconds}`,
+            "GET",
+        ]);
         const theirs = previous.map(Number).find((count) => count && count !== ours);
         if (theirs) publish("other-permits", () => ({ semaphore, ours, theirs }));
     }
@@ -270,8 +277,8 @@ class Search {
         const error = await attempt;
         if (this.#callEnd.signal.aborted) return;
 
-        const hasAskedNodes = this.#since !== undefined;
-        if (!hasAskedNodes || !(error instanceof AcquireError)) throw error;
+        const hasQueriedNodes = this.#since !== undefined;
+        if (!hasQueriedNodes || !(error instanceof AcquireError)) throw error;
 
         this.#lastError = error;
         this.core.search_failure(failureOf(this.context, error), votersOf(error));
@@ -331,8 +338,8 @@ class Search {
         this.#callEnd.abort(CALL_ENDED);
     }
 
-    /** Reads all permits on the nodes in the bit mask `asked`, until enough nodes have replied. */
-    async #readPermits(after: number, asked: number): Promise<void> {
+    /** Reads all permits on the nodes in the bit mask `queried`, until enough nodes reply. */
+    async #readPermits(after: number, queried: number): Promise<void> {
         const { keyPrefix, nodes } = this.context;
         const endSignal = this.#callEnd.signal;
         if (after > 0) await pause(after, endSignal);
@@ -342,10 +349,10 @@ class Search {
         let isEnough = false;
         await new Promise((resolve) => {
             const reads = nodes.map(async (node, index) => {
-                const isAsked = (asked >> index) & 1;
-                if (!isAsked) return;
+                const isQueried = (queried >> index) & 1;
+                if (!isQueried) return;
 
-                const keys = (await ask(node, command, this.options.nodeTimeout)) as unknown[];
+                const keys = (await query(node, command, this.options.nodeTimeout)) as unknown[];
 
                 // A late reply must not count for the next read, or for another call.
                 if (isEnough || endSignal.aborted) return;

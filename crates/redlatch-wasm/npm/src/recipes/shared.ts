@@ -68,9 +68,9 @@ export function failureOf({ core }: Context, error: unknown): Failure {
 }
 
 /** Returns the key in a reply, if any. A wrong-type error counts as a key without a token. */
-export function keyIn(answer: Sighting | undefined): Sighting | undefined {
-    if (answer?.error?.message.includes(WRONG_TYPE)) return { holder: "" };
-    return answer?.error ? undefined : answer;
+export function keyIn(reply: Sighting | undefined): Sighting | undefined {
+    if (reply?.error?.message.includes(WRONG_TYPE)) return { holder: "" };
+    return reply?.error ? undefined : reply;
 }
 
 /** Reads a lock's key on one node. */
@@ -79,8 +79,8 @@ export async function inspectNode(
     node: Peer,
     name: string,
 ): Promise<Sighting | undefined> {
-    const [answer] = await inspectNodes({ ...context, nodes: [node] }, [name], ASK_TIMEOUT);
-    return answer;
+    const [reply] = await inspectNodes({ ...context, nodes: [node] }, [name], ASK_TIMEOUT);
+    return reply;
 }
 
 function isContended(error: unknown): error is AcquireError {

@@ -13,7 +13,7 @@ type Refusals = WeakMap<object, Error | undefined>;
 let refusals: Refusals | undefined;
 
 /** Returns a function that gives the server's error, as long as the client's handshake fails. */
-export function watchLogin(client: Emitter): () => Error | undefined {
+export function watchAuth(client: Emitter): () => Error | undefined {
     refusals ??= new WeakMap();
 
     const events = (globalThis as Emitter).process?.getBuiltinModule?.("events");

@@ -19,7 +19,7 @@ export type Send = (
  * Sends a command outside the lock protocol to one node. After a command with `endsLock`, a Worker
  * closes its connection as quickly as after a release.
  */
-export function ask(
+export function query(
     node: Pick<Node, "send">,
     args: string[],
     timeout = ASK_TIMEOUT,
@@ -46,9 +46,9 @@ export function ask(
  * Sends a command outside the lock protocol to all nodes. Each result is a string, which is empty
  * for a null reply, or `undefined` if the command failed.
  */
-export function askAll(
+export function queryAll(
     { nodes }: { readonly nodes: readonly Node[] },
     args: string[],
 ): Promise<(string | undefined)[]> {
-    return Promise.all(nodes.map((node) => ask(node, args).then(textOf, () => undefined)));
+    return Promise.all(nodes.map((node) => query(node, args).then(textOf, () => undefined)));
 }

@@ -3,16 +3,16 @@ import { USE_SENTINELS } from "../base/constants.js";
 import { NodeError } from "../base/error.js";
 import { nodeError } from "../base/node-error.js";
 import type { Reply } from "../base/node.js";
-import { type Access, LoginError, explained } from "./advice.js";
-import type { Login } from "./url.js";
+import { type Access, AuthError, explained } from "./advice.js";
+import type { Auth } from "./url.js";
 
 /** Returns the credentials for a new connection. */
-export async function loginOf({ login, credentials }: Access): Promise<Login> {
-    if (!credentials) return login;
+export async function authOf({ auth, credentials }: Access): Promise<Auth> {
+    if (!credentials) return auth;
 
     try {
-        const { username = login.username, password } = ((await credentials()) ??
-            {}) as Partial<Login>;
+        const { username = auth.username, password } = ((await credentials()) ??
+            {}) as Partial<Auth>;
         if (typeof username !== "string" || typeof password !== "string") {
             throw new Error("it must return `{ password }` or `{ username, password }`, as texts");
         }
@@ -22,7 +22,7 @@ export async function loginOf({ login, credentials }: Access): Promise<Login> {
     }
 }
 
-export function greeting({ username, password }: Login, database: number): string[][] {
+export function greeting({ username, password }: Auth, database: number): string[][] {
     const commands: string[][] = [];
     if (password) commands.push(username ? ["AUTH", username, password] : ["AUTH", password]);
     if (database) commands.push(["SELECT", `${database}`]);
@@ -38,7 +38,7 @@ export function checkReply([command, argument]: readonly string[], reply: Reply 
         throw new NodeError(error.message.replace(/ because.*/, ""), "DENIED");
     }
     if (error && (command === "AUTH" || error.code === "NOAUTH")) {
-        throw new LoginError(error.message, error.code);
+        throw new AuthError(error.message, error.code);
     }
 
     if (command === "AUTH" || command === "SELECT") {

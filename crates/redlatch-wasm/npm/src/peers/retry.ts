@@ -4,10 +4,10 @@
 // lock/lifetime.ts. `Peer` of edge Rust does the same.
 import { isDisconnection, sendError } from "../base/node-error.js";
 import type { Node, Reply, Signal } from "../base/node.js";
-import { afterRepetition } from "../nodes/shared.js";
+import { afterReplay } from "../nodes/shared.js";
 
 /** Returns a `send` that retries a command once after a `disconnection`. */
-export function withRepetition(node: Node): Node["send"] {
+export function withRetry(node: Node): Node["send"] {
     // workerd 1.20260426 says "Network connection lost" for both refused and broken connections
     // (`jsg/util.c++`). A node that is down must not double the requests of an invocation, which
     // Cloudflare limits. So the node must reply before it gets another retry.
@@ -26,12 +26,12 @@ export function withRepetition(node: Node): Node["send"] {
         } catch (error) {
             // An acquire that is retried after its release would leave a key behind.
             const isWanted = !options.isUndone && !options.signal.aborted;
-            const mayRepeat = isDisconnection(error) && !isDown && isWanted;
-            if (!mayRepeat) throw error;
+            const mayRetry = isDisconnection(error) && !isDown && isWanted;
+            if (!mayRetry) throw error;
         }
 
         try {
-            return await afterRepetition(send, args, options.isRelease, await send(args));
+            return await afterReplay(send, args, options.isRelease, await send(args));
         } catch (error) {
             isDown = isDisconnection(error);
             throw sendError(error, true);
