@@ -1,4 +1,4 @@
-//! The rules of the tree: who may depend on whom, and what every file keeps to.
+//! Rules of the repository: which crates and modules may depend on which, and rules for all files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -25,7 +25,7 @@ fn member<'a>(metadata: &'a Metadata, name: &str) -> Option<&'a Package> {
     metadata.workspace_packages().into_iter().find(|package| package.name.as_str() == name)
 }
 
-/// The members that users get: all below `crates/` but the tool that builds the npm package.
+/// Returns the published members: all below `crates/` except the tool that builds the npm package.
 fn published(metadata: &Metadata) -> Vec<&Package> {
     let crates = root().join("crates");
     let members = metadata.workspace_packages().into_iter();
@@ -37,14 +37,14 @@ fn published(metadata: &Metadata) -> Vec<&Package> {
     published
 }
 
-/// Nobody builds Redlatch for Emscripten, for which js-sys depends on tokio, or for UEFI, for
-/// which each version of getrandom has its own r-efi.
+/// Returns `true` for targets that Redlatch is never built for: Emscripten, where js-sys depends on
+/// tokio, and UEFI, where each version of getrandom has its own r-efi.
 fn is_unsupported(target: Option<&Platform>) -> bool {
     let target = target.map(Platform::to_string).unwrap_or_default();
     target.contains("emscripten") || target.contains("efi_rng")
 }
 
-/// All that is built to build `package`, itself included: without what only its tests need.
+/// Returns `package` and its transitive dependencies, without dev-dependencies.
 fn all_built<'a>(metadata: &'a Metadata, package: &Package) -> Vec<&'a Package> {
     let nodes = &metadata.resolve.as_ref().expect("a resolved graph").nodes;
     let mut seen: BTreeSet<&PackageId> = BTreeSet::new();
@@ -65,7 +65,7 @@ fn all_built<'a>(metadata: &'a Metadata, package: &Package) -> Vec<&'a Package> 
     seen.into_iter().map(|id| &metadata[id]).collect()
 }
 
-/// The same by name.
+/// Like `all_built`, but keyed by name.
 fn closure<'a>(metadata: &'a Metadata, package: &Package) -> BTreeMap<&'a str, &'a Package> {
     let built = all_built(metadata, package).into_iter();
     built.map(|package| (package.name.as_str(), package)).collect()
@@ -122,7 +122,7 @@ fn the_ground_floor_and_the_edge_are_free_of_tokio_and_redis() {
             assert!(!built.contains_key(kept_out), "{name} stands on {kept_out}");
         }
     }
-    // The canary: the native driver stands on both.
+    // The canary: the native driver depends on both.
     let native = closure(&metadata, member(&metadata, "redlatch").expect("the native driver"));
     assert!(native.contains_key("tokio") && native.contains_key("redis"));
 }
@@ -140,7 +140,7 @@ fn only_the_feature_tls_chooses_a_provider_for_rustls() {
     }
 }
 
-/// Licences that anybody can use the dependencies under.
+/// The permissive licences that dependencies may have.
 const LICENCES: [&str; 11] = [
     "0BSD",
     "Apache-2.0",
@@ -161,7 +161,7 @@ fn is_permissive(licence: &str) -> bool {
     licence.split(" AND ").all(|all| all.split(" OR ").any(is_known))
 }
 
-/// As `cargo deny` checks it, which takes minutes to build.
+/// The same check as in `cargo deny`, which takes minutes to build.
 #[test]
 fn dependencies_are_permissively_licensed_and_come_from_the_registry() {
     let metadata = metadata();
@@ -177,11 +177,11 @@ fn dependencies_are_permissively_licensed_and_come_from_the_registry() {
     assert!(!is_permissive("GPL-3.0") && !is_permissive("MIT AND GPL-3.0"), "the canary");
 }
 
-/// Each version of `metrics` has its own feature. Of the others, ring and redis-rs have not taken
-/// the latest version yet.
+/// The crates that may appear in two versions. Each version of `metrics` has its own feature. For
+/// the other crates, ring and redis-rs have not upgraded to the latest version yet.
 const IN_TWO_VERSIONS: [&str; 4] = ["getrandom", "metrics", "syn", "windows-sys"];
 
-/// Users would build and trust both.
+/// Users would have to build and trust both versions.
 #[test]
 fn no_dependency_comes_in_two_versions() {
     let metadata = metadata();
@@ -210,7 +210,7 @@ fn the_rust_version_is_no_older_than_that_of_any_dependency() {
     }
 }
 
-/// Cargo silently leaves out the tests behind a feature that is off.
+/// Cargo silently skips tests that are behind a disabled feature.
 #[test]
 fn the_whole_workspace_has_all_features_that_tests_need() {
     let mut command = MetadataCommand::new();
@@ -225,17 +225,17 @@ fn the_whole_workspace_has_all_features_that_tests_need() {
         let names = package.features.keys().filter(is_off);
         off.extend(names.map(|name| format!("{}/{name}", package.name)));
     }
-    // The tests of that feature are those of the npm package.
+    // The npm package's tests cover that feature.
     assert_eq!(off, ["redlatch-wasm/npm"]);
 }
 
-/// Members name no version of their own: there is one for all of them.
+/// Members do not specify versions, so that all of them use the workspace's version.
 #[test]
 fn every_dependency_is_inherited_from_the_workspace() {
     let table =
         |line: &str| line.starts_with('[') && line.trim_end_matches(']').ends_with("dependencies");
     for package in metadata().workspace_packages() {
-        // Users copy this one.
+        // Users copy this example, so it cannot inherit from the workspace.
         if package.name.as_str() == "my-lock" {
             continue;
         }
@@ -255,7 +255,7 @@ fn every_dependency_is_inherited_from_the_workspace() {
 
 // Files.
 
-/// Every file of the tree that is text, by its path from the root.
+/// Returns each text file in the repository, with its path relative to the root.
 fn files() -> Vec<(PathBuf, String)> {
     let mut git = Command::new("git");
     git.current_dir(root()).args(["ls-files", "--cached", "--others", "--exclude-standard"]);
@@ -266,8 +266,8 @@ fn files() -> Vec<(PathBuf, String)> {
     files
 }
 
-/// A path of one person's machine, or of what lies beside this tree. Written in parts, so that it
-/// is not found here.
+/// Finds a path that is specific to one developer's machine, or that points outside the repository.
+/// The patterns are split, so that this file does not match.
 fn foreign_path(line: &str) -> Option<&'static str> {
     const BESIDE: &str = concat!("../", "shared");
     const FOLDERS: [&str; 4] = [
@@ -281,7 +281,7 @@ fn foreign_path(line: &str) -> Option<&'static str> {
     }
     FOLDERS.into_iter().find(|folder| {
         line.match_indices(folder).any(|(at, _)| {
-            // Within a longer path, of a URL for example, it is another folder.
+            // Inside a longer path, such as a URL, the match is a different folder.
             let before = line[..at].chars().next_back();
             !before.is_some_and(|c| c.is_alphanumeric() || "_-.}*~$".contains(c))
         })
@@ -309,23 +309,23 @@ fn no_file_names_a_path_outside_of_the_tree() {
 
 // Modules.
 
-/// The modules of the simulator, from the lowest. Each may use those before it.
+/// The simulator's modules, lowest layer first. Each may use the modules before it.
 ///
-/// Inside `sim`, one circle stays: `world`, and the files that divide the methods of `World` by
-/// topic. `World` stores the types that they define.
+/// One cycle remains inside `sim`: between `world` and the files that split the methods of `World`
+/// by topic. `World` stores the types that those files define.
 const SIMULATOR: &str =
     "clock dice plan invariant history judge check system client sim model report bugs";
-/// Those of the harness for real servers.
+/// The modules of the live harness, lowest layer first.
 const LIVE: &str = "text host process workspace pace node proxy network observe finding adapter \
     plan scale command_line record judge scenario cues workload inject traffic run campaign \
     random rehearsal scorecard scripted stress";
-/// Those of the native driver.
+/// The modules of the native driver, lowest layer first.
 const NATIVE: &str = "sync stream transport environment clock clock_faults diagnostic trace metrics \
     recorder node notify holder ending engine lease health inspect setup guard client shutdown recipes \
     builder blocking fake deprecated doctest";
 
-/// The first statement in `file` that uses a module above its own. `root` is the Rust path of the
-/// folder that has the layers, and `file` is relative to that folder.
+/// Finds the first statement in `file` that uses a module of a higher layer. `root` is the Rust
+/// path of the folder that has the layers, and `file` is relative to that folder.
 fn upward_import(root: &str, layers: &str, file: &Path, text: &str) -> Option<String> {
     let layer = |module: &str| layers.split(' ').position(|layer| layer == module);
     let module = file.with_extension("");
@@ -387,7 +387,7 @@ fn the_modules_of_the_harness_and_of_the_native_driver_import_each_other_in_no_c
 /// The folders of the npm package's sources. The entry points beside them come last.
 const NPM: &str = "base nodes connect worker peers quorum lock client recipes drop-in fake module";
 
-/// The files whose imports, also those of types, lead into a higher folder or into a circle.
+/// Returns the files whose imports, including type imports, lead to a higher folder or a cycle.
 fn misplaced_files(sources: &[(&str, &str)]) -> Vec<String> {
     let layer = |file: &str| match file.split_once('/') {
         Some((folder, _)) => {
@@ -407,7 +407,7 @@ fn misplaced_files(sources: &[(&str, &str)]) -> Vec<String> {
     };
     let mut left: BTreeMap<_, _> =
         sources.iter().map(|(it, text)| (*it, imports(it, text))).collect();
-    // Takes away one file after the other that imports nothing of the rest.
+    // Repeatedly remove a file that imports none of the remaining files.
     while let Some(file) = left.keys().copied().find(|file| {
         left[file].iter().all(|used| !left.contains_key(&**used) && layer(used) <= layer(file))
     }) {
@@ -422,7 +422,7 @@ fn the_files_of_the_npm_package_import_each_other_in_no_circle() {
     let sources = files.iter().filter_map(|(path, text)| {
         Some((path.to_str()?.strip_prefix("crates/redlatch-wasm/npm/src/")?, &**text))
     });
-    // `core_deflated.js` is made by the build.
+    // `core_deflated.js` is generated by the build.
     let mut sources: Vec<_> = sources.filter(|(file, _)| *file != "module/inlined.ts").collect();
     assert!(sources.len() > 50, "there are files to look at");
     assert_eq!(misplaced_files(&sources), [""; 0]);

@@ -1,5 +1,6 @@
-//! The native driver on every server that is here: those that the tests need, and whatever `just
-//! compat` has put beside them. It prints a table.
+//! Tests the native driver on every installed server, and prints a table.
+//!
+//! That covers the servers that the other tests need, and any that `just compat` has installed.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
@@ -18,7 +19,7 @@ fn options() -> Options {
     Options::new(FOREVER).node_timeout(PATIENCE).wait(6 * PATIENCE)
 }
 
-/// The programs below `target/servers`, and the one of this machine.
+/// Returns the server programs below `target/servers`, and the system's `redis-server`.
 fn programs() -> Vec<PathBuf> {
     let servers = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/servers");
     let mut folders = vec![servers.clone()];
@@ -65,7 +66,7 @@ impl Servers {
         }
     }
 
-    /// A lock that is got, refused to another, extended and released.
+    /// Acquires a lock, checks that a second acquire is rejected, then extends and releases it.
     async fn round_trip(&self, redlatch: &Redlatch) -> Result<(), String> {
         let guard = redlatch.try_acquire("job", options()).await.map_err(|e| e.to_string())?;
         let refused = redlatch.try_acquire("job", options()).await;
@@ -127,7 +128,7 @@ impl Servers {
         }
     }
 
-    /// The lack of a `run_id` is the only warning about a server that has none.
+    /// Checks that a server without a `run_id` gets a warning about that, and no other warning.
     async fn no_guard(&self) -> Result<String, String> {
         let mut problems = problems(&self.client(|builder| builder.restart_guard(FOREVER))).await;
         problems.retain(|problem| problem.severity() == Severity::Warning);
@@ -135,7 +136,7 @@ impl Servers {
         if is_right { Ok("no".to_owned()) } else { Err(format!("{problems:?}")) }
     }
 
-    /// R18: who waits asks once an hour, unless it is called.
+    /// R18: the waiter polls only once an hour, unless it is notified.
     async fn called(&self) -> Result<String, String> {
         const HOUR: Duration = Duration::from_secs(3600);
         let redlatch = self.client(|builder| builder);
@@ -175,13 +176,13 @@ impl Servers {
 async fn everything_works_on_every_server_that_is_here() {
     let mut rows = BTreeSet::new();
     let mut failures = Vec::new();
-    // It has no users and no sentinels, so it is not in the other tests.
+    // Kvrocks has no users and no sentinels, so the other tests omit it.
     let kvrocks =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/servers/kvrocks/kvrocks-server");
     for program in programs().into_iter().chain(kvrocks.exists().then(|| kvrocks.clone())) {
         let servers = Servers::start(&program);
         let name = servers.name();
-        // The last one restarts nodes.
+        // The last check restarts nodes.
         let cells = [
             servers.fenced().await,
             servers.plain().await,
@@ -279,9 +280,9 @@ async fn the_documented_user_can_lock_on_every_server() {
         }
         let several = ["{order:8}:stock", "{order:8}:invoice"];
         redlatch.using(several, options(), async |_| {}).await.expect("two resources");
-        // Some denials only cost a place in a queue or a notification. docs/permissions.md says
-        // why `EVAL` is denied; redis-rs tells its name when it connects, and clients try an old
-        // channel, too.
+        // Some denials only cost a queue position or a notification, so check the ACL log.
+        // docs/permissions.md explains why `EVAL` is denied. redis-rs sends its name when it
+        // connects, and clients also try an old channel.
         let denials = server.query::<Vec<HashMap<String, redis::Value>>>(&["ACL", "LOG"]);
         let objects = denials.iter().map(|denial| format!("{:?}", denial["object"]));
         let is_expected = |it: &String| {
@@ -328,7 +329,7 @@ async fn the_reason_for_which_a_server_grants_no_lock_is_named() {
     }
 }
 
-/// Behind one address, the new connection leads to the new primary.
+/// If one address fronts both servers, the new connection reaches the new primary.
 #[tokio::test]
 #[ignore = "needs other versions of Redis, and Valkey"]
 async fn a_client_connects_again_when_its_server_is_demoted() {
@@ -346,7 +347,7 @@ async fn a_client_connects_again_when_its_server_is_demoted() {
     }
 }
 
-/// The problems of a client's nodes, without the advice to have more of them.
+/// Returns the problems of a client's nodes, without the advice to add more nodes.
 async fn problems(redlatch: &Redlatch) -> Vec<Problem> {
     let diagnostics = redlatch.check_health(options()).await.expect("a report").diagnostics;
     diagnostics.into_iter().filter(|it| it.node.is_some()).map(|it| it.problem).collect()

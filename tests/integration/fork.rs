@@ -1,5 +1,5 @@
-//! A process that is forked after it has made a client, as some daemons are. A program of its own,
-//! because no other thread may be busy then.
+//! Tests a process that forks after it has created a client, as some daemons do. This is a separate
+//! binary, because no other thread may be busy during the fork.
 #![cfg(unix)]
 
 use std::ffi::c_int;
@@ -21,16 +21,16 @@ fn a_forked_process_is_told_to_make_its_own_client_and_does_not_touch_the_locks_
     let options = Options::new(Duration::from_secs(600)).node_timeout(PATIENCE);
     let redlatch = Redlatch::new([server.url()]).expect("a client");
     let guard = redlatch.acquire("parent's", options.clone()).expect("a free lock");
-    // SAFETY: the child uses memory and locks only as after the `fork` of any daemon, and ends
-    // itself.
+    // SAFETY: the child uses memory and locks only as any daemon does after `fork`, and exits
+    // explicitly.
     let child = unsafe { fork() };
     if child == 0 {
-        // SAFETY: it ends a child that hangs.
+        // SAFETY: the alarm only kills the child if it hangs.
         unsafe { alarm(60) };
         let is_told = matches!(redlatch.acquire("child's", options), Err(Error::System(_)));
         let is_refused = guard.extend().is_err();
         drop(guard);
-        // SAFETY: nothing of the parent's is cleaned up.
+        // SAFETY: `_exit` runs no cleanup, so it touches none of the parent's resources.
         unsafe { _exit(c_int::from(!(is_told && is_refused))) };
     }
     let child = Pid::from_raw(child).expect("a child");

@@ -8,12 +8,12 @@ use rcgen::{
     KeyPair, KeyUsagePurpose,
 };
 
-/// Whether a TLS server asks its clients for a certificate.
+/// Whether a TLS server requires a client certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
-    /// A client may come without one.
+    /// Clients may connect without a certificate.
     Optional,
-    /// A client without one is turned away.
+    /// The server rejects clients without a certificate.
     Required,
 }
 
@@ -24,10 +24,10 @@ pub struct Certificates {
 }
 
 impl Certificates {
-    /// Makes all keys and certificates and writes them into `directory`.
+    /// Generates all keys and certificates, and writes them into `directory`.
     ///
-    /// The server's certificate is for `localhost` and 127.0.0.1. Two calls share nothing: what the
-    /// one signs, the other's authority does not vouch for.
+    /// The server's certificate is for `localhost` and 127.0.0.1. Each call creates a new CA, so
+    /// the certificates of one call are not valid under the CA of another.
     ///
     /// # Panics
     ///
@@ -37,7 +37,7 @@ impl Certificates {
         Self::generate_for(directory, &["localhost".to_owned(), "127.0.0.1".to_owned()])
     }
 
-    /// The same for a server with these names.
+    /// Like [`generate`](Self::generate), but for a server with these names.
     ///
     /// # Panics
     ///
@@ -56,31 +56,31 @@ impl Certificates {
         certificates
     }
 
-    /// The authority's certificate, which a client must trust.
+    /// Returns the path of the CA's certificate, which a client must trust.
     #[must_use]
     pub fn ca(&self) -> PathBuf {
         self.directory.join("ca.pem")
     }
 
-    /// The server's certificate.
+    /// Returns the path of the server's certificate.
     #[must_use]
     pub fn server(&self) -> PathBuf {
         self.directory.join("server.pem")
     }
 
-    /// The server's private key.
+    /// Returns the path of the server's private key.
     #[must_use]
     pub fn server_key(&self) -> PathBuf {
         self.directory.join("server-key.pem")
     }
 
-    /// A client's certificate, for [`ClientAuth::Required`].
+    /// Returns the path of the client's certificate, for [`ClientAuth::Required`].
     #[must_use]
     pub fn client(&self) -> PathBuf {
         self.directory.join("client.pem")
     }
 
-    /// That client's private key.
+    /// Returns the path of the client's private key.
     #[must_use]
     pub fn client_key(&self) -> PathBuf {
         self.directory.join("client-key.pem")
@@ -89,7 +89,7 @@ impl Certificates {
 
 fn authority() -> CertifiedIssuer<'static, KeyPair> {
     let mut params = CertificateParams::default();
-    // A name of its own: a leaf whose subject equals its issuer would count as self-signed.
+    // The CA needs a distinct name: a leaf whose subject equals its issuer counts as self-signed.
     params.distinguished_name.push(DnType::CommonName, "redlatch test authority");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

@@ -1,8 +1,9 @@
 //! Real servers and the real client in virtual time.
 //!
-//! The client runs on a paused runtime, and libfaketime shows its time to the servers. That time
-//! advances by one [`TICK`] whenever the test, each proxy and each server have had a turn. So an
-//! answer takes a few ticks, however slow the machine is and however long it stands still.
+//! The client runs on a paused runtime, and libfaketime gives the servers the same clock. That
+//! clock advances by one [`TICK`] whenever the test, each proxy and each server have handled their
+//! pending work. So a reply takes a few ticks, however slow the machine is and however long it
+//! stalls.
 
 use std::cell::RefCell;
 use std::fs;
@@ -17,8 +18,8 @@ use redlatch_harness::live::node::clock_environment;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-/// The step of virtual time. A ttl should be a multiple of it: the clocks of the servers stand
-/// still in between.
+/// The step of virtual time. A ttl should be a multiple of it, because the servers' clocks do not
+/// advance between ticks.
 const TICK: Duration = Duration::from_millis(5);
 
 thread_local! {
@@ -28,8 +29,8 @@ thread_local! {
 /// Runs a test in virtual time, with the servers, proxies and [clients](crate::new_client) that it
 /// creates.
 ///
-/// The test reads the time from [`tokio::time::Instant`]. Time stands still while it blocks or
-/// spins. The delays of a proxy take real time, so hold a command and release it instead.
+/// The test reads the time from [`tokio::time::Instant`]. Time does not advance while the test
+/// blocks or spins. A proxy's delays take real time, so hold a command and release it instead.
 ///
 /// # Panics
 ///
@@ -64,26 +65,26 @@ pub fn timers_started() -> u64 {
 /// The clock of one test.
 pub(crate) struct VirtualTime {
     began: Instant,
-    /// The wall clock at that time.
+    /// The wall clock time at `began`.
     wall: Duration,
     folder: TempDir,
-    /// Each of them returns when a server or a proxy has had a turn.
+    /// Barriers that each return when one server or proxy has handled its pending work.
     turns: Mutex<Vec<Box<dyn Fn() + Send>>>,
     timers: AtomicU64,
 }
 
 impl VirtualTime {
-    /// Returns the clock of the test on this thread, if that runs in virtual time.
+    /// Returns the clock of the test on this thread, if the test runs in virtual time.
     pub(crate) fn current() -> Option<Arc<Self>> {
         CURRENT.with_borrow(Clone::clone)
     }
 
-    /// Lets each tick wait for `turn`.
+    /// Registers `turn` as a barrier that each tick waits for.
     pub(crate) fn wait_for(&self, turn: impl Fn() + Send + 'static) {
         self.turns.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(turn));
     }
 
-    /// Gives a server this clock.
+    /// Configures a server's command to use this clock.
     pub(crate) fn show_to(&self, server: &mut Command) {
         let faketime = clock_environment(&self.file());
         server.envs(faketime.expect("libfaketime, which `just setup` installs"));
@@ -103,11 +104,12 @@ impl VirtualTime {
 
     async fn run(&self) {
         loop {
-            // A paused runtime advances to its next timer, so this one limits each step.
+            // A paused runtime advances to its next timer, so this sleep limits each step.
             sleep(TICK).await;
             self.set_servers(self.wall());
             let turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
-            // There and back: proxies start after their servers.
+            // Reverse order for requests, then forward for replies: proxies register after their
+            // servers.
             turns.iter().rev().chain(turns.iter()).for_each(|turn| turn());
         }
     }
@@ -115,7 +117,7 @@ impl VirtualTime {
     fn set_servers(&self, wall: Duration) {
         let new = self.folder.path().join("new");
         let text = format!("{}.{:06}\n", wall.as_secs(), wall.subsec_micros());
-        // A server must never see half of it.
+        // Replace the file atomically, so that a server never reads a partial value.
         fs::write(&new, text).and_then(|()| fs::rename(&new, self.file())).expect("a clock");
     }
 
@@ -126,7 +128,7 @@ impl VirtualTime {
 
 impl Environment for VirtualTime {
     fn now(&self) -> redlatch_core::Instant {
-        // The client takes zero for "never".
+        // The client treats zero as "never".
         redlatch_core::Instant::from_duration(Duration::from_secs(1) + self.began.elapsed())
     }
 

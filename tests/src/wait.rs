@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A time that only a hang can reach, on a machine however slow.
+/// A timeout that only a hang can reach, however slow the machine is.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The time between two checks of a condition.
@@ -14,7 +14,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 ///
 /// # Panics
 ///
-/// If it does not hold in time; the message is `what`, so phrase it as the thing waited for.
+/// If the condition does not hold in time. The message quotes `what`, so phrase it as the expected
+/// state.
 pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !condition().await {
@@ -27,7 +28,7 @@ pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
 ///
 /// # Panics
 ///
-/// As [`eventually`], or if it is called within a runtime.
+/// Like [`eventually`], and also if it is called within a runtime.
 pub fn eventually_blocking(what: &str, mut condition: impl FnMut() -> bool) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.expect("a runtime").block_on(eventually(what, async || condition()));

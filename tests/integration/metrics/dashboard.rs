@@ -1,5 +1,5 @@
-//! The dashboard's file: what it asks for is told, all that is told is asked for, and Grafana's
-//! schema knows its shape.
+//! Tests of the Grafana dashboard: it queries only metrics that exist, it queries all of them, and
+//! it conforms to Grafana's schema.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,11 +10,11 @@ use redlatch::metrics::{ALL, Kind, Metric};
 use serde_json::Value;
 
 const TEXT: &str = include_str!("../../../docs/grafana.json");
-/// Where `just setup` puts Grafana's schema and what checks by it.
+/// The folder in which `just setup` installs Grafana's schema and the type checker.
 const MODULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/tools/dashboard");
 const SHAPE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/dashboard/shape.ts");
 
-/// All queries of all panels, each with its panel's title.
+/// Returns all queries of all panels, each with its panel's title.
 pub(crate) fn queries() -> Vec<(String, String)> {
     let dashboard: Value = serde_json::from_str(TEXT).expect("it is JSON");
     let panels = dashboard["panels"].as_array().expect("panels");
@@ -28,7 +28,7 @@ pub(crate) fn queries() -> Vec<(String, String)> {
     queries.collect()
 }
 
-/// The names in a query that begin as ours do.
+/// Returns the names in a query that begin with `redlatch_`.
 fn names(query: &str) -> impl Iterator<Item = &str> {
     let words = query.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words.filter(|word| word.starts_with("redlatch_"))
@@ -53,7 +53,7 @@ fn the_dashboard_asks_for_what_there_is_and_for_all_of_it() {
     }
 }
 
-/// Matchers such as `state="down"`, and what results are told apart by.
+/// Checks matchers such as `state="down"`, and the labels in `by (…)` clauses.
 #[test]
 fn the_dashboard_knows_the_labels_and_their_values() {
     for (title, query) in queries() {
@@ -81,7 +81,7 @@ fn values(label: &str) -> BTreeSet<&'static str> {
     labels.filter(|known| known.name == label).flat_map(|label| label.values).copied().collect()
 }
 
-/// Type-checks dashboards against Grafana's schema, and returns the errors. A valid one has none.
+/// Type-checks dashboards against Grafana's schema, and returns each dashboard's errors.
 fn complaints(dashboards: &[String]) -> Vec<String> {
     let modules = Path::new(MODULES);
     assert!(
@@ -113,7 +113,7 @@ fn complaints(dashboards: &[String]) -> Vec<String> {
     complaints
 }
 
-/// The check must be able to fail.
+/// Also checks broken dashboards, to show that the check can fail.
 #[test]
 #[ignore = "needs Grafana's schema"]
 fn grafanas_schema_knows_the_dashboards_shape_and_no_other() {

@@ -1,4 +1,4 @@
-//! Each metric moves when its event happens, and only then.
+//! Each metric changes when its event happens, and only then.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::native::{
     settled, struck, turn_of, wait,
 };
 
-/// Servers behind proxies, and a client of them that reports to a recorder of its own.
+/// Starts servers behind proxies, and a client that reports to a dedicated recorder.
 async fn measured(count: usize) -> (Nodes, Redlatch, Recorder) {
     let nodes = Nodes::start(count);
     let recorder = Recorder::new();
@@ -23,7 +23,7 @@ async fn measured(count: usize) -> (Nodes, Redlatch, Recorder) {
     (nodes, redlatch, recorder)
 }
 
-/// Waits until the samples of this name that have these labels have this sum.
+/// Waits until the samples with this name and these labels sum to `value`.
 async fn becomes(recorder: &Recorder, name: &str, labels: &[(&str, &str)], value: f64) {
     let what = format!("{name} of {labels:?} is {value}");
     eventually(&what, async || recorder.scrape().value(name, labels) == value).await;
@@ -37,7 +37,7 @@ async fn the_life_of_a_lock_is_counted() {
     becomes(&recorder, "redlatch_held_locks", &[], 1.0).await;
     nodes.taken(&resource).await;
     let owner = nodes.servers[0].owner_of(&resource);
-    // This node answers late. The release that the session repeats for it is not sent or counted.
+    // This node replies late. The release that the session repeats for it is not sent or counted.
     nodes.servers[0].pause();
     ends(guard.extend()).await.expect("two nodes");
     ends(guard.release()).await.expect("two nodes");
@@ -75,7 +75,7 @@ async fn the_life_of_a_lock_is_counted() {
         assert_eq!(command("extend", "accepted"), 1.0);
         assert_eq!(command("release", "accepted"), 1.0);
         let all = seen.value("redlatch_node_commands_total", &[("node", &node)]);
-        // R6: a node whose answer came late is told once more that it is over, to no effect.
+        // R6: a node whose reply came late gets one more release, which has no effect.
         assert!(all - 3.0 - command("release", "rejected") == 0.0, "{}", seen.0);
         commands += all;
         assert_eq!(of("redlatch_node_connections_total", "outcome", "made"), 1.0);
@@ -85,7 +85,7 @@ async fn the_life_of_a_lock_is_counted() {
     }
     assert_eq!(seen.value("redlatch_node_round_trip_seconds_count", &[]), commands);
 
-    // No resource, no token, no fence.
+    // The metrics contain no resource name, token or fence.
     let Owner::Token(token) = owner else { panic!("{owner:?}") };
     assert!(!seen.0.contains(&resource) && !seen.0.contains(&token[..32]), "{}", seen.0);
 }
@@ -126,7 +126,7 @@ async fn all_that_is_listed_is_told_and_nothing_else() {
             assert!(is_node || label.values.contains(&value), "{}: {value}", sample.name);
         }
     }
-    // Every combination is there before it is needed: a rate needs to see the first of its kind.
+    // Every label combination is registered upfront, because `rate()` misses a first increment.
     for metric in ALL.iter().filter(|metric| metric.kind == Kind::Counter) {
         let combinations: usize = metric
             .labels
@@ -160,7 +160,7 @@ async fn a_lock_that_is_taken_is_contended_and_tried_again() {
     becomes(&recorder, "redlatch_acquires_total", &[("outcome", "granted")], 1.0).await;
     ends(guard.release()).await.expect("three nodes");
     settled(&redlatch).await;
-    // The clean-up after attempts that were lost is no release of a lock.
+    // The cleanup after failed attempts does not count as a release.
     becomes(&recorder, "redlatch_releases_total", &[], 1.0).await;
     becomes(&recorder, "redlatch_hold_duration_seconds_count", &[], 1.0).await;
 }
@@ -197,7 +197,7 @@ fn a_missed_extension_and_the_loss_after_it_are_counted() {
         let seen = recorder.scrape();
         assert!(seen.value("redlatch_renewals_total", &[("outcome", "missed")]) >= 1.0);
         assert_eq!(seen.value("redlatch_renewals_total", &[("outcome", "extended")]), 0.0);
-        // It came to be at risk once, however often the extension was tried.
+        // The lock became at risk only once, however often the extension was retried.
         assert_eq!(seen.value("redlatch_at_risk_total", &[]), 1.0);
         assert_eq!(seen.value("redlatch_hold_duration_seconds_count", &[("end", "lost")]), 1.0);
         assert_eq!(seen.value("redlatch_hold_duration_seconds_count", &[]), 1.0);
@@ -239,7 +239,7 @@ async fn a_lease_that_is_handed_over_is_held_where_it_is_adopted() {
     let released = [("end", "released")];
     becomes(&elsewhere, "redlatch_hold_duration_seconds_count", &released, 1.0).await;
     becomes(&elsewhere, "redlatch_held_locks", &[], 0.0).await;
-    // Nobody acquired it there.
+    // The adopting client has not acquired the lock.
     becomes(&elsewhere, "redlatch_acquires_total", &[], 0.0).await;
 }
 
@@ -255,7 +255,7 @@ fn a_node_is_up_suspect_and_down_as_it_is_seen() {
         };
         is("up").await;
 
-        // It hangs.
+        // The node hangs.
         nodes.servers[0].pause();
         let options = Options::new(FOREVER).node_timeout(IMPATIENT);
         let guard = ends(redlatch.acquire(unique_resource("states"), options)).await;
@@ -264,11 +264,11 @@ fn a_node_is_up_suspect_and_down_as_it_is_seen() {
         nodes.servers[0].resume();
         is("up").await;
 
-        // It is gone.
+        // The node becomes unreachable.
         nodes.proxies[0].cut();
         let failed = [("node", &*node), ("outcome", "failed")];
         becomes(&recorder, "redlatch_node_connections_total", &failed, 0.0).await;
-        // It is noticed when there is something to send.
+        // The client notices only when it has a command to send.
         ends(guard.release()).await.expect("two nodes");
         is("down").await;
         eventually("it cannot be connected", async || {

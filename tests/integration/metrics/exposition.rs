@@ -1,13 +1,13 @@
-//! The text that Prometheus scrapes.
+//! A parser for the Prometheus text exposition format.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// All samples of one moment.
+/// All samples of one scrape.
 pub(crate) struct Exposition(pub(crate) String);
 
-/// One line of it.
+/// One sample line.
 pub(crate) struct Sample<'a> {
-    /// With `_bucket`, `_sum` or `_count` behind the name of a histogram.
+    /// The metric's name. For a histogram, it ends in `_bucket`, `_sum` or `_count`.
     pub(crate) name: &'a str,
     pub(crate) labels: BTreeMap<&'a str, &'a str>,
     value: f64,
@@ -18,7 +18,7 @@ impl Exposition {
         self.0.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(sample)
     }
 
-    /// The sum of the samples of this name that have these labels among theirs.
+    /// Returns the sum of the samples that have this name and at least these labels.
     pub(crate) fn value(&self, name: &str, labels: &[(&str, &str)]) -> f64 {
         let has = |sample: &Sample<'_>| {
             labels.iter().all(|(label, value)| sample.labels.get(label) == Some(value))
@@ -33,7 +33,7 @@ impl Exposition {
         self.0.lines().find_map(|line| line.strip_prefix(&start))
     }
 
-    /// The names of all families.
+    /// Returns the names of all metric families.
     pub(crate) fn families(&self) -> BTreeSet<&str> {
         let types = self.0.lines().filter_map(|line| line.strip_prefix("# TYPE "));
         types.filter_map(|line| line.split(' ').next()).collect()

@@ -29,8 +29,7 @@ fn the_page_lists_what_there_is_and_nothing_else() {
     assert_eq!(rows, expected, "the table should be:\n{}", expected.join("\n"));
 }
 
-/// By the conventions of Prometheus: the unit at the end of the name, `_total` behind what only
-/// grows.
+/// Prometheus naming conventions: the unit ends the name, and counters end in `_total`.
 #[test]
 fn names_tell_what_they_are() {
     for metric in ALL {

@@ -1,4 +1,4 @@
-//! A real Prometheus scrapes a client, and answers every query of the dashboard.
+//! A real Prometheus scrapes a client, and returns data for every query of the dashboard.
 
 use std::fs;
 use std::io;
@@ -17,7 +17,7 @@ use crate::Recorder;
 use crate::dashboard::queries;
 use crate::native::{endless, ends};
 
-/// A server that has scraped since it started, with a folder of its own.
+/// A Prometheus server with a temporary folder. It scrapes from the moment it starts.
 struct Prometheus {
     port: Port,
     _process: Process,
@@ -47,7 +47,7 @@ impl Prometheus {
         Self { port, _process: process, _folder: folder }
     }
 
-    /// The answer to an instant query; an error while it cannot be asked yet.
+    /// Runs an instant query. Returns an error while the server is not ready yet.
     async fn query(&self, query: &str) -> io::Result<Value> {
         let escaped: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let mut stream = TcpStream::connect(self.port.addr()).await?;
@@ -60,7 +60,7 @@ impl Prometheus {
     }
 }
 
-/// Answers every request with what `recorder` has at that moment.
+/// Serves the current metrics of `recorder` in response to every request.
 async fn export(recorder: Recorder, listener: TcpListener) -> io::Result<()> {
     loop {
         let (mut stream, _) = listener.accept().await?;
@@ -91,7 +91,7 @@ async fn prometheus_answers_all_that_the_dashboard_asks() {
     let prometheus = Prometheus::start(listener.local_addr().expect("an address"));
     let exporter = tokio::spawn(export(recorder, listener));
 
-    // Something happens all the time.
+    // Generate continuous load.
     let work = tokio::spawn({
         let redlatch = redlatch.clone();
         async move {
@@ -113,7 +113,7 @@ async fn prometheus_answers_all_that_the_dashboard_asks() {
         .await;
     }
 
-    // What is shown is what is.
+    // The panel reflects the real state of the nodes.
     let not_up = queries().into_iter().find(|(title, _)| title == "Nodes not up");
     let (_, not_up) = not_up.expect("there is such a panel");
     let not_up = not_up.replace("$job", "redlatch");

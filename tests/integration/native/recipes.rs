@@ -1,4 +1,4 @@
-//! The recipes on healthy nodes, as far as the conformance table cannot say it.
+//! Tests of the recipes on healthy nodes, for cases that the conformance table cannot express.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -60,7 +60,7 @@ async fn clients_with_another_number_of_permits_are_reported() {
 
 // The holder's name.
 
-/// Waits in vain for a lock that is taken, and returns the error.
+/// Waits for a held lock until the wait times out, and returns the error.
 async fn refusal(redlatch: &Redlatch, resource: &str) -> Error {
     let wait = endless().wait(Duration::from_millis(100));
     redlatch.acquire(resource, wait).await.expect_err("it is taken")

@@ -23,7 +23,7 @@ pub(crate) const FOREVER: Duration = Duration::from_secs(600);
 /// A retry delay that no test waits for.
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
-/// The node timeout in virtual time, or where no node is expected to answer.
+/// The node timeout in virtual time, or where no node is expected to reply.
 pub(crate) const IMPATIENT: Duration = ms(200);
 
 /// The token that [`take`] stores.
@@ -38,27 +38,28 @@ pub(crate) const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// Options whose ttl and node timeout never pass within a test.
+/// Returns options whose ttl and node timeout never expire within a test.
 pub(crate) fn endless() -> Options {
     Options::new(FOREVER).node_timeout(FOREVER)
 }
 
-/// Options with a ttl that outlives the test, and a node timeout that only a hang can reach.
+/// Returns options with a ttl that outlives the test, and a node timeout that only a hang can
+/// reach.
 pub(crate) fn patient() -> Options {
     Options::new(FOREVER).node_timeout(PATIENCE)
 }
 
-/// The usual options: [`patient`], with a wait that only a hang can exhaust.
+/// Returns the usual options: [`patient`], with a wait that only a hang can exhaust.
 pub(crate) fn options() -> Options {
     patient().wait(6 * PATIENCE)
 }
 
-/// The usual options with short retry delays, for contended locks.
+/// Returns the usual options with short retry delays, for contended locks.
 pub(crate) fn eager() -> Options {
     options().retry_delay(Duration::from_millis(1), Duration::from_millis(20))
 }
 
-/// Options with a ttl that outlives the test, and the node timeout [`IMPATIENT`].
+/// Returns options with a ttl that outlives the test, and the node timeout [`IMPATIENT`].
 pub(crate) fn impatient() -> Options {
     Options::new(FOREVER).node_timeout(IMPATIENT)
 }
@@ -70,19 +71,19 @@ pub(crate) fn builder(cluster: &Cluster) -> Builder {
     cluster.urls().iter().fold(client_builder(), Builder::node)
 }
 
-/// A client of all nodes of `cluster`.
+/// Creates a client for all nodes of `cluster`.
 pub(crate) fn client(cluster: &Cluster) -> Redlatch {
     builder(cluster).build().expect("a client")
 }
 
-/// Starts `count` servers, and creates a client of them.
+/// Starts `count` servers, and creates a client for them.
 pub(crate) fn start(count: usize) -> (Cluster, Redlatch) {
     let cluster = Cluster::start(count);
     let redlatch = client(&cluster);
     (cluster, redlatch)
 }
 
-/// Returns a builder that logs in as the user that [`grant`] creates.
+/// Returns a builder that authenticates as the user that [`grant`] creates.
 pub(crate) fn as_locker(server: &RedisServer) -> Builder {
     client_builder().node(format!("redis://locker:{PASSWORD}@{}", server.addr()))
 }
@@ -103,8 +104,8 @@ pub(crate) async fn connected(redlatch: &Redlatch) {
     .await;
 }
 
-/// Shuts `redlatch` down, and waits until it has handled the answers to all pending requests. No
-/// guard may be alive, and no node silent.
+/// Shuts `redlatch` down, and waits until it has handled the replies to all in-flight requests. No
+/// guard may be alive, and every node must be responsive.
 pub(crate) async fn settled(redlatch: &Redlatch) {
     ends(redlatch.shutdown_within(FOREVER)).await;
 }
@@ -126,7 +127,7 @@ pub(crate) async fn assert_granted(acquire: impl Future<Output = Result<Guard, E
     ends(guard.release()).await.expect("a release");
 }
 
-/// An acquire in a task of its own.
+/// An acquire that runs in a separate task.
 pub(crate) type Waiting = JoinHandle<Result<Guard, Error>>;
 
 pub(crate) fn wait(redlatch: &Redlatch, resource: &str, options: Options) -> Waiting {
@@ -134,13 +135,13 @@ pub(crate) fn wait(redlatch: &Redlatch, resource: &str, options: Options) -> Wai
     tokio::spawn(async move { redlatch.acquire(resource, options).await })
 }
 
-/// Returns the lock of a waiter, which must get it.
+/// Awaits a waiter, which must succeed, and returns its guard.
 pub(crate) async fn turn_of(waiting: Waiting) -> Guard {
     ends(waiting).await.expect("no panic").expect("the lock")
 }
 
-/// Waits for the lock that `guard` holds, releases it, and expects `server` to notify the waiter,
-/// which would otherwise try again only after an hour (R18).
+/// Starts a waiter for the lock that `guard` holds, releases the lock, and expects `server` to
+/// notify the waiter, which would otherwise retry only after an hour (R18).
 pub(crate) async fn assert_notified(redlatch: &Redlatch, server: &RedisServer, guard: Guard) {
     let resource = guard.resources().to_string();
     let waiting = wait(redlatch, &resource, options().wait(10 * HOUR).retry_delay(ms(1), HOUR));
@@ -197,7 +198,7 @@ pub(crate) fn take(server: &RedisServer, resource: &str) {
     server.command(&["SET", resource, STRANGER, "PX", "600000"]);
 }
 
-/// Gives the user `locker` these rights and no others.
+/// Gives the user `locker` these ACL permissions and no others.
 pub(crate) fn grant(server: &RedisServer, rights: &[impl AsRef<str>]) {
     let password = format!(">{PASSWORD}");
     let mut command = vec!["ACL", "SETUSER", "locker", "reset", "on", &password];
@@ -205,7 +206,7 @@ pub(crate) fn grant(server: &RedisServer, rights: &[impl AsRef<str>]) {
     server.command(&command);
 }
 
-/// The token that a majority of the nodes has at this moment.
+/// Returns the token that a majority of the nodes currently has.
 pub(crate) fn holder(cluster: &Cluster, resource: &str) -> Option<String> {
     let owners = cluster.owner_of(resource);
     let tokens = owners.iter().filter_map(|owner| match owner {
@@ -233,7 +234,7 @@ pub(crate) fn places(server: &RedisServer, resource: &str) -> usize {
     server.query(&["ZCARD", &format!("redlatch:queue:{{{resource}}}")])
 }
 
-/// Returns the channels for notifications, one for each client that listens.
+/// Returns the notification channels, one for each subscribed client.
 pub(crate) fn channels(node: &RedisServer) -> Vec<String> {
     node.query(&["PUBSUB", "CHANNELS", "redlatch:notify:*"])
 }
@@ -244,7 +245,7 @@ pub(crate) fn connections(server: &RedisServer) -> usize {
     list.lines().filter(|line| line.contains("user=default")).count()
 }
 
-/// Counts the connections that the server has ever accepted, without the one that asks.
+/// Counts the connections that the server has ever accepted, without the one for this query.
 pub(crate) fn total_connections(server: &RedisServer) -> u64 {
     let info: String = server.query(&["INFO", "stats"]);
     let value = info.lines().find_map(|line| line.strip_prefix("total_connections_received:"));
@@ -253,7 +254,8 @@ pub(crate) fn total_connections(server: &RedisServer) -> u64 {
 
 // Proxies.
 
-/// Servers with a proxy before each, and their scripts loaded, so that an acquire is one command.
+/// Servers that each have a proxy in front, and preloaded scripts so that an acquire is one
+/// command.
 pub(crate) struct Nodes {
     pub(crate) servers: Cluster,
     pub(crate) proxies: Vec<FaultProxy>,
@@ -288,8 +290,8 @@ impl Nodes {
 
     /// Returns a client that bypasses the proxies. It is not connected yet.
     pub(crate) fn bystander(&self) -> Redlatch {
-        // Its node list differs from that of a proxied client, whose keys would otherwise keep it
-        // out even on a minority.
+        // Its node list differs from a proxied client's list, so that client's keys would otherwise
+        // block it even on a minority of nodes.
         builder(&self.servers).accept_other_nodes().build().expect("a client")
     }
 
@@ -309,7 +311,7 @@ impl Nodes {
         self.proxies.iter().map(|proxy| proxy.inject(matcher(), fault)).collect()
     }
 
-    /// From now on, until `heal`, the proxies swallow every byte, on old and new connections.
+    /// Makes the proxies drop every byte, on old and new connections, until `heal` is called.
     pub(crate) fn black_hole(&self) {
         for proxy in &self.proxies {
             proxy.connections(Connections::Hang);
@@ -330,26 +332,26 @@ impl Deref for Nodes {
     }
 }
 
-/// Waits until each of the rules has struck a command.
+/// Waits until each rule has hit a command.
 pub(crate) async fn struck(rules: &[Rule]) {
     for rule in rules {
         rule.wait_struck(1).await;
     }
 }
 
-/// Waits until the server of each rule has answered a command that it struck.
+/// Waits until each rule's server has replied to a command that the rule hit.
 pub(crate) async fn answered(rules: &[Rule]) {
     for rule in rules {
         rule.wait_answered(1).await;
     }
 }
 
-/// Every command that runs `script`, by its hash or by its text.
+/// Matches every command that runs `script`, by its SHA (`EVALSHA`) or its source (`EVAL`).
 pub(crate) fn runs(script: Script) -> Match {
     Match::any().when(move |command| is_run(command, script))
 }
 
-/// Whether a command runs `script`.
+/// Returns `true` if a command runs `script`.
 pub(crate) fn is_run(command: &Command, script: Script) -> bool {
     match &*command.name() {
         "EVALSHA" => command.arg(1) == script.sha1,
@@ -358,7 +360,7 @@ pub(crate) fn is_run(command: &Command, script: Script) -> bool {
     }
 }
 
-/// How many commands that run `script` a proxy has seen.
+/// Counts the commands that run `script` in a proxy's log.
 pub(crate) fn count(proxy: &FaultProxy, script: Script) -> usize {
     proxy.log().iter().filter(|command| is_run(command, script)).count()
 }
@@ -392,7 +394,7 @@ impl Drop for Stopped {
 /// The environment variable that marks a child process and carries its argument.
 pub(crate) const CHILD: &str = "REDLATCH_TEST_CHILD";
 
-/// Runs the test `name` of `module` again, in a process of its own that trusts `authority`.
+/// Reruns the test `name` of `module` in a child process that trusts the CA `authority`.
 pub(crate) fn run_in_child(module: &str, name: &str, about: &str, authority: Option<&Path>) {
     let this = env::current_exe().expect("the path of this program");
     let (_, module) = module.split_once("::").expect("a module of this program");

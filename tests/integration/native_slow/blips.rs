@@ -1,5 +1,5 @@
-//! R21: short disturbances of one real server, in virtual time. `blips.test.js` of the npm package
-//! has the same table for `connect`, ioredis and the command.
+//! R21: transient failures of one real server, in virtual time. `blips.test.js` of the npm package
+//! has the same table for `connect`, ioredis and the CLI.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read, Write};
@@ -20,10 +20,10 @@ use tokio::time::sleep;
 
 use crate::support::{FOREVER, PASSWORD, connections, count, load_scripts, ms, ready, runs};
 
-/// A little shorter than the node timeout.
+/// The duration of a transient failure, slightly shorter than the node timeout.
 const BLIP: Duration = ms(450);
 const IDLE: Duration = ms(1_500);
-/// So long that the client replaces the connection, and its releases overtake their acquires.
+/// A stall so long that the client replaces the connection, and releases overtake their acquires.
 const STALL: Duration = ms(1_500);
 /// The time between two calls under steady load.
 const PACE: Duration = ms(50);
@@ -37,7 +37,8 @@ enum Blip {
     PausedWrites,
 }
 
-/// How a client connects. Connections of redis-rs have its default response timeout of 500 ms.
+/// The way in which a client connects. redis-rs connections keep their default response timeout of
+/// 500 ms.
 #[derive(Clone, Copy, Debug)]
 enum Way {
     Address,
@@ -88,7 +89,7 @@ fn no_lock_stays_after_a_stall_under_steady_load() {
                 scene.stall(*length).await;
             });
 
-            // Each lock is held for a while, so that the stall also meets releases.
+            // Each lock is held for a while, so that the stall also hits releases.
             let calls = (0..70).map(async |order| {
                 sleep(PACE * order).await;
                 let wait = if order % 4 == 0 { STALL } else { Duration::ZERO };
@@ -227,7 +228,7 @@ fn a_call_that_does_not_wait_gets_a_free_lock_on_a_closed_or_dead_connection() {
         };
         let redlatch = ready(client_builder().node(proxy.url()).credentials(slowly)).await;
 
-        // In the second case, the first attempt leaves a key, which looks like that of a winner.
+        // In the second case, the first attempt leaves a key, which looks like a winner's key.
         for (run, is_closed) in [true, false].into_iter().enumerate() {
             sleep(IDLE).await;
             if is_closed {
@@ -357,7 +358,8 @@ impl Scene {
         }
     }
 
-    /// Makes a call that sends this script. Returns whether its program could exit right after it.
+    /// Makes a call that sends the script `moment`. Returns whether the program could exit right
+    /// after the call.
     async fn call(&self, redlatch: &Redlatch, moment: Script) -> Result<bool, Error> {
         let ttl = ms(6_000);
         let work = async |_| {
@@ -373,7 +375,7 @@ impl Scene {
         Ok(self.server.owner_of("job") == Owner::Nobody)
     }
 
-    /// As `call`, for a program that exits when its endpoint is quiet.
+    /// Like `call`, for a program that exits when its endpoint is quiet.
     async fn call_endpoint(&self, moment: Script) -> bool {
         let ttl = ms(6_000);
         let mut driver = Driver::new(&self.proxy);
@@ -386,7 +388,7 @@ impl Scene {
         driver.release(lock).await && self.server.owner_of("job") == Owner::Nobody
     }
 
-    /// Makes the call, and lets the blip begin just before its first run of a script.
+    /// Awaits `call`, and starts the blip just before the call first runs the script `moment`.
     async fn disturb<T>(&self, call: impl Future<Output = T>, blip: Blip, moment: Script) -> T {
         let fault = match blip {
             Blip::Refusal | Blip::ForgottenConnection => Fault::DropRequest(Then::Hang),
@@ -427,7 +429,8 @@ impl Scene {
         self.block_until_loading(true);
     }
 
-    /// Virtual time stands still meanwhile.
+    /// Blocks until the server's loading state is `is_loading`. Virtual time does not advance
+    /// meanwhile.
     fn block_until_loading(&self, is_loading: bool) {
         let info = || self.server.query::<String>(&["INFO", "persistence"]);
         while info().contains("\nloading:1") != is_loading {}

@@ -1,4 +1,4 @@
-//! More calls at once than the nodes can take.
+//! More concurrent calls than the nodes can handle.
 
 use futures_util::future::join_all;
 use redlatch::Resources;

@@ -1,5 +1,5 @@
-//! Whatever way a lock ends, the native client leaves nothing behind: no key on a node that can be
-//! reached, no connection, no thread. On real servers.
+//! However a lock ends, the native client leaks nothing: no key on a reachable node, no connection,
+//! no thread. These tests use real servers.
 //!
 //! The comments name other Redlock clients that were observed to fail in these cases.
 
@@ -39,10 +39,10 @@ async fn begin<F: Future>(mut future: Pin<&mut F>) -> Poll<F::Output> {
     poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await
 }
 
-// Commands that arrive late, and replies that never do.
+// Commands that arrive late, and replies that never arrive.
 
-/// Holds the acquire of the last node, and loses the release that follows it on its connection, so
-/// that nothing but R6 frees the node.
+/// Holds the last node's acquire, and drops the release that follows it on the same connection, so
+/// that only R6 can free the node.
 struct Held {
     acquire: Rule,
     release: Rule,
@@ -128,16 +128,16 @@ fn a_late_acquire_of_an_earlier_attempt_is_released() {
     });
 }
 
-/// R3. redsync, RedLock.net and others use one token for all attempts: there the release of the
-/// first, still on its way, deletes the key that the second was granted with.
+/// R3. redsync, RedLock.net and others use one token for all attempts. There, the first attempt's
+/// in-flight release deletes the key with which the second attempt was granted.
 #[test]
 fn a_late_release_of_an_earlier_attempt_removes_no_vote() {
     in_virtual_time(async {
         let (nodes, redlatch) = Nodes::with_client(3).await;
         nodes.take([0, 1], "job");
         let (proxy, server) = (&nodes.proxies[2], &nodes.servers[2]);
-        // Later commands wait behind it, too, so the next attempts reach the node by another
-        // connection.
+        // Later commands queue behind the held release, so the next attempts reach the node on
+        // another connection.
         let held = proxy.inject(runs(RELEASE).nth(1), Fault::HoldRequest);
         let waiting = wait(&redlatch, "job", impatient().wait(FOREVER));
         held.wait_struck(1).await;
@@ -219,7 +219,7 @@ fn a_key_whose_reply_was_lost_is_released() {
     });
 }
 
-/// R4. With pottery 8 of 20 such rounds left a key on the slow node.
+/// R4. With pottery, 8 of 20 such rounds left a key on the slow node.
 #[tokio::test]
 async fn a_slow_minority_keeps_nothing() {
     let (nodes, redlatch) = Nodes::with_client(3).await;
@@ -236,7 +236,7 @@ async fn a_slow_minority_keeps_nothing() {
 
 // Attempts that fail.
 
-/// R4, also for nodes that rejected the acquire or did not answer.
+/// R4, also for nodes that rejected the acquire or did not reply.
 #[tokio::test]
 async fn a_failed_acquire_leaves_no_key() {
     for taken in 1..=3 {
@@ -253,8 +253,8 @@ async fn a_failed_acquire_leaves_no_key() {
     }
 }
 
-/// R4, R6, R12. With redlock-rb the keys of two stalled nodes live for a minute, and keep everybody
-/// out.
+/// R4, R6, R12. With redlock-rb, the keys of two stalled nodes live for a minute, and block all
+/// clients.
 #[test]
 fn stalled_nodes_keep_nothing_when_they_go_on() {
     in_virtual_time(async {
@@ -276,8 +276,8 @@ fn stalled_nodes_keep_nothing_when_they_go_on() {
 
 // Futures that are dropped.
 
-/// An acquire that is dropped leaves no key, whenever that happens. rslock, pottery and redsync
-/// leave them until the ttl.
+/// A dropped acquire leaves no key, whenever it is dropped. rslock, pottery and redsync leave their
+/// keys until the ttl expires.
 #[tokio::test]
 async fn an_acquire_dropped_at_any_moment_leaves_no_key() {
     let (nodes, redlatch) = Nodes::with_client(3).await;
@@ -343,7 +343,7 @@ async fn an_acquire_dropped_at_every_stage_leaves_no_key() {
     })
     .await;
 
-    // A granted guard inside the future, which nobody polls any more.
+    // The future contains a granted guard, but is never polled again.
     let granted = unique_resource("granted");
     {
         let rules = nodes.inject(|| runs(ACQUIRE), Fault::HoldRequest);
@@ -361,7 +361,7 @@ async fn an_acquire_dropped_at_every_stage_leaves_no_key() {
     assert_eq!(nodes.servers.holds(&waiting, STRANGER), 2);
 }
 
-/// Drops `future` when `moment` has come, which must be before `future` ends.
+/// Drops `future` when `moment` completes, which must happen before `future` completes.
 async fn drop_when<T>(future: impl Future<Output = T>, moment: impl Future<Output = ()>) {
     ends(async {
         tokio::select! {
@@ -373,7 +373,7 @@ async fn drop_when<T>(future: impl Future<Output = T>, moment: impl Future<Outpu
     .await;
 }
 
-/// Waits for a locked `resource` until all servers have queued the waiter, and then gives up.
+/// Waits for a locked `resource` until all servers have queued the waiter, and then cancels it.
 async fn wait_in_vain(redlatch: &Redlatch, servers: &Cluster, resource: &str) {
     let options = endless().retry_delay(ms(1), ms(20)).wait(FOREVER);
     let queued = servers.all("it is queued", |server| places(server, resource) == 1);
@@ -392,9 +392,9 @@ fn next_run(script: Script, resource: &str) -> Match {
 fn a_release_that_is_repeated_after_the_last_one_leaves_no_place() {
     in_virtual_time(async {
         let nodes = Nodes::start(3);
-        // A server that is known to keep the order of commands gets no repeated release while the
-        // last one is pending, so their number would depend on how its answers are split into
-        // packets.
+        // A server that is known to preserve the order of commands gets no repeated release while
+        // the last release is in flight. The number of releases would then depend on how the
+        // server's replies are split into packets.
         nodes.servers[0].command(&["ACL", "SETUSER", "default", "-info"]);
         let redlatch = ready(nodes.builder().connect_timeout(FOREVER)).await;
         let (warm, resource) = (unique_resource("warm"), unique_resource("place"));
@@ -419,8 +419,8 @@ fn a_release_that_is_repeated_after_the_last_one_leaves_no_place() {
         drop_when(redlatch.acquire(&resource, options), refused).await;
         queued_on_third(false).await;
         owed.release();
-        // The first node confirms the key and the place late. It gets another release for each,
-        // or one for both if the answers arrive together.
+        // The first node confirms the key and the queue position late. It gets another release for
+        // each, or one release for both if the replies arrive together.
         let repeated = async || {
             let log = nodes.proxies[0].log();
             let releases = log.iter().filter(|it| is_run(it, RELEASE) && it.arg(3) == resource);
@@ -524,7 +524,7 @@ async fn work_that_panics_releases() {
     nodes.left_free(&redlatch, &resource).await;
 }
 
-/// The client has a thread of its own, so that locks do not depend on the application's runtime.
+/// The client has its own thread, so that locks do not depend on the application's runtime.
 #[test]
 fn an_application_runtime_that_ends_releases_its_locks() {
     let watching = new_runtime();
@@ -568,7 +568,7 @@ fn a_guard_outlives_the_runtime_that_it_was_acquired_on() {
         let options = endless().ttl(Duration::from_secs(15)).renew_up_to(FOREVER);
         application.block_on(redlatch.try_acquire("job", options)).expect("three nodes")
     };
-    // It is renewed, and can be extended and released, without that runtime and without the client.
+    // The lock is renewed, and can be extended and released, without that runtime or the client.
     watching.block_on(async {
         eventually("it is renewed", async || count(&nodes.proxies[0], EXTEND) >= 1).await;
     });
@@ -580,7 +580,7 @@ fn a_guard_outlives_the_runtime_that_it_was_acquired_on() {
 
 // Nodes that cannot be reached when the lock is released.
 
-/// R12: the lease ends when the release begins, before any node has answered.
+/// R12: the lease ends when the release begins, before any node has replied.
 #[tokio::test]
 async fn a_lock_is_not_held_while_it_is_released() {
     for is_dropped in [false, true] {
@@ -642,8 +642,8 @@ fn a_node_that_is_unreachable_at_the_release_is_asked_again() {
     });
 }
 
-/// R5: a release that too few nodes answered is an error. The client finishes it when they are
-/// back.
+/// R5: a release to which too few nodes replied is an error. The client completes the release when
+/// the nodes are available again.
 #[test]
 fn an_unconfirmed_release_is_told_and_finished() {
     in_virtual_time(async {
@@ -789,7 +789,7 @@ async fn no_connection_outlives_its_client() {
     nodes.freed(&resource).await;
 }
 
-/// Thousands of locks, half of them given up half-way, go over one connection per node.
+/// Thousands of locks, half of them cancelled midway, share one connection per node.
 #[tokio::test]
 async fn two_thousand_locks_use_one_connection_per_node() {
     let (nodes, redlatch) = Nodes::with_client(3).await;
@@ -841,7 +841,7 @@ fn is_alone(name: &str) -> bool {
     is_alone
 }
 
-/// The ids of the clients' threads.
+/// Returns the ids of the clients' threads.
 fn threads() -> Vec<String> {
     let tasks = std::fs::read_dir("/proc/self/task").expect("the threads of this process");
     let ids = tasks.filter_map(|task| task.expect("a thread").file_name().into_string().ok());
@@ -859,7 +859,7 @@ fn no_thread_outlives_its_client() {
     runtime.block_on(async {
         let nodes = Nodes::start(3);
         let gone = async || threads().is_empty();
-        // Without a lock, with one, with clones, and with a lock that is given up.
+        // Cases: no lock, a lock, clones of the client, and an abandoned lock.
         drop(nodes.bystander());
         eventually("the thread ends", gone).await;
         let redlatch = nodes.connect().await;
@@ -890,14 +890,14 @@ fn no_thread_outlives_its_client() {
     drop(runtime);
 }
 
-/// A driver that waits for a silent node sleeps until its next deadline instead of polling.
+/// A driver that waits for an unresponsive node sleeps until its next deadline instead of polling.
 #[test]
 fn waiting_for_a_silent_node_costs_nothing() {
     in_virtual_time(async {
         let (nodes, redlatch) = Nodes::with_client(3).await;
 
         // After the release, the driver keeps waiting for a late reply to its acquire. That reply
-        // arrives just before the wait ends, and then the node is silent again.
+        // arrives just before the wait ends, and then the node is unresponsive again.
         let options = Options::new(ms(4_000)).node_timeout(ms(400));
         let late = nodes.proxies[2].inject(runs(ACQUIRE), Fault::HoldReply);
         nodes.proxies[2].inject(runs(RELEASE).nth(1), Fault::DropRequest(Then::Hang));

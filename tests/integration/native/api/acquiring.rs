@@ -1,4 +1,4 @@
-//! Acquire, and how long it waits.
+//! Tests of acquires, and of how long they wait.
 
 use std::time::{Duration, Instant};
 
@@ -81,7 +81,7 @@ fn attempts_are_bounded_by_their_number() {
     });
 }
 
-/// R13: no node is asked after the time that the caller gave.
+/// R13: the client sends nothing after the caller's deadline.
 #[tokio::test]
 async fn a_deadline_that_has_passed_asks_no_node() {
     let (cluster, redlatch) = start(3);
@@ -136,14 +136,15 @@ fn a_deadline_ends_the_wait_for_silent_nodes() {
         );
         assert!(votes.iter().take(2).all(|(_, vote)| *vote == Vote::NoAnswer), "{votes}");
         assert!(error.to_string().contains(&format!("{}: no answer yet", cluster[0].addr())));
-        // R4, R12: the client releases the third node's key, and the keys that the others set late.
+        // R4, R12: the client releases the third node's key, and the keys that the other nodes set
+        // late.
         cluster[0].resume();
         cluster[1].resume();
         cluster.freed("job").await;
     });
 }
 
-/// R2: no arithmetic wraps around, and no node is asked in vain.
+/// R2: no arithmetic overflows, and the client sends no pointless command.
 #[tokio::test]
 async fn a_ttl_that_cannot_work_is_refused_before_any_node_is_asked() {
     let (cluster, redlatch) = start(1);

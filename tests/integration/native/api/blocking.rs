@@ -163,7 +163,7 @@ fn nodes_are_declared_fresh() {
     redlatch.try_acquire("job", options()).expect("a free lock").release().expect("a release");
 }
 
-/// Half of the threads share a client, and the others have one each.
+/// Half of the threads share a client, and the others have one client each.
 #[test]
 fn threads_exclude_each_other() {
     let cluster = Cluster::start(3);

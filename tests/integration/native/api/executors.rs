@@ -91,10 +91,10 @@ fn a_guard_in_a_thread_local_works_until_its_thread_has_ended() {
     for ending in endings {
         let redlatch = blocking::Redlatch::from(redlatch.clone());
         let work = move || {
-            // Thread-locals end in reverse order, and the acquire creates those of tokio.
+            // Thread-locals are dropped in reverse order, and the acquire creates tokio's.
             KEPT.set(None);
             let guard = redlatch.acquire("job", options()).expect("a free lock");
-            // The loop is asleep, so that this thread would write the next command itself.
+            // Let the event loop go idle, so that this thread would write the next command itself.
             thread::sleep(Duration::from_millis(50));
             KEPT.set(Some(Kept(Some(guard), ending)));
         };
@@ -127,7 +127,7 @@ async fn sixty_four_workers_have_a_resource_each() {
         tokio::spawn(async move {
             let resource = format!("job:{worker}");
             for _ in 0..5 {
-                // Nobody else wants it, so one attempt must do.
+                // The lock is uncontended, so one attempt must succeed.
                 let guard = redlatch.try_acquire(&resource, options()).await.expect("it");
                 guard.extend().await.expect("an extension");
                 guard.release().await.expect("a release");
@@ -151,7 +151,7 @@ async fn sixty_four_workers_have_a_resource_each() {
 async fn eight_workers_on_one_resource_never_meet_and_their_fences_rise() {
     let (cluster, shared) = start(3);
     let (inside, fences) = (Arc::new(AtomicUsize::new(0)), Arc::new(Mutex::new(Vec::new())));
-    // Half of them share a client, the others have one each.
+    // Half of the workers share a client, and the others have one client each.
     let workers = (0..8).map(|worker| {
         let redlatch = if worker < 4 { shared.clone() } else { client(&cluster) };
         let (inside, fences) = (inside.clone(), fences.clone());

@@ -12,7 +12,7 @@ const STEPS: usize = 400;
 /// The part of a step's result that must be the same for the fake and for Redis.
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
-    /// Whether its fence, if it has one, is larger than all before it for one of its resources.
+    /// Whether the fence, if any, is larger than all earlier fences of the lock's resources.
     Granted(Option<bool>),
     Refused {
         tells_when: bool,
@@ -86,7 +86,7 @@ impl Teller {
         }
     }
 
-    /// Records a fence, and returns whether it is larger than all earlier ones.
+    /// Records a fence, and returns whether it is larger than all earlier fences.
     fn note(&mut self, subject: usize, fence: u64) -> bool {
         let resources: &[usize] = [&[0][..], &[1], &[0, 1], &[]][subject];
         let is_larger = resources.iter().all(|&resource| fence > self.fences[resource]);
@@ -115,8 +115,8 @@ async fn the_nodes_of_a_fake_answer_as_redis_does() {
         let cluster = Cluster::start(3);
         let (fake, _commands) = Redlatch::fake().expect("a fake");
         let mut real = Teller::new(client(&cluster));
-        // A node that is not connected yet, or that has to ask for a script, takes part in a step
-        // after the step is over.
+        // A node that is not connected yet, or that still needs a script's source, would execute a
+        // step only after the step is over.
         for (node, loaded) in real.redlatch.load_scripts().await {
             loaded.unwrap_or_else(|error| panic!("{node}: {error}"));
         }

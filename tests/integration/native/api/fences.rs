@@ -19,13 +19,13 @@ async fn nodes_whose_numbers_differ_are_brought_to_one_fence() {
     let fence = guard.fence().expect("a fence");
     let numbers: Vec<u64> =
         cluster.iter().map(|node| node.query(&["GET", "redlatch:fence:{job}"])).collect();
-    // A seal to a still larger number may have been on its way when the grant was decided.
+    // A seal with a still larger fence may have been in flight when the grant was decided.
     let registered = numbers.iter().filter(|number| **number >= fence).count();
     assert!(registered >= 2, "{fence} of {numbers:?}");
     assert!(fence > ahead + 77, "above what any majority has: {fence}");
     guard.release().await.expect("a release");
 
-    // Whichever majority granted it, the next fence is larger.
+    // Whichever majority grants the next lock, its fence is larger.
     for down in 0..3 {
         cluster[down].pause();
         let next = redlatch.acquire("job", options()).await.expect("two nodes are enough");

@@ -97,7 +97,7 @@ fn an_adopted_lease_renews_itself_if_asked() {
     });
 }
 
-/// R11: somebody else may have held the lock since.
+/// R11: another client may have held the lock since.
 #[tokio::test]
 async fn a_lease_that_has_ended_cannot_be_adopted_but_its_keys_are_released() {
     let (cluster, redlatch) = start(3);

@@ -210,7 +210,7 @@ fn an_examination_finds_what_has_changed_since_the_connection_was_made() {
         assert_eq!(first.node.as_deref(), Some(&*cluster[0].addr().to_string()));
         assert_eq!(first.problem, Problem::NotPersistent);
         assert_eq!(second.node.as_deref(), Some(&*cluster[1].addr().to_string()));
-        // The client was already connected, so the error is a missing answer.
+        // The client was already connected, so the error is a missing reply.
         assert_eq!(
             second.problem,
             Problem::Unreachable { error: "no answer within 1 s".to_owned() }
@@ -242,7 +242,7 @@ fn programs_without_async_can_examine() {
     assert_eq!(kinds(&report.diagnostics), ["not_persistent", "one_node"]);
 }
 
-/// A connection that rewrites the answers of a real server.
+/// A connection that rewrites the replies of a real server.
 #[derive(Clone)]
 struct Disguised {
     connection: MultiplexedConnection,
@@ -284,13 +284,13 @@ fn undisguised(_: &str, value: Value) -> Value {
     value
 }
 
-/// Replaces text in an answer to `INFO`.
+/// Replaces text in a reply to `INFO`.
 fn replaced(value: Value, from: &str, to: &str) -> Value {
     let text: String = redis::from_redis_value(value).expect("a text");
     Value::BulkString(text.replace(from, to).into_bytes())
 }
 
-/// Adds `by` seconds to an answer to `TIME`.
+/// Adds `by` seconds to a reply to `TIME`.
 fn shifted(value: Value, by: i64) -> Value {
     let (seconds, micros): (i64, i64) = redis::from_redis_value(value).expect("a time");
     let text = |number: i64| Value::BulkString(number.to_string().into_bytes());
@@ -357,7 +357,7 @@ async fn a_server_is_too_old_only_if_it_cannot_lock() {
     assert_eq!(report.diagnostics, [diagnostic]);
 }
 
-/// Some services leave fields out, and some servers answer otherwise than Redis.
+/// Some services omit fields, and some servers reply differently from Redis.
 #[tokio::test]
 async fn what_a_node_leaves_out_is_told_to_be_unknown() {
     let cluster = safe_cluster(3);

@@ -10,7 +10,7 @@ use crate::support::{FOREVER, Nodes, client, endless, ends, options, start};
 /// A ttl that a test waits for, in virtual time.
 const SHORT: Duration = Duration::from_millis(300);
 
-/// R1: counted from before the first byte was sent, with the drift taken off.
+/// R1: the validity counts from before the first byte was sent, minus the drift margin.
 #[tokio::test]
 async fn a_guard_tells_how_long_it_is_good_for() {
     let (_cluster, redlatch) = start(3);
@@ -42,7 +42,7 @@ async fn extensions_asked_for_at_once_are_all_answered() {
     assert!(all.iter().all(Result::is_ok), "{all:?}");
 }
 
-/// R11: a timer reports the loss, so no node needs to answer.
+/// R11: a timer reports the loss, so no node needs to reply.
 #[test]
 fn a_lock_that_is_not_extended_is_lost_for_good() {
     in_virtual_time(async {

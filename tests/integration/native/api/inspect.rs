@@ -95,7 +95,7 @@ async fn a_split_is_undecided() {
     assert_eq!(inspection.nodes[2].state, Ok(NodeState::Held { remaining: None, fence: None }));
 }
 
-/// pottery reports the longest of three answers out of five, and aioredlock reports nothing unless
+/// pottery reports the longest of three replies out of five, and aioredlock reports nothing unless
 /// all nodes agree.
 #[tokio::test]
 async fn a_lock_is_held_for_as_long_as_a_majority_of_all_nodes_has_it() {

@@ -1,6 +1,7 @@
-//! Under load, callers write and pass on results for each other. None may hold up another.
+//! Under load, callers write commands and deliver results for each other. No caller may block
+//! another.
 //!
-//! These tests show that the others go on. The program `virtual_time` shows how soon.
+//! These tests show that the other callers make progress. The binary `virtual_time` shows how soon.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -20,7 +21,7 @@ use crate::support::{block_on, endless, ready, server_with_scripts};
 const NEIGHBOURS: usize = 12;
 /// Each of the three calls of `use_lock` may yield, and then waits for its result.
 const AWAITS: usize = 6;
-/// Which caller writes, or wakes up first, is a matter of chance.
+/// The number of repeats, because it is nondeterministic which caller writes or wakes up first.
 const REPEATS: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +41,7 @@ async fn use_lock(redlatch: Redlatch) {
     guard.release().await.expect("a release");
 }
 
-/// Callers that lock without a pause, until this is dropped.
+/// Callers that acquire locks in a tight loop, until this value is dropped.
 struct Neighbours {
     locks: Arc<[AtomicUsize; NEIGHBOURS]>,
     is_over: Arc<AtomicBool>,
@@ -64,7 +65,7 @@ impl Neighbours {
         this
     }
 
-    /// Whether each of them begins and ends another lock.
+    /// Returns `true` if each caller completes another full lock cycle within `PATIENCE`.
     fn go_on(&self) -> bool {
         let before = self.locks.each_ref().map(|locks| locks.load(Ordering::SeqCst));
         let deadline = Instant::now() + PATIENCE;
@@ -85,8 +86,10 @@ impl Drop for Neighbours {
     }
 }
 
-/// Uses a lock, and has a mishap after so many polls, or when it is done. It reports that with a
-/// sender, and keeps its thread or its call until that sender is dropped.
+/// Uses a lock, and triggers `mishap` after `polls` polls or when the call completes.
+///
+/// It first sends a sender through `report`, and blocks its thread or retains its call until that
+/// sender is dropped.
 async fn culprit(
     redlatch: Redlatch,
     mishap: Mishap,

@@ -81,7 +81,8 @@ async fn an_error_names_each_node_that_could_not_be_asked() {
 async fn a_managed_connection_finds_its_restarted_server_again() {
     let cluster = Cluster::start(1);
     // Share a thread with the connection's task. If another thread queues a command just as that
-    // task ends, redis-rs neither sends nor fails it, and the attempt waits for its node timeout.
+    // task ends, redis-rs neither sends nor fails the command, and the attempt waits for its node
+    // timeout.
     let redlatch = client_builder()
         .runtime(tokio::runtime::Handle::current())
         .connection("garage", managed(&cluster[0]).await)

@@ -1,5 +1,7 @@
-//! Other Redlock clients on the same servers: theirs and ours exclude each other, in both
-//! directions and both dialects, so that a fleet can migrate one client at a time.
+//! Interoperation with other Redlock clients on the same servers.
+//!
+//! Those clients and Redlatch exclude each other, in both directions and both dialects, so that a
+//! fleet can migrate one client at a time.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -39,7 +41,7 @@ enum PeerLock {
 }
 
 impl Peer {
-    /// One try; `None` if the lock is taken.
+    /// Makes one attempt. Returns `None` if another client holds the lock.
     async fn try_lock(&mut self, resource: &str, ttl: Duration) -> Option<PeerLock> {
         match self {
             Self::Rslock(manager) => {
@@ -55,7 +57,7 @@ impl Peer {
         }
     }
 
-    /// Tries until the lock is free.
+    /// Retries until the peer gets the lock.
     async fn lock(&mut self, resource: &str) -> PeerLock {
         let deadline = Instant::now() + 6 * PATIENCE;
         loop {
@@ -101,7 +103,7 @@ impl PeerLock {
     }
 }
 
-/// A Python process with redlock-py in it, which is asked line by line.
+/// A Python process that runs redlock-py, driven by a line protocol.
 struct Python {
     process: Child,
     questions: ChildStdin,
@@ -152,7 +154,7 @@ impl Python {
 
 impl Drop for Python {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         drop(self.process.kill());
         drop(self.process.wait());
     }
@@ -167,7 +169,7 @@ async fn a_lock_of_theirs_keeps_us_out_until_they_release_it() {
             let lock = peer.lock(&resource).await;
             let error = redlatch.try_acquire(&resource, options()).await.expect_err("theirs");
             let Error::Contended { retry_after, .. } = error else { panic!("{error:?}") };
-            // R13: it comes from the ttl of the peer's key.
+            // R13: `retry_after` comes from the ttl of the peer's key.
             let is_known = retry_after.is_some_and(|it| it > Duration::ZERO && it <= FOREVER);
             assert!(is_known || !has_scripts, "{retry_after:?}");
             let inspection = redlatch.inspect(&resource).await.expect("a name");
@@ -274,7 +276,7 @@ async fn our_fences_rise_across_their_locks() {
     }
 }
 
-/// Both dialects of ours, and both peers.
+/// Runs Redlatch in both dialects, and both peers.
 #[test]
 fn a_mixed_fleet_never_meets() {
     const TURNS: usize = 5;

@@ -1,4 +1,4 @@
-//! Several resources at once, and names that cannot be locked.
+//! Locks on several resources, and names that cannot be locked.
 
 use redlatch::{InvalidInput, LockState, Resources};
 use redlatch_tests::{Cluster, Owner, eventually};

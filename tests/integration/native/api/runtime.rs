@@ -9,7 +9,7 @@ use tokio::runtime::{Handle, Runtime};
 
 use crate::support::{FOREVER, builder, endless};
 
-/// A runtime whose tasks run on one thread, beside that of the test.
+/// Creates a runtime with one worker thread, separate from the test's thread.
 fn runtime() -> Runtime {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     builder.worker_threads(1).enable_all().build().expect("a runtime")

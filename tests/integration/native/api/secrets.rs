@@ -26,7 +26,8 @@ impl Paper {
         self.0 += &format!("{value}\n");
     }
 
-    /// R3: a token is a capability. Its random half is as good as the whole.
+    /// Asserts that no secret was printed. R3: a token is a capability, and its random half is as
+    /// sensitive as the whole token.
     #[track_caller]
     fn assert_hides(&self, secrets: &[&str]) {
         for secret in secrets {
@@ -80,7 +81,7 @@ async fn nothing_that_is_printed_shows_a_token_or_a_password() {
     paper.debug(&parts.token);
     let ended = LeaseParts { valid_until: SystemTime::now(), ..parts.clone() };
     paper.error(&redlatch.adopt(&ended, &options()).expect_err("it has ended"));
-    // Its release waits for this long for the nodes that are down.
+    // The release waits this long for the nodes that are down.
     let guard = redlatch
         .adopt(&parts, &options().node_timeout(Duration::from_millis(200)))
         .expect("a lease");
@@ -98,7 +99,7 @@ async fn nothing_that_is_printed_shows_a_token_or_a_password() {
     paper.assert_has_no_token();
 }
 
-/// Servers repeat the arguments of a command that they do not know.
+/// Servers echo the arguments of an unknown command.
 #[tokio::test]
 async fn what_a_server_repeats_is_not_passed_on() {
     let hide = ["--rename-command", "EVALSHA", "", "--rename-command", "EVAL", ""];

@@ -42,7 +42,7 @@ async fn readers_share_a_higher_fence_and_keep_everybody_else_out_until_the_last
         assert!(redlatch.try_acquire("db", endless()).await.unwrap_err().is_contended());
         assert_eq!(cluster[0].query::<Option<String>>(&["SET", "db", "theirs", "NX"]), None);
         assert!(matches!(redlatch.inspect("db").await.unwrap().state, LockState::Shared { .. }));
-        // The command hands a lease over like this, through a lease file.
+        // The CLI hands a lease over like this, through a lease file.
         let adopted = redlatch.adopt(&reader.into_parts().unwrap(), &endless()).unwrap();
         adopted.extend().await.unwrap();
         adopted.release().await.unwrap();
@@ -51,7 +51,7 @@ async fn readers_share_a_higher_fence_and_keep_everybody_else_out_until_the_last
     assert!(redlatch.try_acquire("db", endless()).await.unwrap().fence() > shared);
 }
 
-/// R19. The snapshot has the number of a writer, or that of readers.
+/// R19. The snapshot has the fence of a writer, or the fence of readers.
 #[test]
 fn a_reader_comes_after_a_writer_whose_fence_the_node_has_lost() {
     for older in [endless(), endless().shared()] {
@@ -98,7 +98,7 @@ async fn a_waiting_writer_comes_before_new_readers_and_these_come_together() {
     }
 }
 
-/// R18. The reader would get in beside the first one, and the writer would wait for both.
+/// R18. Otherwise the second reader would join the first, and the writer would wait for both.
 #[test]
 fn a_slow_answer_does_not_put_a_reader_ahead_of_a_waiting_writer() {
     in_virtual_time(async {

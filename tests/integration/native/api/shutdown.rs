@@ -1,4 +1,4 @@
-//! `shutdown` beside work that blocks its thread, which virtual time cannot have.
+//! Tests of `shutdown` with work that blocks its thread, which is not possible in virtual time.
 
 use std::future::pending;
 use std::thread;

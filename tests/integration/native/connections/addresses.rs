@@ -1,4 +1,4 @@
-//! The addresses of nodes, as people write them.
+//! Node addresses, in the forms in which people write them.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -86,7 +86,7 @@ async fn a_sentinel_in_the_place_of_a_server_is_recognised() {
     assert!(report.diagnostics.iter().any(is_told), "{report:?}");
 }
 
-/// Twemproxy does this when it gets a command that it does not know.
+/// Twemproxy closes the connection when it gets an unknown command.
 #[tokio::test]
 async fn a_server_that_hangs_up_at_once_may_be_a_proxy() {
     let server = RedisServer::start();

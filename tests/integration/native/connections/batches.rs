@@ -1,4 +1,4 @@
-//! Commands that are ready for a node at the same moment go in one script.
+//! Commands that are ready for a node at the same moment are batched into one script call.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -46,7 +46,7 @@ async fn acquire_all(redlatch: &Redlatch) -> Vec<Result<Guard, Error>> {
     ends(join_all((0..LOCKS).map(acquire))).await
 }
 
-/// Takes, extends and releases all locks. Returns their fences.
+/// Acquires, extends and releases all locks. Returns their fences.
 async fn use_all(redlatch: &Redlatch) -> Vec<Option<u64>> {
     let guards: Vec<_> =
         acquire_all(redlatch).await.into_iter().map(|it| it.expect("it is free")).collect();
@@ -215,7 +215,7 @@ async fn a_single_caller_and_a_server_that_may_be_a_proxy_get_no_batch() {
     assert_eq!(rule.struck(), 0);
 }
 
-/// The server of a key, by its hash tag if it has one.
+/// Returns the shard of a key, by its hash tag if it has one.
 fn shard_of(key: &[u8]) -> usize {
     let tag = key.split(|byte| b"{}".contains(byte)).nth(1).unwrap_or(key);
     tag.iter().map(|byte| usize::from(*byte)).sum::<usize>() % 2

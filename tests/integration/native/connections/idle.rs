@@ -1,4 +1,4 @@
-//! Connections that a load balancer has forgotten while they were idle.
+//! Idle connections that a load balancer has silently dropped.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ fn a_nightly_job_runs_and_a_lock_is_inspected() {
     });
 }
 
-/// By default, redis-rs ends each command after 500 ms, which is before our timeouts.
+/// Connects with the default response timeout of redis-rs, 500 ms, which is shorter than ours.
 async fn connect(url: String) -> redis::RedisResult<redis::aio::MultiplexedConnection> {
     redis::Client::open(url)?.get_multiplexed_async_connection().await
 }

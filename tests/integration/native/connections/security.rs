@@ -1,4 +1,4 @@
-//! Passwords, users with few rights, TLS and unix sockets.
+//! Passwords, users with few ACL permissions, TLS and unix sockets.
 
 use std::env;
 use std::fs;
@@ -17,7 +17,7 @@ use crate::support::{
     load_scripts, no_quorum, options, run_in_child, turn_of, wait,
 };
 
-/// Runs every operation that needs a different ACL right.
+/// Runs every operation that needs a different ACL permission.
 async fn round_trip(redlatch: &Redlatch, resource: &str) -> Result<(), String> {
     let guard = redlatch.try_acquire(resource, options()).await.map_err(|e| e.to_string())?;
     match redlatch.try_acquire(resource, options()).await {
@@ -28,7 +28,7 @@ async fn round_trip(redlatch: &Redlatch, resource: &str) -> Result<(), String> {
     if !matches!(inspection.state, LockState::Held { .. }) {
         return Err(format!("{inspection:?}"));
     }
-    // A key that still has the whole ttl need not be extended.
+    // Wait, because a key that still has its full ttl need not be extended.
     let whole = guard.remaining();
     let later = || guard.remaining() + Duration::from_millis(2) < whole;
     eventually("some of the ttl has passed", async || later()).await;
@@ -56,10 +56,12 @@ async fn a_password_may_have_any_characters() {
     round_trip(&new_client([url]), "job").await.expect("a round trip");
 }
 
-// Rights.
+// ACL permissions.
 
-/// The rights that a user needs, for resources whose names begin with `job:`. This is the table in
-/// `docs/permissions.md`: each line is needed, and no other is.
+/// The ACL permissions that a user needs for resources whose names begin with `job:`.
+///
+/// This is the table in `docs/permissions.md`: each entry is necessary, and together they are
+/// sufficient.
 const SCRIPTS: &[&str] = &[
     "~job:*",                  // the lock keys
     "~redlatch:fence:{job:*}", // their fence numbers
@@ -75,13 +77,13 @@ const SCRIPTS: &[&str] = &[
     "+zrem",
     "+zrange",
 ];
-/// In addition, for notifications.
+/// The additional permissions for notifications.
 const CALLS: &[&str] = &["&redlatch:notify:*", "+subscribe", "+publish", "+pubsub|numsub", "+zadd"];
-/// In addition, with a restart guard.
+/// The additional permissions for the restart guard.
 const GUARD: &[&str] = &["~redlatch:run_id", "~redlatch:quarantine", "+info"];
-/// Without fences.
+/// The key patterns for locks without fences.
 const UNFENCED_KEYS: &[&str] = &["~job:*", "~redlatch:queue:{job:*}"];
-/// The plain dialect on servers before Redis 8.4 and Valkey 9.0.
+/// The permissions for the plain dialect on servers before Redis 8.4 and Valkey 9.0.
 const PLAIN: &[&str] = &[
     "~job:*",
     "~redlatch:queue:{job:*}",
@@ -142,7 +144,7 @@ async fn with_these_rights_in_addition_waiters_are_called() {
     assert_notified(&redlatch, &server, guard).await;
 }
 
-/// A client that lacks a right for notifications polls instead.
+/// A client that lacks an ACL permission for notifications polls instead.
 #[tokio::test]
 async fn whatever_right_to_be_called_is_missing_who_waits_gets_the_lock() {
     for left_out in &CALLS[..4] {
@@ -191,7 +193,7 @@ async fn a_right_that_is_missing_is_named() {
     assert!(text.contains("'evalsha'"), "{text}");
     assert!(!text.contains(PASSWORD), "{text}");
 
-    // A key outside of what the user may touch.
+    // A key outside the user's key patterns.
     grant(&server, SCRIPTS);
     let error = redlatch.try_acquire("task:1", options()).await.expect_err("no rights");
     let text = error.to_string();
@@ -199,7 +201,7 @@ async fn a_right_that_is_missing_is_named() {
     assert_eq!(server.owner_of("task:1"), Owner::Nobody);
 }
 
-/// Waiting would not help.
+/// Retrying would not help.
 #[tokio::test]
 async fn an_acquire_ends_at_once_when_access_is_denied() {
     let server = RedisServer::start();

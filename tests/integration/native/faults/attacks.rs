@@ -1,4 +1,4 @@
-//! Attacks by an application that shares nodes with others, and by a server that has turned bad.
+//! Attacks by an application that shares nodes with others, and by a malicious server.
 
 use std::env;
 use std::io::{Read, Write};
@@ -22,13 +22,13 @@ use crate::support::{
     run_in_child, turn_of, wait,
 };
 
-/// The rights that `docs/permissions.md` grants to an application with the key prefix `a:`, whose
-/// scripts an operator loads.
+/// The ACL permissions that `docs/permissions.md` grants to an application with the key prefix
+/// `a:`, whose scripts an operator loads.
 const RIGHTS: &str = "~a:* ~redlatch:fence:{a:*} ~redlatch:queue:{a:*} +evalsha +get +set +pttl +pexpire +del +time +zrem \
                       +zrange &redlatch:notify:* +subscribe +publish +pubsub|numsub +zadd ~redlatch:run_id:a: \
                       ~redlatch:quarantine:a: ~redlatch:settings:a: ~redlatch:client:a:* +info";
 
-/// Makes the users `a` and `b`, each with the rights to its own locks.
+/// Starts a server with the users `a` and `b`, each with permissions for only its own locks.
 fn shared_server() -> RedisServer {
     let server = RedisServer::start();
     for user in ["a", "b"] {
@@ -92,7 +92,7 @@ async fn an_application_cannot_reach_the_locks_of_another() {
         &["FLUSHALL"],
         &["CONFIG", "SET", "maxmemory", "1"],
         &["CLIENT", "KILL", "USER", "b"],
-        // Finds out what others do.
+        // Spies on other applications.
         &["KEYS", "*"],
         &["PUBSUB", "CHANNELS"],
         &["GET", "b:job"],
@@ -103,7 +103,7 @@ async fn an_application_cannot_reach_the_locks_of_another() {
         &["EVALSHA", acquire, "2", "b:job", fence, &token, "1000", "1", "1", "1", "0"],
         // A hash tag in the name gives no access to the other application's keys.
         &["EVALSHA", acquire, "2", "a:{b:job}", fence, &token, "1000", "1", "1", "1", "0"],
-        // Stalls them: fences, queues, and the restart guard.
+        // Stalls other applications through their fences, queues and restart guard.
         &["SET", fence, "4503599627370496"],
         &["ZADD", "redlatch:queue:{b:job}", "0", &token],
         &["SET", "redlatch:quarantine:b:", "1"],
@@ -136,7 +136,7 @@ async fn a_forged_notification_gives_no_lock_and_delays_nobody() {
     let waiting = wait(&redlatch, "job", options());
     let queue = "redlatch:queue:{b:job}";
     eventually("it waits", async || server.query::<u32>(&["ZCARD", queue]) == 1).await;
-    // Even if the attacker knew what only the operator can see.
+    // Assume that the attacker knows what only the operator can see.
     let waiter: Vec<String> = server.query(&["ZRANGE", queue, "0", "0"]);
     let channels: Vec<String> = server.query(&["PUBSUB", "CHANNELS", "redlatch:notify:*"]);
     for message in [waiter[0].as_str(), "", "\u{1b}[2J", &"f".repeat(1_000_000)] {
@@ -167,7 +167,7 @@ async fn one_release_removes_only_some_of_the_waiters_that_are_gone() {
     assert!((WAITERS - 100..WAITERS).contains(&left), "{left}");
 }
 
-/// Starts a server that answers OK until it receives `last`, and then sends an endless answer.
+/// Starts a server that replies `OK` until it receives `last`, and then sends an endless reply.
 /// Returns its address and the number of bytes sent.
 fn endless_server(
     last: &'static [u8],

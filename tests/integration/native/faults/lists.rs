@@ -16,7 +16,7 @@ use crate::support::{Nodes, contended, count, endless, ends, is_run, ready, runs
 const KEY: &str = "redlatch:settings";
 
 fn builder_of(cluster: &Cluster, nodes: &[usize]) -> Builder {
-    // However busy the machine is, the common node answers in time.
+    // However busy the machine is, the common node replies in time.
     let builder = client_builder().first_wait(PATIENCE);
     nodes.iter().fold(builder, |builder, node| builder.node(cluster[*node].url()))
 }
@@ -36,7 +36,7 @@ async fn registered(cluster: &Cluster, nodes: &[usize]) {
     eventually("the list is registered", async || nodes.iter().all(has_it)).await;
 }
 
-/// Whether a health check of a client of these nodes reports another list.
+/// Returns `true` if a health check of a client of these nodes reports another list.
 async fn sees_other_nodes(cluster: &Cluster, nodes: &[usize]) -> bool {
     let report = ready(builder_of(cluster, nodes)).await.check_health(endless()).await;
     report.expect("a report").diagnostics.iter().any(|it| it.problem.kind() == "other_nodes")
@@ -108,7 +108,7 @@ async fn clients_outlive_servers_that_restart_empty_one_by_one() {
 fn the_first_lock_waits_for_nothing_but_its_acquire() {
     in_virtual_time(async {
         let (nodes, redlatch) = Nodes::with_client(3).await;
-        // A lock that waited for the first round of the comparison would come after the second.
+        // If the lock waited for the comparison's first round, its acquire would follow the second.
         let _held = ends(redlatch.acquire("job", endless())).await.expect("a free lock");
         for proxy in &nodes.proxies {
             eventually("all is sent", async || {
@@ -215,8 +215,8 @@ fn the_doctor_says_when_the_next_step_of_a_move_is_safe() {
         for (step, pair) in steps.windows(2).enumerate() {
             assert!(is_safe(pair[1]).await, "step {step}");
             join_all([pair[0], pair[0], pair[1], pair[1]].map(&work)).await;
-            // Skipping a step is unsafe only between lists of three. Majorities of the two lists of
-            // four always overlap.
+            // Skipping a step is unsafe only between lists of three nodes. Majorities of the two
+            // lists of four nodes always overlap.
             if step % 2 == 0 {
                 assert!(!is_safe(steps[step + 2]).await, "the old list still counts");
             }

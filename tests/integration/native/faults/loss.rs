@@ -53,7 +53,7 @@ async fn an_extension_never_shortens_a_key() {
     nodes.servers[0].command(&["PEXPIRE", "job", "3600000"]);
     nodes.servers[1].command(&["PERSIST", "job"]);
     ends(guard.extend()).await.expect("three nodes");
-    // All nodes have extended when all have answered.
+    // Wait until the extension has been sent to all nodes.
     let extended = async || nodes.proxies.iter().all(|proxy| count(proxy, EXTEND) == 1);
     eventually("all nodes are asked", extended).await;
     assert!(nodes.servers[0].pttl_ms("job").is_some_and(|left| left > 3_500_000));
@@ -115,7 +115,7 @@ fn a_missed_extension_is_made_up_for_when_nodes_are_back() {
     });
 }
 
-/// The error must not show answers from an earlier round.
+/// The error must not show replies from an earlier round.
 #[test]
 fn an_error_tells_the_votes_of_its_own_round() {
     in_virtual_time(async {
@@ -134,8 +134,8 @@ fn an_error_tells_the_votes_of_its_own_round() {
     });
 }
 
-/// R11. RedLock.net revives such locks, even when somebody else held them meanwhile; pottery,
-/// node-redlock and redlock-universal do not look at the time.
+/// R11. RedLock.net revives such locks, even if another client held them meanwhile. pottery,
+/// node-redlock and redlock-universal do not check the time.
 #[test]
 fn an_extension_that_comes_too_late_revives_nothing() {
     in_virtual_time(async {
@@ -179,8 +179,8 @@ fn a_guard_that_was_over_is_not_valid_again() {
         let (nodes, redlatch) = Nodes::with_client(3).await;
         let options = Options::new(Duration::from_secs(2)).node_timeout(ms(200));
         let guard = ends(redlatch.acquire("job", options)).await.expect("three nodes");
-        // The nodes accept an extension shortly before the lease ends, but their answers come after
-        // the round has timed out. The retries hang.
+        // The nodes accept an extension shortly before the lease ends, but their replies arrive
+        // after the round has timed out. The retries hang.
         let late = nodes.inject(|| runs(EXTEND).nth(1), Fault::HoldReply);
         let next = nodes.inject(|| runs(EXTEND), Fault::HoldRequest);
         eventually("its life is nearly over", async || guard.remaining() < ms(800)).await;
@@ -273,7 +273,7 @@ fn the_longest_hold_ends_a_lock_whatever_its_ttl() {
 async fn the_reason_of_a_loss_does_not_depend_on_who_asks_first() {
     let (_nodes, redlatch) = Nodes::with_client(3).await;
     let options = endless().renew_up_to(ms(50));
-    // In real time, because it races with the thread of the client.
+    // In real time, because the caller races with the client's thread.
     let over = |lease: &LeaseView| {
         while lease.is_valid() {
             std::hint::spin_loop();
@@ -303,7 +303,7 @@ fn work_goes_on_while_an_extension_is_under_way() {
         let result = ends(redlatch.using("job", options, async |lease| {
             let extensions = nodes.inject(|| runs(EXTEND), Fault::HoldRequest);
             struck(&extensions).await;
-            // Here rslock's routine would stand still.
+            // With rslock, the work would be stalled here.
             tokio::task::yield_now().await;
             assert!(lease.is_valid());
             nodes.heal();
@@ -314,8 +314,8 @@ fn work_goes_on_while_an_extension_is_under_way() {
     });
 }
 
-/// The caller gets the work's result. node-redlock and pottery replace it with the error of the
-/// release.
+/// The caller gets the work's result. node-redlock and pottery replace that result with the
+/// release's error.
 #[test]
 fn a_release_that_fails_does_not_mask_what_the_work_says() {
     in_virtual_time(async {
@@ -378,7 +378,7 @@ fn work_is_stopped_when_a_majority_is_lost() {
             let result = ends(redlatch.using("job", ms(1_000), async |lease| {
                 let _stopped = Stopped(stopped.clone());
                 *seen.lock().expect("no panic") = Some(lease);
-                // An acquire that is still on its way would not be flushed.
+                // An acquire that is still in flight would not be flushed.
                 nodes.taken("job").await;
                 trouble.begin(&nodes);
                 pending::<()>().await;
@@ -467,7 +467,7 @@ fn a_release_after_the_loss_touches_no_rival() {
         assert_eq!(ends(guard.lost()).await, Loss::Expired);
         let rival = nodes.bystander();
         let theirs = ends(rival.acquire("job", endless().wait(FOREVER))).await.expect("its turn");
-        // The clean-up of the first holder arrives when the second has the lock.
+        // The first holder's cleanup arrives while the second holder has the lock.
         releases[0].wait_struck(1).await;
         nodes.heal();
         assert_eq!(ends(guard.release()).await.unwrap_err().loss(), Some(Loss::Expired));
@@ -479,9 +479,8 @@ fn a_release_after_the_loss_touches_no_rival() {
     });
 }
 
-/// R10, R11: a lock that another client has taken by force is lost with the next renewal, long
-/// before its lease ends. The nodes do not get it back, and the other client's keys are not
-/// touched.
+/// R10, R11: a lock that another client has taken by force is lost at the next renewal, long before
+/// its lease ends. The renewal neither restores the lock nor touches the other client's keys.
 #[test]
 fn a_stolen_lock_is_lost_with_the_next_renewal() {
     in_virtual_time(async {

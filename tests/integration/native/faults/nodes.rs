@@ -1,4 +1,4 @@
-//! The native client among nodes that are down, hung, slow, broken or forgetful, on real servers.
+//! The native client on real servers that are down, hung, slow or broken, or that have lost data.
 //!
 //! The comments name other Redlock clients that were observed to fail in these cases.
 
@@ -29,7 +29,7 @@ async fn live(redlatch: &Redlatch, resource: &str, options: Options) {
     ends(guard.release()).await.expect("a majority");
 }
 
-/// Waits until one try of `redlatch` gets the lock.
+/// Waits until a single attempt of `redlatch` gets a lock.
 async fn recovers(redlatch: &Redlatch, options: Options) {
     eventually("the lock is had again", async || {
         let resource = unique_resource("recovers");
@@ -80,8 +80,8 @@ async fn a_dead_majority_is_no_quorum_and_leaves_nothing() {
     nodes.left_free(&redlatch, "job").await;
 }
 
-/// R13. node-redlock gives a lone client nothing in eleven tries, because the keys of its first try
-/// are in its way.
+/// R13. With node-redlock, a lone client fails all eleven attempts, because the keys of its first
+/// attempt block it.
 #[tokio::test]
 async fn a_lone_client_gets_the_lock_when_a_majority_is_back() {
     let nodes = Nodes::start(3);
@@ -100,7 +100,7 @@ async fn a_lone_client_gets_the_lock_when_a_majority_is_back() {
 async fn a_node_that_comes_back_votes_again() {
     let (servers, redlatch) = start(3);
     let options = endless();
-    // Each node in turn is down and comes back, and then a majority needs it.
+    // Each node in turn goes down and comes back, and is then needed for a majority.
     for down in 0..3 {
         servers[down].kill();
         recovers(&redlatch, options.clone()).await;
@@ -112,7 +112,7 @@ async fn a_node_that_comes_back_votes_again() {
     }
 }
 
-/// Every command of the protocol may be repeated, so a connection that turns out to be broken costs
+/// Every command of the protocol is idempotent, so a connection that turns out to be broken costs
 /// no vote.
 #[tokio::test]
 async fn a_restart_between_two_commands_costs_no_vote() {
@@ -131,7 +131,7 @@ async fn a_restart_between_two_commands_costs_no_vote() {
     }
 }
 
-/// A restart may also cut a connection off while it is made.
+/// A restart may also break a connection during its handshake.
 #[tokio::test]
 async fn a_connection_that_breaks_while_it_is_made_costs_no_vote() {
     for fault in [Fault::DropRequest(Then::Reset), Fault::DropReply(Then::Reset)] {
@@ -166,8 +166,8 @@ async fn a_node_that_forgot_does_not_vote() {
 
 // Nodes that hang.
 
-/// R8, R9. rslock waits for ever here, pottery until its own timeout, and
-/// redlock-rb for each such node in turn.
+/// R8, R9. rslock waits forever here, pottery until its own timeout, and redlock-rb for each hung
+/// node in turn.
 #[tokio::test]
 async fn a_hung_minority_is_not_waited_for() {
     for (count, hung) in [(3, 1), (5, 2)] {
@@ -225,7 +225,7 @@ fn a_hung_majority_is_no_quorum_and_leaves_nothing() {
     });
 }
 
-/// R8, R9. node-redlock never comes back from black holes, without a timeout of its own.
+/// R8, R9. node-redlock has no timeout, so it hangs forever on black holes.
 #[test]
 fn when_all_nodes_are_black_holes_everything_ends() {
     in_virtual_time(async {
@@ -262,7 +262,7 @@ fn when_all_nodes_are_black_holes_everything_ends() {
     });
 }
 
-/// A path that swallows bytes looks like a hung node, and nothing ever closes the connection.
+/// A path that silently drops bytes looks like a hung node, and the connection is never closed.
 #[test]
 fn a_connection_that_went_silent_is_replaced() {
     in_virtual_time(async {
@@ -275,7 +275,8 @@ fn a_connection_that_went_silent_is_replaced() {
     });
 }
 
-/// The waiter's retries, which are more frequent than the node timeout, must not hide the silence.
+/// The waiter retries more often than the node timeout. That must not hide the unresponsive
+/// connection.
 #[test]
 fn a_connection_that_went_silent_is_replaced_while_a_lock_is_waited_for() {
     in_virtual_time(async {
@@ -358,7 +359,8 @@ async fn refusals_of_a_majority_decide_without_the_hung_node() {
     assert!(retry_after.is_some_and(|after| after <= FOREVER));
 }
 
-/// R3, R4, R13. With node-redlock and aioredlock each keeps the other out until the ttl.
+/// R3, R4, R13. With node-redlock and aioredlock, each contender blocks the other until the ttl
+/// expires.
 #[tokio::test]
 async fn two_contenders_with_a_minority_each_do_not_block_each_other() {
     let nodes = Nodes::start(3);
@@ -418,7 +420,7 @@ fn a_retry_delay_of_zero_is_legal() {
     });
 }
 
-/// One attempt is made, however short the wait. pottery makes none.
+/// The client makes one attempt, however short the wait. pottery makes no attempt.
 #[tokio::test]
 async fn no_wait_is_one_attempt() {
     let (nodes, redlatch) = Nodes::with_client(3).await;
@@ -430,13 +432,13 @@ async fn no_wait_is_one_attempt() {
     assert_eq!(count(&nodes.proxies[0], ACQUIRE), 2);
 }
 
-/// R13. redlock-rb reports an error of an early attempt when the last one was refused.
+/// R13. redlock-rb reports an early attempt's error even if the last attempt was rejected.
 #[test]
 fn the_last_cause_is_reported() {
     in_virtual_time(async {
         let (nodes, redlatch) = Nodes::with_client(1).await;
         take(&nodes.servers[0], "job");
-        // The first attempt breaks its connection, and the one that replaces it.
+        // The first attempt breaks its connection, and also the replacement connection.
         let broken = [1, 2].map(|_| {
             nodes.proxies[0].inject(runs(ACQUIRE).nth(1), Fault::DropRequest(Then::Reset))
         });
@@ -449,8 +451,8 @@ fn the_last_cause_is_reported() {
 
 // Validity.
 
-/// R1, R2, R4. node-redlock returns −106 ms here, redlock-rs 2^64 − 217 ms,
-/// and Redisson does not ask; rslock notices, and leaves its keys.
+/// R1, R2, R4. node-redlock returns −106 ms here, redlock-rs 2^64 − 217 ms, and Redisson does not
+/// check. rslock notices, but leaves its keys behind.
 #[test]
 fn replies_after_the_ttl_are_no_success() {
     in_virtual_time(async {
@@ -532,8 +534,8 @@ fn validity_counts_from_before_the_first_byte() {
 
 // Connections that break.
 
-/// R7: the client repeats a command that may have run, and a node accepts the token that it already
-/// has.
+/// R7: the client repeats a command that may have run. That is idempotent, because a node accepts
+/// the token that it already has.
 #[tokio::test]
 async fn a_command_whose_connection_breaks_is_repeated() {
     for fault in [Fault::DropRequest(Then::Reset), Fault::DropReply(Then::Reset), Fault::Duplicate]
@@ -597,7 +599,7 @@ async fn flushed_scripts_are_sent_again() {
     }
 }
 
-/// R10: once a majority of nodes says that it does not have the lock, it is lost.
+/// R10: once a majority of nodes reports that it does not have the key, the lock is lost.
 #[tokio::test]
 async fn a_flushed_lock_is_lost_with_the_next_extension() {
     let (nodes, redlatch) = Nodes::with_client(3).await;
@@ -610,14 +612,14 @@ async fn a_flushed_lock_is_lost_with_the_next_extension() {
     assert!(nodes.is_free("job"), "an extension created a key");
 }
 
-/// R15: the largest counter of a majority would not be enough when counters differ and majorities
-/// change.
+/// R15: taking the largest counter of a majority would not be enough when counters differ and
+/// majorities change.
 #[tokio::test]
 async fn fences_grow_whatever_the_nodes_count_and_whichever_answer() {
     let nodes = Nodes::start(3);
     let redlatch = nodes.bystander();
     connected(&redlatch).await;
-    // Clients whose clocks are ahead have left numbers that no proposal reaches.
+    // Clients whose clocks are ahead have left fences that no proposal reaches.
     for (server, number) in nodes.servers.iter().zip([7_u64, 7_000, 42]) {
         let number = ((1 << 52) + number).to_string();
         server.command(&["SET", "redlatch:fence:{job}", &number]);
@@ -635,13 +637,13 @@ async fn fences_grow_whatever_the_nodes_count_and_whichever_answer() {
     }
 }
 
-// Nodes that answer errors.
+// Nodes that reply with errors.
 
-/// A node that answers with errors.
+/// A node that replies with errors.
 struct Ailing {
     server: Arc<RedisServer>,
     url: String,
-    /// A text that its error must contain.
+    /// The text that the node's error must contain.
     says: &'static str,
 }
 
@@ -661,16 +663,16 @@ impl Ailing {
         recovers(&redlatch, endless()).await;
     }
 
-    /// R4, R5: checks that this node and a healthy one form no quorum. The error must name this
-    /// node and quote its answer without token or password, and the healthy node must keep no key.
+    /// R4, R5: checks that this node and a healthy node form no quorum. The error must name this
+    /// node and quote its reply without token or password, and the healthy node must keep no key.
     async fn assert_unknown(&self) -> (Redlatch, FaultProxy, RedisServer) {
         let well = server_with_scripts();
         let proxy = FaultProxy::start(&well);
-        // A server may reject the name of the client with another error.
+        // Stay anonymous, because a server may reject the client's name with a different error.
         let builder = client_builder().anonymous().node(proxy.url()).node(&self.url);
         let redlatch = builder.build().expect("a client");
-        // Both servers are the test's own, so the name may be short: an error that repeats
-        // arguments has room for the token then.
+        // Both servers are private to this test, so the name can be short. An error that echoes the
+        // arguments then has room for the token.
         let resource = "r".to_owned();
         // The proxy of the healthy node records the token, which both nodes get.
         let asked = proxy.inject(runs(ACQUIRE).nth(1), Fault::HoldReply);
@@ -705,7 +707,7 @@ impl Ailing {
     }
 }
 
-/// The tokens of the acquires that a proxy has seen.
+/// Returns the tokens of the acquires that a proxy has seen.
 fn tokens(proxy: &FaultProxy) -> Vec<String> {
     let log = proxy.log();
     let acquires = log.iter().filter(|command| is_run(command, ACQUIRE));
@@ -736,7 +738,7 @@ async fn a_wrong_or_missing_password_or_right_is_named_and_no_password_is_shown(
     }
 }
 
-/// Redis repeats the arguments of commands that it does not know, the token among them.
+/// Redis echoes the arguments of an unknown command, including the token.
 #[tokio::test]
 async fn a_server_without_scripts_does_not_make_the_error_show_the_token() {
     let renamed = ["--rename-command", "EVALSHA", "", "--rename-command", "EVAL", ""];
@@ -760,7 +762,7 @@ async fn a_server_that_may_not_write_is_unknown() {
     ailing.server.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
     ailing.assert_unknown_until(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await;
 
-    // A directory in the place of the dump makes every save fail, and then every write.
+    // A directory in place of the dump file makes every save fail, and then every write.
     let ailing = Ailing::start("MISCONF", |builder| builder);
     let dump = ailing.server.directory().join("dump.rdb");
     std::fs::create_dir_all(dump.join("full")).expect("a directory");
@@ -820,7 +822,7 @@ async fn a_server_that_is_loading_is_unknown() {
     ends(reload).await.expect("no panic");
 }
 
-/// A server at its limit of connections answers an error and closes.
+/// A server at its connection limit replies with an error and closes the connection.
 #[tokio::test]
 async fn a_server_with_too_many_clients_is_unknown_and_not_hammered() {
     let nodes = Nodes::start(3);

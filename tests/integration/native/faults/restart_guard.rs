@@ -31,7 +31,7 @@ fn assert_quarantined(result: Result<Guard, Error>, max_ttl: Duration) -> Error 
     error
 }
 
-/// The node's own clock, in milliseconds since 1970.
+/// Returns the node's own time, in milliseconds since 1970.
 fn clock_of(node: &RedisServer) -> u128 {
     let (seconds, micros): (u128, u128) = node.query(&["TIME"]);
     seconds * 1_000 + micros / 1_000
@@ -164,7 +164,7 @@ async fn assert_nobody_gets_in(redlatch: &Redlatch) {
 /// R16: this key survived, but the client cannot know whether others were lost.
 #[tokio::test]
 async fn a_node_that_restarts_with_its_data_is_quarantined_as_well() {
-    // Otherwise Redis may put a write off while it syncs an earlier one, and lose it here.
+    // Otherwise Redis may defer a write while it syncs an earlier one, and lose it in the restart.
     let always = ["--appendfsync", "always"];
     let cluster = Cluster::start_with(3, |_, builder| builder.append_only().args(&always));
     let redlatch = fresh(&cluster, FOREVER).await;

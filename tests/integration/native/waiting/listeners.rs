@@ -17,16 +17,16 @@ use crate::support::{
     settled, start, turn_of, wait,
 };
 
-/// The nonce of a waiter that a test makes up.
+/// The nonce of a fake waiter.
 const NONCE: &str = "00112233445566778899aabbccddeeff";
 
-/// Waits for an hour between two attempts.
+/// Returns options that wait for an hour between two attempts.
 fn hourly() -> Options {
     let options = patient().wait(10 * HOUR);
     options.retry_delay(HOUR, HOUR)
 }
 
-/// Retries within 20 ms.
+/// Returns options that retry within 20 ms.
 fn often() -> Options {
     hourly().retry_delay(Duration::from_millis(1), Duration::from_millis(20))
 }
@@ -96,7 +96,7 @@ async fn contend(
     (guard, waiting)
 }
 
-/// Releases a lock, and returns it when the waiter has it.
+/// Releases a lock, and returns the waiter's guard once the waiter has the lock.
 async fn pass_on(guard: Guard, waiting: Waiting) -> Guard {
     guard.release().await.expect("a release");
     turn_of(waiting).await
@@ -148,7 +148,7 @@ async fn a_node_that_is_down_calls_nobody_and_delays_nobody() {
     drop(pass_on(guard, waiting).await);
 }
 
-/// Clients estimate the nodes' clocks, so those that come within a round trip have any order.
+/// Clients estimate the nodes' clocks, so waiters that arrive within a round trip have any order.
 #[test]
 fn waiters_of_many_clients_are_called_in_the_order_of_the_queue() {
     in_virtual_time(async {
@@ -288,7 +288,7 @@ async fn a_connection_that_breaks_while_it_is_made_does_not_end_the_next() {
     assert_eq!((broken.struck(), connections.len()), (1, 2));
 }
 
-/// The user loses its right to channels, so Redis closes its subscriptions.
+/// The user loses its ACL permission for channels, so Redis closes its subscriptions.
 #[tokio::test]
 async fn who_misses_its_call_polls() {
     let cluster = Cluster::start_with(3, |_, builder| {
@@ -311,7 +311,7 @@ async fn who_may_use_no_channel_locks_waits_and_releases_all_the_same() {
         builder.user("locker", PASSWORD, &["~*", "resetchannels", "+@all"])
     });
     let locker = new_client(cluster.iter().map(|node| node.url_as("locker")));
-    // The holder has a waiter, but no right to notify it.
+    // The holder has a waiter, but no ACL permission to notify it.
     let other = listener(&cluster).await;
     let (guard, waiting) = contend(&cluster, &locker, &other, often()).await;
     let guard = pass_on(guard, waiting).await;

@@ -1,4 +1,4 @@
-//! R18, R19: waiters that get no notifications have places in the same queue.
+//! R18, R19: waiters that get no notifications have positions in the same queue.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::support::{FOREVER, builder, endless, ends, load_scripts, ready, serve
 
 const QUEUE: &str = "redlatch:queue:{db}";
 
-/// A client with connections of the application, on which it cannot subscribe.
+/// Creates a client with connections from the application, on which it cannot subscribe.
 async fn poller(cluster: &Cluster) -> Redlatch {
     let mut builder = client_builder();
     for server in cluster {
@@ -36,13 +36,13 @@ fn user(cluster: &Cluster, rights: &str) -> Builder {
     urls.fold(client_builder(), Builder::node)
 }
 
-/// The listeners and pollers in the queue of a server.
+/// Counts the listeners and pollers in a server's queue.
 fn waiters(server: &RedisServer) -> usize {
     let members: Vec<String> = server.query(&["ZRANGE", QUEUE, "0", "-1"]);
     members.iter().filter(|member| member.len() == 32 || member.starts_with('.')).count()
 }
 
-/// Starts waiters one after the other, and notes the order of their turns.
+/// Starts waiters one after the other, and records the order of their turns.
 #[derive(Default)]
 struct Line {
     turns: Arc<Mutex<Vec<usize>>>,
@@ -135,7 +135,7 @@ fn only_writers_that_still_wait_keep_readers_out() {
         let (patient, other) = (poller(&cluster).await, listener(&cluster).await);
         let read = async || other.try_acquire("db", endless().shared()).await;
         let first = read().await.expect("a free lock");
-        // One node is free, so a writer that tries once repeats its attempt.
+        // One node is free, so a writer that tries only once repeats its attempt.
         cluster.taken("db").await;
         cluster[0].command(&["FLUSHALL"]);
         assert!(other.try_acquire("db", endless()).await.expect_err("a reader").is_contended());
