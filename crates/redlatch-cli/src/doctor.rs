@@ -18,10 +18,10 @@ const MAX_TABLE_WIDTH: usize = 100;
 const MIN_TEXT_WIDTH: usize = 40;
 /// The spaces between two columns.
 const GAP: &str = "  ";
-/// Stands for the name of the node if a problem is about all of them.
+/// The placeholder for the node name if a problem concerns all nodes.
 const ALL_NODES: &str = "(all)";
 
-/// The JSON of `doctor`.
+/// The JSON output of `doctor`.
 #[derive(Serialize)]
 struct Document<'a> {
     version: u32,
@@ -37,11 +37,12 @@ struct Document<'a> {
 #[derive(Serialize)]
 struct NodeDocument<'a> {
     node: &'a str,
-    /// Name and version of the server; null if it does not say.
+    /// Name and version of the server; null if the node does not report them.
     server: Option<&'a str>,
-    /// The node's median response time, in microseconds; null if it did not answer.
+    /// The node's median response time, in microseconds; null if the node did not reply.
     latency_us: Option<u64>,
-    /// How far the node's clock is ahead of this machine's; null if it does not say.
+    /// How far the node's clock is ahead of this machine's; null if the node does not report its
+    /// time.
     clock_ahead_us: Option<i64>,
     /// The maximum error of `clock_ahead_us`.
     clock_uncertainty_us: Option<u64>,
@@ -80,8 +81,8 @@ pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Failure> {
 
 /// Returns the problems in the report.
 ///
-/// Several nodes on this machine (`is_local`) that all lack persistence count as a test setup. It
-/// gets one piece of advice instead of a persistence warning for each node.
+/// Several nodes on this machine (`is_local`) that all lack persistence count as a test setup. Such
+/// a setup gets one piece of advice instead of a persistence warning for each node.
 fn diagnostics(report: &HealthReport, is_local: bool) -> Vec<Diagnostic<'_>> {
     let is_test_setup = is_local && has_only_volatile_nodes(report);
 
@@ -107,7 +108,7 @@ fn diagnostics(report: &HealthReport, is_local: bool) -> Vec<Diagnostic<'_>> {
     diagnostics
 }
 
-/// Whether several nodes have answered, and all of them lack persistence.
+/// Returns `true` if several nodes replied, and all of them lack persistence.
 fn has_only_volatile_nodes(report: &HealthReport) -> bool {
     let problems = report.diagnostics.iter().map(|diagnostic| &diagnostic.problem);
     let volatile = problems.filter(|problem| **problem == Problem::NotPersistent).count();
@@ -153,7 +154,7 @@ fn document<'a>(
     }
 }
 
-/// Converts a diagnostic to an entry of `findings`, which has older names for the same things.
+/// Converts a diagnostic to an entry of `findings`, which uses the legacy field names.
 fn legacy_finding(diagnostic: &Diagnostic<'_>) -> serde_json::Value {
     let Diagnostic { node, kind, severity, message, hint } = diagnostic;
     let weight = if *severity == Severity::Warning { "mend" } else { severity_name(*severity) };
@@ -232,7 +233,7 @@ fn describe_healthy_node(node: &NodeHealth) -> String {
     text
 }
 
-/// Formats the rows in three columns, and wraps the text of the last.
+/// Formats the rows in three columns, and wraps the text of the last column.
 fn table(report: &HealthReport, diagnostics: &[Diagnostic<'_>]) -> String {
     let rows = rows(report, diagnostics);
 

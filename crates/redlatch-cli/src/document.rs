@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::exit::{Exit, Failure};
 use crate::output;
 
-/// The format version of leases, and of the command's other JSON output.
+/// The format version of leases, and of the CLI's other JSON output.
 pub(crate) const VERSION: u32 = LeaseText::VERSION;
 
 /// The two forms of a lease.
@@ -33,7 +33,7 @@ struct Document {
     valid_until: String,
 }
 
-/// Formats a lease in the given form, with a final line break.
+/// Formats a lease in the given form, with a trailing newline.
 pub(crate) fn write(lease: &LeaseParts, form: Form) -> Result<String, Failure> {
     match form {
         Form::Line => Ok(format_line(lease)),
@@ -45,12 +45,13 @@ pub(crate) fn write(lease: &LeaseParts, form: Form) -> Result<String, Failure> {
     }
 }
 
-/// The names of resources as text. They come from arguments or leases, so they are UTF-8.
+/// Returns the resource names as strings. The names come from arguments or leases, so they are
+/// UTF-8.
 pub(crate) fn names(resources: &Resources) -> Vec<String> {
     resources.names().map(|name| String::from_utf8_lossy(name).into_owned()).collect()
 }
 
-/// Parses a lease in either form. The error does not repeat the input.
+/// Parses a lease in either form. The error does not echo the input.
 pub(crate) fn read(text: &str) -> Result<(LeaseParts, Form), Failure> {
     let text = text.trim();
     let (version, lease, form) = if text.starts_with('{') {

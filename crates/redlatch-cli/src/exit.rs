@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use redlatch::{Error, Obstacle};
 
-/// Shells report the death by signal N as this code plus N.
+/// Shells report termination by signal N as this code plus N.
 const SIGNAL_BASE: u8 = 128;
 
 /// The exit status of redlatch.
@@ -21,11 +21,11 @@ pub(crate) enum Exit {
     Free,
     /// `doctor`: there are problems.
     Problems,
-    /// The arguments or settings are wrong. No node was asked.
+    /// The arguments or settings are wrong. Nothing was sent to the nodes.
     Usage,
     /// The input is not a lease, or the lock's key contains something other than a lock.
     Data,
-    /// Too few nodes answered or were allowed to vote.
+    /// Too few nodes replied or were allowed to vote.
     NoQuorum,
     /// The operating system denied a thread, a signal handler or random bytes.
     Internal,
@@ -37,20 +37,20 @@ pub(crate) enum Exit {
     Lost,
     /// The exit code of the command.
     Command(u8),
-    /// A signal ended the command, or redlatch while it waited for the lock. Redlatch then ends by
-    /// the same signal if it can.
+    /// A signal ended the command, or redlatch while it waited for the lock. Redlatch then
+    /// terminates with the same signal if it can.
     Signal(u8),
 }
 
-/// The table in the help.
+/// The table of exit codes in `--help`.
 pub(crate) const TABLE: &str = "\
 Exit codes:
       0  success; `run`: the command ended with 0; `status`: the lock is held; `doctor`: no problems
       1  `status`: the lock is free; `doctor`: there are problems
-     64  bad usage: an argument, a setting, or the configuration file
-     65  the input is not a lease; `revoke`, `run --once`: there is something that is no lock
-     69  too many nodes are out of reach, answer with an error, or are quarantined
-     70  the system denied redlatch a thread, a signal, or random bytes
+     64  usage error: an argument, a setting, or the configuration file
+     65  the input is not a lease; `revoke`, `run --once`: the key holds something other than a lock
+     69  too many nodes are unreachable, reply with an error, or are quarantined
+     70  the system denied redlatch a thread, a signal handler, or random bytes
      74  a file or stream could not be read or written
      75  another client holds the lock: try again later, or wait longer
      76  the lock was lost, and `run` has stopped the command; or the lease has expired
@@ -85,7 +85,8 @@ impl Exit {
         }
     }
 
-    /// Whether the command has exited with a code in the ranges of redlatch's own failures.
+    /// Returns `true` if the command exited with a code that redlatch reserves for its own
+    /// failures.
     pub(crate) const fn is_reserved_command_code(self) -> bool {
         matches!(self, Self::Command(64..=76 | 126 | 127))
     }
@@ -95,10 +96,10 @@ impl Exit {
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) exit: Exit,
-    /// Whether most nodes rejected the login or denied an ACL permission.
+    /// Whether most nodes rejected the credentials or denied an ACL permission.
     pub(crate) is_denied: bool,
     message: String,
-    /// The answer of each node.
+    /// Each node's reply.
     pub(crate) nodes: Vec<String>,
 }
 
@@ -107,7 +108,7 @@ impl Failure {
         Self { exit, is_denied: false, message: message.into(), nodes: Vec::new() }
     }
 
-    /// Adds what each node answered. Only --verbose shows it.
+    /// Attaches each node's reply. Only --verbose shows the replies.
     pub(crate) fn with_nodes(
         self,
         answers: impl IntoIterator<Item = (impl fmt::Display, impl fmt::Display)>,
@@ -116,7 +117,7 @@ impl Failure {
         Self { nodes: nodes.collect(), ..self }
     }
 
-    /// Puts `context` and a colon before the message.
+    /// Prefixes the message with `context` and a colon.
     pub(crate) fn after(self, context: impl fmt::Display) -> Self {
         Self { message: format!("{context}: {}", self.message), ..self }
     }
@@ -158,8 +159,9 @@ impl From<Error> for Failure {
         let mut message = error.to_string();
         let Some(votes) = error.votes() else { return Self::new(exit, message) };
 
-        // The library's message includes `votes.reasons()`, the answers of the nodes that did not
-        // accept. Cut that part out unless their errors are the cause; --verbose lists all answers.
+        // The library's message includes `votes.reasons()`, the replies of the nodes that did not
+        // accept. Remove that part unless those nodes' errors caused the failure; --verbose lists
+        // all replies.
         let needs_reasons = votes.has_answered_error() && exit == Exit::NoQuorum;
         if !needs_reasons {
             message = message.replace(&votes.reasons(), "");

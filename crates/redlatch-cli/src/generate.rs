@@ -1,4 +1,4 @@
-//! Completion scripts and manual pages, from the definition of the arguments.
+//! Generates completion scripts and manual pages from the argument definitions.
 
 use clap::CommandFactory;
 use clap_complete::Shell;

@@ -1,5 +1,5 @@
 #![forbid(unsafe_code)]
-//! The command `redlatch`: runs commands and scripts while holding a distributed lock. See
+//! The `redlatch` CLI, which runs commands and scripts while holding a distributed lock. See
 //! `redlatch --help`.
 
 #[cfg(not(unix))]
@@ -83,8 +83,8 @@ fn execute(command: Command, log: Log) -> Result<Exit, Failure> {
 
 /// Runs `task` on the main thread.
 ///
-/// The supervised command asks Linux to kill it when its parent dies. That applies to the thread
-/// that started it, so it must not be a thread that can end early.
+/// The supervised command asks Linux to kill it when its parent dies. Linux takes the parent to be
+/// the thread that spawned the command, so that thread must not exit early.
 ///
 /// Otherwise the command would die with that thread. See the warning about `PR_SET_PDEATHSIG` in
 /// `prctl(2)`, man-pages 6.03.
@@ -104,7 +104,7 @@ fn block_on(task: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, F
 }
 
 impl Command {
-    /// How much to print.
+    /// Returns the subcommand's verbosity flags.
     fn verbosity(&self) -> &Verbosity {
         match self {
             Self::Run(args) => &args.common.verbosity,

@@ -1,4 +1,4 @@
-//! Notices that redlatch runs below another one that holds the same lock, and so waits for itself.
+//! Detects a self-deadlock: redlatch runs under an outer redlatch that holds the same lock.
 
 use std::{env, fmt};
 
@@ -7,24 +7,25 @@ use redlatch::{Guard, LockState, NodeState, Redlatch};
 use crate::config::{Settings, hash};
 use crate::exit::{Exit, Failure};
 
-/// The [`OuterLock`]s of this process, with commas between them. Scripts save their environment
-/// without quotes, so the value has no character that means something to a shell.
+/// The environment variable that lists this process's [`OuterLock`]s, separated by commas.
+///
+/// Scripts save their environment without quotes, so the value contains no shell metacharacters.
 pub(crate) const OUTER_LOCKS_VARIABLE: &str = "REDLATCH_OUTER_LOCKS";
 
-/// Where this process locks. The same name is another lock under another prefix, or on other nodes.
+/// The namespace of this process's locks. Under a different key prefix or on different nodes, the
+/// same name refers to a different lock.
 pub(crate) struct Place {
     nodes: u64,
     databases: u64,
     key_prefix: String,
 }
 
-/// A resource that a redlatch process above this one has locked. All fields but the fence are
-/// hashes.
+/// A resource that an outer redlatch process has locked. All fields but the fence are hashes.
 struct OuterLock {
     fence: Option<u64>,
     nodes: u64,
     key: u64,
-    /// Tells apart the locks that can be held together under one key and the same `nodes`: those in
+    /// Distinguishes locks that can be held concurrently with the same `key` and `nodes`: locks in
     /// different databases, and the permits of a semaphore.
     variant: u64,
 }
@@ -38,7 +39,7 @@ impl Place {
         }
     }
 
-    /// Returns [`OUTER_LOCKS_VARIABLE`] for a command that runs under this guard.
+    /// Returns the value of [`OUTER_LOCKS_VARIABLE`] for a command that runs under this guard.
     pub(crate) fn outer_locks_with(&self, resources: &[String], guard: &Guard) -> String {
         let variant = hash((self.databases, guard.resources().to_string()));
         let mut locks = OuterLock::inherited();
@@ -52,7 +53,7 @@ impl Place {
         locks.iter().map(OuterLock::to_string).collect::<Vec<_>>().join(",")
     }
 
-    /// Fails if nesting has caused this `failure` of an acquire.
+    /// Fails if an acquire's `failure` was caused by nesting.
     pub(crate) async fn check_failure(
         &self,
         redlatch: &Redlatch,
@@ -62,7 +63,7 @@ impl Place {
         if failure.exit == Exit::Contended { self.check(redlatch, resources).await } else { Ok(()) }
     }
 
-    /// Fails if a lock that the nodes have called taken is held by a redlatch above this one.
+    /// Fails if a lock that the nodes reported as contended is held by an outer redlatch.
     pub(crate) async fn check(
         &self,
         redlatch: &Redlatch,
@@ -73,7 +74,8 @@ impl Place {
                 continue;
             };
 
-            // Only a fence shows that two addresses lead to one server, or that the holder is new.
+            // Only a fence shows that two addresses lead to the same server, or that the lock has a
+            // new holder.
             if has_fence(redlatch, name, outer.fence).await.unwrap_or(outer.nodes == self.nodes) {
                 let message = format!(
                     "lock {name} is taken, and this command runs under it; locks are not re-entrant"
@@ -90,7 +92,8 @@ impl Place {
 }
 
 impl OuterLock {
-    /// Leaves out entries of any other form, which another version may have written.
+    /// Reads the outer locks from the environment. Skips entries in an unknown format, which
+    /// another version may have written.
     fn inherited() -> Vec<Self> {
         let text = env::var(OUTER_LOCKS_VARIABLE).unwrap_or_default();
         text.split(',').filter_map(Self::parse).collect()
@@ -111,12 +114,13 @@ impl fmt::Display for OuterLock {
     }
 }
 
-/// Whether the holder of a lock has this fence, if that can be known.
+/// Returns whether the lock's holder has this fence, or `None` if that cannot be determined.
 async fn has_fence(redlatch: &Redlatch, resource: &str, fence: Option<u64>) -> Option<bool> {
     let fence = fence?;
     let inspection = redlatch.inspect(resource).await.ok()?;
 
-    // A majority has the holder's fence. That of a reader can be lower than those of the nodes.
+    // A majority of the nodes stores an exclusive holder's fence. A reader's fence can be lower
+    // than the fences on the nodes.
     let has_it = |state| matches!(state, NodeState::Held { fence: Some(it), .. } if it == fence);
     let mut states = inspection.nodes.into_iter().filter_map(|node| node.state.ok());
     matches!(inspection.state, LockState::Held { .. }).then(|| states.any(has_it))

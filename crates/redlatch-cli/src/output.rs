@@ -1,4 +1,4 @@
-//! All that `redlatch` prints: messages on standard error, and results on standard output.
+//! The CLI's output: messages on standard error, and results on standard output.
 
 use std::env;
 use std::fmt;
@@ -15,8 +15,8 @@ use crate::exit::{Exit, Failure};
 const MAX_QUEUED_LINES: usize = 256;
 const MAX_FLUSH_WAIT: Duration = Duration::from_secs(5);
 
-/// A logger, which is just its verbosity. It writes to standard error, in lines that begin with
-/// `redlatch:`.
+/// A logger whose only state is its verbosity. It writes to standard error, in lines that begin
+/// with `redlatch:`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Log {
     Quiet,
@@ -42,8 +42,7 @@ impl Log {
         self.write(Self::Verbose, message);
     }
 
-    /// Writes an error, and with --verbose what each node answered. --quiet does not hide bad
-    /// usage.
+    /// Writes an error, and with --verbose each node's reply. --quiet does not hide usage errors.
     pub(crate) fn fail(self, failure: &Failure) {
         let min_level = if failure.exit == Exit::Usage { Self::Quiet } else { Self::Warnings };
         self.write(min_level, failure);
@@ -53,7 +52,8 @@ impl Log {
         }
     }
 
-    /// Writes a message if the verbosity is at least `min_level`. With `Quiet`, it always does.
+    /// Writes a message if the verbosity is at least `min_level`. With a `min_level` of `Quiet`,
+    /// the message is always written.
     fn write(self, min_level: Self, message: impl fmt::Display) {
         if self >= min_level {
             let line = without_passwords(format!("redlatch: {message}\n"));
@@ -66,10 +66,10 @@ impl Log {
     }
 }
 
-/// Hides the password of each address that the user gave, in a text for standard error.
+/// Redacts the password of each user-supplied address in a message for standard error.
 ///
-/// An address can be anywhere by mistake: in the place of a lock's name, a file or the command.
-/// Other addresses in the text are examples, and stay as they are.
+/// The user may pass an address in the wrong position: as a lock name, a file or the command. Other
+/// addresses in the text are examples, and are left unchanged.
 pub(crate) fn without_passwords(mut text: String) -> String {
     let variables =
         env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"REDLATCH"));
@@ -78,7 +78,7 @@ pub(crate) fn without_passwords(mut text: String) -> String {
     for input in inputs {
         let input = input.to_string_lossy();
         let Some(address) = input.find("://").map(|at| &input[at..]) else { continue };
-        // `redact` takes a space for the end of an address.
+        // `redact` treats a space as the end of an address.
         let word = address.replace(' ', "%20");
         let safe = redlatch::redact(&word);
         if safe != word {
@@ -102,13 +102,14 @@ fn lock_writer() -> MutexGuard<'static, Option<Writer>> {
 }
 
 fn write_line(line: &str) {
-    // There is no place to report that standard error is closed.
+    // There is nowhere to report that standard error is closed.
     drop(io::stderr().write_all(line.as_bytes()));
 }
 
 /// Moves the writing of messages to a thread, so that logging does not block.
 ///
-/// The command shares standard error and may fill the pipe. Redlatch must still stop it in time.
+/// The command shares standard error and may fill the pipe. Redlatch must still stop the command in
+/// time.
 pub(crate) fn write_in_background() {
     let mut writer = lock_writer();
     if writer.is_some() {
@@ -128,7 +129,7 @@ pub(crate) fn write_in_background() {
     *writer = thread.ok().map(|_| Writer { lines, done });
 }
 
-/// Waits for a limited time until all messages are written. Must come last in `main`.
+/// Waits up to `MAX_FLUSH_WAIT` for all messages to be written. Must be called last in `main`.
 pub(crate) fn flush() {
     let writer = lock_writer().take();
     if let Some(Writer { lines, done }) = writer {
@@ -160,7 +161,7 @@ pub(crate) fn format_duration(duration: Duration) -> humantime::FormattedDuratio
     humantime::format_duration(seconds + millis)
 }
 
-/// Whole milliseconds of a duration.
+/// Converts a duration to whole milliseconds.
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

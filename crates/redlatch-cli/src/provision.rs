@@ -1,7 +1,7 @@
 //! The subcommands that prepare nodes for use: `declare-fresh` and `load-scripts`.
 //!
 //! The restart guard ignores the vote of a node that has just started, because the node may have
-//! forgotten locks. A *fresh* node has never had any, so it may vote at once.
+//! forgotten locks. A *fresh* node has never stored a lock, so it may vote immediately.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::document::VERSION;
 use crate::exit::{Exit, Failure};
 use crate::output::{self, Log};
 
-/// The JSON of `declare-fresh`.
+/// The JSON output of `declare-fresh`.
 #[derive(Serialize)]
 struct Fresh<'a> {
     version: u32,
@@ -21,7 +21,7 @@ struct Fresh<'a> {
     fresh: Vec<&'a str>,
 }
 
-/// Lets new nodes vote at once.
+/// Lets new nodes vote immediately.
 pub(crate) async fn declare_fresh(args: DeclareFreshArgs) -> Result<Exit, Failure> {
     let settings = Settings::load(&args.common)?;
     let fresh: Vec<Arc<str>> = settings.connect().await?.declare_fresh().await;
@@ -46,7 +46,7 @@ pub(crate) async fn declare_fresh(args: DeclareFreshArgs) -> Result<Exit, Failur
     }
 }
 
-/// Loads the scripts of Redlatch into the nodes, and warns of replicas that lack them.
+/// Loads Redlatch's scripts into the nodes, and warns about replicas that lack the scripts.
 pub(crate) async fn load_scripts(args: LoadScriptsArgs, log: Log) -> Result<Exit, Failure> {
     let redlatch = Settings::load(&args.common)?.connect().await?;
 

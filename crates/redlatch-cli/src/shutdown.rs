@@ -1,7 +1,7 @@
 //! How long redlatch waits for the nodes before it exits.
 //!
-//! A call returns as soon as a majority has answered. Requests to the other nodes, such as
-//! releases, may still be under way, and would be lost if the process ended at once.
+//! A call returns as soon as a majority has replied. Requests to the other nodes, such as releases,
+//! may still be in flight, and would be lost if the process exited immediately.
 
 use std::time::Duration;
 
@@ -16,15 +16,15 @@ pub(crate) const WAIT_AFTER_FAILURE: Duration = MAX_DEFAULT_NODE_TIMEOUT;
 
 /// The longest node timeout that the library chooses if none is set.
 const MAX_DEFAULT_NODE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The time for a release on a working connection, after a signal.
+/// The time allowed for a release on a healthy connection, after a signal.
 const RELEASE_TIME: Duration = Duration::from_secs(1);
 /// The maximum time added to `RELEASE_TIME` to allow for a reconnect.
 const MAX_RECONNECT_TIME: Duration = Duration::from_secs(5);
 
 /// Returns how long to wait for a release after a signal has asked Redlatch to stop.
 pub(crate) fn max_release_wait(settings: &Settings) -> Duration {
-    // Replacing a connection that has died silently takes a node timeout. The limit keeps slow
-    // nodes from using up the grace period of a service manager.
+    // Replacing a half-open connection takes a node timeout. The limit keeps slow nodes from using
+    // up the grace period of a service manager.
     let node_timeout = settings.node_timeout.unwrap_or(MAX_DEFAULT_NODE_TIMEOUT);
     RELEASE_TIME + node_timeout.min(MAX_RECONNECT_TIME)
 }

@@ -1,9 +1,9 @@
 //! Receives the signals that redlatch handles itself, and those that it forwards to the command.
 //!
-//! A terminal sends Ctrl-C to redlatch and the command alike. Forwarding it would deliver it twice,
-//! so each received signal says whether it came from the terminal.
+//! A terminal sends Ctrl-C to both redlatch and the command. Forwarding that signal would deliver
+//! it twice, so each received signal records whether it came from the terminal.
 //!
-//! `redlatch run --help` has all signals as a table, which `tests/services` runs.
+//! `redlatch run --help` lists all signals in a table, which `tests/services` verifies.
 
 use std::fs;
 use std::future::poll_fn;
@@ -35,7 +35,7 @@ impl Terminal {
     }
 }
 
-/// Signals that ask a program to end.
+/// Signals that ask a program to terminate.
 pub(crate) const STOP_SIGNALS: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 /// Signals that only mean something to the command.
 const FORWARD_ONLY: [Signal; 4] = [Signal::USR1, Signal::USR2, Signal::WINCH, Signal::URG];
@@ -47,7 +47,8 @@ const JOB_CONTROL: [Signal; 4] = [Signal::TSTP, Signal::TTIN, Signal::TTOU, Sign
 /// Signals that a terminal sends to the command, and to redlatch too.
 const SENT_BY_TERMINAL: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::WINCH];
 
-/// A wrapper such as `npm run` gets the terminal's signal too, and forwards it within this time.
+/// How long a wrapper such as `npm run` may take to forward a signal that it also received from the
+/// terminal.
 const MAX_DUPLICATE_DELAY: Duration = Duration::from_millis(500);
 
 /// Returns [`STOP_SIGNALS`], and the other signals that terminate most programs.
@@ -80,18 +81,18 @@ pub(crate) struct Received {
 /// Receives a set of signals, which then no longer have their default effect on redlatch.
 pub(crate) struct Signals {
     listeners: Vec<Listener>,
-    /// The signals that end the wait for a lock.
+    /// The signals that cancel the wait for a lock.
     cancelling_signals: Vec<Signal>,
 }
 
 impl Signals {
-    /// Receives the signals that end redlatch while it waits for a lock.
+    /// Receives the signals that terminate redlatch while it waits for a lock.
     pub(crate) fn while_waiting() -> Result<Self, Failure> {
         // Nothing is forwarded, so it does not matter whether a signal comes from a terminal.
         Self::listen(Terminal::Absent, STOP_SIGNALS.into_iter())
     }
 
-    /// Listens for all signals that end the wait for a lock or are forwarded to the command.
+    /// Listens for all signals that cancel the wait for a lock or are forwarded to the command.
     pub(crate) fn for_command(terminal: Terminal) -> Result<Self, Failure> {
         let signals = terminating_signals().chain(FORWARD_ONLY);
         match terminal {
@@ -122,12 +123,12 @@ impl Signals {
         Ok(Self { listeners, cancelling_signals: terminating_signals().collect() })
     }
 
-    /// Stops `signal` from ending the wait for a lock.
+    /// Prevents `signal` from cancelling the wait for a lock.
     pub(crate) fn ignore_while_waiting(&mut self, signal: Signal) {
         self.cancelling_signals.retain(|other| *other != signal);
     }
 
-    /// Waits for the next signal. Of several pending ones, returns the first in `listeners`.
+    /// Waits for the next signal. If several signals are pending, returns the first in `listeners`.
     pub(crate) async fn next(&mut self) -> Received {
         poll_fn(|context| {
             for listener in &mut self.listeners {
@@ -179,9 +180,10 @@ struct Listener {
 
 impl Listener {
     fn new(signal: Signal, terminal: Terminal) -> io::Result<Self> {
-        // tokio's stream does not tell the sender, so signal-hook records it. Register that first:
-        // handlers run in the order of their registration (see `register` in signal-hook-registry
-        // 1.4), and the task could otherwise wake before the sender is recorded.
+        // tokio's stream does not report the sender, so signal-hook records it. Register
+        // signal-hook's handler first: handlers run in the order of their registration (see
+        // `register` in signal-hook-registry 1.4), and the task could otherwise wake before the
+        // sender is recorded.
         let may_come_from_terminal =
             terminal == Terminal::Present && SENT_BY_TERMINAL.contains(&signal);
         let origins =
@@ -191,14 +193,15 @@ impl Listener {
         Ok(Self { signal, stream, origins, last_from_terminal: None })
     }
 
-    /// Works out whether the delivery that has just woken `stream` came from the terminal.
+    /// Determines whether the delivery that has just woken `stream` came from the terminal.
     fn identify_sender(&mut self) -> Received {
         let signal = self.signal;
         let Some(origins) = &mut self.origins else {
             return Received { signal, is_from_terminal: false };
         };
 
-        // One wake-up may stand for several deliveries. The kernel sends those of the terminal.
+        // Several deliveries may be coalesced into one wake-up. The terminal's signals are sent by
+        // the kernel.
         let mut is_from_process = false;
         for origin in origins.pending() {
             // On Linux, a positive `si_code` means that the kernel sent the signal. On other
@@ -217,7 +220,7 @@ impl Listener {
     }
 }
 
-/// Receives one signal, even if redlatch was started to ignore it.
+/// Receives one signal, even if redlatch inherited it as ignored.
 pub(crate) fn listen_to(signal: Signal) -> Result<unix::Signal, Failure> {
     unix::signal(SignalKind::from_raw(signal.as_raw())).map_err(|error| handler_failure(&error))
 }
@@ -226,7 +229,7 @@ fn handler_failure(error: &io::Error) -> Failure {
     Failure::new(Exit::Internal, format!("cannot handle signals: {error}"))
 }
 
-/// The exit code of a process that `signal` has ended.
+/// Returns the exit status of a process that was terminated by `signal`.
 pub(crate) fn exit(signal: Signal) -> Exit {
     Exit::Signal(u8::try_from(signal.as_raw()).unwrap_or(u8::MAX))
 }
@@ -236,16 +239,16 @@ pub(crate) fn exit(signal: Signal) -> Exit {
 /// After Ctrl-C, bash aborts its script only if the program died of the signal. This function
 /// returns for signals other than HUP, INT and TERM, and the caller then exits with a code.
 ///
-/// After a mere exit code, the script would go on: see SIGNALS in the manual of bash 5.2.
+/// After a normal exit with any code, the script would continue: see SIGNALS in the manual of bash
+/// 5.2.
 pub(crate) fn terminate_by(number: u8) {
     let number = i32::from(number);
-    // Not QUIT, which would leave a core file.
+    // Not QUIT, which would dump core.
     let fatal = [Signal::HUP, Signal::INT, Signal::TERM];
     let is_fatal = fatal.iter().any(|signal| signal.as_raw() == number);
 
-    // The first process of a container gets no signal for which it has no handler (see
-    // `pid_namespaces(7)`). `emulate_default_handler` of signal-hook 0.4 would then fall back to
-    // `abort`.
+    // PID 1 of a container gets no signal for which it has no handler (see `pid_namespaces(7)`).
+    // `emulate_default_handler` of signal-hook 0.4 would then fall back to `abort`.
     if is_fatal && !getpid().is_init() {
         drop(signal_hook::low_level::emulate_default_handler(number));
     }
@@ -253,15 +256,16 @@ pub(crate) fn terminate_by(number: u8) {
 
 /// Returns the mask of signals that this process inherited as ignored, for example from nohup.
 ///
-/// These must get no handler: exec resets a handled signal to its default, so the command would no
-/// longer ignore it. Only Linux exposes the mask without unsafe code; elsewhere this returns 0.
+/// These signals must not get a handler: exec resets a handled signal to its default disposition,
+/// so the command would no longer ignore the signal. Only Linux exposes the mask without unsafe
+/// code; elsewhere this returns 0.
 fn ignored_mask() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
 }
 
-/// Whether the mask contains the signal. Bit 0 is signal 1.
+/// Returns `true` if the mask contains the signal. Bit 0 is signal 1.
 pub(crate) fn mask_contains(mask: u64, signal: Signal) -> bool {
     let Ok(bit) = u32::try_from(signal.as_raw() - 1) else { return false };
     mask.checked_shr(bit).is_some_and(|shifted| shifted & 1 == 1)

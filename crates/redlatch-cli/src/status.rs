@@ -1,4 +1,4 @@
-//! The subcommands `status` and `revoke`, with which an operator looks at a lock or takes it away.
+//! The subcommands `status` and `revoke`, with which an operator inspects or revokes a lock.
 //!
 //! Both print an *inspection*: the lock's state on each node, and the state on which a majority
 //! agrees.
@@ -15,7 +15,7 @@ use crate::document::VERSION;
 use crate::exit::{Exit, Failure};
 use crate::output::{self, format_duration, millis};
 
-/// The JSON of `status`.
+/// The JSON output of `status`.
 #[derive(Serialize)]
 struct Status<'a> {
     version: u32,
@@ -28,7 +28,7 @@ struct Status<'a> {
     shared: bool,
     /// Milliseconds until the lock expires; null if it is not held, or never expires.
     remaining_ms: Option<u64>,
-    /// The client that holds the lock; null if there is none, or it is anonymous.
+    /// The client that holds the lock; null if there is no holder, or the holder is anonymous.
     holder: Option<HolderStatus<'a>>,
     /// The names of the waiters, in queue order.
     waiters: Vec<&'a str>,
@@ -47,7 +47,7 @@ struct NodeStatus<'a> {
     node: &'a str,
     /// `held`, `free` or `unknown`.
     state: &'static str,
-    /// How long the key still lives; null if there is none, or it never expires.
+    /// The key's remaining ttl; null if there is no key, or the key never expires.
     remaining_ms: Option<u64>,
     /// The last fence of the lock that the node remembers.
     fence: Option<u64>,
@@ -70,7 +70,7 @@ pub(crate) async fn status(args: StatusArgs) -> Result<Exit, Failure> {
     exit_for_state(&inspection)
 }
 
-/// Returns the exit code of `status`: 0 if the lock is taken, 1 if it is free, or else a failure.
+/// Returns the exit code of `status`: 0 if the lock is held, 1 if it is free, or else a failure.
 fn exit_for_state(inspection: &Inspection) -> Result<Exit, Failure> {
     match inspection.state {
         LockState::Shared { .. }
@@ -140,7 +140,7 @@ fn format_time(at: SystemTime) -> String {
     humantime::format_rfc3339_seconds(at).to_string()
 }
 
-/// Describes the lock for people: its state, its waiters, and a line for each node.
+/// Formats a human-readable report: the lock's state, its waiters, and a line for each node.
 fn format_report(resources: &[String], inspection: &Inspection) -> String {
     let lock: Resources = resources.iter().collect();
     let mut text = format!("{lock}: {}\n", describe_lock(inspection));

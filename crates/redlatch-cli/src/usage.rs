@@ -1,7 +1,7 @@
 //! Parses the command line, and adds a *tip* to clap's errors that says what to write instead.
 //!
 //! Most mistakes are habits from other tools, such as `-h HOST` from `redis-cli`, or the flags of
-//! `flock`. If `correction` can repair the line, the tip shows the whole result.
+//! `flock`. If `correction` can repair the line, the tip shows the whole corrected line.
 
 mod correction;
 
@@ -25,7 +25,7 @@ const EXIT_CODE_TIP: &str =
 
 /// Parses the arguments.
 ///
-/// Printing the help or the version exits with 0, which a script takes for success. So `-h` and
+/// Printing the help or the version exits with 0, which a script treats as success. So `-h` and
 /// `-V` are errors where they may mean something else: `-h HOST`, or `redlatch run job df -h`.
 pub(crate) fn parse(args: &[OsString]) -> Result<Arguments, clap::Error> {
     let error = match Arguments::try_parse_from(args) {
@@ -47,8 +47,8 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Arguments, clap::Error> {
     }
 }
 
-/// Whether a line with a help or version flag really asks for that text. It does if the flag is
-/// the last argument, and cannot be meant for the program that redlatch runs.
+/// Returns `true` if a help or version flag is deliberate: it is the last argument, and cannot be
+/// meant for the program that redlatch runs.
 fn is_deliberate_help_request(args: &[OsString]) -> bool {
     let Some((last, all_but_last)) = args.split_last() else { return true };
 
@@ -57,8 +57,9 @@ fn is_deliberate_help_request(args: &[OsString]) -> bool {
         return false;
     }
 
-    // Parse all but the last argument, to see where that stands. With `ignore_errors`, clap accepts
-    // an incomplete line, and fails only if it meets a help or version flag.
+    // Parse all but the last argument, to find out in which position the last argument appears.
+    // With `ignore_errors`, clap accepts an incomplete line, and fails only if it meets a help or
+    // version flag.
     let lenient = Arguments::command().ignore_errors(true);
     let is_last_a_subcommand = lenient.find_subcommand(last).is_some();
     let Ok(matches) = lenient.try_get_matches_from(all_but_last) else {
@@ -74,12 +75,12 @@ fn is_deliberate_help_request(args: &[OsString]) -> bool {
     }
 }
 
-/// Describes wrong arguments in the style of our own errors, and without the passwords of misplaced
+/// Formats a usage error in the style of our own errors, and redacts the passwords of misplaced
 /// URLs.
 pub(crate) fn describe(mut error: clap::Error, args: &[OsString]) -> String {
     if let Some(tip) = tip(&error, args) {
-        // Clap suggests the flag that looks most like it, such as --node-timeout for --timeout, and
-        // shows the usage with it.
+        // Clap suggests the most similar flag, such as --node-timeout for --timeout, and includes
+        // that flag in the usage line.
         error.remove(ContextKind::SuggestedArg);
         error.remove(ContextKind::Usage);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
@@ -94,7 +95,7 @@ pub(crate) fn describe(mut error: clap::Error, args: &[OsString]) -> String {
     text.lines().map(|line| redlatch::redact(line) + "\n").collect()
 }
 
-/// Says what to write instead, if the mistake is a known habit from another tool.
+/// Returns a tip on what to write instead, if the mistake is a known habit from another tool.
 fn tip(error: &clap::Error, args: &[OsString]) -> Option<String> {
     let subcommand = args.get(SUBCOMMAND_INDEX)?.to_str()?;
     let flag = match error.get(ContextKind::InvalidArg) {
@@ -102,8 +103,8 @@ fn tip(error: &clap::Error, args: &[OsString]) -> Option<String> {
         Some(_) | None => "",
     };
 
-    // `parse` has rejected the help flag. Either it is the program's and `--` is missing, or it was
-    // meant to name a host.
+    // `parse` has rejected the help flag. Either the flag belongs to the program and `--` is
+    // missing, or the flag was meant to name a host.
     if ["-h", "--help"].contains(&flag) {
         return Some(suggest_command_line(args).unwrap_or(HOST_TIP.to_owned()));
     }
@@ -119,7 +120,7 @@ fn tip(error: &clap::Error, args: &[OsString]) -> Option<String> {
     suggest_command_line(args).or_else(|| flock_tip(subcommand, flag).map(str::to_owned))
 }
 
-/// Names our equivalent of one flag of `flock`.
+/// Returns a tip that names our equivalent of a `flock` flag.
 fn flock_tip(subcommand: &str, flag: &str) -> Option<&'static str> {
     if !["run", "acquire"].contains(&subcommand) {
         return None;

@@ -1,7 +1,7 @@
-//! Splits the environment variable `REDLATCH_NODES` into the URLs of nodes. The library parses
-//! each.
+//! Splits the environment variable `REDLATCH_NODES` into the URLs of nodes. The library parses each
+//! URL.
 //!
-//! Spaces or commas separate URLs, but a comma can also stand inside one, as in
+//! Spaces or commas separate URLs, but a comma can also appear inside a URL, as in
 //! `redis+cluster://a,b`. This module also tells `doctor` whether a node is on this machine.
 
 use std::net::IpAddr;
@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use super::{NODES_VARIABLE, non_empty_env};
 use crate::exit::Failure;
 
-/// The address of a node. It may have a password, so it is not `Debug` and never printed.
+/// The address of a node. It may contain a password, so it is not `Debug` and never printed.
 pub(super) struct NodeAddress {
     pub(super) name: Option<String>,
     pub(super) url: String,
@@ -21,7 +21,7 @@ impl NodeAddress {
     }
 }
 
-/// Whether the URL names a node on this machine.
+/// Returns `true` if the URL names a node on this machine.
 pub(super) fn is_local(url: &str) -> bool {
     let Some((scheme, rest)) = url.split_once("://") else { return false };
     let host = host(rest);
@@ -48,7 +48,7 @@ fn host(after_scheme: &str) -> &str {
     host.unwrap_or_default()
 }
 
-/// Returns the nodes in `REDLATCH_NODES`, or none if it is not set.
+/// Returns the nodes in `REDLATCH_NODES`, or an empty list if the variable is not set.
 pub(super) fn nodes_from_environment() -> Result<Vec<NodeAddress>, Failure> {
     let Some(value) = non_empty_env(NODES_VARIABLE) else { return Ok(Vec::new()) };
     let text = value.into_string().map_err(|_| {
@@ -66,7 +66,7 @@ pub(super) fn nodes_from_environment() -> Result<Vec<NodeAddress>, Failure> {
     Ok(urls.map(|url| NodeAddress::unnamed(&url)).collect())
 }
 
-/// Removes the quotation marks that some readers of env files keep in the value.
+/// Removes the quotation marks that some env file parsers keep in the value.
 fn strip_quotes(text: &str) -> &str {
     let strip_pair = |quote: char| text.trim().strip_prefix(quote)?.strip_suffix(quote);
     strip_pair('"').or_else(|| strip_pair('\'')).unwrap_or(text)
@@ -87,7 +87,7 @@ fn split_at_commas(word: &str) -> Vec<String> {
     urls
 }
 
-/// Whether a line is the rest of an address, and not the start of the next.
+/// Returns `true` if a line continues an address instead of starting a new address.
 ///
 /// For example, a password that ends in a line break leaves `@host:6379` on the next line.
 fn continues_previous_line(line: &str) -> bool {
@@ -95,10 +95,11 @@ fn continues_previous_line(line: &str) -> bool {
     line.starts_with([':', '/', '?', '&']) || supposed_scheme.contains('@')
 }
 
-/// Whether the `part` after a comma continues `url`.
+/// Returns `true` if the `part` after a comma continues `url`.
 ///
-/// It does if it is another sentinel or cluster host, or an option of a .NET connection string, as
-/// in `host:6379,ssl=true`. Such a string is kept whole, so that the library's error can name it.
+/// This is the case if `part` is another sentinel or cluster host, or an option of a .NET
+/// connection string, as in `host:6379,ssl=true`. Such a string is kept whole, so that the
+/// library's error can name it.
 fn continues_after_comma(url: &str, part: &str) -> bool {
     let scheme = url.split("://").next().unwrap_or_default().to_ascii_lowercase();
     let allows_several_hosts = scheme.ends_with("+sentinel") || scheme.ends_with("+cluster");

@@ -21,8 +21,8 @@ use crate::output::Log;
 
 /// How long an acquire that has a majority waits for the remaining nodes.
 ///
-/// Their answers can reveal a client with a different node list. Each process takes only one lock,
-/// so it cannot learn that from earlier acquires.
+/// Their replies can reveal a client with a different node list. Each process takes only one lock,
+/// so it cannot learn of such a client from earlier acquires.
 const WAIT_FOR_ALL_NODES: Duration = Duration::from_millis(200);
 
 /// The environment variable with the URLs of the nodes.
@@ -66,8 +66,8 @@ impl Settings {
         let settings = Self::merge(flags, file)?;
         log.info(settings.origin());
 
-        // Users may expect this variable to work, but redlatch ignores it. Starting to use it would
-        // change the keys of running systems that set it, so only warn.
+        // Users may expect this variable to work, but redlatch ignores it. Honoring the variable
+        // now would change the keys of running systems that set it, so only warn.
         let prefix = settings.key_prefix.as_deref().unwrap_or_default();
         if non_empty_env("REDLATCH_KEY_PREFIX").is_some_and(|value| value != prefix) {
             log.warn(format_args!(
@@ -78,7 +78,8 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Names the file and the key prefix. Clients that disagree on the prefix do not share locks.
+    /// Describes the configuration file and the key prefix in use. Clients that disagree on the
+    /// prefix do not share locks.
     pub(crate) fn origin(&self) -> String {
         let file = match &self.path {
             Some(path) => format!("settings from {}", path.display()),
@@ -135,7 +136,7 @@ impl Settings {
         self.ttl.unwrap_or(DEFAULT_TTL)
     }
 
-    /// The options for a lock.
+    /// Returns the lock options.
     pub(crate) fn options(&self) -> Options {
         let mut options = Options::new(self.ttl());
         if let Some(wait) = self.wait {
@@ -161,7 +162,7 @@ impl Settings {
         Ok(redlatch)
     }
 
-    /// Returns the node timeout if it exceeds the library's default time to connect. Such a timeout
+    /// Returns the node timeout if it exceeds the library's default connect timeout. Such a timeout
     /// means that the nodes are slow, so it applies to connecting too.
     fn long_node_timeout(&self) -> Option<Duration> {
         self.node_timeout.filter(|timeout| *timeout > Builder::CONNECT_TIMEOUT)
@@ -222,12 +223,12 @@ impl Settings {
         builder
     }
 
-    /// The number of nodes.
+    /// Returns the number of nodes.
     pub(crate) fn nodes_count(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Is equal for the same addresses in any order, whatever their logins are.
+    /// Hashes the node addresses, ignoring their order and their credentials.
     pub(crate) fn hash_of_nodes(&self) -> u64 {
         let of_node = |node: &NodeAddress| {
             let after_scheme = node.url.split_once("://").map_or(&*node.url, |(_, rest)| rest);
@@ -237,7 +238,7 @@ impl Settings {
         self.nodes.iter().map(of_node).fold(0, u64::wrapping_add)
     }
 
-    /// Is equal if the parameters of the addresses choose the same databases.
+    /// Hashes the query parameters of the node addresses that select a database.
     pub(crate) fn hash_of_databases(&self) -> u64 {
         let parameters = self.nodes.iter().flat_map(|node| node.url.split(['?', '&']));
         let databases =
@@ -245,7 +246,7 @@ impl Settings {
         databases.map(hash).fold(0, u64::wrapping_add)
     }
 
-    /// Whether the addresses of all nodes are on this machine.
+    /// Returns `true` if all node addresses are on this machine.
     pub(crate) fn is_local(&self) -> bool {
         self.nodes.iter().all(|node| is_local(&node.url))
     }
@@ -256,8 +257,10 @@ pub(crate) fn hash(value: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::new().hash_one(value)
 }
 
-/// Says how to name the nodes. An outer redlatch, which sets `REDLATCH_RESOURCE`, removes
-/// `REDLATCH_NODES` from the environment by default, so that case gets its own advice.
+/// Creates the error that explains how to specify the nodes.
+///
+/// An outer redlatch, which sets `REDLATCH_RESOURCE`, removes `REDLATCH_NODES` from the environment
+/// by default, so that case gets its own hint.
 fn no_nodes_failure() -> Failure {
     let is_under_redlatch = env::var_os(RESOURCE_VARIABLE).is_some();
     Failure::usage(if is_under_redlatch {
@@ -269,7 +272,7 @@ fn no_nodes_failure() -> Failure {
     })
 }
 
-/// An environment variable, if it is set and not empty.
+/// Returns an environment variable, if it is set and not empty.
 fn non_empty_env(name: &str) -> Option<OsString> {
     env::var_os(name).filter(|value| !value.is_empty())
 }

@@ -1,7 +1,8 @@
 //! Reads and writes the leases of `acquire`, `extend` and `release`, in files or on standard
 //! streams.
 //!
-//! A lease has the token with which anyone can release the lock, so it is kept from other users.
+//! A lease contains the token that lets anyone release the lock, so other users must not be able to
+//! read the lease.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -18,7 +19,7 @@ use crate::output;
 /// The maximum size of a lease: enough for eight resource names of 1024 bytes, escaped.
 const MAX_LEASE_BYTES: u64 = 256 * 1024;
 
-/// Reads a lease from `file`, or from standard input if that is `None`.
+/// Reads a lease from `file`, or from standard input if `file` is `None`.
 ///
 /// A lease is never passed as an argument, because other users can see arguments.
 pub(super) fn read(file: Option<&Path>) -> Result<String, Failure> {
@@ -36,8 +37,8 @@ pub(super) fn read(file: Option<&Path>) -> Result<String, Failure> {
     })
 }
 
-/// Fails unless `path` leads to a regular file of this user. In a shared folder, another user could
-/// plant a link or a pipe.
+/// Fails unless `path` leads to a regular file owned by this user. In a shared folder, another user
+/// could plant a symlink or a FIFO.
 fn check_owned_by_user(path: &Path) -> io::Result<()> {
     let uid = rustix::process::geteuid().as_raw();
     // If the path is a symbolic link, both the link and its target must belong to the user.
@@ -103,8 +104,8 @@ impl LeaseFile {
 }
 
 fn cannot_write(path: &Path, error: &io::Error) -> Failure {
-    // tempfile 3.27 appends "at path" and the temporary file to its errors (`error.rs`). Cut that
-    // off, because the user does not know this file.
+    // tempfile 3.27 appends "at path" and the temporary file to its errors (`error.rs`). Strip that
+    // suffix, because the user does not know about the temporary file.
     let error = error.to_string();
     let reason = error.split(" at path ").next().unwrap_or_default();
     let message = format!("the lease file {} cannot be written: {reason}", path.display());

@@ -1,12 +1,12 @@
-//! Starts the supervised command so that it cannot outlive redlatch, and with it the lock.
+//! Starts the supervised command so that it cannot outlive redlatch, and thus the lock.
 //!
 //! Two helper processes ensure that. The *launcher* asks Linux to kill it when redlatch dies, and
 //! then execs the command. The *watchdog* waits for redlatch to die, and then kills the command's
-//! group.
+//! process group.
 //!
-//! Both have to run our code, and only unsafe code can run between fork and exec. So redlatch
-//! starts itself again, with an `argv[0]` that selects the helper. Without `/proc`, there are no
-//! helpers.
+//! Both helpers have to run our code, and running code between fork and exec requires `unsafe`. So
+//! redlatch re-executes itself, with an `argv[0]` that selects the helper. Without `/proc`, there
+//! are no helpers.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -71,16 +71,16 @@ pub(super) fn start(
 /// A process that kills the command and its process group if redlatch dies.
 ///
 /// Linux's parent-death signal is not enough: it does not reach the group, and is cleared when the
-/// command changes its user. Those processes would go on without the lock. See `PR_SET_PDEATHSIG`
-/// in `prctl(2)`, man-pages 6.03.
+/// command changes its user. Those processes would keep running without the lock. See
+/// `PR_SET_PDEATHSIG` in `prctl(2)`, man-pages 6.03.
 pub(super) struct Watchdog(Child);
 
 impl Watchdog {
     /// Starts a watchdog for `command`. Returns `None` if that fails; the command runs regardless.
     pub(super) fn start(command: Pid) -> Option<Self> {
         let mut watchdog = helper_command(WATCHDOG, command)?;
-        // The watchdog notices redlatch's death by the end of this pipe. It gets its own process
-        // group, so that a signal to redlatch's group does not kill both.
+        // The watchdog detects redlatch's death as EOF on this pipe. The watchdog gets its own
+        // process group, so that a signal to redlatch's group does not kill both processes.
         watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
         watchdog.spawn().ok().map(Self)
     }
@@ -89,7 +89,7 @@ impl Watchdog {
         Pid::from_child(&self.0)
     }
 
-    /// Ends the watchdog, and leaves the command's processes alone.
+    /// Kills the watchdog, and leaves the command's processes alone.
     pub(super) fn dismiss(mut self) {
         drop(self.0.kill().and_then(|()| self.0.wait()));
     }
@@ -97,7 +97,8 @@ impl Watchdog {
 
 /// Prepares to run this program as the helper `name`. Returns `None` without `/proc`.
 ///
-/// `pid` becomes the first argument: redlatch's for the launcher, the command's for the watchdog.
+/// `pid` becomes the first argument: redlatch's pid for the launcher, and the command's pid for the
+/// watchdog.
 fn helper_command(name: &str, pid: Pid) -> Option<Command> {
     if !Path::new(CURRENT_EXECUTABLE).exists() {
         return None;
@@ -109,7 +110,7 @@ fn helper_command(name: &str, pid: Pid) -> Option<Command> {
 }
 
 /// Acts as the launcher or the watchdog if `helper_command` started this process, and otherwise
-/// returns `None`. Must come first in `main`.
+/// returns `None`. Must be called first in `main`.
 pub(crate) fn act_as_helper() -> Option<ExitCode> {
     let mut args = env::args_os();
     let name = args.next().filter(|name| name == LAUNCHER || name == WATCHDOG)?;
@@ -125,7 +126,7 @@ pub(crate) fn act_as_helper() -> Option<ExitCode> {
     Some(report_start_failure(&program, &error).into())
 }
 
-/// Replaces this process with `program`, which dies with `parent`. Returns only if that fails.
+/// Replaces this process with `program`, which dies with `parent`. Returns only on failure.
 fn launch(parent: Pid, program: &OsStr, args: env::ArgsOs) -> io::Error {
     if let Err(error) = die_with_parent(parent) {
         return error;
@@ -180,7 +181,7 @@ fn die_with_parent(parent: Pid) -> io::Result<()> {
     if getppid() == Some(parent) { Ok(()) } else { Err(io::Error::other("redlatch has ended")) }
 }
 
-/// Converts the command's exit status into redlatch's.
+/// Converts the command's exit status into redlatch's exit status.
 pub(super) fn exit_for(status: ExitStatus) -> Exit {
     match (status.code(), status.signal()) {
         (Some(code), _) => Exit::Command(u8::try_from(code).unwrap_or(u8::MAX)),
@@ -189,7 +190,8 @@ pub(super) fn exit_for(status: ExitStatus) -> Exit {
     }
 }
 
-/// Prints why the command was not started, and returns the exit code that shells use for it.
+/// Prints why the command was not started, and returns the exit code that shells use for that
+/// failure.
 pub(super) fn report_start_failure(program: &OsStr, error: &io::Error) -> Exit {
     const NOT_FOUND: u8 = 127;
     const NOT_EXECUTABLE: u8 = 126;

@@ -6,7 +6,7 @@ use super::Limits;
 use crate::exit::{Exit, Failure};
 use crate::output::format_duration;
 
-/// Says why the command is about to be stopped.
+/// Returns the warning that explains why the command is about to be stopped.
 pub(super) fn loss_warning(guard: &Guard, loss: Loss, limits: Limits) -> String {
     let time_left = guard.remaining();
     match loss {

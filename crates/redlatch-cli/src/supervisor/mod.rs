@@ -5,7 +5,7 @@
 //!
 //! - `execution` decides what happens after a signal, an exit or the loss of the lock.
 //! - `signal_history` interprets the signals that redlatch has received.
-//! - `stage` times SIGTERM and SIGKILL, and `loss` has the messages for a lost lock.
+//! - `stage` schedules SIGTERM and SIGKILL, and `loss` has the messages for a lost lock.
 //! - `tree` finds and signals the command's processes, which `process` reads from `/proc`.
 //! - `command` starts the command so that it cannot outlive redlatch.
 
@@ -38,16 +38,16 @@ pub(crate) struct Supervisor {
     program: ProgramFlags,
     limits: Limits,
     terminal: Terminal,
-    /// Whether the command is that of `lead`. By default, its failure stops its workers, but not
-    /// its daemons.
+    /// Whether the command runs under `lead`. By default, if that command fails, its workers are
+    /// stopped, but not its daemons.
     is_service: bool,
     signals: Signals,
     /// Receives SIGCHLD.
     child_ended: unix::Signal,
-    /// The INT, QUIT or TERM that arrived while the command ran. It ends all later waits, so the
+    /// The INT, QUIT or TERM that arrived while the command ran. It cancels all later waits, so the
     /// command is not started again.
     shutdown_signal: Option<Signal>,
-    /// Whether processes could not be stopped, and go on without a lock.
+    /// Whether some processes could not be stopped, and keep running without a lock.
     has_survivors: bool,
     log: Log,
 }
@@ -62,7 +62,8 @@ pub(crate) struct CommandResult {
 impl Supervisor {
     /// Creates a supervisor, and installs its signal handlers.
     ///
-    /// Must be called before a lock is taken, so that no signal ends redlatch while it holds one.
+    /// Must be called before a lock is taken, so that no signal terminates redlatch while it holds
+    /// the lock.
     pub(crate) fn new(program: ProgramFlags, limits: Limits, log: Log) -> Result<Self, Failure> {
         let terminal = Terminal::find();
         let signals = Signals::for_command(terminal)?;
@@ -85,7 +86,7 @@ impl Supervisor {
     pub(crate) fn treat_as_service(&mut self) {
         self.is_service = true;
         // Without a terminal, HUP is a service manager's request to reload. Hosts that still wait
-        // for the lock get it too, and must keep waiting.
+        // for the lock get the signal too, and must keep waiting.
         if self.terminal == Terminal::Absent {
             self.signals.ignore_while_waiting(Signal::HUP);
         }
@@ -104,13 +105,13 @@ impl Supervisor {
         loop {
             tokio::select! {
                 result = &mut task => return result,
-                // As the first process of a container, redlatch has to reap all orphans.
+                // As PID 1 of a container, redlatch has to reap all orphans.
                 _ = self.child_ended.recv() => reap_children().for_each(drop),
             }
         }
     }
 
-    /// Whether the command must not be started again, because it could not be stopped.
+    /// Returns `true` if the command must not be restarted, because it could not be stopped.
     pub(crate) fn has_survivors(&self) -> bool {
         self.has_survivors
     }
@@ -121,7 +122,7 @@ impl Supervisor {
         guard: &Guard,
         environment: &Environment<'_>,
     ) -> Result<CommandResult, Failure> {
-        // From here on, a full standard error must not keep us from stopping the command.
+        // From here on, a full standard error pipe must not keep us from stopping the command.
         output::write_in_background();
 
         let tree = match ProcessTree::start(&self.program.command, environment, self.terminal) {

@@ -1,5 +1,5 @@
-//! Reads processes from Linux's `/proc`, so that the supervisor can find all that its command has
-//! started. On other systems, none are found.
+//! Reads processes from Linux's `/proc`, so that the supervisor can find all descendants of its
+//! command. On other systems, no processes are found.
 
 use std::fs;
 
@@ -79,7 +79,7 @@ impl Process {
 
     /// Parses the content of `/proc/PID/stat`, such as `42 (sleep) S 1 42 42 …`.
     fn parse(stat: &str) -> Option<Self> {
-        // The name may have any characters, parentheses too.
+        // The name may contain any character, including parentheses.
         let (pid_and_name, after_name) = stat.rsplit_once(") ")?;
         let (pid, name) = pid_and_name.split_once(" (")?;
         let fields: Vec<&str> = after_name.split_ascii_whitespace().collect();
@@ -87,7 +87,7 @@ impl Process {
         let number_at = |index: usize| fields.get(index)?.parse::<i32>().ok();
         let ignored_signals = fields.get(field::IGNORED_SIGNALS)?.parse().ok()?;
 
-        // The state is the main thread's, so also check the number of threads.
+        // The state describes only the main thread, so also check the number of threads.
         let is_zombie = matches!(*fields.get(field::STATE)?, "Z" | "X");
         let has_other_threads = !matches!(*fields.get(field::THREADS)?, "0" | "1");
 

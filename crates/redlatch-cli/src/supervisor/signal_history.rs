@@ -1,6 +1,6 @@
 //! Remembers the signals that redlatch receives during one run of the command.
 //!
-//! The supervisor has three questions about them, and the answers depend on the signal:
+//! The supervisor makes three decisions that depend on which signal arrived:
 //!
 //! | signal | Has it ended the command? | Is the work interrupted? | Does redlatch shut down? |
 //! | --- | --- | --- | --- |
@@ -18,11 +18,13 @@ use crate::signals::{Received, terminating_signals};
 
 /// The signals that always mean "stop". Not HUP, on which many programs reload their configuration.
 const SHUTDOWN_SIGNALS: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::TERM];
-/// Signals that end no process. They often follow one that does: `timeout` and systemd send CONT
-/// after it, and a window may be resized while the command finishes.
+/// Signals that do not terminate a process.
+///
+/// They often follow a terminating signal: `timeout` and systemd send CONT after that signal, and a
+/// window may be resized while the command finishes.
 const HARMLESS_SIGNALS: [Signal; 3] = [Signal::CONT, Signal::WINCH, Signal::URG];
 
-/// The signals of one run, reduced to what the three questions need.
+/// The signals of one run, reduced to what the three decisions need.
 #[derive(Default)]
 pub(super) struct SignalHistory {
     /// The best explanation if the command exits now: the latest shutdown signal, or else the
@@ -45,13 +47,15 @@ impl SignalHistory {
             self.interrupted_by = Some(signal);
         }
 
-        // Never replace a shutdown signal with a lesser one: `shutdown_signal` reads this field.
+        // Never replace a shutdown signal with any other kind of signal: `shutdown_signal` reads
+        // this field.
         if SHUTDOWN_SIGNALS.contains(&signal) || self.shutdown_signal().is_none() {
             self.likely_exit_cause = Some(received);
         }
     }
 
-    /// Records the command's exit. Returns the signal that has caused it, if redlatch received one.
+    /// Records the command's exit. Returns the signal that caused the exit, if redlatch received
+    /// that signal.
     pub(super) fn record_exit(&mut self, status: ExitStatus) -> Option<Received> {
         let cause = self.likely_exit_cause?;
         let has_died_of_it = status.signal() == Some(cause.signal.as_raw());

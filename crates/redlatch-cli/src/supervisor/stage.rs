@@ -1,7 +1,7 @@
-//! Times the stopping of the supervised command: first SIGTERM, and after a *grace* period SIGKILL.
+//! Schedules the shutdown of the supervised command: SIGTERM, then SIGKILL after a *grace* period.
 //!
 //! The command should be gone before another client can get the lock. So if the lease is not
-//! renewed, SIGTERM comes a *stop margin* ahead of its end. With the defaults:
+//! renewed, SIGTERM is sent one *stop margin* before the lease ends. With the defaults:
 //!
 //! ```text
 //!  0 s  the last successful renewal, for a ttl of 30 s
@@ -20,7 +20,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::config::Settings;
 
-/// The default time between SIGTERM and SIGKILL, if it fits the lease. `docker stop` has the same.
+/// The default time between SIGTERM and SIGKILL, if it fits the lease. `docker stop` has the same
+/// default.
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 
 /// The stop margin is at most a third of the ttl. The lock is renewed when two thirds are left, so
@@ -41,7 +42,7 @@ pub(crate) struct Limits {
 impl Limits {
     /// Computes the limits. The grace period comes from the flag, or else from the settings.
     ///
-    /// If the user chooses one that exceeds the largest stop margin, it ends after the lease.
+    /// A user-chosen grace period that exceeds the maximum stop margin ends after the lease does.
     pub(crate) fn new(
         settings: &Settings,
         grace_flag: Option<Duration>,
@@ -84,7 +85,8 @@ impl Stage {
         }
     }
 
-    /// Waits until the next stage is due, and returns that stage. The caller sends its signal.
+    /// Waits until the next stage is due, and returns that stage. The caller sends the stage's
+    /// signal.
     pub(super) async fn next(self, guard: &Guard, limits: Limits, held_since: Instant) -> Self {
         let coming_loss = wait_for_coming_loss(guard, limits, held_since);
 
@@ -108,7 +110,8 @@ impl Stage {
     /// Returns the stage for a running command whose lock is being lost.
     fn after_loss(loss: Loss, guard: &Guard, limits: Limits) -> Self {
         // An expiry is normally noticed a stop margin ahead, while the guard is still valid. If
-        // redlatch was suspended and missed that, another holder may run, so there is no grace.
+        // redlatch was suspended and missed the margin, another holder may already be running, so
+        // there is no grace period.
         let has_missed_margin =
             loss == Loss::Expired && !limits.stop_margin.is_zero() && !guard.is_valid();
         if has_missed_margin {
@@ -125,8 +128,9 @@ async fn wait_for_coming_loss(guard: &Guard, limits: Limits, held_since: Instant
     loop {
         let time_left = guard.remaining();
         if time_left <= limits.stop_margin {
-            // The time left also drops to zero if the nodes reject a renewal. Only `lost` tells
-            // that from an expiry, but awaiting it would use up the stop margin.
+            // The time left also drops to zero if the nodes reject a renewal. Only `lost`
+            // distinguishes a rejection from an expiry, but awaiting `lost` would use up the stop
+            // margin.
             let reported = poll_once(lost.as_mut()).await;
             if reported == Poll::Ready(Loss::Rejected) {
                 return Loss::Rejected;

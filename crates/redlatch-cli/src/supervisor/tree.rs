@@ -1,10 +1,10 @@
 //! Finds, signals and reaps the supervised command and all processes that it starts: the *members*
-//! of its process tree. A member in a new session is a *daemon*, which may be allowed to live on.
-//! The command's other descendants are *workers*.
+//! of its process tree. A member in a new session is a *daemon*, which may be allowed to keep
+//! running. The command's other descendants are *workers*.
 //!
-//! On Linux, redlatch is a subreaper: a process whose parent ends becomes its child. So all of them
-//! stay below it, whatever files they close and whatever group or session they move to. Other
-//! systems only have the process group of the command.
+//! On Linux, redlatch is a subreaper: orphaned processes are reparented to it. So all members
+//! remain descendants of redlatch, whatever files they close and whatever group or session they
+//! move to. On other systems, redlatch can only track the command's process group.
 
 use std::ffi::OsString;
 use std::io;
@@ -33,7 +33,8 @@ pub(super) struct ProcessTree {
     preexisting: Vec<Process>,
     /// The helper process that kills the command if redlatch dies. `None` if it is not running.
     watchdog: Option<Watchdog>,
-    /// The members that must not get another SIGTERM, besides those signalled with their group.
+    /// The members that must not get another SIGTERM, besides the members that were signalled with
+    /// their group.
     sent_sigterm: Vec<Target>,
     /// Whether daemons are left out when the members are terminated or killed.
     pub(super) spares_daemons: bool,
@@ -45,9 +46,9 @@ pub(super) struct Member {
     group: Option<Pid>,
     name: String,
     ignores_interrupt: bool,
-    /// The process is below another redlatch, which forwards signals to it.
+    /// Whether the process runs under a nested redlatch, which forwards signals to it.
     is_nested: bool,
-    /// The process created a session, or is in one that a member created.
+    /// Whether the process created a session, or is in a session that a member created.
     pub(super) is_daemon: bool,
 }
 
@@ -59,7 +60,7 @@ enum Target {
     Group(Pid),
 }
 
-/// The process group that has already been asked to stop, and the signal that it got.
+/// The process group that has already been signalled to stop, and the signal that it received.
 #[derive(Clone, Copy)]
 pub(super) enum AlreadySignalled {
     None,
@@ -131,7 +132,7 @@ impl ProcessTree {
             self.watchdog.take_if(|watchdog| watchdog.pid() == pid);
         }
 
-        // Forget an empty group: the system may reuse its id for another one.
+        // Forget an empty group: the system may reuse its id for another group.
         self.command_group.take_if(|group| test_kill_process_group(*group) == Err(Errno::SRCH));
         has_reaped
     }
@@ -155,8 +156,8 @@ impl ProcessTree {
 
         let processes = redlatch.descendants(|process| self.is_unrelated(process));
         let nested = nested_pids(&processes, &redlatch.name);
-        // If the command itself creates a session, that has the command's pid as its id. Its
-        // processes are still workers.
+        // If the command itself creates a session, the session id is the command's pid. The
+        // processes in that session are still workers.
         let worker_sessions = [redlatch.session, Some(self.command)];
 
         let mut members = Vec::new();
@@ -171,8 +172,8 @@ impl ProcessTree {
             });
         }
 
-        // The group may have processes that `/proc` does not show as our descendants. If it shows
-        // none at all, one member stands for the whole group.
+        // The group may have processes that `/proc` does not show as our descendants. If `/proc`
+        // shows none of the group's processes, one member represents the whole group.
         let is_group_visible = processes.iter().any(|process| process.group == self.command_group);
         if !is_group_visible {
             members.extend(whole_group);
@@ -180,7 +181,7 @@ impl ProcessTree {
         members
     }
 
-    /// Whether a descendant of redlatch does not belong to the command.
+    /// Returns `true` if a descendant of redlatch does not belong to the command.
     fn is_unrelated(&self, process: &Process) -> bool {
         self.preexisting.iter().any(|earlier| earlier.is_same_process(process))
             || self.watchdog.as_ref().is_some_and(|watchdog| watchdog.pid() == process.pid)
@@ -201,7 +202,7 @@ impl ProcessTree {
         }
     }
 
-    /// Asks the command and all other members to end.
+    /// Sends SIGTERM to the command and all other members.
     pub(super) fn terminate(&mut self) {
         self.signal_group_or_command(Signal::TERM);
         // A suspended process handles TERM only after CONT.
@@ -217,9 +218,9 @@ impl ProcessTree {
         self.terminate_remaining(AlreadySignalled::CommandGroup(Signal::TERM));
     }
 
-    /// Sends SIGTERM to the members that have not been asked to stop yet.
+    /// Sends SIGTERM to the members that have not been signalled to stop yet.
     ///
-    /// No process is asked twice, because some programs then abandon their work.
+    /// No process is signalled twice, because some programs abandon their work on a second signal.
     pub(super) fn terminate_remaining(&mut self, already_signalled: AlreadySignalled) {
         for member in self.members_to_stop() {
             let was_asked = self.was_asked_with_group(&member, already_signalled)
@@ -230,12 +231,12 @@ impl ProcessTree {
                 member.signal(Signal::TERM);
                 self.sent_sigterm.push(member.target);
             }
-            // Whichever way a member was asked, it cannot react while it is suspended.
+            // However a member was signalled, it cannot react while it is suspended.
             member.signal(Signal::CONT);
         }
     }
 
-    /// Whether the signal to a whole group has already asked `member` to stop.
+    /// Returns `true` if a signal to a whole group has already told `member` to stop.
     fn was_asked_with_group(&self, member: &Member, already_signalled: AlreadySignalled) -> bool {
         let (group, signal) = match already_signalled {
             AlreadySignalled::None => return false,
@@ -269,7 +270,7 @@ impl ProcessTree {
 }
 
 impl Member {
-    /// Stands for the processes of a group that the system does not show.
+    /// Creates a member that represents the processes of a group that the system does not show.
     fn whole_group(group: Pid) -> Self {
         Self {
             target: Target::Group(group),
@@ -289,7 +290,7 @@ impl Member {
     }
 }
 
-/// Finds the processes below another redlatch, as in `redlatch run a -- redlatch run b -- job`.
+/// Finds the processes under a nested redlatch, as in `redlatch run a -- redlatch run b -- job`.
 ///
 /// A redlatch is recognized by its process name. Parents must be listed before their children.
 fn nested_pids(processes: &[Process], redlatch_name: &str) -> Vec<Pid> {

@@ -1,4 +1,4 @@
-//! Rewrites a wrong command line into a valid one, for the tip in a usage error.
+//! Rewrites an invalid command line into a valid one, for the tip in a usage error.
 //!
 //! It translates the flags of `flock`, and inserts a missing `--` before the program. For example,
 //! `redlatch run -w 5 job ./backup` becomes `redlatch run --wait 5s job -- ./backup`. The result is
@@ -29,7 +29,7 @@ pub(super) fn suggest_command_line(args: &[OsString]) -> Option<String> {
     (MIN_PROGRAM_INDEX..args.len()).find_map(|index| suggest_with_program_at(args, index))
 }
 
-/// As [`suggest_command_line`], assuming that the arguments of redlatch end before `index`.
+/// Like [`suggest_command_line`], but assumes that redlatch's arguments end before `index`.
 fn suggest_with_program_at(args: &[OsString], index: usize) -> Option<String> {
     let (redlatch_args, program) = args.split_at_checked(index)?;
     let Correction { mut new_args, mut reasons } = replace_flock_flags(redlatch_args);
@@ -66,7 +66,8 @@ struct Correction {
     reasons: Vec<&'static str>,
 }
 
-/// Replaces each flag of `flock` with ours, or drops it if we need none. Keeps all other arguments.
+/// Replaces each `flock` flag with our equivalent, or drops the flag if it is redundant. Keeps all
+/// other arguments.
 fn replace_flock_flags(args: &[OsString]) -> Correction {
     let mut new_args = Vec::new();
     let mut reasons = Vec::new();
@@ -105,7 +106,7 @@ fn with_unit(time: &str) -> String {
     if is_number { format!("{time}s") } else { time.to_owned() }
 }
 
-/// Quotes an argument for a shell if it needs that.
+/// Quotes an argument for a shell, if necessary.
 fn shell_quote(arg: &OsStr) -> String {
     let arg = arg.to_string_lossy();
     let is_plain = |c: char| c.is_alphanumeric() || "-_./:=@%+,".contains(c);

@@ -1,10 +1,10 @@
-//! Nothing is skipped in silence by mistake, and a busy lock can be on purpose.
+//! A run is never skipped silently by mistake, but can be skipped on purpose if the lock is busy.
 
 use redlatch_tests::Cluster;
 
 use crate::support::{Ended, REDLATCH, ended, redlatch, run, run_with_input, started};
 
-/// Runs `redlatch run` with each of these flags, one below the other, and `echo ran` at the bottom.
+/// Nests one `redlatch run` for each set of flags, with `echo ran` as the innermost command.
 fn nested(cluster: &Cluster, levels: &[&str]) -> Ended {
     let lines: Vec<_> = levels.iter().map(|flags| format!("run --keep-nodes {flags} --")).collect();
     let mut args = Vec::new();

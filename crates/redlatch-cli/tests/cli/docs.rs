@@ -1,4 +1,4 @@
-//! The examples of the documentation for the shell and for Python.
+//! Runs the documentation's shell and Python examples.
 
 use std::env;
 use std::ffi::OsString;
@@ -10,14 +10,14 @@ use crate::support::{Ended, REDLATCH, ended, program};
 
 const PYTHON: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/python/bin/python");
 
-/// The code after each `<!-- run: LANGUAGE -->` of a page.
+/// Returns the code block after each `<!-- run: LANGUAGE -->` of a page.
 fn examples<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
     let start = format!("<!-- run: {language} -->\n```{language}\n");
     let blocks = page.split(&start).skip(1);
     blocks.filter_map(|rest| Some(rest.split_once("```")?.0)).collect()
 }
 
-/// Runs the code where `redlatch` is installed.
+/// Runs the code with `redlatch` on the `PATH`.
 fn run(cluster: &Cluster, interpreter: &str, code: &str) -> Ended {
     let mut command = program(interpreter, &cluster.urls(), ["-c", code]);
     let mut path = OsString::from(Path::new(REDLATCH).parent().expect("a folder"));

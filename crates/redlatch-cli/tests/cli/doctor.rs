@@ -1,4 +1,4 @@
-//! `doctor`, on a server for each thing that may be wrong.
+//! Tests of `doctor`, with a misconfigured server for each problem.
 
 use redlatch_tests::{Cluster, RedisServer};
 
@@ -15,14 +15,14 @@ fn examine(nodes: &[String], args: &[&str]) -> Ended {
     run(nodes, ["doctor", "--json"].iter().chain(args))
 }
 
-/// `kind`, and `node` where it is about one, of every diagnostic.
+/// Returns each diagnostic's `kind`, and its `node` if it concerns a single node.
 fn diagnostics(ended: &Ended) -> Vec<(String, Option<String>)> {
     let json = ended.json();
     let diagnostics = json["diagnostics"].as_array().expect("diagnostics").iter();
     let text = |value: &serde_json::Value| value.as_str().map(str::to_owned);
     diagnostics
         .map(|diagnostic| {
-            // Whatever is found, there is something to be done about it.
+            // Every diagnostic has a message and a hint.
             assert!(text(&diagnostic["message"]).is_some_and(|text| !text.is_empty()), "{json}");
             assert!(text(&diagnostic["hint"]).is_some_and(|text| !text.is_empty()), "{json}");
             (text(&diagnostic["kind"]).expect("a kind"), text(&diagnostic["node"]))
@@ -30,13 +30,13 @@ fn diagnostics(ended: &Ended) -> Vec<(String, Option<String>)> {
         .collect()
 }
 
-/// The kinds of what is found of one node.
+/// Returns the kinds of one node's diagnostics.
 fn kinds(ended: &Ended, node: &str) -> Vec<String> {
     let of_node = diagnostics(ended).into_iter().filter(|(_, of)| of.as_deref() == Some(node));
     of_node.map(|(kind, _)| kind).collect()
 }
 
-/// That nothing else is found of the only node than this.
+/// Asserts that the only node has exactly the `expected` diagnostics.
 #[track_caller]
 fn assert_found(server: &RedisServer, url: &str, args: &[&str], expected: &[&str]) -> Ended {
     let ended = examine(&[url.to_owned()], args);
@@ -74,7 +74,7 @@ fn nodes_for_tests_are_no_reason_for_a_warning() {
     let cluster = Cluster::start(3);
     let ended = examine(&cluster.urls(), &[]).with_code(0);
     assert_eq!(diagnostics(&ended), [("test_nodes".to_owned(), None)], "{ended:?}");
-    // If one keeps its data, the others are perhaps not configured yet.
+    // If one node is persistent, the other nodes may just not be configured yet.
     let safe = safe();
     let urls = [cluster[0].url(), cluster[1].url(), safe.url()];
     let kinds = diagnostics(&examine(&urls, &[]).with_code(1));
@@ -121,13 +121,14 @@ fn each_finding_is_a_row_with_what_to_do() {
     for text in ["allkeys-lru", "maxmemory-policy noeviction", "restart guard", "(all)"] {
         assert!(ended.stdout.contains(text), "no {text}: {ended:?}");
     }
-    // The path of the settings stays on one line, and its length depends on the checkout's place.
+    // The configuration file's path is not wrapped, and its length depends on the checkout's
+    // location.
     for line in ended.stdout.replace(env!("CARGO_MANIFEST_DIR"), "").lines() {
         assert!(line.chars().count() <= 100, "{line}");
     }
 }
 
-// Forgetting.
+// Data loss.
 
 #[test]
 fn a_node_that_forgets_when_it_is_restarted_is_found_unless_there_is_a_restart_guard() {
@@ -170,7 +171,7 @@ fn a_node_that_may_evict_our_keys_is_found() {
         server.command(&["CONFIG", "SET", "maxmemory-policy", policy]);
         let ended = assert_found(&server, &server.url(), &[], &["evicts"]);
         assert!(ended.stdout.contains(policy), "{ended:?}");
-        // The policy only matters where there is a limit.
+        // The policy only matters if `maxmemory` is set.
         server.command(&["CONFIG", "SET", "maxmemory", "0"]);
         assert_found(&server, &server.url(), &[], &[]);
     }
@@ -206,7 +207,7 @@ fn a_server_with_two_addresses_is_found() {
     let text = json["diagnostics"][0]["message"].as_str().expect("a text");
     let (tcp, unix) = (server.addr().to_string(), server.unix_url());
     let unix = unix.rsplit("://").next().expect("a path");
-    // Whichever connected later.
+    // The diagnostic is for whichever address connected later.
     let expected = if *node == tcp { unix } else { tcp.as_str() };
     assert_eq!(text, format!("is the same server as {expected}"));
 }
@@ -227,7 +228,7 @@ fn nodes_that_are_down_or_hang_are_found_in_bounded_time() {
 #[test]
 fn a_node_that_takes_too_long_to_answer_is_found() {
     let server = safe();
-    // No answer comes within half of that.
+    // No reply arrives within half of this node timeout.
     let ended = assert_found(&server, &server.url(), &["--node-timeout", "1ns"], &["slow"]);
     assert!(ended.json()["nodes"][0]["latency_us"].as_u64().is_some(), "{ended:?}");
 }
@@ -272,7 +273,7 @@ fn what_a_user_may_not_ask_is_told_to_be_unknown() {
     for (name, rules, command) in cases {
         let server = RedisServer::builder().args(SAFE).user("locker", "s3same", &rules).start();
         let url = server.url_as("locker");
-        // The script of a lock reads the time as well.
+        // The lock script reads the time as well.
         let expected = &["rejects_locks", "unverified"][usize::from(name != "time")..];
         let ended = assert_found(&server, &url, &[], expected);
         let json = ended.json();
@@ -284,7 +285,7 @@ fn what_a_user_may_not_ask_is_told_to_be_unknown() {
         assert!(hint.contains(&format!("+{name}")), "{hint}");
         assert!(!ended.stdout.contains("s3same"), "{ended:?}");
     }
-    // How it syncs matters only without a restart guard, and only if there is a file to sync.
+    // The fsync policy matters only without a restart guard, and only if there is a file to sync.
     let rules = all_but(&["-config"]);
     let server = RedisServer::builder().user("locker", "s3same", &rules).start();
     let url = server.url_as("locker");
@@ -297,7 +298,7 @@ fn scripts_that_are_forbidden_are_found() {
     let cases: [(&[&str], &[&str]); 3] = [
         (&["-eval"], &["scripts_forbidden", "missing_scripts"]),
         (&["-eval", "-evalsha"], &["scripts_forbidden"]),
-        // The client sends the text each time.
+        // The client sends the script's source (`EVAL`) each time.
         (&["-evalsha"], &[]),
     ];
     for (denied, found) in cases {

@@ -5,12 +5,12 @@ use rustix::process::Signal;
 
 use crate::support::{SHORT_TTL, is_free, started};
 
-/// Ends when it is told to, after some cleaning up.
+/// A script that cleans up and exits on SIGTERM.
 const OBEDIENT: &str = "trap 'echo TERM; exit 0' TERM; echo started; while :; do sleep 0.01; done";
-/// Goes on when it is told to end.
+/// A script that keeps running after SIGTERM.
 const DEAF: &str = "trap 'echo TERM' TERM; echo started; while :; do sleep 0.01; done";
 
-/// Lets a majority of five be lost in one way or another.
+/// Applies the fault `how` to three of the five nodes.
 fn break_majority(cluster: &Cluster, how: impl Fn(&redlatch_tests::RedisServer)) {
     cluster.iter().take(3).for_each(how);
 }
@@ -20,7 +20,7 @@ fn a_command_whose_lock_is_lost_is_told_to_end() {
     let cluster = Cluster::start(5);
     let running = started(&cluster, &["run", "--ttl", SHORT_TTL, "--grace", "9s", "job"], OBEDIENT);
     break_majority(&cluster, |node| node.kill());
-    // Whatever its own code is.
+    // Redlatch exits with 76 regardless of the command's exit code.
     let ended = running.end().with_code(76);
     assert_eq!(ended.stdout, "TERM\n");
     assert!(ended.stderr.contains("could not be renewed"), "{ended:?}");
@@ -63,7 +63,7 @@ fn a_command_is_ended_when_the_lock_was_held_for_as_long_as_is_allowed() {
 #[test]
 fn a_lock_is_renewed_for_as_long_as_the_command_runs() {
     let cluster = Cluster::start(3);
-    // Longer than the ttl.
+    // The command runs for longer than the ttl.
     let script = "echo started; sleep 16; echo done";
     let running = started(&cluster, &["run", "--ttl", SHORT_TTL, "--grace", "1ms", "job"], script);
     assert_eq!(running.end().with_code(0).stdout, "done\n");
@@ -72,7 +72,8 @@ fn a_lock_is_renewed_for_as_long_as_the_command_runs() {
 #[test]
 fn what_the_command_has_started_is_ended_with_it() {
     let cluster = Cluster::start(5);
-    // The shell ends at once; what it has started is deaf, and has the pipe that `end` waits for.
+    // The shell exits immediately on SIGTERM. Its child ignores SIGTERM, and holds the pipe that
+    // `end` waits for.
     let inner = "trap '' TERM; echo started; while :; do sleep 0.01; done";
     let script = format!("sh -c \"{inner}\" & wait");
     let running =
@@ -89,6 +90,6 @@ fn the_command_does_not_outlive_redlatch() {
         started(&cluster, &["run", "--ttl", SHORT_TTL, "job"], "echo started; exec sleep 600");
     running.signal(Signal::KILL);
     assert_eq!(running.ended_by(), Some(Signal::KILL.as_raw()));
-    // Its standard output, which the command has as well, is at its end.
+    // Redlatch's standard output, which the command shares, is at EOF.
     running.wait_for("");
 }

@@ -1,4 +1,4 @@
-//! Several `redlatch run` at once.
+//! Concurrent `redlatch run` processes.
 
 use std::fs;
 
@@ -13,7 +13,7 @@ fn commands_exclude_each_other_and_their_fences_grow() {
     let cluster = Cluster::start(5);
     let folder = cluster[0].directory();
     let (log, room) = (folder.join("log"), folder.join("room"));
-    // Only one can be in the room: `mkdir` is atomic.
+    // `mkdir` is atomic, so it fails if two commands are in the critical section.
     let script = format!(
         "mkdir {room} || exit 9; i=0
          while [ $i -lt {LINES} ]; do echo $REDLATCH_FENCE >>{log}; i=$((i + 1)); done
@@ -21,7 +21,7 @@ fn commands_exclude_each_other_and_their_fences_grow() {
         room = room.display(),
         log = log.display(),
     );
-    // Quiet, or it says that it waits.
+    // Without `-q`, redlatch would log that it is waiting.
     let args = ["run", "-q", "--wait", "1m", "job", "--", "sh", "-c", &script];
     let all: Vec<_> = (0..COMMANDS).map(|_| start(redlatch(&cluster.urls(), args))).collect();
     for running in all {

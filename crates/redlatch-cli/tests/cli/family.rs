@@ -61,7 +61,7 @@ fn a_process_in_a_session_of_its_own_is_stopped_when_the_lock_is_lost() {
     let args = ["run", "--ttl", SHORT_TTL, "--grace", "200ms", "job"];
     let running = started(&cluster, &args, &script);
     cluster.iter().take(2).for_each(|node| node.pause());
-    // It has the pipe that `end` waits for.
+    // The daemon holds the pipe that `end` waits for.
     running.end().with_code(76);
 }
 
@@ -74,7 +74,7 @@ mod on_linux {
     use super::*;
     use crate::support::{REDLATCH, ended, program, redlatch, run, start};
 
-    /// A daemon that ends with the input of the script, and tells its number.
+    /// A daemon that prints its pid, and exits when the script's input is closed.
     const DAEMON: &str = "exec 3<&0; setsid sh -c 'echo $$; exec cat <&3 >/dev/null 2>&1' &";
 
     fn is_running(pid: Pid) -> bool {

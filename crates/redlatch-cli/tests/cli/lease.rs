@@ -1,4 +1,4 @@
-//! `acquire`, `extend`, `release`: a lease in the hands of a script.
+//! `acquire`, `extend`, `release`: a script manages the lease itself.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -64,7 +64,7 @@ fn mode(path: &std::path::Path) -> u32 {
     fs::metadata(path).expect("the file").permissions().mode() & 0o777
 }
 
-/// Another user could have planted it in a shared folder. A pipe would never end.
+/// Another user could have planted the file in a shared folder. Reading a FIFO would block forever.
 #[test]
 fn a_lease_file_is_a_regular_file() {
     let cluster = Cluster::start(1);
@@ -126,7 +126,7 @@ fn a_lease_that_is_over_is_neither_extended_nor_released() {
     let cluster = Cluster::start(3);
     let nodes = cluster.urls();
     let lease = run(&nodes, ["acquire", "job"]).with_code(0).stdout;
-    // As if its ttl had passed.
+    // Simulate an expired lease.
     let lease = lease.replace(word(&lease, "valid_until_ms"), "1700000000000");
     cluster.command(&["DEL", "job"]);
     let next = run(&nodes, ["acquire", "job"]).with_code(0).stdout;
@@ -137,7 +137,7 @@ fn a_lease_that_is_over_is_neither_extended_nor_released() {
     }
     let json = run_with_input(&nodes, &["release", "--json"], &lease).with_code(76).json();
     assert_eq!(json["released"], false);
-    // Whoever came after is not disturbed.
+    // The next holder is unaffected.
     let held = cluster.holds("job", word(&next, "token"));
     assert!(held >= 2, "{:?}", cluster.owner_of("job"));
 }
@@ -214,7 +214,7 @@ fn what_is_no_lease_is_refused() {
 #[test]
 fn a_lease_that_cannot_be_written_is_given_back() {
     let cluster = Cluster::start(3);
-    // Found out before the lock is taken,
+    // A bad path is detected before the lock is acquired.
     for path in ["/nonexistent/lease", "/"] {
         let args = ["acquire", "--lease-file", path, "job"];
         let ended = run(&cluster.urls(), args).with_code(74);
@@ -222,7 +222,7 @@ fn a_lease_that_cannot_be_written_is_given_back() {
         assert!(!ended.stderr.contains(".redlatch-"), "{ended:?}");
         assert_eq!(holders(&cluster, "job"), 0);
     }
-    // or afterwards: this is a disk without space.
+    // A full disk is detected only after the lock is acquired.
     #[cfg(target_os = "linux")]
     {
         let full = fs::OpenOptions::new().write(true).open("/dev/full").expect("a full disk");

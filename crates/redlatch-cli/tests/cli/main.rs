@@ -1,4 +1,4 @@
-//! The command `redlatch`, as it was built, on real servers.
+//! End-to-end tests of the `redlatch` binary against real servers.
 
 mod cron;
 mod docs;

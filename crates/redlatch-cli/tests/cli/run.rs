@@ -1,4 +1,4 @@
-//! `run` where nothing goes wrong, or before the command is started.
+//! `run`: the success path, and failures before the command is started.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ fn the_command_runs_under_the_lock_and_its_lock_is_released() {
     assert_eq!(name, "job");
     assert!(fence.parse::<u64>().expect("a number") > 0);
     assert!(holders(&cluster, "job") >= 3, "{:?}", cluster.owner_of("job"));
-    // Its standard input is the command's: closing it ends the command. Nothing is said meanwhile.
+    // The command shares redlatch's standard input, so closing it ends the command. Redlatch logs
+    // nothing meanwhile.
     drop(running.stdin());
     let ended = running.end().with_code(0);
     assert_eq!(ended.stderr, "");
@@ -60,7 +61,7 @@ fn the_commands_code_is_passed_back() {
         let ended = run(&cluster.urls(), ["run", "job", "--", "sh", "-c", &script]);
         assert_eq!(ended.with_code(code).stderr, "");
     }
-    // Death by a signal, as shells tell it.
+    // Termination by a signal is reported as shells report it.
     run(&cluster.urls(), ["run", "job", "--", "sh", "-c", "kill -KILL $$"]).with_code(137);
     run(&cluster.urls(), ["run", "job", "--", "sh", "-c", "kill -SEGV $$"]).with_code(139);
     assert!(is_free(&cluster, "job"));
@@ -90,7 +91,7 @@ fn fences_grow_and_are_absent_where_none_was_asked_for() {
     for flag in ["--no-fence", "--plain"] {
         let args = ["run", flag, "job", "--"].into_iter().chain(print);
         let mut command = redlatch(&cluster.urls(), args);
-        // That of a lock around this one is none of this one's.
+        // The command must not inherit the fence of an outer lock.
         command.env("REDLATCH_FENCE", "1");
         assert_eq!(crate::support::ended(command).with_code(0).stdout, "none\n", "{flag}");
     }
@@ -135,7 +136,7 @@ fn a_wait_that_ends_while_nodes_are_slow_is_no_want_of_a_quorum() {
     run(&cluster.urls(), ["acquire", "job"]).with_code(0);
     let proxies: Vec<_> = cluster.iter().map(FaultProxy::start).collect();
     let urls: Vec<_> = proxies.iter().map(FaultProxy::url).collect();
-    // The wait ends in the middle of an attempt, or not: the code must be the same.
+    // The exit code must be the same whether or not the wait ends in the middle of an attempt.
     for proxy in &proxies {
         proxy.inject(Match::any(), Fault::DelayReply(Duration::from_millis(150)));
     }

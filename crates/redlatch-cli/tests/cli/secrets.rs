@@ -50,7 +50,7 @@ fn an_address_that_does_not_work_is_told_without_its_password() {
         assert!(!ended.stderr.contains("sesame"), "{ended:?}");
         assert!(ended.stderr.contains("node 1"), "{ended:?}");
     }
-    // Where clap repeats what it was given.
+    // Cases in which clap echoes its input.
     for args in [
         &["redis://user:sesame@host"][..],
         &["status", "--nodes=redis://user:sesame@host", "report"],
@@ -82,7 +82,7 @@ fn an_address_in_the_wrong_place_is_shown_without_its_password() {
 
 #[test]
 fn no_form_of_address_shows_its_password() {
-    // Nobody listens on port 1.
+    // Nothing listens on port 1.
     for url in [
         "redis://:sesame@127.0.0.1:1",
         "redis://user:ses%2Fame@127.0.0.1:1/0",
@@ -90,7 +90,7 @@ fn no_form_of_address_shows_its_password() {
         "redis+unix:///nowhere?user=me&pass=sesame",
         "redis+sentinel://user:sesame@127.0.0.1:1/main?sentinel_username=me&sentinel_password=sesame",
         "redis+cluster://:sesame@127.0.0.1:1",
-        // These are mistakes.
+        // These URLs contain mistakes.
         "redis://user:ses/ame@127.0.0.1:1",
         "redis+sentinel://127.0.0.1:1?sentinel_password=sesame",
         "redis+unix:///nowhere?password=sesame",
@@ -159,11 +159,11 @@ fn a_token_is_in_no_arguments_and_in_no_environment() {
     let cluster = Cluster::start(3);
     let nodes = cluster.urls();
     let resource = unique_resource("ps");
-    // It prints what `ps` shows of itself and of redlatch above it.
+    // The script prints what `ps` shows for itself and for its parent, redlatch.
     let script = "for pid in $$ $PPID; do cat /proc/$pid/cmdline /proc/$pid/environ; done; read go";
     let args = ["run", "--node-timeout", "1m", "--wait", "1m", &resource, "--", "sh", "-c", script];
     let mut command = redlatch(&nodes, args);
-    // The tester's own secrets are none of this test's business.
+    // Keep the developer's own secrets out of this test.
     command.env_clear().env("PATH", "/usr/bin:/bin").env("REDLATCH_NODES", nodes.join(","));
     command.stdin(Stdio::piped());
     let mut running = start(command);

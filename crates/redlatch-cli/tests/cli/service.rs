@@ -1,4 +1,4 @@
-//! The command below a service manager. `tests/services` has the table of signals.
+//! The CLI under a service manager. `tests/services` tests the table of signals.
 
 use std::io::Write;
 use std::iter;
@@ -13,8 +13,8 @@ use crate::support::{
     start_script, started,
 };
 
-/// Returns a script in which a worker and a daemon outlive the `ending`. Each says if it is
-/// stopped, and ends by itself when redlatch's input does.
+/// Returns a script in which a worker and a daemon outlive the `ending`. Each process prints a line
+/// if it is stopped, and exits when redlatch's input is closed.
 fn leaving_both(ending: &str) -> String {
     // A shell misses a signal that comes just before its `read` blocks, but not before a `wait`.
     let process = r#"cat <&3 5>&- & trap "echo $0; exit" TERM; exec 5>&-; wait"#;

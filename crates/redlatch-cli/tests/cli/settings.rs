@@ -1,4 +1,4 @@
-//! Where settings come from, and which wins.
+//! Where settings come from, and which source takes precedence.
 
 use std::fs;
 use std::path::PathBuf;
@@ -7,16 +7,16 @@ use redlatch_tests::{Cluster, Owner, RedisServer, unique_resource};
 
 use crate::support::{Ended, ended, redlatch};
 
-/// A folder for the files of one test: that of a server, gone with it.
+/// Writes a file to the server's folder, which is removed with the server.
 fn file(server: &RedisServer, name: &str, text: &str) -> PathBuf {
     let path = server.directory().join(name);
     fs::write(&path, text).expect("a file");
     path
 }
 
-/// Acquires with these arguments, and with a configuration file in one of its three places.
+/// Acquires with these arguments, and with a configuration file in one of its three locations.
 fn acquire(args: &[&str], environment: &[(&str, &str)]) -> Ended {
-    // These files replace the one of the tests, and with it its timeout.
+    // These files replace the tests' configuration file, so pass its node timeout as a flag.
     let flags = ["acquire", "--json", "--node-timeout", "1m"];
     let mut command = redlatch(&[], flags.iter().chain(args));
     command.envs(environment.iter().copied());

@@ -5,8 +5,10 @@ use rustix::process::Signal;
 
 use crate::support::{eventually, is_free, program, redlatch, run, start, start_script, started};
 
-/// Says what it gets, and ends at TERM with 3. The shell says more on standard error, of its
-/// `sleep`s that get the same; none of them is to leave a core file.
+/// A script that prints each signal that it receives, and exits with 3 on TERM.
+///
+/// On standard error, the shell also reports `sleep` children that receive the same signals. They
+/// must not dump core.
 const TALKATIVE: &str = "
     ulimit -c 0
     for name in HUP INT QUIT USR1 USR2 CONT WINCH; do trap \"echo $name\" $name; done
@@ -32,7 +34,7 @@ fn every_signal_is_passed_on_once() {
         running.wait_for(name);
     }
     running.signal(Signal::TERM);
-    // Nothing came twice, or it would stand before this.
+    // No signal was delivered twice, or the duplicate would precede TERM in the output.
     let ended = running.end().with_code(3);
     assert_eq!(ended.stdout, "TERM\n");
     assert!(!ended.stderr.contains("redlatch:"), "{ended:?}");
@@ -123,6 +125,6 @@ fn a_signal_that_is_ignored_from_the_start_stays_so() {
     running.wait_for("started");
     running.signal(Signal::HUP);
     running.signal(Signal::TERM);
-    // HUP would have come first.
+    // If HUP were not ignored, it would have ended the command before TERM.
     running.end().with_code(143);
 }

@@ -60,7 +60,7 @@ fn its_json_has_the_documented_fields() {
 fn what_cannot_be_told_has_codes_of_its_own() {
     let cluster = Cluster::start(3);
     let nodes = cluster.urls();
-    // One node has one token, another another: it is being taken.
+    // Two nodes have different tokens, as while the lock is being acquired.
     cluster[0].command(&["SET", "job", "one", "PX", "600000"]);
     cluster[1].command(&["SET", "job", "two", "PX", "600000"]);
     let ended = run(&nodes, ["status", "job"]).with_code(75);
@@ -74,7 +74,7 @@ fn what_cannot_be_told_has_codes_of_its_own() {
     assert!(!ended.stderr.contains(&cluster[2].addr().to_string()), "{ended:?}");
 }
 
-/// Most nodes being down is no reason to believe that nobody holds the lock.
+/// The lock must not be reported as free just because most nodes are down.
 #[test]
 fn the_example_in_the_help_tells_free_from_unknown() {
     let help = run(&[], ["status", "--help"]).with_code(0).stdout;

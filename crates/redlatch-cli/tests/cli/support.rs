@@ -1,4 +1,4 @@
-//! Starts the command and looks at what it does. Nothing sleeps: tests wait for lines and ends.
+//! Helpers that spawn and observe the CLI. Tests wait for output lines and exits, not for timers.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -11,15 +11,19 @@ use redlatch_tests::{Cluster, Owner};
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
 
-/// The command under test.
+/// The binary under test.
 pub(crate) const REDLATCH: &str = env!("CARGO_BIN_EXE_redlatch");
 
-/// The ttl of a lock that has to be renewed or to expire within a test. The command runs in real
-/// time, and has a third of this for each step: to renew, and to stop what it runs.
+/// The ttl of a lock that has to be renewed or to expire within a test.
+///
+/// The CLI runs in real time, and has a third of this ttl for each step: to renew the lock, and to
+/// stop its command.
 pub(crate) const SHORT_TTL: &str = "15s";
 
-/// `redlatch` with these nodes in its environment, and nothing else of the tester's settings. It
-/// has a session of its own, and so no terminal, whoever runs the tests.
+/// Builds a `redlatch` command with these nodes in its environment, and none of the developer's
+/// settings.
+///
+/// The process gets its own session, so it has no terminal, however the tests are run.
 pub(crate) fn redlatch<S: AsRef<OsStr>>(
     nodes: &[String],
     args: impl IntoIterator<Item = S>,
@@ -27,7 +31,7 @@ pub(crate) fn redlatch<S: AsRef<OsStr>>(
     program(REDLATCH, nodes, args)
 }
 
-/// The same for a program that starts `redlatch`.
+/// Like [`redlatch`], but for a program that starts `redlatch`.
 pub(crate) fn program<S: AsRef<OsStr>>(
     program: &str,
     nodes: &[String],
@@ -35,8 +39,7 @@ pub(crate) fn program<S: AsRef<OsStr>>(
 ) -> Command {
     let mut command = bare(program);
     command.args(args);
-    // SAFETY: between fork and exec only `setsid` is called, a plain system call that is safe
-    // there.
+    // SAFETY: between fork and exec only `setsid` is called, which is async-signal-safe.
     unsafe {
         command.pre_exec(|| rustix::process::setsid().map(drop).map_err(Into::into));
     }
@@ -46,21 +49,21 @@ pub(crate) fn program<S: AsRef<OsStr>>(
     command
 }
 
-/// A program with pipes, and with the settings of the tests.
+/// Builds a command with piped output and the test settings.
 pub(crate) fn bare(program: &str) -> Command {
     let mut command = heeding_signals(program);
     for name in ["NODES", "CONFIG", "RESOURCE", "FENCE", "KEY_PREFIX"] {
         command.env_remove(format!("REDLATCH_{name}"));
     }
-    // Instead of the tester's configuration file, the one beside this file.
+    // Use the configuration file in this folder instead of the developer's.
     let settings = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli");
     command.env("XDG_CONFIG_HOME", settings).env("HOME", "/nonexistent");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 
-/// A program that ignores no signal, although the tests may have been started to do so, as by nohup
-/// or in a script's background.
+/// Builds a command with default signal dispositions, even if the tests inherited ignored signals,
+/// as under nohup or in a script's background job.
 fn heeding_signals(program: &str) -> Command {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -77,7 +80,7 @@ fn heeding_signals(program: &str) -> Command {
 /// The exit code and output of a finished command.
 #[derive(Debug)]
 pub(crate) struct Ended {
-    /// As shells show it: 128 + N if signal N has ended it.
+    /// The exit code as shells report it: 128 + N if signal N terminated the process.
     pub(crate) code: Option<i32>,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
@@ -87,7 +90,7 @@ fn code(status: ExitStatus) -> Option<i32> {
     status.code().or_else(|| Some(128 + status.signal()?))
 }
 
-/// Removes the lines in which the command says, after a second, what it is waiting for.
+/// Removes the lines in which the CLI reports, after a second, what it is waiting for.
 fn without_progress(stderr: &str) -> String {
     let starts = ["redlatch: waiting for ", "redlatch: the command has ended; the lock is held"];
     let is_progress = |line: &str| starts.iter().any(|start| line.starts_with(start));
@@ -105,7 +108,7 @@ impl From<Output> for Ended {
 }
 
 impl Ended {
-    /// Checks the code, and shows everything if it is another.
+    /// Asserts the exit code, and prints all output on a mismatch.
     #[track_caller]
     pub(crate) fn with_code(self, code: i32) -> Self {
         assert_eq!(self.code, Some(code), "{self:#?}");
@@ -126,48 +129,49 @@ impl Ended {
     }
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub(crate) fn ended(mut command: Command) -> Ended {
     command.output().expect("the command starts").into()
 }
 
-/// Runs `redlatch` with these arguments to its end.
+/// Runs `redlatch` with these arguments to completion.
 pub(crate) fn run<S: AsRef<OsStr>>(nodes: &[String], args: impl IntoIterator<Item = S>) -> Ended {
     ended(redlatch(nodes, args))
 }
 
-/// Runs `redlatch` with this on its standard input to its end.
+/// Runs `redlatch` to completion, with `input` on its standard input.
 pub(crate) fn run_with_input(nodes: &[String], args: &[&str], input: &str) -> Ended {
     let mut command = redlatch(nodes, args);
     let mut child = command.stdin(Stdio::piped()).spawn().expect("the command starts");
     let mut stdin = child.stdin.take().expect("a pipe");
-    // One that refuses its arguments does not read.
+    // The write may fail: a process that rejects its arguments does not read its input.
     drop(stdin.write_all(input.as_bytes()));
     drop(stdin);
     child.wait_with_output().expect("the command ends").into()
 }
 
-/// A command that is running; `Drop` kills it, so that no failed test leaves one behind.
+/// A running command. `Drop` kills it, so that a failed test leaks no process.
 pub(crate) struct Running {
     child: Child,
     stdout: BufReader<ChildStdout>,
 }
 
-/// Starts a command and goes on.
+/// Spawns a command without waiting for it.
 pub(crate) fn start(mut command: Command) -> Running {
     let mut child = command.spawn().expect("the command starts");
     let stdout = BufReader::new(child.stdout.take().expect("a pipe"));
     Running { child, stdout }
 }
 
-/// Starts `redlatch ARGS -- sh -c SCRIPT`, whose standard input ends when the test says so.
+/// Starts `redlatch ARGS -- sh -c SCRIPT`, with a standard input that stays open until the test
+/// closes it.
 pub(crate) fn start_script(cluster: &Cluster, args: &[&str], script: &str) -> Running {
     let mut command = redlatch(&cluster.urls(), [args, &["--", "sh", "-c", script]].concat());
     command.stdin(Stdio::piped());
     start(command)
 }
 
-/// The same, and waits until the script prints `started`.
+/// Like [`start_script`], but waits until the script prints `started`.
 pub(crate) fn started(cluster: &Cluster, args: &[&str], script: &str) -> Running {
     let mut running = start_script(cluster, args, script);
     running.wait_for("started");
@@ -179,12 +183,12 @@ impl Running {
         Pid::from_child(&self.child)
     }
 
-    /// Its standard input, if that is a pipe.
+    /// Takes the process's standard input, if it is piped.
     pub(crate) fn stdin(&mut self) -> Option<ChildStdin> {
         self.child.stdin.take()
     }
 
-    /// Waits for the next line on standard output; empty at its end.
+    /// Waits for the next line on standard output. Returns an empty string at EOF.
     pub(crate) fn line(&mut self) -> String {
         let mut line = String::new();
         self.stdout.read_line(&mut line).expect("standard output");
@@ -200,7 +204,8 @@ impl Running {
         rustix::process::kill_process(self.pid(), signal).expect("it runs");
     }
 
-    /// Waits until it has ended and everybody has closed its standard output: also whom it started.
+    /// Waits until the process has exited, and both it and its descendants have closed its standard
+    /// output.
     pub(crate) fn end(mut self) -> Ended {
         let (mut stdout, mut stderr) = (String::new(), String::new());
         self.stdout.read_to_string(&mut stdout).expect("standard output");
@@ -218,7 +223,7 @@ impl Running {
         self.child.wait().expect("the child is ours to wait for")
     }
 
-    /// The signal that has ended it.
+    /// Waits for the process, and returns the signal that terminated it.
     pub(crate) fn ended_by(&mut self) -> Option<i32> {
         self.status().signal()
     }
@@ -231,19 +236,19 @@ impl Drop for Running {
     }
 }
 
-/// On how many nodes somebody holds the lock.
+/// Counts the nodes on which any client holds the lock.
 pub(crate) fn holders(cluster: &Cluster, resource: &str) -> usize {
     let owners = cluster.owner_of(resource);
     owners.iter().filter(|owner| matches!(owner, Owner::Token(_))).count()
 }
 
-/// Whether the lock can be taken: a majority of all nodes has no key for it. What a slow minority
-/// still has expires.
+/// Returns `true` if the lock can be acquired: a majority of all nodes has no key for it. Keys left
+/// on a slow minority expire.
 pub(crate) fn is_free(cluster: &Cluster, resource: &str) -> bool {
     holders(cluster, resource) < cluster.len().div_ceil(2)
 }
 
-/// The token that somebody holds the lock with, on the first node that has one.
+/// Returns the holder's token from the first node that has a token.
 pub(crate) fn token(cluster: &Cluster, resource: &str) -> Option<String> {
     cluster.owner_of(resource).into_iter().find_map(|owner| match owner {
         Owner::Token(token) => Some(token),
@@ -251,12 +256,12 @@ pub(crate) fn token(cluster: &Cluster, resource: &str) -> Option<String> {
     })
 }
 
-/// The text of a file.
+/// Reads a file to a string.
 pub(crate) fn read(path: &Path) -> String {
     std::fs::read_to_string(path).expect("a readable file")
 }
 
-/// The value of a word `key=value` in a line.
+/// Returns the value of a word `key=value` in a line.
 pub(crate) fn word<'a>(line: &'a str, key: &str) -> &'a str {
     let value = line.split_whitespace().find_map(|word| word.strip_prefix(key)?.strip_prefix('='));
     value.unwrap_or_else(|| panic!("no {key} in {line}"))

@@ -1,4 +1,4 @@
-//! `run` at a terminal: a pseudo-terminal of the test's.
+//! `run` at a terminal. Each test opens a pseudo-terminal.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -11,7 +11,7 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
 use crate::support::{REDLATCH, Running, bare, is_free, start};
 
-/// Starts `redlatch run` as the foreground of a terminal. Its standard output is a pipe.
+/// Starts `redlatch run` in the foreground of a terminal. Its standard output is a pipe.
 fn start_at_terminal(cluster: &Cluster, resource: &str, script: &str) -> (Running, File) {
     start_program(cluster, REDLATCH, &["run", resource, "--", "sh", "-c", script])
 }
@@ -51,7 +51,7 @@ fn control_c_reaches_the_command_once() {
         keyboard.write_all(key).expect("a key press");
         running.wait_for(name);
     }
-    // What no key sends is passed on.
+    // Signals that no key can send are forwarded.
     running.signal(Signal::USR1);
     running.wait_for("USR1");
     running.signal(Signal::TERM);
@@ -70,7 +70,7 @@ fn control_c_releases_the_lock_of_a_command_that_it_ends() {
     assert!(is_free(&cluster, "job"));
 }
 
-/// Bash continues if the program exits with a code, whichever that is.
+/// Bash continues if the program exits normally, regardless of the exit code.
 #[test]
 fn control_c_ends_the_script_around_the_command() {
     let cluster = Cluster::start(3);
@@ -90,7 +90,8 @@ fn the_command_can_read_the_terminal() {
     assert_eq!(running.end().with_code(0).stdout, "got hello\n");
 }
 
-/// The terminal tells nobody, and those that the command has started go on without it.
+/// These signals do not come from the terminal, so unless redlatch stops the command's descendants,
+/// they outlive the command.
 #[cfg(target_os = "linux")]
 #[test]
 fn whoever_the_command_has_started_ends_with_it() {
@@ -130,7 +131,7 @@ fn the_lock_is_held_for_workers_that_outlive_the_command() {
     assert!(is_free(&cluster, "job"));
 }
 
-/// Only Linux tells a key from `kill`.
+/// Only Linux distinguishes a key press from `kill`.
 #[cfg(target_os = "linux")]
 mod origins {
     use std::fs::File;
@@ -147,7 +148,7 @@ mod origins {
     const KEYS: [(u8, Signal, &str); 2] =
         [(0x03, Signal::INT, "SIGINT"), (0x1c, Signal::QUIT, "SIGQUIT")];
 
-    /// Prints the signals that it gets, and ends after a minute without one.
+    /// Prints the signals that it gets, and exits after a minute without a signal.
     const REPORTER: &str = "from signal import *
 wanted = [SIGINT, SIGQUIT, SIGUSR1]
 pthread_sigmask(SIG_BLOCK, wanted)
@@ -163,7 +164,8 @@ while got := sigtimedwait(wanted, 60):
             running.signal(signal);
             running.wait_for(name);
 
-            // Hold redlatch back, or the system could merge a second signal with the key's.
+            // Suspend redlatch, or the kernel could coalesce a second signal with the signal from
+            // the key press.
             running.signal(Signal::STOP);
             waitid(WaitId::Pid(running.pid()), WaitIdOptions::STOPPED).expect("a child");
             keyboard.write_all(&[key]).expect("a key press");

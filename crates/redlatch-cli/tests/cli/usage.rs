@@ -4,7 +4,7 @@ use crate::support::run;
 
 #[test]
 fn bad_usage_has_a_code_of_its_own_and_asks_no_node() {
-    // A node that would be waited for, were it asked.
+    // An unreachable node: any attempt to contact it would block.
     let nodes = ["redis://192.0.2.1:6379".to_owned()];
     let cases: &[(&[&str], &str)] = &[
         (&[], "Usage: redlatch"),
@@ -71,7 +71,7 @@ fn bad_usage_has_a_code_of_its_own_and_asks_no_node() {
         let starts_well = ended.stderr.starts_with("redlatch: ") || args.is_empty();
         assert!(starts_well, "{args:?}: {ended:?}");
     }
-    // Quiet is about what happens, not about what was typed.
+    // `--quiet` hides runtime messages, but not usage errors.
     run(&nodes, ["run", "-q", "--ttl", "101y", "report", "--", "true"])
         .with_code(64)
         .saying("1 ms to 100 years");

@@ -1,4 +1,4 @@
-//! `run --once` and `revoke`, as far as the conformance table cannot say it.
+//! Cases of `run --once` and `revoke` that the conformance table cannot express.
 
 use redlatch_tests::{Cluster, unique_resource};
 use rustix::process::Signal;
