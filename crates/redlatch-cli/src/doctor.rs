@@ -112,8 +112,8 @@ fn diagnostics(report: &HealthReport, is_local: bool) -> Vec<Diagnostic<'_>> {
 fn has_only_volatile_nodes(report: &HealthReport) -> bool {
     let problems = report.diagnostics.iter().map(|diagnostic| &diagnostic.problem);
     let volatile = problems.filter(|problem| **problem == Problem::NotPersistent).count();
-    let answering = report.nodes.iter().filter(|node| node.latency.is_some()).count();
-    answering > 1 && volatile == answering
+    let responsive = report.nodes.iter().filter(|node| node.latency.is_some()).count();
+    responsive > 1 && volatile == responsive
 }
 
 fn test_setup_advice() -> Diagnostic<'static> {

@@ -111,14 +111,14 @@ impl Failure {
     /// Attaches each node's reply. Only --verbose shows the replies.
     pub(crate) fn with_nodes(
         self,
-        answers: impl IntoIterator<Item = (impl fmt::Display, impl fmt::Display)>,
+        replies: impl IntoIterator<Item = (impl fmt::Display, impl fmt::Display)>,
     ) -> Self {
-        let nodes = answers.into_iter().map(|(node, answer)| format!("  {node}: {answer}"));
+        let nodes = replies.into_iter().map(|(node, reply)| format!("  {node}: {reply}"));
         Self { nodes: nodes.collect(), ..self }
     }
 
     /// Prefixes the message with `context` and a colon.
-    pub(crate) fn after(self, context: impl fmt::Display) -> Self {
+    pub(crate) fn with_context(self, context: impl fmt::Display) -> Self {
         Self { message: format!("{context}: {}", self.message), ..self }
     }
 

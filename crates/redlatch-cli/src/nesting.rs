@@ -14,7 +14,7 @@ pub(crate) const OUTER_LOCKS_VARIABLE: &str = "REDLATCH_OUTER_LOCKS";
 
 /// The namespace of this process's locks. Under a different key prefix or on different nodes, the
 /// same name refers to a different lock.
-pub(crate) struct Place {
+pub(crate) struct Namespace {
     nodes: u64,
     databases: u64,
     key_prefix: String,
@@ -30,7 +30,7 @@ struct OuterLock {
     variant: u64,
 }
 
-impl Place {
+impl Namespace {
     pub(crate) fn of(settings: &Settings) -> Self {
         Self {
             nodes: settings.hash_of_nodes(),
@@ -121,7 +121,8 @@ async fn has_fence(redlatch: &Redlatch, resource: &str, fence: Option<u64>) -> O
 
     // A majority of the nodes stores an exclusive holder's fence. A reader's fence can be lower
     // than the fences on the nodes.
-    let has_it = |state| matches!(state, NodeState::Held { fence: Some(it), .. } if it == fence);
+    let matches_fence =
+        |state| matches!(state, NodeState::Held { fence: Some(it), .. } if it == fence);
     let mut states = inspection.nodes.into_iter().filter_map(|node| node.state.ok());
-    matches!(inspection.state, LockState::Held { .. }).then(|| states.any(has_it))
+    matches!(inspection.state, LockState::Held { .. }).then(|| states.any(matches_fence))
 }

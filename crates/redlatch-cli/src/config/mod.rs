@@ -230,12 +230,12 @@ impl Settings {
 
     /// Hashes the node addresses, ignoring their order and their credentials.
     pub(crate) fn hash_of_nodes(&self) -> u64 {
-        let of_node = |node: &NodeAddress| {
+        let hash_node = |node: &NodeAddress| {
             let after_scheme = node.url.split_once("://").map_or(&*node.url, |(_, rest)| rest);
-            let after_login = after_scheme.rsplit('@').next().unwrap_or_default();
-            hash(after_login.split('?').next())
+            let after_credentials = after_scheme.rsplit('@').next().unwrap_or_default();
+            hash(after_credentials.split('?').next())
         };
-        self.nodes.iter().map(of_node).fold(0, u64::wrapping_add)
+        self.nodes.iter().map(hash_node).fold(0, u64::wrapping_add)
     }
 
     /// Hashes the query parameters of the node addresses that select a database.

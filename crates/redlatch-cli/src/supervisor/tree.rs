@@ -223,11 +223,11 @@ impl ProcessTree {
     /// No process is signalled twice, because some programs abandon their work on a second signal.
     pub(super) fn terminate_remaining(&mut self, already_signalled: AlreadySignalled) {
         for member in self.members_to_stop() {
-            let was_asked = self.was_asked_with_group(&member, already_signalled)
+            let was_signalled = self.was_signalled_with_group(&member, already_signalled)
                 || self.sent_sigterm.contains(&member.target);
 
             // A nested member gets its SIGTERM from the redlatch above it.
-            if !was_asked && !member.is_nested {
+            if !was_signalled && !member.is_nested {
                 member.signal(Signal::TERM);
                 self.sent_sigterm.push(member.target);
             }
@@ -237,7 +237,11 @@ impl ProcessTree {
     }
 
     /// Returns `true` if a signal to a whole group has already told `member` to stop.
-    fn was_asked_with_group(&self, member: &Member, already_signalled: AlreadySignalled) -> bool {
+    fn was_signalled_with_group(
+        &self,
+        member: &Member,
+        already_signalled: AlreadySignalled,
+    ) -> bool {
         let (group, signal) = match already_signalled {
             AlreadySignalled::None => return false,
             AlreadySignalled::CommandGroup(signal) => (self.command_group, signal),
