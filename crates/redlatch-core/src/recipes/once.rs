@@ -1,20 +1,20 @@
-//! A replica skips a job only if a majority of the nodes shows that another one has won it.
+//! A replica skips a job only if a majority of the nodes shows that another replica has won it.
 //!
-//! An attempt takes the lock of the run with a short ttl, as a [claim]. The winner extends it to
-//! its [full ttl](lock_ttl) before it works, and [marks](super::mark) the key when it is done. So
-//! the keys of an attempt that failed expire soon, even if its process is frozen before it can
-//! release them, and only a key that outlasts a claim shows a winner. A claim that cannot be
-//! extended is released, and counts as a failed attempt. Over HTTP, the replica then goes on only
-//! while it has requests to spare.
+//! An attempt acquires the run's lock with a short ttl, as a [claim]. The winner extends the claim
+//! to the [full ttl](lock_ttl) before it starts the job, and [marks](super::mark) the key when the
+//! job is done. So the keys of a failed attempt expire soon, even if its process is frozen before
+//! it can release them, and only a key that outlasts a claim indicates a winner. A claim that
+//! cannot be extended is released, and counts as a failed attempt. Over HTTP, the replica then
+//! continues only while it has spare requests in its budget.
 //!
 //! A claim lasts 5 s or half of `keep`, whichever is less. The full ttl is `recover_after`, by
 //! default `keep` plus the claim. If too few nodes still have the winner's token at the end, the
 //! lock was lost. During an outage, the winner's call returns after 5 s, and the client keeps
 //! trying to mark the job until the lock expires (25 s over HTTP).
 //!
-//! A replica that finds no winner keeps trying for 5 s beyond its wait, or 10 s if it has seen a
-//! claim, and at least for as long as in an outage. Then it fails. In a Worker, a waiting replica
-//! checks the job every 0.25 s, and less often after 4 s (1.5 s with five nodes).
+//! A replica that finds no winner retries for 5 s beyond its wait, or 10 s if it has seen a claim,
+//! and at least as long as it would during an outage. Then the call fails. In a Worker, a waiting
+//! replica polls the job every 0.25 s, and less often after 4 s (1.5 s with five nodes).
 
 use core::mem;
 use core::time::Duration;
@@ -28,21 +28,24 @@ use crate::retry::LAST_ATTEMPT_NANOS;
 use crate::settings::{MAX_POLL_DELAY, MAX_REQUESTS, Refusal, WAIT};
 use crate::time::{Instant, nanos};
 
-/// Enough for an acquire and an extension that each take the longest default node timeout.
+/// The longest claim: enough for an acquire and an extension that each take the longest default
+/// node timeout.
 const MAX_CLAIM: Duration = Duration::from_secs(5);
-/// A run that is kept for less time has no claim, because half of it would be too short for distant
-/// nodes. Then every token on a majority counts as a winner.
+/// The shortest `keep` for which a run has a claim.
+///
+/// Half of a shorter `keep` would be too short for distant nodes. Without a claim, every token on a
+/// majority counts as a winner.
 pub const MIN_KEEP: Duration = Duration::from_secs(4);
-/// A winner whose extension has failed tries again while more than this is left of its claim. It
-/// needs the rest to release the claim.
+/// A winner retries a failed extension while more than this time is left of its claim. The winner
+/// needs the remaining time to release the claim.
 pub const LAST_EXTENSION: Duration = Duration::from_secs(2);
-/// The longest pause between two tries of any kind, while requests are not scarce.
+/// The longest delay between two retries of any kind, unless the request budget is running low.
 pub const PAUSE: Duration = Duration::from_millis(250);
-/// The longest pause while the run is being decided, which takes a few round trips.
+/// The longest delay while the run is being decided, which takes a few round trips.
 const MAX_UNDECIDED_PAUSE: Duration = Duration::from_secs(1);
-/// The last requests of the budget are spread over the rest of the wait.
+/// The number of requests at the end of the budget that are spread over the rest of the wait.
 const SPREAD_REQUESTS: u32 = 4;
-/// The rounds of a winner: it acquires, extends and marks, and may have to repeat one of them.
+/// The rounds that a winner needs: acquire, extend and mark, plus one retry.
 const WINNER_ROUNDS: u32 = 4;
 
 /// With a longer wait, the nodes could forget the run while a replica is still waiting for it.
@@ -89,14 +92,15 @@ pub fn winner(config: Config) -> Config {
     config.with_surplus((claim_nanos(nanos(config.ttl().as_duration())) / 1_000_000) as u32)
 }
 
-/// Derives the parameters of a claim from those of the run's lock.
+/// Derives the parameters of a claim from the parameters of the run's lock.
 #[must_use]
 pub fn claim(config: Config) -> Config {
     let claim = claim_nanos(nanos(config.ttl().as_duration()));
     Ttl::from_millis(claim / 1_000_000).map_or(config, |ttl| config.with_short_ttl(ttl))
 }
 
-/// A winner renews its lock when a third is used up, so its key outlasts a claim of half the ttl.
+/// Returns the ttl of a claim. A winner renews its lock after a third of the ttl, so the winner's
+/// key outlasts a claim of half the ttl.
 fn claim_nanos(keep: u64) -> u64 {
     if keep < nanos(MIN_KEEP) { 0 } else { nanos(MAX_CLAIM).min(keep / 2) }
 }
@@ -106,19 +110,19 @@ fn claim_nanos(keep: u64) -> u64 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Obstacle {
-    /// Other attempts have keys on some nodes, and none of them shows on a majority.
+    /// Other attempts have keys on some nodes, but no attempt has a majority.
     NoWinner,
     /// Readers hold the lock of the run.
     Readers,
     /// The lock of the run was revoked, and has not expired yet.
     Revoked,
-    /// The key of the run has a text that expires, such as the lock of another library.
+    /// The run's key holds a string with an expiry, such as the lock of another library.
     Foreign,
-    /// The key of the run has a value that is no lock, such as the record of an application.
+    /// The run's key holds a value that is not a lock, such as an application's record.
     Record,
 }
 
-/// The reason and the remedy for each [`Obstacle`].
+/// The reason and the suggested fix for each [`Obstacle`].
 pub const OBSTACLES: [&str; 5] = [
     "other attempts have keys on some nodes, but no majority shows a winner; check the nodes",
     "readers hold its lock; give the job another name",
@@ -128,7 +132,7 @@ pub const OBSTACLES: [&str; 5] = [
 ];
 
 impl Obstacle {
-    /// The reason and the remedy, for a message that names the job.
+    /// Returns the reason and the suggested fix, for a message that names the job.
     #[must_use]
     pub const fn reason(self) -> &'static str {
         OBSTACLES[self as usize]
@@ -145,56 +149,56 @@ impl Obstacle {
     }
 }
 
-/// The next thing for the driver of a [`Contest`] to do.
+/// The next action for the driver of a [`Contest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// After this time, make one attempt at the [claim], and extend it. If both succeed, the
-    /// contest is over.
+    /// After this delay, make one attempt to acquire the [claim], and extend it. If both succeed,
+    /// the contest is over.
     Attempt { after: Duration },
-    /// After this time, look at the key on these nodes, until they have had their time or
-    /// [`Contest::handle_sighting`] needs no more.
+    /// After this delay, read the key on these nodes, until they reply or time out, or
+    /// [`Contest::handle_sighting`] needs no more replies.
     Look { after: Duration, nodes: NodeSet },
     /// Skip the job, because another client has finished it.
     Done,
     /// Skip the job, because another client is running it.
     Running,
-    /// Fail, and say what is in the way.
+    /// Fail, and report the obstacle.
     Blocked(Obstacle),
     /// Fail with the error of the last attempt.
     Fail,
 }
 
-/// One replica's part in deciding who runs a job.
+/// One replica's state in the contest to run a job.
 #[derive(Clone, Debug)]
 pub struct Contest {
     quorum: Quorum,
     keep_nanos: u64,
-    /// The end of the wait that the application has asked for.
+    /// The end of the wait that the application requested.
     give_up_at: Instant,
-    /// Until when the contest goes on during an outage, and when it last did.
+    /// The contest's deadline during an outage, and when the contest last observed an outage.
     outage_until: Instant,
     outage_at: Instant,
-    /// When the first attempt failed, and when the latest did.
+    /// When the first and the latest attempt failed.
     first_failure: Instant,
     last_failure: Instant,
     /// `None` before the first attempt has failed.
     failure: Option<Failure>,
-    /// The [owner](Key::owner) of the latest attempt's claim, if that could not be extended.
+    /// The [owner](Key::owner) of the latest attempt's claim, if the claim could not be extended.
     failed_claim: Option<u64>,
-    /// How long after the wait the contest goes on while it has no winner.
+    /// How long after the wait the contest continues while it has no winner.
     patience_nanos: u64,
-    /// A mark on a minority has expired meanwhile, so a key that is free proves nothing.
+    /// A mark on a minority has expired during the contest, so a free key proves nothing.
     is_forgotten: bool,
-    /// The requests that are not spent or set aside.
+    /// The number of requests that are neither spent nor reserved.
     spare_requests: u32,
     keys: [Key; MAX_NODES],
     /// The nodes whose keys are known.
     known: NodeSet,
-    /// The nodes whose keys may have changed, and that are to be asked at once.
+    /// The nodes whose keys may have changed, and must be read again immediately.
     outdated: NodeSet,
-    /// The nodes that have not answered the latest look.
+    /// The nodes that have not replied to the latest read.
     silent: NodeSet,
-    /// The node that was watched last. They take turns.
+    /// The node that was polled last. Nodes are polled round-robin.
     watched: usize,
 }
 
@@ -202,7 +206,7 @@ pub struct Contest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Key {
     content: Content,
-    /// Whether only a winner can have it: it is marked as done, or outlasts a claim.
+    /// Whether the key must be a winner's: it is marked as done, or outlasts a claim.
     is_won: bool,
     /// The part of the token that differs for each acquire.
     owner: u64,
@@ -215,7 +219,7 @@ enum Evidence {
     Running(NodeSet),
     /// A majority has no key.
     Free,
-    /// No majority is possible because of keys that are no part of the contest.
+    /// No majority is possible, because of keys that do not belong to the contest.
     Blocked,
     /// These nodes have claims, which will soon be extended, released or expired.
     Claimed(NodeSet),
@@ -223,13 +227,15 @@ enum Evidence {
 }
 
 impl Contest {
-    /// Begins to compete for a run that the nodes remember for `keep`. The replica waits for up to
-    /// `wait` until the winner is done or has failed. If the nodes are behind HTTP, the contest
-    /// keeps to the budget of requests.
+    /// Starts to compete for a run that the nodes remember for `keep`.
     ///
-    /// Without a `wait`, it waits for no winner, but for the end of an outage: else a short stall
-    /// would make all replicas give up. After half of `keep`, a replica that is late itself could
-    /// find a finished run forgotten.
+    /// The replica waits for up to `wait` until the winner is done or has failed. If the nodes are
+    /// behind HTTP, the contest stays within the request budget.
+    ///
+    /// Without a `wait`, the replica does not wait for a winner, but it does wait out an outage.
+    /// Otherwise a short stall would make all replicas fail. That wait is at most half of `keep`:
+    /// after that, a replica that itself started late could find that the nodes have forgotten a
+    /// finished run.
     #[must_use]
     pub fn new(
         now: Instant,
@@ -261,7 +267,7 @@ impl Contest {
         }
     }
 
-    /// Shortens the waits of a call that had taken this time before its contest began.
+    /// Subtracts from the waits the time that the call took before its contest started.
     #[must_use]
     pub const fn after(mut self, elapsed: Duration) -> Self {
         self.give_up_at = self.give_up_at.saturating_sub(elapsed);
@@ -277,13 +283,13 @@ impl Contest {
         self
     }
 
-    /// Notes that one try to extend the claim with this token has failed.
+    /// Records a failed try to extend the claim with this token.
     pub fn handle_failed_extension(&mut self, token: Token) {
         self.failed_claim = Some(owner_of(token));
         self.spend(self.quorum.nodes().len());
     }
 
-    /// Notes that an attempt has failed, or that its claim was given up.
+    /// Records that an attempt has failed, or that its claim was abandoned.
     pub fn handle_failure(&mut self, now: Instant, failure: Failure) {
         self.first_failure = self.first_failure.min(now);
         self.last_failure = now;
@@ -293,13 +299,13 @@ impl Contest {
         self.spend(2 * self.quorum.nodes().len());
     }
 
-    /// Takes a node's answer to a look. Returns `true` if the answers of the others are not needed.
+    /// Handles a node's reply to a read. Returns `true` if the other nodes' replies are not needed.
     pub fn handle_sighting(&mut self, node: NodeId, sighting: &Sighting) -> bool {
         let content = sighting.content();
         let remaining = sighting.key.remaining.map_or(0, nanos);
         let outlasts_claim = content == Content::Lock && remaining > claim_nanos(self.keep_nanos);
         let owner = sighting.token.map_or(0, owner_of);
-        // The node may have extended our claim, and only its answer was lost.
+        // The node may have extended our claim, and only its reply was lost.
         let is_ours = self.failed_claim == Some(owner);
         let is_won = (outlasts_claim && !is_ours) || content == Content::Done;
         let key = Key { content, is_won, owner };
@@ -317,7 +323,8 @@ impl Contest {
         self.evidence() != Evidence::Unclear
     }
 
-    /// Whether the job is done, by the sightings so far. `None` if others could still show that.
+    /// Returns whether the replies so far show that the job is done, or `None` if further replies
+    /// could still show it.
     #[must_use]
     pub fn is_done(&self) -> Option<bool> {
         match self.evidence() {
@@ -327,7 +334,7 @@ impl Contest {
         }
     }
 
-    /// The HTTP requests that the contest has spent or set aside.
+    /// Returns the number of HTTP requests that the contest has spent or reserved.
     #[must_use]
     pub const fn spent_requests(&self) -> u32 {
         MAX_REQUESTS.saturating_sub(self.spare_requests)
@@ -374,12 +381,12 @@ impl Contest {
         }
 
         let left = until.nanos_since(now);
-        // Only competing replicas need jitter. Those that watch a winner save requests instead.
+        // Only competing replicas need jitter. Replicas that poll a winner save requests instead.
         let random = if matches!(evidence, Evidence::Running(_)) { 0 } else { random };
         let pause = self.pause_nanos(left, max_pause, random);
 
-        // Looks that are far apart would miss the end of an outage. So the last one that can still
-        // lead to an attempt comes shortly before the end of the wait, and goes to all nodes.
+        // Infrequent reads would miss the end of an outage. So the last read that can still lead to
+        // an attempt is sent shortly before the end of the wait, and to all nodes.
         let is_outage = (evidence, failure) == (Evidence::Unclear, Failure::Outage);
         if is_outage
             && self.spare_requests <= SPREAD_REQUESTS
@@ -389,7 +396,7 @@ impl Contest {
             return self.look(until_last, self.quorum.nodes());
         }
 
-        // Without claims, our own attempt looks like a winner if its answers were lost.
+        // Without claims, our own attempt looks like a winner if its replies were lost.
         let may_be_ours = failure == Failure::Outage && self.keep_nanos < nanos(MIN_KEEP);
         let candidates = match evidence {
             Evidence::Running(_) if left == 0 && may_be_ours => return Step::Fail,
@@ -401,7 +408,7 @@ impl Contest {
                 let after = self.last_failure.plus_nanos(pause).nanos_since(now);
                 return Step::Attempt { after: Duration::from_nanos(after) };
             }
-            // Skip silent nodes, because a hung node would delay the result.
+            // Skip unresponsive nodes, because a hung node would delay the result.
             Evidence::Running(nodes) | Evidence::Claimed(nodes)
                 if !nodes.minus(self.silent).is_empty() =>
             {
@@ -417,7 +424,7 @@ impl Contest {
         self.watch_next(pause, candidates)
     }
 
-    /// Looks at the one of the `candidates` whose turn it is.
+    /// Polls the next of the `candidates`, round-robin.
     fn watch_next(&mut self, after_nanos: u64, candidates: NodeSet) -> Step {
         let later = candidates.minus(NodeSet::first(self.watched + 1)).iter().next();
         let node = later.or(candidates.iter().next());
@@ -428,7 +435,7 @@ impl Contest {
     fn look(&mut self, after_nanos: u64, nodes: NodeSet) -> Step {
         self.spend(nodes.len());
         if self.failed_claim.is_some() {
-            // Meanwhile, the claim's session repeats its release.
+            // Meanwhile, the claim's session retries its release.
             self.spend(self.quorum.nodes().len());
         }
 
@@ -444,17 +451,18 @@ impl Contest {
     /// losers of a race do not fail, but before the nodes could have forgotten a winner.
     fn decide_by(&self) -> Instant {
         let from = self.give_up_at.max(self.first_failure).max(self.outage_at);
-        // An outage can also begin after an attempt was rejected, so that only looks meet it.
+        // An outage can also start after an attempt was rejected. Then only reads observe it.
         let patient = from.plus_nanos(self.patience_nanos).max(self.outage_until);
         patient.min(self.first_failure.plus_nanos(self.keep_nanos))
     }
 
-    /// The pause before the next request, if the contest goes on for `left` more.
+    /// Returns the delay before the next request, if the contest has `left` nanoseconds to go.
     fn pause_nanos(&self, left: u64, max_pause: u64, random: u8) -> u64 {
         let is_scarce = self.spare_requests <= SPREAD_REQUESTS;
         let even = if is_scarce { left / u64::from(self.spare_requests.max(1)) } else { 0 };
 
-        // The longest pause needs jitter too, or replicas that save requests would stay in step.
+        // The longest delay needs jitter too, or replicas that save requests would stay in
+        // lockstep.
         let jitter = u64::from(random) * (nanos(PAUSE) / 512);
         even.max(nanos(PAUSE) - jitter).min(max_pause - jitter).min(left)
     }
@@ -469,7 +477,7 @@ impl Contest {
             let key = self.keys[node.index()];
             let is_same = |other: &NodeId| {
                 let other = self.keys[other.index()];
-                // Marks of different owners agree: an earlier winner may have died while it marked.
+                // Marks of different owners agree: an earlier winner may have died while marking.
                 let are_done = other.content == Content::Done && key.content == Content::Done;
                 let has_same_winner = other.is_won && other.owner == key.owner;
                 has_same_winner || are_done

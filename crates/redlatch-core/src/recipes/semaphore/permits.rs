@@ -1,4 +1,4 @@
-//! A call's picture of the permits, and its random choice among them.
+//! A call's view of the permits, and its random choice among them.
 
 pub(super) const MAX_PERMITS: usize = 100;
 
@@ -6,15 +6,15 @@ pub(super) const MAX_PERMITS: usize = 100;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum State {
     Free,
-    /// Some nodes have a key. It may be a stale one, or the holder may have a bare majority.
+    /// Only some nodes have a key. The key may be stale, or the holder may have a bare majority.
     Unclear,
-    /// It has another holder than at the read before, or this call has chosen it since.
+    /// The holder has changed since the previous read, or this call has since chosen the permit.
     Moving,
-    /// It has the same one, whose job may be a long one.
+    /// The holder has not changed since the previous read, so its job may be long.
     Stuck,
 }
 
-/// Permits are numbered from 1.
+/// The last known state of each permit. Permits are numbered from 1.
 #[derive(Clone, Debug)]
 pub(super) struct Permits {
     count: usize,
@@ -25,7 +25,7 @@ pub(super) struct Permits {
 #[derive(Clone, Copy, Debug)]
 struct Permit {
     state: State,
-    /// A digest of the token in its key.
+    /// A digest of the token in the permit's key.
     holder: u8,
 }
 
@@ -36,7 +36,7 @@ impl Permits {
         Self { count: count.min(MAX_PERMITS), permits: [FREE; MAX_PERMITS], random: seed }
     }
 
-    /// Takes the values that the first node has answered to a read.
+    /// Records the values in the first reply to a read.
     pub(super) fn note_first_answer(&mut self, values: &[impl AsRef<[u8]>]) {
         for (permit, value) in self.permits.iter_mut().zip(values) {
             let holder = value.as_ref().iter().fold(0, |sum: u8, it| sum.rotate_left(3) ^ it);
@@ -67,13 +67,13 @@ impl Permits {
         self.permits.iter().take(self.count).any(|permit| permit.state == State::Free)
     }
 
-    /// Returns `None` for the number 0.
+    /// Returns the state of a permit, or `None` for the number 0.
     pub(super) fn state(&self, number: usize) -> Option<State> {
         Some(self.permits.get(number.checked_sub(1)?)?.state)
     }
 
-    /// Returns the number of a permit that is not among the `queues`: a random one of those in the
-    /// best state, unless that is beyond `worst`.
+    /// Picks a random permit among the permits in the best state, excluding `queues`, and returns
+    /// its number. Returns `None` if that state is worse than `worst`.
     pub(super) fn take_best(&mut self, worst: State, queues: [usize; 2]) -> Option<usize> {
         let others = (0..self.count).filter(|at| !queues.contains(&(at + 1)));
         let (state, _, at) = others.map(|at| (self.permits[at].state, self.draw(), at)).min()?;
@@ -81,7 +81,7 @@ impl Permits {
             return None;
         }
 
-        // If the call does not get it, another one has.
+        // If this call does not get the permit, another call has taken it.
         self.permits[at].state = State::Moving;
         Some(at + 1)
     }

@@ -1,4 +1,4 @@
-//! How a call spends the time between its attempts: all that differs between sockets and HTTP.
+//! How a call waits between its attempts. This is the only difference between sockets and HTTP.
 
 use core::time::Duration;
 
@@ -9,47 +9,49 @@ use crate::settings::{MAX_POLL_DELAY, MAX_REQUESTS};
 use crate::time::nanos;
 
 const MILLI: u64 = 1_000_000;
-/// A wait of up to this time keeps to [`MAX_REQUESTS`].
+/// A wait of up to this time stays within [`MAX_REQUESTS`].
 const SHORT_WAIT_NANOS: u64 = 30_000 * MILLI;
-/// With a lifted budget, the backoff ends here, so that a free permit does not stay unused.
+/// The maximum backoff with a lifted budget, so that a free permit does not stay unused.
 const MAX_BACKOFF_NANOS: u64 = 1_000 * MILLI;
-/// For each of the two queues. The second one is for jobs that are all long.
+/// The minimum stay in each of the two queues, in reads. The second queue covers the case that all
+/// jobs are long.
 const READS_BEFORE_LEAVING: [u32; 2] = [2, 8];
 
 #[derive(Clone, Debug)]
 pub(super) enum Waiting {
-    /// On sockets, commands cost nothing. The call waits in the queues of two permits, with its
-    /// time of arrival, and a release hands it the permit. Reads find free permits, and better
+    /// On sockets, commands have no budget. The call waits in the queues of two permits, ordered by
+    /// its arrival time, and a release hands the permit over. Reads find free permits and better
     /// queues.
     InQueues {
-        /// After how many reads the call may leave each queue.
+        /// The read count after which the call may leave each queue.
         stays_until: [u32; 2],
     },
-    /// Over HTTP, a move to another queue would cost a quarter of the call's requests. So it only
-    /// polls, and there is no order.
+    /// Over HTTP, a move to another queue would cost a quarter of the call's requests. So the call
+    /// only polls, and waiters are not ordered.
     Polls(Budget),
 }
 
-/// The HTTP requests of a call.
+/// A call's budget of HTTP requests.
 #[derive(Clone, Debug)]
 pub(super) struct Budget {
-    /// One request to each node. An attempt that fails takes two rounds.
+    /// The cost of a round: one request to each node. A failed attempt takes two rounds.
     round: u32,
-    /// Those that are neither spent nor in reserve for the last read and attempt.
+    /// The requests that are neither spent nor reserved for the last read and attempt.
     spare: u32,
-    /// Without spare requests the call sleeps until its wait ends, unless this lets it poll on.
+    /// Whether the call keeps polling without spare requests, instead of sleeping until its wait
+    /// ends.
     has_overdraft: bool,
     /// Whether the call is exempt from the default budget.
     is_lifted: bool,
-    /// Whether no read was affordable when the call turned to its reserve.
+    /// Whether the call could no longer afford a read when it started to use its reserve.
     is_spent: bool,
-    /// Lets calls begin their reads at different nodes.
+    /// The round-robin offset, so that calls start their reads at different nodes.
     first_turn: usize,
 }
 
 impl Waiting {
     pub(super) fn new(quorum: Quorum, link: Link, wait: Duration, seed: u32) -> Self {
-        // A call without a wait joins no queue, and tries each free permit whatever that costs.
+        // A call without a wait joins no queue, and tries each free permit regardless of the cost.
         if link == Link::Sockets || wait.is_zero() {
             return Self::InQueues { stays_until: READS_BEFORE_LEAVING };
         }
@@ -75,21 +77,21 @@ impl Waiting {
         })
     }
 
-    /// Returns the time until the next read. Both other times are of the wait.
+    /// Returns the delay before the next read. `elapsed` and `left` refer to the call's wait.
     pub(super) fn pause_nanos(&self, elapsed: u64, left: u64, jitter: u8) -> u64 {
         let jitter = u64::from(jitter);
         let Self::Polls(budget) = self else {
             return elapsed.clamp(250 * MILLI, 1_000 * MILLI) / 1_024 * (768 + jitter);
         };
 
-        // A read is useless without the requests for an attempt. Half of the others are left for
-        // attempts that lose a race.
+        // A read is useless without the requests for an attempt. Half of the remaining requests are
+        // left for attempts that lose a race.
         let reads = budget.spare.saturating_sub(2 * budget.round).div_ceil(2);
         if reads == 0 {
             return if budget.has_overdraft { nanos(MAX_POLL_DELAY) } else { left };
         }
 
-        // Pauses that double from here on reach the end of the wait.
+        // Exponential backoff that starts with this delay lasts until the end of the wait.
         let least = left / ((1 << reads.min(32)) - 1);
         let backoff =
             if budget.is_lifted { MAX_BACKOFF_NANOS.min(elapsed / 2) } else { elapsed / 2 };
@@ -97,15 +99,15 @@ impl Waiting {
         (pause / 256).saturating_mul(128 + jitter).min(nanos(MAX_POLL_DELAY))
     }
 
-    /// Returns `None` for all nodes. A poller asks one, each in turn, so that a stale key on one of
-    /// them hides no permit for long.
+    /// Returns the nodes to read, or `None` for all nodes. A poller reads one node at a time,
+    /// round-robin, so that a stale key on one node does not hide a permit for long.
     pub(super) fn nodes_to_read(&self, answering: NodeSet, reads: u32) -> Option<NodeSet> {
         let Self::Polls(budget) = self else { return None };
         let turn = (reads as usize + budget.first_turn).checked_rem(answering.len())?;
         answering.iter().nth(turn).map(|node| NodeSet::from_iter([node]))
     }
 
-    /// Joins two queues, or leaves that of a permit that is stuck for one that moves.
+    /// Joins two queues, or moves from the queue of a stuck permit to the queue of a moving permit.
     pub(super) fn change_queues(
         &mut self,
         queues: &mut [usize; 2],
@@ -123,13 +125,13 @@ impl Waiting {
             let may_leave = state == State::Stuck && reads >= *stays_until;
             if may_leave && let Some(permit) = permits.take_best(State::Moving, *queues) {
                 queues[index] = permit;
-                // Each stay is longer. Else it could leave every queue just before its turn.
+                // Each stay is longer, or the call could leave every queue just before its turn.
                 *stays_until = reads.saturating_mul(2);
             }
         }
     }
 
-    // The budget. On sockets, these do nothing and allow everything.
+    // The request budget. On sockets, these methods do nothing and allow everything.
 
     pub(super) const fn counts_requests(&self) -> bool {
         matches!(self, Self::Polls(_))
@@ -179,7 +181,8 @@ impl Waiting {
         }
     }
 
-    /// An outage spends the requests quickly, and a long wait must not sleep through the rest.
+    /// Records a failed read. An outage spends the budget quickly, and a call with a long wait must
+    /// not sleep through the rest of that wait.
     pub(super) const fn note_failed_read(&mut self, wait_nanos: u64) {
         if wait_nanos > SHORT_WAIT_NANOS {
             self.allow_overdraft();
