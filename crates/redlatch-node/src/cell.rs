@@ -18,7 +18,7 @@ pub const RESERVATION_MS: u64 = names::RESERVATION_MS;
 pub struct Cell<const W: usize = 6> {
     /// The lock key.
     pub key: Option<Key>,
-    /// The fence number; 0 if there is none.
+    /// The latest fence; 0 if there is none.
     pub fence: u64,
     /// Clients that wait for the lock.
     pub queue: WaitQueue<W>,
@@ -29,8 +29,8 @@ pub struct Cell<const W: usize = 6> {
 pub struct Key {
     /// The owner, or a [`reservation`].
     pub token: Token,
-    /// The key exists until the wall clock has passed this: Redis expires a key when `now >
-    /// expires_at`.
+    /// The key exists until the wall clock has passed this time: Redis expires a key when
+    /// `now > expires_at`.
     pub expires_at: WallMillis,
 }
 
@@ -41,7 +41,7 @@ impl Key {
         self.keeps_out(now, &op.token()) && !(op.is_repair() && is_reservation(&self.token))
     }
 
-    /// Whether an acquire of `token` is rejected while this key has not expired.
+    /// Returns `true` if this key, until it expires, rejects an acquire of `token`.
     pub(crate) fn keeps_out(&self, now: WallMillis, token: &Token) -> bool {
         // Ignore a reservation that lasts too long: the clock was set back since.
         let is_stale = is_reservation(&self.token) && self.expires_at > now + RESERVATION_MS;
@@ -51,7 +51,7 @@ impl Key {
 }
 
 impl<const W: usize> Cell<W> {
-    /// The token in the key, unless the key has expired.
+    /// Returns the token in the key, unless the key has expired.
     #[must_use]
     pub fn owner(&self, now: WallMillis) -> Option<Token> {
         self.key.filter(|key| now <= key.expires_at).map(|key| key.token)
@@ -62,8 +62,8 @@ impl<const W: usize> Cell<W> {
         apply(std::slice::from_mut(self), now, op, notify)
     }
 
-    /// Forgets the fence number if the clock is more than `retention` milliseconds past it, as
-    /// Redis does by the expiry of its key (R15). [`apply`] leaves this to its callers.
+    /// Deletes the fence if the clock is more than `retention` milliseconds past it, as Redis does
+    /// by expiring the fence key (R15). [`apply`] leaves this step to its callers.
     pub fn expire_fence(&mut self, now: WallMillis, retention: u64) {
         if now > fence_expiry(self.fence, retention) {
             self.fence = 0;
@@ -81,17 +81,19 @@ impl<const W: usize> Cell<W> {
         self.key = Some(Key { token, expires_at });
     }
 
-    /// How long the key still exists, as `PTTL` answers.
+    /// Returns the key's remaining ttl, like `PTTL`.
     pub(crate) fn remaining(&self, now: WallMillis) -> u64 {
         self.key.map_or(0, |key| key.expires_at.saturating_sub(now))
     }
 
-    /// Deletes the key of `token` or of an earlier attempt. Returns whether there was one.
+    /// Deletes the key if it holds `token` or the token of an earlier attempt. Returns `true` if a
+    /// key was deleted.
     pub(crate) fn undo(&mut self, token: &Token) -> bool {
         self.key.take_if(|key| is_released_by(&key.token, token)).is_some()
     }
 
-    /// As [`WaitQueue::join`]. A waiter that is first then takes the reservation of a poller.
+    /// Like [`WaitQueue::join`]. A waiter that becomes first also takes over a poller's
+    /// reservation.
     pub(crate) fn join(
         &mut self,
         now: WallMillis,
@@ -119,7 +121,7 @@ impl<const W: usize> Cell<W> {
     }
 }
 
-/// Whether `op` only asks where a poller stands.
+/// Returns `true` if `op` only queries a poller's queue position.
 pub(crate) fn is_peek(op: &Op) -> bool {
     matches!(op, Op::Release { position: Some(position), .. } if position.waiting() == Some(Waiting::Peeks))
 }
@@ -133,7 +135,9 @@ pub(crate) const fn reply(is_done: bool) -> Reply {
 }
 
 /// Replaces the proposal in `op` with the node's time, `now`, if the two are too far apart (R15).
-/// [`apply`] leaves this to its callers, so that a model checker can try fences without clocks.
+///
+/// [`apply`] leaves this step to its callers, so that a model checker can try fences without
+/// clocks.
 #[must_use]
 pub fn correct_proposal(now: WallMillis, mut op: Op) -> Op {
     if let Op::Acquire { proposal: Some(proposal), .. } = &mut op {
@@ -145,8 +149,8 @@ pub fn correct_proposal(now: WallMillis, mut op: Op) -> Op {
     op
 }
 
-/// Runs `op` on resources that are locked together, as the scripts do: all of them change, or none.
-/// Notifies the waiters to whom a release hands a key over.
+/// Runs `op` atomically on resources that are locked together, as the scripts do. Notifies the
+/// waiters to whom a release hands a key over.
 pub fn apply<const W: usize>(
     cells: &mut [Cell<W>],
     now: WallMillis,
@@ -187,7 +191,8 @@ pub fn apply<const W: usize>(
     }
 }
 
-/// `proposal` is 0 if no fence is wanted. The script then neither reads nor reports fence numbers.
+/// Runs an acquire. `proposal` is 0 if no fence is wanted. The script then neither reads nor
+/// reports fences.
 fn acquire<const W: usize>(
     cells: &mut [Cell<W>],
     now: WallMillis,
@@ -221,12 +226,12 @@ fn acquire<const W: usize>(
     Reply::Accepted { fence }
 }
 
-/// Until when a node keeps a fence number.
+/// Returns the time until which a node keeps a fence.
 pub(crate) const fn fence_expiry(fence: u64, retention: u64) -> WallMillis {
     (fence / 1_000).saturating_add(retention)
 }
 
-/// Raises all fence numbers to the largest of them and `fence`, and returns it.
+/// Raises the fences of all cells to the maximum of those fences and `fence`, and returns it.
 fn raise_fences<const W: usize>(cells: &mut [Cell<W>], fence: u64) -> u64 {
     let fence = cells.iter().map(|cell| cell.fence).fold(fence, u64::max);
     for cell in cells {
@@ -235,20 +240,21 @@ fn raise_fences<const W: usize>(cells: &mut [Cell<W>], fence: u64) -> u64 {
     fence
 }
 
-/// The value of a key that is reserved for a waiter. No attempt has the number 0, so nobody owns
-/// such a key.
+/// Returns the value of a key that is reserved for a waiter. No attempt has the number 0, so no
+/// client owns a reserved key.
 #[must_use]
 pub const fn reservation(nonce: &Nonce) -> Token {
     Token::new(*nonce, 0)
 }
 
-/// Whether `token` only reserves a key for a waiter.
+/// Returns `true` if `token` only reserves a key for a waiter.
 #[must_use]
 pub const fn is_reservation(token: &Token) -> bool {
     token.attempt() == 0
 }
 
-/// A release deletes the key of its own attempt and of earlier ones with the same nonce.
+/// Returns `true` if releasing `released` deletes the key of `owner`. A release deletes the key of
+/// its own attempt and of earlier attempts with the same nonce.
 pub(crate) fn is_released_by(owner: &Token, released: &Token) -> bool {
     owner.nonce() == released.nonce() && owner.attempt() <= released.attempt()
 }

@@ -1,4 +1,4 @@
-//! Redis commands, as far as Redlatch sends them, and their replies.
+//! The subset of Redis commands that Redlatch sends, and their replies.
 
 use redlatch_core::names::{LEAVES, LISTENS, OUTSIDE, POLLS};
 use redlatch_core::wire::{
@@ -7,7 +7,7 @@ use redlatch_core::wire::{
 };
 use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl, Waiting};
 
-/// A Redis reply. `Debug` shows everything, tokens too: this is for tests.
+/// A Redis reply. `Debug` shows everything, including tokens, because this type is for tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     /// Null.
@@ -25,7 +25,7 @@ pub enum Value {
 }
 
 impl Value {
-    /// An array of integers, as most scripts return it.
+    /// Creates an array of integers, which is the reply of most scripts.
     #[must_use]
     pub fn ints<const N: usize>(ints: [i64; N]) -> Self {
         Self::Array(ints.map(Self::Int).into())
@@ -49,8 +49,7 @@ impl Value {
         }
     }
 
-    /// Encodes what a subscribed client gets. Redlatch subscribes in RESP3, in which this is a
-    /// push.
+    /// Encodes a Pub/Sub message. Redlatch subscribes in RESP3, where such messages are pushes.
     #[must_use]
     pub fn encode_push(kind: &str, channel: &[u8], value: &Self) -> Vec<u8> {
         let [kind, channel] =
@@ -69,21 +68,21 @@ pub enum Command<'a> {
         /// The lock keys.
         names: Vec<&'a [u8]>,
         /// The queue keys of a release, or the fence keys of another operation: one for each lock
-        /// key, or none. A reader has its fence key, its queue key and that of the readers.
+        /// key, or none. A reader's command has the fence key, the queue key and the readers' key.
         own_keys: Vec<&'a [u8]>,
-        /// How long fence numbers are kept, in milliseconds.
+        /// How long fences are retained, in milliseconds.
         retention_ms: u64,
         /// The restart guard, if the client has one.
         guard: Option<GuardArgs<'a>>,
     },
-    /// The script that tells who holds a lock.
+    /// The script that reports who holds a lock.
     Inspect {
         /// The lock keys.
         names: Vec<&'a [u8]>,
         /// Their fence keys, or none.
         fences: Vec<&'a [u8]>,
     },
-    /// The script that tells the restart guard of a new node that it has forgotten nothing.
+    /// The script that declares a node new, so that the restart guard does not quarantine it.
     DeclareFresh {
         /// The marker of the guard.
         marker: &'a [u8],
@@ -106,15 +105,14 @@ pub enum Command<'a> {
     Info,
     /// `PING`.
     Ping,
-    /// A command that prepares a connection and changes no data, such as `AUTH` or `CLIENT
-    /// SETINFO`.
+    /// A connection setup command that changes no data, such as `AUTH` or `CLIENT SETINFO`.
     Prepare,
 }
 
 /// The arguments for the restart guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GuardArgs<'a> {
-    /// The key in which the node keeps its `run_id`. Each application has its own.
+    /// The key in which the node keeps its `run_id`. Each application has its own marker.
     pub marker: &'a [u8],
     /// The longest ttl of any client, in milliseconds.
     pub ttl_max_ms: u64,
@@ -129,7 +127,7 @@ impl<'a> Command<'a> {
     /// Parses a command and its arguments.
     ///
     /// # Errors
-    /// The text of the error reply, if Redlatch's clients never send this.
+    /// Returns the text of the error reply if Redlatch's clients never send this command.
     pub fn parse(args: &[&'a [u8]]) -> Result<Self, &'static str> {
         let [name, rest @ ..] = args else { return Err(UNSUPPORTED) };
         match (name.to_ascii_uppercase().as_slice(), rest) {
@@ -154,9 +152,9 @@ impl<'a> Command<'a> {
     }
 }
 
-/// Whether the command is an acquire that asks for hints, of a script that gives them.
+/// Returns `true` if the command is an acquire that requests hints, and its script supports them.
 pub(crate) fn wants_hints(args: &[&[u8]]) -> bool {
-    /// The arguments of an acquire without hints.
+    /// The number of arguments of an acquire without hints.
     const ARGS: usize = 6;
     let [_, script, keys, rest @ ..] = args else { return false };
     let is_meant = |it: &Script| [it.sha1, it.text].map(str::as_bytes).contains(script);
@@ -171,7 +169,7 @@ fn find(is_wanted: impl Fn(&Script) -> bool) -> Option<Script> {
     Some(versions.map_or(script, |versions| versions.current))
 }
 
-/// The arguments are explained at the top of each Lua file.
+/// Parses a script call. The arguments are explained at the top of each Lua file.
 fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'static str> {
     let [count, rest @ ..] = args else { return Err(MALFORMED) };
     let (keys, args) = rest.split_at_checked(index(count)?).ok_or(MALFORMED)?;
@@ -256,7 +254,7 @@ fn parse_script<'a>(script: Script, args: &[&'a [u8]]) -> Result<Command<'a>, &'
     }
 }
 
-/// Reads how a client waits, such as `p6000/1790000000000`.
+/// Parses the argument that says how a client waits, such as `p6000/1790000000000`.
 fn parse_wait(arg: &[u8]) -> Option<QueuePosition> {
     let (kind, rest) = arg.split_first()?;
     let (millis, since) = str::from_utf8(rest).ok()?.split_once('/')?;

@@ -1,4 +1,4 @@
-//! The nodes of the fake clients for Rust. They behave as a test says, or like Redis.
+//! The nodes of the fake clients for Rust. They behave like Redis unless a test overrides that.
 
 use std::collections::HashSet;
 
@@ -8,7 +8,7 @@ use redlatch_core::{Fence, Op, Reply, Token, Ttl};
 
 use crate::{Command, Key, Node, Notify, Value, WallMillis, encode, no_listener};
 
-/// The smallest number of nodes with a majority that is not all of them.
+/// The smallest number of nodes for which a majority is not all nodes.
 #[doc(hidden)]
 pub const NODES: usize = 3;
 
@@ -16,17 +16,17 @@ pub const NODES: usize = 3;
 #[doc(hidden)]
 pub const STRANGER: Token = Token::new([1; 16], 1);
 
-/// How long restarted nodes do not vote.
+/// How long restarted nodes are quarantined.
 const QUARANTINE_MS: i64 = 60_000;
 
 /// How `Fake::fail` makes every acquire fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {
-    /// `Error::Contended`: all nodes say no.
+    /// `Error::Contended`: all nodes reject the acquire.
     Contended,
-    /// `Error::NoQuorum`: all nodes answer with an error, also to extensions and releases.
-    /// Locks that are held become at risk, and are lost at the end of their validity.
+    /// `Error::NoQuorum`: all nodes reply with an error, also to extensions and releases. Locks
+    /// that are held become at risk, and are lost at the end of their validity.
     NoQuorum,
     /// `Error::Quarantined`: all nodes have restarted, and do not vote until `Fake::reset`.
     Quarantined,
@@ -67,7 +67,7 @@ impl Default for Nodes {
 }
 
 impl Nodes {
-    /// Sets these keys on all nodes for as long as possible, or deletes them.
+    /// Sets these keys on all nodes with the maximum ttl, or deletes them if `token` is `None`.
     pub fn set_keys<'a>(
         &mut self,
         now: WallMillis,
@@ -80,7 +80,7 @@ impl Nodes {
         }
     }
 
-    /// Whether the test rejects the lock with this key, or has started its job.
+    /// Returns `true` if the test rejects the lock with this key, or has started its job.
     #[must_use]
     pub fn withholds(&self, name: &[u8]) -> bool {
         let is_running = |node| holds(node, 0, &STRANGER, &[name]);
@@ -90,7 +90,7 @@ impl Nodes {
     /// Runs a command on one node.
     ///
     /// # Errors
-    /// The reason why the node does not answer.
+    /// Returns the reason why the node does not reply.
     pub fn execute(
         &mut self,
         now: WallMillis,
@@ -161,7 +161,7 @@ impl Behavior {
                 if self.rejects(names)
                     && names.iter().all(|name| node.key(now, name).is_none()) =>
             {
-                // A job's lock needs a ttl, or the client would take it for foreign data.
+                // A job's lock needs a ttl, or the client would mistake it for foreign data.
                 let is_run = names.iter().any(|name| name.contains(&RUN_SEPARATOR.as_bytes()[0]));
                 let left = if is_run { Ttl::LIMIT.millis().cast_signed() } else { -1 };
                 let holder = Value::Bytes(STRANGER.to_hex().to_vec());
@@ -177,7 +177,7 @@ fn holds(node: &Node, now: WallMillis, token: &Token, names: &[&[u8]]) -> bool {
     names.iter().all(|name| node.key(now, name).is_some_and(|key| key.token == *token))
 }
 
-/// Gives the lock to the client that sent `op`, so that it succeeds.
+/// Gives the lock to the client that sent `op`, so that `op` succeeds.
 fn take_over(node: &mut Node, now: WallMillis, op: &Op, names: &[&[u8]]) {
     let (token, key) = match *op {
         Op::Acquire { token, .. } => (token, None),

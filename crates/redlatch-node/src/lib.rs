@@ -2,15 +2,15 @@
 //! A small in-memory model of a Redis node that runs Redlatch's commands.
 //!
 //! Redlatch's simulator, its model checker, its embedded nodes and the test double of its client
-//! all run this model. The project's tests send the same random commands to it and to real Redis
-//! and Valkey servers, and compare every reply.
+//! all run this model. The project's tests send the same random commands to the model and to real
+//! Redis and Valkey servers, and compare every reply.
 //!
-//! - [`Cell`] is what a node stores about one resource. It is small and `Copy + Eq + Hash`, so that
-//!   a model checker can store many of them. [`apply`] runs one [`Op`](redlatch_core::Op) on it.
+//! - [`Cell`] is a node's data for one resource. It is small and `Copy + Eq + Hash`, so that a
+//!   model checker can store many cells. [`apply`] runs one [`Op`](redlatch_core::Op) on a cell.
 //! - [`Readers`] adds shared locks to a cell (R19).
 //! - [`Guard`] keeps a restarted node from voting too early (R16).
 //! - [`Node`] stores any number of resources and runs commands as they are sent to Redis.
-//!   [`Command`] is a parsed one, for test doubles that answer some commands in another way.
+//!   [`Command`] is a parsed command, for test doubles that override the replies to some commands.
 //!
 //! Nothing here reads a clock or does I/O: the time on the node's wall clock is an argument.
 //!

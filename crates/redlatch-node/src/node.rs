@@ -13,15 +13,15 @@ use crate::guard::Guard;
 use crate::queue::{Notify, WaitQueue};
 use crate::readers::Readers;
 
-/// The capacity of one queue. Further waiters poll. It exceeds the scripts' limit on steps, so that
-/// the model shows what that limit does.
+/// The capacity of one queue. Further waiters poll. The capacity exceeds the scripts' step limit,
+/// so that the model shows the effect of that limit.
 const WAITERS: usize = 128;
 /// The maximum number of readers of one lock. Further readers wait.
 const READERS: usize = 256;
 
 type Cell = cell::Cell<WAITERS>;
 
-/// A Redis server, as far as Redlatch's clients can tell.
+/// A model of a Redis server, limited to the behavior that Redlatch's clients can observe.
 ///
 /// A clone is a snapshot, such as the one that a server loads after a crash.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,13 +30,13 @@ pub struct Node {
     /// The restart guard of each application, by its marker.
     guards: Keys<Guard>,
     locks: Keys<Key>,
-    /// Fence numbers, and until when each is kept.
+    /// Fences, each with its expiry.
     fences: Keys<(u64, WallMillis)>,
     queues: Keys<WaitQueue<WAITERS>>,
     readers: Keys<Readers<READERS>>,
 }
 
-/// Redis keys of one type. Each value knows when it expires.
+/// Redis keys of one type. Each value carries its own expiry.
 type Keys<T> = HashMap<Box<[u8]>, T>;
 
 impl Node {
@@ -63,19 +63,19 @@ impl Node {
         *self = Self::new(self.run_id);
     }
 
-    /// The value and the expiry of a lock key.
+    /// Returns the value and the expiry of a lock key.
     #[must_use]
     pub fn key(&self, now: WallMillis, name: &[u8]) -> Option<Key> {
         self.locks.get(name).copied().filter(|key| now <= key.expires_at)
     }
 
-    /// Writes or deletes a lock key, whoever holds the lock.
+    /// Writes or deletes a lock key, regardless of who holds the lock.
     pub fn set_key(&mut self, name: &[u8], key: Option<Key>) {
         store(&mut self.locks, name, key);
     }
 
-    /// Whether the restart guard of clients without a key prefix would keep the node from voting
-    /// now.
+    /// Returns `true` if the restart guard of clients without a key prefix would keep the node from
+    /// voting now.
     #[must_use]
     pub fn is_quarantined(&self, now: WallMillis) -> bool {
         let guard = self.guards.get(MARKER).copied().unwrap_or_default();
@@ -86,8 +86,8 @@ impl Node {
         self.guards.entry(marker.into()).or_default()
     }
 
-    /// Parses and runs one Redis command. A release calls `notify` for waiters until one of them is
-    /// there, as `PUBLISH` does.
+    /// Parses and runs one Redis command. A release calls `notify`, which stands for `PUBLISH`, for
+    /// each waiter until a notification is delivered.
     pub fn execute(&mut self, now: WallMillis, args: &[&[u8]], notify: Notify<'_>) -> Value {
         if let Some(answer) = self.replace(now, args).or_else(|| self.mark(now, args)) {
             return answer;
@@ -111,7 +111,7 @@ impl Node {
         }
     }
 
-    /// Runs a command of a batch, if its case is a usual one.
+    /// Runs one command of a batch. Replies with `ALONE` if the command is not on the fast path.
     fn run_in_batch(
         &mut self,
         now: WallMillis,
@@ -152,8 +152,8 @@ impl Node {
         answer.swap_remove(0)
     }
 
-    /// Runs a command that revokes a lock, or notes that its job is done. Returns `None` for all
-    /// others.
+    /// Runs a command that revokes a lock, or marks its job as done. Returns `None` for all other
+    /// commands.
     fn replace(&mut self, now: WallMillis, args: &[&[u8]]) -> Option<Value> {
         let is_script = |it: &[u8]| [REPLACE.sha1, REPLACE.text].map(str::as_bytes).contains(&it);
         let (name, token, pattern) = match *args {
@@ -226,7 +226,7 @@ impl Node {
         answer
     }
 
-    /// Runs one command, as [`execute`](Self::execute) does, but gives no hints.
+    /// Runs one command like [`execute`](Self::execute), but without hints in the reply.
     pub fn run(&mut self, now: WallMillis, command: &Command<'_>, notify: Notify<'_>) -> Value {
         match command {
             Command::Op { op, names, own_keys, retention_ms, guard } => {
@@ -345,8 +345,8 @@ impl Node {
         ])
     }
 
-    /// Reads a lock key. As in Redis, this deletes an expired one: it stays away if the clock then
-    /// jumps back.
+    /// Reads a lock key. As in Redis, the read deletes an expired key, so a backward clock jump
+    /// does not restore it.
     fn read_key(&mut self, now: WallMillis, name: &[u8]) -> Option<Key> {
         let key = self.key(now, name);
         self.set_key(name, key);
@@ -372,7 +372,7 @@ fn store<T>(keys: &mut Keys<T>, name: &[u8], value: Option<T>) {
     }
 }
 
-/// Encodes the reply to `op` as its script does. `time` is that of the node, if the script tells
+/// Encodes the reply to `op` as its script does. `time` is the node's time, if the script reports
 /// it.
 #[must_use]
 pub fn encode(op: &Op, reply: &Reply, time: Option<WallMillis>) -> Value {
@@ -406,7 +406,7 @@ fn encode_standing(standing: Standing) -> i64 {
     if standing == Standing::Turn { TURN } else { JOIN }
 }
 
-/// Numbers as Lua returns them.
+/// Converts a number to the signed integer that Lua returns.
 fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }

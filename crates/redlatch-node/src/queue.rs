@@ -10,7 +10,8 @@ use crate::WallMillis;
 /// How long a queue is kept after the last waiter joined it.
 pub const QUEUE_MS: u64 = names::QUEUE_MS;
 
-/// The random bytes of one `acquire` call, which name a waiter. The first half names its client.
+/// The random bytes of one `acquire` call, which identify a waiter. The first half identifies the
+/// waiter's client.
 pub type Nonce = [u8; 16];
 
 /// Sends a notification to a waiter, as `PUBLISH` does.
@@ -23,7 +24,7 @@ pub enum Notified {
     Delivered,
     /// The client is gone, so its waiters leave the queue.
     NoListener,
-    /// The waiter stays in the queue and the next one is asked. Redis never does this; a model
+    /// The waiter stays in the queue and the next waiter is tried. Redis never does this; a model
     /// checker uses it to try waiters in any order.
     Skipped,
 }
@@ -33,13 +34,13 @@ pub const fn no_listener(_: &Nonce) -> Notified {
     Notified::NoListener
 }
 
-/// Members of the sorted set in Redis, in their order, with room for `W`. A full queue drops new
+/// The members of the sorted set in Redis, in order, with capacity `W`. A full queue drops new
 /// waiters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WaitQueue<const W: usize> {
     /// The members, then empty slots.
     members: [Option<Member>; W],
-    /// The queue exists until the wall clock has passed this.
+    /// The queue exists until the wall clock has passed this time.
     expires_at: WallMillis,
 }
 
@@ -47,18 +48,18 @@ pub struct WaitQueue<const W: usize> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Member {
     Waiter(Waiter),
-    /// A client that has not used its latest reservation yet, if it ever will.
+    /// A client that has not used its latest reservation yet, and may never use it.
     Unused(Client),
 }
 
-/// A client that waits. The fields are in the order that decides the turns.
+/// A waiting client. The order of the fields determines the order of the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Waiter {
     since: u64,
     pub(crate) role: Role,
     polls: bool,
     pub(crate) nonce: Nonce,
-    /// The place of a poller lapses when the wall clock has passed this.
+    /// A poller's queue position expires when the wall clock has passed this time.
     until: WallMillis,
 }
 
@@ -72,7 +73,7 @@ impl Waiter {
         Self { since: position.as_millis(), role, polls: true, nonce, until }
     }
 
-    /// Until when its place counts, if it polls.
+    /// Returns when the waiter's queue position expires, if the waiter polls.
     pub(crate) fn deadline(&self) -> Option<WallMillis> {
         self.polls.then_some(self.until)
     }
@@ -111,7 +112,7 @@ impl<const W: usize> Hash for WaitQueue<W> {
 }
 
 impl<const W: usize> WaitQueue<W> {
-    /// The number of waiters.
+    /// Returns the number of waiters.
     #[must_use]
     pub fn len(&self, now: WallMillis) -> usize {
         if now > self.expires_at {
@@ -121,7 +122,7 @@ impl<const W: usize> WaitQueue<W> {
         }
     }
 
-    /// Whether nothing is stored, expired or not.
+    /// Returns `true` if the queue has no members, not even expired members.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.members.iter().all(Option::is_none)
@@ -133,8 +134,10 @@ impl<const W: usize> WaitQueue<W> {
         }
     }
 
-    /// Adds a client to the queue or removes it, as its release says. A listener's subscription is
-    /// not checked. Returns whether the client is queued now, and whether it was before.
+    /// Adds a client to the queue or removes it, depending on the `position` in its release.
+    ///
+    /// A listener's subscription is not checked. Returns whether the client is queued now, and
+    /// whether it was queued before.
     pub(crate) fn join(
         &mut self,
         now: WallMillis,
@@ -163,7 +166,7 @@ impl<const W: usize> WaitQueue<W> {
         (waiter.is_some(), before.is_some())
     }
 
-    /// Removes the pollers whose places have lapsed.
+    /// Removes the pollers whose queue positions have expired.
     pub(crate) fn sweep(&mut self, now: WallMillis) {
         while self
             .remove(|member| matches!(member, Member::Waiter(waiter) if waiter.has_lapsed(now)))
@@ -175,7 +178,7 @@ impl<const W: usize> WaitQueue<W> {
         self.expires_at = now + QUEUE_MS;
     }
 
-    /// A reader has come in. It may have used its reservation.
+    /// Removes a reader that has acquired the lock, possibly by using its reservation.
     pub(crate) fn leave(&mut self, nonce: &Nonce) {
         self.take(nonce);
         self.remove(|member| *member == Member::Unused(client(nonce)));
@@ -212,8 +215,8 @@ impl<const W: usize> WaitQueue<W> {
         })
     }
 
-    /// Returns the first waiter that polls or can be notified. Removes the listeners up to it:
-    /// their clients are gone, or did not use their latest reservation.
+    /// Returns the first waiter that polls or can be notified. Removes the listeners ahead of that
+    /// waiter: their clients are gone, or did not use their latest reservation.
     pub(crate) fn next(&mut self, now: WallMillis, notify: Notify<'_>) -> Option<Nonce> {
         let mut skipped = 0;
         for _ in 0..MAX_STEPS {
@@ -241,7 +244,7 @@ impl<const W: usize> WaitQueue<W> {
         None
     }
 
-    /// The waiters in their order.
+    /// Returns the waiters in queue order.
     pub(crate) fn waiters(&self) -> impl Iterator<Item = Waiter> {
         self.members.iter().flatten().filter_map(|member| match member {
             Member::Waiter(waiter) => Some(*waiter),
@@ -249,7 +252,7 @@ impl<const W: usize> WaitQueue<W> {
         })
     }
 
-    /// Returns the waiters that one script looks at.
+    /// Returns the waiters that one script call scans.
     fn visible(&self) -> impl Iterator<Item = Waiter> {
         self.waiters().take(MAX_STEPS as usize)
     }
@@ -264,13 +267,13 @@ impl<const W: usize> WaitQueue<W> {
         self.first_writer().is_some() || self.visible().count() == MAX_STEPS as usize
     }
 
-    /// Returns the readers that are ahead of all writers, as far as one script looks.
+    /// Returns the readers that are ahead of all writers, as far as one script call scans.
     pub(crate) fn first_readers(&self) -> impl Iterator<Item = Waiter> {
         self.visible().take_while(|waiter| waiter.role == Role::Reader)
     }
 
-    /// How many live waiters are ahead of a poller, without the `holder`, and whether it has a
-    /// place.
+    /// Returns the number of live waiters ahead of a poller, excluding the `holder`, and whether
+    /// the poller has a queue position.
     pub(crate) fn ahead_of(
         &self,
         now: WallMillis,
@@ -286,7 +289,8 @@ impl<const W: usize> WaitQueue<W> {
             if waiter.polls && waiter.nonce == poller.nonce {
                 has_place = Some(counts(&waiter));
             } else if !waiter.polls || has_place.is_none() {
-                // Listeners count by the time in the peek, even if the poller joined earlier.
+                // Listeners are compared with the time in the peek, even if the poller joined
+                // earlier.
                 ahead += u32::from(counts(&waiter));
             }
         }

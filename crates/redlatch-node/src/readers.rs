@@ -11,17 +11,17 @@ use crate::cell::{
 };
 use crate::queue::{Notified, Notify, Role, Waiter};
 
-/// How long new readers are kept out after a writer has last said that it waits, at most.
+/// The longest time for which new readers are blocked after a writer last reported that it waits.
 pub const WANTED_MS: u64 = names::PLACE_MS;
 
-/// The readers of a lock, which a node stores beside its [`Cell`]. Unlike Redis, it rejects
+/// The readers of a lock, which a node stores beside its [`Cell`]. Unlike Redis, the model rejects
 /// more than `R` readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Readers<const R: usize> {
     /// Readers, and reservations for readers.
     entries: [Option<Key>; R],
     wanted_until: Option<WallMillis>,
-    /// The latest fence number that a reader has stored; 0 if a writer has sealed since.
+    /// The latest fence that a reader has stored; 0 if a writer has sealed since.
     pub(crate) fence: u64,
 }
 
@@ -92,8 +92,8 @@ impl<const R: usize> Readers<R> {
         }
     }
 
-    /// Where a poller stands after its `op` was applied; `None` for any other operation. A cell
-    /// without readers can use the default.
+    /// Returns a poller's standing in the queue after its `op` was applied, or `None` for any other
+    /// operation. For a cell without readers, call this on `Readers::default()`.
     #[must_use]
     pub fn standing<const W: usize>(
         &self,
@@ -156,10 +156,10 @@ impl<const R: usize> Readers<R> {
         Reply::Accepted { fence: proposal.and(Fence::new(cell.fence)) }
     }
 
-    /// Returns the fence of a reader that finds the number `stored` at `time`, in microseconds.
-    /// The first reader after a writer raises the number, and readers that overlap share it.
+    /// Returns the fence of a reader that finds the fence `stored` at `time`, in microseconds. The
+    /// first reader after a writer raises the fence, and overlapping readers share it.
     fn fence_of_reader(&self, stored: u64, time: u64, is_first: bool) -> u64 {
-        // The node may have come back with an older number.
+        // The node may have restarted with an older fence.
         let whole_second = time - time % 1_000_000;
         if stored == 0 {
             time
@@ -172,7 +172,7 @@ impl<const R: usize> Readers<R> {
         }
     }
 
-    /// Adds a reader, or fails with the milliseconds after which it should retry.
+    /// Adds a reader, or fails with the number of milliseconds after which the reader should retry.
     fn admit<const W: usize>(
         &mut self,
         cell: &Cell<W>,
@@ -191,13 +191,14 @@ impl<const R: usize> Readers<R> {
         if self.insert(reader) { Ok(()) } else { Err(left) }
     }
 
-    /// Whether no waiting writer is ahead of `reader`. A writer outside the queue is always ahead.
+    /// Returns `true` if no waiting writer is ahead of `reader`. A writer outside the queue is
+    /// always ahead.
     fn may_read<const W: usize>(&self, cell: &Cell<W>, now: WallMillis, reader: &Token) -> bool {
         let is_ahead = || cell.queue.first_readers().any(|waiter| waiter.nonce == reader.nonce());
         self.wanted(now).is_none() || cell.queue.may_have_writer() && is_ahead()
     }
 
-    /// Reserves places for the readers that are ahead of all writers.
+    /// Adds reservations for the readers that are ahead of all writers.
     fn bring_in<const W: usize>(
         &mut self,
         cell: &mut Cell<W>,
@@ -246,11 +247,12 @@ impl<const R: usize> Readers<R> {
             }
             Some(Waiting::Peeks | Waiting::Leaves) => None,
         });
-        // An earlier release's poller sends no position. A second attempt shows that it waits.
+        // A poller of an earlier Redlatch version sends no position. A second attempt shows that it
+        // waits.
         let seems_to_wait = (position.is_none() && token.attempt() > 1).then_some(WANTED_MS);
         if waits.is_none() && (was_queued || was_undone) {
-            // Only the last writer to leave lets readers in. A writer that is too far back to be
-            // seen keeps them out again when it next joins.
+            // Only the last writer to leave admits readers. A writer that is too far back in the
+            // queue to be scanned blocks readers again when it next joins.
             if self.wanted(now).is_some() && cell.queue.first_writer().is_none() {
                 self.wanted_until = None;
             }
@@ -262,7 +264,7 @@ impl<const R: usize> Readers<R> {
         was_undone || is_queued
     }
 
-    /// Keeps new readers out for at least this time.
+    /// Blocks new readers for at least `millis`.
     fn keep_out<const W: usize>(&mut self, cell: &mut Cell<W>, now: WallMillis, millis: u64) {
         if self.wanted(now).is_none_or(|left| millis > left) {
             self.wanted_until = Some(now + millis);
@@ -272,12 +274,13 @@ impl<const R: usize> Readers<R> {
         }
     }
 
-    /// For how long new readers are still kept out.
+    /// Returns how much longer new readers are blocked.
     fn wanted(&self, now: WallMillis) -> Option<u64> {
         self.wanted_until?.checked_sub(now).filter(|left| *left <= WANTED_MS)
     }
 
-    /// The key lasts as long as its last reader. Redis cannot set an expiry of `now`.
+    /// Returns the lock key, which expires with its last reader. Redis cannot set an expiry of
+    /// `now`.
     fn key(&self, now: WallMillis) -> Option<Key> {
         let expires_at = self.iter(now).map(|entry| entry.expires_at).max()?.max(now + 1);
         Some(Key { token: Token::READERS, expires_at })

@@ -2,25 +2,25 @@
 
 use std::io;
 
-/// The longest frame. Locks need a few kilobytes.
+/// The maximum size of a frame. Locks need a few kilobytes.
 const MAX_FRAME_BYTES: usize = 16 << 20;
 
-/// One value, without the values inside it.
+/// One RESP value, without its nested values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Item<'a> {
-    /// Its first byte, such as `$` or `*`. Each form of null is `_`.
+    /// The type byte, such as `$` or `*`. Every form of null is `_`.
     pub kind: u8,
-    /// The bytes of a string, or else the rest of its line.
+    /// The bytes of a string, or the rest of the line for other types.
     pub text: &'a [u8],
-    /// How many of the following values belong to it.
+    /// The number of following values that are nested in this value.
     pub children: usize,
 }
 
-/// Takes the next item off `bytes`. Returns `None` if it is incomplete.
+/// Parses and consumes the next item of `bytes`. Returns `None` if the item is incomplete.
 ///
 /// # Errors
-/// If a length is no number, or above 16 MiB.
+/// Fails if a length is not a number, or exceeds 16 MiB.
 pub fn item<'a>(bytes: &mut &'a [u8]) -> io::Result<Option<Item<'a>>> {
     let Some(end) = bytes.windows(2).position(|pair| pair == b"\r\n") else { return Ok(None) };
     let (kind, text, mut rest) = (bytes[0], &bytes[end.min(1)..end], &bytes[end + 2..]);
@@ -37,7 +37,7 @@ pub fn item<'a>(bytes: &mut &'a [u8]) -> io::Result<Option<Item<'a>>> {
         }
         b'*' | b'~' | b'>' => item.children = length()?,
         b'%' => item.children = 2 * length()?,
-        // Attributes stand before the value that they belong to.
+        // Attributes precede the value that they belong to.
         b'|' => item.children = 2 * length()? + 1,
         _ => {}
     }
@@ -45,10 +45,10 @@ pub fn item<'a>(bytes: &mut &'a [u8]) -> io::Result<Option<Item<'a>>> {
     Ok(Some(item))
 }
 
-/// Takes the next whole command or reply off `bytes`. Returns `None` if it is incomplete.
+/// Consumes the next whole command or reply of `bytes`. Returns `None` if the frame is incomplete.
 ///
 /// # Errors
-/// As [`item`], or if it has not ended after 16 MiB.
+/// Fails like [`item`], or if the frame is still incomplete after 16 MiB.
 pub fn frame<'a>(bytes: &mut &'a [u8]) -> io::Result<Option<&'a [u8]>> {
     let (mut rest, mut missing) = (*bytes, 1_usize);
     while missing > 0 {
@@ -64,7 +64,8 @@ pub fn frame<'a>(bytes: &mut &'a [u8]) -> io::Result<Option<&'a [u8]>> {
 /// Returns the name and the arguments of the command in a [`frame`].
 ///
 /// # Errors
-/// If it is no command. Redis does not answer an empty one, which would shift all later replies.
+/// Fails if the frame is not a command. An empty command is an error too: Redis does not reply to
+/// it, which would shift all later replies.
 pub fn arguments(frame: &[u8]) -> io::Result<Vec<&[u8]>> {
     let mut rest = frame;
     let args: Vec<_> = match item(&mut rest)? {

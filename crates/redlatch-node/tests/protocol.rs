@@ -16,7 +16,7 @@ const TTL: u64 = 10_000;
 const ACCEPTED: Reply = Reply::Accepted { fence: None };
 const REJECTED: Reply = Reply::Rejected { remaining: None, fence: None };
 
-/// The first half of a nonce is the client, the second one of its calls.
+/// Builds a nonce: the first half identifies the client, the second half one of its calls.
 fn nonce(client: u8, call: u8) -> Nonce {
     let mut nonce = [client; 16];
     nonce[8..].fill(call);
@@ -56,7 +56,7 @@ fn taken(remaining: u64, fence: u64) -> Reply {
     Reply::Rejected { remaining: Some(Duration::from_millis(remaining)), fence: Fence::new(fence) }
 }
 
-/// R15: each new owner gets a larger number, and at least what it proposes.
+/// R15: each new owner gets a higher fence, which is at least its proposal.
 #[test]
 fn the_fence_rises_with_each_owner() {
     for (before, proposal, after) in
@@ -69,7 +69,7 @@ fn the_fence_rises_with_each_owner() {
     }
 }
 
-/// R15: a client whose clock is wrong decides nothing for those that come after it.
+/// R15: a client with a wrong clock does not affect the fences of later clients.
 #[test]
 fn the_nodes_time_counts_if_the_clients_is_not_near_it() {
     let now = NOW * 1_000;
@@ -87,7 +87,7 @@ fn the_nodes_time_counts_if_the_clients_is_not_near_it() {
     }
 }
 
-/// R15: then the node's own time is larger than the number, so that nothing depends on it any more.
+/// R15: by then the node's own time exceeds the fence, so nothing depends on the stored fence.
 #[test]
 fn a_fence_is_forgotten_when_the_clock_is_well_past_it() {
     let mut cell: Cell = Cell { fence: NOW * 1_000 + 999, ..Cell::default() };
@@ -97,7 +97,7 @@ fn a_fence_is_forgotten_when_the_clock_is_well_past_it() {
     assert_eq!(cell.fence, 0);
 }
 
-/// R3, R7: a command that arrives twice finds its own token.
+/// R3, R7: an acquire is idempotent, because a duplicate finds its own token.
 #[test]
 fn a_repeated_acquire_is_accepted_and_changes_nothing() {
     let mut cell = Cell::default();
@@ -110,7 +110,7 @@ fn a_repeated_acquire_is_accepted_and_changes_nothing() {
     assert_eq!(cell, before);
 }
 
-/// R13: a rejection tells how long the owner may still have the key, and the number.
+/// R13: a rejection reports the key's remaining ttl and the fence.
 #[test]
 fn a_key_that_is_taken_stays_as_it_is() {
     let mut cell = Cell::default();
@@ -132,7 +132,7 @@ fn a_key_that_is_taken_stays_as_it_is() {
     assert_eq!(cell.apply(NOW + TTL + 1, &acquire(token(2, 1), None), &mut no_listener), ACCEPTED);
 }
 
-/// R15: a node counts for a fence if it has the token and exactly that number.
+/// R15: a node counts for a fence if it has the token and exactly that fence.
 #[test]
 fn a_seal_raises_the_fence_and_never_lowers_it() {
     let mut cell = Cell::default();
@@ -158,7 +158,7 @@ fn an_extension_never_creates_a_key_nor_shortens_its_life() {
     }
 }
 
-/// R3, R4: a release undoes its own attempt and earlier ones of the same call, nothing else.
+/// R3, R4: a release undoes its own attempt and earlier attempts of the same call, nothing else.
 #[test]
 fn a_release_deletes_what_its_own_attempts_left() {
     for (held, released, reply) in [
@@ -184,7 +184,7 @@ fn several_keys_change_together_or_not_at_all() {
     let mut cells = [500, 700].map(|fence| Cell { fence, ..Cell::default() });
     assert_eq!(run(&mut cells, acquire(token(1, 1), Some(100))), accepted(701));
     assert_eq!(cells.map(|cell| (cell.owner(NOW), cell.fence)), [(Some(token(1, 1)), 701); 2]);
-    // A key of ours beside one that is gone is a lock that broke.
+    // If one of our keys is missing, the lock is broken.
     cells[1].key = None;
     let before = cells;
     assert_eq!(run(&mut cells, acquire(token(1, 1), Some(100))), taken(0, 701));
@@ -195,8 +195,8 @@ fn several_keys_change_together_or_not_at_all() {
     assert_eq!(cells.map(|cell| cell.owner(NOW)), [None; 2]);
 }
 
-/// The key after a release by its owner, and who was notified. Only clients in `listening` are
-/// there.
+/// Releases the lock, and returns the key's new value and the notified waiters. Only the clients in
+/// `listening` are subscribed.
 fn hand_over(cell: &mut Cell, owner: Token, listening: &[u8]) -> (Option<Token>, Vec<Nonce>) {
     let mut notified = Vec::new();
     cell.apply(NOW, &release(owner), &mut |nonce| {
@@ -209,7 +209,7 @@ fn hand_over(cell: &mut Cell, owner: Token, listening: &[u8]) -> (Option<Token>,
     (cell.owner(NOW), notified)
 }
 
-/// A key that a client holds and others wait for, in this order.
+/// Creates a cell whose key is held, with these waiters in this order.
 fn contended(waiters: &[Nonce]) -> Cell {
     let mut cell = Cell::default();
     run(&mut cell, acquire(token(9, 1), None));
@@ -228,14 +228,14 @@ fn a_free_key_is_reserved_for_the_first_waiter_that_listens() {
         hand_over(&mut cell, token(9, 1), &[2, 3]),
         (Some(reservation(&first)), vec![first])
     );
-    // It is free to the waiter for whom it is reserved, and to no other.
+    // Only the waiter for whom the key is reserved can acquire it.
     assert_eq!(run(&mut cell, acquire(Token::new(second, 1), None)), taken(RESERVATION_MS, 0));
     assert_eq!(run(&mut cell, acquire(Token::new(first, 2), None)), ACCEPTED);
     let next = hand_over(&mut cell, Token::new(first, 2), &[2, 3]);
     assert_eq!(next, (Some(reservation(&second)), vec![second]));
 }
 
-/// R18: one that asks again keeps its position, whatever its clock says now.
+/// R18: a waiter that joins again keeps its position, regardless of its clock.
 #[test]
 fn a_waiter_keeps_its_position() {
     let [first, second] = [1, 2].map(|client| nonce(client, 0));
@@ -245,7 +245,7 @@ fn a_waiter_keeps_its_position() {
     assert_eq!(hand_over(&mut cell, token(9, 1), &[1, 2]).1, [first]);
 }
 
-/// R18: a client that is stopped costs the others one reservation, however many waiters it has.
+/// R18: a stopped client costs other clients one reservation, however many waiters it has.
 #[test]
 fn the_waiters_of_a_client_that_does_not_use_a_reservation_are_skipped() {
     let [stopped, other] = [nonce(1, 0), nonce(2, 0)];
@@ -257,7 +257,7 @@ fn the_waiters_of_a_client_that_does_not_use_a_reservation_are_skipped() {
     assert_eq!(hand_over(&mut cell, token(8, 1), &[1, 2]).1, [other]);
 }
 
-/// R18: a release that is late can put a waiter back that has left. It gets one reservation,
+/// R18: a delayed release can requeue a waiter that has left. That waiter gets one reservation,
 /// whatever else its client does.
 #[test]
 fn a_waiter_that_has_left_costs_one_reservation() {

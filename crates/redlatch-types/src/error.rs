@@ -17,9 +17,9 @@ use crate::votes::{Vote, Votes};
 
 /// The error of every operation on a lock.
 ///
-/// `Display` says which lock is concerned, what each node answered, and what to do. It never shows
-/// credentials or lock tokens. `Debug` puts the variant before that text, because Rust prints it
-/// for an error that leaves `main`.
+/// `Display` names the lock, lists each node's reply, and says what to do. It never shows
+/// credentials or lock tokens. `Debug` puts the variant before that text, because Rust prints
+/// `Debug` for an error that `main` returns.
 ///
 /// ```
 /// # use redlatch_types::Error;
@@ -34,46 +34,48 @@ use crate::votes::{Vote, Votes};
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Error {
-    /// Another client holds the lock, or several clients asked at the same time and none got a
-    /// majority. The message says so if the key holds other data instead.
+    /// Another client holds the lock, or several clients tried to acquire it concurrently and none
+    /// got a majority. If the key holds other data instead, the message says so.
     Contended {
         /// The resources that were to be locked.
         resources: Resources,
-        /// When the lock may be free, unless it is renewed. `None` if the nodes did not say.
+        /// The time after which the lock may be free, unless it is renewed. `None` if the nodes did
+        /// not report it.
         retry_after: Option<Duration>,
-        /// Who holds the lock. The nodes are asked only if the caller was ready to wait.
+        /// The holder of the lock. The nodes are queried for it only if the caller was willing to
+        /// wait.
         holder: Option<Holder>,
-        /// The answers to the last attempt.
+        /// The replies to the last attempt.
         votes: Votes,
     },
-    /// Too many nodes did not answer, or answered with an error.
+    /// Too many nodes did not reply, or replied with an error.
     NoQuorum {
         /// The resources that were to be locked.
         resources: Resources,
-        /// The answers to the last attempt.
+        /// The replies to the last attempt.
         votes: Votes,
     },
-    /// The ttl was used up before enough nodes agreed.
+    /// The ttl elapsed before enough nodes accepted.
     TooLate {
         /// The resources that were to be locked.
         resources: Resources,
-        /// The answers to the last attempt.
+        /// The replies to the last attempt.
         votes: Votes,
     },
     /// Too few nodes vote, because some are new, or may have forgotten locks.
     Quarantined {
         /// The resources that were to be locked.
         resources: Resources,
-        /// When the first of these nodes votes again.
+        /// The time until the first of these nodes votes again.
         remaining: Duration,
-        /// The answers to the last attempt.
+        /// The replies to the last attempt.
         votes: Votes,
     },
-    /// The deadline passed during an attempt, or before the first.
+    /// The deadline passed during an attempt, or before the first attempt.
     DeadlineExceeded {
         /// The resources that were to be locked.
         resources: Resources,
-        /// The answers to the last attempt, if there was one.
+        /// The replies to the last attempt, if there was an attempt.
         votes: Option<Votes>,
     },
     /// The lock is not held any more, and another client may hold it.
@@ -84,28 +86,28 @@ pub enum Error {
         loss: Loss,
     },
     /// Too few nodes extended the lock. It is still held for `remaining`, and the extension is
-    /// tried again. Late answers can keep the lock for longer than that, so release it.
+    /// retried. Late replies can keep the lock for longer than that, so release it.
     AtRisk {
         /// The locked resources.
         resources: Resources,
         /// How long the lock is still held.
         remaining: Duration,
-        /// The answers to the extension.
+        /// The replies to the extension.
         votes: Votes,
     },
-    /// Too few nodes confirmed the release. The lock is not held any more. The other nodes are
-    /// asked again in the background, and the keys expire at the latest.
+    /// Too few nodes confirmed the release. The lock is not held any more. The release is retried
+    /// on the other nodes in the background, and in the worst case the keys expire.
     Unconfirmed {
         /// The resources that were locked.
         resources: Resources,
-        /// When the last key will have expired.
+        /// The time until the last key expires.
         expires_in: Duration,
-        /// The answers to the release.
+        /// The replies to the release.
         votes: Votes,
     },
-    /// There is something else in the place of the lock, and nothing was revoked.
+    /// The key holds something other than a Redlatch lock, so nothing was revoked.
     NotALock {
-        /// The resources that were to be taken away from their holder.
+        /// The resources that were to be revoked.
         resources: Resources,
         /// The content of the key.
         found: Found,
@@ -118,37 +120,39 @@ pub enum Error {
         resources: Resources,
         /// The reason why the job was not started.
         obstacle: Obstacle,
-        /// The answers to the last attempt.
+        /// The replies to the last attempt.
         votes: Votes,
     },
-    /// The client for edge workers had so many other calls that this one could not begin in time.
+    /// The client for edge workers had so many other calls in flight that this call could not start
+    /// in time.
     #[non_exhaustive]
     Overloaded {
         /// The resources that were to be locked.
         resources: Resources,
     },
-    /// Another client has nodes so different that both could hold the lock.
+    /// Another client's node list is so different that both clients could hold the lock.
     #[deprecated = "never returned: a lock that such a client holds is `Contended`"]
     #[non_exhaustive]
     OtherNodes {
-        /// The name of that client, if it has told one.
+        /// The name of that client, if it has published a name.
         client: Option<String>,
-        /// How many nodes it has.
+        /// The number of that client's nodes.
         nodes: usize,
-        /// The names of those that both have.
+        /// The names of the nodes that both clients have.
         common: Vec<Arc<str>>,
-        /// How long its list counts if it takes no more locks.
+        /// How long that client's list stays in effect if the client acquires no more locks.
         remaining: Duration,
     },
     /// The client was closed by `Redlatch::shutdown`.
     Closed,
-    /// An argument or an option is invalid. No node was asked.
+    /// An argument or an option is invalid. Nothing was sent to the nodes.
     Invalid(InvalidInput),
-    /// The system has no thread or no random bytes for the client, or its wall clock is not set.
+    /// The system cannot provide a thread or random bytes for the client, or its wall clock is not
+    /// set.
     System(String),
 }
 
-/// Input that can never work.
+/// Invalid input, for which a retry can never succeed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum InvalidInput {
@@ -178,18 +182,18 @@ pub enum InvalidInput {
     Resources(WireError),
 }
 
-/// The content of a key that is no lock of Redlatch.
+/// The content of a key that is not a Redlatch lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Found {
-    /// A text that expires. The locks of other libraries are such texts.
+    /// A string with an expiry, such as the lock of another library.
     ExpiringText,
     /// Anything else, such as a record of an application.
     Record,
 }
 
 impl Found {
-    /// Fails if one of these contents of keys may not be revoked, and names the worst.
+    /// Fails if any of the keys' `contents` must not be revoked, and reports the worst content.
     #[doc(hidden)]
     pub fn check(contents: impl Iterator<Item = Content>, is_foreign: bool) -> Result<(), Self> {
         match contents.filter(|content| !content.may_revoke(is_foreign)).max() {
@@ -211,7 +215,7 @@ impl fmt::Display for Found {
 
 #[expect(deprecated, reason = "each variant is matched")]
 impl Error {
-    /// The answers of the nodes, if they were asked.
+    /// Returns the replies of the nodes, if anything was sent to them.
     #[must_use]
     pub const fn votes(&self) -> Option<&Votes> {
         match self {
@@ -233,8 +237,8 @@ impl Error {
         }
     }
 
-    /// Whether another client has the lock: [`Error::Contended`], or [`Error::DeadlineExceeded`] if
-    /// a node said so.
+    /// Returns `true` if another client holds the lock: for [`Error::Contended`], and for
+    /// [`Error::DeadlineExceeded`] if a node rejected the attempt.
     #[must_use]
     pub fn is_contended(&self) -> bool {
         let is_rejection = |vote: &(Arc<str>, Vote)| matches!(vote.1, Vote::Rejected { .. });
@@ -244,8 +248,10 @@ impl Error {
         matches!(self, Self::Contended { .. })
     }
 
-    /// Whether so many nodes refuse the client's login, or a right that it needs, that the others
-    /// are no majority. Unlike an outage, that lasts until a setting is changed.
+    /// Returns `true` if authentication failures or missing ACL permissions leave fewer than a
+    /// majority of usable nodes.
+    ///
+    /// Unlike an outage, this failure is not transient: it lasts until a setting is changed.
     #[must_use]
     pub fn is_denied(&self) -> bool {
         self.failure() == Failure::Denied
@@ -304,14 +310,14 @@ impl Error {
         }
     }
 
-    /// The error of a call that got no slot in the window of its client.
+    /// Creates the error of a call that got no slot in its client's admission window.
     #[doc(hidden)]
     #[must_use]
     pub const fn overloaded(resources: Resources) -> Self {
         Self::Overloaded { resources }
     }
 
-    /// The error for a setting that the core has refused.
+    /// Creates the error for a setting that the core has rejected.
     #[doc(hidden)]
     #[must_use]
     pub const fn refused(reason: &'static str) -> Self {
@@ -358,7 +364,7 @@ impl Error {
         self
     }
 
-    /// Why the lock was lost, if this is [`Error::Lost`].
+    /// Returns why the lock was lost, if this is [`Error::Lost`].
     #[must_use]
     pub const fn loss(&self) -> Option<Loss> {
         if let Self::Lost { loss, .. } = self { Some(*loss) } else { None }
@@ -550,7 +556,7 @@ impl From<ProposalError> for Error {
 }
 
 impl Votes {
-    /// Whether a lock was taken away from its holder, by the answers of all nodes.
+    /// Returns whether a lock was revoked, given the replies of all nodes.
     #[doc(hidden)]
     pub fn revoked(self, resources: &Resources) -> Result<bool, Error> {
         let is_failure = |vote: &&Vote| matches!(vote, Vote::Failed(_));

@@ -1,4 +1,4 @@
-//! The client that holds a lock, for people.
+//! A human-readable description of the client that holds a lock.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use crate::human::Human;
 pub struct Holder {
     /// The name of the client, such as `worker-7 (pid 4211)`. Set with `Builder::client_name`.
     pub name: Arc<str>,
-    /// When it acquired the lock, by the clocks of the nodes. `None` if the lock has no fence.
+    /// When the client acquired the lock, by the nodes' clocks. `None` if the lock has no fence.
     pub since: Option<SystemTime>,
     /// Whether the key holds a mark (done or revoked) or a record, which no client renews.
     is_mark: bool,
 }
 
 impl Holder {
-    /// The client with this name, which acquired the lock with this fence.
+    /// Creates a holder from the client's name and the fence with which it acquired the lock.
     #[doc(hidden)]
     #[must_use]
     pub fn new(name: Arc<str>, fence: Option<Fence>) -> Self {
@@ -31,14 +31,15 @@ impl Holder {
         Self { name, since: since.map(|since| SystemTime::UNIX_EPOCH + since), is_mark: false }
     }
 
-    /// The client that asks.
+    /// Returns the holder that stands for the calling client.
     #[doc(hidden)]
     #[must_use]
     pub fn this_client() -> Self {
         Self::new("this client".into(), None)
     }
 
-    /// The holder of a key with this content, unless that is one client.
+    /// Returns the holder of a key with this content, or `None` if the content does not call for a
+    /// special description.
     #[doc(hidden)]
     #[must_use]
     pub fn of_content(content: Content) -> Option<Self> {

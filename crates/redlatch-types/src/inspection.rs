@@ -14,10 +14,10 @@ use crate::holder::Holder;
 pub struct Inspection {
     /// Whether the lock is held.
     pub state: LockState,
-    /// The client that holds it, if it has told its name.
+    /// The client that holds the lock, if that client has published its name.
     pub holder: Option<Holder>,
-    /// The names of the clients that wait for it, first to last, at most 100. One that has not told
-    /// its name is `anonymous`.
+    /// The names of the waiting clients, first to last, at most 100. A client that has not
+    /// published its name is listed as `anonymous`.
     pub waiters: Vec<Arc<str>>,
     /// Each node's view of the lock, in the order in which the nodes were listed.
     pub nodes: Vec<NodeInspection>,
@@ -27,35 +27,36 @@ pub struct Inspection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LockState {
-    /// A majority of the nodes has no key for it.
+    /// A majority of the nodes has no key for the lock.
     Free,
     /// A majority of the nodes has the same token.
     Held {
-        /// How long a majority still has it, if it is not extended. `None` if it never expires.
+        /// How long a majority keeps the token unless the lock is extended. `None` if it never
+        /// expires.
         remaining: Option<Duration>,
     },
-    /// Readers hold it.
+    /// Readers hold the lock.
     Shared {
-        /// How long a majority still has the last of them. `None` if without end.
+        /// How long a majority keeps the last reader. `None` if the key never expires.
         remaining: Option<Duration>,
     },
-    /// It was revoked with `Redlatch::revoke`, and cannot be acquired yet.
+    /// The lock was revoked with `Redlatch::revoke`, and cannot be acquired yet.
     Revoked {
-        /// How long a majority keeps it from being acquired. `None` if without end.
+        /// How long a majority still blocks acquires. `None` if the key never expires.
         remaining: Option<Duration>,
     },
-    /// It stands for a job of `Redlatch::once` that is done. If it is revoked, the job runs again.
+    /// The key marks a job of `Redlatch::once` as done. If the key is revoked, the job runs again.
     Done {
-        /// How long a majority remembers that. `None` if without end.
+        /// How long a majority keeps the mark. `None` if the key never expires.
         remaining: Option<Duration>,
     },
-    /// Neither: a client is acquiring or releasing it, or too few nodes answered.
+    /// No majority agrees: a client is acquiring or releasing the lock, or too few nodes replied.
     Undecided,
 }
 
 impl LockState {
-    /// Derives the state from the answers of all nodes. If a single client holds the lock, also
-    /// returns an answer that identifies it.
+    /// Derives the state from the replies of all nodes. If a single client holds the lock, also
+    /// returns a reply that identifies that client.
     #[doc(hidden)]
     #[must_use]
     pub fn of(quorum: Quorum, answers: &[Option<Sighting>]) -> (Self, Option<Sighting>) {
@@ -80,7 +81,7 @@ impl LockState {
 pub struct NodeInspection {
     /// The name of the node.
     pub node: Arc<str>,
-    /// The state of its key, or why it is not known.
+    /// The state of the node's key, or the reason why the state is unknown.
     pub state: Result<NodeState, String>,
 }
 
@@ -95,7 +96,7 @@ pub enum NodeState {
     },
     /// The node has a key.
     Held {
-        /// How long the key still lives. `None` if it never expires.
+        /// The key's remaining ttl. `None` if the key never expires.
         remaining: Option<Duration>,
         /// The last fence of the lock, if the node remembers one.
         fence: Option<u64>,
@@ -103,7 +104,7 @@ pub enum NodeState {
 }
 
 impl NodeState {
-    /// Converts a node's answer, leaving out the fingerprint of the token.
+    /// Converts a node's reply, leaving out the fingerprint of the token.
     #[doc(hidden)]
     #[must_use]
     pub fn of(key: &KeyState) -> Self {

@@ -1,8 +1,8 @@
-//! The keys beside those of locks.
+//! The names of auxiliary keys.
 
 use redlatch_core::names::{CLIENT_KEY, SETTINGS_KEY};
 
-/// The key in which nodes keep the settings of the clients with this prefix.
+/// Returns the key in which nodes keep the settings of the clients with this prefix.
 #[doc(hidden)]
 #[must_use]
 pub fn settings_key(key_prefix: &[u8]) -> Vec<u8> {
@@ -10,7 +10,7 @@ pub fn settings_key(key_prefix: &[u8]) -> Vec<u8> {
     [SETTINGS_KEY.as_bytes(), colon, key_prefix].concat()
 }
 
-/// The key in which nodes keep the name of the client whose nonces begin with `client`.
+/// Returns the key in which nodes keep the name of the client whose nonces begin with `client`.
 #[doc(hidden)]
 #[must_use]
 pub fn client_key(key_prefix: &[u8], client: u64) -> Vec<u8> {

@@ -9,8 +9,8 @@ use redlatch_core::{Config, Drift, Quorum, Retry, Ttl, settings};
 
 use crate::error::Error;
 
-/// How to lock. A [`Duration`] converts to options with that ttl and the defaults for everything
-/// else.
+/// Options for acquiring a lock. A [`Duration`] converts to options with that ttl and the defaults
+/// for everything else.
 ///
 /// ```
 /// # use redlatch_types::Options;
@@ -21,7 +21,7 @@ use crate::error::Error;
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// As given, so possibly out of range.
+    /// The ttl as the caller gave it, so possibly out of range.
     #[doc(hidden)]
     pub ttl: Duration,
     wait: Option<Duration>,
@@ -38,11 +38,11 @@ pub struct Options {
     purpose: Purpose,
 }
 
-/// The part that a lock has in a recipe.
+/// The role of a lock in a recipe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     Lock,
-    /// An attempt at a run.
+    /// An attempt to claim a run.
     Claim,
     /// The lock of a run whose ttl is its `keep`.
     Winner,
@@ -55,11 +55,11 @@ enum Purpose {
 /// When the first attempt ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FirstAttempt {
-    /// After its full time, even if the wait is shorter.
+    /// The attempt gets its full time, even if the wait is shorter.
     Complete,
-    /// With the wait.
+    /// The attempt ends with the wait.
     WithinWait,
-    /// After its full time, and no other follows after a split vote.
+    /// The attempt gets its full time, and is not retried after a split vote.
     Only,
 }
 
@@ -69,9 +69,11 @@ impl Options {
     /// How long `Redlatch::using` renews a lock by default: 1 h.
     pub const MAX_HOLD: Duration = settings::MAX_HOLD;
 
-    /// Creates options with a ttl of 1 ms to 100 years, in whole milliseconds. The lock expires
-    /// after this time unless it is renewed, so that it becomes free when its holder crashes.
-    /// To outlast a failover of Redis, take three times the failover's duration, such as 2 min.
+    /// Creates options with a ttl of 1 ms to 100 years, in whole milliseconds.
+    ///
+    /// The lock expires after the ttl unless it is renewed, so that it becomes free when its holder
+    /// crashes. To outlast a Redis failover, use three times the failover's duration, such as 2
+    /// min.
     #[must_use]
     pub const fn new(ttl: Duration) -> Self {
         Self {
@@ -104,17 +106,20 @@ impl Options {
         Self { max_attempts: Some(max_attempts), ..self }
     }
 
-    /// Sets the limits for the random delay between attempts, which grows from `min` to `max`.
-    /// Default: 10 ms and 200 ms. Clients that wait in the queues of the nodes are notified, and
-    /// ask less often.
+    /// Sets the limits of the randomized backoff between attempts, which grows from `min` to `max`.
+    /// Default: 10 ms and 200 ms.
+    ///
+    /// Clients that wait in the nodes' queues are notified, and poll less often.
     #[must_use]
     pub const fn retry_delay(self, min: Duration, max: Duration) -> Self {
         Self { delays: Some((min, max)), ..self }
     }
 
-    /// Sets how long a node may take to answer. Default: a tenth of the ttl, but 50 ms to 500 ms.
-    /// On the edge, nodes behind HTTP get a third of the ttl, but at most 1.5 s. Slow nodes delay
-    /// nothing as long as a majority answers.
+    /// Sets how long a node may take to reply. Default: a tenth of the ttl, clamped to between 50
+    /// ms and 500 ms.
+    ///
+    /// On the edge, nodes behind HTTP get a third of the ttl, but at most 1.5 s. Slow nodes cause
+    /// no delay as long as a majority replies.
     #[must_use]
     pub const fn node_timeout(self, node_timeout: Duration) -> Self {
         Self { node_timeout: Some(node_timeout), ..self }
@@ -133,7 +138,7 @@ impl Options {
     }
 
     /// Renews the lock automatically until it has been held for `max_hold`, counted from when it
-    /// was acquired or adopted. Then it is lost. Default: no renewal, except with
+    /// was acquired or adopted. Then the lock is lost. Default: no renewal, except with
     /// `Redlatch::using`.
     #[must_use]
     pub const fn renew_up_to(self, max_hold: Duration) -> Self {
@@ -141,14 +146,16 @@ impl Options {
     }
 
     /// Lets `Redlatch::once` run a job again this long after its client has died, instead of after
-    /// `keep`. It must be at least 10 s, and at most the restart guard; `keep` may then be longer
-    /// than the guard. Other calls refuse this option.
+    /// `keep`.
+    ///
+    /// `time` must be at least 10 s, and at most the restart guard; `keep` may then be longer than
+    /// the guard. Other calls reject this option.
     #[must_use]
     pub const fn recover_after(self, time: Duration) -> Self {
         Self { recover_after: Some(time), ..self }
     }
 
-    /// Acquires the lock with a fence, even if the defaults of the client have none.
+    /// Acquires the lock with a fence, even if the client's defaults disable fencing.
     #[must_use]
     pub const fn with_fence(self) -> Self {
         Self { has_fence: Some(true), ..self }
@@ -160,11 +167,12 @@ impl Options {
         Self { has_fence: Some(false), ..self }
     }
 
-    /// Shares the lock on one resource with other readers, and keeps out everybody else. To write,
-    /// release it and acquire it again.
+    /// Shares the lock on one resource with other readers, and excludes writers. To write, release
+    /// the lock and acquire it again without this option.
     ///
-    /// A reader's fence is below every later writer's. While the nodes keep their data, it is at
-    /// least the last writer's. Data with a higher fence may not be the state that it has locked.
+    /// A reader's fence is below the fence of every later writer. While the nodes keep their data,
+    /// it is at least the last writer's fence. Data with a higher fence may not be the state that
+    /// the reader has locked.
     #[must_use]
     pub const fn shared(self) -> Self {
         Self { is_shared: true, ..self }
@@ -181,19 +189,19 @@ impl Options {
         if self.is_shared { Err(Error::refused(NOT_SHARED)) } else { Ok(self) }
     }
 
-    /// Whether the lock gets a fence.
+    /// Returns `true` if the lock gets a fence.
     #[doc(hidden)]
     pub const fn has_fence(&self) -> bool {
         !matches!(self.has_fence, Some(false))
     }
 
-    /// Whether metrics leave the lock out, because the application may never see it.
+    /// Returns `true` if metrics omit the lock, because the application may never see it.
     #[doc(hidden)]
     pub fn is_internal(&self) -> bool {
         matches!(self.purpose, Purpose::Search { .. })
     }
 
-    /// How much of the wait had passed before this acquire.
+    /// Returns how much of the wait had elapsed before this acquire.
     #[doc(hidden)]
     pub const fn waited(&self) -> Duration {
         if let Purpose::Search { waited } = self.purpose { waited } else { Duration::ZERO }
@@ -213,7 +221,7 @@ impl Options {
     /// Takes each option that is not set from the `defaults` of the client.
     #[doc(hidden)]
     pub fn or(self, defaults: &Self) -> Self {
-        // A default number of attempts would cut short the wait that a call asks for.
+        // A default number of attempts would cut short the wait that a call requests.
         let default_attempts = if self.wait.is_none() { defaults.max_attempts } else { None };
 
         Self {
@@ -235,25 +243,26 @@ impl Options {
         Self { ttl, ..self }
     }
 
-    /// Whether there may be a second attempt.
+    /// Returns `true` if there may be a second attempt.
     #[doc(hidden)]
     pub fn can_wait(&self) -> bool {
         self.max_attempts != Some(NonZeroU32::MIN) && self.wait != Some(Duration::ZERO)
     }
 
-    /// The most attempts, if the application has set them.
+    /// Returns the maximum number of attempts, if the application has set it.
     #[doc(hidden)]
     pub const fn attempts(&self) -> Option<NonZeroU32> {
         self.max_attempts
     }
 
-    /// Whether the application has set the delays between attempts.
+    /// Returns `true` if the application has set the delays between attempts.
     #[doc(hidden)]
     pub fn has_delays(&self) -> bool {
         self.delays.is_some_and(|delays| delays != (Retry::MIN_DELAY, Retry::MAX_DELAY))
     }
 
-    /// The shortest delay between attempts, if the application [has set it](Self::has_delays).
+    /// Returns the shortest delay between attempts, if the application [has set
+    /// it](Self::has_delays).
     #[doc(hidden)]
     pub fn min_delay(&self) -> Option<Duration> {
         self.delays.filter(|_| self.has_delays()).map(|(min, _)| min)
@@ -265,7 +274,7 @@ impl Options {
         Self { wait: None, max_attempts: Some(NonZeroU32::MIN), ..self }
     }
 
-    /// The wait, or the default.
+    /// Returns the wait, or the default wait.
     #[doc(hidden)]
     pub fn max_wait(&self) -> Duration {
         self.wait.unwrap_or(Self::WAIT)
@@ -321,8 +330,9 @@ impl Options {
         self.wait(lead::CAMPAIGN).renewed_up_to(Duration::MAX)
     }
 
-    /// Returns the options of a call for a permit. It makes attempts at several locks, so their
-    /// number becomes the time that they would take at one.
+    /// Returns the options of a call that acquires a permit. The call makes attempts on several
+    /// locks, so `max_attempts` is converted to the time that those attempts would take on one
+    /// lock.
     #[doc(hidden)]
     pub fn for_permit(self, is_http: bool) -> Result<Self, Error> {
         // Over HTTP, the attempts are spread over the wait.
@@ -339,21 +349,23 @@ impl Options {
         Self { purpose: Purpose::Search { waited }, ..self.clone() }
     }
 
-    /// Makes one attempt at a permit. A call that can wait does not repeat it after a split vote:
-    /// while a node hangs, two calls would keep each other from the other permits for seconds.
+    /// Makes one attempt on a permit.
+    ///
+    /// A call that can wait does not retry the attempt after a split vote: while a node hangs, two
+    /// calls would keep each other from trying the other permits for seconds.
     #[doc(hidden)]
     pub fn for_try(self) -> Self {
         let first_attempt = if self.can_wait() { FirstAttempt::Only } else { self.first_attempt };
         Self { first_attempt, ..self.once() }
     }
 
-    /// Ends all attempts within `left`, also the first one.
+    /// Ends all attempts within `left`, including the first attempt.
     #[doc(hidden)]
     pub fn within(self, left: Duration) -> Self {
         Self { wait: Some(left), first_attempt: FirstAttempt::WithinWait, ..self }
     }
 
-    /// The time within which even the first attempt has to end.
+    /// Returns the time within which even the first attempt has to end.
     #[doc(hidden)]
     pub fn deadline(&self) -> Option<Duration> {
         if self.first_attempt == FirstAttempt::WithinWait { self.wait } else { None }
@@ -419,7 +431,7 @@ impl Options {
     }
 }
 
-/// The names that commit c9ff9eb had.
+/// Deprecated aliases for the names in commit c9ff9eb.
 #[doc(hidden)]
 impl Options {
     #[deprecated(note = "use `MAX_HOLD`")]

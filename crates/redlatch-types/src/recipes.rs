@@ -19,7 +19,7 @@ pub enum Outcome<T> {
 }
 
 impl<T> Outcome<T> {
-    /// The output, if this client has run the job.
+    /// Returns the output, if this client has run the job.
     pub fn into_output(self) -> Option<T> {
         match self {
             Self::Ran(output) => Some(output),
@@ -29,7 +29,7 @@ impl<T> Outcome<T> {
 }
 
 impl Resources {
-    /// The lock of one run of a job.
+    /// Returns the name of the lock for one run of a job.
     #[doc(hidden)]
     pub fn of_run(job: &str, run: impl fmt::Display) -> Self {
         format!("{job}{RUN_SEPARATOR}{run}").into()

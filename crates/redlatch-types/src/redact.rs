@@ -1,16 +1,16 @@
 //! Makes text safe to print.
 
-/// Longer texts are cut, in characters.
+/// The maximum length in characters. Longer text is truncated.
 const MAX_TEXT: usize = 1_000;
-/// A lock token has 40 hexadecimal digits. The first 32 of them name a waiter, and are as secret.
+/// A lock token has 40 hexadecimal digits. The first 32 identify a waiter, and are just as secret.
 const MIN_SECRET_DIGITS: usize = 32;
 /// The placeholder for a secret.
 const HIDDEN: &str = "***";
 
 /// Returns a line of text without passwords, lock tokens and control characters.
 ///
-/// Redlatch does this with everything that it prints or logs. Do the same if you log the URL of a
-/// node, or the text of a server:
+/// Redlatch redacts everything that it prints or logs. Do the same if you log the URL of a node, or
+/// text from a server:
 ///
 /// ```
 /// # use redlatch_types::redact;
@@ -24,7 +24,7 @@ pub fn redact(text: &str) -> String {
     safe.chars().take(MAX_TEXT).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// Hides the logins of URLs, and parameters such as `?pass=` and `&sentinel_password=`.
+/// Hides the credentials in URLs, and parameters such as `?pass=` and `&sentinel_password=`.
 fn without_passwords(text: &str) -> String {
     let words = text.split(' ').map(|word| match word.split_once("://") {
         Some((scheme, rest)) => format!("{scheme}://{}", without_login(rest)),

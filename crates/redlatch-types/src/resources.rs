@@ -1,4 +1,4 @@
-//! The names of what is locked.
+//! The names of locked resources.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write as _};
@@ -22,12 +22,12 @@ use redlatch_core::wire::{Keys, KeysError};
 pub struct Resources(Arc<[Box<[u8]>]>);
 
 impl Resources {
-    /// The names, in their original order.
+    /// Returns the names, in their original order.
     pub fn names(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         self.0.iter().map(|name| &**name)
     }
 
-    /// The same resources, with `prefix` before each name.
+    /// Returns the same resources, with `prefix` before each name.
     #[doc(hidden)]
     pub fn prefixed(&self, prefix: &[u8]) -> Self {
         if prefix.is_empty() {
@@ -36,13 +36,13 @@ impl Resources {
         Self(self.names().map(|name| [prefix, name].concat().into()).collect())
     }
 
-    /// The opposite of [`prefixed`](Self::prefixed).
+    /// Strips the prefix that [`prefixed`](Self::prefixed) adds.
     #[doc(hidden)]
     pub fn without_prefix(&self, prefix: &[u8]) -> Self {
         self.names().map(|name| name.strip_prefix(prefix).unwrap_or(name)).collect()
     }
 
-    /// The names as the keys of one lock.
+    /// Returns the names as the keys of one lock.
     #[doc(hidden)]
     pub fn keys(&self) -> Result<Keys<'_>, KeysError> {
         let mut names: [&[u8]; Keys::MAX] = [b""; Keys::MAX];

@@ -31,19 +31,19 @@ impl Permits {
         }
     }
 
-    /// The lock of the permit with this number.
+    /// Returns the lock of the permit with this number.
     pub fn lock(&self, permit: usize) -> Resources {
         format!("{}{PERMIT_SEPARATOR}{permit}", self.name).into()
     }
 
-    /// The command that reads all permits.
+    /// Returns the command that reads all permits.
     pub fn read_command(&self, key_prefix: &[u8]) -> Vec<Vec<u8>> {
         let keys = (1..=self.count).map(|permit| self.key(key_prefix, permit));
         [b"MGET".to_vec()].into_iter().chain(keys).collect()
     }
 
-    /// The command that stores the number of permits, and returns that of the client before. Only
-    /// the first call gets it.
+    /// Returns the command that stores the number of permits and replies with the number that the
+    /// previous client stored. Returns `None` after the first call.
     pub fn comparison(&self, key_prefix: &[u8], dialect: Dialect) -> Option<[Vec<u8>; 6]> {
         let retention = match dialect {
             Dialect::Scripts { fence_retention, .. } => fence_retention,
@@ -62,11 +62,12 @@ impl Permits {
     }
 }
 
-/// Carries out a `search`, whose wait the `options` have. Returns the permit, and how many HTTP
-/// requests its lock may make in all.
+/// Runs a `search`, whose wait is the wait in `options`. Returns the permit, and the total number
+/// of HTTP requests that its lock may make.
 ///
-/// `acquire` takes the permit with a number, with at most so many HTTP requests; dropping its
-/// future cancels that. `read` gets the values of all permits from a node, after a pause.
+/// `acquire` acquires the permit with the given number, within the given number of HTTP requests;
+/// dropping its future cancels the acquire. `read` gets the values of all permits from a node,
+/// after a delay.
 #[doc(hidden)]
 pub async fn find_permit<G, A, R>(
     mut search: Search,
@@ -90,7 +91,7 @@ where
 
         match step {
             Step::Try(permit) => {
-                // The application sees the first attempt, and whichever is granted.
+                // The application sees the first attempt, and the attempt that is granted.
                 let options = match refusal {
                     None => options.clone(),
                     Some(_) => options.for_search(Duration::ZERO),
@@ -120,8 +121,8 @@ where
     Ok((granted, search.max_requests(true)))
 }
 
-/// The acquires with which a call waits in the queues of permits. Dropping one cancels it, and
-/// releases a permit that it has just got.
+/// The pending acquires with which a call waits in the queues of permits. Dropping an acquire
+/// cancels it, and releases a permit that it has just been granted.
 struct Queues<A> {
     waits: [Option<Wait<A>>; 2],
 }
@@ -131,7 +132,7 @@ struct Wait<A> {
     acquire: Pin<Box<A>>,
 }
 
-/// The one that has ended first.
+/// The result of the future that completed first: a queued acquire, or the current step.
 enum First<G, T> {
     Queue(Result<G, Error>),
     Step(T),
@@ -142,7 +143,7 @@ impl<G, A: Future<Output = Result<G, Error>>> Queues<A> {
         Self { waits: [None, None] }
     }
 
-    /// Waits for these permits, and for no others. 0 stands for none.
+    /// Waits for these permits, and cancels the other waits. 0 stands for no permit.
     fn follow(&mut self, permits: [usize; 2], acquire: impl Fn(usize) -> A) {
         for (wait, permit) in self.waits.iter_mut().zip(permits) {
             if wait.as_ref().is_none_or(|it| it.permit != permit) {
@@ -151,8 +152,8 @@ impl<G, A: Future<Output = Result<G, Error>>> Queues<A> {
         }
     }
 
-    /// Runs a step of the search, unless a queue ends the call first. This crate has no `select`,
-    /// because it depends on no runtime.
+    /// Runs a step of the search, unless a queued acquire ends the call first. This crate has no
+    /// `select`, because it depends on no runtime.
     async fn beside<T>(&mut self, step: impl Future<Output = T>) -> First<G, T> {
         let mut step = pin!(step);
         poll_fn(|context| match self.poll_end(context) {
@@ -176,7 +177,7 @@ impl<G, A: Future<Output = Result<G, Error>>> Queues<A> {
     }
 }
 
-/// Reads on all these nodes at once, until the search has enough answers or none is left.
+/// Reads from these nodes concurrently, until the search has enough replies or no read is pending.
 async fn read_permits<R>(search: &mut Search, nodes: NodeSet, read: impl Fn(NodeId) -> R)
 where
     R: Future<Output = Option<Vec<Vec<u8>>>>,
@@ -195,11 +196,12 @@ where
     .await;
 }
 
-/// The latest `refusal` may be of an outage that has ended since.
+/// Adds to `error` that the search has spent its request budget, if it has.
 fn explain(error: Error, search: &Search) -> Error {
     if search.has_spent_budget() { error.with_spent_budget() } else { error }
 }
 
+/// Returns a `Contended` error. The latest `refusal` may stem from an outage that has since ended.
 fn all_taken(refusal: Option<Error>) -> Error {
     let contended = refusal.filter(|error| matches!(error, Error::Contended { .. }));
     let cause = Cause::Contended { retry_after: None };

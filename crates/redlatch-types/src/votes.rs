@@ -1,4 +1,4 @@
-//! The answers of the nodes, which explain an error.
+//! The replies of the nodes, which explain an error.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -12,35 +12,36 @@ use redlatch_core::{Response, Session};
 use crate::human::Human;
 use crate::redact::redact;
 
-/// The answer of one node.
+/// The reply of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Vote {
-    /// It did what it was asked.
+    /// The node accepted the command.
     Accepted,
-    /// It did not, because its key has another token, or none.
+    /// The node rejected the command, because its key has another token or does not exist.
     Rejected {
-        /// How long the key still lives, if the node says so.
+        /// The key's remaining ttl, if the node reports it.
         remaining: Option<Duration>,
     },
-    /// It does not vote yet, because it may have forgotten locks.
+    /// The node does not vote yet, because it may have forgotten locks.
     Quarantined {
-        /// When it votes again.
+        /// The time until the node votes again.
         remaining: Duration,
     },
-    /// It could not be asked, or answered with an error. This is the reason, without credentials or
-    /// tokens.
+    /// The node could not be reached, or replied with an error. The string is the reason, without
+    /// credentials or tokens.
     Failed(String),
-    /// It had not answered when the vote was decided.
+    /// The node had not replied when the vote was decided.
+    #[doc(alias = "NoReply")]
     NoAnswer,
 }
 
 impl Vote {
-    /// The failure of a node whose timeout has passed.
+    /// The error text for a node that has timed out.
     #[doc(hidden)]
     pub const TIMED_OUT: &str = "no answer in time";
 
-    /// The vote of a node that gave this response. The text of a failure is [redacted](redact).
+    /// Converts a node's response to its vote. The text of a failure is [redacted](redact).
     #[doc(hidden)]
     #[must_use]
     pub fn of<E: fmt::Display>(response: Response<E>) -> Self {
@@ -53,8 +54,8 @@ impl Vote {
         }
     }
 
-    /// Whether the text of a failure shows that the node was not reached. Any other failure may be
-    /// an answer.
+    /// Returns `true` if the text of a failure shows that the node was unreachable. Any other
+    /// failure may be an error reply.
     #[doc(hidden)]
     #[must_use]
     pub fn is_unreachable(error: &str) -> bool {
@@ -92,24 +93,24 @@ impl fmt::Display for Vote {
     }
 }
 
-/// The answers of all nodes, in the order in which the nodes were listed.
+/// The replies of all nodes, in the order in which the nodes were listed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Votes {
     pub(crate) nodes: Vec<(Arc<str>, Vote)>,
-    /// The nodes whose time to answer has passed: the index of each, and the text for its timeout.
+    /// The nodes that have timed out: the index of each node, and the text for its timeout.
     overdue: Box<[(usize, Cow<'static, str>)]>,
-    /// The votes are those on a permit of a semaphore.
+    /// The votes are about a permit of a semaphore.
     pub(crate) are_on_permit: bool,
-    /// So many nodes deny access that the others are no majority.
+    /// So many nodes deny access that fewer than a majority remain.
     pub(crate) is_denied: bool,
     /// The call has spent the requests that it may make in a Worker.
     pub(crate) has_spent_budget: bool,
-    /// As [`Session::rejected_by`].
+    /// The result of [`Session::rejected_by`].
     pub(crate) content: Content,
 }
 
 impl Votes {
-    /// The most telling responses to a session, from the nodes with these names.
+    /// Collects the most informative responses to a session, from the nodes with these names.
     #[doc(hidden)]
     pub fn of<E: fmt::Display>(
         names: impl Iterator<Item = Arc<str>>,
@@ -124,7 +125,7 @@ impl Votes {
         Self { overdue, is_denied, content, ..Self::new(nodes) }
     }
 
-    /// The name and the vote of each node.
+    /// Creates votes from the name and the vote of each node.
     #[doc(hidden)]
     #[must_use]
     pub fn new(nodes: Vec<(Arc<str>, Vote)>) -> Self {
@@ -147,7 +148,8 @@ impl Votes {
         }
     }
 
-    /// Says what the client has `awaited` from a node that is overdue, if that was no answer.
+    /// Adds to an overdue node's error what the client has `awaited`, if that was something other
+    /// than a reply.
     #[doc(hidden)]
     pub fn explain_wait(&mut self, index: usize, awaited: &str) {
         if let Some((_, text)) = self.overdue.iter_mut().find(|(node, _)| *node == index) {
@@ -155,19 +157,19 @@ impl Votes {
         }
     }
 
-    /// The name and the vote of each node.
+    /// Returns the name and the vote of each node.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &Vote)> {
         self.nodes.iter().map(|(name, vote)| (&**name, vote))
     }
 
-    /// Whether a node has failed in another way than by being out of reach.
+    /// Returns `true` if a node has failed for a reason other than being unreachable.
     #[doc(hidden)]
     #[must_use]
     pub fn has_answered_error(&self) -> bool {
         self.failures().any(|(_, error)| !Vote::is_unreachable(error))
     }
 
-    /// Says how many nodes have failed and why, and what to do about the errors that are known.
+    /// Describes how many nodes have failed and why, with advice for known errors.
     #[doc(hidden)]
     #[must_use]
     pub fn summary(&self) -> String {
@@ -183,7 +185,7 @@ impl Votes {
             return format!("too few nodes agreed in time{}{}", self.reasons(), self.advice());
         }
 
-        // An attempt may fail before all nodes have answered, so more of them may be down.
+        // An attempt may fail before all nodes have replied, so more nodes may be down.
         let is_cut_short =
             self.texts().any(|(_, vote, text)| *vote == Vote::NoAnswer && text.is_none());
         let at_most = if is_cut_short { "at most" } else { "only" };
@@ -205,7 +207,8 @@ impl Votes {
         format!("{count}{}{}", errors.join("; "), self.advice())
     }
 
-    /// The votes that explain a failure, in parentheses after a space. Empty if all nodes accepted.
+    /// Returns the votes that explain a failure, in parentheses after a space. The string is empty
+    /// if all nodes accepted.
     #[doc(hidden)]
     #[must_use]
     pub fn reasons(&self) -> String {
@@ -222,7 +225,7 @@ impl Votes {
         texts.collect::<Vec<_>>().join("; ")
     }
 
-    /// The advice for each known error, each after a semicolon.
+    /// Returns the advice for each known error, each after a semicolon.
     pub(crate) fn advice(&self) -> String {
         let advice = self.failures().filter_map(|(_, error)| match error {
             Vote::TIMED_OUT => {
@@ -233,12 +236,12 @@ impl Votes {
         distinct(advice).flat_map(|advice| ["; ", advice]).collect()
     }
 
-    /// The name and the error of each node that has failed or is overdue.
+    /// Returns the name and the error of each node that has failed or is overdue.
     fn failures(&self) -> impl Iterator<Item = (&str, &str)> {
         self.texts().filter_map(|(name, _, error)| Some((name, error?.trim_end_matches('.'))))
     }
 
-    /// The name and the vote of each node, and its error if it has one.
+    /// Returns the name and the vote of each node, and its error if it has one.
     fn texts(&self) -> impl Iterator<Item = (&str, &Vote, Option<&str>)> {
         self.iter().enumerate().map(|(index, (name, vote))| {
             let error = if let Vote::Failed(error) = vote {
