@@ -28,7 +28,7 @@ pub use shipped::{CoreClient, CoreRequest, Shipped};
 #[cfg(feature = "client")]
 pub(crate) use shipped::{asked, is_poll};
 
-/// A lock under test. Implement it for a lock of your own, and [`check`](crate::sim::check) it.
+/// A lock under test. Implement this trait for your own lock, and [`check`](crate::sim::check) it.
 ///
 /// Redlatch's lock is [`Shipped`]; [`plain`](crate::sim::plain) has requests and nodes for locks
 /// that use `SET NX PX`, compare-and-delete, and the like.
@@ -70,10 +70,9 @@ pub trait System {
 /// The environment of clients and nodes in the simulator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Environment {
-    /// Whether a resource that checks fences rejects those below the largest that it has seen.
+    /// Whether a resource that checks fences rejects fences below the largest that it has seen.
     pub rejects_old_fences: bool,
-    /// For how long a node that may have forgotten locks does not vote, in percent of the longest
-    /// ttl.
+    /// How long a node that may have lost keys is quarantined, in percent of the longest ttl.
     pub quarantine_percent: u64,
     /// Whether a node replaces a client's timestamp with its own time if the two are far apart.
     pub corrects_times: bool,
@@ -110,19 +109,20 @@ pub trait Request: Copy + Debug {
         let _ = now;
         self
     }
-    /// Whether a waiter that gets no notifications joins the queue, or asks for its turn.
+    /// Returns `true` if this is a poll: a waiter that gets no notifications joins the queue, or
+    /// queries whether it is its turn.
     #[doc(hidden)]
     fn is_poll(&self) -> bool {
         false
     }
-    /// Whether this acquire is a holder's repair of a node that has lost its key.
+    /// Returns `true` if this acquire is a holder's repair of a node that has lost its key.
     #[doc(hidden)]
     fn is_repair(&self) -> bool {
         false
     }
 }
 
-/// One client's side of a lock: no I/O, no clock, no randomness; equal inputs give equal outputs.
+/// One client's side of a lock: a deterministic state machine without I/O, clock or randomness.
 pub trait Client: Debug {
     /// The type of the client's requests to a node.
     type Request;
@@ -135,8 +135,10 @@ pub trait Client: Debug {
     /// release, and a release with `Released`. A release while the lock is being acquired ends with
     /// `Failed` immediately.
     fn input(&mut self, now: Instant, input: Input<Self::Request>, out: &mut Outbox<Self::Request>);
-    /// Handles the reply of a node that denies access. Returns whether the client distinguishes
-    /// this from other errors. If so, it must abandon an acquire once denials rule out a majority.
+    /// Handles the reply of a node that denies access.
+    ///
+    /// Returns whether the client distinguishes a denial from other errors. If so, it must abandon
+    /// an acquire once denials rule out a majority.
     fn handle_denial(
         &mut self,
         now: Instant,
@@ -171,14 +173,15 @@ pub trait Client: Debug {
     fn wake_at(&self) -> Option<Instant>;
     /// Returns the lease that the client believes it holds, as of the last input.
     fn lease(&self) -> Option<Lease>;
-    /// Whether the client is ready for an [`Input::Acquire`].
+    /// Returns `true` if the client is ready for an [`Input::Acquire`].
     fn is_idle(&self) -> bool;
-    /// Whether the client is idle and has no background work, such as releasing an earlier lock.
+    /// Returns `true` if the client is idle and has no background work, such as releasing an
+    /// earlier lock.
     fn is_quiet(&self) -> bool {
         self.is_idle()
     }
-    /// Whether the reply in the last input reached the lock. A reply on a closed connection is
-    /// lost.
+    /// Returns `true` if the reply in the last input reached the lock. A reply on a closed
+    /// connection is lost.
     fn got_reply(&self) -> bool {
         true
     }
@@ -187,7 +190,7 @@ pub trait Client: Debug {
 /// An input to a client's lock.
 #[derive(Clone, Copy, Debug)]
 pub enum Input<R> {
-    /// The application wants the lock. Comes only when the lock is idle.
+    /// The application acquires the lock. This input is only sent when the lock is idle.
     Acquire {
         /// Random bytes for tokens, never used before.
         nonce: [u8; 16],
@@ -196,7 +199,7 @@ pub enum Input<R> {
         /// The queue position, if the client queues on the nodes.
         position: Option<QueuePosition>,
     },
-    /// A node notifies a waiter that it reserved the key for it.
+    /// A node notifies a waiter that the key is reserved for that waiter.
     Notification {
         /// The index of the node that sent the notification.
         node: usize,
@@ -223,7 +226,7 @@ pub enum Input<R> {
 /// The outputs that follow from an input.
 #[derive(Debug)]
 pub struct Outbox<R> {
-    /// Each request, after the index of the node that it goes to.
+    /// Each request, with the index of its destination node.
     pub(crate) requests: Vec<(u8, R)>,
     pub(crate) events: Vec<Event>,
 }
@@ -261,26 +264,27 @@ pub trait Node: Copy + Debug + PartialEq {
     /// Runs one request atomically, at `now` on the node's wall clock. A node with a queue notifies
     /// the waiter for which it reserves the key.
     fn apply(&mut self, now: WallMillis, request: &Self::Request, notify: Notify<'_>) -> Reply;
-    /// Adds the node's clock and the client's place in the queue to a request that has just run.
-    /// The client gets the request back with the reply.
+    /// Adds the node's time and the client's queue position to a request that has just run. The
+    /// client gets the request back with the reply.
     #[doc(hidden)]
     fn add_hints(&self, _now: WallMillis, _request: &mut Self::Request) {}
-    /// Forgets the fence number if it has expired.
+    /// Deletes the fence number if it has expired.
     fn expire_fence(&mut self, _now: WallMillis) {}
-    /// The token in the key, if it has not expired.
+    /// Returns the token in the key, if the key has not expired.
     fn owner(&self, now: WallMillis) -> Option<Token>;
-    /// Whether the node keeps the key for this token, alone or among readers.
+    /// Returns `true` if the node keeps the key for this token, alone or among readers.
     fn has(&self, now: WallMillis, token: &Token) -> bool {
         self.owner(now) == Some(*token)
     }
-    /// Returns the key's remaining ttl in milliseconds, if it has one and the node reports it.
+    /// Returns the key's remaining ttl in milliseconds, if the key has a ttl and the node reports
+    /// it.
     fn remaining_ms(&self, now: WallMillis) -> Option<u64> {
         let _ = now;
         None
     }
-    /// The fence number; 0 for none.
+    /// Returns the fence number, or 0 if there is none.
     fn fence(&self) -> u64;
-    /// Whether a client is in the queue.
+    /// Returns `true` if a client is in the queue.
     fn has_waiters(&self) -> bool {
         false
     }

@@ -18,29 +18,29 @@ pub const MAX_NODES: usize = 5;
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub const MAX_CLIENTS: usize = 3;
 
-/// A quarantine that does not end.
+/// The value of `Bounds::quarantine_ticks` for a quarantine that never ends.
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub const FOR_GOOD: u8 = u8::MAX;
 /// The maximum number of grants whose fences a model remembers.
 pub(crate) const MAX_GRANTS: usize = 6;
 
-/// A tick is a millisecond, the step of Redis's clock.
+/// A tick is a millisecond, the resolution of Redis's clock.
 pub(crate) const TICK_MS: u64 = 1;
 pub(crate) const TICK_NANOS: u64 = TICK_MS * 1_000_000;
-/// The protocol's fixed margin for drift; the model has no proportional one. A key's ttl exceeds
+/// The protocol's fixed margin for drift; the model has no proportional margin. A key's ttl exceeds
 /// the lease's validity by this much, and the model lets keys expire this much too early.
 pub(crate) const MARGIN_MS: u64 = 2;
 
 /// The size of a model. The search tries every order of the steps that these bounds allow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// Nodes, 1 to [`MAX_NODES`].
+    /// The number of nodes, 1 to [`MAX_NODES`].
     pub nodes: usize,
-    /// Clients, 1 to [`MAX_CLIENTS`].
+    /// The number of clients, 1 to [`MAX_CLIENTS`].
     pub clients: usize,
     /// How often each client may call `acquire`.
     pub acquires: [u8; MAX_CLIENTS],
-    /// Attempts of one `acquire`, for each client.
+    /// The maximum number of attempts per `acquire`, for each client.
     pub tries: [u8; MAX_CLIENTS],
     /// How often each client may call `extend`.
     pub extensions: u8,
@@ -48,7 +48,7 @@ pub struct Bounds {
     pub validity_ticks: u8,
     /// The timing assumption.
     pub time: Time,
-    /// The initial fence numbers and the proposals, if clients ask for fences.
+    /// The initial fence numbers and the proposals, if clients request fences.
     pub fences: Option<Fences>,
     /// How many nodes crash.
     pub crashes: u8,
@@ -64,15 +64,17 @@ pub struct Bounds {
     /// How often a client gets an error for a command that may still arrive.
     pub unknowns: u8,
     /// Whether waiters queue on the nodes, and can be notified at any time (R18 in
-    /// `docs/protocol.md`). Every client starts in every queue, and a release reserves a free key
-    /// for any of them, or for none. A client with several attempts may either listen for
-    /// notifications or poll; both are explored.
+    /// `docs/protocol.md`).
+    ///
+    /// Every client starts in every queue, and a release reserves a free key for any waiter, or for
+    /// no waiter. A client with several attempts may either listen for notifications or poll; both
+    /// are explored.
     pub queues: bool,
     /// Whether a client may cancel a running `acquire`.
     pub cancels: bool,
     /// State-space reductions, which cannot change the verdict.
     pub reductions: Reductions,
-    /// The invariants to check: some of [`MODELLED`].
+    /// The invariants to check: a subset of [`MODELLED`].
     pub invariants: Vec<Invariant>,
 }
 
@@ -117,7 +119,8 @@ pub struct Reductions {
     pub nodes: bool,
     /// Clients are interchangeable.
     pub clients: bool,
-    /// A reply without a visible effect is delivered together with the next reply that has one.
+    /// A reply without a visible effect is delivered together with the next reply that has a
+    /// visible effect.
     pub lazy: bool,
     /// The model discards the state of a client that has no acquires left and no lease. Only its
     /// pending requests remain.
@@ -140,8 +143,8 @@ impl Reductions {
     pub const CAUTIOUS: Self = Self { lazy: true, ..Self::NONE };
 }
 
-/// The invariants that the model can check. Only the simulator checks the others, which concern the
-/// lock's clock, its events, or the resource.
+/// The invariants that the model can check. Only the simulator checks the remaining invariants,
+/// which concern the lock's clock, its events, or the resource.
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub const MODELLED: [Invariant; 8] = [
     Invariant::Witness,
@@ -166,9 +169,9 @@ pub enum BoundsError {
     Size,
     /// The validity or the number of attempts is zero, or a proposal is invalid.
     Empty,
-    /// The model does not know this invariant; it is not one of [`MODELLED`].
+    /// The model cannot check this invariant, because it is not in [`MODELLED`].
     Invariant(Invariant),
-    /// The core refused the configuration.
+    /// The core rejected the configuration.
     Config(ConfigError),
 }
 
@@ -252,14 +255,14 @@ impl Bounds {
         }
     }
 
-    /// How many nodes make a majority.
+    /// Returns the number of nodes that form a majority.
     #[must_use]
     pub const fn majority(&self) -> usize {
         self.nodes / 2 + 1
     }
 
-    /// Returns the configuration of a client's lock. It also fails if the bounds ask for an
-    /// invariant that a model cannot check.
+    /// Returns the configuration of a client's lock. Also fails if the bounds include an invariant
+    /// that a model cannot check.
     pub(crate) fn config(&self, client: usize) -> Result<Config, BoundsError> {
         if let Some(unsupported) =
             self.invariants.iter().find(|invariant| !MODELLED.contains(invariant))
@@ -363,7 +366,7 @@ impl Bounds {
 }
 
 impl Fences {
-    /// All nodes start without a number and all clients propose 1, so fences count up from 1.
+    /// All nodes start without a fence number and all clients propose 1, so fences count up from 1.
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub const COUNTED: Self = Self { proposals: [1; MAX_CLIENTS], initial: [0; MAX_NODES] };
 }

@@ -20,7 +20,7 @@ use crate::system::{CoreRequest, Input, ModelClient, Outbox, System};
 const CLIENT_BYTE: usize = 0;
 const ACQUIRE_BYTE: usize = 4;
 
-/// Renames every client to 0, so that a client's form does not depend on its number.
+/// Renames every client to 0, so that a client's canonical form does not depend on its number.
 const ANONYMOUS: [u8; MAX_CLIENTS] = [0; MAX_CLIENTS];
 
 /// Parameters that the clients of a model share.
@@ -46,13 +46,13 @@ pub(crate) struct Setup<Client> {
 
 /// A client's lock, its application, and its messages.
 ///
-/// The model has no global clock. Each state has its own, so that the search can replace it with an
-/// equivalent state from an earlier or later time.
+/// The model has no global clock. Each state has its own clock, so that the search can replace the
+/// state with an equivalent state from an earlier or later time.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientState<Client> {
     /// The client's number.
     pub(crate) client: u8,
-    /// Nanoseconds of the client's clock.
+    /// The time on the client's clock, in nanoseconds.
     pub(crate) now: u64,
     pub(crate) lock: Client,
     pub(crate) app: App,
@@ -87,9 +87,9 @@ pub(crate) enum Stage {
 pub(crate) struct Message {
     pub(crate) node: u8,
     pub(crate) op: Op,
-    /// The id for the reply; `None` if the client does not wait for it.
+    /// The id that correlates the reply; `None` if the client does not wait for a reply.
     pub(crate) id: Option<CommandId>,
-    /// The reply, once the node has carried out the request. Only a message with an id gets one.
+    /// The reply, once the node has executed the request. Only a message with an id gets a reply.
     pub(crate) reply: Option<Reply>,
 }
 
@@ -110,7 +110,7 @@ pub(crate) enum Delivery {
     Once,
     /// The request arrives again later.
     RequestTwice,
-    /// Its reply arrives twice.
+    /// The reply arrives twice.
     ReplyTwice,
     /// The client gets an error, and the request stays pending, so it may still arrive.
     ErrorWhilePending,
@@ -127,7 +127,7 @@ pub(crate) enum Action {
     Notified {
         node: u8,
     },
-    /// Receives the `silent` replies, which have no visible effect, and then the one at index
+    /// Receives the `silent` replies, which have no visible effect, and then the reply at index
     /// `last`.
     ReceiveReplies {
         silent: MessageSet,
@@ -150,7 +150,7 @@ impl MessageSet {
         (self.0 >> index) & 1 == 1
     }
 
-    /// Whether all members are less than `index`.
+    /// Returns `true` if all members are less than `index`.
     const fn are_all_below(self, index: usize) -> bool {
         self.0 >> index == 0
     }
@@ -202,16 +202,16 @@ impl<Client: ModelClient> Setup<Client> {
             cancels: bounds.cancels,
             queues: bounds.queues,
             may_poll: bounds.tries.map(|tries| bounds.queues && tries > 1),
-            // Everything older than the ttl has expired, so all such ages count as equal. They
-            // differ only in the elapsed time that the lock adds to a later proposal.
+            // Everything older than the ttl has expired, so all older ages count as equal. These
+            // ages differ only in the elapsed time that the lock adds to a later proposal.
             max_age: (u64::from(bounds.validity_ticks) + MARGIN_MS + 1) * TICK_NANOS,
             reductions: bounds.reductions,
         })
     }
 }
 
-/// Returns the nonce of an acquire. Real nonces are random. These hold the two numbers, so that a
-/// token can be traced to its client.
+/// Returns the nonce of an acquire. Real nonces are random, but the model's nonces encode `client`
+/// and `acquire`, so that a token can be traced to its client.
 pub(crate) const fn nonce(client: u8, acquire: u32) -> [u8; 16] {
     let mut nonce = [0; 16];
     nonce[CLIENT_BYTE] = client;
@@ -246,7 +246,8 @@ impl<Client: ModelClient> ClientState<Client> {
         self.lock.lease().filter(|lease| self.now < lease.valid_until.as_nanos())
     }
 
-    /// Whether the lock is busy, but has neither a lease nor a timer to end the operation.
+    /// Returns `true` if the lock is busy, but has neither a lease nor a timer to end the
+    /// operation.
     pub(crate) fn is_stuck(&self) -> bool {
         !self.lock.is_idle() && self.lock.lease().is_none() && self.lock.wake_at().is_none()
     }
@@ -259,7 +260,7 @@ impl<Client: ModelClient> ClientState<Client> {
         }
     }
 
-    /// Whether the lock is idle and no message is pending.
+    /// Returns `true` if the lock is idle and no message is pending.
     pub(crate) fn is_quiescent(&self) -> bool {
         self.lock.is_idle() && self.messages.is_empty()
     }
@@ -277,7 +278,7 @@ impl<Client: ModelClient> ClientState<Client> {
 
         for (node, CoreRequest { id, op, .. }) in out.requests {
             match op {
-                // No event announces the start of a retry, so its first request does.
+                // No event marks the start of a retry, so detect it by its first request.
                 Op::Acquire { .. } if self.app.stage == Stage::BetweenAttempts => {
                     self.app.stage = Stage::Acquiring;
                 }
@@ -360,9 +361,9 @@ impl<Client: ModelClient> ClientState<Client> {
         next
     }
 
-    // Actions: what the client can do next by itself. The application may call the lock, a timer
-    // may fire, or a notification or replies may arrive. Each possibility is tried on a copy of the
-    // client.
+    // Actions: the local steps that the client can take next. The application may call the lock, a
+    // timer may fire, or a notification or replies may arrive. Each possibility is tried on a copy
+    // of the client.
     //
     // `handle_input` passes an input to that copy's lock. `normalize` then discards the details
     // that would keep equivalent states apart.
@@ -459,7 +460,7 @@ impl<Client: ModelClient> ClientState<Client> {
         }
     }
 
-    /// Whether the application may call `release`, which also cancels an acquire.
+    /// Returns `true` if the application may call `release`, which also cancels an acquire.
     fn may_release(&self, setup: &Setup<Client>) -> bool {
         match self.app.stage {
             Stage::Held => true,
@@ -494,8 +495,8 @@ impl<Client: ModelClient> ClientState<Client> {
             // The timer stays due, and `Action::Timer` can fire it at any later step.
             Effects::default()
         } else {
-            // A lock allows a timeout even if none is due. It updates the lock's own clock, so that
-            // states do not differ by the time of their last input.
+            // A lock tolerates a spurious timeout. The timeout updates the lock's own clock, so
+            // that states do not differ by the time of their last input.
             next.handle_input(Input::Timeout)
         };
 
@@ -546,7 +547,7 @@ impl<Client: ModelClient> ClientState<Client> {
         }
     }
 
-    /// Receives the `silent` replies, and then the one at index `last`.
+    /// Receives the `silent` replies, and then the reply at index `last`.
     fn receive_batch(&self, silent: MessageSet, last: usize) -> ActionResult<Client> {
         let mut next = self.clone();
         for index in silent.with(last).indices().rev() {
@@ -565,7 +566,7 @@ impl<Client: ModelClient> ClientState<Client> {
         self.handle_input(message.reply_input(reply))
     }
 
-    /// Whether a node or the application can tell that the action has happened.
+    /// Returns `true` if a node or the application can observe the action.
     fn has_visible_effect(&self, result: &ActionResult<Client>) -> bool {
         result.effects.has_output
             || result.next.lock.lease() != self.lock.lease()
@@ -585,13 +586,13 @@ impl<Client: ModelClient> ClientState<Client> {
         }
 
         let frame = self.frame(setup);
-        // Messages may arrive in any order, so their order in the list must not tell states apart.
+        // Messages may arrive in any order, so their order in the list must not distinguish states.
         self.messages.sort_by_cached_key(|message| {
             (message.node, Dissector::without_node_id(frame, ANONYMOUS, message))
         });
     }
 
-    /// Whether the client's last operation is over.
+    /// Returns `true` if the client's last operation is over.
     fn has_finished(&self) -> bool {
         matches!(self.app.stage, Stage::CleaningUp | Stage::Ready | Stage::Retired)
             && self.app.acquires_left == 0
@@ -616,7 +617,7 @@ impl<Client: ModelClient> ClientState<Client> {
         }
     }
 
-    /// Drops the replies to the selected operations: those in transit, and all future ones.
+    /// Drops the replies to the selected operations: the replies in flight, and all future replies.
     fn drop_replies_to(&mut self, is_selected: impl Fn(&Op) -> bool) {
         self.drop_messages(|message| message.reply.is_some() && is_selected(&message.op));
 
@@ -628,7 +629,8 @@ impl<Client: ModelClient> ClientState<Client> {
         }
     }
 
-    /// Drops the refusals and errors that the lock ignores now, because it always will.
+    /// Drops the rejections and errors that the lock ignores now, because it will always ignore
+    /// them.
     fn drop_ignored_replies(&mut self) {
         let now = Instant::from_nanos(self.now);
         // A timer that is due would fire in the trials below, and could hide a reply's effect.
@@ -636,8 +638,8 @@ impl<Client: ModelClient> ClientState<Client> {
             return;
         }
 
-        // Any input advances the lock's clock. Do that first, so that it is not taken for an
-        // effect.
+        // Any input advances the lock's clock. Advance it first, so that the change is not mistaken
+        // for a reply's effect.
         let mut out = Outbox::new();
         let mut baseline = self.lock.clone();
         baseline.input(now, Input::Timeout, &mut out);
@@ -663,8 +665,8 @@ impl<Client: ModelClient> ClientState<Client> {
 
     /// Returns the nodes to which the client has prunable requests, but no pending acquire.
     ///
-    /// Without an acquire, the client's key cannot appear on such a node. So the caller may drop
-    /// these requests if the node has neither that key nor waiters.
+    /// Without an acquire, the client's key cannot appear on these nodes. So the caller may drop
+    /// the requests if the node has neither that key nor waiters.
     pub(crate) fn prunable_nodes(&self) -> NodeSet {
         let is_acquire = |message: &Message| matches!(message.op, Op::Acquire { .. });
         self.nodes_with_request(is_prunable).minus(self.nodes_with_request(is_acquire))
@@ -729,12 +731,12 @@ pub(crate) struct ActionResult<Client> {
     pub(crate) effects: Effects,
 }
 
-/// Whether a message may be dropped (*pruned*) once its node has nothing for it to change.
+/// Returns `true` if a message may be dropped (*pruned*) once it would be a no-op on its node.
 const fn is_prunable(message: &Message) -> bool {
     // A release with a position joins a queue, which changes even an empty node.
     if matches!(message.op, Op::Release { position: Some(_), .. }) {
         return false;
     }
-    // Without an id there is no reply, so the client cannot miss it.
+    // Without an id there is no reply, so the client cannot observe that the message was dropped.
     message.id.is_none()
 }

@@ -22,8 +22,8 @@ use super::bounds::{MAX_CLIENTS, MAX_NODES};
 /// The number of entries in a table of nodes: 16, the core's limit. The model's own `MAX_NODES` is
 /// lower.
 const TABLE_LEN: usize = redlatch_core::MAX_NODES;
-/// The length of a nonce, which begins with its client's number. It has as many entries as a table,
-/// so only the size of the entries tells the two apart.
+/// The length of a nonce, which begins with its client's number. A nonce has as many entries as a
+/// table, so only the size of the entries distinguishes the two.
 const NONCE_BYTES: usize = TABLE_LEN;
 const WORD_BYTES: usize = size_of::<u64>();
 /// The start of a client's clock. Only instants and `u64::MAX` are this large.
@@ -42,15 +42,16 @@ pub(crate) struct TimeFrame {
 }
 
 impl TimeFrame {
-    /// Makes `number` relative to now if it is an instant. `u64::MAX` means "never", and stays.
+    /// Makes `number` relative to now if it is an instant. `u64::MAX` means "never", and is left
+    /// unchanged.
     fn relative(&self, number: u64) -> u64 {
         let is_instant = number >= self.epoch / 2 && number != u64::MAX;
         if !is_instant {
             return number;
         }
 
-        // Now maps to `epoch`, so that a relative instant never equals a counter. An instant 3
-        // ahead becomes `epoch + 3`, and one 3 ago `epoch - 3`.
+        // Now maps to `epoch`, so that a relative instant never equals a counter. `now + 3` becomes
+        // `epoch + 3`, and `now - 3` becomes `epoch - 3`.
         if number >= self.now {
             self.epoch + (number - self.now)
         } else {
@@ -60,7 +61,7 @@ impl TimeFrame {
     }
 }
 
-/// The meaning of the next write, given the previous ones.
+/// The meaning of the next write, given the previous writes.
 ///
 /// `Hash` writes the length of an array, and then its entries: in one piece if they are plain
 /// integers, and else one by one.
@@ -259,7 +260,7 @@ mod tests {
         shift: usize,
         now: u64,
         lock: Lock,
-        /// The commands without a reply, for each node.
+        /// The commands in flight, for each node.
         pending: [Vec<Command>; NODES],
     }
 

@@ -1,7 +1,8 @@
 //! Turns a violation that the model checker has found into a counterexample for people: a *story*.
 //!
-//! The search yields only the fingerprints of the states on the way. This module replays the steps
-//! between them, and the `Narrator` describes each as a sentence and as events for a timeline.
+//! The search yields only the fingerprints of the states on the path. This module replays the steps
+//! between the states, and the `Narrator` describes each step as a sentence and as events for a
+//! timeline.
 
 use std::fmt;
 
@@ -31,7 +32,7 @@ const RESOURCE: u8 = 0;
 /// error that a client receives before the node has executed the request.
 const UNLINKED: u32 = u32::MAX;
 
-/// The shortest way to break an invariant.
+/// A shortest counterexample: the steps that lead to the violation of an invariant.
 #[derive(Clone, Debug)]
 pub struct Story {
     /// The violated invariant.
@@ -366,7 +367,7 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
             // The timeline has no event for a timer, so it begins the sentence without `record`.
             Action::Timer => self.sentence = format!("a timer of c{client} fires"),
             Action::Notified { node } => {
-                // A notification is for a whole acquire, which attempt 0 stands for.
+                // A notification applies to a whole acquire, which is represented as attempt 0.
                 let token =
                     TokenName { client, acquire: entry.state.app.acquires_begun, attempt: 0 };
                 let notified = What::Notified { node, token };
@@ -485,7 +486,7 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
         self.record(Process::Client(client), granted, format_args!("{clause}"));
     }
 
-    // Requests: a client sends one, a node executes it, and the client gets the reply.
+    // Requests: a client sends a request, a node executes it, and the client gets the reply.
 
     /// Describes the requests that are pending after the step, but were not before it.
     fn describe_new_requests(
@@ -509,7 +510,7 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
     /// Describes how a client sends a request, unless a copy of it is pending in the story.
     fn describe_sent(&mut self, client: u8, message: &Message) {
         let key = RequestKey::new(client, message);
-        // Two pending copies could not be told apart when the node executes one of them.
+        // Two pending copies would be indistinguishable when the node executes one of them.
         if self.request_log.find(key, Status::Pending).is_some() {
             return;
         }

@@ -3,7 +3,7 @@
 //!
 //! A large model spends nearly all its time on lookups: the table is much larger than any cache,
 //! and nine of ten lookups find a known state. So a lookup reads one cache line and needs no lock
-//! or memory barrier, which lets the processor overlap it with the next one.
+//! or memory barrier, which lets the processor overlap it with the next lookup.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -71,7 +71,7 @@ impl Visited {
         unreachable!("a table that grows when it is crowded has a free slot")
     }
 
-    /// Whether the table must grow before a thread takes more states.
+    /// Returns `true` if the table must grow before a thread takes more states.
     pub(crate) fn needs_to_grow(&self) -> bool {
         self.len.load(Ordering::Relaxed) > self.slots.len() / 2
     }
@@ -116,7 +116,7 @@ impl Visited {
         None
     }
 
-    /// All slots, beginning with the one where `state` should be.
+    /// Returns the probe sequence for `state`: all slots, beginning with its home slot.
     fn probe(&self, state: u64) -> impl Iterator<Item = &Slot> {
         // The number of slots is a power of two, and fingerprints are mixed already.
         let first = state as usize & (self.slots.len() - 1);

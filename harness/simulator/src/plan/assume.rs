@@ -1,8 +1,8 @@
 //! Checks that the faults of a plan stay within the assumptions of its profile.
 //!
-//! It also decides whether fences must stay in order under a plan. A fence comes from a number that
-//! nodes store and from the wall clock, so a node may lose its number if its restart guard keeps it
-//! from voting until the clocks have caught up.
+//! This module also decides whether fences must stay in order under a plan. A fence comes from a
+//! number that nodes store and from the wall clock, so a node may lose its fence number if the
+//! restart guard keeps the node from voting until the clocks have caught up.
 //!
 //! | profile | Do majorities overlap, and are clocks bounded? | May nodes lose data? |
 //! | --- | --- | --- |
@@ -95,13 +95,16 @@ fn outside_profile(profile: Profile, what: impl std::fmt::Display) -> PlanError 
     PlanError::new(format!("outside the {profile} profile: {what}"))
 }
 
-/// Whether two clocks that drift by `ppm` in opposite directions exceed the lock's allowance.
+/// Returns `true` if two clocks that drift by `ppm` in opposite directions exceed the lock's
+/// allowance.
 fn exceeds_drift_allowance(shape: &Shape, ppm: u32) -> bool {
     2 * u64::from(ppm) > u64::from(shape.drift_ppm)
 }
 
-/// Whether `fault` can make a lease outlast its keys. A node's clock that jumps ahead expires keys
-/// early, and a client's clock that jumps back or stops makes it trust its lease for too long.
+/// Returns `true` if `fault` can make a lease outlast its keys.
+///
+/// A node's clock that jumps ahead expires keys early, and a client's clock that jumps back or
+/// stops makes the client trust its lease for too long.
 #[expect(clippy::wildcard_enum_match_arm, reason = "most kinds of fault do nothing here")]
 fn is_unsafe_clock_fault(shape: &Shape, fault: &Fault) -> bool {
     match fault.kind {
@@ -117,12 +120,12 @@ fn is_unsafe_clock_fault(shape: &Shape, fault: &Fault) -> bool {
     }
 }
 
-/// Whether `fault` makes a node forget what it acknowledged.
+/// Returns `true` if `fault` makes a node lose acknowledged writes.
 fn loses_node_data(fault: &Fault) -> bool {
     fault.kind.is_forgetful() && targets_nodes(fault)
 }
 
-/// Whether `fault` takes a node back to older data, as opposed to deleting data.
+/// Returns `true` if `fault` rolls a node back to older data, as opposed to deleting data.
 pub(super) fn rolls_node_back(fault: &Fault) -> bool {
     let is_rollback =
         matches!(fault.kind, FaultKind::Crash { keep: Keep::Synced } | FaultKind::Failover);
@@ -133,10 +136,10 @@ const fn targets_nodes(fault: &Fault) -> bool {
     matches!(fault.target, Target::Node(_) | Target::All)
 }
 
-/// Whether a node may lose a fence number before its clock has passed it, or while a client relies
-/// on it.
+/// Returns `true` if a node may lose a fence number before its clock has passed that number, or
+/// while a client relies on the number.
 pub(super) fn forgets_fences(plan: &Plan) -> bool {
-    // An eviction takes lock keys only.
+    // An eviction removes only lock keys.
     let loses_fence_numbers =
         plan.faults.iter().any(|fault| loses_node_data(fault) && fault.kind != FaultKind::Evict);
     if loses_fence_numbers {
@@ -147,8 +150,8 @@ pub(super) fn forgets_fences(plan: &Plan) -> bool {
     jumps.back_us >= FENCE_EXPIRING_JUMP_US || jumps.ahead_us >= FENCE_EXPIRING_JUMP_US
 }
 
-/// Whether fences stay in order even if nodes lose data: the restart guard must keep such a node
-/// from voting until the clocks of all nodes have passed the lost fence numbers.
+/// Returns `true` if fences stay in order even if nodes lose data: the restart guard must keep an
+/// affected node from voting until the clocks of all nodes have passed the lost fence numbers.
 ///
 /// `order_gap_ms` is the time that this takes if all nodes' clocks agree. With a gap of 502 ms, a
 /// skew of ±30 ms, and 1% of drift over 2 s of faults, the guard must exceed 502 + 60 + 20 ms.

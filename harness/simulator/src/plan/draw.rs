@@ -12,7 +12,7 @@ use crate::plan::{
 
 const DAY_MS: u32 = 24 * 60 * 60 * 1_000;
 
-/// So many attempts that only the wait ends an acquire.
+/// A limit on attempts so high that only the wait's timeout ends an acquire.
 const ENDLESS_ATTEMPTS: u32 = 1_000;
 const MIN_NODE_TIMEOUT_MS: u32 = 2;
 /// The drift of clocks in the asynchronous profile, which is far beyond any lock's allowance.
@@ -30,7 +30,8 @@ const FAULTY_RATE_FACTOR: i64 = 3;
 const MAX_FAULT_TTLS: u64 = 3;
 /// The smallest delay of a slow or reordering link.
 const MIN_DELAY_US: u64 = 100;
-/// If a fault would start after the period with faults, it moves into this first part of it.
+/// If a fault would start after the period with faults, it is moved into this leading percentage of
+/// the period.
 const LATEST_START_PERCENT: u64 = 90;
 const ALL_NODES_MASK: u64 = (1 << MAX_NODES) - 1;
 const ALL_CLIENTS_MASK: u64 = (1 << MAX_CLIENTS) - 1;
@@ -136,7 +137,7 @@ fn add_if_allowed(plan: &mut Plan, fault: Fault) {
     }
 }
 
-/// Draws a shape that suits `profile`. A number that `sizes` fixes replaces the drawn one.
+/// Draws a shape that suits `profile`. A number that `sizes` fixes replaces the drawn number.
 ///
 /// Most durations are picked from a few fractions and multiples of the ttl, so that they end well
 /// before, near, and after a lock's expiry.
@@ -288,7 +289,7 @@ enum Kind {
     Refuse,
 }
 
-/// One random target of each sort. Each kind of fault uses those that suit it.
+/// One random target of each sort. Each kind of fault uses the targets that suit it.
 #[derive(Clone, Copy)]
 struct Targets {
     node: Target,
@@ -305,14 +306,14 @@ struct Targets {
 
 /// Draws a fault of this kind; `None` if the plan's profile does not allow it.
 ///
-/// The plan's profile limits the choice: only the asynchronous one allows clocks that endanger a
-/// lock, and the synchronous one allows data loss only behind a restart guard.
+/// The plan's profile limits the choice: only the asynchronous profile allows clocks that endanger
+/// a lock, and the synchronous profile allows data loss only behind a restart guard.
 fn draw_fault(dice: &mut Dice, plan: &Plan, kind: Kind) -> Option<Fault> {
     let (target, fault_kind) = draw_details(dice, plan, kind)?;
     let duration_us = draw_duration_us(dice, plan);
     let at_us = draw_start_us(dice, plan);
 
-    // A fault without a duration draws one too, to keep the order of the draws.
+    // An instant fault also draws a duration, to keep the order of the draws.
     let for_us = if fault_kind.is_instant() { 0 } else { duration_us };
     Some(Fault { at_us, for_us, target, kind: fault_kind })
 }
@@ -441,8 +442,10 @@ fn draw_arbitrary_jump(dice: &mut Dice, plan: &Plan, targets: Targets) -> (Targe
     (targets.process, FaultKind::Jump { by_us })
 }
 
-/// Draws a clock jump that costs time, but never safety: a node's goes back by up to half a ttl, so
-/// its keys live longer, and a client's goes ahead by up to a ttl, so its lease ends sooner.
+/// Draws a clock jump that can delay progress, but never violates safety.
+///
+/// A node's clock goes back by up to half a ttl, so its keys live longer. A client's clock goes
+/// ahead by up to a ttl, so its lease ends sooner.
 fn draw_safe_jump(dice: &mut Dice, plan: &Plan, process: Target) -> FaultKind {
     let by_us = if matches!(process, Target::Node(_)) {
         -draw_up_to(dice, ttl_us(plan) / 2)
@@ -459,7 +462,8 @@ fn draw_duration_us(dice: &mut Dice, plan: &Plan) -> u64 {
     dice.between(longest / 10, longest)
 }
 
-/// Draws the start of a fault. It is often near the previous fault, so that one lease sees both.
+/// Draws the start of a fault. The start is often near the previous fault, so that both faults
+/// affect one lease.
 fn draw_start_us(dice: &mut Dice, plan: &Plan) -> u64 {
     let horizon_us = u64::from(plan.shape.horizon_ms) * 1_000;
     let max_gap_us = ttl_us(plan) / 4;

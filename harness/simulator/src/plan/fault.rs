@@ -40,7 +40,7 @@ pub enum Target {
 }
 
 impl Target {
-    /// Returns whether the fault strikes this node itself.
+    /// Returns whether the fault targets this node itself.
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub fn is_node(self, node: usize) -> bool {
@@ -51,7 +51,7 @@ impl Target {
         }
     }
 
-    /// Returns whether the fault strikes this client itself.
+    /// Returns whether the fault targets this client itself.
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub fn is_client(self, client: usize) -> bool {
@@ -79,16 +79,16 @@ impl Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultKind {
-    /// The process dies, and is started again when the fault ends. A client keeps nothing.
+    /// The process crashes, and restarts when the fault ends. A client loses all its state.
     Crash {
         /// The data that a node still has when it is started again.
         keep: Keep,
     },
-    /// The process does not run. Its clock keeps running, and messages wait for it.
+    /// The process does not run. Its clock keeps running, and messages to it are queued.
     Pause,
-    /// The machine sleeps, and the clock by which leases are measured stands still meanwhile.
+    /// The machine sleeps, and the clock that measures leases stops during the sleep.
     Suspend,
-    /// Messages do not pass; some are lost, the others arrive when the fault ends.
+    /// Messages are blocked; some are lost, and the others arrive when the fault ends.
     Cut {
         /// The direction of the blocked messages.
         direction: Direction,
@@ -112,7 +112,7 @@ pub enum FaultKind {
     },
     /// Each client reaches a different majority: client c's majority begins at node c + `first`.
     MajoritiesRing {
-        /// Where the majority of client 0 begins.
+        /// The first node of client 0's majority.
         first: u8,
     },
     /// Each message is delayed.
@@ -145,7 +145,7 @@ pub enum FaultKind {
         /// The size of the jump in microseconds; negative for a jump back.
         by_us: i64,
     },
-    /// The clock stands still; the process runs.
+    /// The clock stops, but the process keeps running.
     Freeze,
     /// A client's wall clock, which it proposes as a fence, is off. A real client has this clock
     /// for the whole run.
@@ -169,8 +169,8 @@ pub enum FaultKind {
     ForgetScripts,
     /// The node becomes a replica: it keeps its data, and replies to each write with an error.
     ReadOnly,
-    /// Connections are reset, and new ones refused. In the simulator, the node denies access: it
-    /// replies to each command with an error.
+    /// Connections are reset, and new connections are refused. In the simulator, the node denies
+    /// access: it replies to each command with an error.
     #[serde(alias = "refused")]
     Refuse,
     /// The next command that names a lock's key is held back until the fault ends.
@@ -206,7 +206,7 @@ pub enum Tier {
 pub enum Effect {
     /// The target is paused, and resumes where it was when the fault ends.
     Stops,
-    /// The fault happens at one moment, and has no duration.
+    /// The fault is instantaneous.
     Moment,
     /// The target is affected until the fault ends: a link stays slow, a crashed process down.
     Lasts,
@@ -216,15 +216,15 @@ pub enum Effect {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Keep {
-    /// Everything that it acknowledged.
+    /// Every write that the node acknowledged.
     All,
-    /// The data of its last write to disk.
+    /// The data of the node's last sync to disk.
     Synced,
     /// Nothing.
     Nothing,
 }
 
-/// Which messages a cut stops.
+/// The direction of the messages that a cut blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Direction {
@@ -271,7 +271,7 @@ impl FaultKind {
         }
     }
 
-    /// Returns its name, without any numbers.
+    /// Returns the fault's name, without any numbers.
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub const fn name(&self) -> &'static str {
@@ -313,7 +313,7 @@ impl FaultKind {
     /// Checks that `tier` can inject this fault.
     ///
     /// # Errors
-    /// [`PlanError`] if it cannot.
+    /// [`PlanError`] if `tier` does not support the fault.
     pub fn check(&self, tier: Tier) -> Result<(), PlanError> {
         if self.tiers().contains(&tier) {
             return Ok(());
@@ -340,14 +340,14 @@ impl FaultKind {
         }
     }
 
-    /// Returns whether it happens at one moment, so that its duration means nothing.
+    /// Returns whether the fault is instantaneous, so that its duration is ignored.
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub fn is_instant(&self) -> bool {
         self.effect() == Effect::Moment
     }
 
-    /// Returns whether it acts on links between clients and nodes.
+    /// Returns whether the fault acts on links between clients and nodes.
     #[must_use]
     #[cfg_attr(not(all_promised), doc(hidden))]
     pub const fn is_of_links(&self) -> bool {

@@ -1,7 +1,7 @@
 //! The parameters of a simulated world.
 //!
-//! A [`Shape`] is the part of a plan that holds for a whole run; the plan's faults come on top of
-//! it.
+//! A [`Shape`] is the part of a plan that is constant for a whole run; the plan's faults are
+//! applied on top of the shape.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::plan::PlanError;
 
-/// The maximum number of nodes. More would find no more bugs, because safety rests on the one node
-/// that two majorities share.
+/// The maximum number of nodes. More nodes would expose no more bugs, because safety rests on the
+/// one node that two majorities share.
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub const MAX_NODES: usize = 7;
 /// The maximum number of clients.
@@ -31,11 +31,11 @@ const MAX_RATE_PPM: u32 = 500_000;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Shape {
-    /// Redis nodes, 1 to [`MAX_NODES`].
+    /// The number of Redis nodes, 1 to [`MAX_NODES`].
     pub nodes: u8,
-    /// Clients, 1 to [`MAX_CLIENTS`]; each has one lock and one worker.
+    /// The number of clients, 1 to [`MAX_CLIENTS`]; each has one lock and one worker.
     pub clients: u8,
-    /// Resources, 1 to [`MAX_RESOURCES`]; client c wants resource c modulo this.
+    /// The number of resources, 1 to [`MAX_RESOURCES`]; client `c` locks resource `c % resources`.
     pub resources: u8,
     /// The length of the period with faults, in milliseconds. After it, all faults end.
     pub horizon_ms: u32,
@@ -52,7 +52,7 @@ pub struct Shape {
     pub queues: bool,
     /// The maximum hold time, if locks are renewed automatically.
     pub renewal_ms: Option<u32>,
-    /// Whether the workers ask for fences.
+    /// Whether the workers request fences.
     pub fenced: bool,
     /// The longest ttl that the restart guard allows for, in milliseconds: a node that may have
     /// lost keys does not vote until they would have expired. `None` if nodes have no guard.
@@ -76,7 +76,7 @@ pub struct Shape {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Older {
-    /// The number of nodes that it uses, starting from node 0.
+    /// The number of nodes that the older release uses, starting from node 0.
     pub nodes: u8,
     /// The ttl of the older release's locks, in milliseconds.
     pub ttl_ms: u32,
@@ -97,7 +97,7 @@ impl Sizes {
     /// Fixes the numbers of nodes and clients. A number that is `None` is drawn.
     ///
     /// # Errors
-    /// [`PlanError`] if there are none, or too many: [`MAX_NODES`], [`MAX_CLIENTS`].
+    /// [`PlanError`] if a number is 0, or exceeds [`MAX_NODES`] or [`MAX_CLIENTS`] respectively.
     pub fn new(nodes: Option<u8>, clients: Option<u8>) -> Result<Self, PlanError> {
         if let Some(nodes) = nodes {
             check_range("nodes", nodes.into(), MAX_NODES)?;
@@ -173,7 +173,7 @@ pub struct Network {
     pub latency_us: u32,
     /// The share of messages with an extra delay of up to `tail_ms`, in thousandths.
     pub tail_permille: u16,
-    /// The maximum extra delay of those messages.
+    /// The maximum extra delay of the messages that `tail_permille` selects.
     pub tail_ms: u32,
     /// The share of messages that are lost, in thousandths.
     pub loss_permille: u16,
@@ -259,7 +259,7 @@ impl Shape {
         }
     }
 
-    /// The lock's configuration.
+    /// Returns the lock's configuration.
     ///
     /// # Errors
     /// [`PlanError`] if the core rejects these settings.
@@ -295,7 +295,8 @@ impl Shape {
             check_range("older.nodes", older.nodes.into(), self.nodes.into())?;
         }
 
-        // The core must accept both the current settings and any older ones, which client 1 has.
+        // The core must accept both the current settings and any older settings, which client 1
+        // has.
         self.config()?;
         self.of_client(1).config()?;
         Ok(())
@@ -361,7 +362,7 @@ impl fmt::Display for Shape {
 }
 
 impl ResourceMode {
-    /// Whether the resource checks the fence of a write (if `is_write`) or of a read.
+    /// Returns `true` if the resource checks the fence of a write (if `is_write`) or of a read.
     pub(crate) const fn checks_fence(self, is_write: bool) -> bool {
         match self {
             Self::Unfenced => false,

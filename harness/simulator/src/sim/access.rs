@@ -16,7 +16,7 @@ use crate::judge;
 use crate::sim::world::{Due, World};
 use crate::system::{Client, System};
 
-/// Each kind of `Mishap` strikes one in this many trips.
+/// Each kind of `Mishap` affects one in this many trips.
 const MISHAP_ONE_IN: u64 = 16;
 /// The longest stall, in ttls. It lets a write arrive long after its lease has ended.
 const MAX_STALL_TTLS: u64 = 2;
@@ -34,7 +34,7 @@ pub(super) struct Access {
     random: RandomBits,
 }
 
-/// The message of an access that is in transit.
+/// The in-flight message of an access.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Read,
@@ -124,8 +124,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Proceeds to the write, or ends the access. A response waits for a paused client, and is lost
-    /// on a crashed one.
+    /// Proceeds to the write, or ends the access. A response is deferred while its client is
+    /// paused, and lost if the client has crashed.
     fn access_answer_arrives(&mut self, access: Access) {
         let client = usize::from(access.client);
         let process = &self.clients[client];
@@ -180,7 +180,8 @@ impl<S: System> World<'_, S> {
         self.send_access(Access { step: Step::ReadAnswer { accepted, value }, ..access });
     }
 
-    /// Whether the client follows its accepted read with a write. A shared holder only reads.
+    /// Returns `true` if the client follows its accepted read with a write. A shared holder only
+    /// reads.
     fn decides_to_write(&self, access: &Access) -> bool {
         if access.token.is_shared() {
             return false;
@@ -224,7 +225,7 @@ impl<S: System> World<'_, S> {
         self.send_access(Access { step: Step::WriteAnswer, ..access });
     }
 
-    /// Returns the fence of a read or a write; `None` if the resource does not look at it.
+    /// Returns the fence of a read or a write; `None` if the resource does not check it.
     fn fence_to_check(&self, access: &Access) -> Option<u64> {
         let is_write = matches!(access.step, Step::Write { .. });
         // `rejects_old_fences` is true, unless a planted bug breaks the resource.

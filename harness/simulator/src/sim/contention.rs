@@ -2,7 +2,7 @@
 //!
 //! Nothing fails here, except that some nodes may hang. Each worker acquires, holds, releases, and
 //! acquires again as soon as a majority has confirmed the release. As in the drivers, each acquire
-//! uses a new `Lock`, while the previous one finishes its cleanup.
+//! uses a new `Lock`, while the previous `Lock` finishes its cleanup.
 //!
 //! This is a small simulation in virtual time, separate from `World`. A *section* is one critical
 //! section, and a worker's *turns* are the sections that it has completed.
@@ -21,7 +21,7 @@ use crate::sim::Schedule;
 pub const MAX_WORKERS: usize = 64;
 const NODES: usize = 5;
 const TTL_MS: u64 = 10_000;
-/// How long an acquire may wait, which is so long that none fails.
+/// How long an acquire may wait. This is long enough that no acquire times out.
 const MAX_WAIT: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// The capacity of a node's queue: two entries for each worker.
@@ -48,7 +48,7 @@ pub struct Workers {
     pub workers: usize,
     /// Nanoseconds of work in each critical section.
     pub hold: u64,
-    /// Nanoseconds that a message takes, give or take a tenth.
+    /// The one-way latency of a message in nanoseconds, ±10%.
     pub one_way: u64,
     /// The maximum extra delay of a message in nanoseconds, as on a busy machine.
     pub delay: u64,
@@ -81,7 +81,8 @@ impl Workers {
         }
     }
 
-    /// Nanoseconds that a section takes without contention: the work, and two round trips.
+    /// Returns the duration of an uncontended section in nanoseconds: the work, and two round
+    /// trips.
     #[must_use]
     pub const fn section(&self) -> u64 {
         self.hold + 4 * self.one_way
@@ -90,7 +91,7 @@ impl Workers {
     /// Runs the measurement.
     ///
     /// # Errors
-    /// [`ConfigError`] if the core refuses the lock's configuration.
+    /// [`ConfigError`] if the core rejects the lock's configuration.
     pub fn run(&self) -> Result<Measured, ConfigError> {
         self.run_with_seed(0)
     }
@@ -243,7 +244,7 @@ impl Simulation {
         }
     }
 
-    /// Returns the worker's longest wait for the lock, including one that has not ended yet.
+    /// Returns the worker's longest wait for the lock, including a wait that has not ended yet.
     fn longest_wait(&self, worker: &Worker) -> u64 {
         let is_waiting = self.acquisitions[worker.latest_acquisition].lock.lease().is_none();
         let current_wait = if is_waiting { self.schedule.now() - worker.waiting_since } else { 0 };
@@ -383,7 +384,7 @@ impl Simulation {
         let Acquisition { lock, timer, .. } = &mut self.acquisitions[id];
         // A lock stores at most one event, so this needs no loop.
         let event = lock.poll_event();
-        // Timers cannot be cancelled. An outdated one still fires, which a lock tolerates.
+        // Timers cannot be cancelled. A stale timer still fires, which a lock tolerates.
         if let Some(at) = lock.poll_timeout().map(Instant::as_nanos)
             && at < *timer
         {

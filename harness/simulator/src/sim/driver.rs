@@ -31,14 +31,14 @@ impl<S: System> World<'_, S> {
         let now = self.now();
         let process = &mut self.clients[client];
         let reading = process.clock.read(now);
-        // The checker goes by `latest_reading`, which does not fall when the clock is set back.
+        // The checker uses `latest_reading`, which does not decrease when the clock is set back.
         process.latest_reading = process.latest_reading.max(reading);
 
         self.outbox.clear();
         call(&mut process.lock, Instant::from_nanos(reading), &mut self.outbox)
     }
 
-    /// Acts on what the lock has put into the outbox. `handled` describes the input that caused it.
+    /// Processes the lock's outbox. `handled` describes the input that caused the output.
     pub(super) fn handle_lock_output(&mut self, client: usize, handled: &Handled) {
         // Take the reusable buffer out of `self`, which the calls below borrow mutably.
         let out = std::mem::replace(&mut self.outbox, Outbox::new());
@@ -95,7 +95,7 @@ impl<S: System> World<'_, S> {
                 process.notified_attempt = Some(attempt.token());
             }
             (Handled::Notification, None) => self.checker.cover(Situation::NotifiedInVain),
-            // An attempt with another cause has replaced the notified one.
+            // An attempt with another cause has replaced the attempt that a notification triggered.
             (_, Some(_)) => process.notified_attempt = None,
             (_, None) => {}
         }

@@ -1,4 +1,4 @@
-//! Inspections: now and then a client asks all nodes who holds its lock.
+//! Inspections: at random intervals, a client queries all nodes for the holder of its lock.
 //!
 //! The system under test combines the replies into a verdict, such as "free" or "held". The checker
 //! compares that verdict with the `Sighting`s, the keys that the replying nodes really had.
@@ -22,7 +22,7 @@ const NO_EXPIRY: i64 = -1;
 /// The fence number in every reply. The check is only about the holder.
 const NO_FENCE: i64 = 0;
 
-/// The latest inspection. There is one at a time.
+/// The latest inspection. Only one inspection runs at a time.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Inspection {
     number: u64,
@@ -56,7 +56,7 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Sends the requests of the next inspection. The clients take turns.
+    /// Sends the requests of the next inspection. The clients are chosen round-robin.
     fn begin_inspection(&mut self) {
         let number = self.inspection.number + 1;
         let client = number as usize % self.clients.len();

@@ -36,7 +36,8 @@ pub(super) struct Link {
     pub(super) impairment: Impairment,
     /// The arrival time of the latest message, for each connection and each `Trip`.
     last_arrivals: [[TrueTime; 2]; CONNECTIONS_PER_LINK],
-    /// The token of the last release that the node ran, to notice if its acquire arrives later.
+    /// The token of the last release that the node ran, to detect if the matching acquire arrives
+    /// later.
     pub(super) released: Option<Token>,
     /// The token of the last acquire that the node may have accepted after the client stopped
     /// waiting for the reply.
@@ -173,7 +174,7 @@ impl<S: System> World<'_, S> {
         TripChoices::new(random).latency.around(self.settings.latency.min(max_average))
     }
 
-    /// Whether the message with this identity arrives twice.
+    /// Returns `true` if the message with this identity arrives twice.
     pub(super) fn is_duplicated(&self, client: usize, node: usize, identity: Identity) -> bool {
         let fault_permille = self.links[client][node].impairment.duplicate_permille;
         let permille = fault_permille.max(self.settings.network.duplicate_permille);
@@ -189,7 +190,8 @@ impl<S: System> World<'_, S> {
         for_duplicate.chance(permille)
     }
 
-    /// Whether messages can overtake each other on this link. Within a connection they never do.
+    /// Returns `true` if messages can be reordered on this link. Within a connection they never
+    /// are.
     pub(super) fn may_reorder(&self, client: usize, node: usize) -> bool {
         if self.settings.environment.has_connections {
             return false;

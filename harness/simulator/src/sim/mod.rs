@@ -8,7 +8,7 @@
 //! [`check`] runs one plan, [`Campaign`] runs many plans, and [`shrink()`] simplifies a plan that
 //! fails.
 //!
-//! # A lock of one's own
+//! # Testing your own lock
 //!
 //! Any [`System`] can be checked, and [`plain`] provides the usual Redis commands. The following
 //! example is `examples/toy_lock.rs`:

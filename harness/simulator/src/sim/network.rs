@@ -2,7 +2,7 @@
 //!
 //! A request goes through `send_request`, `request_arrives` and `response_arrives`, with a call of
 //! `transmit` for each of its two trips. `link` decides how long a trip takes, and whether the
-//! message is lost. Each step is noted in the run's history.
+//! message is lost. Each step is recorded in the run's history.
 
 use redlatch_core::Reply;
 use redlatch_node::{Nonce, reservation};
@@ -52,7 +52,7 @@ impl<R> Message<R> {
 enum Duplicator {
     /// The network, at random.
     Network,
-    /// A proxy that loses the first response to every request, and therefore repeats the request.
+    /// A proxy that loses the first response to every request, and therefore replays the request.
     Proxy,
 }
 
@@ -171,7 +171,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Adds the node's response to the message, and sends it back. It waits for a paused node.
+    /// Adds the node's response to the message, and sends it back. The request is deferred while
+    /// the node is paused.
     fn request_arrives(&mut self, message: &mut Message<S::Request>) {
         let node = usize::from(message.node);
         let server = &self.cluster.nodes[node];
@@ -212,7 +213,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Delivers a response. It waits for a paused client, and is lost on a crashed one.
+    /// Delivers a response. It is deferred while the client is paused, and lost if the client has
+    /// crashed.
     fn response_arrives(&mut self, message: &Message<S::Request>, response: Response) {
         let client = usize::from(message.client);
         let receiver = &self.clients[client];
@@ -283,13 +285,14 @@ impl<S: System> World<'_, S> {
     /// a key that its request has set, so the cleanup checks must excuse that key.
     fn excuse_unknown_key(&mut self, client: usize, answer: &Answer) {
         let may_have_key = answer.asked == Asked::Acquire && answer.answered != Answered::Rejected;
-        // Only a client with connections is excused, because closing one loses its replies.
+        // Only a client with connections is excused, because closing a connection loses its
+        // replies.
         if self.settings.environment.has_connections && may_have_key {
             self.links[client][answer.node].unanswered = Some(answer.token);
         }
     }
 
-    // Notifications. A node knows the waiter by its nonce.
+    // Notifications. A node identifies the waiter by its nonce.
 
     /// Sends a notification. It uses a separate connection, so it can overtake replies, or fall
     /// behind them.
@@ -317,7 +320,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Delivers a notification. It waits for a paused client, and is lost on a crashed one.
+    /// Delivers a notification. It is deferred while the client is paused, and lost if the client
+    /// has crashed.
     pub(super) fn notification_arrives(&mut self, notification: Notification) {
         let Notification { node, client, incarnation, nonce } = notification;
         let client = usize::from(client);

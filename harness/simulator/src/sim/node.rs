@@ -23,7 +23,7 @@ pub(crate) struct Data<N> {
 }
 
 impl<N: Node> Data<N> {
-    /// The same node after it has lost everything.
+    /// Returns the data after a total data loss.
     fn emptied(mut self) -> Self {
         self.cells.iter_mut().for_each(N::drop_all);
         Self { guard: Guard::default(), ..self }
@@ -47,7 +47,7 @@ pub(crate) struct SimNode<N> {
     /// Identifies the process. It increases with each crash or failover, which is how the restart
     /// guard notices them.
     run_id: u64,
-    /// How many faults keep the process down.
+    /// The number of active faults that keep the process down.
     pub(crate) active_crashes: u8,
     pub(crate) paused_until: TrueTime,
     /// The share of scripts that stop half-way, in thousandths.
@@ -205,7 +205,7 @@ impl<N: Node> SimNode<N> {
         let _ = self.data.guard.check(self.wall(now), self.run_id, quarantine_ms);
     }
 
-    /// The true time at which the quarantine ends.
+    /// Returns the true time at which the quarantine ends.
     pub(crate) fn quarantined_until(&self) -> TrueTime {
         // The guard names the last millisecond of the quarantine, hence the 1.
         self.clock.when((self.data.guard.quarantined_until() + 1) * MILLISECOND)
@@ -265,7 +265,7 @@ impl<N: Node> Nodes for Cluster<N> {
         server.data.cells[resource].has(server.wall(at), token)
     }
 
-    /// Whether the restart guard keeps the node from voting, now or when it is up again.
+    /// Returns `true` if the restart guard keeps the node from voting, now or when it is up again.
     fn is_withheld(&self, node: usize, at: TrueTime) -> bool {
         self.is_guarded && self.nodes[node].is_down_or_quarantined(at)
     }

@@ -1,8 +1,9 @@
 //! Leads a run through the stages of its recovery.
 //!
-//! While faults are active, a lock only has to be safe. Afterwards it must also work again. Most
-//! stages have a goal (`is_goal_reached`), and the run fails if their time is up first
-//! (`handle_stage_deadline`). The others just let their time pass. `finish_stage` has their order.
+//! While faults are active, a lock only has to be safe. Afterwards it must also make progress. Most
+//! stages have a goal (`is_goal_reached`), and the run fails if the stage times out first
+//! (`handle_stage_deadline`). The other stages just let time pass. `finish_stage` defines the order
+//! of the stages.
 
 use redlatch_core::Token;
 use redlatch_node::is_reservation;
@@ -35,7 +36,7 @@ impl Progress {
 }
 
 impl<S: System> World<'_, S> {
-    /// Enters the next stage if the current one has reached its goal.
+    /// Enters the next stage if the current stage has reached its goal.
     pub(super) fn advance_stage(&mut self) {
         if self.is_goal_reached() {
             self.finish_stage();
@@ -44,7 +45,7 @@ impl<S: System> World<'_, S> {
 
     fn is_goal_reached(&self) -> bool {
         match self.stage {
-            // All clients want the lock, and each must get it.
+            // All clients contend for the lock, and each must get it.
             Stage::Contend | Stage::ContendStarved => {
                 self.progress.granted_clients() == self.clients.len()
             }
@@ -83,10 +84,11 @@ impl<S: System> World<'_, S> {
         }
 
         match stage {
-            // These only let time pass: for the faults, or for keys and queues to expire.
+            // These stages only let time pass: for the faults, or for keys and queues to expire.
             Stage::Chaos | Stage::Settle | Stage::SettleQueues => self.finish_stage(),
 
-            // The plan lets winners starve the others, so those get more time, on their own.
+            // The plan lets winners starve other clients, so the starved clients get more time
+            // without the winners.
             Stage::Contend if self.settings.limits.may_starve && self.is_any_client_granted() => {
                 self.continue_as(Stage::ContendStarved);
             }
@@ -141,7 +143,8 @@ impl<S: System> World<'_, S> {
         self.enter_stage(Stage::Settle);
 
         // A restarted node's quarantine, in which it does not vote, begins at its first acquire.
-        // If it has had none, begin the quarantine now, so that it ends within this stage.
+        // If the node has had no acquire, begin the quarantine now, so that it ends within this
+        // stage.
         let Some(quarantine_ms) = self.settings.quarantine_ms else { return };
         let now = self.now();
         for node in &mut self.cluster.nodes {
@@ -155,7 +158,7 @@ impl<S: System> World<'_, S> {
         self.acquire_now(self.settings.seed as usize % self.clients.len());
     }
 
-    /// Hangs some nodes, and lets one client acquire: the next after the one in `begin_lone`.
+    /// Hangs some nodes, and lets one client acquire: the successor of the client in `begin_lone`.
     fn begin_hung(&mut self) {
         self.enter_stage(Stage::Hung);
 
@@ -194,7 +197,7 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Whether the current stage lets this client begin an acquire.
+    /// Returns `true` if the current stage lets this client begin an acquire.
     pub(super) fn may_acquire(&self, client: usize) -> bool {
         if self.stage == Stage::ContendStarved {
             return !self.progress.is_granted[client];
@@ -270,8 +273,8 @@ impl<S: System> World<'_, S> {
     // the first to reach some of the nodes. None gets a majority until random retry delays have
     // separated them.
 
-    /// Whether clients in lockstep can split the vote, and the lock can break that tie: it needs
-    /// enough attempts, and delays that can differ by more than a few round trips.
+    /// Returns `true` if clients in lockstep can split the vote, and the lock can break that tie:
+    /// it needs enough attempts, and delays that can differ by more than a few round trips.
     fn is_lockstep_possible(&self) -> bool {
         let nodes = self.cluster.nodes.len();
         let rivals = self.rivals();
@@ -308,7 +311,7 @@ impl<S: System> World<'_, S> {
         half + half * arrival_rank as u64 / rivals as u64
     }
 
-    /// Whether all ties are broken: each resource that clients want was granted in this stage.
+    /// Returns `true` if all ties are broken: each resource in use was granted in this stage.
     fn is_each_resource_granted(&self) -> bool {
         let resources = self.settings.resources;
         let mut is_resource_granted = [false; MAX_RESOURCES];
@@ -322,7 +325,7 @@ impl<S: System> World<'_, S> {
         is_resource_granted[..resources_in_use].iter().all(|&is_granted| is_granted)
     }
 
-    /// How many clients want the same resource.
+    /// Returns the number of clients that contend for the same resource.
     fn rivals(&self) -> usize {
         self.clients.len().div_ceil(self.settings.resources)
     }

@@ -1,5 +1,5 @@
-//! The constants of one simulated run: the plan's numbers in nanoseconds, and what follows from
-//! them.
+//! The constants of one simulated run: the plan's parameters in nanoseconds, and the values derived
+//! from them.
 //!
 //! A field of `Settings` without a comment is a copy of the parameter that `plan::Shape` describes.
 //!
@@ -15,7 +15,7 @@ use crate::system::{Environment, System};
 
 /// For how long a node reserves a key for a waiter, in nanoseconds.
 const RESERVATION: u64 = RESERVATION_MS * MILLISECOND;
-/// How long clients may take to connect again when all faults are over, in nanoseconds.
+/// How long clients may take to reconnect after all faults have ended, in nanoseconds.
 const RECONNECT_TIME: u64 = 3 * SECOND;
 /// The maximum number of crashed clients' waiters in one queue. Each wastes one reservation.
 const MAX_CRASHED_WAITERS: u64 = 8;
@@ -124,13 +124,14 @@ impl Settings {
 
 /// The time that a lock gets to recover, and the demands that it cannot meet under a plan.
 ///
-/// In the recovery, each client must get the lock within a time limit. The limit only has to tell a
-/// slow lock from a stuck one, so it is a generous sum of everything that can delay a grant.
+/// In the recovery, each client must get the lock within a time limit. The limit only has to
+/// distinguish a slow lock from a stuck lock, so it is a generous sum of everything that can delay
+/// a grant.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
     /// The time for each client to get the lock, or to become idle.
     pub(super) recovery_timeout: u64,
-    /// For how long a node may refuse the lock after its last use, by the node's own clock.
+    /// How long a node may reject acquires after the lock's last use, by the node's own clock.
     pub(super) max_blocked_time: u64,
     /// The total delay that faults can still cause after they have ended.
     pub(super) lingering_delay: u64,
@@ -156,7 +157,7 @@ impl Limits {
         let writer_claim = if has_readers(shape, system)? { WANTED_MS * MILLISECOND } else { 0 };
         let lingering_delay: u64 = plan.faults.iter().map(lingering_delay_of).sum();
 
-        // The clients connect again, wait for all that the faults have left behind, and retry.
+        // The clients reconnect, wait for everything that the faults have left behind, and retry.
         let connecting = if environment.has_connections { RECONNECT_TIME } else { 0 };
         let leftovers = LEFTOVER_KEY_TTLS * ttl
             + quarantine
@@ -179,7 +180,8 @@ impl Limits {
     }
 }
 
-/// A system with readers always makes client 1 a reader, so it is enough to look at that client.
+/// Returns `true` if the system has readers. A system with readers always makes client 1 a reader,
+/// so it is enough to check that client.
 fn has_readers(shape: &Shape, system: &impl System) -> Result<bool, PlanError> {
     Ok(system.configure(1, shape.config()?).is_shared())
 }
@@ -208,15 +210,16 @@ fn lingering_delay_of(fault: &Fault) -> u64 {
     }
 }
 
-/// Whether a client of a correct lock may never get its turn while others keep acquiring.
+/// Returns `true` if a client of a correct lock may never get its turn while other clients keep
+/// acquiring.
 fn may_starve(plan: &Plan, environment: Environment, waiting: &Waiting) -> bool {
     // Pollers that save commands take their turns late, which can outlast a few attempts.
     let turns_are_late = waiting.has_pollers() && waiting.budget.is_some();
     turns_are_late || !are_positions_fair(plan, environment, waiting)
 }
 
-/// Whether all clients get their queue positions from about the same clock. Otherwise, one of them
-/// may always be last.
+/// Returns `true` if all clients get their queue positions from about the same clock. Otherwise,
+/// one client may always be last.
 fn are_positions_fair(plan: &Plan, environment: Environment, waiting: &Waiting) -> bool {
     let clients_choose_positions = environment.has_connections || waiting.has_pollers();
     if !clients_choose_positions {
@@ -224,7 +227,7 @@ fn are_positions_fair(plan: &Plan, environment: Environment, waiting: &Waiting) 
         return true;
     }
 
-    // Each client goes by the median of its own nodes' clocks.
+    // Each client uses the median of its own nodes' clocks.
     let is_drift_allowed = plan.shape.clocks.rate_ppm <= plan.shape.drift_ppm;
     let medians_agree = plan.has_one_node_list() || is_drift_allowed;
     clocks_agree(plan) && medians_agree
@@ -285,8 +288,8 @@ pub(super) enum WaitMode {
 
 /// How the clients of one run wait.
 ///
-/// A client listens or polls. One that does not listen may also have a budget, as over HTTP. Plans
-/// have no fields for these choices, so consecutive seeds take turns among a few `Variant`s.
+/// A client listens or polls. A client that does not listen may also have a budget, as over HTTP.
+/// Plans have no fields for these choices, so consecutive seeds cycle through a few `Variant`s.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Waiting {
     /// In a run with pollers, one bit for each client: set if it polls, clear if it listens.
@@ -306,12 +309,12 @@ impl Waiting {
         }
     }
 
-    /// Whether clients may poll. All of them then choose their own queue positions.
+    /// Returns `true` if clients may poll. All clients then choose their own queue positions.
     const fn has_pollers(&self) -> bool {
         self.poller_mask.is_some()
     }
 
-    /// Returns the mode to set on the client's lock. Only runs with pollers set one.
+    /// Returns the mode to set on the client's lock. Only runs with pollers set a mode.
     pub(super) fn mode_of(&self, client: usize) -> Option<WaitMode> {
         let polls = self.poller_mask? & (1 << client) != 0;
         Some(if polls { WaitMode::Poll } else { WaitMode::Listen })
@@ -338,8 +341,10 @@ fn draw_poller_mask(plan: &Plan) -> Option<u64> {
     Some(if all_poll { u64::MAX } else { mix(plan.seed) })
 }
 
-/// Whether wall clocks differ by seconds at most. If they differ by more, so do the positions that
-/// clients choose, and a client whose position is always the latest starves on a busy lock.
+/// Returns `true` if wall clocks differ by seconds at most.
+///
+/// If they differ by more, the queue positions that clients choose differ too, and a client whose
+/// position is always the latest starves on a busy lock.
 fn clocks_agree(plan: &Plan) -> bool {
     let max_jump_us = u64::from(MAX_CLOCK_ERROR_MS) * 1_000;
     let has_large_jump = plan.faults.iter().any(|fault| {

@@ -75,11 +75,11 @@ struct Hold {
     fence: u64,
     job: Job,
     steps_done: u8,
-    /// The end of the lease on the client's clock, if the worker saw one at its previous step.
+    /// The end of the lease on the client's clock, if the worker had a lease at its previous step.
     previous_deadline: Option<u64>,
 }
 
-/// What a worker intends to do under one lock.
+/// The work that a worker plans to do while it holds one lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Job {
     steps: u8,
@@ -144,7 +144,7 @@ impl<S: System> World<'_, S> {
         self.set_timer(client);
     }
 
-    /// Whether the worker waits for its next acquire.
+    /// Returns `true` if the worker waits for its next acquire.
     pub(super) fn is_resting(&self, client: usize) -> bool {
         matches!(
             self.clients[client].worker.activity,
@@ -209,7 +209,7 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Begins an acquire, or postpones it if the lock is still busy with the previous one.
+    /// Begins an acquire, or postpones it if the lock is still busy with the previous acquire.
     fn acquire(&mut self, client: usize) {
         if !self.may_acquire(client) {
             return;
@@ -270,7 +270,7 @@ impl<S: System> World<'_, S> {
         Some(QueuePosition::since_millis(self.cluster.median_wall(self.now())))
     }
 
-    /// Gives the lock up, or cancels the acquire. Both are the same input to the lock.
+    /// Releases the lock, or cancels the acquire. Both are the same input to the lock.
     fn release_or_cancel(&mut self, client: usize) {
         self.note_client(client, What::Release);
         let reading = self.clients[client].read_clock(self.schedule.now());
@@ -283,7 +283,7 @@ impl<S: System> World<'_, S> {
 
     /// Tells the lock that its lease has ended by the worker's clock.
     fn report_lease_end(&mut self, client: usize) {
-        // Some locks then end the lease for good. For the others, this is an ordinary timeout.
+        // Some locks then end the lease permanently. For other locks, this is an ordinary timeout.
         let has_ended_lease = self.call_lock(client, |lock, now, out| lock.lose(now, out));
         let handled = if has_ended_lease { Handled::LeaseExpired } else { Handled::Input };
         self.handle_lock_output(client, &handled);

@@ -24,7 +24,7 @@ use crate::sim::settings::Settings;
 use crate::sim::stage::Stage;
 use crate::system::{Outbox, System};
 
-/// More events than this in one run are a livelock: of the lock under test, or of the harness.
+/// More events than this in one run indicate a livelock, in the lock under test or in the harness.
 const MAX_EVENTS: u64 = 20_000_000;
 /// Unix time at the beginning of every run, in nanoseconds.
 pub(super) const EPOCH: u64 = 1_790_000_000_000_000_000;
@@ -47,7 +47,7 @@ pub(super) mod topic {
     pub(crate) const INSPECTION: u64 = 7 << 56;
 }
 
-/// How a run ended.
+/// The outcome of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// The first violation; `None` if the run passed.
@@ -60,7 +60,7 @@ pub struct Outcome {
     pub time: TrueTime,
     /// How many locks were granted.
     pub grants: u64,
-    /// The names of the faults that began while a lock was held or a message was in transit.
+    /// The names of the faults that began while a lock was held or a message was in flight.
     pub struck: Vec<&'static str>,
     /// The coverage of the run.
     pub coverage: Coverage,
@@ -85,7 +85,7 @@ pub(super) enum Due<R> {
     FaultBegins(usize),
     /// A fault of the plan ends.
     FaultEnds(usize),
-    /// The time of a stage is up.
+    /// A stage reaches its deadline.
     StageEnds(Stage),
 }
 
@@ -132,7 +132,7 @@ pub struct World<'a, S: System> {
     /// The count for `Outcome::events`.
     pub(super) events: u64,
     pub(super) grants: u64,
-    /// The names of the faults that began while a lock was held or a message was in transit.
+    /// The names of the faults that began while a lock was held or a message was in flight.
     pub(super) disruptive_faults: Vec<&'static str>,
     pub(super) progress: Progress,
 }
@@ -147,8 +147,8 @@ impl<'a, S: System> World<'a, S> {
         Self::create(system, plan, checked, History::recording())
     }
 
-    /// Runs `plan` from beginning to end, or to the first violation. Of the history, only the hash
-    /// is kept.
+    /// Runs `plan` from beginning to end, or to the first violation. Keeps only the hash of the
+    /// history.
     pub(super) fn run(
         system: &'a S,
         plan: &Plan,
@@ -311,7 +311,7 @@ impl<'a, S: System> World<'a, S> {
         &self.history
     }
 
-    /// The true time, in nanoseconds since the run began.
+    /// Returns the true time, in nanoseconds since the run began.
     #[must_use]
     pub const fn now(&self) -> TrueTime {
         self.schedule.now()

@@ -1,7 +1,7 @@
 //! Redlatch's sessions as a system that the simulator can test.
 //!
 //! A *driver* does the I/O for a [`Session`], and [`SessionClient`] plays that part here. A session
-//! may still be cleaning up when the next one starts, so a client can have several. The driver
+//! may still be cleaning up when the next session starts, so a client can have several. The driver
 //! delivers each input to the session that it concerns, the *recipient*, and then collects outputs.
 //!
 //! Each session is wrapped in a `PlantedSession`, which can add a bug for the harness to find.
@@ -69,18 +69,18 @@ pub struct SessionClient {
     votes: Tally,
 }
 
-/// How a client waits for a lock that is taken.
+/// How a client waits for a lock that another client holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WaitMode {
     /// The simulator chooses the queue position, and the session gets no hints from the nodes.
     AssignedPosition,
     /// The session manages its queue position, and the nodes notify it.
     Listening,
-    /// The session manages its queue position, and asks the nodes whether it is its turn.
+    /// The session manages its queue position, and polls the nodes for its turn.
     Polling,
 }
 
-/// A session, and what its driver keeps for it.
+/// A session, and the driver's state for it.
 #[derive(Debug)]
 struct ActiveSession {
     /// The random bytes that identify the acquire in tokens and notifications.
@@ -120,7 +120,7 @@ impl SessionClient {
             Input::Acquire { nonce, proposal, position } => {
                 Some(self.start_session(nonce, proposal, position))
             }
-            // These two fail only if the lease has just expired, which an event reports too.
+            // These two calls fail only if the lease has just expired, which an event reports too.
             Input::Extend => {
                 self.deliver_to_latest(|session, now| session.extend(now).unwrap_or(()))
             }
@@ -148,7 +148,7 @@ impl SessionClient {
         let mut session = PlantedSession::new(Session::new(self.config), self.bug);
         session.set_max_commands(self.max_commands);
 
-        // A new session is idle, so it cannot refuse the acquire.
+        // A new session is idle, so the acquire cannot fail to start.
         match self.wait_mode {
             WaitMode::AssignedPosition => {
                 session.set_queue_position(position);
@@ -169,7 +169,7 @@ impl SessionClient {
         self.sessions.len() - 1
     }
 
-    /// Makes a call of the application. It uses the latest session; older ones only clean up.
+    /// Forwards an application call to the latest session; older sessions only clean up.
     fn deliver_to_latest(
         &mut self,
         call: impl FnOnce(&mut PlantedSession, Instant),
@@ -184,7 +184,8 @@ impl SessionClient {
         let index = self.take_pending(id)?;
         let session = &mut self.sessions[index].session;
 
-        // Hints are what a node adds to its reply: its clock, and the client's place in the queue.
+        // Hints are the fields that a node adds to its reply: its time, and the client's queue
+        // position.
         let uses_hints = matches!(self.wait_mode, WaitMode::Listening | WaitMode::Polling);
         if uses_hints && let Some(hints) = request.hints {
             session.handle_answer(self.now, &mut self.node_list, id, reply, hints);
@@ -222,7 +223,7 @@ impl SessionClient {
         for index in 0..self.sessions.len() {
             let is_due = self.sessions[index].wake_at.is_some_and(|at| at <= self.now);
             if recipient == Some(index) {
-                // The input has told it the time, so it needs no timeout.
+                // The input has advanced the session's time, so the session needs no timeout.
                 self.drain_outputs(index, out);
             } else if is_due {
                 self.sessions[index].session.handle_timeout(self.now);
@@ -260,8 +261,8 @@ impl ActiveSession {
         Self { nonce, session, pending: Vec::new(), wake_at: None }
     }
 
-    /// Whether the driver sends commands before it reports events. Real drivers differ in this, so
-    /// a random bit of the nonce decides.
+    /// Returns `true` if the driver sends commands before it reports events. Real drivers differ in
+    /// this, so a random bit of the nonce decides.
     const fn sends_before_reporting(&self) -> bool {
         let [.., random] = self.nonce;
         random.is_multiple_of(2)
@@ -367,14 +368,14 @@ pub(crate) enum SessionBug {
     OneDenial,
     /// An acquire continues when most nodes deny access.
     NoDenial,
-    /// Releases are repeated even beyond the budget of commands.
+    /// Releases are retried even beyond the budget of commands.
     CostlyReleases,
     /// A release is not retried when a node replies with an error.
     OneRelease,
 }
 
 impl SessionBug {
-    /// Decides who holds a lock, from the key that each node has reported.
+    /// Decides which client holds a lock, from the key that each node has reported.
     fn agreement(self, quorum: Quorum, answers: &[Option<KeyState>]) -> Agreement {
         if self != Self::Plurality {
             return Agreement::of(quorum, answers);
@@ -409,9 +410,9 @@ impl PlantedSession {
         Self { session, bug, is_given_up: false }
     }
 
-    /// Handles a node's refusal of access, as after a wrong password.
+    /// Handles a node's denial of access, as after a wrong password.
     fn handle_denial(&mut self, now: Instant, id: CommandId) {
-        // With `NoDenial`, the session takes it for an ordinary error.
+        // With `NoDenial`, the session treats the denial as an ordinary error.
         let is_denied = self.bug != SessionBug::NoDenial;
         self.session.handle_failure(now, id, NO_DETAILS, is_denied);
 
@@ -424,7 +425,7 @@ impl PlantedSession {
     /// Handles any other failure of a command.
     fn handle_error(&mut self, now: Instant, id: CommandId, command_kind: Asked) {
         if self.bug == SessionBug::OneRelease && command_kind == Asked::Release {
-            // Hide the error, so that the session sees no reason to repeat the release.
+            // Hide the error, so that the session does not retry the release.
             self.session.handle_reply(now, id, Reply::Accepted { fence: None });
             return;
         }
@@ -433,7 +434,7 @@ impl PlantedSession {
         self.session.handle_failure(now, id, NO_DETAILS, is_denied);
     }
 
-    /// Ends the lease for good, because the application has seen it expire.
+    /// Ends the lease permanently, because the application has seen it expire.
     fn handle_end_of_lease(&mut self, now: Instant) {
         if self.bug == SessionBug::Revived {
             // The session only learns the time, so a lease that was just extended stays valid.
@@ -466,7 +467,7 @@ impl PlantedSession {
         event
     }
 
-    /// Whether the driver can drop the session.
+    /// Returns `true` if the driver can drop the session.
     fn has_finished(&self) -> bool {
         let ends_early = self.bug == SessionBug::EndsWhenIdle && self.session.is_idle();
         self.session.is_over() || ends_early
@@ -497,7 +498,7 @@ fn count_votes(session: &Session, stale_acceptances: NodeSet) -> Tally {
         match response {
             Response::Accepted => votes.accepted.insert(node),
             Response::Rejected { .. } => votes.rejected.insert(node),
-            // In a tally, nodes that may not vote yet are a subset of the unknown ones.
+            // In a tally, the quarantined nodes are a subset of the unknown nodes.
             Response::Quarantined { .. } => {
                 votes.unknown.insert(node);
                 votes.quarantined.insert(node);

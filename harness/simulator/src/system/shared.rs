@@ -25,7 +25,7 @@ pub struct Shared<S> {
 }
 
 impl<S> Shared<S> {
-    /// Runs the clients of `system` on nodes that know shared locks.
+    /// Runs the clients of `system` on nodes that support shared locks.
     pub const fn new(system: S) -> Self {
         Self { clients: system, bug: None }
     }
@@ -91,7 +91,7 @@ impl SharedCell {
         self.readers.apply(&mut self.cell, now, op, notify)
     }
 
-    /// Whether `bug` acts on `request`.
+    /// Returns `true` if `bug` acts on `request`.
     fn is_triggered(&self, bug: SharedBug, now: WallMillis, request: &CoreRequest) -> bool {
         let is_from_reader = request.token().is_shared();
         let has_readers = self.is_held_by_readers(now);

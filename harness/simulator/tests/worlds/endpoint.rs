@@ -1,4 +1,5 @@
-//! Many locks at once on two endpoints: the first has byte streams, and the second requests.
+//! Simulates many concurrent locks on two endpoints: the first sends over byte streams, and the
+//! second sends individual requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -18,7 +19,7 @@ const FAULT: std::ops::Range<u64> = 1_000 * MS..8_000 * MS;
 const RANDOM_END: u64 = 60_000 * MS;
 /// After a hang, each connection resumes within this time, when TCP next retransmits.
 const MAX_RETRANSMIT: u64 = 500 * MS;
-/// The default for a ttl of 10 s.
+/// The default node timeout for a ttl of 10 s.
 const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 const STEADY: Load = Load {
     nodes: 3,
@@ -50,27 +51,27 @@ struct Load {
     calls: u64,
     /// The time between two calls.
     gap: u64,
-    /// With fewer names than calls, these compete and wait.
+    /// With fewer names than calls, the calls contend and wait.
     names: u64,
-    /// Another client holds so many of the names, with keys on only the first two nodes.
+    /// The number of names that another client holds, with keys on only the first two nodes.
     taken: u64,
     /// The time of the first call.
     start: u64,
     hold: u64,
-    /// Replaces that time for the first grant.
+    /// Overrides `hold` for the first grant.
     first_hold: Option<u64>,
     fault: Option<Fault>,
-    /// The wait of calls that do not compete, in seconds.
+    /// The wait of uncontended calls, in seconds.
     wait: u64,
-    /// Replaces the wait of all calls.
+    /// Overrides the retry policy of all calls.
     retry: Option<Retry>,
     /// The endpoint of each call.
     side: fn(u64) -> usize,
-    /// How long the transport needs for each command, one after the other.
+    /// How long the transport needs to send each command. It sends commands sequentially.
     send_time: u64,
     ttl_ms: u64,
     max_idle: Duration,
-    /// With another than 0, each connection begins with a handshake.
+    /// With a database other than 0, each connection begins with a handshake.
     database: u64,
     /// Faults of the first endpoint's connections, each on some of the nodes.
     random_faults: Option<Order>,
@@ -80,7 +81,7 @@ struct Load {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Order {
     OneAfterAnother,
-    /// The next faults begin during a stall, which can outlast the wait for late answers.
+    /// The next faults begin during a stall, which can outlast the wait for late replies.
     DuringStalls,
 }
 
@@ -88,9 +89,9 @@ enum Order {
 enum Fault {
     Hang,
     Down,
-    /// Requests vanish, and a connection that has lost one is dead for good.
+    /// Requests are dropped, and a connection that has lost a request is dead permanently.
     Partition,
-    /// The planted bug, at all times: answers on a connection overtake each other.
+    /// A planted bug that is active at all times: replies on a connection are reordered.
     WrongLock,
     /// Another planted bug: a release on a stalled connection deletes nothing.
     IdleRelease,
@@ -101,15 +102,16 @@ enum Fault {
 enum LinkFault {
     /// Open connections are reset.
     Cut,
-    /// So are new ones, while it lasts.
+    /// Like `Cut`, and new connections are reset too until the fault ends.
     Refused,
-    /// Open connections are silent for good, as if a load balancer had forgotten them.
+    /// Open connections become unresponsive permanently, as if a load balancer had dropped their
+    /// state.
     Forgotten,
-    /// So are new ones, while it lasts.
+    /// Like `Forgotten`, and it also affects connections that are opened before the fault ends.
     Partition,
-    /// Open connections deliver their bytes only when it ends.
+    /// Open connections deliver their bytes only when the fault ends.
     Stall,
-    /// So do new ones.
+    /// Like `Stall`, and new connections stall too.
     Hang,
     /// Open and new connections lead to a replica, and keep doing so afterwards.
     ReadOnly,
@@ -159,7 +161,7 @@ fn an_answer_that_reaches_the_wrong_lock_is_found() {
 
 #[test]
 fn a_single_node_serves_again_soon_after_its_fault() {
-    // A node that wakes up first runs the 1,024 commands that each endpoint has let pile up.
+    // A node that resumes first runs the backlog of 1,024 commands from each endpoint.
     for (fault, within) in [(Fault::Hang, 200), (Fault::Down, 10), (Fault::Partition, 2_600)] {
         let run = World::run(Load { nodes: 1, fault: Some(fault), ..STEADY });
         let last = run.failed.last().expect("calls fail meanwhile");
@@ -215,8 +217,8 @@ fn a_burst_on_a_slow_transport_gets_slower_and_does_not_fail() {
     }
 }
 
-/// At 200 requests a second, some attempts time out before the window has shrunk.
-/// So this is a rate.
+/// At 200 requests a second, some attempts time out before the window has shrunk. So this test
+/// asserts a failure rate.
 #[test]
 fn a_transport_that_is_too_slow_for_the_usual_window_does_not_collapse() {
     let load = Load { calls: 1_000, names: 1_000, wait: 60, side: |_| 1, ..BURST };
@@ -229,7 +231,7 @@ fn a_transport_that_is_too_slow_for_the_usual_window_does_not_collapse() {
     assert!(World::run(Load { send_time: 300 * MS, ..load }).failed.len() > 900);
 }
 
-/// Answers to requests take half a trip to a trip and a half.
+/// Replies to requests arrive after 0.5 to 1.5 round trips.
 #[test]
 fn answers_that_scatter_do_not_keep_the_window_small() {
     for fault in [None, Some(Fault::Hang)] {
@@ -289,7 +291,7 @@ fn a_busy_endpoint_comes_back_with_its_node() {
 fn each_form_of_retry_keeps_its_bounds_under_load_and_in_an_outage() {
     let (wait, three) = (Duration::from_secs(1), NonZeroU32::new(3).expect("not zero"));
     let of_attempts = 3 * (NODE_TIMEOUT + Retry::MAX_DELAY);
-    // Each with the time that its attempts may take, and whether that counts from the call.
+    // Each policy, the time that its attempts may take, and whether that time counts from the call.
     let forms = [
         (Retry::never(), NODE_TIMEOUT, false),
         (Retry::attempts(three), of_attempts, false),
@@ -312,15 +314,15 @@ fn each_form_of_retry_keeps_its_bounds_under_load_and_in_an_outage() {
             let load = Load { retry: Some(retry), fault, ..load };
             let run = World::run(load);
 
-            // A burst holds calls back. So does an outage, until two attempts have confirmed it and
-            // it has used up their time.
+            // A burst delays calls. An outage also delays them, until two attempts have confirmed
+            // the outage and it has used up the calls' time.
             let backlog = Duration::from_nanos(3 * load.calls * load.send_time);
             let outage = if fault.is_some() { allowed + 2 * NODE_TIMEOUT } else { Duration::ZERO };
             let limit = if is_final { allowed } else { allowed + backlog + outage };
             let slowest = Duration::from_nanos(run.slowest_outcome);
             assert!(slowest <= limit + Duration::from_millis(5), "{load:?}: {slowest:?}");
 
-            // One node splits no vote, so no attempt is free.
+            // A single node cannot split the vote, so there are no free attempts.
             assert!(run.retries.values().all(|it| *it < retry.max_attempts()), "{load:?}");
             let may_fail = fault.is_some() || load.names < load.calls || is_final && load.gap == 0;
             assert_eq!((!run.failed.is_empty(), run.unbacked), (may_fail, 0), "{load:?}");
@@ -332,7 +334,7 @@ fn with_and_without_outage(load: Load) -> [(Load, Option<Fault>); 3] {
     [None, Some(Fault::Hang), Some(Fault::Down)].map(|fault| (load, fault))
 }
 
-/// For the names that are taken, the hung node has the deciding vote.
+/// For the names that another client holds, the hung node has the deciding vote.
 #[test]
 fn attempts_that_wait_for_a_hung_node_do_not_hold_up_a_free_lock() {
     for (gap, retry) in [(0, Retry::never()), (MS, Retry::within(Duration::from_secs(1)))] {
@@ -356,9 +358,10 @@ fn faults_in_a_random_order_leave_no_lock_and_need_few_connections() {
     }
 }
 
-/// The limit on late acquires: a connection delivers an acquire after the release has run on
-/// another one, and breaks or turns read-only before it delivers the release too. Only the node
-/// could prevent that key, so this is a rate.
+/// Tests the limitation of late acquires: a connection delivers an acquire after the release has
+/// run on another connection, and breaks or turns read-only before it delivers the release too.
+///
+/// Only the node could prevent that key, so this test asserts a rate.
 #[test]
 fn a_lock_stays_only_if_a_stalled_connection_breaks_between_its_acquire_and_its_release() {
     let (mut calls, mut stayed) = (0, 0);
@@ -383,14 +386,14 @@ fn a_release_that_does_not_follow_its_acquire_is_found() {
     }
 }
 
-/// Returns seeds, each with 20 calls a second. The ttl is so long that no key expires.
+/// Returns seeds, each with a load of 20 calls a second. The ttl is so long that no key expires.
 fn random_loads(order: Order) -> impl Iterator<Item = (u64, Load)> {
     let (gap, hold) = (50 * MS, 300 * MS);
     let calls = RANDOM_END / gap;
     let load = Load { calls, names: calls, gap, hold, ttl_ms: 600_000, side: |_| 0, ..STEADY };
 
-    // A failed attempt doubles the pause between its releases (R21), so the last pause can be as
-    // long as the faults were.
+    // A failed attempt retries its releases with exponential backoff (R21), so the last delay can
+    // be as long as the faults were.
     let load = Load { count_keys_at: Some(2 * RANDOM_END + 5_000 * MS), ..load };
 
     seeds(16).map(move |seed| {
@@ -409,7 +412,7 @@ enum Route {
     Request(RequestId),
 }
 
-/// Each event has the number of its endpoint.
+/// An event of this world. Its number is the index of its endpoint.
 enum Own {
     Call(u64),
     Release(LockId, Lease),
@@ -421,8 +424,8 @@ enum Own {
     CountKeys,
 }
 
-/// The network's side of a connection. As with TCP, it delivers what was written even after the
-/// endpoint has closed it.
+/// The network's side of a connection. As with TCP, it delivers written bytes even after the
+/// endpoint has closed the connection.
 #[derive(Default)]
 struct Link {
     is_dead: bool,
@@ -434,7 +437,7 @@ struct Link {
 
 #[derive(Default)]
 struct Run {
-    /// When a lock was refused or lost.
+    /// The times at which an acquire failed or a lock was lost.
     failed: Vec<u64>,
     /// How often a lock was held although no majority had its token.
     unbacked: usize,
@@ -442,10 +445,10 @@ struct Run {
     slowest: u64,
     /// The longest time from a call to its grant or failure.
     slowest_outcome: u64,
-    /// The same for grants alone.
+    /// The longest time from a call to its grant.
     slowest_grant: u64,
     last_grant_at: u64,
-    /// How often each lock has tried again.
+    /// The number of retries of each lock.
     retries: BTreeMap<LockId, u32>,
     most_connections: usize,
     most_connections_to_a_node: usize,
@@ -453,7 +456,7 @@ struct Run {
     opened: usize,
     /// How many locks were blocked at `Load::count_keys_at`.
     stayed: usize,
-    /// How many of these would be free without the keys of `World::cut_off`.
+    /// How many of the blocked locks would be free without the keys of `World::cut_off`.
     late_acquires: usize,
     /// The time of each granted call, in the order of the grants.
     served: Vec<u64>,
@@ -471,7 +474,7 @@ struct World {
     /// The latest random fault of each node, and its end.
     faults: BTreeMap<usize, (LinkFault, u64)>,
     /// The nodes and resources of stalled acquires whose connection broke before their release was
-    /// due, or rejected it as read-only.
+    /// due, or rejected the release as read-only.
     cut_off: BTreeSet<(usize, Vec<u8>)>,
     /// The resource of each lock, and the time of its call.
     locks: BTreeMap<LockId, (String, u64)>,
@@ -557,7 +560,7 @@ impl World {
     fn handle(&mut self, side: usize, due: Due<Own>) {
         let (at, endpoint) = (self.kernel.now(), &mut self.endpoints[side]);
         let (now, Load { calls, names, .. }) = (Instant::from_nanos(at), self.load);
-        // Only timers are not events of this world.
+        // Every event other than `Due::Own` is a timer.
         let Due::Own(event) = due else { return endpoint.handle_timeout(now) };
         match event {
             Own::Call(call) => {
@@ -640,7 +643,7 @@ impl World {
         }
     }
 
-    /// Lets a connection lose all answers, and all commands that are written from now on.
+    /// Makes a connection drop all replies, and all commands that are written from now on.
     fn kill(&mut self, id: ConnectionId) {
         let (now, link) = (self.kernel.now(), self.links.get_mut(&id).expect("it was opened"));
         link.is_dead = true;

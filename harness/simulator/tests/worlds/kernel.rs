@@ -1,6 +1,8 @@
-//! What all worlds share: virtual time, dice, links to the nodes, and the driving of sessions.
+//! The code that all worlds share: virtual time, randomness, links to the nodes, and a session
+//! driver.
 //!
-//! Each event has a number. It is that of a session, unless a world says otherwise for its own.
+//! Each event has a number. The number identifies a session, unless a world defines another meaning
+//! for its own events.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +14,14 @@ use redlatch_simulator::sim::{Schedule, dice::Dice};
 
 pub(crate) const MS: u64 = 1_000_000;
 pub(crate) const EPOCH_MS: u64 = 1_790_000_000_000;
-/// A run that needs more events spins.
+/// A run that needs more events is in a busy loop.
 const MAX_EVENTS: usize = 1_000_000;
 
 pub(crate) enum Due<E> {
     /// A command reaches its node.
     Command(Command),
     Input(Input),
-    /// An event that only one world has.
+    /// An event that is specific to one world.
     Own(E),
 }
 
@@ -51,7 +53,7 @@ pub(crate) struct Node<const R: usize = 1, const W: usize = 64> {
     pub(crate) readers: Readers<R>,
 }
 
-/// Times are in ns.
+/// The event loop of a world. Times are in ns.
 pub(crate) struct Kernel<E> {
     pub(crate) dice: Dice,
     schedule: Schedule<(usize, Due<E>)>,
@@ -83,7 +85,7 @@ impl<E> Kernel<E> {
         EPOCH_MS + self.now() / MS
     }
 
-    /// Moves time to the next event, and skips timers that an earlier one has replaced.
+    /// Advances time to the next event, and skips timers that an earlier timer has replaced.
     pub(crate) fn advance(&mut self) -> Option<(usize, Due<E>)> {
         loop {
             let (number, due) = self.schedule.advance()?;
@@ -107,7 +109,8 @@ impl<E> Kernel<E> {
         self.at(self.now() + delay, number, event);
     }
 
-    /// Returns the next output of a session, commands first. Sets its timer if none is left.
+    /// Returns the next output of a session, commands first. Sets the session's timer if no output
+    /// is left.
     pub(crate) fn poll<F>(&mut self, number: usize, session: &mut Session<F>) -> Option<Output> {
         if let Some(command) = session.poll_command() {
             self.senders.insert(command.op.token().nonce(), number);
@@ -120,7 +123,7 @@ impl<E> Kernel<E> {
         event.map(Output::Event)
     }
 
-    /// Sets the timer of this number, unless it is due earlier.
+    /// Sets the timer with this number, unless it is already due earlier.
     pub(crate) fn set_timer(&mut self, number: usize, timeout: Option<Instant>) {
         let is_earlier = |at: &u64| self.timers.get(&number).is_none_or(|timer| at < timer);
         if let Some(at) = timeout.map(Instant::as_nanos).filter(is_earlier) {
@@ -129,13 +132,13 @@ impl<E> Kernel<E> {
         }
     }
 
-    /// Returns the time that a message takes: half a round trip, give or take 30 %.
+    /// Returns a one-way latency: half a round trip, ±30%.
     pub(crate) const fn delay(&mut self, round_trip: u64) -> u64 {
         self.dice.between(round_trip * 35 / 100, round_trip * 65 / 100)
     }
 
-    /// Sends a message. It does not overtake others on the same connection, if it has one: that of
-    /// a client to a node.
+    /// Sends a message. If it has a `connection` (a client and a node), it does not overtake other
+    /// messages on that connection.
     pub(crate) fn send(
         &mut self,
         connection: Option<(usize, NodeId)>,
@@ -153,7 +156,7 @@ impl<E> Kernel<E> {
         self.schedule.add(at, (number, message));
     }
 
-    /// Runs a command on a node. Returns its answer, and the sessions that it notifies.
+    /// Runs a command on a node. Returns the reply, and the sessions that the node notifies.
     pub(crate) fn execute<const R: usize, const W: usize>(
         &self,
         Node { cell, readers }: &mut Node<R, W>,
@@ -180,7 +183,7 @@ impl<E> Kernel<E> {
     }
 }
 
-/// The answer of a node that is down.
+/// Returns the input for a command whose node is down.
 pub(crate) fn no_answer<E>(id: CommandId) -> Due<E> {
     Due::Input(Input::Answer(id, Reply::Unknown, Hints::default()))
 }

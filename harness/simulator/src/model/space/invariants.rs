@@ -12,7 +12,7 @@ use crate::system::{ModelClient, ModelNode};
 const NO_FENCE: u32 = 0;
 
 impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
-    /// Whether the bounds ask for `invariant` to be checked.
+    /// Returns `true` if the bounds include `invariant`.
     fn is_enabled(&self, invariant: Invariant) -> bool {
         self.bounds.invariants.contains(&invariant)
     }
@@ -73,7 +73,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         self.count_backers(state, token) >= self.bounds.majority()
     }
 
-    /// Counts the nodes that back `token`: those that store it or are quarantined.
+    /// Counts the nodes that back `token`: the nodes that store it or are quarantined.
     pub(crate) fn count_backers(&self, state: &State, token: &Token) -> usize {
         let nodes = state.nodes[..self.bounds.nodes].iter().map(|&id| self.node(id));
         nodes.filter(|entry| entry.state.has(token) || entry.state.is_quarantined()).count()
@@ -105,7 +105,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         None
     }
 
-    /// Whether a writer and any other client both believe that they hold the lock.
+    /// Returns `true` if a writer and any other client both believe that they hold the lock.
     fn has_conflicting_holders(&self, state: &State) -> bool {
         let has_writer = self.beliefs(state).any(|belief| !belief.token.is_shared());
         has_writer && self.beliefs(state).count() > 1
@@ -134,10 +134,10 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     // The rules for fences:
     //
     // - `FenceUnique`: only readers may get the same fence.
-    // - `FenceOrder`: a fence exceeds its floor, except that a reader may repeat a reader's.
+    // - `FenceOrder`: a fence exceeds its floor, except that a reader may reuse a reader's fence.
     // - `HoldOrder`: no grant overtakes the fence of a lease that is still held.
 
-    /// Whether `invariant` is checked, and the model has the fences that it is about.
+    /// Returns `true` if `invariant` is checked, and the model has fences.
     pub(super) fn checks_fences(&self, invariant: Invariant) -> bool {
         self.bounds.fences.is_some() && self.is_enabled(invariant)
     }
@@ -183,12 +183,12 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         } else if self.checks_fences(Invariant::FenceOrder)
             || self.checks_fences(Invariant::HoldOrder)
         {
-            // The order needs only the largest.
+            // The order checks need only the largest fence.
             granted.raise_largest_of_writers(fence);
         }
     }
 
-    /// Whether another grant has overtaken the fence of a lease that is still held.
+    /// Returns `true` if another grant has overtaken the fence of a lease that is still held.
     fn has_stale_fence(&self, state: &State, belief: Belief) -> bool {
         let is_writer = !belief.token.is_shared();
         if is_writer {
@@ -236,7 +236,7 @@ impl GrantedFences {
         self.readers.into_iter().fold(NO_FENCE, u32::max)
     }
 
-    /// Whether an earlier grant rules out `fence` for a lease with `token`.
+    /// Returns `true` if an earlier grant rules out `fence` for a lease with `token`.
     fn is_taken(&self, fence: u32, token: &Token) -> bool {
         if token.is_shared() {
             self.writers.contains(&fence)
@@ -246,7 +246,7 @@ impl GrantedFences {
     }
 
     fn add_writer_fence(&mut self, fence: u32) {
-        // The last slot is unused, unless a client got more grants than it asked for.
+        // The last slot is unused, unless a client got more grants than it requested.
         self.writers[MAX_GRANTS - 1] = fence;
         self.writers.sort_unstable_by(|a, b| b.cmp(a));
     }

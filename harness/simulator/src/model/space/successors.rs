@@ -45,7 +45,8 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         }
     }
 
-    /// Visits the client's actions, and the steps in which a node carries out one of its requests.
+    /// Visits the client's actions, and the steps in which a node executes one of the client's
+    /// requests.
     fn visit_client(
         &self,
         state: &State,
@@ -58,7 +59,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         for (index, taken) in self.actions(entry).iter().enumerate() {
             let mut next = *state;
             next.clients[client] = taken.next;
-            // Note now which grants precede the acquire, to check its fence when it is granted.
+            // Record now which grants precede the acquire, to check its fence when it is granted.
             if taken.action == Action::Acquire && self.checks_fences(Invariant::FenceOrder) {
                 next.fence_floors[client] = self.fence_floor(state, client);
             }
@@ -99,10 +100,11 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         }
     }
 
-    /// Visits each way in which a node can carry out `request`.
+    /// Visits each way in which a node can execute `request`.
     ///
-    /// A release notifies queued waiters in turn, and reserves the key for the first that is
-    /// subscribed. Each choice of that *subscriber* is a step: none, the first waiter, and so on.
+    /// A release notifies queued waiters in order, and reserves the key for the first that is
+    /// subscribed. Each choice of that *subscriber* is a step: no waiter, the first waiter, and so
+    /// on.
     fn visit_request(
         &self,
         state: &State,
@@ -117,7 +119,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
 
         for &subscriber in subscribers {
             let key = ExecutionKey { node_state, op_id: request.op_id, subscriber };
-            // If the node does not get to this waiter, it gets to no later one either.
+            // If the node does not reach this waiter, it reaches no later waiter either.
             let Some(execution) = self.execute(key, cache) else { break };
 
             if subscriber != Subscriber::Absent {
@@ -127,7 +129,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         }
     }
 
-    /// Visits `execution` without a fault, and with each fault of the network that is left.
+    /// Visits `execution` without a fault, and with each network fault that the bounds still allow.
     fn visit_deliveries(
         &self,
         state: &State,
@@ -151,7 +153,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
                     next.nodes[usize::from(request.node)] = execution.next_node_state;
                     execution.reply_id
                 }
-                // The request is still in transit, so the node stays as it is.
+                // The request is still in flight, so the node is unchanged.
                 Delivery::ErrorWhilePending => error_id,
             };
             let key = AnswerKey { client_state, message_index: request.index, reply_id, delivery };
@@ -190,7 +192,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     /// Drops requests that can change neither their client nor their node, so that they do not
     /// multiply the states. An example is a release that expects no reply, for a key that is gone.
     ///
-    /// `prunable_nodes` tells where a client can spare requests, so only the node is left to check.
+    /// `prunable_nodes` already covers the client's side, so only the node is left to check.
     fn prune(&self, mut state: State) -> State {
         for client in 0..self.bounds.clients {
             for node_id in self.client(state.clients[client]).prunable_nodes {
@@ -204,8 +206,9 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         state
     }
 
-    // What a step does to one client or one node. A result that depends on it alone is kept in its
-    // entry. One that also depends on a request or a reply is kept in each thread's `Cache`.
+    // The effect of a step on one client or one node. A result that depends only on that client or
+    // node is cached in its entry. A result that also depends on a request or a reply is stored in
+    // each thread's `Cache`.
 
     /// Returns the actions that a client can take, one for each distinct result.
     pub(crate) fn actions<'a>(&'a self, entry: &'a ClientEntry<Client>) -> &'a [InternedAction] {
@@ -283,8 +286,8 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     }
 }
 
-/// Counts the fault of `delivery` against those that `state` has left. Returns `None` if none is
-/// left.
+/// Deducts the fault of `delivery` from the remaining faults of `state`. Returns `None` if no fault
+/// of that kind is left.
 fn spend_fault(mut state: State, delivery: Delivery) -> Option<State> {
     let count = match delivery {
         Delivery::Once => return Some(state),
@@ -296,9 +299,9 @@ fn spend_fault(mut state: State, delivery: Delivery) -> Option<State> {
     Some(state)
 }
 
-/// Whether a request of `client` other than an acquire may change the node.
+/// Returns `true` if a request of `client` other than an acquire may change the node.
 fn may_change_node<Node: ModelNode>(client: usize, node: &NodeEntry<Node>) -> bool {
-    // Readers share a key, so this client may be among them even if `owner` names another.
+    // Readers share a key, so this client may be a reader even if `owner` names another client.
     let may_have_key = node
         .owner
         .is_some_and(|owner| owner.is_shared() || usize::from(client_of(&owner)) == client);
