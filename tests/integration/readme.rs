@@ -34,7 +34,7 @@ redlatch.using("nightly-report", Duration::from_secs(30), async |lock| {
 Ok(())
 }
 
-/// The server to use instead of the one that the README names.
+/// The server to use instead of the address in the README.
 static SERVER: OnceLock<String> = OnceLock::new();
 
 /// Stands in for the real type in [`first_code_block`].
@@ -92,7 +92,7 @@ async fn the_example_program_runs() {
     cluster.freed("lock:report").await;
 }
 
-/// Checks that a page has so many blocks of Rust, and that all are parts of `code`.
+/// Checks that a page has `count` Rust blocks, and that `code` contains each of them.
 fn assert_blocks(page: &str, count: usize, code: &str) {
     let blocks = page.split("```rust\n").skip(1);
     let blocks: Vec<_> = blocks.filter_map(|rest| Some(rest.split_once("```")?.0)).collect();
@@ -118,7 +118,7 @@ async fn the_page_on_using_a_lock_runs() {
     cluster.freed("report").await;
 }
 
-/// `tests/promises/test_manual.py` checks its names.
+/// `tests/promises/test_manual.py` checks the names in the reference.
 #[test]
 fn the_reference_has_the_defaults_of_the_code() {
     let config = Options::new(Duration::from_secs(100)).config(Quorum::of(1).unwrap()).unwrap();
@@ -148,7 +148,7 @@ async fn the_recipes_run() {
     let observer =
         cluster.urls().iter().fold(redlatch::Redlatch::builder(), |it, url| it.node(url.as_str()));
     let observer = observer.key_prefix("lock:").build().unwrap();
-    // The leader works on until it is told to stop.
+    // The leader keeps working until it is asked to stop.
     let leads = eventually("it leads", async || {
         observer.inspect("scheduler").await.unwrap().holder.is_some()
     });

@@ -41,7 +41,7 @@ fn each_published_crate_has_its_readme_and_licences_and_no_tests() {
     }
 }
 
-/// They use each other's hidden items, which any release may change.
+/// The crates use each other's hidden items, which any release may change.
 #[test]
 fn published_crates_require_each_other_exactly() {
     let metadata = metadata();
@@ -57,7 +57,7 @@ fn published_crates_require_each_other_exactly() {
     assert!(checked >= 6, "there are requirements to look at");
 }
 
-/// Cargo.toml has the originals.
+/// `Cargo.toml` is the source of truth.
 #[test]
 fn copies_of_the_version_and_the_address_are_up_to_date() {
     let metadata = metadata();
@@ -122,7 +122,7 @@ fn install_sh_installs_only_what_has_the_right_checksum() {
     assert!(installed.status.success(), "{installed:?}");
     assert_eq!(release.sh("bin/redlatch").stdout, b"version 1\n");
 
-    // Root's tar would restore the owner in the archive.
+    // When run as root, tar would restore the owner that the archive records.
     assert!(release.sh("test -O bin/redlatch").status.success());
 
     release.pack("2");

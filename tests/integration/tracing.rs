@@ -1,4 +1,4 @@
-//! The events of `tracing` say what happened to which lock, and contain no secret.
+//! The `tracing` events say what happened to which lock, and contain no secret.
 
 #![expect(clippy::unwrap_used, reason = "a log that cannot be read fails the test")]
 
@@ -64,7 +64,7 @@ async fn the_life_of_a_lock_is_told_in_its_span_and_its_token_is_not() {
     assert!(!text.contains(&token[..32]), "the token is told");
 }
 
-/// R16: a replica that takes over may have forgotten locks, and nothing can be done about it then.
+/// R16: a promoted replica may have lost locks, and by then it is too late to act.
 #[tokio::test]
 async fn a_node_that_has_a_replica_is_warned_of() {
     let log = &*LOG;
@@ -91,6 +91,6 @@ async fn a_node_that_has_a_replica_is_warned_of() {
     let forgets = |line: &&str| line.contains("append-only file") && line.contains("WARN");
     let node = alone.addr().to_string();
     let told = text.lines().filter(forgets).find(|line| line.contains(&node));
-    // With what to do about it.
+    // The warning includes a hint.
     assert!(told.is_some_and(|line| line.contains("appendonly yes")), "{text}");
 }

@@ -1,11 +1,11 @@
-//! The seeds of the simulated tests in Rust, which include this file. `seed.js` is its twin.
+//! The seeds of the simulated Rust tests, which include this file. `seed.js` is its counterpart.
 
 use std::ops::Range;
 use std::sync::LazyLock;
 use std::{env, panic, thread};
 
 const VARIABLE: &str = "REDLATCH_BASE_SEED";
-/// No test takes more seeds than this, so two base seeds share none.
+/// The maximum number of seeds in a test, so that two base seeds share none.
 const SEEDS_PER_BASE: u64 = 1_000_000;
 
 /// Returns the first `count` seeds of the base seed in the environment, which is 0 by default.
@@ -13,7 +13,7 @@ pub(crate) fn seeds(count: u64) -> Range<u64> {
     first_seed()..first_seed() + count
 }
 
-/// Returns the first of these seeds. From then on, a failure prints how to repeat it.
+/// Returns the base seed's first seed, and makes later panics print how to repeat the test.
 pub(crate) fn first_seed() -> u64 {
     static BASE: LazyLock<u32> = LazyLock::new(|| {
         let base = read_base();

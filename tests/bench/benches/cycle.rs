@@ -1,9 +1,9 @@
-//! Nanoseconds of the protocol alone: what it adds to a lock whose round trips take microseconds at
-//! best.
+//! Measures the protocol's CPU cost in nanoseconds: its overhead on a lock whose round trips take
+//! microseconds at best.
 //!
-//! A *cycle* acquires and releases with every node saying yes: 2n commands encoded, 2n values
+//! A *cycle* acquires and releases with every node accepting: 2n commands encoded, 2n values
 //! decoded, 2n replies handled. A *reply* is one `handle_reply` and the polls after it, without
-//! bytes.
+//! encoding or decoding.
 
 use std::hint::black_box;
 
@@ -58,7 +58,7 @@ impl Rig<'_> {
         assert!(self.lock.is_idle());
     }
 
-    /// Every command goes out, then every node answers.
+    /// Encodes every command, and then handles every node's reply.
     fn round(&mut self, now: Instant) {
         while let Some(command) = self.lock.poll_command() {
             let args = self.wire.encode(&command.op, Form::Sha1, &mut self.buffer);
@@ -92,8 +92,8 @@ fn cycle(criterion: &mut Criterion) {
     }
 }
 
-/// A round of n replies to an acquire, and a poll after each, from a copy of the lock that waits
-/// for them. Divide by n, which the report calls elements.
+/// Measures a round of n replies to an acquire, with a poll after each, on a copy of the waiting
+/// lock. Divide by n, which the report calls elements.
 fn reply(criterion: &mut Criterion) {
     for (name, fenced) in [("reply", false), ("reply_with_fence", true)] {
         let mut group = criterion.benchmark_group(name);

@@ -1,4 +1,5 @@
-//! The blocking driver for embedders on three real servers: beside a hung one, and with many locks.
+//! Measures the blocking driver for embedders on three real servers: with one hung server, and with
+//! many locks.
 
 use std::alloc::System;
 use std::time::{Duration, Instant};
@@ -31,7 +32,7 @@ fn main() -> Result<(), driver::Error> {
 
 /// Takes 50 locks a second for 20 s. Returns the median time of a lock and its release.
 fn steady(name: &str, nodes: &[String], config: Config) -> Result<Duration, driver::Error> {
-    // The connections of an earlier driver end when they have been idle for 30 s.
+    // The connections of an earlier driver close when they have been idle for 30 s.
     thread::sleep(Duration::from_secs(32));
     let files = || fs::read_dir("/dev/fd").map(Iterator::count);
     let (driver, before) = (driver::Driver::start(Endpoint::new(nodes)?), files()?);

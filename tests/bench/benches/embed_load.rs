@@ -1,4 +1,4 @@
-//! The drivers for embedders on three real servers, with many calls at once.
+//! Measures the drivers for embedders on three real servers, with many concurrent calls.
 
 use std::collections::VecDeque;
 use std::sync::Barrier;
@@ -49,7 +49,7 @@ fn one_name(nodes: &[String], config: Config) -> Done {
     Ok(())
 }
 
-/// The transport carries one request after the other, and at most one in each millisecond.
+/// Measures a transport that sends requests sequentially, at most one per millisecond.
 fn slow_transport(nodes: &[String], config: Config) -> Done {
     let connect = |url: &String| redis::Client::open(url.as_str())?.get_connection();
     let mut connections = nodes.iter().map(connect).collect::<Result<Vec<_>, _>>()?;

@@ -1,4 +1,4 @@
-//! The nodes of a run: their faults, and what they saw.
+//! The nodes of a run: their faults and their statistics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,24 +13,24 @@ use crate::delay;
 use crate::record::Seen;
 use crate::scenario::{FAR, NODES, Scenario};
 
-/// How long a node may take to answer us.
+/// The timeout for connecting to a node.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How long what is in the air may take to arrive once all is well again.
+/// How long in-flight commands may take to arrive once all nodes are healthy again.
 const SETTLED_WITHIN: Duration = Duration::from_secs(3);
-/// How often a node is asked how many calls it got.
+/// The interval at which a node's call count is sampled.
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
-/// The keys that a client may leave: a lock of these names.
+/// The prefixes of the lock keys that a client may leave behind.
 const LOCKS: [&str; 2] = ["bench:", "redlock:bench:"];
 
 /// Five servers.
 pub struct Arena {
     nodes: Vec<Arc<dyn Node>>,
-    /// The URLs at which they are far away.
+    /// The URLs of the proxies that add latency to each node.
     far: Vec<String>,
 }
 
 impl Arena {
-    /// Starts them.
+    /// Starts the servers.
     pub fn start() -> Result<Self, String> {
         let nodes = Processes::new().without_clocks().start(NODES);
         let nodes = nodes.map_err(|error| error.to_string())?;
@@ -41,7 +41,7 @@ impl Arena {
         Ok(Self { nodes, far })
     }
 
-    /// Where they are in this scenario.
+    /// Returns the node URLs for this scenario.
     pub fn urls(&self, scenario: &Scenario) -> Vec<String> {
         if scenario.is_far {
             self.far[..scenario.nodes].to_vec()
@@ -50,13 +50,13 @@ impl Arena {
         }
     }
 
-    /// `redis_version` and the like, of the first.
+    /// Returns the `redis_version` of the first server.
     pub fn server(&self) -> String {
         let info = ask::<String>(&self.nodes[0], &["INFO", "server"]).unwrap_or_default();
         field(&info, "redis_version").map_or_else(|| "unknown".to_owned(), str::to_owned)
     }
 
-    /// Makes the last nodes as unwell as the scenario wants them.
+    /// Pauses or kills the last nodes, as the scenario specifies.
     pub fn harm(&self, scenario: &Scenario) -> Result<(), String> {
         let last = self.nodes.iter().rev();
         for node in last.clone().take(scenario.hung) {
@@ -68,7 +68,7 @@ impl Arena {
         Ok(())
     }
 
-    /// Makes all nodes well.
+    /// Resumes or restarts the nodes that the scenario has paused or killed.
     pub fn heal(&self, scenario: &Scenario) -> Result<(), String> {
         let last = self.nodes.iter().rev();
         for node in last.clone().take(scenario.hung) {
@@ -104,7 +104,7 @@ impl Arena {
         Ok(left as u64)
     }
 
-    /// Begins to look at the nodes that answer, without those that `scenario` has harmed.
+    /// Starts to collect statistics from the nodes that `scenario` leaves healthy.
     pub fn look(&self, scenario: &Scenario) -> Result<Look, String> {
         let well = scenario.nodes - scenario.hung - scenario.down;
         let nodes = self.nodes[..well].to_vec();
@@ -124,7 +124,7 @@ pub struct Look {
 }
 
 impl Look {
-    /// Returns their statistics since then.
+    /// Returns the nodes' statistics since the start of the phase.
     pub fn end(self) -> Result<Seen, String> {
         let peak = self.sampler.end();
         let count = self.nodes.len() as f64;
@@ -139,7 +139,7 @@ impl Look {
         }
         let after = self.nodes.iter().map(cpu_us).sum::<Result<f64, String>>()?;
         seen.cpu_us = (after - self.before) / count;
-        // Our own questions.
+        // Exclude the benchmark's own commands.
         for ours in ["info", "config|resetstat", "client|setinfo"] {
             seen.calls.remove(ours);
         }
@@ -147,7 +147,7 @@ impl Look {
     }
 }
 
-/// Counts a node's scripts every tenth of a second.
+/// Samples a node's count of script calls every 100 ms.
 struct Sampler {
     is_over: Arc<AtomicBool>,
     thread: JoinHandle<Vec<f64>>,
@@ -170,14 +170,14 @@ impl Sampler {
         Ok(Self { is_over, thread })
     }
 
-    /// The busiest tenth of a second, as a multiple of the average one.
+    /// Stops sampling. Returns the busiest interval's calls, as a multiple of the average.
     fn end(self) -> Option<f64> {
         self.is_over.store(true, Ordering::Relaxed);
         peak(&self.thread.join().unwrap_or_default())
     }
 }
 
-/// The largest step of a counter, as a multiple of the average step.
+/// Returns the largest increment of a counter, as a multiple of the average increment.
 fn peak(samples: &[f64]) -> Option<f64> {
     let steps: Vec<_> = samples.windows(2).map(|pair| pair[1] - pair[0]).collect();
     let mean = steps.iter().sum::<f64>() / steps.len() as f64;
@@ -213,7 +213,7 @@ pub(crate) fn number(info: &str, name: &str) -> f64 {
     field(info, name).and_then(|text| text.trim().parse().ok()).unwrap_or_default()
 }
 
-/// `cmdstat_set:calls=3,usec=…`, for each command.
+/// Parses the call count of each command from lines such as `cmdstat_set:calls=3,usec=…`.
 fn calls(info: &str) -> BTreeMap<String, f64> {
     let stats = info.lines().filter_map(|line| {
         let (command, stats) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;

@@ -1,5 +1,4 @@
-//! The chart of docs/bench.md: how fast each client is with all nodes well, and with one that
-//! hangs.
+//! The chart of docs/bench.md: each client's speed with healthy nodes, and with one hung node.
 
 use std::fmt::Write as _;
 
@@ -8,7 +7,7 @@ use crate::report::{Figure, figure, figures};
 use crate::scenario::Scenario;
 
 const WIDTH: usize = 640;
-/// Where bars begin, and how long they are at most.
+/// The left edge of the bars, and their maximum length.
 const LEFT: usize = 210;
 const LONGEST: f64 = 330.0;
 const ROW: usize = 26;
@@ -26,7 +25,7 @@ const CLIENTS: [(&str, &str, &str); 9] = [
     ("pottery", "pottery 3.0.1", "other"),
 ];
 
-/// As the pictures of the docs, in light and dark.
+/// The style of the docs' other pictures, for light and dark mode.
 const STYLE: &str = "\
 text{fill:#1f2328}.t{font-weight:600}.s{fill:#59636e;font-size:12px}.raw{fill:#8b949e}.ours{fill:#c2410c}.other{fill:#3f73b8}
 @media(prefers-color-scheme:dark){text{fill:#f0f6fc}.s{fill:#9198a1}.ours{fill:#f0733a}.other{fill:#6a9fe0}}";
@@ -57,10 +56,10 @@ const PANELS: [Panel; 2] = [
     },
 ];
 
-/// The chart, as SVG.
+/// Renders the chart as SVG.
 ///
 /// # Errors
-/// If it cannot be drawn.
+/// If the chart cannot be drawn.
 pub fn svg(run: &Run) -> Result<String, String> {
     let panel_height = 36 + ROW * CLIENTS.len();
     let height = PANELS.len() * (panel_height + 16) + 16;

@@ -25,7 +25,7 @@ struct Arguments {
 
 /// The default scenarios of `--quick`.
 const QUICK_SCENARIOS: [&str; 4] = ["one", "many", "hung1", "contention-8"];
-/// Whom, as well.
+/// The default subjects of `--quick`.
 const QUICK_SUBJECTS: [&str; 7] =
     ["ours-plain", "ours-fenced", "ours-plain-here", "raw-2t", "raw-1t", "raw-apart", "rslock"];
 
@@ -204,7 +204,7 @@ fn plan(arguments: &Measure) -> Result<Plan, String> {
     })
 }
 
-/// A record while the run goes on.
+/// Formats a record as a progress line.
 fn line(record: &Record) -> String {
     let Record { round, scenario, subject, threads, keys_left, .. } = record;
     let said = match (&record.failure, run::last(record)) {

@@ -1,5 +1,5 @@
-//! Puts a node further away, or behind a narrow link. Both pass bytes on without reading them, so
-//! that they cost each client the same.
+//! Proxies that add latency to a node, or limit its bandwidth. Both forward bytes without parsing
+//! them, so that they cost each client the same.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -7,19 +7,20 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How many pieces can be on their way in one direction.
+/// The maximum number of chunks in flight in one direction.
 const MAX_PIECES: usize = 1_024;
 
-/// Returns the address at which the replies of `node` take this much longer, until the process
-/// ends.
+/// Starts a proxy that delays the replies of `node` by `delay`, and returns its address. The proxy
+/// runs until the process exits.
 pub(crate) fn start(node: SocketAddr, delay: Duration) -> io::Result<SocketAddr> {
     listen(node, move |client, node| delay_replies(client, node, delay))
 }
 
-/// A link on which all connections to a node share a rate of commands, until the process ends.
+/// A proxy on which all connections to a node share a bandwidth limit. It runs until the process
+/// exits.
 pub(crate) struct NarrowLink {
     pub(crate) address: SocketAddr,
-    /// When the link takes its next bytes.
+    /// The time at which the link can accept more bytes.
     wire: Arc<Mutex<Instant>>,
 }
 
@@ -47,13 +48,13 @@ impl NarrowLink {
         Ok(Self { address, wire })
     }
 
-    /// Lets no command pass for this time, and returns after it.
+    /// Blocks the link for `time`, and returns afterwards.
     pub(crate) fn pause(&self, time: Duration) {
         occupy(&self.wire, time);
     }
 }
 
-/// Returns when the wire has done its earlier work, and has then been busy for this time.
+/// Reserves the wire for `time` after its earlier reservations, and sleeps until that has passed.
 fn occupy(wire: &Mutex<Instant>, time: Duration) {
     let mut free_at = wire.lock().unwrap_or_else(PoisonError::into_inner);
     *free_at = Instant::now().max(*free_at) + time;
@@ -63,7 +64,8 @@ fn occupy(wire: &Mutex<Instant>, time: Duration) {
     thread::sleep(until.saturating_duration_since(Instant::now()));
 }
 
-/// Returns an address whose connections `join` gets, each with a new one to `node`.
+/// Listens on a new address, and returns it. Passes each connection to `join`, with a new
+/// connection to `node`.
 fn listen(
     node: SocketAddr,
     join: impl Fn(TcpStream, TcpStream) -> io::Result<()> + Send + 'static,
@@ -77,7 +79,7 @@ fn listen(
         join(client, node)
     };
 
-    // The client reports a connection that fails.
+    // Ignore a failed connection, because the client reports it.
     thread::spawn(move || listener.incoming().for_each(|client| drop(client.and_then(&accept))));
     Ok(address)
 }

@@ -1,6 +1,6 @@
 //! Measures what a lock costs a node in memory, and in its append-only file.
 //!
-//! Speed does not matter here, so every client runs behind its adapter of the harness.
+//! Speed does not matter here, so every client runs behind its harness adapter.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 /// Long enough that no lock expires during a measurement.
 const TTL: Duration = Duration::from_secs(600);
-/// How long a client may take for one call.
+/// The timeout of one call.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Measures each adapter with `locks` locks, and returns a table of bytes for each lock.
+/// Measures each adapter with `locks` locks, and returns a table of bytes per lock.
 pub(crate) async fn report(adapters: &[String], locks: u32) -> Result<String> {
     let folder = adapter::folder().ok_or("run it in the tree: harness/adapters is not here")?;
     let mut table =
@@ -59,7 +59,7 @@ struct Usage {
 /// Locks `locks` new names on a new server, and returns how much the server has grown.
 async fn growth(command: &AdapterCommand, locks: u32, ending: Ending) -> Result<Usage> {
     let node = Processes::new().without_clocks().fsync(Fsync::Never).start(1)?.remove(0);
-    // The harness turns timestamps on. Latency histograms would count as memory of the locks.
+    // The harness turns AOF timestamps on, and latency histograms would count as the locks' memory.
     for setting in ["aof-timestamp-enabled", "latency-tracking"] {
         ask::<()>(&node, &["CONFIG", "SET", setting, "no"])?;
     }

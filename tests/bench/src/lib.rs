@@ -1,8 +1,9 @@
-//! The native driver, the raw floor and other clients, measured side by side on real servers.
+//! Benchmarks the native driver, raw redis-rs as a floor, and other clients on real servers.
 //!
-//! Each subject runs in a process of its own, which this program starts again for those in Rust.
-//! All are measured in turn, in rounds of changing order, and ratios are taken within a round: what
-//! else the machine does then hits both sides. `README.md` tells how to read the result.
+//! Each subject runs in a separate process. For subjects in Rust, this program starts itself again.
+//! The subjects are measured one after another, in rounds of changing order. Ratios are computed
+//! within a round, so that other load on the machine affects both sides. `README.md` explains how
+//! to read the result.
 
 pub mod arena;
 pub mod chart;

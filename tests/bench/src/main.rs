@@ -1,4 +1,4 @@
-//! The benchmark's command: see the library beside it.
+//! The benchmark's binary. The library of this package has the implementation.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! The process of a subject in Rust: it does what it is told and measures itself.
+//! The process of a subject in Rust, which runs its task and measures itself.
 
 use std::alloc::System;
 use std::io::Write;
@@ -18,7 +18,7 @@ use crate::record::{Contention, Line, Measured, Spread, Task};
 use crate::scenario::{Clients, HELD, Shape, WORK};
 use crate::subject::{Apart, Blocking, Client, Ours, Raw, Redlock, Rslock};
 
-/// Counts what this process allocates.
+/// Counts this process's allocations.
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
@@ -26,14 +26,14 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 const WARM_UP: Duration = Duration::from_millis(200);
 /// How long after the end a call may take before its worker counts as stuck.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// How long one worker alone is measured before the crowd.
+/// The duration of the single-worker phase, as a fraction of the contended phase.
 const SOLO_SHARE: f64 = 0.5;
-/// The longest latency that is told apart from longer ones.
+/// The upper bound of the latency histograms.
 const MAX_LATENCY: Duration = Duration::from_secs(600);
 
 type Outcome = Result<(), String>;
 
-/// Does the task as the subject that it names.
+/// Runs the task with the subject that it names.
 pub fn run(task: &Task) -> Outcome {
     let threads = task.threads;
     match task.subject.as_str() {
@@ -106,7 +106,7 @@ async fn measure<C: Client>(task: &Task) -> Outcome {
     Ok(())
 }
 
-/// Who says when to go on, over stdin and stdout.
+/// The link to the parent process, which starts each phase, over stdin and stdout.
 struct Conductor {
     lines: mpsc::UnboundedReceiver<()>,
 }
@@ -165,7 +165,7 @@ fn micros(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e6
 }
 
-/// Workers and what they want.
+/// A group of workers, with their clients and the resource that they lock.
 struct Crowd<C> {
     clients: Vec<C>,
     workers: usize,
@@ -237,7 +237,7 @@ impl Tally {
     }
 }
 
-/// The resource that a crowd shares: who was the last to have it, and since when he has not.
+/// The shared critical section: whether it is occupied, which worker left it last, and when.
 #[derive(Default)]
 struct Section {
     is_taken: AtomicBool,
@@ -246,7 +246,7 @@ struct Section {
 }
 
 impl<C: Client> Crowd<C> {
-    /// Every worker locks a resource of its own, over and over.
+    /// Makes every worker lock its own resource repeatedly, for the warm-up time.
     async fn warm_up(&self) -> Outcome {
         let mut workers = JoinSet::new();
         let end = Instant::now() + WARM_UP;
@@ -282,7 +282,8 @@ impl<C: Client> Crowd<C> {
     }
 
     async fn measure(&self, task: &Task, seconds: f64) -> Measured {
-        // Before the clock runs: the histograms of 64 workers take 40 ms to allocate.
+        // Allocate before the measurement starts: the histograms of 64 workers take 40 ms to
+        // allocate.
         let tallies: Vec<_> = (0..self.workers).map(|_| Tally::new()).collect();
         let start = Instant::now() + Duration::from_secs_f64(task.settle_seconds);
         let window = Window { start, end: start + Duration::from_secs_f64(seconds) };
@@ -338,7 +339,7 @@ fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Locks and unlocks a resource of its own until the end.
+/// Locks and unlocks the worker's own resource until the window ends.
 async fn lock_own<C: Client>(client: C, worker: usize, window: Window, mut tally: Tally) -> Tally {
     let resource = format!("bench:{worker}");
     loop {
@@ -366,7 +367,7 @@ async fn lock_own<C: Client>(client: C, worker: usize, window: Window, mut tally
     }
 }
 
-/// Works under the one lock that all want, over and over, until the end.
+/// Works under the contended lock repeatedly, until the window ends.
 async fn lock_shared<C: Client>(
     client: C,
     worker: usize,
@@ -416,8 +417,8 @@ async fn lock_shared<C: Client>(
     }
 }
 
-/// Timers of tokio have a resolution of a millisecond, which is as long as the work: threads can
-/// sleep for as long as they are told.
+/// Simulates work by sleeping on a thread. tokio's timers have a resolution of a millisecond, which
+/// is as long as the work, whereas a thread can sleep precisely.
 async fn work() {
     let worked = tokio::task::spawn_blocking(|| std::thread::sleep(WORK)).await;
     debug_assert!(worked.is_ok(), "nothing there panics");
@@ -433,7 +434,7 @@ async fn hold<C: Client>(client: &C) -> Result<Vec<C::Lock>, String> {
     workers.join_all().await.into_iter().collect()
 }
 
-/// Measures the cost of keeping them.
+/// Measures the cost of holding `locks`.
 async fn watch<C: Client>(client: &C, locks: &[C::Lock], seconds: f64) -> Measured {
     let before = Used::now();
     sleep(Duration::from_secs_f64(seconds)).await;

@@ -1,4 +1,4 @@
-//! Measurements of a subject, and statistics of its nodes: the words of the JSON.
+//! The JSON schema of a subject's measurements, and of its nodes' statistics.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::scenario::Scenario;
 
-/// The task of a subject: the argument of its process.
+/// A subject's task, which is passed to its process as an argument.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Task {
-    /// Its name.
+    /// The subject's name.
     pub subject: String,
-    /// How many threads its runtime has, in Rust.
+    /// The number of threads in the runtime of a subject in Rust.
     pub threads: usize,
     /// The scenario to run.
     pub scenario: Scenario,
@@ -20,13 +20,13 @@ pub struct Task {
     pub nodes: Vec<String>,
     /// How long to measure.
     pub seconds: f64,
-    /// How many workers there are, for programs that read no scenario's name.
+    /// The number of workers, for programs that do not parse the scenario's name.
     pub workers: usize,
-    /// Whether they all want one resource.
+    /// Whether all workers contend for one resource.
     pub contended: bool,
-    /// Whether each has a client of its own.
+    /// Whether each worker has its own client.
     pub own_clients: bool,
-    /// How long to go on before the clock counts, so that a fault is known by then.
+    /// How long to run before measuring, so that the client has detected a fault by then.
     pub settle_seconds: f64,
 }
 
@@ -34,9 +34,10 @@ pub struct Task {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Line {
-    /// Connected and warm: the next line that it reads begins the first phase.
+    /// The subject is connected and warmed up. The next line that it reads starts the first phase.
     Ready,
-    /// A phase is over: the next line that it reads begins the next, or the end.
+    /// A phase is over. The next line that the subject reads starts the next phase, or ends the
+    /// task.
     Measured(Box<Measured>),
 }
 
@@ -44,67 +45,67 @@ pub enum Line {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Measured {
-    /// How long it was measured.
+    /// The duration of the measurement.
     pub elapsed_us: f64,
     /// Locks acquired and released in that time.
     pub pairs: u64,
-    /// As well, from when the phase began: what the nodes counted belongs to these.
+    /// Locks acquired and released since the phase began. The nodes' statistics refer to these.
     pub pairs_counted: u64,
     /// Attempts that ended in an error.
     pub errors: u64,
     /// Workers that were still in a call long after the end.
     pub stuck: u64,
-    /// From the call of acquire to the return of release, less the work between.
+    /// The time from calling acquire until release returns, minus the work in between.
     pub pair_us: Spread,
-    /// The call of acquire alone.
+    /// The latency of acquire.
     pub acquire_us: Spread,
-    /// The call of release alone.
+    /// The latency of release.
     pub release_us: Spread,
-    /// Time of processors that the process used.
+    /// The CPU time that the process used.
     pub cpu_us: f64,
-    /// Allocations on the heap; none where nobody counts them.
+    /// The number of heap allocations, or `None` if the subject does not count them.
     pub allocations: Option<u64>,
-    /// Their bytes.
+    /// The number of bytes allocated.
     pub allocated_bytes: Option<u64>,
-    /// Locks still held at the end, of those that were to be.
+    /// The number of locks that were still held at the end, in the scenario `held`.
     pub held: Option<u64>,
-    /// Of contending workers.
+    /// The measurements of contending workers.
     pub contention: Option<Contention>,
 }
 
-/// How workers shared one resource.
+/// Measurements of workers that share one resource.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Contention {
-    /// How often each worker got it.
+    /// How often each worker got the lock.
     pub turns: Vec<u64>,
-    /// The longest that one waited, an end of the measurement counting as an end of waiting.
+    /// The longest wait of any worker. The end of the measurement also ends a wait.
     pub wait_max_us: f64,
-    /// How long they worked, on average.
+    /// The average time for which a worker held the lock.
     pub hold_us: f64,
-    /// From the call of release to the return of acquire in another worker.
+    /// The time from calling release until acquire returns in another worker.
     pub handover_us: Spread,
-    /// How often two worked at the same time, which must be never.
+    /// How often two workers held the lock at the same time. This must be 0.
     pub violations: u64,
 }
 
 /// Percentiles of a latency, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Spread {
-    /// Half of them were no longer.
+    /// The median.
     pub p50: f64,
-    /// 99 of 100 were no longer.
+    /// The 99th percentile.
     pub p99: f64,
-    /// 999 of 1,000 were no longer.
+    /// The 99.9th percentile.
     pub p999: f64,
     /// The average.
     pub mean: f64,
-    /// The longest.
+    /// The maximum.
     pub max: f64,
 }
 
 impl Spread {
-    /// Of nanoseconds.
+    /// Summarizes a histogram of nanoseconds.
     #[must_use]
     pub fn of_nanos(histogram: &Histogram<u64>) -> Self {
         let at = |quantile| micros(histogram.value_at_quantile(quantile));
@@ -127,11 +128,11 @@ fn micros(nanos: u64) -> f64 {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Seen {
-    /// Calls of each command, those inside scripts too.
+    /// The calls of each command, including calls inside scripts.
     pub calls: BTreeMap<String, f64>,
-    /// Times that a node read from its connections.
+    /// The number of reads from a node's connections.
     pub reads: f64,
-    /// Time of processors that a node used, in microseconds.
+    /// The CPU time that a node used, in microseconds.
     pub cpu_us: f64,
     /// The most calls that a node got in any tenth of a second, as a multiple of the average.
     pub peak: Option<f64>,
@@ -149,35 +150,35 @@ pub struct Phase {
 /// One subject in one scenario in one round.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Record {
-    /// Which round.
+    /// The index of the round.
     pub round: usize,
     /// The scenario.
     pub scenario: Scenario,
-    /// Whose.
+    /// The subject's name.
     pub subject: String,
-    /// How many threads its runtime had.
+    /// The number of threads in the subject's runtime.
     #[serde(default)]
     pub threads: usize,
-    /// Its phases; none if it did not come to an end.
+    /// The phases that the subject completed.
     pub phases: Vec<Phase>,
-    /// Locks left on any node after it had ended, all faults healed.
+    /// The locks left on any node after the subject had exited and all faults were healed.
     pub keys_left: u64,
-    /// Why there is nothing to see.
+    /// The reason why the measurement failed, if it did.
     pub failure: Option<String>,
 }
 
 /// A whole run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Run {
-    /// When it began, by the wall clock, in seconds since 1970.
+    /// The start time, in seconds since 1970.
     pub started_unix: u64,
-    /// Processors, kernel and servers.
+    /// A description of the processors and the Redis version.
     pub machine: String,
     /// How long each measurement took.
     pub seconds: f64,
-    /// Subjects that are not installed, and what installs them.
+    /// The subjects that are not installed, each with the command that installs it.
     pub missing: BTreeMap<String, String>,
-    /// Processors that others used meanwhile, on average.
+    /// The average number of processors that other processes used during the run.
     pub others: f64,
     /// The measurements.
     pub records: Vec<Record>,

@@ -1,7 +1,8 @@
-//! Measures how a client comes back from a pause of its server, while calls keep arriving.
+//! Measures how a client recovers from a pause of its server, while calls keep arriving.
 //!
-//! A fixed number of workers slows down with its server, and so never builds a backlog. Each client
-//! has its default settings here, because its retries are what is measured.
+//! The load is open-loop, because a fixed number of workers slows down with its server, and so
+//! never builds a backlog. Each client has its default settings here, because the point is to
+//! measure its retries.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -27,10 +28,10 @@ const PAUSE: Duration = Duration::from_millis(800);
 const NARROW_BYTES_PER_SECOND: u32 = 2_000_000;
 /// A call that takes longer has waited in a backlog.
 const SLOW_SECONDS: f64 = 0.5;
-/// The time for releases in the background, before the keys are counted.
+/// The time allowed for background releases, before the keys are counted.
 const SETTLE: Duration = Duration::from_secs(1);
 
-/// The calls of a subject's process, each for a lock of its own.
+/// The calls of a subject's process, each for a different lock.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Arrivals {
     subject: String,
@@ -40,7 +41,7 @@ pub(crate) struct Arrivals {
     gap: f64,
 }
 
-/// Its times are seconds since the first call.
+/// The result of one call. Times are in seconds since the first call.
 #[derive(Serialize, Deserialize)]
 struct Call {
     began: f64,
@@ -119,7 +120,7 @@ fn measure(subject: &str, fault: Fault) -> Result<[String; 3], String> {
     ])
 }
 
-/// The process of a subject in Rust. `programs/recovery.cjs` is its twin.
+/// Runs the process of a subject in Rust. `programs/recovery.cjs` is its counterpart.
 pub(crate) async fn run_subject(arrivals: &Arrivals) -> Result<(), String> {
     if arrivals.subject == "rslock" {
         let manager = rslock::LockManager::new(vec![arrivals.node.clone()]);

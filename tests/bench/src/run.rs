@@ -1,5 +1,4 @@
-//! A run: every subject in every scenario, each in a process of its own, in rounds of changing
-//! order.
+//! Runs every subject in every scenario, each in a separate process, in rounds of changing order.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,31 +16,32 @@ use crate::record::{Line, Measured, Phase, Record, Run, Task};
 use crate::scenario::{Clients, Scenario, Shape};
 use crate::subject;
 
-/// How long a subject may take beyond what it measures.
+/// How long a subject may take beyond its measurement time.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How long subjects go on after a fault before the clock counts.
+/// How long subjects run after a fault before the measurement starts, in seconds.
 const SETTLE: f64 = 0.3;
-/// How long held locks are watched, at least: three renewals of each.
+/// The minimum time for which held locks are measured: three renewals of each.
 const HELD_SECONDS: f64 = 10.0;
-/// Slow measurements take so many times as long, in so many times fewer rounds.
+/// The factor by which slow measurements take longer, and have fewer rounds.
 const SLOW: u8 = 4;
 
 /// The plan of a benchmark.
 pub struct Plan {
-    /// How often.
+    /// The number of rounds.
     pub rounds: usize,
     /// How long each measurement takes.
     pub seconds: f64,
-    /// Who.
+    /// The subjects to measure.
     pub subjects: Vec<&'static str>,
-    /// What.
+    /// The scenarios to run.
     pub scenarios: Vec<Scenario>,
 }
 
 impl Plan {
-    /// Whether the subject is measured in the scenario. What tells least is left out, so that a
-    /// whole run takes minutes: a library that waits for every node, or has no renewal, tells
-    /// nothing by some.
+    /// Returns `true` if the subject is measured in the scenario.
+    ///
+    /// The least informative combinations are omitted, so that a whole run takes minutes. Some
+    /// scenarios say nothing about a library that waits for every node, or has no renewal.
     fn has(subject: &str, scenario: &Scenario) -> bool {
         let is_driver = matches!(subject, "ours-plain" | "ours-fenced");
         let is_swift_peer = matches!(subject, "rslock" | "npm" | "node-redlock");
@@ -67,14 +67,14 @@ impl Plan {
     }
 }
 
-/// Whether a pair can take a large part of a round, or longer.
+/// Returns `true` if a pair can take a large part of a round, or longer.
 fn is_slow(subject: &str, scenario: &Scenario) -> bool {
     let is_peer = !subject.starts_with("ours-") && !subject.starts_with("raw-");
     !matches!(scenario.shape, Shape::Pairs { .. })
         || is_peer && (subject != "rslock" || scenario.is_faulty())
 }
 
-/// Does all of it; `tell` hears of each record.
+/// Runs the whole plan, and calls `tell` with each record.
 pub fn run(plan: &Plan, mut tell: impl FnMut(&Record)) -> Result<Run, String> {
     let arena = Arena::start()?;
     let mut run = Run {
@@ -118,7 +118,7 @@ pub fn run(plan: &Plan, mut tell: impl FnMut(&Record)) -> Result<Run, String> {
     Ok(run)
 }
 
-/// One subject in one scenario.
+/// Measures one subject in one scenario.
 fn one(
     arena: &Arena,
     plan: &Plan,
@@ -180,13 +180,13 @@ fn conduct(
         let seen = look.end()?;
         phases.push(Phase { measured, seen });
     }
-    // What it still has to do it does on nodes that are well.
+    // Heal first, so that the subject finishes its background work on healthy nodes.
     arena.heal(&task.scenario)?;
     process.go_on()?;
     process.end()
 }
 
-/// How a subject's process is started.
+/// The command that starts a subject's process.
 pub(crate) struct Launcher {
     argv: Vec<String>,
     environment: BTreeMap<String, String>,
@@ -203,7 +203,8 @@ impl Launcher {
         Self::new(subject, "recovery-subject", "recovery")
     }
 
-    /// A subject in Rust is a `command` of this program, and any other one a file of this `name`.
+    /// Creates a launcher. A subject in Rust runs as the subcommand `command` of this program, and
+    /// any other subject as the file `name` in `programs`.
     fn new(subject: &str, command: &str, name: &str) -> Result<Self, String> {
         let known = subject::PROGRAMS.iter().find(|(name, _)| *name == subject);
         let Some((_, adapter)) = known else {
@@ -228,7 +229,7 @@ impl Launcher {
     }
 }
 
-/// A subject's process, which ends with this.
+/// A subject's process, which is killed on drop.
 pub(crate) struct Running {
     child: Child,
     stdin: ChildStdin,
@@ -256,7 +257,7 @@ impl Running {
         Ok(Self { child, stdin, lines })
     }
 
-    /// Reads the next line, which is due after this time.
+    /// Reads the next line, which is due after the time `after`.
     pub(crate) fn read<T: DeserializeOwned>(&self, after: Duration) -> Result<T, String> {
         let line = self.lines.recv_timeout(after + PATIENCE).map_err(|_| "it ended, or hangs")?;
         serde_json::from_str(&line).map_err(|error| format!("{error}: {line}"))
@@ -267,7 +268,7 @@ impl Running {
     }
 
     fn end(mut self) -> Result<(), String> {
-        // Its last line closes what we read.
+        // Wait for the process to close its stdout.
         match self.lines.recv_timeout(PATIENCE) {
             Err(mpsc::RecvTimeoutError::Disconnected) => {}
             Ok(line) => return Err(format!("it said more than it was asked: {line}")),
@@ -285,7 +286,8 @@ impl Drop for Running {
     }
 }
 
-/// `/proc/stat`: user, nice, system, idle, iowait, irq, softirq, in hundredths of a second.
+/// Returns the machine's busy CPU time. `/proc/stat` lists user, nice, system, idle, iowait, irq
+/// and softirq, in hundredths of a second.
 fn busy_seconds() -> f64 {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
     let first = stat.lines().next().unwrap_or_default();
@@ -302,7 +304,7 @@ fn machine(arena: &Arena) -> String {
     format!("{cores} × {model}, Redis {}", arena.server())
 }
 
-/// The last phase's measurement, which is what a record is about.
+/// Returns the last phase's measurement, which is a record's main result.
 #[must_use]
 pub fn last(record: &Record) -> Option<&Measured> {
     record.phases.last().map(|phase| &phase.measured)

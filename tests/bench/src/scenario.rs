@@ -1,5 +1,4 @@
-//! Scenarios of the benchmark: how many workers do what, and what is wrong with the nodes
-//! meanwhile.
+//! The benchmark's scenarios: the workload, and the nodes' faults.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,13 +6,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The nodes of every scenario except those on a single node.
+/// The number of nodes in every scenario, except the single-node scenarios.
 pub const NODES: usize = 5;
-/// How many of them are a majority.
+/// The majority of [`NODES`].
 pub const QUORUM: usize = 3;
-/// The locks of [`Shape::Held`].
+/// The number of locks in [`Shape::Held`].
 pub const HELD: usize = 1_000;
-/// The work under a contended lock.
+/// The duration of the work under a contended lock.
 pub const WORK: Duration = Duration::from_millis(1);
 
 /// The round trip to nodes in the same data centre.
@@ -24,11 +23,11 @@ pub const FAR: Duration = Duration::from_millis(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Scenario {
-    /// Who does what.
+    /// The workload.
     pub shape: Shape,
     /// How many nodes the client uses.
     pub nodes: usize,
-    /// How many nodes stand still.
+    /// How many nodes are paused.
     pub hung: usize,
     /// How many nodes refuse connections.
     pub down: usize,
@@ -36,21 +35,21 @@ pub struct Scenario {
     pub is_far: bool,
 }
 
-/// Who does what.
+/// A workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Shape {
-    /// Workers with a resource each, which lock and unlock it.
+    /// Workers that each lock and unlock their own resource.
     Pairs {
-        /// How many.
+        /// The number of workers.
         workers: usize,
     },
     /// [`HELD`] locks that are held and renewed.
     Held,
-    /// Workers with one resource among them.
+    /// Workers that contend for one resource.
     Contention {
-        /// How many.
+        /// The number of workers.
         workers: usize,
-        /// Whose connections they use.
+        /// Whether the workers share a client.
         clients: Clients,
     },
 }
@@ -58,9 +57,9 @@ pub enum Shape {
 /// How many clients the contending workers have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Clients {
-    /// One, which they share.
+    /// All workers share one client.
     Shared,
-    /// One each, with connections of its own.
+    /// Each worker has its own client and connections.
     Own,
 }
 
@@ -69,7 +68,7 @@ impl Scenario {
         Self { shape, nodes: NODES, hung: 0, down: 0, is_far: false }
     }
 
-    /// All of them, in the order of the report.
+    /// Returns all scenarios, in the order of the report.
     #[must_use]
     pub fn all() -> Vec<Self> {
         let one = Self::healthy(Shape::Pairs { workers: 1 });
@@ -87,7 +86,7 @@ impl Scenario {
         all
     }
 
-    /// Whether `filter` is this scenario's name, or the beginning of it up to a dash.
+    /// Returns `true` if `filter` is this scenario's name, or a prefix of it that ends at a dash.
     #[must_use]
     pub fn is_meant(&self, filter: &str) -> bool {
         let name = self.to_string();
@@ -95,7 +94,7 @@ impl Scenario {
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
     }
 
-    /// How many phases a subject measures: contention begins with one worker alone.
+    /// Returns the number of phases. Contention has two, because it begins with a single worker.
     #[must_use]
     pub const fn phases(&self) -> usize {
         match self.shape {
@@ -104,7 +103,7 @@ impl Scenario {
         }
     }
 
-    /// Whether any node is not well.
+    /// Returns `true` if any node is hung or down.
     #[must_use]
     pub const fn is_faulty(&self) -> bool {
         self.hung + self.down > 0

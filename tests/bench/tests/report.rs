@@ -5,7 +5,7 @@ use redlatch_bench::record::{Contention, Line, Measured, Phase, Record, Run, See
 use redlatch_bench::report::{self, Ratio, figure, figures, ratio};
 use redlatch_bench::scenario::Scenario;
 
-/// A quick run of all scenarios, recorded on a busy machine.
+/// Returns a quick run of all scenarios, recorded on a busy machine.
 fn recorded() -> Run {
     serde_json::from_str(include_str!("recorded.json")).expect("a run")
 }
@@ -101,7 +101,7 @@ fn figures_are_for_one_pair() {
     assert_eq!(of(figures::rate), 1_000.0);
     assert_eq!(of(figures::cpu), 50.0);
     assert_eq!(of(figures::allocations), 4.0);
-    // What nodes count belongs to all pairs since the phase began.
+    // The nodes' counts refer to all pairs since the phase began.
     assert_eq!(of(figures::commands), 2.0);
     assert_eq!(of(figures::batch), 4.0);
 }

@@ -26,8 +26,8 @@ fn a_subject_is_measured_on_real_servers_and_leaves_nothing() {
     assert!(output.status.success(), "{errors}");
     let text = std::fs::read_to_string(&json).expect("what it wrote");
     let run: Run = serde_json::from_str(&text).expect("a run");
-    // Contention has a shared client and one each; the floor takes no part in it. Our client runs
-    // on one thread, and on two.
+    // Contention runs with a shared client and with one client per worker, but not with the floor.
+    // Our client runs on one thread, and on two.
     assert_eq!(run.records.len(), 3 + 3 + 4, "{errors}");
     for record in &run.records {
         assert_eq!(record.failure, None);

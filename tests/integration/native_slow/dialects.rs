@@ -1,4 +1,4 @@
-//! Both dialects on every kind of server: Redis 7.0 and whatever `redis-server` is here, a Redis
+//! Both dialects on every kind of server: the system's `redis-server` (such as Redis 7.0), a Redis
 //! that has `DELEX`, and a Valkey that has `DELIFEQ`.
 
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::support::{
 /// A kind of server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// `redis-server` of this machine; Debian's is 7.0.
+    /// The system's `redis-server`. Debian's is 7.0.
     Usual,
     Redis,
     Valkey,
@@ -165,7 +165,7 @@ async fn on_newer_servers_the_plain_dialect_runs_no_script() {
     }
 }
 
-/// Redis below 8.4 and Valkey below 9.0 have no other way to compare and act in one step.
+/// Redis below 8.4 and Valkey below 9.0 have no other way to compare and act atomically.
 #[tokio::test]
 async fn on_the_usual_server_the_plain_dialect_compares_by_scripts() {
     let cluster = Kind::Usual.cluster();
@@ -173,7 +173,7 @@ async fn on_the_usual_server_the_plain_dialect_compares_by_scripts() {
     let redlatch = builder(&cluster).plain().accept_other_nodes().build().expect("a client");
     let guard = cluster.granted(redlatch.acquire("job", options())).await;
     assert_eq!(scripts_run(&cluster), 6, "each connection tries EVALSHA and EVAL once");
-    // One for the lock, and one for the client's name.
+    // One `SET` for the lock, and one for the client's name.
     cluster.all("it got two SETs", |node| calls_of(node, "set") == 2).await;
     guard.extend().await.expect("an extension");
     guard.release().await.expect("a release");
@@ -182,8 +182,8 @@ async fn on_the_usual_server_the_plain_dialect_compares_by_scripts() {
     }
 }
 
-/// The rights of a user on servers that compare without a script, as `docs/permissions.md` lists
-/// them for the plain dialect.
+/// Returns a user's ACL permissions on servers that compare without a script, as
+/// `docs/permissions.md` lists them for the plain dialect.
 fn rights(delete: &'static str) -> [String; 5] {
     let rights = ["~job:*", "+set", &format!("+{delete}"), "+info", "+pttl"];
     rights.map(str::to_owned)
@@ -318,7 +318,7 @@ async fn the_plain_dialect_waits_for_a_lock() {
     }
 }
 
-/// A lease that the client could never extend or release is refused, not taken over.
+/// The client refuses to adopt a lease that it could never extend or release.
 #[tokio::test]
 async fn the_plain_dialect_adopts_no_lease_that_it_cannot_extend() {
     let cluster = Kind::Usual.cluster();

@@ -1,4 +1,4 @@
-//! Nodes whose server or login can change: Sentinel, Redis Cluster, DNS names and rotating
+//! Nodes whose server or credentials can change: Sentinel, Redis Cluster, DNS names and rotating
 //! passwords. Also RESP2 and RESP3.
 
 use std::net::{SocketAddr, TcpListener};
@@ -48,7 +48,7 @@ fn sentinel_url(hosts: &str) -> String {
     format!("redis+sentinel://:{PASSWORD}@{hosts}/{master}?{login}")
 }
 
-/// A master and its replica, and three sentinels that watch them.
+/// A master and its replica, and three sentinels that monitor them.
 struct Watched {
     sentinels: Sentinels,
     servers: Cluster,
@@ -57,7 +57,7 @@ struct Watched {
 impl Watched {
     async fn start() -> Self {
         let servers = Cluster::start_with(2, |_, builder| {
-            // Starts replication at once instead of waiting for more replicas.
+            // Starts replication immediately instead of waiting for more replicas.
             let args = ["--masterauth", PASSWORD, "--repl-diskless-sync-delay", "0"];
             builder.password(PASSWORD).args(&args)
         });
@@ -88,13 +88,13 @@ impl Watched {
     }
 
     fn replica_leads(&self) -> bool {
-        // Sentinels cut all connections to a server whose role they change, ours as well.
+        // Sentinels close all connections to a server whose role they change, including ours.
         let info = self.servers[1].try_query::<String>(&["INFO", "replication"]);
         info.is_ok_and(|info| info.contains("role:master"))
     }
 }
 
-/// R5: at worst, the node gives no answer during the failover.
+/// R5: at worst, the node does not reply during the failover.
 #[tokio::test]
 async fn a_failover_moves_the_node_and_locks_are_got_meanwhile() {
     let watched = Watched::start().await;
@@ -142,8 +142,8 @@ async fn the_master_that_sentinels_name_notifies_waiters() {
     assert_notified(&redlatch, &watched.servers[1], guard.expect("a guard")).await;
 }
 
-/// R18: for some seconds after a failover, sentinels name different masters. A client listens to
-/// the one that has its locks.
+/// R18: for some seconds after a failover, sentinels name different masters. A client subscribes on
+/// the master that has its locks.
 #[tokio::test]
 async fn waiters_are_notified_while_sentinels_disagree() {
     let servers = Cluster::start_with(2, |_, builder| builder.password(PASSWORD));
@@ -314,7 +314,7 @@ async fn three_masters() -> Cluster {
     redis_cluster(0, |builder| builder, RedisServer::port).await
 }
 
-/// The URL of a Redis Cluster with the addresses of its three masters.
+/// Returns the URL of a Redis Cluster, with the addresses of its three masters.
 fn cluster_url(servers: &Cluster) -> String {
     let hosts: Vec<_> = servers.iter().take(3).map(|server| server.addr().to_string()).collect();
     format!("redis+cluster://{}", hosts.join(","))
@@ -376,7 +376,7 @@ async fn the_doctor_finds_a_cluster_that_is_listed_once_for_each_of_its_servers(
 async fn a_dead_primary_of_a_cluster_is_named_without_advice_to_use_a_cluster() {
     let servers = three_masters().await;
     servers.command(&["CONFIG", "SET", "cluster-node-timeout", "600000"]);
-    // It has the slot of "job".
+    // Find the server that owns the slot of "job".
     let dead = servers.iter().find(|it| it.try_query::<()>(&["EXISTS", "job"]).is_ok());
     let dead = dead.expect("an owner");
     dead.kill();
@@ -399,7 +399,8 @@ async fn a_timeout_names_the_primary_of_a_cluster_that_has_gone_silent() {
     let silent = servers.iter().find(|it| it.try_query::<()>(&["EXISTS", "job"]).is_ok());
     let silent = silent.expect("an owner");
 
-    // Only timeouts reveal a silent server. Both steps are repeated, so a stall fails neither.
+    // Only timeouts reveal an unresponsive server. Both steps are retried, so a stall fails
+    // neither.
     let redlatch = Redlatch::builder().node(cluster_url(&servers)).build().expect("a client");
     let lock = async || redlatch.try_acquire("job", Duration::from_secs(5)).await;
     eventually("it is connected", async || lock().await.is_ok()).await;
@@ -410,7 +411,7 @@ async fn a_timeout_names_the_primary_of_a_cluster_that_has_gone_silent() {
     eventually("the error names the server", is_named).await;
 }
 
-/// `docs/permissions.md` adds this right for the servers of a Redis Cluster.
+/// `docs/permissions.md` adds this ACL permission for the servers of a Redis Cluster.
 #[tokio::test]
 async fn a_user_of_a_redis_cluster_needs_to_see_its_slots() {
     const RIGHTS: &str = "~job:* ~redlatch:fence:{job:*} ~redlatch:queue:{job:*} +evalsha +eval \
@@ -439,7 +440,7 @@ fn id(server: &RedisServer) -> String {
     server.query(&["CLUSTER", "MYID"])
 }
 
-/// Begins to move the slot of `job`. Returns the old server, the new one, and the slot.
+/// Starts to migrate the slot of `job`. Returns the old server, the new server, and the slot.
 fn begin_to_move(servers: &Cluster) -> (&RedisServer, &RedisServer, String) {
     let slot: u16 = servers[0].query(&["CLUSTER", "KEYSLOT", "job"]);
     let home = usize::from(slot / 5461).min(2);
@@ -449,7 +450,7 @@ fn begin_to_move(servers: &Cluster) -> (&RedisServer, &RedisServer, String) {
     (from, to, slot)
 }
 
-/// The old server answers `ASK` while the slot moves, and `MOVED` afterwards.
+/// The old server replies `ASK` while the slot migrates, and `MOVED` afterwards.
 #[tokio::test]
 async fn a_lock_follows_its_slot_to_another_server() {
     let servers = three_masters().await;
@@ -500,7 +501,7 @@ struct Replicated {
 
 impl Replicated {
     async fn start() -> Self {
-        // Starts replication at once instead of waiting for more replicas.
+        // Starts replication immediately instead of waiting for more replicas.
         let configure =
             |builder: RedisServerBuilder| builder.args(&["--repl-diskless-sync-delay", "0"]);
         let this = Self { servers: redis_cluster(1, configure, RedisServer::port).await };
@@ -520,7 +521,7 @@ impl Replicated {
         &self.servers[3]
     }
 
-    /// Waits until all servers that run know that the replica leads.
+    /// Waits until all running servers know that the replica has been promoted.
     async fn replica_leads(&self) {
         let id: String = self.replica().query(&["CLUSTER", "MYID"]);
         let sees_it_lead = |server: &RedisServer| {
@@ -601,7 +602,8 @@ async fn a_password_that_changes_is_asked_for_at_each_connection() {
     let guard = acquire_and_check(&redlatch, "job").await;
     let kill = || server.command(&["CLIENT", "KILL", "USER", "locker"]);
 
-    // The password changes only on the server: the login fails, and the error hides the password.
+    // The password changes only on the server: authentication fails, and the error hides the
+    // password.
     server.command(&["ACL", "SETUSER", "locker", "resetpass", ">second"]);
     kill();
     let error = redlatch.try_acquire("other", options()).await.expect_err("a wrong password");
@@ -628,8 +630,8 @@ async fn a_password_that_is_rotated_during_the_login_denies_no_call() {
     assert_granted(redlatch.try_acquire("job", options())).await;
 }
 
-/// redis-rs reconnects to each server with the former password, and only some orders of events show
-/// its refusal to a call.
+/// redis-rs reconnects to each server with the old password. Only some interleavings expose the
+/// resulting rejection to a call.
 #[tokio::test]
 async fn a_password_that_is_rotated_on_a_cluster_denies_no_call() {
     let servers = three_masters().await;
@@ -696,7 +698,7 @@ impl redis::io::AsyncDNSResolver for Names {
     }
 }
 
-/// A client that has used a node by its name, and the addresses that the name has.
+/// Returns a client that has used a node by its DNS name, and the addresses of that name.
 async fn named(server: &RedisServer) -> (Redlatch, Arc<Mutex<Vec<SocketAddr>>>) {
     let addresses = Arc::new(Mutex::new(vec![server.addr()]));
     let names = Names(addresses.clone());
@@ -711,7 +713,7 @@ async fn a_name_is_resolved_at_each_connection() {
     let servers = Cluster::start(2);
     let (redlatch, addresses) = named(&servers[0]).await;
 
-    // The old address stays in the list, and the client uses the one that answers.
+    // The old address stays in the list, and the client uses the address that responds.
     *addresses.lock().expect("no panic") = vec![servers[0].addr(), servers[1].addr()];
     servers[0].kill();
     let moved = async || redlatch.try_acquire("job", options()).await.is_ok();
@@ -720,7 +722,7 @@ async fn a_name_is_resolved_at_each_connection() {
     assert_eq!(fences, ["redlatch:fence:{job}"]);
 }
 
-/// A failover of MemoryDB forgets nothing, but `INFO` does not say so.
+/// A failover of MemoryDB loses no data, but `INFO` does not say so.
 #[tokio::test]
 async fn memorydb_is_recognized_by_its_name() {
     let server = RedisServer::start();

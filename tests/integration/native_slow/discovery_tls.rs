@@ -1,5 +1,4 @@
-//! TLS to nodes that are more than one server: sentinels and the master that they name, a Redis
-//! Cluster.
+//! TLS to nodes that consist of several servers: sentinels with their master, and Redis Cluster.
 
 use std::path::Path;
 use std::{env, fs};
@@ -77,7 +76,7 @@ fn sentinels_and_the_master_that_they_name_are_reached_by_tls() {
     block_on(assert_not_trusted(&url));
 }
 
-/// redis-rs makes the connections of a cluster, and has its own copy of the roots.
+/// redis-rs opens a cluster's connections itself, and has its own copy of the root certificates.
 #[test]
 fn a_running_client_follows_a_new_ca() {
     const NAME: &str = "a_running_client_follows_a_new_ca";
@@ -119,7 +118,7 @@ fn a_running_client_follows_a_new_ca() {
     }
 }
 
-/// Three masters with a third of the slots each, of one authority, that speak nothing but TLS.
+/// Starts three TLS-only masters with a third of the slots each, and certificates from one CA.
 async fn tls_cluster(authority: &Certificates) -> Cluster {
     let files = [
         ("--tls-ca-cert-file", authority.ca()),
@@ -185,8 +184,8 @@ fn only_the_ip_address_of_a_clusters_own_host_is_checked_against_its_name() {
     run_in_child(module_path!(), NAME, &folder.path().to_string_lossy(), Some(&trusted));
 }
 
-/// Two servers announce 127.0.0.1, and have a certificate for `localhost`. The third has another
-/// address, and a certificate for that.
+/// Locks on a cluster in which two servers announce 127.0.0.1, and have a certificate for
+/// `localhost`. The third has another address, and a certificate for that address.
 async fn lock_on_announced_addresses(folder: &Path) {
     let file = |host: &str, name: &str| folder.join(host).join(name).display().to_string();
     let mut hosts = [("localhost", "127.0.0.1"); 2].into_iter().chain([("127.0.0.2", "127.0.0.2")]);
@@ -215,7 +214,7 @@ async fn lock_on_announced_addresses(folder: &Path) {
         acquire_and_check(&redlatch, name).await.release().await.expect("a release");
     }
 
-    // The running client meets a new port.
+    // A server moves to a new port while the client is running.
     let spare = RedisServer::builder().start();
     spare.kill();
     let (port, bus) = (spare.port().to_string(), servers[1].bus_port().to_string());
@@ -226,7 +225,7 @@ async fn lock_on_announced_addresses(folder: &Path) {
     let locks = async || redlatch.try_acquire(unique_resource("{c}"), options()).await.is_ok();
     eventually("it locks there", locks).await;
 
-    // Another address does not pass with the certificate of the seed.
+    // The seed's certificate is not accepted for another address.
     let (certificate, key) = (file("localhost", "server.pem"), file("localhost", "server-key.pem"));
     servers[2].command(&["CONFIG", "SET", "tls-cert-file", &certificate, "tls-key-file", &key]);
     let error = no_quorum(new_client([&url]).try_acquire("a", options()).await);

@@ -14,8 +14,8 @@ use crate::support::{FOREVER, endless, ends};
 
 const REPLICAS: usize = 4;
 
-/// Lets replicas work while nodes fail. Locks last longer than the test, so nothing excuses a
-/// violation.
+/// Runs `work` on several application replicas while nodes fail. Locks outlive the test, so no
+/// expiry can excuse a violation.
 async fn while_nodes_fail<T>(work: impl AsyncFn(Vec<Redlatch>) -> T) -> Vec<T> {
     let mut outputs = Vec::new();
     for scenario in ["two-hung", "restart-with-data"] {
@@ -28,7 +28,7 @@ async fn while_nodes_fail<T>(work: impl AsyncFn(Vec<Redlatch>) -> T) -> Vec<T> {
     outputs
 }
 
-/// The fewest and the most times that one of ten runs was done.
+/// Returns, for each scenario, the minimum and maximum number of executions among ten runs.
 async fn runs(forgets_runs: bool) -> Vec<(usize, usize)> {
     while_nodes_fail(async |replicas| {
         let counts: Vec<AtomicUsize> = (0..10).map(|_| AtomicUsize::new(0)).collect();
@@ -61,11 +61,12 @@ async fn each_run_is_done_once_while_nodes_fail() {
     assert_eq!(hung, (1, 1));
     // If most nodes crash just when a run begins, it can be skipped.
     assert_eq!(restarted.1, 1);
-    // The planted bug: the lock is released after the run, and nobody remembers that it was done.
+    // The planted bug: the lock is released after the run, so nothing records that the run was
+    // done.
     assert_eq!(runs(true).await, [(REPLICAS, REPLICAS); 2]);
 }
 
-/// The most leaders at a time, and whether terms grew.
+/// Returns, for each scenario, the maximum number of concurrent leaders, and whether terms grew.
 async fn leaders(works_after_stop: bool) -> Vec<(usize, bool)> {
     while_nodes_fail(async |replicas| {
         let (leading, most, terms) = (AtomicUsize::new(0), AtomicUsize::new(0), Mutex::new(vec![]));
@@ -99,11 +100,11 @@ async fn leaders(works_after_stop: bool) -> Vec<(usize, bool)> {
 #[tokio::test]
 async fn there_is_one_leader_at_a_time_while_nodes_fail() {
     assert_eq!(leaders(false).await, [(1, true); 2]);
-    // The planted bug: leaders go on after they have given up their role.
+    // The planted bug: leaders keep working after they have stepped down.
     assert_eq!(leaders(true).await, [(REPLICAS, true); 2]);
 }
 
-/// How many replicas get one of three permits.
+/// Returns, for each scenario, how many replicas get one of three permits.
 async fn holders(one_allows_more: bool) -> Vec<usize> {
     while_nodes_fail(async |replicas| {
         let mut permits = Vec::new();
@@ -123,6 +124,6 @@ async fn holders(one_allows_more: bool) -> Vec<usize> {
 #[tokio::test]
 async fn a_semaphore_keeps_its_limit_while_nodes_fail() {
     assert_eq!(holders(false).await, [3; 2]);
-    // The planted bug: one client has another limit.
+    // The planted bug: one client has a different limit.
     assert_eq!(holders(true).await, [4; 2]);
 }

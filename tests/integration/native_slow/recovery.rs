@@ -1,4 +1,4 @@
-//! A busy client comes back with its real servers.
+//! A busy client recovers when its real servers do.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -9,11 +9,11 @@ use tokio::task::JoinSet;
 
 use crate::support::{FOREVER, assert_granted, calls_of, endless, ready, server_with_scripts};
 
-/// So many commands may wait for the answers of one node.
+/// The maximum number of in-flight commands for one node.
 const FULL_SOCKET: usize = 16_384;
 
-/// A full socket refuses each command at once, so a call that retries without a delay always has
-/// work for the engine's loop. The client runs on this thread, and stands still while that blocks.
+/// A full socket rejects each command immediately, so a call that retries without a delay keeps the
+/// engine's loop busy. The client runs on this thread, and stalls while the thread blocks.
 #[tokio::test]
 async fn a_client_reads_its_answers_while_a_full_socket_refuses_commands() {
     let server = server_with_scripts();
@@ -32,7 +32,7 @@ async fn a_client_reads_its_answers_while_a_full_socket_refuses_commands() {
 
     server.resume();
     while calls_of(&server, "evalsha") < scripts_before + 100 {}
-    // Redis writes its answers before it waits for more, so they have left before this one.
+    // Redis writes its replies before it waits for more input, so they precede the reply to `PING`.
     server.command(&["PING"]);
 
     let options = endless().wait(FOREVER).max_attempts(NonZeroU32::new(20).expect("not zero"));

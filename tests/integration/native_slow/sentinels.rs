@@ -1,5 +1,5 @@
-//! Sentinels that disagree or hang. They are stand-ins here, which can run in virtual time, and
-//! real in `discovery.rs` and `tests/failovers`.
+//! Sentinels that disagree or hang. These are mocks, which can run in virtual time. `discovery.rs`
+//! and `tests/failovers` use real sentinels.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -66,7 +66,7 @@ fn the_health_check_names_each_broken_sentinel_and_warns_only_of_a_second_primar
             assert!(found.iter().all(|it| it.starts_with(start) && it.ends_with(end)), "{found:?}");
         }
 
-        // The last sentinel hears of a failover during the check.
+        // The last sentinel learns of a failover during the check.
         let (redlatch, sentinels) = connect_by(&[right, right, stale]).await;
         let news = async {
             sleep(Duration::from_secs(2)).await;
@@ -138,7 +138,7 @@ fn a_user_who_may_only_ask_for_the_address_is_refused_once_and_follows_a_failove
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Sentinel {
-    /// The ports in its answers to `GET-MASTER-ADDR-BY-NAME`, and to `MASTER`.
+    /// The ports in its replies to `GET-MASTER-ADDR-BY-NAME`, and to `MASTER`.
     names: u16,
     describes: u16,
     epoch: Option<u64>,

@@ -1,4 +1,4 @@
-//! Nodes behind a transport of the application's: here the example with fred.
+//! Nodes behind a custom transport, here the example that uses fred.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -101,7 +101,7 @@ async fn a_node_that_is_down_is_named_and_gets_no_old_commands_when_it_is_back()
     eventually("it answers, and has not counted", is_back).await;
 }
 
-/// Answers `INFO` with nil, and all other commands with the function's result.
+/// A transport that replies to `INFO` with nil, and to other commands with the function's result.
 struct Broken(fn() -> Result<Reply, Error>);
 
 impl Transport for Broken {
@@ -123,8 +123,8 @@ async fn the_error_of_a_lock_says_what_the_transport_has_done() {
     }
 }
 
-/// Rejects the first acquire and accepts the second. A late one does the opposite, and answers the
-/// first only when the test says so.
+/// A transport that rejects the first acquire and accepts the second. With `is_late` it does the
+/// opposite, and replies to the first acquire only when the test allows it.
 struct Scripted {
     is_late: bool,
     may_answer: watch::Receiver<bool>,
@@ -146,7 +146,7 @@ impl Transport for Scripted {
     }
 }
 
-/// R6. The client runs on the test's thread, so that it gets both answers in one turn.
+/// R6. The client runs on the test's thread, so that it gets both replies in one scheduler pass.
 #[tokio::test]
 async fn late_acquires_that_are_answered_together_are_all_released() {
     let (gate, may_answer) = watch::channel(false);

@@ -1,4 +1,4 @@
-//! The scripts in Lua 5.4, which Dragonfly has. Their commands go to a real Redis.
+//! Runs the scripts in Lua 5.4, which Dragonfly uses. Their commands go to a real Redis.
 
 use std::io::Write as _;
 use std::process::{Child, Command, Stdio};
@@ -23,7 +23,7 @@ fn a_script_that_answers_a_quotient_is_found() {
 }
 
 fn compare(change: fn(&str) -> String) {
-    // The clocks of both servers are equal, and stand still between pauses.
+    // The clocks of both servers are equal, and advance only during pauses.
     in_virtual_time(async {
         let processes = [RedisServer::start(), RedisServer::start()];
         let [mut redis, store] = processes.each_ref().map(Server::connect);
@@ -52,7 +52,7 @@ fn compare(change: fn(&str) -> String) {
 }
 
 struct Lua {
-    /// It ends with its input.
+    /// The interpreter, which exits when its stdin closes.
     process: Child,
     parser: redis::Parser,
     store: Server,
@@ -96,7 +96,7 @@ impl Lua {
     }
 }
 
-/// Writes a reply as the Lua value that a script gets.
+/// Formats a reply as the Lua value that a script gets.
 fn literal(value: &Value) -> String {
     match value {
         Value::Nil => "false".to_owned(),

@@ -1,9 +1,9 @@
-//! `redlatch_node::Node` answers as real servers do: both get the same random commands, and every
-//! reply must be equal.
+//! A differential test of `redlatch_node::Node` against real servers: both get the same random
+//! commands, and every reply must be equal.
 //!
 //! Keys expire by the server's clock, so the model is given the millisecond in which the server ran
-//! each command. The test reads the server's time before and after it. If the command ran at the
-//! edge of two milliseconds, nobody can tell in which of them, and the sequence ends there.
+//! each command. The test reads the server's time before and after the command. If the two readings
+//! fall in different milliseconds, the time is ambiguous, and the sequence ends there.
 
 mod lua54;
 
@@ -22,16 +22,16 @@ use redlatch_core::{Fence, Op, Proposal, QueuePosition, Token, Ttl, Waiting};
 use redlatch_node::{Node, Notified, Notify, Value};
 use redlatch_tests::{PATIENCE, RedisServer};
 
-/// Replies to compare on each server.
+/// The number of replies to compare on each server.
 const REPLIES: usize = 8_000;
-/// Commands in a sequence.
+/// The number of commands in a sequence.
 const COMMANDS: usize = 80;
-/// More sequences than this mean that the machine is too slow to compare anything.
+/// The maximum number of sequences. Needing more means that the machine is too slow to compare.
 const MAX_SEQUENCES: u64 = 10_000;
 /// The longest ttl of clients with a restart guard.
 const GUARD_MS: u64 = 12;
 
-/// The client that is subscribed: the first half of its nonces.
+/// The id of the subscribed client, which fills the first half of its nonces.
 const SUBSCRIBED: u8 = 0x11;
 const CHANNEL: &str = "redlatch:notify:1111111111111111";
 
@@ -41,7 +41,7 @@ const NAMES: [&[u8]; 3] = [b"a", b"{a}b", b"{a}"];
 /// A name that can have neither a fence nor a queue.
 const BARE: &[u8] = b"a}b";
 
-/// One thing that happens to a node.
+/// An event in a node's random sequence.
 #[derive(Debug)]
 enum Step {
     Command(Vec<Vec<u8>>),
@@ -71,7 +71,7 @@ fn draw_step(rng: &mut Rng) -> Step {
     }
 }
 
-/// A batch of up to five commands.
+/// Draws a batch of up to five commands.
 fn draw_batch(rng: &mut Rng) -> Vec<Vec<u8>> {
     let (mut keys, mut letters, mut args, len) =
         (Vec::new(), Vec::new(), Vec::new(), rng.usize(1..6));
@@ -137,7 +137,7 @@ fn draw_op(rng: &mut Rng) -> Op {
     let token = if nonce[15] > 2 { token.shared() } else { token };
     let millis = if rng.bool() { rng.u64(1..10) } else { [15, 60_000][rng.usize(..2)] };
     let ttl = Ttl::from_millis(millis).expect("a legal ttl");
-    // Clients whose clocks are about right, others, and the edge between them.
+    // Offsets of nearly correct clocks, of wrong clocks, and of the boundary between the two.
     let micros = now_micros();
     let off = [rng.u64(..5), rng.u64(..100_000), 249_500 + rng.u64(..1_000), 3_600_000_000];
     let off = off[rng.usize(..off.len())];
@@ -155,7 +155,8 @@ fn draw_op(rng: &mut Rng) -> Op {
             let position = match rng.u8(..12) {
                 0..=2 => None,
                 3 => Some(position),
-                // The model takes a listener at its word.
+                // The model trusts a listener's claim to be subscribed, so only that client may
+                // make it.
                 4 | 5 if client == SUBSCRIBED => Some(position.of(Waiting::Listens(millis))),
                 4..=7 => Some(position.of(Waiting::Polls(millis))),
                 8 | 9 => Some(position.of(Waiting::Peeks)),
@@ -167,7 +168,7 @@ fn draw_op(rng: &mut Rng) -> Op {
     }
 }
 
-/// The wall clock of this machine, and so of the servers.
+/// Returns this machine's wall clock time, which is also the servers' time.
 fn now_micros() -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("after 1970");
     u64::try_from(now.as_micros()).expect("before the year 500,000")
@@ -249,16 +250,16 @@ struct Coverage {
     replies: usize,
     grants: usize,
     refusals: usize,
-    /// Fences for which the node's time counted instead of the client's.
+    /// Fences that came from the node's time instead of the client's.
     corrections: usize,
     quarantines: usize,
     notifications: usize,
-    /// Pollers whose turn it was, and those that had others ahead of them.
+    /// Pollers whose turn it was, and pollers that had other waiters ahead of them.
     turns: usize,
     waits: usize,
     /// Inspections in the last millisecond of a key.
     edges: usize,
-    /// Commands in batches, by their answers.
+    /// Commands in batches, by their reply codes.
     batched: [usize; 4],
     batched_refusals: usize,
 }
@@ -318,7 +319,7 @@ impl Coverage {
     }
 }
 
-/// The model, or one with a bug.
+/// The model's `execute` function, or a variant with a planted bug.
 type Execute = fn(&mut Node, u64, &[&[u8]], Notify<'_>) -> Value;
 
 fn run_sequence(
@@ -375,7 +376,7 @@ fn run_sequence(
                 node.flush();
             }
             Step::Restart => {
-                // As if this process had loaded the data of another.
+                // As if this process had loaded another process's data.
                 let marker = str::from_utf8(MARKER).expect("text");
                 server.text(&["SET", marker, "another", "XX"]);
                 run_id += 1;
@@ -433,7 +434,7 @@ fn compare(process: &RedisServer, execute: Execute) {
     panic!("{MAX_SEQUENCES} sequences compared too little: {coverage:?}");
 }
 
-/// A server that `just setup` installs.
+/// Starts a server that `just setup` has installed.
 fn installed(name: &str) -> RedisServer {
     let path = format!("target/servers/{name}/{name}-server");
     let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(&path);

@@ -14,13 +14,13 @@ fn a_number_that_is_no_fence_is_no_answer() {
     assert_eq!(answer, Answer::Reply(Reply::Unknown));
 }
 
-/// R15: the number is written before the key.
+/// R15: the script writes the fence before the lock key.
 #[test]
 fn an_acquire_that_fails_half_way_leaves_no_lock() {
     let mut node = Node::start();
     let op = acquire(token(1, 1), MINUTE);
 
-    // The write of the key fails, after the number's: only a ttl that no `Ttl` can be does that.
+    // Make the key's write fail after the fence's. That needs a ttl that `Ttl` cannot represent.
     let error = node.provoke(op, (b"60000", "0"));
     assert!(error.to_string().contains("invalid expire time"), "{error}");
     assert_eq!(node.server.owner_of(KEY), Owner::Nobody);

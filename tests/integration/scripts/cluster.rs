@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The fence key is in its name's slot, also by the server's reckoning.
+/// The fence key is in the same slot as its lock, also according to `CLUSTER KEYSLOT`.
 #[test]
 fn a_lock_works_within_one_slot_of_a_redis_cluster() {
     let server = RedisServer::builder().cluster().start();

@@ -1,4 +1,4 @@
-//! The examples of `redlatch-core`, two drivers for a transport of your own, on real servers.
+//! Runs the two example drivers of `redlatch-core` for custom transports on real servers.
 
 use super::*;
 
@@ -48,7 +48,7 @@ async fn one_client_waits_while_another_holds_the_lock() {
     let first = acquire(&nodes).await.expect("a free lock");
     assert!(!first.remaining().is_zero());
     let second = tokio::spawn(async move { acquire(&nodes).await });
-    // Its first attempt is over when it has begun another one.
+    // The second client's first attempt is over once it has begun another attempt.
     let scripts = async || -> usize {
         let stats: String = cluster[0].query(&["INFO", "commandstats"]);
         let calls = stats.split("cmdstat_evalsha:calls=").nth(1).expect("a script ran");
@@ -129,7 +129,7 @@ async fn the_blocking_driver_loses_a_lock_whose_keys_were_deleted() {
     assert!(tokio::time::Instant::now() < deadline);
 }
 
-/// The late answers keep the lock alive, so the endpoint reports neither `Extended` nor `Lost`.
+/// The late replies keep the lock alive, so the endpoint reports neither `Extended` nor `Lost`.
 #[test]
 fn an_extension_of_the_blocking_driver_fails_if_each_answer_is_late() {
     let server = RedisServer::start();

@@ -6,9 +6,10 @@ use redlatch_core::lists::{Comparison, Registration, Schedule};
 use redlatch_core::{Instant, Quorum};
 use redlatch_tests::RedisServer;
 
-/// The core and the real script, with the time as an argument. Each of three clients has other
-/// names for the nodes, whose clocks are a day apart. A minority is down, loses its data, or is
-/// restored from a backup.
+/// Runs the core and the real script, with the time as an argument.
+///
+/// Each of three clients has different names for the nodes, whose clocks are a day apart. A
+/// minority is down, loses its data, or is restored from a backup.
 #[test]
 fn a_week_of_moves_raises_no_false_alarm() {
     let server = RedisServer::start();
@@ -18,7 +19,7 @@ fn a_week_of_moves_raises_no_false_alarm() {
     let mut schedules = [Schedule::default(); 3];
     let mut backup = (0, None::<String>);
     for minute in (0..7 * 24 * 60_u64).step_by(2) {
-        // A step every three hours, which reaches one client every ten minutes.
+        // A migration step every three hours, which rolls out to one client every ten minutes.
         let list = |client: u64| {
             let step = minute.saturating_sub(10 * client) / 180;
             step / 2..step / 2 + 3 + step % 2

@@ -1,5 +1,6 @@
-//! The scripts on a real server: how they fail, and what a model of a node has no idea of. That
-//! they do what the protocol says is shown by the test `node`, which compares the two.
+//! The scripts on a real server: how they fail, and behaviour that the node model does not cover.
+//!
+//! The test `node` shows that the scripts follow the protocol, by comparing them with the model.
 
 mod acquire;
 mod cluster;
@@ -16,9 +17,9 @@ use redlatch_core::{Fence, Op, Proposal, Reply, Token, Ttl};
 use redlatch_tests::{Owner, RedisServer};
 use std::time::Duration;
 
-/// Lives longer than any test.
+/// A ttl that outlives any test, in milliseconds.
 const MINUTE: u64 = 60_000;
-/// The lock key of most tests, and its number.
+/// The lock key of most tests, and its fence key.
 const KEY: &str = "job";
 const FENCE: &str = "redlatch:fence:{job}";
 const GUARD: Dialect = guarded(MINUTE);
@@ -44,7 +45,7 @@ impl Node {
         Self { server, connection }
     }
 
-    /// Sends `op` about [`KEY`].
+    /// Sends `op` for [`KEY`].
     fn ask(&mut self, op: Op) -> Reply {
         self.ask_about(&[KEY], Dialect::SCRIPTS, op)
     }
@@ -67,7 +68,7 @@ impl Node {
         panic!("a script that was sent is missing");
     }
 
-    /// Sends `op` about [`KEY`] with one argument changed, to provoke an error.
+    /// Sends `op` for [`KEY`] with one argument changed, to provoke an error.
     fn provoke(&mut self, op: Op, change: (&[u8], &str)) -> redis::RedisError {
         let mut args = encode(&[KEY], Dialect::SCRIPTS, &op, Form::Text);
         let place = args.iter().position(|arg| arg == change.0).expect("the argument");
@@ -75,7 +76,7 @@ impl Node {
         self.send(&args).expect_err("an error")
     }
 
-    /// Sends `op` about [`KEY`], and gets an error.
+    /// Sends `op` for [`KEY`], and expects an error.
     fn refuse(&mut self, dialect: Dialect, op: Op) -> redis::RedisError {
         self.send(&encode(&[KEY], dialect, &op, Form::Text)).expect_err("an error")
     }
@@ -99,7 +100,7 @@ impl Node {
         self.server.query(&["GET", key])
     }
 
-    /// When the key expires, in milliseconds since 1970; −1 for never, −2 for no key.
+    /// Returns the key's expiry in milliseconds since 1970: −1 for no expiry, −2 for no key.
     fn expires_at(&self, key: &str) -> i64 {
         self.server.query(&["PEXPIRETIME", key])
     }
@@ -138,7 +139,7 @@ fn texts<'a>(names: &[&'a [u8]]) -> Vec<&'a str> {
     names.iter().map(|name| str::from_utf8(name).expect("text")).collect()
 }
 
-/// Lends an answer of redis-rs in the form of the protocol.
+/// Converts a redis-rs reply to the protocol's borrowed `Value`, and passes it to `read`.
 fn with_value<T>(answer: &redis::Value, read: impl FnOnce(&Value<'_>) -> T) -> T {
     if let redis::Value::Array(items) = answer {
         let items: Vec<_> = items.iter().map(scalar).collect();
@@ -169,7 +170,7 @@ fn ttl(millis: u64) -> Ttl {
     Ttl::from_millis(millis).expect("a legal ttl")
 }
 
-/// With a fence, for which the node's own time counts.
+/// Returns a fenced acquire whose proposal is so old that the node uses its own time.
 fn acquire(token: Token, ttl_ms: u64) -> Op {
     let proposal = Proposal::from_unix_micros(1).expect("a proposal");
     Op::Acquire { token, ttl: ttl(ttl_ms), proposal: Some(proposal) }

@@ -1,4 +1,4 @@
-//! A node that may have forgotten keys (R16).
+//! A node that may have lost keys (R16).
 
 use super::*;
 
@@ -24,7 +24,7 @@ fn a_node_that_was_never_seen_is_quarantined_once() {
     assert_eq!(node.expires_at(marker), -1);
     let until = node.expires_at(quarantine);
     assert!(until > 0);
-    // Another try does not start the wait anew.
+    // Another attempt does not restart the quarantine.
     assert_quarantined(node.ask_about(&[KEY], GUARD, acquire(token(1, 2), 1)), MINUTE);
     assert_eq!(node.expires_at(quarantine), until);
 
@@ -33,7 +33,8 @@ fn a_node_that_was_never_seen_is_quarantined_once() {
     assert_eq!(node.expires_at(quarantine), -2);
 }
 
-/// R16: not even the holder's own repeat counts, because another key may be gone.
+/// R16: the node does not even accept the holder's repeated acquire, because another key may be
+/// gone.
 #[test]
 fn a_node_under_another_run_id_is_quarantined_whoever_asks() {
     let mut node = Node::start();
@@ -44,16 +45,17 @@ fn a_node_under_another_run_id_is_quarantined_whoever_asks() {
     assert_quarantined(node.ask_about(&[KEY], GUARD, op), MINUTE);
     assert_quarantined(node.ask_about(&["other"], GUARD, acquire(token(2, 1), 1)), MINUTE);
     assert_eq!(node.number(utf8(MARKER)), Some(node.run_id()));
-    // What is held there may be given back, and lengthened: neither lets anybody else in.
+    // An existing lock may still be extended and released, because neither admits another holder.
     assert_eq!(node.ask_about(&[KEY], GUARD, extend(token(1, 1))), APPLIED);
     assert_eq!(node.ask_about(&[KEY], GUARD, release(token(1, 1))), APPLIED);
 }
 
-/// R16: the wait is set before the marker, so that a script that fails in between waits again.
+/// R16: the quarantine is set before the marker, so a script that fails in between quarantines
+/// again.
 #[test]
 fn the_quarantine_is_written_before_the_marker() {
     let mut node = Node::start();
-    // Half a millisecond cannot be written as a wait, so the marker must not be written either.
+    // A fractional duration makes the quarantine's write fail, so the marker must not be written.
     let op = acquire(token(1, 1), 1);
     let mut args = encode(&[KEY], guarded(7_777), &op, Form::Text);
     *args.last_mut().expect("arguments") = b"1.5".to_vec();

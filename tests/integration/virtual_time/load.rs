@@ -93,7 +93,8 @@ struct Connection {
 }
 
 impl Connection {
-    /// Runs the command immediately. The link keeps their order, and no other client can tell.
+    /// Runs the command immediately. The link preserves the order of commands, and no other client
+    /// could observe the difference.
     fn send(&self, command: &Cmd) -> (Instant, RedisResult<Value>) {
         let args = arguments(command);
         let opened_at = Some(self.opened_at - self.start);

@@ -1,5 +1,4 @@
-//! The client in simulated time: a paused runtime, nodes in memory, and a network that takes its
-//! time.
+//! The client in simulated time: a paused runtime, in-memory nodes, and a network with latency.
 
 mod load;
 #[path = "../../simulation/load_map/mod.rs"]
@@ -30,7 +29,7 @@ async fn a_lock_is_renewed_for_hours_and_lost_in_time() {
     let guard = redlatch.acquire("job", options).await.expect("a free lock");
     sleep(5 * HOUR).await;
     assert!(guard.is_valid() && !guard.is_at_risk());
-    // One renewal in a third of the ttl, and none too many.
+    // One renewal per third of the ttl, and no more.
     let renewals = network.commands() / 3;
     assert!((1_700..2_000).contains(&renewals), "{renewals}");
 
@@ -47,7 +46,7 @@ async fn use_lock(redlatch: Redlatch, name: String) {
     guard.release().await.expect("a release");
 }
 
-/// The first caller of a crowd writes for all. Here it stops after each of its polls in turn.
+/// The first of several concurrent callers writes for all. Here it stops after each of its polls.
 #[tokio::test(start_paused = true)]
 async fn a_caller_that_stops_delays_its_neighbours_by_a_millisecond() {
     let (redlatch, _network) = Network::start(3, Duration::ZERO);

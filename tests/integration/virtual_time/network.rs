@@ -1,4 +1,4 @@
-//! Nodes in memory, a millisecond away, and the faults of all of them at once.
+//! In-memory nodes with a 1 ms round trip, and faults that hit all of them simultaneously.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,24 +13,24 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 const ROUND_TRIP: Duration = Duration::from_millis(1);
-/// No node answers a command whose key begins with this, as if a shard of a cluster hung.
+/// No node replies to a command whose key begins with this, as if a shard of a cluster hung.
 pub(crate) const DEAD_SHARD: &str = "{a}";
 /// The first slot, the last slot and the port of each shard. `DEAD_SHARD` is in the last one.
 const SHARDS: [[i64; 3]; 2] = [[0, 15_000, 7_001], [15_001, 16_383, 7_002]];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Fault {
-    /// The nodes run their commands only when it ends.
+    /// The nodes run their commands only when the fault ends.
     Hang,
-    /// Connections break, and new ones are refused while it lasts. The nodes keep their data.
+    /// Connections break, and new ones are refused during the fault. The nodes keep their data.
     Restart,
-    /// The first node is down from then on, and only the second one hangs.
+    /// The first node stays down, and only the second node hangs.
     HangAndLoseOne,
 }
 
 pub(crate) struct Network {
     began: Instant,
-    /// How long a node needs for each command, one after the other.
+    /// The service time of each command. A node runs its commands sequentially.
     command_time: Duration,
     state: Mutex<State>,
 }
@@ -95,7 +95,7 @@ impl Network {
         }
     }
 
-    /// Lets each node say that it is a cluster. Otherwise its shards are hidden, as by a proxy.
+    /// Makes each node report that it is a cluster. Otherwise its shards are hidden, as by a proxy.
     pub(crate) fn reveal_shards(&self) {
         self.state().is_cluster = true;
     }
@@ -105,7 +105,7 @@ impl Network {
         self.state().commands
     }
 
-    /// Whether a majority has a key for this resource.
+    /// Returns `true` if a majority has a key for this resource.
     pub(crate) fn is_locked(&self, resource: &str) -> bool {
         let nodes = &self.state().nodes;
         let keys = nodes.iter().filter_map(|node| node.key(self.millis(), resource.as_bytes()));
@@ -124,7 +124,7 @@ impl Network {
         Ok(Connection { requests, restarts: state.restarts })
     }
 
-    /// Runs the commands of one node in their order, also if their sender has given up.
+    /// Runs one node's commands in order, even if their sender has cancelled them.
     async fn serve(self: Arc<Self>, node: usize, mut queue: mpsc::UnboundedReceiver<Request>) {
         let mut free_at = self.began;
         while let Some(Request { command, sent_at, restarts, answer }) = queue.recv().await {

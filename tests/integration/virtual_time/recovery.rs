@@ -1,4 +1,5 @@
-//! A busy client comes back with its nodes. Calls arrive on time, however the earlier ones fare.
+//! A busy client recovers when its nodes do. The load is open-loop: calls arrive on schedule,
+//! whatever happens to earlier calls.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -9,17 +10,17 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::network::{DEAD_SHARD, Fault, Network};
 
-/// No key expires within a test.
+/// A ttl so long that no key expires within a test.
 const TTL: Duration = Duration::from_secs(600);
 const NODE_TIMEOUT: Duration = ms(500);
-/// About 2 MB of commands a second.
+/// The service time of a command on a narrow link: about 2 MB of commands a second.
 const NARROW: Duration = Duration::from_micros(150);
 
 const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// Calls for free locks.
+/// A stream of calls for free locks.
 #[derive(Clone, Copy, Debug)]
 struct Load {
     prefix: &'static str,
@@ -60,7 +61,7 @@ impl Load {
 
 #[tokio::test(start_paused = true)]
 async fn no_call_fails_and_no_lock_is_lost_or_stays_if_the_wait_and_the_ttl_cover_the_fault() {
-    // The faults begin 200 ms apart from each other's end, and from the first call.
+    // Each fault begins 200 ms after the previous fault's end, or after the first call.
     let rows: [(u64, Load, Fault, &[Duration]); 9] = [
         (1, STEADY, Fault::Hang, &[ms(3_000)]),
         (3, STEADY, Fault::Hang, &[ms(3_000)]),
@@ -108,7 +109,7 @@ async fn a_queued_call_hears_of_an_outage_when_its_wait_ends_and_sends_nothing()
         redlatch.using("first", TTL, async |_| ()).await.expect("a free lock");
         network.strike(Fault::Hang, ms(4_000));
 
-        // These calls come from before the outage is noticed until long after.
+        // These calls start arriving before the outage is noticed, and continue long after.
         let (ahead, load) = (Load { prefix: "ahead:", ..BURST }, Load { calls: 1_500, ..STEADY });
         let (ahead, calls) = (ahead.start(&redlatch), Load { wait, ..load }.start(&redlatch));
 
@@ -165,7 +166,7 @@ async fn a_pause_of_less_than_two_node_timeouts_fails_no_queued_call() {
     sleep(ms(200)).await;
     network.strike(Fault::Hang, ms(800));
 
-    // Two windows of attempts are under way during the pause, and have no second one.
+    // Two windows of attempts are in flight during the pause, and get no second attempt.
     let failed = calls.join_all().await.iter().filter(|call| call.result.is_err()).count();
     assert!(failed <= 2 * 512, "{failed}");
 }

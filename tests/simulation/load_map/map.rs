@@ -15,9 +15,9 @@
 //! - A lock has at least 6.5 s left when a fault begins, and the longest fault lasts 4.4 s. A
 //!   connection, a `NOSCRIPT` and a renewal take four round trips, so at most 1.2 s.
 //!
-//! The cells with [`Fault::Stalls`] come on top. Their fault outlasts every wait and ttl, so calls
-//! and renewals have to succeed between the stalls. Almost half of all attempts time out, so some
-//! calls can run out of time: these cells allow 2 %.
+//! The cells with [`Fault::Stalls`] are additional. Their fault outlasts every wait and ttl, so
+//! calls and renewals have to succeed between the stalls. Almost half of all attempts time out, so
+//! some calls can run out of time: these cells allow 2 % of calls to fail.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -31,18 +31,18 @@ pub(crate) const HOLDER_TTL: Duration = Duration::from_secs(10);
 /// How long [`Caller::Impatient`] waits for its lock.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(1);
 
-/// The default for both ttls.
+/// The default node timeout for both ttls.
 const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Each call that starts this long after the fault has to succeed.
 const RECOVERY: Duration = Duration::from_secs(3);
-/// The holders start a third of their renewal interval apart, so a fault meets each phase.
+/// The holders start a third of their renewal interval apart, so a fault hits each phase.
 const HOLDERS_AT_MS: [u64; 3] = [0, 1_100, 2_200];
 /// The rate rises linearly for this long, so that the start leaves no backlog.
 const WARM_UP: Duration = Duration::from_secs(5);
 const FAULT_AT: Duration = Duration::from_secs(6);
 /// How long calls keep arriving after the fault.
 const TAIL: Duration = Duration::from_secs(7);
-/// A burst has as many calls as the client carries in this time.
+/// A burst has as many calls as the client can serve in this time.
 const BURST: Duration = Duration::from_secs(2);
 const SAMPLE: usize = 12;
 
@@ -72,15 +72,15 @@ pub(crate) struct Plan {
 pub(crate) struct Outcome {
     /// When the acquire returned, or its caller cancelled it.
     pub(crate) decided_at: Duration,
-    /// Whether the call got its lock, and a holder kept it.
+    /// Whether the call got its lock and, for a holder, kept it.
     pub(crate) is_ok: bool,
 }
 
 /// Hands out the plans for one client, and judges their outcomes.
 pub(crate) struct Map {
-    /// The next cell is the last.
+    /// The remaining cells, in reverse order.
     cells: Vec<Cell>,
-    /// The calls per second that the client carries without a fault.
+    /// The client's throughput on each link without a fault, in calls per second.
     capacities: BTreeMap<Link, f64>,
     pub(crate) failed: Vec<String>,
 }
@@ -103,7 +103,7 @@ enum Load {
 }
 
 impl Map {
-    /// `selection` is the value of `REDLATCH_LOAD_MAP`.
+    /// Creates a map of the selected cells. `selection` is the value of `REDLATCH_LOAD_MAP`.
     pub(crate) fn new(seed: u64, selection: &str) -> Self {
         let mut cells = Cell::all();
         match selection {
@@ -163,7 +163,7 @@ impl Cell {
                 }
             }
 
-            // A client must not take stalls for congestion, or it starves its own retries.
+            // A client must not mistake stalls for congestion, or it starves its own retries.
             if link.is_fast() {
                 let (load, fault) = (Load::Steady(18), Fault::Stalls);
                 cells.push(Self { load, link, fault, callers: &[Patient] });
@@ -191,7 +191,7 @@ impl Cell {
 
     /// Returns a wait that covers the fault, the recovery and the backlog of both.
     fn wait(&self) -> Duration {
-        // Attempts succeed between the stalls, so the default wait has to do.
+        // Attempts succeed between the stalls, so the default wait must suffice.
         if self.fault == Fault::Stalls {
             return Duration::from_secs(10);
         }
@@ -201,7 +201,7 @@ impl Cell {
         // The backlog, as the time that it takes at full capacity.
         let backlog = down.mul_f64(share) + self.load.burst();
 
-        // New calls leave only the rest of the capacity for it, until they stop arriving.
+        // Until new calls stop arriving, the backlog gets only the spare capacity.
         let beside_new_calls = backlog.div_f64(1.0 - share);
         let until_they_stop = backlog + (TAIL - RECOVERY).mul_f64(share);
         down + beside_new_calls.min(until_they_stop)
@@ -209,7 +209,7 @@ impl Cell {
 }
 
 impl Load {
-    /// The steady rate, as a fraction of the capacity.
+    /// Returns the steady rate, as a fraction of the capacity.
     fn share(self) -> f64 {
         match self {
             Self::Steady(percent) => f64::from(percent) / 100.0,
@@ -251,12 +251,12 @@ struct Verdict {
     max_failed_patient_calls: usize,
     /// The time from the end of the fault to the start of the last call that failed.
     back_after: Duration,
-    /// The longest time for which an outage has kept a call that does not wait without a result.
+    /// The longest time that a non-waiting call has spent in an outage without a result.
     slowest_refusal: Duration,
 }
 
 impl Verdict {
-    /// Two attempts confirm an outage, and a queued call hears of it soon afterwards.
+    /// Two attempts confirm an outage, and a queued call fails soon afterwards.
     const MAX_REFUSAL: Duration = NODE_TIMEOUT.saturating_mul(3);
 
     fn of(fault: Fault, plan: &Plan, outcomes: &[Outcome]) -> Self {
@@ -309,7 +309,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// Returns a plan without a fault, whose rate rises linearly beyond what any client carries.
+/// Returns a plan without a fault, whose rate rises linearly beyond any client's capacity.
 fn ramp(link: Link) -> Plan {
     const LENGTH: Duration = Duration::from_secs(15);
 

@@ -1,4 +1,4 @@
-//! Runs the load map in a test of Rust. `../load.test.js` does so for the npm package.
+//! Runs the load map in a Rust test. `../load.test.js` does so for the npm package.
 
 mod map;
 mod network;

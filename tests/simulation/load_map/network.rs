@@ -1,4 +1,4 @@
-//! The links of the load map and their faults. A fault strikes all nodes together.
+//! The links of the load map and their faults. A fault hits all nodes simultaneously.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -46,7 +46,7 @@ pub(crate) struct Network {
     scripts: Vec<BTreeSet<&'static [u8]>>,
 }
 
-/// The fate of one command.
+/// The timing and the result of one command.
 pub(crate) struct Transit {
     pub(crate) runs_at: Duration,
     pub(crate) replies_at: Duration,
@@ -71,7 +71,8 @@ impl Link {
         self.bytes_per_second == FAST_BYTES_PER_SECOND
     }
 
-    /// Even in a batch, an acquire and its release have more than 200 bytes.
+    /// Returns an upper bound: even in a batch, an acquire and its release have more than 200
+    /// bytes.
     pub(super) fn max_calls_per_second(self) -> f64 {
         f64::from(self.bytes_per_second) / 200.0
     }
@@ -95,7 +96,7 @@ impl Fault {
 }
 
 impl Network {
-    /// `fault` has its start time.
+    /// Creates a network. `fault` is the fault and its start time.
     pub(super) fn new(link: Link, fault: Option<(Fault, Duration)>) -> Self {
         let free_at = vec![Duration::ZERO; link.nodes];
         Self { link, fault, free_at, scripts: vec![BTreeSet::new(); link.nodes] }
@@ -105,8 +106,8 @@ impl Network {
         self.link.nodes
     }
 
-    /// Sends a command on the connection that was `opened_at` that time. With `None`, the
-    /// transport reconnects by itself.
+    /// Sends a command on the connection that was opened at `opened_at`. With `None`, the transport
+    /// reconnects automatically.
     pub(crate) fn send(
         &mut self,
         now: Duration,

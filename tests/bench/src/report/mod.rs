@@ -11,7 +11,7 @@ use crate::run::last as measured;
 use crate::scenario::{Scenario, Shape};
 use crate::subject;
 
-/// The floor that tables compare with.
+/// The subject that the tables use as their baseline.
 pub const FLOOR: &str = "raw-2t";
 
 /// A ratio over the rounds of a run.
@@ -19,14 +19,14 @@ pub const FLOOR: &str = "raw-2t";
 pub struct Ratio {
     /// The median.
     pub median: f64,
-    /// The least.
+    /// The minimum.
     pub min: f64,
-    /// The greatest.
+    /// The maximum.
     pub max: f64,
 }
 
 impl Ratio {
-    /// Of these values; `None` of none.
+    /// Summarizes these values. Returns `None` if there are none.
     #[must_use]
     pub fn of(mut values: Vec<f64>) -> Option<Self> {
         values.sort_by(f64::total_cmp);
@@ -41,16 +41,16 @@ impl Ratio {
     }
 }
 
-/// A figure of one record.
+/// A function that extracts one figure from a record.
 pub type Figure = fn(&Record) -> Option<f64>;
 
-/// The figure in every round, as a median.
+/// Returns the median and the range of a figure over all rounds.
 #[must_use]
 pub fn figure(run: &Run, scenario: Scenario, subject: &str, figure: Figure) -> Option<Ratio> {
     Ratio::of(of(run, scenario, subject).filter_map(figure).collect())
 }
 
-/// The ratio of two figures in every round, as a median.
+/// Returns the median and the range of the per-round ratio between two subjects' figures.
 #[must_use]
 pub fn ratio(
     run: &Run,
@@ -66,7 +66,7 @@ pub fn ratio(
     Ratio::of(ratios.collect())
 }
 
-/// The records of a subject, with the number of threads that gives it the highest rate.
+/// Returns a subject's records for the number of threads that gives it the highest rate.
 fn of<'a>(run: &'a Run, scenario: Scenario, subject: &'a str) -> impl Iterator<Item = &'a Record> {
     let is_it = move |record: &&Record| record.scenario == scenario && record.subject == subject;
     let all = run.records.iter().filter(is_it);
@@ -87,7 +87,7 @@ fn contention(record: &Record) -> Option<&Contention> {
     measured(record)?.contention.as_ref()
 }
 
-/// The figures.
+/// The figures of a record. A pair is one acquire and its release.
 pub mod figures {
     use super::{Record, Shape, contention, measured, seen, sent};
 
@@ -96,115 +96,115 @@ pub mod figures {
         (pairs > 0).then(|| whole / pairs as f64)
     }
 
-    /// A pair's median.
+    /// Returns the median latency of a pair.
     pub fn p50(record: &Record) -> Option<f64> {
         measured(record).filter(|it| it.pair_us.max > 0.0).map(|it| it.pair_us.p50)
     }
 
-    /// A pair's 99th percentile.
+    /// Returns the 99th percentile latency of a pair.
     pub fn p99(record: &Record) -> Option<f64> {
         measured(record).filter(|it| it.pair_us.max > 0.0).map(|it| it.pair_us.p99)
     }
 
-    /// A pair's 99.9th percentile.
+    /// Returns the 99.9th percentile latency of a pair.
     pub fn p999(record: &Record) -> Option<f64> {
         measured(record).filter(|it| it.pair_us.max > 0.0).map(|it| it.pair_us.p999)
     }
 
-    /// Pairs a second.
+    /// Returns the pairs per second.
     pub fn rate(record: &Record) -> Option<f64> {
         measured(record).map(|it| it.pairs as f64 / it.elapsed_us * 1e6)
     }
 
-    /// Microseconds of processors that the client used for a pair.
+    /// Returns the client's CPU time per pair, in microseconds.
     pub fn cpu(record: &Record) -> Option<f64> {
         per_pair(record, measured(record)?.cpu_us)
     }
 
-    /// Microseconds of processors that a node used for a pair.
+    /// Returns a node's CPU time per pair, in microseconds.
     pub fn node_cpu(record: &Record) -> Option<f64> {
         let pairs = measured(record)?.pairs_counted;
         (pairs > 0).then(|| seen(record).map(|it| it.cpu_us / pairs as f64)).flatten()
     }
 
-    /// Allocations of the client for a pair.
+    /// Returns the client's allocations per pair.
     pub fn allocations(record: &Record) -> Option<f64> {
         per_pair(record, measured(record)?.allocations? as f64)
     }
 
-    /// Their bytes.
+    /// Returns the bytes that the client allocated per pair.
     pub fn bytes(record: &Record) -> Option<f64> {
         per_pair(record, measured(record)?.allocated_bytes? as f64)
     }
 
-    /// Commands that a node got for a pair.
+    /// Returns the commands that a node received per pair.
     pub fn commands(record: &Record) -> Option<f64> {
         let pairs = measured(record)?.pairs_counted;
         (pairs > 0).then(|| seen(record).map(|it| sent(record, it) / pairs as f64)).flatten()
     }
 
-    /// Commands that a node read at once. A batch counts as its renewals, each of which asks for a
-    /// ttl.
+    /// Returns the commands that a node received per read. A batch counts as its renewals, each of
+    /// which calls `PTTL`.
     pub fn batch(record: &Record) -> Option<f64> {
         let seen = seen(record).filter(|it| it.reads > 0.0)?;
         Some(sent(record, seen).max(seen.calls.get("pttl").copied().unwrap_or(0.0)) / seen.reads)
     }
 
-    /// Percent of one processor that the client used.
+    /// Returns the client's CPU usage, in percent of one processor.
     pub fn cpu_percent(record: &Record) -> Option<f64> {
         measured(record).map(|it| it.cpu_us / it.elapsed_us * 100.0)
     }
 
-    /// Scripts a second and node.
+    /// Returns the script calls per second and node.
     pub fn scripts(record: &Record) -> Option<f64> {
         let calls = seen(record)?.calls.get("evalsha")?;
         measured(record).map(|it| calls / it.elapsed_us * 1e6)
     }
 
-    /// The busiest tenth of a second, as a multiple of the average one.
+    /// Returns the calls in the busiest 100 ms, as a multiple of the average.
     pub fn peak(record: &Record) -> Option<f64> {
         seen(record)?.peak
     }
 
-    /// Share of the locks that were to be held to the end.
+    /// Returns the number of locks that were still held at the end.
     pub fn held(record: &Record) -> Option<f64> {
         measured(record)?.held.map(|held| held as f64)
     }
 
-    /// Locks left on nodes.
+    /// Returns the number of locks left on the nodes.
     pub fn keys_left(record: &Record) -> Option<f64> {
         Some(record.keys_left as f64)
     }
 
-    /// Errors, and workers that were stuck.
+    /// Returns the number of errors and stuck workers.
     pub fn errors(record: &Record) -> Option<f64> {
         let errors = measured(record).map_or(0, |it| it.errors + it.stuck);
         Some((errors + u64::from(record.failure.is_some())) as f64)
     }
 
-    /// Sections a second, as a share of what one worker after the other could have: 1 ÷ (the work
-    /// and one uncontended pair, both as measured).
+    /// Returns the critical sections per second, as a fraction of the sequential ideal: 1 ÷ (the
+    /// work plus one uncontended pair, both as measured).
     pub fn share(record: &Record) -> Option<f64> {
         let [solo, _] = record.phases.as_slice() else { return None };
         let ideal_us = contention(record)?.hold_us + solo.measured.pair_us.mean;
         rate(record).map(|rate| rate * ideal_us / 1e6)
     }
 
-    /// The longest wait, as a multiple of what each would wait if all took turns.
+    /// Returns the longest wait, as a multiple of the wait under round-robin.
     pub fn wait(record: &Record) -> Option<f64> {
         let Shape::Contention { workers, .. } = record.scenario.shape else { return None };
         let turn_us = rate(record).filter(|rate| *rate > 0.0).map(|rate| 1e6 / rate)?;
         contention(record).map(|it| it.wait_max_us / (turn_us * workers as f64))
     }
 
-    /// The fewest turns of a worker, as a share of the most.
+    /// Returns the fewest turns of any worker, as a fraction of the most.
     pub fn fairness(record: &Record) -> Option<f64> {
         let turns = &contention(record)?.turns;
         let (least, most) = (turns.iter().min()?, turns.iter().max()?);
         (*most > 0).then(|| *least as f64 / *most as f64)
     }
 
-    /// Commands for a section, as a multiple of those of an uncontended one.
+    /// Returns the commands per critical section, as a multiple of an uncontended section's.
     pub fn overhead(record: &Record) -> Option<f64> {
         let [solo, crowd] = record.phases.as_slice() else { return None };
         let each = |phase: &crate::record::Phase| {
@@ -214,28 +214,28 @@ pub mod figures {
         Some(each(crowd)? / each(solo)?)
     }
 
-    /// From one worker's release to the next one's grant.
+    /// Returns the median time from one worker's release to the next worker's grant.
     pub fn handover_p50(record: &Record) -> Option<f64> {
         contention(record).map(|it| it.handover_us.p50)
     }
 
-    /// As well, of 99 in 100.
+    /// Returns the 99th percentile of the time from a release to the next worker's grant.
     pub fn handover_p99(record: &Record) -> Option<f64> {
         contention(record).map(|it| it.handover_us.p99)
     }
 
-    /// How long they worked.
+    /// Returns the average time for which a worker held the lock.
     pub fn hold(record: &Record) -> Option<f64> {
         contention(record).map(|it| it.hold_us)
     }
 
-    /// Two at the same time.
+    /// Returns how often two workers held the lock at the same time.
     pub fn violations(record: &Record) -> Option<f64> {
         contention(record).map(|it| it.violations as f64)
     }
 }
 
-/// Commands that a client sent to a node, without what its scripts did there.
+/// Counts the commands that a client sent to a node, without the calls inside its scripts.
 fn sent(record: &Record, seen: &Seen) -> f64 {
     /// Commands that clients send, and scripts do not.
     const SENT: [&str; 8] = [
@@ -255,7 +255,7 @@ fn sent(record: &Record, seen: &Seen) -> f64 {
     SENT.iter().copied().chain(set).filter_map(|command| seen.calls.get(command)).sum()
 }
 
-/// The whole report, in Markdown.
+/// Renders the whole report as Markdown.
 #[must_use]
 pub fn text(run: &Run) -> String {
     let rounds = run.records.iter().map(|record| record.round + 1).max().unwrap_or(0);
@@ -312,11 +312,11 @@ fn table(run: &Run, scenario: Scenario) -> Table {
     }
 }
 
-/// The definition of a column: its heading, the figure, and with how many digits.
+/// The definition of a column: its heading, its figure, and its number of decimal places.
 type Column = (&'static str, Figure, usize);
 
-/// A row for each subject that was measured; first of the figures comes one `beside` that of the
-/// floor.
+/// Builds a table with a row for each measured subject. With `beside`, the first figure is that
+/// figure's ratio to the floor.
 fn rows(
     run: &Run,
     scenario: Scenario,

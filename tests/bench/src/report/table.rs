@@ -1,10 +1,10 @@
-//! Tables in Markdown, aligned for people who read them on a terminal.
+//! Markdown tables, aligned so that they are readable in a terminal.
 
 use std::fmt;
 
 use super::Ratio;
 
-/// Cells in rows.
+/// A table, as rows of cells.
 pub(crate) struct Table {
     rows: Vec<Vec<String>>,
 }
@@ -29,7 +29,7 @@ impl fmt::Display for Table {
         let widths: Vec<_> = (0..columns).map(width).collect();
         for (index, row) in self.rows.iter().enumerate() {
             for (column, (cell, &width)) in row.iter().zip(&widths).enumerate() {
-                // Names to the left, figures to the right.
+                // Align names left, and figures right.
                 if column == 0 {
                     write!(f, "| {cell:<width$} ")?;
                 } else {
@@ -49,7 +49,7 @@ impl fmt::Display for Table {
     }
 }
 
-/// A figure, or a dash where there is none.
+/// Formats a figure, or a dash if there is none.
 pub(super) fn number(figure: Option<f64>, digits: usize) -> String {
     match figure {
         Some(figure) if figure.is_finite() => format!("{figure:.digits$}"),
@@ -57,7 +57,7 @@ pub(super) fn number(figure: Option<f64>, digits: usize) -> String {
     }
 }
 
-/// A ratio with its range.
+/// Formats a ratio with its range.
 pub(super) fn ratio(ratio: Option<Ratio>) -> String {
     match ratio {
         Some(Ratio { median, min, max }) if min == max => format!("{median:.2}"),

@@ -1,4 +1,4 @@
-//! Who is measured.
+//! The clients that the benchmark measures.
 
 mod ours;
 mod peers;
@@ -11,36 +11,36 @@ pub use ours::{Blocking, Ours};
 pub use peers::{Redlock, Rslock};
 pub use raw::{Apart, Raw};
 
-/// How long every lock lives that is not held: longer than any measurement, so that none goes by
-/// itself.
+/// The ttl of locks that are not renewed. It is longer than any measurement, so that no lock
+/// expires.
 pub const TTL: Duration = Duration::from_secs(60);
-/// How long a held lock lives that is renewed.
+/// The ttl of locks that are held and renewed.
 pub const TTL_HELD: Duration = Duration::from_secs(10);
 
-/// A lock client in Rust, the way that its users call it.
+/// A lock client in Rust, called as its users would call it.
 pub trait Client: Clone + Send + Sync + 'static {
     /// A lock that is held.
     type Lock: Send + 'static;
     /// Whether its calls block, so that each worker needs a thread.
     const BLOCKS: bool = false;
 
-    /// A client of the nodes at these URLs.
+    /// Creates a client for the nodes at these URLs.
     fn connect(nodes: &[String]) -> impl Future<Output = Result<Self, String>> + Send;
-    /// Takes the lock on the resource, waiting for it.
+    /// Acquires the lock on `resource`, and waits for it if necessary.
     fn acquire(&self, resource: &str) -> impl Future<Output = Result<Self::Lock, String>> + Send;
-    /// Gives it back.
+    /// Releases the lock.
     fn release(&self, lock: Self::Lock) -> impl Future<Output = Result<(), String>> + Send;
-    /// Whether a lock is still held. A client that cannot tell says yes.
+    /// Returns `true` if a lock is still held, or if the client cannot tell.
     fn is_held(&self, _lock: &Self::Lock) -> bool {
         true
     }
-    /// Waits for the client's work in the background.
+    /// Waits for the client's background work.
     fn drain(self) -> impl Future<Output = ()> + Send {
         async {}
     }
 }
 
-/// A subject's name, in the order of the report.
+/// The names of Redlatch's subjects in Rust, in the order of the report.
 pub const OURS: [&str; 7] = [
     "ours-plain",
     "ours-fenced",
@@ -50,7 +50,7 @@ pub const OURS: [&str; 7] = [
     "ours-fenced-here",
     "ours-blocking",
 ];
-/// The floors: no library.
+/// The floors, which use redis-rs without a lock library.
 pub const RAW: [&str; 3] = ["raw-2t", "raw-1t", "raw-apart"];
 /// Other libraries in Rust.
 pub const RUST: [&str; 2] = ["rslock", "redlock-rs"];
@@ -62,7 +62,7 @@ pub const PROGRAMS: [(&str, &str); 4] = [
     ("pottery", "pottery"),
 ];
 
-/// The numbers of tokio's threads with which a subject is measured. The report shows the best.
+/// Returns the tokio thread counts with which a subject is measured. The report shows the best.
 #[must_use]
 pub fn threads(subject: &str) -> &'static [usize] {
     match subject {
@@ -73,7 +73,7 @@ pub fn threads(subject: &str) -> &'static [usize] {
     }
 }
 
-/// All of them.
+/// Returns the names of all subjects.
 #[must_use]
 pub fn all() -> Vec<&'static str> {
     let programs = PROGRAMS.iter().map(|(name, _)| *name);

@@ -7,11 +7,11 @@ use tokio::runtime::Handle;
 
 use super::{Client, TTL, TTL_HELD};
 
-/// The dialects.
+/// The plain dialect.
 pub(crate) const PLAIN: u8 = 0;
 /// Scripts, with a fence.
 const FENCED: u8 = 1;
-/// Scripts, without one.
+/// Scripts, without a fence.
 pub(crate) const UNFENCED: u8 = 2;
 /// Scripts, with a fence, renewed.
 pub(crate) const RENEWED: u8 = 3;
@@ -21,7 +21,7 @@ pub(crate) const PLAIN_HERE: u8 = 4;
 /// Scripts, with a fence, on the runtime of the caller.
 pub(crate) const FENCED_HERE: u8 = 5;
 
-/// The driver in one of the ways above.
+/// The driver, configured by one of the constants above.
 #[derive(Clone)]
 pub struct Ours<const WAY: u8> {
     redlatch: Redlatch,

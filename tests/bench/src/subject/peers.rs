@@ -1,4 +1,4 @@
-//! Other libraries in Rust, as their documentation uses them.
+//! Other libraries in Rust, used as in their documentation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,11 +8,11 @@ use rslock::LockManager;
 
 use super::{Client, TTL};
 
-/// As often as it takes: the delay between two attempts is the libraries' own, up to 200 ms.
+/// Retry indefinitely. The delay between two attempts is the libraries' default, up to 200 ms.
 const RETRIES: u32 = u32::MAX - 1;
 const RETRY_DELAY_MS: u32 = 200;
 
-/// `rslock`.
+/// The crate `rslock`.
 #[derive(Clone)]
 pub struct Rslock(LockManager);
 
@@ -35,7 +35,7 @@ impl Client for Rslock {
     }
 }
 
-/// `redlock`, which blocks: each call is on a thread for that.
+/// The crate `redlock`. Its calls block, so each runs on a blocking thread.
 #[derive(Clone)]
 pub struct Redlock(Arc<RedLock>);
 

@@ -1,5 +1,5 @@
-//! The floor: what redis-rs alone needs for the same commands. It checks no validity, retries
-//! nothing, and is no lock that anybody should use.
+//! The floor: the cost of the same commands with redis-rs alone. It checks no validity, retries no
+//! failed command, and must not be used as a lock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,22 +17,25 @@ use crate::scenario::QUORUM;
 
 const DELETE: &str =
     "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
-/// How long a node may take. What is late is late in the background; a command that is given up
-/// before it was sent is lost, and with it a release, so this is far longer than any node takes
-/// that is well.
+/// The node timeout, which is far longer than any healthy node needs.
+///
+/// Late replies are awaited in the background. A command that times out before it was sent is lost,
+/// and that command may be a release.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Commands that may wait for a connection. With fewer than all workers have, redis-rs lets a
-/// command go before one that was sent earlier: a lock stays that was released before it was taken.
+/// The number of commands that may queue for a connection.
+///
+/// If that is fewer than all workers have, redis-rs can reorder commands. A release may then
+/// overtake its acquire, and the lock stays.
 const BUFFER: usize = 1_024;
-/// The longest delay before the next attempt at a lock that is taken.
+/// The maximum delay before the next attempt on a contended lock.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// On the runtime of the caller.
+/// The floor on the caller's runtime.
 #[derive(Clone)]
 pub struct Raw {
     connections: Arc<[MultiplexedConnection]>,
     sha1: Arc<str>,
-    /// Commands that finish in the background.
+    /// The number of commands that are finishing in the background.
     behind: Arc<AtomicUsize>,
 }
 
@@ -99,8 +102,9 @@ impl Raw {
         self.ask_all(delete, |value| matches!(value, Value::Int(_))).await
     }
 
-    /// Sends the command to all nodes; whether a majority said yes. What the others say is waited
-    /// for in the background: redis-rs does not send a command that nobody waits for any more.
+    /// Sends the command to all nodes, and returns whether a majority accepted it. The other
+    /// replies are awaited in the background, because redis-rs does not send a command whose future
+    /// was dropped.
     async fn ask_all(&self, command: redis::Cmd, is_yes: impl Fn(&Value) -> bool) -> bool {
         let command = Arc::new(command);
         let mut asked: FuturesUnordered<_> = self
@@ -134,8 +138,8 @@ impl Raw {
     }
 }
 
-/// On a thread of its own, as the driver is: what is beyond the floor there is the way to that
-/// thread and back.
+/// The floor on a separate thread, like the driver. Its extra cost is the hop to that thread and
+/// back.
 #[derive(Clone)]
 pub struct Apart {
     raw: Raw,

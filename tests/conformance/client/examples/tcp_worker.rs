@@ -131,7 +131,8 @@ async fn scenario(input: &Input) -> Result<JsValue, Error> {
     }
 }
 
-/// The deployed clock stands still at the next timer, but `new Date()` shows the real time.
+/// Busy-loops for `ms`. The deployed clock stops at the next timer, but `new Date()` shows the real
+/// time.
 fn compute(ms: f64) {
     drop(sleep(1));
     let end = Date::new_0().get_time() + ms;

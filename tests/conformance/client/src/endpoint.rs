@@ -1,4 +1,4 @@
-//! The operations of the table with an `Endpoint`, on the blocking driver that users copy.
+//! Runs the table's operations with an `Endpoint`, on the blocking driver that users copy.
 
 #[expect(dead_code, reason = "the driver has a `main` of its own")]
 #[path = "../../../../crates/redlatch-core/examples/blocking_transport.rs"]
@@ -13,7 +13,7 @@ use redlatch_core::{Cause, Config, Loss, Renewal, Retry, Ttl};
 use self::driver::{Driver, Error};
 use crate::operation::Arguments;
 
-/// Gets the fence, and returns its ending.
+/// The work under a lock. It receives the fence, and returns how it ended.
 type Work = fn(u64) -> String;
 
 pub(crate) fn run(arguments: &Arguments, work: Work) -> String {

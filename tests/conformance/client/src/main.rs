@@ -1,6 +1,7 @@
-//! Runs one operation of the conformance table with a client for Rust: as a program with the native
-//! one, and as a wasm module with that for the edge. Both have the same API, so they share the
-//! code. With `embedded=true`, the program uses an `Endpoint` instead.
+//! Runs one operation of the conformance table with a Rust client.
+//!
+//! As a program it uses the native client, and as a wasm module the edge client. Both have the same
+//! API, so they share the code. With `embedded=true`, the program uses an `Endpoint` instead.
 //!
 //! The arguments are `NAME=VALUE`, as in the table. The result is the outcome, and a message after
 //! a space.
@@ -16,7 +17,7 @@ use redlatch as api;
 #[cfg(target_arch = "wasm32")]
 use redlatch_wasm as api;
 
-/// The work prints its fence, and reads its ending.
+/// Runs the operation natively. The work prints its fence, and reads from stdin how it ends.
 #[cfg(not(target_arch = "wasm32"))]
 fn main() {
     let arguments = operation::Arguments(std::env::args().skip(1).collect());
@@ -32,7 +33,7 @@ fn main() {
     let builder =
         arguments.time("nodeTimeout").into_iter().fold(builder, api::Builder::ask_timeout);
     let builder = arguments.all("node").fold(builder, |builder, url| builder.node(url));
-    // For the tasks of fred.
+    // The runtime for fred's tasks.
     let runtime = std::cell::LazyCell::new(|| tokio::runtime::Runtime::new().expect("a runtime"));
     let builder = arguments.all("fred").fold(builder, |builder, url| {
         let _context = runtime.enter();
@@ -52,7 +53,7 @@ fn main() {
 #[cfg(target_arch = "wasm32")]
 fn main() {}
 
-/// `work` returns a promise of its ending.
+/// Runs the operation in wasm. `work` returns a promise of how the work ends.
 #[cfg(target_arch = "wasm32")]
 #[wasm_bindgen::prelude::wasm_bindgen]
 pub async fn run(arguments: Vec<String>, work: js_sys::Function) -> String {

@@ -1,4 +1,4 @@
-//! The operations of the table, and the words for their outcomes.
+//! The operations of the conformance table, and the names of their outcomes.
 
 use std::cell::Cell;
 use std::future::{pending, poll_fn};
@@ -83,7 +83,7 @@ impl Arguments {
     }
 }
 
-/// `work` gets the fence, and returns its ending, as clients.js lists them.
+/// Runs one operation. `work` receives the fence, and returns one of the endings in clients.js.
 pub(crate) async fn run(
     client: Result<Redlatch, Error>,
     arguments: &Arguments,
@@ -110,12 +110,12 @@ async fn operate(
         "failed" => "failed",
         ending => {
             is_stopped.set(ending == "stop");
-            // The task has to look at the flag again.
+            // Wake the task, so that it checks the flag again.
             poll_fn(|context| Poll::Ready(context.waker().clone())).await.wake();
             pending().await
         }
     };
-    // `None` is the error of the work.
+    // `Err(None)` stands for a failure of the work itself.
     let fallible = async |lock| if work(lock).await == "ran" { Ok("ran") } else { Err(None) };
     let outcome = match arguments.all("op").next().unwrap_or_default() {
         "lock" => client.using(names, options, work).await?,

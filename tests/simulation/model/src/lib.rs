@@ -12,7 +12,7 @@ thread_local! {
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Gives the buffer this length, and returns where it is.
+/// Resizes the buffer to `len`, and returns its address.
 #[unsafe(no_mangle)]
 extern "C" fn buffer(len: usize) -> *mut u8 {
     BUFFER.with_borrow_mut(|buffer| {
@@ -21,7 +21,7 @@ extern "C" fn buffer(len: usize) -> *mut u8 {
     })
 }
 
-/// Forgets all nodes.
+/// Removes all nodes.
 #[unsafe(no_mangle)]
 extern "C" fn reset() {
     NODES.take();
@@ -33,8 +33,10 @@ extern "C" fn flush(node: u32) {
     NODES.with_borrow_mut(|nodes| nodes.get_mut(&node).map(Node::flush));
 }
 
-/// Runs a command. The buffer has the subscribed channels and then each argument, with a zero byte
-/// between them. It gets the reply and then each notified waiter, in JSON. Returns its length.
+/// Runs a command, and returns the length of the output.
+///
+/// On entry, the buffer has the subscribed channels and then each argument, separated by zero
+/// bytes. On return, it has the reply and then each notified waiter, in JSON.
 #[unsafe(no_mangle)]
 extern "C" fn execute(node: u32, now_ms: f64) -> usize {
     let input = BUFFER.take();
@@ -63,7 +65,7 @@ fn output(json: String) -> usize {
     len
 }
 
-/// The texts are ASCII, for which a string literal of Rust is also one of JSON.
+/// Formats a value as JSON. The strings are ASCII, for which a Rust literal is also valid JSON.
 fn json(value: &Value) -> String {
     match value {
         Value::Nil => "null".to_owned(),

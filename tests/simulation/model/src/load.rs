@@ -47,7 +47,8 @@ extern "C" fn next_plan() -> usize {
     ))
 }
 
-/// Sends the command in the buffer, whose arguments are separated by zero bytes. Outputs its fate.
+/// Sends the command in the buffer, whose arguments are separated by zero bytes. Outputs its
+/// `Transit`.
 #[unsafe(no_mangle)]
 extern "C" fn transmit(node: usize, now: f64) -> usize {
     let command = BUFFER.take();
