@@ -38,8 +38,8 @@ impl Holder {
         Self::new("this client".into(), None)
     }
 
-    /// Returns the holder of a key with this content, or `None` if the content does not call for a
-    /// special description.
+    /// Returns the holder of a key with this content, or `None` if the key is free or belongs to a
+    /// single client.
     #[doc(hidden)]
     #[must_use]
     pub fn of_content(content: Content) -> Option<Self> {
