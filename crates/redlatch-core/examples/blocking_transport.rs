@@ -11,13 +11,14 @@ use redlatch_core::embed::{Action, ConnectionId, Endpoint, LockId};
 use redlatch_core::{Config, Event, Instant, Loss, Ttl};
 
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
-type Outgoing = mpsc::Receiver<Vec<u8>>; // the endpoint bounds it
+type Outgoing = mpsc::Receiver<Vec<u8>>; // bounded by the endpoint
 
-/// How long an idle connection is kept. Load balancers drop one silently after a minute or more.
+/// How long an idle connection is kept. Load balancers silently drop idle connections after a
+/// minute or more.
 const MAX_IDLE: Duration = Duration::from_secs(30);
-/// Timers stop while the machine is suspended, so no sleep is long.
+/// The longest sleep. It is short because timers stop while the machine is suspended.
 const MAX_SLEEP: Duration = Duration::from_millis(100);
-/// How long it may take to connect, or to write.
+/// The timeout for connecting and for writing.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() -> Result<(), Error> {
@@ -38,7 +39,7 @@ fn report(driver: &Arc<Driver>, config: Config) -> Result<(), Error> {
     Ok(guard.release()?)
 }
 
-/// Dropping the guard releases the lock, and waits until a majority has confirmed that.
+/// A held lock. Dropping the guard releases the lock, and waits for a majority to confirm.
 pub(crate) struct Guard {
     pub(crate) fence: u64,
     lock: LockId,
@@ -46,13 +47,16 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Returns zero once the lock is lost. Check it before each step that must not happen twice.
+    /// Returns the remaining validity, or zero once the lock is lost. Check it before each step
+    /// that must not happen twice.
     pub(crate) fn remaining(&self) -> Duration {
         self.driver.with(|state| state.endpoint.remaining(now(), self.lock))
     }
 
-    /// Holds the lock for at least `ttl` from now. If too few nodes answer in time, this fails,
-    /// but the lock is still held for [`remaining`](Self::remaining), and the endpoint tries again.
+    /// Extends the lock to at least `ttl` from now.
+    ///
+    /// Fails if too few nodes reply in time. The lock is then still held for
+    /// [`remaining`](Self::remaining), and the endpoint retries the extension.
     pub(crate) fn extend_for(&mut self, ttl: Ttl) -> Result<(), Error> {
         let result = self.driver.with(|state| {
             let begun = state.endpoint.extend_for(now(), self.lock, ttl);
@@ -63,14 +67,14 @@ impl Guard {
         if let Event::Lost { loss, .. } = event {
             return Err(loss.into());
         }
-        // If all answers stay late, they keep the lock alive, and no other event ever comes.
+        // If all replies keep arriving late, they keep the lock alive, and no other event follows.
         if let Event::AtRisk { .. } = event {
             return Err("too few nodes have extended the lock in time".into());
         }
         Ok(())
     }
 
-    /// Releases the lock. Fails if it was lost, so that another client may have had it.
+    /// Releases the lock. Fails if the lock was lost, so another client may have held it.
     pub(crate) fn release(self) -> Result<(), Loss> {
         let loss = self.driver.with(|state| {
             state.endpoint.handle_timeout(now());
@@ -101,7 +105,7 @@ impl Drop for Guard {
     }
 }
 
-/// All locks of a program.
+/// Drives all locks of a program.
 pub(crate) struct Driver {
     state: Mutex<State>,
     /// Wakes the loop.
@@ -126,7 +130,7 @@ impl Driver {
             lock.map(|lock| (lock, state.next_result(lock)))
         })?;
 
-        // An acquire that fails has to be released too, so the guard comes first.
+        // A failed acquire has to be released too, so create the guard first.
         let mut guard = Guard { fence: 0, lock, driver: Arc::clone(self) };
         let _ = decided.recv();
         let lease = self.state().endpoint.outcome(lock).ok_or("the driver has stopped")??;
@@ -134,7 +138,7 @@ impl Driver {
         Ok(guard)
     }
 
-    /// Waits for the last releases. Call it before the program exits, when all guards are dropped.
+    /// Waits for pending releases. Call it before the program exits, after all guards are dropped.
     pub(crate) fn wait_until_quiet(&self) {
         while !self.state().endpoint.is_quiet() {
             thread::park_timeout(Duration::from_millis(2));
@@ -154,7 +158,7 @@ impl Driver {
         self.state.lock().expect("no thread has panicked")
     }
 
-    /// Runs until the application has dropped the driver, and the last cleanup is over.
+    /// Runs until the application has dropped the driver and all cleanup has finished.
     fn run(self: Arc<Self>) {
         let mut open = BTreeMap::new();
         let mut state = self.state();
@@ -175,7 +179,8 @@ impl Driver {
         }
     }
 
-    /// The channel keeps the bytes until the connection is open. Dropping it closes the connection.
+    /// Opens a connection. The channel buffers the bytes until the connection is open. Dropping the
+    /// sender closes the connection.
     fn open(self: &Arc<Self>, id: ConnectionId, address: String) -> mpsc::Sender<Vec<u8>> {
         let driver = Arc::clone(self);
         let (sender, outgoing) = mpsc::channel();
@@ -199,7 +204,8 @@ struct State {
 }
 
 impl State {
-    /// Call it in the same `with` that begins the operation, or the result could come first.
+    /// Subscribes to the lock's next result. Call it in the same `with` that starts the operation,
+    /// or the result could arrive first.
     fn next_result(&mut self, lock: LockId) -> mpsc::Receiver<Event> {
         let (sender, result) = mpsc::channel();
         self.waiters.insert(lock, sender);
@@ -209,7 +215,7 @@ impl State {
     /// Wakes only the threads whose locks have a result. Waking all would starve the transport.
     fn wake_waiters(&mut self) {
         while let Some((lock, event)) = self.endpoint.poll_event() {
-            // The failure of an earlier extension is no result of a release.
+            // The failure of an earlier extension is not the result of a release.
             let is_past = matches!(event, Event::AtRisk { .. }) && self.endpoint.is_releasing(lock);
             let is_result = !is_past && !matches!(event, Event::Retrying { .. });
             if is_result && let Some(waiter) = self.waiters.remove(&lock) {
@@ -224,7 +230,8 @@ impl State {
     }
 }
 
-/// The transport: one connection, until either side ends it. Replace this function by your own.
+/// The transport: runs one connection until either side closes it. Replace this function with your
+/// own.
 fn talk(to: &str, tls: bool, outgoing: Outgoing, receive: impl Fn(&[u8])) -> Result<(), Error> {
     if tls {
         return Err("this driver has no TLS; use redis://".into());
@@ -252,7 +259,7 @@ fn talk(to: &str, tls: bool, outgoing: Outgoing, receive: impl Fn(&[u8])) -> Res
     Err("connection closed".into())
 }
 
-/// Windows needs another source, such as the crate `getrandom`.
+/// Reads random bytes. Windows needs another source, such as the crate `getrandom`.
 fn random_bytes() -> io::Result<[u8; 16]> {
     let mut bytes = [0; 16];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes).map(|()| bytes)

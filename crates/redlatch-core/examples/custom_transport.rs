@@ -1,4 +1,4 @@
-//! A driver for tokio. Replace [`talk`] by your transport. See `README.md`.
+//! A driver for tokio. Replace [`talk`] with your transport. See `README.md`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,14 +12,15 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
-type Outgoing = mpsc::UnboundedReceiver<Vec<u8>>; // the endpoint bounds it
+type Outgoing = mpsc::UnboundedReceiver<Vec<u8>>; // bounded by the endpoint
 type Connection = mpsc::UnboundedSender<Vec<u8>>;
 
-/// How long an idle connection is kept. Load balancers drop one silently after a minute or more.
+/// How long an idle connection is kept. Load balancers silently drop idle connections after a
+/// minute or more.
 const MAX_IDLE: Duration = Duration::from_secs(30);
-/// Timers stop while the machine is suspended, so no sleep is long.
+/// The longest sleep. It is short because timers stop while the machine is suspended.
 const MAX_SLEEP: Duration = Duration::from_millis(100);
-/// How long it may take to connect, or to write.
+/// The timeout for connecting and for writing.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[tokio::main]
@@ -40,7 +41,7 @@ async fn report(driver: &Arc<Driver>, config: Config) -> Result<(), Error> {
     Ok(guard.release().await?)
 }
 
-/// Dropping the guard releases the lock in the background.
+/// A held lock. Dropping the guard releases the lock in the background.
 pub(crate) struct Guard {
     pub(crate) fence: u64,
     lock: LockId,
@@ -48,12 +49,13 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Returns zero once the lock is lost. Check it before each step that must not happen twice.
+    /// Returns the remaining validity, or zero once the lock is lost. Check it before each step
+    /// that must not happen twice.
     pub(crate) fn remaining(&self) -> Duration {
         self.driver.with(|state| state.endpoint.remaining(now(), self.lock))
     }
 
-    /// Releases the lock. Fails if it was lost, so that another client may have had it.
+    /// Releases the lock. Fails if the lock was lost, so another client may have held it.
     pub(crate) async fn release(self) -> Result<(), Loss> {
         let loss = self.driver.with(|state| {
             state.endpoint.handle_timeout(now());
@@ -85,7 +87,7 @@ impl Drop for Guard {
     }
 }
 
-/// All locks of a program.
+/// Drives all locks of a program.
 pub(crate) struct Driver {
     state: Mutex<State>,
     /// Wakes the loop.
@@ -114,7 +116,7 @@ impl Driver {
             lock.map(|lock| (lock, state.next_result(lock)))
         })?;
 
-        // An acquire that fails or is dropped has to be released too, so the guard comes first.
+        // A failed or dropped acquire has to be released too, so create the guard first.
         let mut guard = Guard { fence: 0, lock, driver: Arc::clone(self) };
         let _ = decided.await;
         let lease = self.state().endpoint.outcome(lock).ok_or("the driver has stopped")??;
@@ -122,7 +124,7 @@ impl Driver {
         Ok(guard)
     }
 
-    /// Waits for the last releases. Call it before the program exits, when all guards are dropped.
+    /// Waits for pending releases. Call it before the program exits, after all guards are dropped.
     pub(crate) async fn wait_until_quiet(&self) {
         while !self.state().endpoint.is_quiet() {
             sleep(Duration::from_millis(2)).await;
@@ -142,13 +144,14 @@ impl Driver {
         self.state.lock().expect("no thread has panicked")
     }
 
-    /// Runs until the application has dropped the driver, and the last cleanup is over.
+    /// Runs until the application has dropped the driver and all cleanup has finished.
     async fn run(self: Arc<Self>) {
         let mut open = BTreeMap::new();
         while Arc::strong_count(&self) > 1 || !self.state().endpoint.is_over() {
             let time_to_sleep = self.turn(&mut open);
             let _ = timeout(time_to_sleep, self.changed.notified()).await;
-            // With steady input that wait ends at once, and the connections would get no turn.
+            // With steady input that wait returns immediately, which would starve the connection
+            // tasks.
             tokio::task::yield_now().await;
         }
     }
@@ -168,7 +171,8 @@ impl Driver {
         state.time_to_sleep()
     }
 
-    /// The channel keeps the bytes until the connection is open. Dropping it closes the connection.
+    /// Opens a connection. The channel buffers the bytes until the connection is open. Dropping the
+    /// sender closes the connection.
     fn open(self: &Arc<Self>, id: ConnectionId, address: String) -> Connection {
         let driver = Arc::clone(self);
         let (sender, outgoing) = mpsc::unbounded_channel();
@@ -189,7 +193,8 @@ struct State {
 }
 
 impl State {
-    /// Call it in the same `with` that begins the operation, or the result could come first.
+    /// Subscribes to the lock's next result. Call it in the same `with` that starts the operation,
+    /// or the result could arrive first.
     fn next_result(&mut self, lock: LockId) -> oneshot::Receiver<Event> {
         let (sender, result) = oneshot::channel();
         self.waiters.insert(lock, sender);
@@ -212,7 +217,7 @@ impl State {
     }
 }
 
-/// The transport: one connection, until either side ends it.
+/// The transport: runs one connection until either side closes it.
 async fn talk(driver: &Driver, id: ConnectionId, to: &str, mut out: Outgoing) -> Result<(), Error> {
     if id.needs_tls() {
         return Err("this driver has no TLS; use redis://".into());

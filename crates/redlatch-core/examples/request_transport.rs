@@ -1,4 +1,4 @@
-//! A driver on requests, with the blocking connections of redis-rs. See `README.md`.
+//! A request-based driver that uses the blocking connections of redis-rs. See `README.md`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, Weak, mpsc};
@@ -11,13 +11,14 @@ use redlatch_core::{Config, Event, Instant, Loss, Ttl};
 
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// How long an idle connection is kept. Load balancers drop one silently after a minute or more.
+/// How long an idle connection is kept. Load balancers silently drop idle connections after a
+/// minute or more.
 const MAX_IDLE: Duration = Duration::from_secs(30);
-/// Timers stop while the machine is suspended, so no sleep is long.
+/// The longest sleep. It is short because timers stop while the machine is suspended.
 const MAX_SLEEP: Duration = Duration::from_millis(100);
-/// Each node has its own threads and connections, so that one that hangs holds up no other.
+/// Each node has its own threads and connections, so that a hung node does not block other nodes.
 const WORKERS_PER_NODE: usize = 16;
-/// How long a connection to a replica is kept. A new one may reach the new primary.
+/// How long a connection to a replica is kept. A new connection may reach the new primary.
 const MAX_ON_REPLICA: Duration = Duration::from_secs(1);
 
 fn main() -> Result<(), Error> {
@@ -37,7 +38,7 @@ fn report(driver: &Arc<Driver>, config: Config) -> Result<(), Error> {
     Ok(guard.release()?)
 }
 
-/// Dropping the guard releases the lock, and waits until a majority has confirmed that.
+/// A held lock. Dropping the guard releases the lock, and waits for a majority to confirm.
 pub(crate) struct Guard {
     pub(crate) fence: u64,
     lock: LockId,
@@ -45,12 +46,13 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Returns zero once the lock is lost. Check it before each step that must not happen twice.
+    /// Returns the remaining validity, or zero once the lock is lost. Check it before each step
+    /// that must not happen twice.
     pub(crate) fn remaining(&self) -> Duration {
         self.driver.with(|state| state.endpoint.remaining(now(), self.lock))
     }
 
-    /// Releases the lock. Fails if it was lost, so that another client may have had it.
+    /// Releases the lock. Fails if the lock was lost, so another client may have held it.
     pub(crate) fn release(self) -> Result<(), Loss> {
         let loss = self.driver.with(|state| {
             state.endpoint.handle_timeout(now());
@@ -81,7 +83,7 @@ impl Drop for Guard {
     }
 }
 
-/// All locks of a program.
+/// Drives all locks of a program.
 pub(crate) struct Driver {
     state: Mutex<State>,
     /// Wakes the loop.
@@ -108,7 +110,7 @@ impl Driver {
             lock.map(|lock| (lock, state.next_result(lock)))
         })?;
 
-        // An acquire that fails has to be released too, so the guard comes first.
+        // A failed acquire has to be released too, so create the guard first.
         let mut guard = Guard { fence: 0, lock, driver: Arc::clone(self) };
         let _ = decided.recv();
         let lease = self.state().endpoint.outcome(lock).ok_or("the driver has stopped")??;
@@ -116,7 +118,7 @@ impl Driver {
         Ok(guard)
     }
 
-    /// Waits for the last releases. Call it before the program exits, when all guards are dropped.
+    /// Waits for pending releases. Call it before the program exits, after all guards are dropped.
     pub(crate) fn wait_until_quiet(&self) {
         while !self.state().endpoint.is_quiet() {
             thread::park_timeout(Duration::from_millis(2));
@@ -136,7 +138,7 @@ impl Driver {
         self.state.lock().expect("no thread has panicked")
     }
 
-    /// Runs until the application has dropped the driver, and the last cleanup is over.
+    /// Runs until the application has dropped the driver and all cleanup has finished.
     fn run(self: Arc<Self>, queues: &[mpsc::Sender<Request>]) {
         let mut state = self.state();
 
@@ -160,7 +162,8 @@ struct State {
 }
 
 impl State {
-    /// Call it in the same `with` that begins the operation, or the result could come first.
+    /// Subscribes to the lock's next result. Call it in the same `with` that starts the operation,
+    /// or the result could arrive first.
     fn next_result(&mut self, lock: LockId) -> mpsc::Receiver<Event> {
         let (sender, result) = mpsc::channel();
         self.waiters.insert(lock, sender);
@@ -187,7 +190,7 @@ struct Node {
     url: String,
     /// The endpoint bounds this queue.
     requests: Mutex<mpsc::Receiver<Request>>,
-    /// The latest comes last, so that a calm service keeps using one.
+    /// Idle connections, used LIFO, so that a lightly loaded service keeps reusing one connection.
     idle: Mutex<Vec<Connection>>,
 }
 
@@ -229,7 +232,7 @@ impl Node {
         }
     }
 
-    /// The transport, with a minimal pool. Replace it by your pool or your HTTP client.
+    /// The transport, with a minimal pool. Replace it with your pool or your HTTP client.
     fn ask(&self, request: &Request) -> RedisResult<Vec<i64>> {
         // A late reply helps to clean up, but dead connections must not block the workers for long.
         let limit = request.timeout.saturating_mul(4);
@@ -238,7 +241,7 @@ impl Node {
         let idle = self.idle().pop();
         if let Some(connection) = idle {
             match self.ask_on(connection, request, limit) {
-                // The server has closed it while it was idle, as in a restart.
+                // The server closed the idle connection, for example in a restart.
                 Err(error) if error.is_connection_dropped() && !error.is_timeout() => {}
                 answer => return answer,
             }
@@ -270,7 +273,7 @@ impl Node {
             None => true,
         });
         match is_useless {
-            // The others lead the same way.
+            // The other idle connections lead to the same server.
             true => self.idle().clear(),
             false => self.idle().push(connection),
         }

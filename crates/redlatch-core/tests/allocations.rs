@@ -1,4 +1,4 @@
-//! The protocol and its bytes allocate nothing, over the whole life of a lock.
+//! The protocol and the wire encoding allocate nothing over the whole life of a lock.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -10,8 +10,8 @@ use redlatch_core::{
     Released, Retry, Token, Ttl,
 };
 
-/// The system's allocator, which counts what this thread asks of it. The default `alloc_zeroed` and
-/// `realloc` call `alloc`, so they count too.
+/// Wraps the system allocator and counts this thread's allocations. The default `alloc_zeroed` and
+/// `realloc` call `alloc`, so they are counted too.
 struct Counting;
 
 thread_local! {
@@ -23,12 +23,12 @@ thread_local! {
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
-        // SAFETY: the caller's promises are those that `System` asks for.
+        // SAFETY: the caller upholds the contract that `System` requires.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promises are those that `System` asks for.
+        // SAFETY: the caller upholds the contract that `System` requires.
         unsafe { System.dealloc(at, layout) }
     }
 }
@@ -40,15 +40,15 @@ const NODES: [usize; 4] = [1, 3, 5, 16];
 const ACQUIRE: Op = Op::Acquire { token: Token::new([7; 16], 1), ttl: Ttl::MAX, proposal: None };
 const COMPARES: [Compare; 3] = [Compare::Script, Compare::Delex, Compare::Delifeq];
 
-/// How often `what` allocates.
+/// Returns how often `what` allocates.
 fn allocations(what: impl FnOnce()) -> usize {
     let before = ALLOCATIONS.get();
     what();
     ALLOCATIONS.get() - before
 }
 
-/// A lock on `nodes` nodes that say yes, each of which reports a fence of its own until it is
-/// sealed.
+/// A lock on `nodes` nodes that accept every command. Each node reports a different fence until it
+/// is sealed.
 struct Rig<'a> {
     nodes: usize,
     wire: Wire<'a>,
@@ -86,7 +86,7 @@ impl<'a> Rig<'a> {
         assert_eq!((self.lock.is_idle(), self.lock.poll_timeout()), (true, None));
     }
 
-    /// Is rejected, waits in the queues, is called, and acquires.
+    /// Gets rejected, waits in the queues, is notified, and acquires the lock.
     fn wait(&mut self) {
         let now = Instant::from_nanos(1);
         self.lock.set_queue_position(Some(QueuePosition::since_millis(u64::MAX)));
@@ -115,7 +115,8 @@ impl<'a> Rig<'a> {
         sent.into_iter().flatten()
     }
 
-    /// Commands and answers, until there are no more commands. Two rounds at most: acquire, seal.
+    /// Exchanges commands and replies until no commands are left. That takes at most two rounds:
+    /// acquire and seal.
     fn exchange(&mut self, now: Instant) {
         for _ in 0..2 {
             for Command { id, op, .. } in self.commands() {
@@ -133,7 +134,7 @@ impl<'a> Rig<'a> {
         }
     }
 
-    /// Returns the answer of a server that accepts `op`, in any dialect.
+    /// Returns the reply of a server that accepts `op`, in any dialect.
     fn yes(&self, op: &Op, node: usize) -> Answer {
         let fence = match op {
             Op::Acquire { proposal, .. } => proposal.map(|proposal| proposal.fence().get()),
@@ -186,7 +187,7 @@ fn waiting_in_a_queue_allocates_nothing() {
     }
 }
 
-/// The canary.
+/// A canary: checks that the counter works.
 #[test]
 fn an_allocation_is_counted() {
     assert_eq!(allocations(|| drop(std::hint::black_box(Box::new(1)))), 1);

@@ -8,7 +8,7 @@ const RULES: u32 = 22;
 
 #[test]
 fn every_rule_is_cited_in_the_source() {
-    // The crate's documentation lists all of them, which is no implementation.
+    // The crate's documentation lists all rules, which does not count as an implementation.
     assert_eq!(uncited("src", &["lib.rs"]), []);
 }
 
@@ -27,7 +27,8 @@ fn the_documentation_lists_every_rule_once() {
     assert_eq!(listed, Vec::from_iter(1..=RULES));
 }
 
-/// The canaries: R1 is not cited by R12, nor any rule by a word that ends like one.
+/// Canaries: R12 is not a citation of R1, and neither is a word that merely ends like a rule's
+/// name.
 #[test]
 fn only_whole_names_of_rules_are_citations() {
     assert_eq!(cited("R1"), BTreeSet::from([1]));
@@ -40,7 +41,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The rules that no file below `folder` cites, but for the files with these names.
+/// Returns the rules that no file below `folder` cites, ignoring the files named in `except`.
 fn uncited(folder: &str, except: &[&str]) -> Vec<u32> {
     let mut text = String::new();
     read_all(&root().join(folder), except, &mut text);

@@ -1,4 +1,4 @@
-//! The client that takes and gives bytes. The simulator runs it under faults.
+//! The sans-IO client, which consumes and produces bytes. The simulator runs it under faults.
 #![expect(deprecated, reason = "`Client` has to keep working")]
 
 use std::iter::from_fn;
@@ -26,13 +26,13 @@ fn acquiring(url: &str, config: Config) -> Client {
     client
 }
 
-/// The connection that the client opens, and its address.
+/// Returns the connection that the client opens, and its address.
 fn connect(client: &mut Client) -> (ConnectionId, String) {
     let Some(Action::Connect(id, address)) = client.poll_action() else { panic!("no connection") };
     (id, address)
 }
 
-/// The arguments that the client sends.
+/// Returns the arguments that the client sends.
 fn sent(client: &mut Client) -> String {
     let bytes = |action| if let Action::Send(_, bytes) = action { bytes } else { Vec::new() };
     let text = String::from_utf8(from_fn(|| client.poll_action()).flat_map(bytes).collect());
@@ -136,7 +136,7 @@ fn a_failover_and_a_denial_are_recognised_as_redis_rs_prints_them() {
     assert!(is_denied(b"NoPerm: No permissions to access a key"));
 }
 
-/// The loops of the manual take all replies in each pass.
+/// The loops in the manual drain all replies in each pass.
 #[test]
 fn a_slow_loop_keeps_its_lock_only_if_it_takes_all_replies_that_have_arrived() {
     for (replies_per_pass, is_kept) in [(usize::MAX, true), (1, false)] {
@@ -394,7 +394,7 @@ fn a_lock_outlives_its_endpoint_and_loses_the_drift_once_more() {
     }
 }
 
-/// Answers each command on the connections, and returns how many of them were opened.
+/// Replies to each command on the connections, and returns how many connections were opened.
 fn serve(endpoint: &mut Endpoint, now: Instant, error: impl Fn(ConnectionId) -> bool) -> usize {
     let mut opened = 0;
     while let Some(action) = endpoint.poll_action() {
@@ -457,7 +457,8 @@ fn a_former_primary_is_left_once_it_has_answered() {
 
 #[test]
 fn connections_are_opened_no_more_often_than_they_have_to_be() {
-    // The seconds of `max_idle`, the ms between locks, whether it is a replica, and the count.
+    // `max_idle` in s, the ms between locks, whether the node is a replica, and the expected number
+    // of connections.
     for (max_idle, gap, is_replica, expected) in
         [(1, 2_000, false, 5), (30, 2_000, false, 1), (30, 10, true, 11)]
     {

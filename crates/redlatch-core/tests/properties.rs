@@ -1,7 +1,7 @@
-//! Arbitrary stories: any inputs, in any order, at any time, against a slow oracle of R1 and of
-//! what follows from it. A failure prints the story, shrunk, and its transcript.
+//! Property tests with random stories: any inputs, in any order, at any time, checked against a
+//! slow oracle of R1 and its consequences. A failure prints the shrunk story and its transcript.
 //!
-//! `PROPTEST_CASES` asks for more stories than usual, and most properties tell eight times as many.
+//! `PROPTEST_CASES` raises the number of stories. Most properties run eight times that number.
 
 use core::hash::Hash;
 use core::time::Duration;
@@ -22,7 +22,7 @@ mod told;
 use run::{Input, Line, Run, play};
 use story::{Answer, Drain, Number, Setup, Story, setups, stories, tidy_stories};
 
-// What a model checker relies on: states can be copied, compared and hashed.
+// A model checker relies on states that can be copied, compared and hashed.
 const _: () = {
     const fn is_a_value<T: Copy + Eq + Hash>() {}
     is_a_value::<Lock>();
@@ -31,14 +31,14 @@ const _: () = {
     is_a_value::<Reply>();
 };
 
-/// So many stories for each one that was asked for.
+/// Returns a configuration with `factor` times the requested number of cases.
 fn times(factor: u32) -> ProptestConfig {
     let usual = ProptestConfig::default();
     let beside = FileFailurePersistence::WithSource("proptest-regressions");
     ProptestConfig {
         cases: usual.cases.saturating_mul(factor),
         failure_persistence: Some(Box::new(beside)),
-        // A story has a hundred steps, and each is tried without the others.
+        // A story has a hundred steps, and shrinking tries each step separately.
         max_shrink_iters: 100_000,
         ..usual
     }
@@ -65,8 +65,8 @@ proptest! {
         check(&story)?;
     }
 
-    /// R8, R9, R13: silence is decided by deadlines, attempts are bounded, and nobody sleeps after
-    /// the last one.
+    /// R8, R9, R13: deadlines decide when nodes are unresponsive, attempts are bounded, and there
+    /// is no sleep after the last attempt.
     #[test]
     fn an_acquire_without_answers_fails_within_its_bounds(
         setup in setups(),
@@ -113,7 +113,7 @@ proptest! {
 proptest! {
     #![proptest_config(times(1))]
 
-    /// 584 years after its origin the clock cannot go on; nothing is promised there but calm.
+    /// The clock saturates 584 years after its origin. The only guarantee there is not to panic.
     #[test]
     fn at_the_end_of_time_nothing_panics(story in stories(), left in 0..u64::MAX / 1_000) {
         let setup = Setup { origin: u64::MAX - left, ..story.setup };
@@ -124,13 +124,13 @@ proptest! {
     }
 }
 
-/// The canaries: an oracle that lets one of these pass sees nothing.
+/// Canaries: the oracle must detect each of these violations.
 mod the_oracle_sees {
     use super::*;
 
     const YES: Answer = Answer::Accepted(Number::Above(0));
 
-    /// Three nodes, of which the first `answers.len()` have answered.
+    /// Returns a run with three nodes, of which the first `answers.len()` have replied.
     fn after(proposal: Option<u64>, answers: &[Answer]) -> Run {
         let setup = Setup {
             nodes: 3,
@@ -238,7 +238,7 @@ mod the_oracle_sees {
         wrong(run.oracle.check_undone("lost"), "(R4)");
     }
 
-    /// Three nodes, of which two rejected, so that it waits in the queues.
+    /// Returns a run in which two of three nodes have rejected, so the lock waits in the queues.
     fn waiting() -> Run {
         let mut run = after(None, &[]);
         let position = Some(redlatch_core::QueuePosition::since_millis(1));

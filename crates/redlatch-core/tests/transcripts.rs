@@ -1,13 +1,14 @@
-//! Golden transcripts: stories that a person can read, replayed against the machine.
+//! Golden transcripts: human-readable stories, replayed against the state machine.
 //!
-//! Each file in `tests/transcripts/` tells one story. `REWRITE=1 cargo test -p redlatch-core --test
-//! transcripts` writes the outputs anew; the diff is then the review.
+//! Each file in `tests/transcripts/` is one story.
+//! `REWRITE=1 cargo test -p redlatch-core --test transcripts` regenerates the outputs; then review
+//! the diff.
 //!
 //! # The format
 //!
-//! Line by line. Times are in ms since the origin, with as many decimals as they have; nodes are
-//! `n0`, `n1`…, several of them `n0,n2`; a token is the number of its attempt, `t1`. What has a
-//! value is written `name=value`, in any order.
+//! The format is line-based. Times are in ms since the origin, with as many decimals as they need.
+//! Nodes are `n0`, `n1`…, and several nodes are `n0,n2`. A token is the number of its attempt,
+//! `t1`. Values are written `name=value`, in any order.
 //!
 //! | line | |
 //! | --- | --- |
@@ -98,7 +99,7 @@ fn each_phase_has_its_stories() {
     }
 }
 
-/// The canaries: a player that finds every story right is of no use.
+/// Canaries: the player must detect a wrong transcript.
 #[test]
 fn a_wrong_transcript_is_found() {
     let story = "config nodes=1 ttl=1000\n> 0 acquire\n";
@@ -153,7 +154,7 @@ fn first_difference(told: &str, played: &str) -> Option<String> {
     })
 }
 
-/// The story as the machine plays it: its outputs replaced, all else as it is.
+/// Replays the story, and returns it with its outputs replaced by the state machine's outputs.
 fn play(story: &str) -> Result<String, String> {
     let mut player: Option<Player> = None;
     let mut played = String::new();
@@ -232,7 +233,7 @@ impl Player {
         })
     }
 
-    /// Each node replies in turn, and the machine is drained after each.
+    /// Delivers each node's reply in order, and drains the state machine after each reply.
     fn replies(
         &mut self,
         nodes: &[NodeId],
@@ -278,7 +279,7 @@ impl Player {
         named.map(|(_, command)| *command).ok_or(format!("{node:?} was given no such command"))
     }
 
-    /// Writes down the outputs, and with the last of them when a timeout is due.
+    /// Writes the outputs, and if `last` is set, also when the next timeout is due.
     fn drain(&mut self, played: &mut String, last: bool) {
         let commands: Vec<_> = std::iter::from_fn(|| self.lock.poll_command()).collect();
         self.handed_out.extend(commands.iter().map(|command| (self.now, *command)));
@@ -313,7 +314,7 @@ const fn kind_of(op: &Op) -> &'static str {
     }
 }
 
-/// A command without its node.
+/// Formats a command without its node.
 fn described(command: &Command) -> String {
     let details = match command.op {
         Op::Acquire { ttl, proposal: Some(proposal), .. } => {

@@ -16,13 +16,13 @@ enum Said {
 const SAID: [Said; 5] =
     [Said::Accepted, Said::Rejected, Said::Unknown, Said::Quarantined, Said::Nothing];
 
-/// Won if a majority accepted; lost if the silent nodes cannot change that it did not, whichever of
-/// them apply in the end; otherwise pending.
+/// Won if a majority accepted. Lost if no combination of replies from the pending nodes makes a
+/// majority. Otherwise pending.
 fn slow_verdict(said: &[Said]) -> Verdict {
     let is_majority = |accepted: usize| 2 * accepted > said.len();
     let accepted = said.iter().filter(|&&said| said == Said::Accepted).count();
     let silent = said.iter().filter(|&&said| said == Said::Nothing).count();
-    // Each bit is one silent node, and whether it applies in the end.
+    // Each bit is one pending node, and whether it accepts in the end.
     let mut completions = 0..1_u32 << silent;
     if is_majority(accepted) {
         Verdict::Won
@@ -124,7 +124,7 @@ fn unknown_is_not_a_vote() {
     }
 }
 
-/// The canary: a checker that counts unknown as silence must disagree with the verdict somewhere.
+/// A canary: a checker that counts unknown as pending must disagree with the verdict somewhere.
 #[test]
 fn the_slow_version_can_tell_a_wrong_verdict() {
     let said = [Said::Accepted, Said::Unknown, Said::Unknown];

@@ -1,4 +1,4 @@
-//! Puts the blocking driver under `redlatch-harness`. See `../README.md`.
+//! Adapts the blocking driver to `redlatch-harness`. See `../README.md`.
 
 #[expect(dead_code, reason = "the driver has a `main` of its own")]
 #[path = "../blocking_transport.rs"]

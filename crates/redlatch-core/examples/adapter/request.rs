@@ -1,4 +1,4 @@
-//! Puts the driver on requests under `redlatch-harness`. See `../README.md`.
+//! Adapts the request-based driver to `redlatch-harness`. See `../README.md`.
 
 #[expect(dead_code, reason = "the driver has a `main` of its own")]
 #[path = "../request_transport.rs"]

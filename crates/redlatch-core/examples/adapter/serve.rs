@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use crate::driver::{Error, Guard};
 
-/// Answers each line of stdin, until the harness sends `quit` or goes away. `start` also gets the
-/// URLs of the nodes. Of a `Guard`, this uses `fence`, `remaining` and `drop`.
+/// Replies to each line of stdin, until the harness sends `quit` or closes the pipe. `start` also
+/// gets the URLs of the nodes. Only a `Guard`'s `fence`, `remaining` and `drop` are used.
 pub(crate) fn serve<D>(
     start: impl Fn(Endpoint, Vec<String>) -> D,
     acquire: impl Fn(&D, &str, Config) -> Result<Guard, Error>,
@@ -40,7 +40,7 @@ pub(crate) fn serve<D>(
         reply["ok"] = json!(is_ok);
         println!("{reply}");
 
-        // After the reply, so that the harness knows the handle before it reads of a loss.
+        // Report losses after the reply, so that the harness already knows the handle.
         if let Some(handle) = reply["handle"].as_str() {
             adapter.report_loss(handle.to_owned());
         }

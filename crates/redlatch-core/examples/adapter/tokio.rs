@@ -1,4 +1,4 @@
-//! Puts the driver for tokio under `redlatch-harness`. See `../README.md`.
+//! Adapts the tokio driver to `redlatch-harness`. See `../README.md`.
 
 #[expect(dead_code, reason = "the driver has a `main` of its own")]
 #[path = "../custom_transport.rs"]

@@ -8,7 +8,7 @@ use redlatch_core::{
 
 use crate::story::{MILLI, Setup};
 
-/// Says what is wrong, if `right` is false.
+/// Returns an error with this message if `right` is false.
 macro_rules! ensure {
     ($right:expr, $($wrong:tt)+) => {
         if !$right {
@@ -26,7 +26,7 @@ pub(crate) struct Handed {
     pub(crate) command: Command,
     pub(crate) at: u64,
     pub(crate) answered: bool,
-    /// How many extensions of the token had begun.
+    /// How many extensions of the token had started.
     pub(crate) extensions: usize,
 }
 
@@ -37,22 +37,22 @@ pub(crate) struct Oracle {
     pub(crate) tokens: Vec<History>,
     /// When the current `acquire` began, and how many tokens were seen before it.
     acquire: Option<(u64, usize)>,
-    /// The position in the queues of the nodes, as the driver set it.
+    /// The position in the nodes' queues, as the driver set it.
     position: Option<QueuePosition>,
     /// The nonce of the current `acquire`.
     nonce: [u8; 16],
-    /// By node: the nonce that it was told to queue, and not that its waiter waits no longer.
+    /// For each node: the nonce that the lock has queued there and not yet withdrawn.
     queued: [Option<[u8; 16]>; MAX_NODES],
-    /// Nodes that called since the latest attempt began.
+    /// The nodes that have sent a notification since the latest attempt began.
     called: [bool; MAX_NODES],
     /// The wait between two attempts.
     wait: Option<Wait>,
-    /// Calls are heard from now on, so that the wait is over at once, if it is one in queues.
+    /// The driver has just subscribed to a majority, which immediately ends a wait in the queues.
     listening: bool,
     listens_to: NodeSet,
-    /// The latest attempt began before its time.
+    /// The latest attempt began before it was due.
     is_early: bool,
-    /// It began when a majority had called.
+    /// The latest attempt began after notifications from a majority.
     is_called: bool,
     /// Everything was drained after every input so far.
     is_tidy: bool,
@@ -61,18 +61,18 @@ pub(crate) struct Oracle {
 /// The wait between two attempts, as the lock reported it.
 #[derive(Clone, Copy, Debug)]
 struct Wait {
-    /// When the next attempt begins, if nobody calls.
+    /// When the next attempt begins, unless the lock is notified.
     at: u64,
-    /// From when on it may begin as well, so that a position in queues is not gone.
+    /// From this time on the attempt may also begin, to renew the queue position before it expires.
     renews_at: u64,
-    /// It cannot be due earlier than this, unless somebody has called.
+    /// The earliest time at which the attempt can be due, unless the lock is notified.
     floor: u64,
-    /// It is in the queues, and called.
+    /// The lock waits in the queues, and can be notified.
     queues: bool,
     called: [bool; MAX_NODES],
 }
 
-/// All that happened to one token.
+/// The history of one token.
 pub(crate) struct History {
     pub(crate) token: Token,
     fenced: bool,
@@ -80,55 +80,56 @@ pub(crate) struct History {
     deadline: u64,
     nodes: [Node; MAX_NODES],
     extensions: usize,
-    /// The latest of them, until it is told how it ended.
+    /// The latest extension, until an event reports its result.
     extension: Option<Extension>,
-    /// The one before, if the same input ended it.
+    /// The previous extension, if the same input ended it.
     before: Option<Extension>,
     /// The replies to each extension, however late (R22).
     rounds: Vec<[Ballot; MAX_NODES]>,
     /// When its lease was granted.
     granted: Option<u64>,
-    /// It can never be valid (again).
+    /// The token can never be valid (again).
     pub(crate) over: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Node {
-    /// When it was sent the acquire command.
+    /// When the node was sent the acquire command.
     asked: Option<u64>,
     released: bool,
-    /// Its key may live as long as this, if the latest command that sets it was done at once.
+    /// When the node's key expires, if the latest command that sets the key ran immediately.
     lives_until: u64,
-    /// It said since then that the token is not in its key.
+    /// The node has since replied that the token is not in its key.
     freed: bool,
     said: Option<Said>,
-    /// The latest that it may be relied on, counting every yes that it ever gave (R1).
+    /// The upper bound of the node's promise, counting every acceptance that it ever sent (R1).
     promised_at_most: u64,
-    /// The same, counting only what has to count: before the grant, the first definite answer (R7).
+    /// The lower bound, counting only the replies that must count: before the grant, the first
+    /// definite reply (R7).
     promised_at_least: u64,
-    /// When it rejected an extension. What was sent before promises nothing any more (R10).
+    /// When the node rejected an extension. Commands sent earlier no longer promise anything (R10).
     rejected_at: u64,
-    /// The fence numbers that it reported with the token in its key.
+    /// The fences that the node reported with the token in its key.
     reports: Vec<Fence>,
-    /// The largest of them that has to count: of its answers to the acquire command, the first
-    /// definite.
+    /// The largest reported fence that must count. Among the replies to the acquire command, only
+    /// the first definite reply must count.
     number: u64,
-    /// It said, when it was asked to seal, that the token is not in its key.
+    /// The node replied to a seal that the token is not in its key.
     gone: bool,
-    /// It was sent a repair. From then on, the oracle only bounds what it may count for (R22).
+    /// The node was sent a repair. From then on, the oracle checks only bounds for this node (R22).
     was_repaired: bool,
     is_on_probation: bool,
-    /// It has replied that it has the token, since its latest repair.
+    /// The node has replied that it has the token, since its latest repair.
     has_shown_token: bool,
 }
 
-/// The part of one node in one extension.
+/// One node's vote in one extension.
 #[derive(Clone, Copy, Debug, Default)]
 struct Ballot {
-    /// These two are the node's state when the extension began.
+    /// This field and the next are the node's state when the extension began.
     was_on_probation: bool,
     had_shown_token: bool,
-    /// The promise, if it has accepted.
+    /// The promise, if the node has accepted.
     promise: Option<u64>,
     is_rejected: bool,
 }
@@ -141,7 +142,7 @@ struct Extension {
     said: [Option<Said>; MAX_NODES],
 }
 
-/// The answer to a command that counts as a vote: the first definite one, else not knowing (R7).
+/// The reply to a command that counts as a vote: the first definite reply, or else unknown (R7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Said {
     Accepted,
@@ -159,13 +160,13 @@ impl Oracle {
         self.tokens.iter_mut().find(|history| history.token == *token)
     }
 
-    /// Attempts of the current `acquire` that were handed out.
+    /// Returns the number of attempts of the current `acquire` that were handed out.
     fn tries(&self) -> usize {
         self.tokens.len() - self.acquire.map_or(0, |(_, first)| first)
     }
 
-    /// With the attempts that settle a split vote, or that begin because the client has begun to
-    /// listen (R13).
+    /// Returns the maximum number of attempts, including the attempts that settle a split vote or
+    /// that begin because the client has subscribed (R13).
     fn max_tries(&self) -> usize {
         const FREE: usize = 8;
         match (self.setup.max_attempts, self.setup.wait) {
@@ -175,7 +176,7 @@ impl Oracle {
         }
     }
 
-    /// An `acquire` call was accepted.
+    /// Records that an `acquire` call was accepted.
     pub(crate) fn acquire_began(&mut self, now: u64, nonce: [u8; 16]) {
         self.nonce = nonce;
         self.acquire = Some((now, self.tokens.len()));
@@ -187,17 +188,17 @@ impl Oracle {
         self.position = position;
     }
 
-    /// Not everything is drained any more.
+    /// Records that the driver has left some output undrained.
     pub(crate) fn untidy(&mut self) {
         self.is_tidy = false;
     }
 
-    /// The next attempt is due, so that what comes at `now` comes after it began.
+    /// Returns `true` if the next attempt is due, so that it begins before an input at `now`.
     pub(crate) fn is_due(&self, now: u64) -> bool {
         self.wait.as_ref().is_some_and(|wait| now >= wait.at)
     }
 
-    /// A node called.
+    /// Records a notification from `node`.
     pub(crate) fn on_call(&mut self, node: usize) {
         if node < self.setup.nodes {
             self.called[node] = true;
@@ -207,21 +208,22 @@ impl Oracle {
         }
     }
 
-    /// Notifications of these nodes are received from now on.
+    /// Records that notifications from these nodes are received from now on.
     pub(crate) fn on_listening(&mut self, nodes: NodeSet) {
         let before = self.listens_to.len();
         self.listens_to = nodes.intersection(NodeSet::first(self.setup.nodes));
         self.listening |= (before..self.listens_to.len()).contains(&(self.setup.majority() - 1));
     }
 
-    /// A majority can notify it since the latest input, so that the next attempt is due (R18).
+    /// Returns `true` if the latest input subscribed the lock to a majority, so that the next
+    /// attempt is due (R18).
     pub(crate) fn is_due_at_once(&mut self) -> bool {
         self.listening &= self.wait.as_ref().is_some_and(|wait| wait.queues);
         self.listening
     }
 
-    /// An attempt of the current acquire begins, which is not its first: it is due, calls are heard
-    /// from now on, or a majority called; and it does not answer calls if the one before did (R18).
+    /// Checks the start of a retry: it is due, or the driver has just subscribed, or a majority has
+    /// notified the lock. Notifications never trigger two consecutive attempts (R18).
     fn attempt_began(&mut self, now: u64) -> Check {
         let calls = count(&self.called);
         self.called = [false; MAX_NODES];
@@ -240,7 +242,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// Whoever is called does not go on waiting (R18). Holds when everything is drained.
+    /// Checks that a notified lock does not keep waiting (R18). Holds when everything is drained.
     pub(crate) fn check_called(&self) -> Check {
         let Some(wait) = &self.wait else { return Ok(()) };
         let calls = count(&wait.called);
@@ -252,14 +254,14 @@ impl Oracle {
         Ok(())
     }
 
-    /// No node is left that keeps the position of one that does not wait (R18).
+    /// Checks that no node keeps the queue position of a lock that no longer waits (R18).
     pub(crate) fn check_left(&self, how: &str) -> Check {
         let left = self.queued.iter().position(Option::is_some);
         ensure!(left.is_none(), "the wait is {how}, and node {left:?} was not told (R18)");
         Ok(())
     }
 
-    /// A lease was taken over: a majority promised it, nobody knows which.
+    /// Records an adopted lease. A majority has promised it, but which majority is unknown.
     pub(crate) fn adopted(&mut self, now: u64, lease: &Lease) {
         let mut history = History::new(lease.token, lease.fence.is_some(), 0);
         for node in &mut history.nodes[..self.setup.nodes] {
@@ -270,18 +272,19 @@ impl Oracle {
         self.tokens.push(history);
     }
 
-    /// The latest token is being acquired: neither granted nor given up.
+    /// Returns the latest token's history if its attempt is in flight: neither granted nor
+    /// abandoned.
     pub(crate) fn attempt(&self) -> Option<&History> {
         self.tokens.last().filter(|history| history.granted.is_none() && !history.over)
     }
 
-    /// The token of `command` can never be valid (again).
+    /// Returns `true` if the token of `command` can never be valid (again).
     pub(crate) fn is_over(&self, command: &Command) -> bool {
         let token = command.op.token();
         self.tokens.iter().any(|history| history.token == token && history.over)
     }
 
-    /// A command is handed out while `lease` is held.
+    /// Checks a command that is handed out while `lease` is held.
     pub(crate) fn on_command(
         &mut self,
         now: u64,
@@ -386,7 +389,7 @@ impl Oracle {
                 }
                 let leaves = self.tokens.iter().any(|history| undoes(&token, &history.token));
                 let Some(history) = self.of(&token) else {
-                    // An attempt that was given up before it began, by one that was queued before.
+                    // A queued waiter has abandoned an attempt before the attempt began.
                     ensure!(leaves && position.is_none(), "{command:?} has a token from nowhere");
                     return Ok(());
                 };
@@ -397,7 +400,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A command was answered.
+    /// Records the reply to a command.
     pub(crate) fn on_reply(&mut self, now: u64, handed: &Handed, reply: &Reply) {
         let promise = handed.at.saturating_add(self.setup.validity());
         let index = handed.command.id.node().index();
@@ -472,7 +475,7 @@ impl Oracle {
         let (majority, acquire) = (self.setup.majority(), self.acquire);
         let held = lease.map(|lease| lease.token);
         for history in &mut self.tokens {
-            // What was granted and is held no longer will never be again (R11, R12).
+            // A granted lease that is no longer held is never held again (R11, R12).
             history.over |= history.granted.is_some() && held != Some(history.token);
         }
         let Some(lease) = lease else { return Ok(()) };
@@ -516,8 +519,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// The verdict on an attempt in progress, for a driver that drains: won or lost when all
-    /// completions agree, and not before (R8).
+    /// Checks the verdict on an attempt in flight, for a driver that drains. The attempt is won or
+    /// lost once the pending replies cannot change the result, and not before (R8).
     pub(crate) fn check_attempt(&self, now: u64, token: &Token, held: bool) -> Check {
         let Some(history) = self.tokens.iter().find(|history| history.token == *token) else {
             return Ok(());
@@ -546,8 +549,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// The verdict on an extension that has not ended, or that ends with `event`, for a driver that
-    /// drains (R8, R10).
+    /// Checks the verdict on an extension that is in flight, or that ends with `event`, for a
+    /// driver that drains (R8, R10).
     fn check_extension(&mut self, now: u64, event: Option<&Event>, lease: Option<Lease>) -> Check {
         let (nodes, majority) = (self.setup.nodes, self.setup.majority());
         let Some(lease) = lease else { return Ok(()) };
@@ -585,7 +588,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// How many extensions of the latest token have begun.
+    /// Returns how many extensions of the latest token have started.
     pub(crate) fn extensions(&self) -> usize {
         self.tokens.last().map_or(0, |history| history.extensions)
     }
@@ -605,12 +608,13 @@ impl Oracle {
         match event {
             Event::Granted(told) => {
                 self.wait = None;
-                // A grant that was told late may be out of date, but not a grant of something else.
+                // A grant that is reported late may be stale, but its token must be a known token.
                 ensure!(self.tokens.iter().any(|history| history.token == told.token), "{event:?}");
                 ensure!(!tidy || lease == Some(*told), "{event:?}, but {lease:?} is held");
             }
             Event::Extended(told) | Event::AtRisk { lease: told, .. } => {
-                // A late yes, at the same time as a miss, may have made it longer.
+                // A late acceptance at the same time as a missed extension may have extended the
+                // lease.
                 let no_less = |lease: Lease| {
                     lease.token == told.token && lease.valid_until >= told.valid_until
                 };
@@ -639,8 +643,9 @@ impl Oracle {
         Ok(())
     }
 
-    /// Whoever goes on waiting for a holder queues on every node, with its position if it has one;
-    /// whoever waits for something else, or no longer, on none (R18).
+    /// Checks that a lock that keeps waiting for a holder queues on every node, if it has a
+    /// position. A lock that waits for another reason, or has stopped waiting, queues on no node
+    /// (R18).
     fn check_wait(&mut self, now: u64, event: &Event) -> Check {
         self.wait = None;
         let Event::Retrying { at, cause, .. } = event else { return self.check_left("given up") };
@@ -661,8 +666,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// No token is left on any node, as far as nodes said and time tells (R12). Holds when the lock
-    /// of a driver that drains is idle.
+    /// Checks that no token is left on any node, judging by replies and expiry (R12). Holds when
+    /// the lock of a driver that drains is idle.
     pub(crate) fn check_idle(&self, now: u64) -> Check {
         for history in &self.tokens {
             let left = |node: &Node| node.asked.is_some() && !node.freed && now < node.lives_until;
@@ -672,8 +677,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Every node that was asked for the last token has been sent a release (R4, R12). Holds when a
-    /// driver that drains has been told that it is over.
+    /// Checks that every node that was sent an acquire of the last token has been sent a release
+    /// (R4, R12). Holds once a driver that drains has seen the token's final event.
     pub(crate) fn check_undone(&self, how: &str) -> Check {
         let Some(last) = self.tokens.last() else { return Ok(()) };
         let owed = |node: &Node| node.asked.is_some() && !node.released;
@@ -712,13 +717,14 @@ impl History {
 }
 
 impl Node {
-    /// It is sent a command that sets the key.
+    /// Records that the node is sent a command that sets the key.
     fn sets_key(&mut self, lives_until: u64) {
         self.lives_until = lives_until;
         self.freed = false;
     }
 
-    /// Ends its probation, if it has passed it in an extension that a majority has accepted (R22).
+    /// Ends the node's probation if the node passed it in an extension that a majority accepted
+    /// (R22).
     fn pass(&mut self, ballot: Ballot) {
         if let (true, true, Some(promise)) =
             (ballot.was_on_probation, ballot.had_shown_token, ballot.promise)
@@ -756,7 +762,7 @@ const fn said(reply: &Reply) -> Said {
     }
 }
 
-/// Counts a vote, unless there was a definite one before; whether it counts.
+/// Records a vote, unless the node has already cast a definite vote. Returns whether it counts.
 fn vote(position: &mut Option<Said>, says: Said) -> bool {
     let counts = matches!(position, None | Some(Said::Unknown));
     if counts {
@@ -765,13 +771,13 @@ fn vote(position: &mut Option<Said>, says: Said) -> bool {
     counts
 }
 
-/// Whether a release of `token` deletes a key that holds `held`: the same attempt or an earlier one
-/// of the same nonce.
+/// Returns `true` if a release of `token` deletes a key that holds `held`: the same attempt or an
+/// earlier attempt with the same nonce.
 pub(crate) fn undoes(token: &Token, held: &Token) -> bool {
     token.nonce() == held.nonce() && held.attempt() <= token.attempt()
 }
 
-/// Nanoseconds, never going backwards (R17).
+/// Returns the latest time seen, in nanoseconds. It never goes backwards (R17).
 pub(crate) fn latest(seen: u64, now: Instant) -> u64 {
     seen.max(now.as_nanos())
 }

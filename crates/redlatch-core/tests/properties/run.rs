@@ -1,4 +1,4 @@
-//! Plays a story to a lock, and holds what comes out against the oracle.
+//! Plays a story against a lock, and checks the lock's output with the oracle.
 
 use core::fmt;
 use core::hash::{Hash, Hasher};
@@ -12,8 +12,8 @@ use redlatch_core::{
 use crate::oracle::{Check, Handed, Oracle, ensure, latest, undoes};
 use crate::story::{Answer, Drain, Setup, Step, Story, What};
 
-/// More timeouts than any lock needs to come to rest: 20 attempts, each with 50 releases at
-/// intervals that double from 1 ns to a day, and 64 tries to renew.
+/// More timeouts than any lock needs to become idle: 20 attempts, each with 50 releases with
+/// exponential backoff from 1 ns to a day, and 64 tries to renew.
 const MAX_TIMEOUTS: usize = 2_000;
 
 /// An input or output of the lock in a transcript.
@@ -65,7 +65,7 @@ pub(crate) struct Run {
     transcript: Vec<Line>,
 }
 
-/// Plays `story`, and then lets the lock come to rest; the transcript, unless something is wrong.
+/// Plays `story`, and then lets the lock become idle. Returns the transcript if all checks pass.
 pub(crate) fn play(story: &Story) -> Result<Vec<Line>, Failure> {
     let mut run = Run::new(&story.setup);
     let steps =
@@ -104,8 +104,8 @@ impl Run {
         run
     }
 
-    /// To adopt a lease is an input like any other: it may be lost at once, and its releases are
-    /// due then.
+    /// Treats the adoption of a lease like any other input: the lease may be lost immediately, and
+    /// then its releases are due.
     fn take_over(&mut self, story: &Story) -> Check {
         if self.setup.adopted.is_none() {
             return Ok(());
@@ -161,7 +161,7 @@ impl Run {
         }
     }
 
-    /// Answers one command. Only `What::Repeat` may choose one that has been answered.
+    /// Replies to one command. Only `What::Repeat` may choose a command that already has a reply.
     fn answer_any(&mut self, now: Instant, which: usize, answer: Answer, step: &Step) -> Check {
         let repeats = matches!(step.what, What::Repeat { .. });
         let choices = (0..self.handed.len()).filter(|it| repeats || !self.handed[*it].answered);
@@ -171,7 +171,7 @@ impl Run {
         }
     }
 
-    /// A node calls, which is the same as the passing of time unless the lock waits (R18).
+    /// Delivers a notification, which is equivalent to a timeout unless the lock waits (R18).
     fn call(&mut self, now: Instant, node: usize, drain: Drain) -> Check {
         let Some(node) = NodeId::new(node) else { return Ok(()) };
         let mut as_if_none = self.lock;
@@ -185,7 +185,7 @@ impl Run {
         self.input(now, Input::Call(node), drain)
     }
 
-    /// Drives the lock by timeouts alone until it rests.
+    /// Drives the lock by timeouts alone until it is idle.
     pub(crate) fn rest(&mut self) -> Check {
         self.drain(None)?;
         for _ in 0..MAX_TIMEOUTS {
@@ -200,7 +200,7 @@ impl Run {
         Ok(())
     }
 
-    /// Hands in the reply to the command at `index`.
+    /// Delivers the reply to the command at `index`.
     pub(crate) fn answer(
         &mut self,
         now: Instant,
@@ -232,7 +232,7 @@ impl Run {
         Ok(())
     }
 
-    /// An answer of a node that the lock does not have: the same as none (R7).
+    /// Delivers a reply from a node that the lock does not have, which must have no effect (R7).
     fn stranger(&mut self, now: Instant, which: u8, answer: Answer, drain: Drain) -> Check {
         let mut as_if_none = self.lock;
         as_if_none.handle_timeout(now);
@@ -246,8 +246,8 @@ impl Run {
         self.input(now, input, drain)
     }
 
-    /// A command like those of this lock, to a node that it does not have: from a lock with the
-    /// same latest token and as many nodes as there can be.
+    /// Returns a command like this lock's commands, but to a node that this lock does not have. It
+    /// comes from a lock with the same latest token and the maximum number of nodes.
     fn stranger_command(&self, which: u8) -> Option<Command> {
         let config = self.setup.config_of(MAX_NODES).ok()?;
         let token = self.oracle.tokens.last()?.token;
@@ -264,7 +264,7 @@ impl Run {
         pick(commands.get(self.setup.nodes..)?, which.into()).copied()
     }
 
-    /// One input, and all that must hold after it.
+    /// Applies one input, and checks all invariants after it.
     pub(crate) fn input(&mut self, now: Instant, input: Input, drain: Drain) -> Check {
         let before = self.lock;
         let attempt = self.oracle.attempt().map(|history| history.token);
@@ -334,7 +334,7 @@ impl Run {
         Ok(())
     }
 
-    /// The questions agree with each other.
+    /// Checks that the lock's getters agree with each other.
     fn check_questions(&self) -> Check {
         let lease = self.lock.lease();
         let around = |at: u64| [at.saturating_sub(1), at, at.saturating_add(1)];
@@ -348,7 +348,8 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that one input has bounded output, and that the timeout is now until it is drained.
+    /// Checks that one input has bounded output, and that the timeout is due until the output is
+    /// drained.
     fn check_outputs(&self) -> Check {
         let mut fork = self.lock;
         let outputs = self.setup.nodes * if self.tidy { 1 } else { 2 } + 1;
@@ -367,7 +368,7 @@ impl Run {
         (0..some).try_for_each(|_| self.command().map(|_| ()))
     }
 
-    /// Has the next command handed out, if there is one.
+    /// Polls and checks the next command. Returns whether there was a command.
     fn command(&mut self) -> Result<bool, String> {
         let Some(command) = self.lock.poll_command() else { return Ok(false) };
         self.transcript.push(Line::Command(command));
@@ -377,8 +378,8 @@ impl Run {
         Ok(true)
     }
 
-    /// Drains everything, in the order in which a driver should. `accepted` is the input that led
-    /// here.
+    /// Drains all output, in the order in which a driver should. `accepted` is the input that
+    /// caused the output.
     fn drain(&mut self, accepted: Option<&Input>) -> Check {
         while self.command()? {}
         let event = self.lock.poll_event();
@@ -412,7 +413,7 @@ impl Run {
     }
 }
 
-/// Whether the next attempt begins at `now` without any input.
+/// Returns `true` if the next attempt begins at `now` without any input.
 fn begins_attempt(mut lock: Lock, now: Instant) -> bool {
     lock.handle_timeout(now);
     core::iter::from_fn(|| lock.poll_command())
@@ -437,7 +438,7 @@ fn apply(lock: &mut Lock, now: Instant, input: &Input) -> Result<(), WrongPhase>
 }
 
 fn pick<T>(from: &[T], which: usize) -> Option<&T> {
-    // From the newest, because what happened last is what matters most often.
+    // Count from the newest, because recent commands matter most often.
     from.iter().rev().nth(which % from.len().max(1))
 }
 

@@ -13,14 +13,14 @@ use redlatch_core::{
 
 pub(crate) const MILLI: u64 = 1_000_000;
 
-/// A lock's life.
+/// A test case: a lock's configuration and its inputs.
 #[derive(Clone)]
 pub(crate) struct Story {
     pub(crate) setup: Setup,
     pub(crate) steps: Vec<Step>,
 }
 
-/// One line per step, however it is asked for.
+/// Prints one line per step, regardless of the formatter's flags.
 impl fmt::Debug for Story {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", format_args!("{:?}", self.setup))?;
@@ -28,7 +28,7 @@ impl fmt::Debug for Story {
     }
 }
 
-/// The lock's configuration in plain numbers, so that the oracle need not ask the state machine.
+/// The lock's configuration in plain numbers, so that the oracle need not query the state machine.
 #[derive(Clone, Debug)]
 pub(crate) struct Setup {
     pub(crate) nodes: usize,
@@ -43,13 +43,13 @@ pub(crate) struct Setup {
     pub(crate) max_hold: Option<u64>,
     /// The reading of the clock when the story begins.
     pub(crate) origin: u64,
-    /// A lease that is good for so long is taken over at the start.
+    /// If set, the story starts by adopting a lease with this validity.
     pub(crate) adopted: Option<u64>,
-    /// Since when it waits in the queues, if it does.
+    /// The lock's queue position (since when it waits), if it has one.
     pub(crate) position: Option<u64>,
 }
 
-/// The simplest.
+/// The simplest setup.
 impl Default for Setup {
     fn default() -> Self {
         Self {
@@ -75,12 +75,12 @@ impl Setup {
         self.nodes / 2 + 1
     }
 
-    /// The ttl less its drift: `⌈ttl · rate⌉ + 2 ms`.
+    /// Returns the ttl minus its drift margin of `⌈ttl · rate⌉ + 2 ms`.
     pub(crate) fn validity(&self) -> u64 {
         self.ttl_ms * MILLI - (self.ttl_ms * self.drift_ppm + 2 * MILLI)
     }
 
-    /// The longest time that one attempt may take.
+    /// Returns the longest time that one attempt may take.
     pub(crate) fn attempt(&self) -> u64 {
         self.node_timeout.min(self.validity() - self.min_validity)
     }
@@ -111,7 +111,7 @@ impl Setup {
     }
 }
 
-/// One thing that happens, when, and whether the driver then does its duty.
+/// One input, its time, and how much output the driver drains after it.
 #[derive(Clone, Debug)]
 pub(crate) struct Step {
     pub(crate) when: When,
@@ -119,11 +119,11 @@ pub(crate) struct Step {
     pub(crate) drain: Drain,
 }
 
-/// How well the driver does its duty after an input.
+/// How much output the driver drains after an input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Drain {
     Everything,
-    /// So many commands, and then it goes to sleep.
+    /// This many commands, after which the driver sleeps.
     Commands(u8),
     /// A majority of the commands, just enough for a grant.
     Majority,
@@ -134,17 +134,17 @@ pub(crate) enum Drain {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum When {
     Now,
-    /// So many nanoseconds later.
+    /// This many nanoseconds later.
     Later(u64),
-    /// So many thousandths of the validity later.
+    /// This many thousandths of the validity later.
     Share(u64),
-    /// So many nanoseconds before (−) or after `poll_timeout`.
+    /// This many nanoseconds before (−) or after `poll_timeout`.
     Timeout(i8),
-    /// So many nanoseconds before (−) or after `valid_until`.
+    /// This many nanoseconds before (−) or after `valid_until`.
     Expiry(i8),
-    /// So many thousandths of the validity earlier: a clock that goes backwards (R17).
+    /// This many thousandths of the validity earlier: a clock that goes backwards (R17).
     Earlier(u64),
-    /// So many ttls later.
+    /// This many ttls later.
     MuchLater(u64),
 }
 
@@ -157,45 +157,45 @@ pub(crate) enum What {
     Extend,
     Release,
     Timeout,
-    /// The driver says since when the lock waits, or that it polls.
+    /// The driver sets the lock's queue position, or `None` for polling.
     QueuePosition {
         since: Option<u64>,
     },
-    /// A node calls, which the lock may not have.
+    /// A notification from one node, possibly a node that the lock does not have.
     Call {
         node: u8,
     },
-    /// All of these nodes call.
+    /// Notifications from all of these nodes.
     Calls {
         nodes: u16,
     },
-    /// Calls are heard from now on.
+    /// The driver receives the notifications of these nodes from now on.
     Listening {
         nodes: u16,
     },
-    /// The answer to one command, one that has not been answered if there is one.
+    /// A reply to one pending command, if there is one.
     Answer {
         which: u8,
         answer: Answer,
     },
-    /// The answer to any command handed out so far, answered or not, however old.
+    /// A reply to any command handed out so far, pending or not, however old.
     Repeat {
         which: u16,
         answer: Answer,
     },
-    /// The same answer to every unanswered command to these nodes.
+    /// The same reply to every pending command to these nodes.
     Answers {
         nodes: u16,
         answer: Answer,
     },
-    /// An answer of a node that the lock does not have, to a command with its latest token.
+    /// A reply from a node that the lock does not have, to a command with the lock's latest token.
     Stranger {
         which: u8,
         answer: Answer,
     },
 }
 
-/// A node's answer to a command.
+/// A node's reply to a command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Answer {
     Accepted(Number),
@@ -204,18 +204,18 @@ pub(crate) enum Answer {
     Quarantined(u64),
 }
 
-/// The fence number in an answer.
+/// The fence in a reply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Number {
     None,
-    /// As many more than the command asked for.
+    /// This much more than the fence in the command.
     Above(u64),
-    /// Any.
+    /// An arbitrary fence.
     Any(u64),
 }
 
 impl Answer {
-    /// The reply to `op`.
+    /// Builds the reply to `op`.
     pub(crate) fn reply(self, op: &Op) -> Reply {
         match self {
             Self::Accepted(number) => Reply::Accepted { fence: number.fence(op) },
@@ -243,8 +243,9 @@ impl Number {
     }
 }
 
-/// Any story. Each has a mood, and half of them begin with a grant, because what takes many likely
-/// steps in a row is reached by no single mixture.
+/// Generates any story. Each story uses one of several step distributions, and half of the stories
+/// begin with a grant, because no single distribution reaches the states that take many steps in a
+/// row.
 pub(crate) fn stories() -> impl Strategy<Value = Story> {
     let steps = prop_oneof![
         vec(steps(6, 1, answers()), 0..80),
@@ -254,7 +255,7 @@ pub(crate) fn stories() -> impl Strategy<Value = Story> {
     (setups(), openings(1), steps).prop_map(told)
 }
 
-/// Any story of a driver that drains after each input, as it ought to.
+/// Generates any story of a driver that drains after each input, as it should.
 pub(crate) fn tidy_stories() -> impl Strategy<Value = Story> {
     let steps = prop_oneof![
         vec(steps(1, 0, answers()), 0..80),
@@ -267,7 +268,7 @@ fn told((setup, opening, steps): (Setup, Vec<Step>, Vec<Step>)) -> Story {
     Story { setup, steps: [opening, steps].concat() }
 }
 
-/// Nothing, or an acquire that every node that was asked agrees to.
+/// Generates either no steps, or an acquire that every node that receives it accepts.
 fn openings(untidy: u32) -> impl Strategy<Value = Vec<Step>> {
     let agreed =
         (drains(1, untidy), drains(1, untidy), proposals()).prop_map(|(one, two, proposal)| {
@@ -318,9 +319,9 @@ pub(crate) fn setups() -> impl Strategy<Value = Setup> {
             u64::MAX => u64::MAX,
             part => thousandths(longest, part).max(1),
         };
-        // Unbounded attempts last as long as the wait, which is 20 of them: stories stay short.
+        // Unbounded attempts last as long as the wait, which is 20 attempts, so stories stay short.
         setup.wait = wait.map(|part| thousandths(setup.attempt().saturating_mul(4), part));
-        // A hold that ends before the least validity is over contradicts itself.
+        // A `max_hold` that ends before the minimum validity would be contradictory.
         setup.max_hold =
             max_hold.map(|part| thousandths(validity, part).max(setup.min_validity + 1));
         setup.adopted = adopted.map(|part| thousandths(validity, part));

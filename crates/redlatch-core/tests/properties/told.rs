@@ -1,4 +1,4 @@
-//! Stories that once went wrong, at their shortest.
+//! Regression tests: stories that once failed, shrunk.
 
 use crate::run::play;
 use crate::story::{Answer, Drain, MILLI, Number, Setup, Step, Story, What, When};
@@ -8,7 +8,7 @@ const NO: Answer = Answer::Rejected(None, Number::None);
 const ACQUIRE: What = What::Acquire { proposal: None };
 const QUEUES: What = What::QueuePosition { since: Some(1) };
 
-/// The wait of the first acquire is over when the second one begins.
+/// The wait of the first acquire is over when the second acquire begins.
 #[test]
 fn the_failure_of_one_acquire_is_not_the_answer_to_the_next() {
     let setup = Setup { wait: Some(200 * MILLI), ..Setup::default() };
@@ -22,8 +22,8 @@ fn a_lease_is_not_at_risk_after_its_release() {
     goes_well(Setup::default(), &[now(ACQUIRE), all(YES), now(What::Extend), due(What::Release)]);
 }
 
-/// The node timeout is longer than the keys live. One of two nodes rejects, both confirm the
-/// release, then the other one's yes arrives, and the application gives up.
+/// The node timeout is longer than the ttl. One of two nodes rejects, both confirm the release,
+/// then the other node's acceptance arrives, and the application cancels.
 #[test]
 fn a_node_whose_vote_comes_late_is_asked_again() {
     let setup = Setup { node_timeout: u64::MAX, ..retrying(2, 2) };
@@ -31,8 +31,8 @@ fn a_node_whose_vote_comes_late_is_asked_again() {
     goes_well(setup, &[now(ACQUIRE), of(1, NO), yes(), yes(), all(YES), now(What::Release)]);
 }
 
-/// A grant before the third acquire was handed out, and an extension to two nodes, one of them
-/// silent.
+/// The grant comes before the third acquire was handed out. Then an extension goes to two nodes,
+/// one of them unresponsive.
 #[test]
 fn an_extension_does_not_wait_for_a_node_that_it_has_not_asked() {
     let acquire = Step { drain: Drain::Majority, ..now(ACQUIRE) };
@@ -41,7 +41,7 @@ fn an_extension_does_not_wait_for_a_node_that_it_has_not_asked() {
     goes_well(setup, &[acquire, grant, now(What::Extend), of(1, YES)]);
 }
 
-/// A call comes when the next attempt is due anyway, and that attempt is rejected.
+/// A notification arrives when the next attempt is due anyway, and that attempt is rejected.
 #[test]
 fn the_oracle_takes_a_call_for_later_than_the_attempt_that_was_due() {
     let call = due(What::Calls { nodes: 1 });
@@ -49,7 +49,7 @@ fn the_oracle_takes_a_call_for_later_than_the_attempt_that_was_due() {
     goes_well(retrying(1, 3), &steps);
 }
 
-/// The yes of an acquire that was given up arrives while the next one is under way.
+/// The acceptance of an abandoned acquire arrives while the next acquire is in flight.
 #[test]
 fn a_waiter_that_is_gone_is_not_put_into_a_queue() {
     let late = now(What::Repeat { which: 2, answer: YES });
@@ -57,14 +57,14 @@ fn a_waiter_that_is_gone_is_not_put_into_a_queue() {
     goes_well(Setup::default(), &steps);
 }
 
-/// The attempt has run out of time when the application gives up, and no timer has fired.
+/// The attempt is past its deadline when the application cancels, and no timer has fired.
 #[test]
 fn a_waiter_that_gives_up_at_the_moment_of_a_rejection_does_not_queue() {
     let setup = Setup { min_delay: 0, ..retrying(3, 2) };
     goes_well(setup, &[now(QUEUES), now(ACQUIRE), of(1, NO), of(2, YES), due(What::Release)]);
 }
 
-/// One node of three has the key, none has confirmed that it is gone.
+/// One of three nodes has the key, and no node has confirmed the release.
 #[test]
 fn a_waiter_that_gives_up_when_its_next_attempt_is_due_releases_every_node() {
     goes_well(retrying(3, 2), &[now(ACQUIRE), of(1, YES), due(What::Timeout), due(What::Release)]);
@@ -85,12 +85,12 @@ fn now(what: What) -> Step {
     Step { when: When::Now, what, drain: Drain::Everything }
 }
 
-/// At the time for which the lock has set its timer.
+/// Returns a step at the time for which the lock has set its timer.
 fn due(what: What) -> Step {
     Step { when: When::Timeout(0), ..now(what) }
 }
 
-/// The answer of the nodes whose bits are set.
+/// Returns a step in which the nodes whose bits are set reply.
 fn of(nodes: u16, answer: Answer) -> Step {
     now(What::Answers { nodes, answer })
 }

@@ -15,7 +15,7 @@ fn validity_counts_from_the_sending_not_from_the_reply() {
     assert_eq!(rig.lease_told().valid_until, ms(40 + VALIDITY));
 }
 
-/// R1: a transport may send a command again, but it was handed out once.
+/// R1: a transport may resend a command, but the lock handed it out only once.
 #[test]
 fn a_reply_to_a_repeated_command_counts_from_the_first_sending() {
     let mut rig = Rig::acquiring(config(1));
@@ -88,8 +88,8 @@ fn a_second_acquire_does_not_repeat_the_tokens_of_the_first() {
     assert_eq!(second, token(2));
 }
 
-/// R3: what the first attempt left behind is undone by the release of any later one, and not the
-/// other way round, because the attempt is a part of the token.
+/// R3: the release of any later attempt undoes the first attempt's keys, and not the other way
+/// round, because the attempt number is part of the token.
 #[test]
 fn attempts_are_numbered_upwards() {
     assert_eq!(token(7).attempt(), 7);
@@ -97,7 +97,7 @@ fn attempts_are_numbered_upwards() {
     assert_eq!(token(7).to_hex()[..32], token(8).to_hex()[..32]);
 }
 
-/// R4: one yes, one no, one that errs, two that are silent.
+/// R4: one node accepts, one rejects, one fails, and two are unresponsive.
 #[test]
 fn a_lost_attempt_is_undone_on_every_node_whatever_it_answered() {
     let mut rig = Rig::acquiring(config(5));
@@ -108,7 +108,7 @@ fn a_lost_attempt_is_undone_on_every_node_whatever_it_answered() {
     rig.assert_releases(1, 0..5);
 }
 
-/// R4: the ways out of acquiring, one by one.
+/// R4: covers each way in which an acquire can end without a grant.
 #[test]
 fn every_way_out_of_acquiring_releases() {
     let ways: [(&str, usize, Step); _] = [
@@ -144,9 +144,9 @@ fn a_node_that_was_never_asked_is_not_asked_to_release() {
 #[test]
 fn each_node_has_one_vote_for_a_grant() {
     let stories: [Replies<'_>; _] = [
-        // R5: a driver may report an error and then, from a command that it repeated, an answer.
+        // R5: a driver may report an error, and then the reply to a command that it resent.
         &[(0, UNKNOWN), (0, YES), (1, YES)],
-        // R7: a yes counts once, and it stands whatever comes after it.
+        // R7: an acceptance counts once, and later replies do not override it.
         &[(0, YES), (0, YES), (0, YES), (0, YES), (0, YES), (1, YES)],
         &[(0, YES), (0, NO), (1, YES)],
         &[(0, YES), (0, UNKNOWN), (1, YES)],
@@ -165,10 +165,10 @@ fn a_failed_attempt_names_its_cause_and_the_first_answer_of_each_node() {
     let contended = |after: Option<u64>| Cause::Contended { retry_after: after.map(millis) };
     let closed = |remaining| Cause::Quarantined { remaining: millis(remaining) };
     let stories: [(Replies<'_>, Cause); _] = [
-        // R5: unknown is neither a yes nor a no.
+        // R5: unknown is neither an acceptance nor a rejection.
         (&[(0, YES), (1, UNKNOWN), (2, UNKNOWN)], Cause::NoQuorum),
         (&[(0, UNKNOWN), (1, UNKNOWN)], Cause::NoQuorum),
-        // R7: a no counts once, and it stands whatever comes after it.
+        // R7: a rejection counts once, and later replies do not override it.
         (&[(0, NO), (0, NO), (0, NO), (0, NO), (0, NO), (1, NO)], contended(None)),
         (&[(0, NO), (0, YES), (1, NO)], contended(None)),
         (&[(0, NO), (0, UNKNOWN), (1, NO)], contended(None)),
@@ -229,7 +229,7 @@ fn a_reply_to_an_earlier_attempt_is_no_vote() {
     }
 }
 
-/// R7: commands of another lock with more nodes stand for replies of nobody we know.
+/// R7: replies to the commands of a lock with more nodes stand for replies from unknown nodes.
 #[test]
 fn a_reply_of_an_unknown_node_changes_nothing() {
     let many = Rig::acquiring(config(16));
@@ -268,8 +268,8 @@ fn a_tie_is_lost() {
     }
 }
 
-/// R8: a split vote is not a taken lock. It is repeated although one attempt was asked for, but not
-/// for ever.
+/// R8: a split vote does not mean that the lock is held. The attempt is retried although only one
+/// attempt was requested, but not forever.
 #[test]
 fn a_split_vote_is_settled_within_one_call() {
     let mut rig = Rig::acquiring(config(3));
@@ -319,7 +319,7 @@ fn if_every_node_is_silent_the_attempt_ends_at_its_deadline() {
     }
 }
 
-/// R8: a grant needs the reply, a loss the deadline; nothing else ends an attempt.
+/// R8: only a reply or the deadline ends an attempt.
 #[test]
 fn an_early_timeout_changes_nothing() {
     let mut rig = Rig::acquiring(config(3));
@@ -357,7 +357,7 @@ fn every_kind_of_command_has_the_node_timeout() {
     assert_eq!(release.deadline, ms(130));
 }
 
-/// R9: the machine keeps the deadline by itself, and what comes after it is no vote.
+/// R9: the state machine enforces the deadline itself, and a later reply is not a vote.
 #[test]
 fn a_yes_at_the_deadline_is_too_late() {
     for (reply_at, granted) in [(NODE_TIMEOUT - 1, true), (NODE_TIMEOUT, false)] {
@@ -368,7 +368,7 @@ fn a_yes_at_the_deadline_is_too_late() {
     }
 }
 
-/// R9: the round's budget bounds a command that is longer.
+/// R9: the round's time budget caps a longer node timeout.
 #[test]
 fn no_deadline_is_beyond_what_the_round_is_good_for() {
     let config = config(1).with_node_timeout(millis(30_000)).unwrap();
@@ -382,7 +382,7 @@ fn no_deadline_is_beyond_what_the_round_is_good_for() {
     assert!(matches!(rig.event(), Some(Event::Lost { loss: Loss::Expired, .. })));
 }
 
-/// R16: nor is a quarantine the cause where there would be no majority without it either.
+/// R16: a quarantine is not the cause if there would be no majority without it either.
 #[test]
 fn a_quarantine_does_not_explain_the_silence_of_all_others() {
     let mut rig = Rig::acquiring(config(5));
@@ -409,7 +409,7 @@ fn an_earlier_now_counts_as_the_latest_seen() {
     assert_eq!(back.lease_told().valid_until, ms(5_000 + VALIDITY));
 }
 
-/// R17: a deadline that was passed stays passed.
+/// R17: a deadline that has passed stays passed.
 #[test]
 fn time_that_goes_backwards_revives_nothing() {
     let mut rig = Rig::held(config(3));
@@ -426,7 +426,7 @@ fn time_that_goes_backwards_revives_nothing() {
     assert!(!rig.lock.is_valid(ms(VALIDITY)));
 }
 
-/// R17: `is_valid` believes the latest instant, whoever told it.
+/// R17: `is_valid` uses the latest instant that any input has supplied.
 #[test]
 fn an_old_now_does_not_make_a_lease_valid() {
     let mut rig = Rig::held(config(1));

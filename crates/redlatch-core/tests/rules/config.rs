@@ -22,7 +22,7 @@ fn every_configuration_allows_a_grant() {
     }
 }
 
-/// R1: drift may not eat up the ttl.
+/// R1: the drift margin must not consume the whole ttl.
 #[test]
 fn a_ttl_that_drift_eats_up_is_rejected() {
     let quorum = Quorum::of(3).unwrap();
@@ -38,7 +38,7 @@ fn a_ttl_that_drift_eats_up_is_rejected() {
     assert!(matches!(error, ConfigError::TtlTooShort { .. }), "checked in any order");
 }
 
-/// R9: a node needs time to answer; by default a tenth of the ttl, from 50 ms to 500 ms.
+/// R9: a node needs time to reply; by default a tenth of the ttl, from 50 ms to 500 ms.
 #[test]
 fn a_node_has_time_to_answer() {
     let error = config(3).with_node_timeout(Duration::ZERO).unwrap_err();
@@ -75,7 +75,7 @@ fn a_ttl_is_whole_milliseconds_up_to_a_day() {
     assert!(Ttl::from_millis(u64::MAX).is_err());
 }
 
-/// R17: time is counted for 584 years, and ends there.
+/// R17: time saturates after 584 years.
 #[test]
 fn durations_are_counted_up_to_the_end_of_time() {
     let after = |seconds| Instant::ZERO.saturating_add(Duration::from_secs(seconds)).as_nanos();

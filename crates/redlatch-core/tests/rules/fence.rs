@@ -12,14 +12,14 @@ fn fenced(nodes: usize) -> Rig {
     rig
 }
 
-/// Two of three nodes have answered 100 and 105, so node 0 is being sealed.
+/// Two of three nodes have replied with 100 and 105, so node 0 is being sealed.
 fn sealing() -> Rig {
     let mut rig = fenced(3);
     rig.answer_in_turn(&[yes(100), yes(105)]);
     rig
 }
 
-/// The nodes that were handed a seal to `number`, and nothing else was handed out.
+/// Asserts that the new commands are exactly one seal to `number` for each of `nodes`.
 fn assert_seals(rig: &mut Rig, number: u64, nodes: impl IntoIterator<Item = usize>) {
     let commands = rig.commands();
     assert_eq!(targets(&commands), set(nodes));
@@ -51,9 +51,9 @@ fn the_fence_is_the_first_number_that_a_majority_answers() {
     let stories: [(&[u64], Replies<'_>, u64); _] = [
         // It need not be the largest number.
         (&[130, 100, 100], &[(3, yes(100))], 100),
-        // Nodes 0 and 1 have lost the token, but 2 and 4 can still be sealed to the number of 3.
+        // Nodes 0 and 1 have lost the token, but 2 and 4 can still be sealed to node 3's fence.
         (&[100, 101, 102], &[(0, NO), (1, NO), (3, yes(103)), (4, yes(103)), (2, yes(103))], 103),
-        // R5: an error in a seal is neither a yes nor a no.
+        // R5: an error in a seal is neither an acceptance nor a rejection.
         (&[100, 105, 101], &[(0, UNKNOWN), (2, UNKNOWN), (3, yes(105)), (4, yes(105))], 105),
     ];
     for (numbers, replies, fence) in stories {
@@ -79,7 +79,7 @@ fn lower_numbers_are_sealed_to_the_largest() {
     assert_eq!(lease.valid_until, ms(VALIDITY), "R1: the seal promised nothing");
 }
 
-/// R10: a node that has no token to seal does not have the lock any more, also if it says so after
+/// R10: a node that has no token to seal no longer has the lock, even if its reply arrives after
 /// the grant.
 #[test]
 fn a_late_rejection_of_a_seal_ends_the_promise_of_its_node() {
@@ -95,21 +95,21 @@ fn a_late_rejection_of_a_seal_ends_the_promise_of_its_node() {
     assert!(matches!(rig.event(), Some(Event::Lost { loss: Loss::Rejected, .. })));
 }
 
-/// R15: only nodes with the token are sealed, and only those that are behind.
+/// R15: only nodes that have the token and a lower fence are sealed.
 #[test]
 fn only_nodes_that_hold_the_token_are_sealed() {
     let mut rig = fenced(5);
     rig.answer_in_turn(&[rejected_at(300), yes(105), yes(100), yes(105)]);
     assert_seals(&mut rig, 105, [2]);
-    // A node that answers later and is behind is sealed as well; the largest number of a rejection
-    // is not ours to take.
+    // A node that replies later with a lower fence is sealed as well. The higher fence in a
+    // rejection is ignored.
     rig.answer(4, yes(101));
     assert_seals(&mut rig, 105, [4]);
     rig.answer(4, yes(105));
     assert_eq!(rig.granted().fence, Fence::new(105));
 }
 
-/// R15: also if it is a node that answers late.
+/// R15: the target fence also rises if the higher fence is in a late reply.
 #[test]
 fn a_late_larger_number_raises_the_mark() {
     let mut rig = fenced(5);
@@ -121,7 +121,7 @@ fn a_late_larger_number_raises_the_mark() {
     assert_eq!(rig.granted().fence, Fence::new(110));
 }
 
-/// R15: a registration that happened stays one, although the mark has been raised since.
+/// R15: a node's registration for a fence still counts after the target fence has been raised.
 #[test]
 fn an_answer_to_an_earlier_mark_counts_for_that_mark() {
     let mut rig = sealing();
@@ -132,7 +132,7 @@ fn an_answer_to_an_earlier_mark_counts_for_that_mark() {
     assert_eq!(rig.granted().fence, Fence::new(105), "registered on 0 and 1");
 }
 
-/// R15, R7: nor does what came before the raise, if it tells nothing.
+/// R15, R7: an unknown result of a seal from before the raise does not count for the newer seal.
 #[test]
 fn an_old_unknown_does_not_answer_a_newer_seal() {
     let mut rig = sealing();
@@ -170,7 +170,7 @@ fn a_seal_that_is_not_answered_in_time_is_unknown() {
     assert_eq!(targets(&rig.commands()), set(0..3));
 }
 
-/// R9, R15: the attempt's own deadline does not cut a seal short, and the seal's not the attempt.
+/// R9, R15: the attempt's deadline does not cut a seal short, and vice versa.
 #[test]
 fn a_seal_may_outlast_the_silence_of_other_nodes() {
     let mut rig = fenced(3);
@@ -197,7 +197,7 @@ fn a_yes_without_a_number_is_no_vote_for_a_fenced_lock() {
     rig.failed();
 }
 
-/// R15: a number that nobody asked for is no fence.
+/// R15: a fence in a reply is ignored if no fence was requested.
 #[test]
 fn a_lock_without_a_proposal_has_no_fence() {
     let mut rig = Rig::acquiring(config(3));
@@ -230,7 +230,7 @@ fn a_proposal_above_2_to_the_52_is_rejected() {
     assert!(Fence::new(7) < Fence::new(8));
 }
 
-/// An attempt that was lost, with its two releases answered, and the next one's proposal.
+/// Fails an attempt, confirms its releases, and returns the next attempt's proposal.
 fn next_proposal(first: u64, replies: &[Reply], at: u64) -> u64 {
     let mut rig = Rig::new(config(3).with_retry(attempts_every(2, at)));
     rig.acquire_fenced(first);
@@ -244,7 +244,7 @@ fn rejected_at(fence: u64) -> Reply {
     Reply::Rejected { remaining: None, fence: Fence::new(fence) }
 }
 
-/// R15: or nodes would answer different numbers again.
+/// R15: otherwise the nodes would reply with different fences again.
 #[test]
 fn the_next_attempt_proposes_more_than_any_number_heard() {
     let soon = 1;
@@ -263,7 +263,7 @@ fn no_proposal_grows_beyond_2_to_the_52() {
     assert_eq!(next_proposal(5, &[rejected_at(Fence::MAX), NO], 1), max);
 }
 
-/// R15: the numbers heard belong to one acquire call.
+/// R15: the fences seen in replies apply to one acquire call only.
 #[test]
 fn a_new_acquire_proposes_what_it_was_given() {
     let mut rig = fenced(1);
@@ -288,20 +288,20 @@ fn a_lease_keeps_its_token_and_its_fence_through_extensions_and_late_answers() {
     assert_eq!(identity(rig.lease_told()), (token(1), Fence::new(101)));
 }
 
-/// R15, R1: what the node that rejected its seal promised is worth nothing.
+/// R15, R1: a node that rejects its seal withdraws its promise.
 #[test]
 fn a_rejected_seal_takes_the_nodes_promise_back() {
     let mut rig = sealing();
     rig.decide(&[(0, NO), (2, yes(105))]);
     assert_eq!(rig.granted().fence, Fence::new(105), "nodes 1 and 2 are a majority");
-    // One of 1 and 2 is extended; 0 has no promise to make up for the other one.
+    // Only one of nodes 1 and 2 is extended, and node 0 has no earlier promise to make up for that.
     rig.at(300).extend().unwrap();
     rig.answer(1, YES);
     rig.answer(0, YES);
     assert_eq!(rig.lease_told().valid_until, ms(300 + VALIDITY), "a new yes is a new promise");
 }
 
-/// R6, R15: a number of a node that rejected is heard, but it has no vote.
+/// R6, R15: the fence of a node that rejected is recorded, but the node has no vote.
 #[test]
 fn a_quarantined_node_is_not_registered() {
     let mut rig = fenced(3);
@@ -311,7 +311,7 @@ fn a_quarantined_node_is_not_registered() {
     assert_eq!(rig.granted().fence, Fence::new(104));
 }
 
-/// R5, R15: nobody is said to hold what silence alone took away.
+/// R5, R15: an attempt that fails only because nodes are unresponsive is not reported as contended.
 #[test]
 fn seals_that_are_not_answered_are_no_contention() {
     let mut rig = fenced(3);

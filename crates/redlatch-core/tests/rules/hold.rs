@@ -15,7 +15,7 @@ fn is_extend(command: &Command) -> bool {
     matches!(command.op, Op::Extend { .. })
 }
 
-/// A lock whose extension at 200 ms got no answer in time, and the commands of that extension.
+/// Returns a lock whose extension at 200 ms timed out, and the commands of that extension.
 fn missed() -> (Rig, Vec<Command>) {
     let mut rig = Rig::extending(config(3), 200);
     let round = rig.commands();
@@ -24,7 +24,7 @@ fn missed() -> (Rig, Vec<Command>) {
     (rig, round)
 }
 
-/// R1: a node that answers after the grant promises as well, which an extension can build on.
+/// R1: a reply after the grant is a promise as well, which an extension can build on.
 #[test]
 fn a_late_yes_raises_its_nodes_promise_after_the_grant() {
     let mut rig = Rig::acquiring(config(3));
@@ -32,7 +32,7 @@ fn a_late_yes_raises_its_nodes_promise_after_the_grant() {
     rig.lease_told();
     rig.at(50).answer(2, YES);
     assert_eq!(valid_until(&rig), ms(VALIDITY), "the second largest of three equal promises");
-    // Two of the three old promises back the lease; with one new one, it takes two new ones.
+    // Two of the three old promises back the lease. Extending it takes two new promises, not one.
     rig.at(200).extend().unwrap();
     rig.answer(0, YES);
     assert_eq!(valid_until(&rig), ms(VALIDITY));
@@ -40,7 +40,7 @@ fn a_late_yes_raises_its_nodes_promise_after_the_grant() {
     assert_eq!(rig.lease_told().valid_until, ms(200 + VALIDITY));
 }
 
-/// R1: also a yes that comes after its own command's deadline, and with no vote left to give.
+/// R1: an acceptance after its command's deadline is a promise too, although it is not a vote.
 #[test]
 fn a_yes_after_its_deadline_is_still_a_promise() {
     let (mut rig, round) = missed();
@@ -54,7 +54,7 @@ fn a_yes_after_its_deadline_is_still_a_promise() {
 #[test]
 fn validity_is_the_qth_largest_promise_not_the_qth_in_time() {
     let mut rig = Rig::held(config(5));
-    // Nodes answer three extensions: 4 all of them, 3 and 2 two, 1 one, 0 none.
+    // Nodes reply to three extensions: node 4 to all, 3 and 2 to two, 1 to one, 0 to none.
     let mut rounds: Vec<Vec<Command>> = Vec::new();
     for at in [100, 200, 300] {
         rig.at(at).extend().unwrap();
@@ -92,7 +92,7 @@ fn partial_extensions_add_up() {
     assert_eq!(rig.lease_told().valid_until, ms(200 + VALIDITY), "of 200 and 300");
 }
 
-/// R7: it is a promise of its node, but the round that it answers is over.
+/// R7: the reply is a promise of its node, but the round that it belongs to is over.
 #[test]
 fn an_answer_of_an_earlier_round_is_a_promise_and_no_vote() {
     let (mut rig, first) = missed();
@@ -106,7 +106,7 @@ fn an_answer_of_an_earlier_round_is_a_promise_and_no_vote() {
     assert_eq!(rig.lease_told().valid_until, ms(400 + VALIDITY));
 }
 
-/// R7, R8: a repeated answer counts once.
+/// R7, R8: a duplicate reply counts once.
 #[test]
 fn an_extension_takes_a_majority_and_no_more() {
     let majorities = (1..=16).map(|nodes| (nodes, each(0..=nodes / 2, YES)));
@@ -129,8 +129,8 @@ fn a_tied_extension_is_a_miss() {
     }
 }
 
-/// R8: a round ends at its deadline even if the driver did not hand all commands of the attempt out
-/// before the majority answered.
+/// R8: a round ends at its deadline even if the driver did not poll all commands of the attempt
+/// before the majority replied.
 #[test]
 fn an_extension_is_decided_at_its_deadline_if_some_nodes_were_never_asked() {
     let mut lock = Lock::new(config(5));
@@ -148,7 +148,7 @@ fn an_extension_is_decided_at_its_deadline_if_some_nodes_were_never_asked() {
     assert!(rig.lock.poll_timeout() > Some(ms(200 + NODE_TIMEOUT)), "nothing more is due");
 }
 
-/// R10: whatever is answered, nodes are only ever asked to extend.
+/// R10: whatever the replies are, the nodes are only sent extensions.
 #[test]
 fn a_miss_releases_nothing_and_shortens_nothing() {
     for reply in [UNKNOWN, quarantined(50)] {
@@ -162,8 +162,8 @@ fn a_miss_releases_nothing_and_shortens_nothing() {
     }
 }
 
-/// R10: silence changes nothing, but a node that rejects an extension does not have the lock any
-/// more.
+/// R10: a missing reply changes nothing, but a node that rejects an extension no longer has the
+/// lock.
 #[test]
 fn a_lock_that_a_majority_rejects_is_lost_at_that_moment() {
     for nodes in 1..=16 {
@@ -179,7 +179,7 @@ fn a_lock_that_a_majority_rejects_is_lost_at_that_moment() {
     }
 }
 
-/// R1, R10: what was sent before a rejection proves nothing after it; what was sent later does.
+/// R1, R10: a command sent before a rejection proves nothing afterwards; a later command does.
 #[test]
 fn a_yes_from_before_a_rejection_is_no_promise() {
     let (mut rig, first) = missed();
@@ -198,7 +198,7 @@ fn a_yes_from_before_a_rejection_is_no_promise() {
     assert_eq!(rig.lease_told().valid_until, ms(300 + VALIDITY));
 }
 
-/// R10: tried again by itself, without renewal, and each miss is told.
+/// R10: the extension is retried automatically, even without renewal, and each miss is reported.
 #[test]
 fn an_extension_that_missed_is_tried_again_until_it_succeeds() {
     let mut rig = Rig::extending(config(3), 200);
@@ -220,7 +220,7 @@ fn an_extension_that_missed_is_tried_again_until_it_succeeds() {
     assert_eq!(rig.lock.poll_timeout(), Some(valid_until(&rig)), "asked for once, extended once");
 }
 
-/// R10, R11: tries come closer as the deadline does, are bounded, and end in the loss.
+/// R10, R11: retries get more frequent as the deadline nears, are bounded, and end in the loss.
 #[test]
 fn an_extension_that_always_misses_is_tried_until_the_loss() {
     let mut rig = Rig::extending(config(3), 200);
@@ -244,7 +244,7 @@ fn an_extension_that_always_misses_is_tried_until_the_loss() {
     assert!((4..=64).contains(&tries.len()), "{} tries", tries.len());
 }
 
-/// R10: what is asked for while an extension runs is that extension.
+/// R10: a request to extend joins the extension that is in flight.
 #[test]
 fn an_extension_joins_the_one_under_way() {
     let mut rig = Rig::extending(config(3), 200);
@@ -256,7 +256,7 @@ fn an_extension_joins_the_one_under_way() {
     assert_eq!(rig.event(), None);
 }
 
-/// R7: a driver can tell the commands of one extension from those of the next.
+/// R7: a driver can distinguish the commands of consecutive extensions.
 #[test]
 fn the_commands_of_an_extension_have_one_number_and_the_next_has_another() {
     let mut rig = Rig::held(config(3));
@@ -316,7 +316,7 @@ fn every_input_tells_the_loss_before_it_does_anything_else() {
     }
 }
 
-/// R11: the answers that would have extended it come a moment later.
+/// R11: the replies that would have extended the lease arrive a moment too late.
 #[test]
 fn an_extension_never_revives_a_lost_lease() {
     let mut rig = Rig::extending(config(3), VALIDITY - 5);
@@ -333,7 +333,7 @@ fn an_extension_never_revives_a_lost_lease() {
     assert!(!rig.lock.is_valid(ms(VALIDITY - 1)), "not even for an earlier now");
 }
 
-/// R11: computed, never stored; no input has told the machine what time it is.
+/// R11: validity is computed, never stored. Here no input has advanced the state machine's time.
 #[test]
 fn validity_needs_no_timer() {
     let rig = Rig::held(config(3));
@@ -367,7 +367,7 @@ fn nothing_is_renewed_that_was_not_asked_to_be() {
     assert!(rig.commands().iter().all(|command| released(command).is_some()));
 }
 
-/// R14: two thirds of the validity are left for tries that miss.
+/// R14: two thirds of the validity are left for retries.
 #[test]
 fn renewal_starts_early_enough_for_several_tries() {
     let mut rig = Rig::held(renewed(3, 3_600_000));
@@ -388,7 +388,7 @@ fn renewal_starts_early_enough_for_several_tries() {
     assert!(tries >= 4, "{tries} tries");
 }
 
-/// R14: renewal goes on by itself from one extension to the next.
+/// R14: renewal continues automatically from one extension to the next.
 #[test]
 fn a_lease_is_renewed_again_and_again() {
     let mut rig = Rig::held(renewed(3, 3_600_000));
@@ -401,7 +401,7 @@ fn a_lease_is_renewed_again_and_again() {
     assert!(rig.now() > ms(100 * VALIDITY / 3));
 }
 
-/// R14: no extension is asked for that the hold cannot use.
+/// R14: no extension is sent if the lease already reaches `max_hold`.
 #[test]
 fn a_lease_that_reaches_the_longest_hold_is_not_renewed() {
     for (nodes, max_hold, renewals) in [(3, 300, 0), (3, VALIDITY, 0), (1, 1_200, 1)] {
@@ -418,7 +418,7 @@ fn a_lease_that_reaches_the_longest_hold_is_not_renewed() {
     }
 }
 
-/// R14: also an extension that the application asks for.
+/// R14: the limit also applies to an extension that the application requests.
 #[test]
 fn an_extension_does_not_reach_beyond_the_longest_hold() {
     let mut rig = Rig::extending(renewed(1, 1_200), 900);
@@ -426,7 +426,7 @@ fn an_extension_does_not_reach_beyond_the_longest_hold() {
     assert_eq!(rig.lease_told().valid_until, ms(1_200));
 }
 
-/// R14: missed renewals are tried again like any other extension.
+/// R14: missed renewals are retried like any other extension.
 #[test]
 fn a_renewal_that_misses_puts_the_lease_at_risk_and_then_succeeds() {
     let mut rig = Rig::held(renewed(3, 60_000));
@@ -441,12 +441,12 @@ fn a_renewal_that_misses_puts_the_lease_at_risk_and_then_succeeds() {
     assert_eq!(rig.lease_told().valid_until, at.saturating_add(millis(VALIDITY)));
 }
 
-/// A lease as another holder was granted it.
+/// Returns a lease that was granted to another holder.
 fn handed_over() -> Lease {
     Lease { token: token(4), fence: redlatch_core::Fence::new(77), valid_until: ms(VALIDITY) }
 }
 
-/// R1: nobody knows which majority promised, so any minority's extension adds nothing.
+/// R1: it is unknown which majority promised, so an extension on any minority adds nothing.
 #[test]
 fn a_partial_extension_of_an_adopted_lease_adds_nothing() {
     let mut rig = Rig::of(Lock::adopt(config(5), ms(300), &handed_over()), ms(300));
@@ -471,7 +471,7 @@ fn a_lapsed_lease_that_is_adopted_is_lost_at_once() {
     }
 }
 
-/// R12: its keys may live as long as its lease, and as long as one ttl of the new holder.
+/// R12: the keys may live as long as the adopted lease, or one ttl of the new holder.
 #[test]
 fn an_adopted_lease_is_released_for_as_long_as_its_keys_may_live() {
     for valid_until in [ms(VALIDITY), ms(60_000)] {
@@ -505,7 +505,7 @@ fn an_adopted_lease_ends_like_any_other() {
     assert_eq!(rig.lost().1, Loss::MaxHold);
 }
 
-/// R3: tokens of the new holder come after the one it adopted.
+/// R3: the new holder's tokens come after the token that it adopted.
 #[test]
 fn an_acquire_after_an_adoption_has_a_token_of_its_own() {
     let mut rig = Rig::of(Lock::adopt(config(1), ms(0), &handed_over()), ms(0));
@@ -515,7 +515,7 @@ fn an_acquire_after_an_adoption_has_a_token_of_its_own() {
     assert!(matches!(rig.last_to(0).op, Op::Acquire { token: t, .. } if t == token(5)));
 }
 
-/// R1: subtraction saturates; a lease near the origin of time is no trap.
+/// R1: arithmetic saturates, so a lease near either end of time does not overflow.
 #[test]
 fn arithmetic_at_the_ends_of_time_saturates() {
     let ttl = Ttl::LIMIT;

@@ -1,4 +1,5 @@
-//! Answers that come after their attempt was given up: in every phase, one more release (R6).
+//! Replies that arrive after their attempt was abandoned. In every phase, they cause one more
+//! release (R6).
 
 use redlatch_core::{Command, Config, Event, Op, Released, Reply};
 
@@ -8,8 +9,7 @@ fn retrying() -> Config {
     config(3).with_retry(attempts_every(5, 50))
 }
 
-/// An attempt of which node 2 has not answered; it was rejected by nodes 0 and 1, which are undone.
-/// Gives node 2's command.
+/// Returns an attempt that nodes 0 and 1 have rejected and released, and node 2's pending command.
 fn lost_but_for_node_2(config: Config) -> (Rig, Command) {
     let mut rig = Rig::acquiring(config);
     let late = rig.last_to(2);
@@ -38,7 +38,7 @@ fn a_late_yes_is_released_when_idle() {
     assert!(rig.lock.is_idle());
 }
 
-/// R6, R9: such a release has as much time as any other.
+/// R6, R9: the extra release has the same timeout as any other release.
 #[test]
 fn a_late_yes_is_released_while_waiting_and_while_releasing() {
     let lose_again: Step = |rig| {
@@ -48,7 +48,7 @@ fn a_late_yes_is_released_while_waiting_and_while_releasing() {
     let stories: [(Config, Step, u64); _] = [
         (retrying(), |rig| rig.answer(2, NO), 20),
         (config(3).with_retry(attempts_every(2, 800)), |rig| rig.answer(2, NO), 500),
-        // The node has a release on its way, which the acquire may have overtaken.
+        // The node has a release in flight, which the acquire may have overtaken.
         (retrying(), |_| {}, 20),
         (config(3), |_| {}, 40),
         (retrying(), lose_again, 50),
@@ -62,7 +62,7 @@ fn a_late_yes_is_released_while_waiting_and_while_releasing() {
     }
 }
 
-/// R6: of an attempt that came after it, or of a later `acquire`.
+/// R6: the held lease belongs to a later attempt, or to a later `acquire`.
 #[test]
 fn a_late_yes_is_released_while_a_later_attempt_holds() {
     let (mut rig, late) = lost_but_for_node_2(retrying());
@@ -73,7 +73,7 @@ fn a_late_yes_is_released_while_a_later_attempt_holds() {
     assert_eq!(rig.lock.lease().unwrap().token, token(2));
 }
 
-/// R6: what is being released is a later attempt's.
+/// R6: the release in progress belongs to a later attempt.
 #[test]
 fn a_late_yes_is_released_while_a_later_attempt_is_released() {
     let (mut rig, late) = lost_but_for_node_2(retrying());
@@ -110,7 +110,7 @@ fn a_late_yes_to_a_seal_is_released() {
     assert_one_more_release(&mut rig, &late, yes(20));
 }
 
-/// R6: only a yes says that the token may still be there.
+/// R6: only an acceptance shows that the token may still be in the key.
 #[test]
 fn a_late_no_or_unknown_needs_no_release() {
     for reply in [NO, no(50), UNKNOWN, quarantined(10)] {
@@ -126,7 +126,7 @@ fn a_late_no_or_unknown_needs_no_release() {
     }
 }
 
-/// R6: a late yes to a release is good news only.
+/// R6: a late acceptance of a release only confirms that the key is gone.
 #[test]
 fn a_late_yes_to_a_release_needs_no_release() {
     let (mut rig, _) = lost_but_for_node_2(retrying());
@@ -138,7 +138,7 @@ fn a_late_yes_to_a_release_needs_no_release() {
     assert!(rig.commands().is_empty());
 }
 
-/// R6, R11: after a loss as after a lost attempt.
+/// R6, R11: a late acceptance is handled after a lost lease as after a failed attempt.
 #[test]
 fn a_late_yes_after_a_loss_is_released_and_revives_nothing() {
     let mut rig = Rig::extending(config(3), VALIDITY - 10);
@@ -150,7 +150,7 @@ fn a_late_yes_after_a_loss_is_released_and_revives_nothing() {
     assert!(!rig.is_valid());
 }
 
-/// R6: an acquire that is answered at the last moment kept its key until its ttl from then on.
+/// R6: the key of an acquire with a very late reply may live for a whole ttl from then on.
 #[test]
 fn a_late_yes_is_worth_a_release_for_a_whole_ttl() {
     let (mut rig, late) = lost_but_for_node_2(config(3));
@@ -164,7 +164,7 @@ fn a_late_yes_is_worth_a_release_for_a_whole_ttl() {
 }
 
 /// R6, R7: no transport keeps commands in order, so a release that overtook its acquire found
-/// nothing; its answer, coming last of all, says nothing of what the acquire did after it.
+/// nothing. The release's reply, even if it arrives last, says nothing about the acquire's effect.
 #[test]
 fn an_old_no_to_a_release_does_not_answer_the_one_more() {
     let mut rig = Rig::acquiring(config(3));
@@ -183,7 +183,7 @@ fn an_old_no_to_a_release_does_not_answer_the_one_more() {
     assert!(targets(&rig.commands()[6..]).contains(node(2)), "and is asked again");
 }
 
-/// R6: a lock that is idle can be told of one late node after another.
+/// R6: an idle lock can handle late replies from one node after another.
 #[test]
 fn two_late_nodes_are_both_released() {
     let mut rig = Rig::acquiring(config(3));
@@ -196,7 +196,7 @@ fn two_late_nodes_are_both_released() {
     rig.assert_releases(1, [1, 2]);
 }
 
-/// R6, R7: the release of one late node is answered, whatever becomes of another one.
+/// R6, R7: each late node's release is confirmed independently of the other nodes.
 #[test]
 fn two_late_nodes_confirm_in_any_order() {
     for order in [[1, 2], [2, 1]] {

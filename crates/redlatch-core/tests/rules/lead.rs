@@ -3,7 +3,8 @@
 use redlatch_core::recipes::lead::Candidacy;
 use redlatch_core::recipes::{Failure, is_suspension};
 
-/// How many of up to 100 failures in this rotation a candidate survives. It pauses after each.
+/// Returns how many of up to 100 failures, cycling through `failures`, a candidate survives. The
+/// candidate pauses after each failure.
 fn survived(failures: &[Failure]) -> usize {
     let mut candidacy = Candidacy::default();
     let pauses = failures.iter().cycle().take(100).map_while(|it| candidacy.handle_failure(*it));
@@ -15,7 +16,7 @@ fn only_what_can_never_work_ends_a_candidacy() {
     use Failure::{Contended, Denied, Invalid, Outage, Suspended};
     assert_eq!(survived(&[Invalid]), 0);
     assert_eq!(survived(&[Denied]), 5);
-    // A client library that connects again and again also fails in other ways.
+    // A client library that keeps reconnecting also fails in other ways.
     assert_eq!(survived(&[Denied, Outage]), 10);
     for failures in [&[Contended][..], &[Outage], &[Suspended], &[Denied, Contended]] {
         assert_eq!(survived(failures), 100, "{failures:?}");

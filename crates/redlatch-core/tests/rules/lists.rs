@@ -32,7 +32,8 @@ impl Client {
         client
     }
 
-    /// A client whose first acquire is over. These nodes have rejected it for a holder on `other`.
+    /// Returns a client whose first acquire is over. `nodes` have rejected it because of a holder
+    /// with the node list `other`.
     fn having_seen(other: &str, nodes: &[usize]) -> Self {
         let mut client = Self::acquiring(list("a b c"));
         for node in 0..3 {
@@ -62,7 +63,7 @@ impl Client {
         self.answer(node, no(700), hints);
     }
 
-    /// Answers the latest acquire that `node` was sent.
+    /// Replies to the latest acquire that `node` was sent.
     fn answer(&mut self, node: usize, reply: Reply, hints: Hints) {
         let is_it = |it: &&Command| it.id.node().index() == node && released(it).is_none();
         let id = self.commands.iter().rfind(is_it).expect("the node was asked").id;
@@ -76,7 +77,7 @@ impl Client {
         self.drain();
     }
 
-    /// When the lock is granted if a and b accept at `at`, and c hangs.
+    /// Returns when the lock is granted if a and b accept at `at`, and c hangs.
     fn granted_without_c(&mut self, at: u64) -> Instant {
         self.now = ms(at);
         self.accept(0);
@@ -131,7 +132,7 @@ fn only_a_holder_whose_majorities_may_miss_ours_fails_an_attempt_that_has_a_majo
         (list("a b c"), "c d e", false),
         (list("a b c"), "c", false),
         (list("a b c"), "c b a", true),
-        // Tokens without a digest, and clients that do not judge.
+        // Tokens without a digest, and clients that do not check node lists.
         (list("a b c"), "c  e", true),
         (list("a  c"), "c d e", true),
         (unchecked, "c d e", true),

@@ -1,4 +1,4 @@
-//! R18: a session without notifications joins the queues, and asks where it stands.
+//! R18: a session without notifications joins the queues, and polls its queue position.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use crate::support::*;
 
 const BEHIND: Standing = Standing::Behind { ahead: 0, remaining: None };
 
-/// A session whose first attempt two nodes with these clocks have rejected, and its releases.
+/// Returns a session whose first attempt was rejected by two nodes with these clocks, and the
+/// session's releases.
 fn rejected(own_millis: u64, clocks: [Option<u64>; 2]) -> (Session, NodeList, Vec<Command>) {
     let config = config(3).with_retry(Retry::within(millis(10_000)));
     let (mut session, mut list) = (Session::new(config), NodeList::unchecked(config.quorum()));
@@ -56,7 +57,8 @@ fn a_poller_joins_all_queues_at_the_median_of_three_clocks() {
 fn a_slow_answer_does_not_move_a_waiter_but_a_clock_that_was_set_does() {
     const NOW: u64 = 1_790_000_000_000;
     let config = config(3).with_retry(Retry::within(millis(10_000)));
-    // A call begins 20 ms after the first. When the nodes answer it, and when the answers arrive.
+    // A call begins 20 ms after the first. Columns: the nodes' time in their replies, when the
+    // replies arrive, and the expected position.
     for (answered, arrived, since) in [
         (NOW + 21, 60, NOW + 20),
         (NOW + 59, 60, NOW + 20),

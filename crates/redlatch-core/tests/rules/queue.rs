@@ -1,4 +1,4 @@
-//! Waiting in the queues of the nodes, and being called.
+//! Waiting in the nodes' queues, and being notified.
 
 use std::time::Duration;
 
@@ -7,7 +7,8 @@ use redlatch_core::{Cause, Command, Event, Op, QueuePosition, Reply, Retry};
 use crate::support::*;
 
 const SINCE: QueuePosition = QueuePosition::since_millis(1_700_000_000_000);
-/// Delays far apart, so that what a call begins is not taken for what a timer began.
+/// The delays are long, so that an attempt that a notification triggers is not mistaken for an
+/// attempt that a timer triggers.
 const MIN_DELAY: Duration = millis(300);
 const MAX_DELAY: Duration = millis(800);
 
@@ -18,14 +19,14 @@ fn queuing(nodes: usize, retry: Retry) -> Rig {
     rig
 }
 
-/// The same, when it has begun to acquire.
+/// Like `queuing`, but the lock has begun to acquire.
 fn acquiring(nodes: usize, retry: Retry) -> Rig {
     let mut rig = queuing(nodes, retry);
     rig.acquire();
     rig
 }
 
-/// The same, rejected by every node at 0 ms, which have not answered its releases yet.
+/// Like `acquiring`, but the attempt was rejected at 0 ms, and its releases are pending.
 fn waiting(nodes: usize) -> Rig {
     let mut rig = acquiring(nodes, attempts(9));
     rig.answers(0..nodes / 2 + 1, NO);
@@ -34,7 +35,8 @@ fn waiting(nodes: usize) -> Rig {
     rig
 }
 
-/// The attempt that `commands` acquire, release with a position, or release without one.
+/// Summarizes `commands` by attempt as acquire, queue (a release with a position) or leave (a
+/// release without a position).
 fn told(commands: &[Command]) -> Vec<(&'static str, u32)> {
     let mut told: Vec<_> = commands
         .iter()
@@ -70,7 +72,7 @@ fn without_a_place_nothing_is_queued() {
     assert_eq!(told(&rig.commands()), [("acquire", 1), ("leave", 1)]);
 }
 
-/// R18: only a lock that goes on waiting for another holder queues.
+/// R18: only a lock that keeps waiting for another holder queues.
 #[test]
 fn other_ends_of_an_attempt_leave_the_queues() {
     let grant_and_release: Step = |rig| {
@@ -92,7 +94,8 @@ fn other_ends_of_an_attempt_leave_the_queues() {
     }
 }
 
-/// R18: a majority of calls begins the next attempt, at once; a minority begins nothing.
+/// R18: notifications from a majority start the next attempt immediately; a minority starts
+/// nothing.
 #[test]
 fn a_majority_of_calls_begins_an_attempt() {
     for nodes in 1..=16 {
@@ -100,7 +103,7 @@ fn a_majority_of_calls_begins_an_attempt() {
         rig.at(20);
         let majority = nodes / 2 + 1;
         rig.notify(0..majority - 1);
-        // A node that calls twice is one node.
+        // Two notifications from one node count once.
         rig.notify(0..majority - 1);
         assert_eq!(rig.commands(), [], "{nodes} nodes, and one call too few");
         assert!(rig.lock.poll_timeout() > Some(ms(20)));
@@ -111,8 +114,8 @@ fn a_majority_of_calls_begins_an_attempt() {
     }
 }
 
-/// R18: the nodes may keep the key for different waiters. Then the lock is free, and nobody gets it
-/// until one of them tries.
+/// R18: the nodes may reserve the key for different waiters. Then the lock is free, and no waiter
+/// gets it until one waiter retries.
 #[test]
 fn a_waiter_that_a_minority_notifies_tries_soon() {
     let soon = ms(320)..=ms(820);
@@ -154,8 +157,8 @@ fn a_waiter_asks_again_at_once_when_a_majority_can_notify_it() {
     assert_eq!(rig.commands(), [], "one node of three");
     rig.listen_to([0, 2]);
     assert_eq!(told(&rig.commands()), [("acquire", 2)]);
-    // This is no notification: the attempt can fail like any other, and notifications count after
-    // it.
+    // Subscribing is not a notification: the attempt can fail like any other, and notifications
+    // count after it.
     rig.answers(0..2, NO);
     let queues = rig.commands().into_iter().map(|release| told(&[release])[0].0);
     assert_eq!(queues.collect::<Vec<_>>(), ["queue", "leave", "queue"]);
@@ -165,8 +168,8 @@ fn a_waiter_asks_again_at_once_when_a_majority_can_notify_it() {
     assert_eq!(told(&rig.commands()), [("acquire", 3)]);
 }
 
-/// R13, R18: a client that begins to listen has as many attempts as one that listened from the
-/// beginning.
+/// R13, R18: a client that subscribes late has as many attempts as a client that was subscribed
+/// from the start.
 #[test]
 fn beginning_to_listen_does_not_use_up_an_attempt() {
     let mut rig = queuing(3, attempts(2));
@@ -200,7 +203,7 @@ fn listening_changes_nothing_for_a_lock_that_does_not_queue() {
     unchanged(&mut rig);
 }
 
-/// R18: whatever was called, only votes grant.
+/// R18: only votes grant a lock, never notifications.
 #[test]
 fn a_call_is_no_vote() {
     let mut rig = waiting(3);
@@ -213,7 +216,8 @@ fn a_call_is_no_vote() {
     assert_eq!(rig.lease_told().token, token(2));
 }
 
-/// R18: the node that calls after it has rejected in this attempt keeps the key for the next one.
+/// R18: a node that notifies after it has rejected this attempt reserves the key for the next
+/// attempt.
 #[test]
 fn calls_that_follow_refusals_begin_the_next_attempt_at_once() {
     let mut rig = acquiring(3, attempts(9));
@@ -226,7 +230,8 @@ fn calls_that_follow_refusals_begin_the_next_attempt_at_once() {
     assert_eq!(told(&rig.commands()), [("queue", 1), ("acquire", 2)]);
 }
 
-/// R18: a call of a node that said yes, or nothing, does not tell that it keeps the key now.
+/// R18: a notification from a node that accepted, or has not replied, does not show that the node
+/// reserves the key now.
 #[test]
 fn calls_of_nodes_that_have_not_rejected_count_for_nothing() {
     let mut rig = acquiring(5, attempts(9));
@@ -241,7 +246,7 @@ fn calls_of_nodes_that_have_not_rejected_count_for_nothing() {
     assert!(rig.retrying().0 >= ms(305), "two rejected, and called");
 }
 
-/// R18: calls can never keep a waiter spinning.
+/// R18: notifications can never keep a waiter spinning.
 #[test]
 fn whoever_was_called_for_nothing_is_deaf_for_one_wait() {
     let mut rig = waiting(3);
@@ -264,7 +269,7 @@ fn whoever_was_called_for_nothing_is_deaf_for_one_wait() {
     assert_eq!(told(&rig.commands()), [("acquire", 4)], "it hears again");
 }
 
-/// R18: silence and quarantine are not ended by a release of the holder.
+/// R18: the holder's release does not fix unresponsive or quarantined nodes.
 #[test]
 fn whoever_lost_to_silence_is_deaf() {
     for reply in [UNKNOWN, quarantined(50)] {
@@ -279,7 +284,7 @@ fn whoever_lost_to_silence_is_deaf() {
     }
 }
 
-/// R18: whoever is going to be called has no need to ask; but it does not rely on it.
+/// R18: a waiter that will be notified has no need to poll, but does not rely on the notification.
 #[test]
 fn a_waiter_in_a_majority_of_queues_asks_seldom() {
     for (nodes, told) in (0..=5).map(|told| (5, told)).chain([(3, 3)]) {
@@ -296,8 +301,8 @@ fn a_waiter_in_a_majority_of_queues_asks_seldom() {
     }
 }
 
-/// R18: a queue that nobody joins is gone after a minute, so a waiter with longer delays renews its
-/// position.
+/// R18: a queue that no waiter joins expires after a minute, so a waiter with longer delays renews
+/// its position.
 #[test]
 fn a_waiter_asks_before_its_place_is_gone() {
     let patient = attempts(20).with_delays(MIN_DELAY, Duration::from_secs(600));
@@ -314,7 +319,7 @@ fn a_waiter_asks_before_its_place_is_gone() {
     }
 }
 
-/// R18, R13: a position is no reason to wait for longer than was asked for.
+/// R18, R13: a queue position does not extend the requested wait.
 #[test]
 fn a_place_moves_no_limit() {
     let short = Retry::within(millis(350)).with_delays(millis(10), MAX_DELAY);
@@ -326,7 +331,7 @@ fn a_place_moves_no_limit() {
     rig.answers(0..3, YES);
     assert_eq!(rig.lock.poll_timeout(), Some(at), "an attempt after 400 ms would come too late");
 
-    // No attempt more than the bound says, whoever calls.
+    // Notifications cause no attempts beyond the limit.
     let mut rig = acquiring(3, attempts(2));
     rig.answers([0, 1], NO);
     rig.retrying();
@@ -338,14 +343,14 @@ fn a_place_moves_no_limit() {
     rig.notify(0..3);
     assert_eq!(rig.commands(), []);
 
-    // Nor one after the wait.
+    // Nor do they cause an attempt after the wait.
     late.commands();
     late.at(350).notify(0..2);
     assert!(matches!(late.failed().0, Cause::Contended { .. }));
     assert_eq!(told(&late.commands()), [("leave", 1)]);
 }
 
-/// R18: no node keeps a key for one that does not come, as far as it can be told.
+/// R18: no reachable node reserves a key for a waiter that has left.
 #[test]
 fn a_wait_that_ends_without_a_grant_leaves_every_queue() {
     let mut rig = waiting(5);
@@ -358,13 +363,13 @@ fn a_wait_that_ends_without_a_grant_leaves_every_queue() {
     assert!(rig.lock.is_idle());
 }
 
-/// R18, R7: a node that confirms the position when the wait is over was not told that it is over.
+/// R18, R7: a node that confirms the position after the wait has ended must still be sent a leave.
 #[test]
 fn a_place_that_is_confirmed_too_late_is_left_all_the_same() {
     let mut rig = waiting(3);
     let queued: Vec<Command> = (0..3).map(|node| rig.last_to(node)).collect();
     rig.lock.release(rig.now()).unwrap();
-    // The answers come before the driver has drained what follows from that.
+    // The replies arrive before the driver has drained the output of the release.
     for command in &queued {
         rig.reply(command, YES);
     }
@@ -375,7 +380,7 @@ fn a_place_that_is_confirmed_too_late_is_left_all_the_same() {
     assert!(rig.lock.is_idle());
 }
 
-/// R18, R6: the node may have run the two releases in either order, whichever it answers first.
+/// R18, R6: the node may have run the two releases in either order, whichever reply comes first.
 #[test]
 fn a_place_that_is_confirmed_after_its_waiter_has_left_is_left_again() {
     let endings: [(&str, Step); 4] = [
@@ -408,7 +413,7 @@ fn a_place_that_is_confirmed_after_its_waiter_has_left_is_left_again() {
     }
 }
 
-/// R18, R6: nor does a late yes put it back there, once it has left.
+/// R18, R6: a late acceptance does not requeue a waiter that has left.
 #[test]
 fn a_late_release_queues_as_its_waiter_does() {
     let mut rig = waiting(3);
@@ -427,7 +432,7 @@ fn a_late_release_queues_as_its_waiter_does() {
     assert_eq!(told(&rig.commands()), [("leave", 1)], "it holds the lock");
 }
 
-/// R18: a call finds a lock in any phase, or none that still wants it.
+/// R18: a notification can arrive in any phase, including when the lock no longer waits.
 #[test]
 fn calls_outside_a_wait_and_calls_of_unknown_nodes_change_nothing() {
     let (idle, held) = (Rig::new(config(3)), Rig::held(config(3)));
@@ -440,7 +445,7 @@ fn calls_outside_a_wait_and_calls_of_unknown_nodes_change_nothing() {
     }
 }
 
-/// R18: calls of one wait are none of the next.
+/// R18: notifications during one wait do not count for the next wait.
 #[test]
 fn a_minority_of_calls_is_forgotten_with_its_wait() {
     let mut rig = waiting(3);
@@ -456,7 +461,7 @@ fn a_minority_of_calls_is_forgotten_with_its_wait() {
     assert_eq!(told(&rig.commands()), [("acquire", 3)]);
 }
 
-/// R18, R11: a call is an input like any other, and what is due is done first.
+/// R18, R11: a notification is an input like any other, so due timeouts are handled first.
 #[test]
 fn a_call_is_a_chance_to_notice_the_time() {
     let mut rig = Rig::held(config(3));
@@ -475,8 +480,8 @@ fn a_place_is_never_nothing() {
     assert!(QueuePosition::since_millis(5) < QueuePosition::since_millis(6));
 }
 
-/// R5, R18: of two clients with half of the nodes each, the one that waited for a silent node would
-/// keep its half for that time.
+/// R5, R18: if two clients have half of the nodes each, a client that waited for an unresponsive
+/// node would keep its half for that time.
 #[test]
 fn a_contended_attempt_does_not_wait_for_nodes_that_have_been_silent() {
     let mut rig = queuing(5, attempts(9));

@@ -1,4 +1,4 @@
-//! Giving a lock up: on purpose, and what follows.
+//! Releasing a lock, and the cleanup that follows.
 
 use redlatch_core::{Config, Event, Released, WrongPhase};
 
@@ -18,7 +18,7 @@ fn outcome(rig: &mut Rig) -> Released {
     released
 }
 
-/// R12: nothing has been handed out yet.
+/// R12: the lease ends before any release command is handed out.
 #[test]
 fn a_release_drops_the_lease_before_its_first_command() {
     let mut lock = Rig::held(config(3)).lock;
@@ -30,7 +30,7 @@ fn a_release_drops_the_lease_before_its_first_command() {
     assert_eq!(released(&first), Some(token(1)));
 }
 
-/// R12: not even a majority that swears to have it gives it back.
+/// R12: not even a majority that confirms the token restores the lease.
 #[test]
 fn nothing_that_nodes_answer_undoes_a_release() {
     for reply in [YES, NO, UNKNOWN, quarantined(10)] {
@@ -78,7 +78,7 @@ fn each_node_has_one_vote_for_a_release() {
     let stories: [(Replies<'_>, Released); _] = [
         // R5: unknown never counts as released, and it ends the wait once no majority can confirm.
         (&[(0, YES), (1, UNKNOWN), (2, quarantined(30))], unconfirmed),
-        // R7: nor does it take back a yes of the same node, or make room for a second one.
+        // R7: unknown does not cancel a node's acceptance, or let the node vote twice.
         (&[(0, YES), (0, UNKNOWN), (1, YES)], Released::Confirmed),
         (&[(0, YES), (0, UNKNOWN), (0, YES), (1, YES)], Released::Confirmed),
     ];
@@ -127,7 +127,7 @@ fn nodes_that_did_not_confirm_are_asked_again_at_growing_intervals_until_their_k
     assert_eq!(rig.lock.poll_timeout(), None);
 }
 
-/// R12: an answer ends the asking.
+/// R12: a reply ends the retries.
 #[test]
 fn a_node_that_confirms_later_is_not_asked_again() {
     let mut rig = releasing(config(3), 0);
@@ -144,7 +144,7 @@ fn a_node_that_confirms_later_is_not_asked_again() {
     assert_eq!(rig.event(), None, "the application was told already");
 }
 
-/// R12: an answer to the first release that comes after the second was sent is as good.
+/// R12: a reply to the first release still counts after the second release was sent.
 #[test]
 fn a_late_confirmation_counts() {
     let mut rig = releasing(config(1), 0);
@@ -155,7 +155,7 @@ fn a_late_confirmation_counts() {
     assert!(rig.lock.is_idle());
 }
 
-/// R12: a driver that was busy may pass an answer on before it handles the timer.
+/// R12: a busy driver may deliver a reply before it handles the timer.
 #[test]
 fn an_answer_that_completes_the_majority_confirms_although_the_timer_is_due() {
     let mut rig = releasing(config(3), 0);
@@ -174,7 +174,7 @@ fn an_unconfirmed_release_names_when_the_last_key_expires() {
     assert_eq!(outcome(&mut rig), Released::Unconfirmed { expires_at: ms(300 + EXPIRY) });
 }
 
-/// R12: a ttl that is shorter than the node timeout bounds the asking.
+/// R12: a ttl that is shorter than the node timeout bounds the retries.
 #[test]
 fn no_release_is_awaited_longer_than_the_key_lives() {
     let config = config(1).with_node_timeout(millis(5_000)).unwrap();
@@ -217,7 +217,7 @@ fn a_released_lock_is_acquired_again() {
     assert_eq!(rig.lease_told().token, token(2));
 }
 
-/// The phase that was wrong is named.
+/// The error names the wrong phase.
 #[test]
 fn a_wrong_phase_says_what_is_the_matter() {
     for (error, word) in [

@@ -8,7 +8,7 @@ use redlatch_core::{Cause, Event, Lock, Op, Reply, Retry};
 
 use crate::support::*;
 
-/// Loses the attempt under way, and frees every node of its token.
+/// Fails the attempt in flight, and confirms its release on every node.
 fn reject(rig: &mut Rig) {
     let nodes = rig.lock.config().quorum().nodes().len();
     for node in 0..nodes {
@@ -36,7 +36,7 @@ fn attempts_bound_the_retries() {
     }
 }
 
-/// R13: a count of one means that nothing is tried again, which is also the default.
+/// R13: a count of one means no retries, which is also the default.
 #[test]
 fn a_configuration_has_one_attempt_or_the_policy_that_it_was_given() {
     assert_eq!([config(3).retry(), attempts(1)], [Retry::never(); 2]);
@@ -77,7 +77,7 @@ fn a_wait_and_attempts_bound_the_retries_together() {
     }
 }
 
-/// R13: the failure is told in the very call that makes it certain.
+/// R13: the failure is reported in the same call that makes it certain.
 #[test]
 fn there_is_no_sleep_after_the_last_try() {
     let slow = millis(400);
@@ -138,7 +138,7 @@ fn a_later_attempt_ends_with_the_wait() {
     assert_eq!(targets(&rig.commands()[6..]), set(0..3), "and is undone");
 }
 
-/// R13: a majority at the very end of the wait is no grant; nobody waits for it any more.
+/// R13: a majority at the very end of the wait is not a grant, because the caller no longer waits.
 #[test]
 fn a_grant_at_the_end_of_the_wait_is_none() {
     let step = millis(40);
@@ -152,7 +152,7 @@ fn a_grant_at_the_end_of_the_wait_is_none() {
     }
 }
 
-/// R13: if the timer starves, no attempt is begun that nobody waits for.
+/// R13: a starved timer starts no attempt that the caller no longer waits for.
 #[test]
 fn a_timer_that_fires_after_the_wait_begins_no_attempt() {
     let mut rig = Rig::acquiring(config(1).with_retry(Retry::within(millis(300))));
@@ -178,7 +178,7 @@ fn delays_are_a_random_share_of_a_growing_ceiling() {
     }
 }
 
-/// R13: delays that begin at nothing grow as well.
+/// R13: a backoff that starts at zero grows as well.
 #[test]
 fn a_ceiling_of_nothing_grows() {
     let delays = delays(attempts(12).with_delays(Duration::ZERO, millis(200)), 1, NO);
@@ -186,8 +186,8 @@ fn a_ceiling_of_nothing_grows() {
     assert!(delays.iter().max() > Some(&millis(50)), "{delays:?}");
 }
 
-/// R13: the first attempt is made in full, however short the wait, unless it was asked to end in
-/// time.
+/// R13: the first attempt gets its full time, however short the wait, unless `ending_in_time` is
+/// set.
 #[test]
 fn a_first_attempt_that_ends_in_time_grants_nothing_after_it() {
     for (retry, ends) in [
@@ -203,8 +203,8 @@ fn a_first_attempt_that_ends_in_time_grants_nothing_after_it() {
     }
 }
 
-/// R13: a rejection tells how long the key still lives, and the wait is no shorter than useful; but
-/// holders mostly release early, so the waiter's own delay caps it.
+/// R13: a rejection reports the key's remaining ttl, and the waiter does not retry before then. But
+/// holders mostly release early, so the waiter's own delay is the upper bound.
 #[test]
 fn a_waiter_waits_until_a_majority_can_be_free() {
     let retry = attempts(2).with_delays(millis(10), millis(200));
@@ -227,10 +227,10 @@ fn a_waiter_waits_until_a_majority_can_be_free() {
     assert!(earlier.len() > 150, "what is told is used, and shared out");
 }
 
-/// R13: the q-th smallest of what the nodes told is when a majority can be free.
+/// R13: a majority can be free at the q-th smallest of the times that the nodes reported.
 #[test]
 fn the_useful_time_is_the_qth_smallest_of_what_was_told() {
-    // Replies of nodes in order, until the attempt is lost; then what is told.
+    // The nodes' replies in order, until the attempt fails; then the expected `retry_after`.
     let rejected = |remaining| Reply::Rejected { remaining: Some(remaining), fence: None };
     let stories: [(usize, &[Reply], Option<u64>); _] = [
         (1, &[no(70)], Some(70)),
@@ -238,13 +238,13 @@ fn the_useful_time_is_the_qth_smallest_of_what_was_told() {
         (1, &[rejected(Duration::from_nanos(2_000_001))], Some(3)),
         (3, &[no(70), no(30)], Some(70)),
         (5, &[no(90), no(30), no(60)], Some(90)),
-        // A key that this attempt got is free as soon as it is given back.
+        // A key that this attempt got is free as soon as it is released.
         (3, &[YES, no(70), no(30)], Some(30)),
         (5, &[YES, YES, no(90), no(30), no(60)], Some(30)),
         (4, &[YES, no(20), no(80)], Some(80)),
-        // A node in quarantine told as well.
+        // A quarantined node reports a time as well.
         (5, &[quarantined(40), no(90), no(30)], Some(90)),
-        // Whoever did not tell may be free at any time, or never: two of three are needed.
+        // A node that reported no time may be free at any time, or never: two of three are needed.
         (3, &[NO, no(30)], None),
         (5, &[UNKNOWN, no(90), no(30)], None),
     ];
@@ -258,7 +258,7 @@ fn the_useful_time_is_the_qth_smallest_of_what_was_told() {
     }
 }
 
-/// R13: a time that is beyond all reason is no reason to wait for it.
+/// R13: an absurdly long remaining time is ignored.
 #[test]
 fn an_endless_remaining_time_is_as_good_as_none() {
     let mut rig = Rig::acquiring(config(1).with_retry(attempts(2)));

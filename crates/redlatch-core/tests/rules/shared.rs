@@ -1,4 +1,4 @@
-//! R19: the token makes a reader.
+//! R19: the token identifies a reader.
 
 use redlatch_core::wire::{ACQUIRE, Compare, Dialect, Form, Keys, SHARED, Wire, WireError};
 use redlatch_core::{Config, Instant, Lock, Op, Quorum, Token, Ttl};

@@ -1,8 +1,8 @@
-//! A sans-IO harness: a `Lock`, a clock that the test moves, and everything that the lock put out.
+//! A sans-IO harness: a `Lock`, a clock that the test advances, and all of the lock's output.
 //!
-//! Each input is followed by a full drain, as the driver's duty asks for, and each drain checks
-//! what must hold at every step: no more output than nodes, nothing believed whose release is
-//! handed out, a due timeout while anything is undrained.
+//! Each input is followed by a full drain, as is required of a driver. Each drain checks the
+//! invariants: no more output than nodes, no lease whose release is handed out, and a due timeout
+//! while any output is undrained.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
@@ -17,7 +17,7 @@ use redlatch_core::{
 pub(crate) const TTL: u64 = 1_000;
 /// The ttl minus the drift margin of 1 % and 2 ms.
 pub(crate) const VALIDITY: u64 = 988;
-/// After how long a key of that ttl is certainly gone.
+/// The time after which a key with that ttl has certainly expired.
 pub(crate) const EXPIRY: u64 = 1_012;
 /// The node timeout of [`config`]: a tenth of the ttl.
 pub(crate) const NODE_TIMEOUT: u64 = 100;
@@ -84,7 +84,7 @@ pub(crate) fn quarantined(remaining: u64) -> Reply {
     Reply::Quarantined { remaining: millis(remaining) }
 }
 
-/// Whom `command` releases, if that is what it does.
+/// Returns the token that `command` releases, if it is a release.
 pub(crate) fn released(command: &Command) -> Option<Token> {
     match command.op {
         Op::Release { token, .. } => Some(token),
@@ -111,7 +111,7 @@ pub(crate) struct Rig {
     /// The largest `now` that the lock was given.
     latest: Instant,
     handed_out: Vec<Command>,
-    /// How many of `handed_out` the test has looked at.
+    /// How many of `handed_out` the test has inspected.
     seen: usize,
     events: VecDeque<Event>,
 }
@@ -188,7 +188,7 @@ impl Rig {
         result
     }
 
-    /// Hands in a reply to `command`, whichever that was.
+    /// Delivers a reply to `command`, which can be any earlier command.
     pub(crate) fn reply(&mut self, command: &Command, reply: Reply) {
         self.lock.handle_reply(self.now, command.id, reply);
         self.drain();
@@ -214,7 +214,7 @@ impl Rig {
         }
     }
 
-    /// Hands in these replies, and asserts that none before the last one decides anything.
+    /// Delivers these replies, and asserts that only the last reply decides anything.
     #[track_caller]
     pub(crate) fn decide(&mut self, replies: Replies<'_>) {
         let before = (None, self.lock.lease());
@@ -224,7 +224,7 @@ impl Rig {
         }
     }
 
-    /// Each of `nodes` notifies this waiter: it keeps the key for it.
+    /// Each of `nodes` notifies this waiter that the key is reserved for it.
     pub(crate) fn notify(&mut self, nodes: impl IntoIterator<Item = usize>) {
         for index in nodes {
             self.lock.handle_notification(self.now, node(index));
@@ -243,7 +243,7 @@ impl Rig {
         self.at(millis).tick();
     }
 
-    /// Sleeps until the lock asks to be woken, and wakes it.
+    /// Advances the clock to the lock's next timeout, and handles that timeout.
     pub(crate) fn sleep(&mut self) -> Instant {
         self.now = self.lock.poll_timeout().expect("nothing is going to happen").max(self.now);
         self.tick();
@@ -284,7 +284,7 @@ impl Rig {
         *self.handed_out.iter().rfind(is_it).expect("the node was asked for the lock")
     }
 
-    /// The next thing that the application was told.
+    /// Returns the next event for the application.
     pub(crate) fn event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
@@ -299,7 +299,7 @@ impl Rig {
         }
     }
 
-    // Each of these takes the next event, which must be of that kind.
+    // Each of these methods takes the next event, which must be of that kind.
 
     #[track_caller]
     pub(crate) fn granted(&mut self) -> Lease {
@@ -340,13 +340,13 @@ impl Rig {
             let due = self.lock.poll_timeout();
             let Some(command) = self.lock.poll_command() else { break };
             assert_eq!(due, Some(self.latest), "a command waits, and a driver would sleep");
-            // R12: whoever's release is handed out is not believed in any more.
+            // R12: a token whose release is handed out no longer has a lease.
             let believed = self.lock.lease().map(|lease| lease.token);
             assert!(believed.is_none() || released(&command) != believed);
-            // R7: a reply is told from all others by the id of its command.
+            // R7: command ids are unique, so each reply can be correlated with its command.
             assert!(self.handed_out.iter().all(|earlier| earlier.id != command.id));
             self.handed_out.push(command);
-            // All nodes twice and one late release bound what one input can cause.
+            // One input causes at most two commands per node, and one late release.
             assert!(self.handed_out.len() - before <= 33, "a node is asked again and again");
         }
         let due = self.lock.poll_timeout();

@@ -1,4 +1,4 @@
-//! From a Redis value to a reply. What is not of the expected form tells nothing (R5).
+//! Decoding a Redis value into a reply. A value of an unexpected form is unknown (R5).
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ fn rejected(remaining_ms: u64, fence: u64) -> Reply {
 /// A node's clock, in milliseconds.
 const NOW: Value<'_> = Int(1_790_000_000_000);
 
-/// An operation, the items of the array that answers it, and what that means.
+/// An operation, the items of its array reply, and the decoded reply.
 type Case<'a> = (fn() -> Op, &'a [Value<'a>], Reply);
 
 #[test]
@@ -50,7 +50,7 @@ fn scripts_answer_arrays() {
         (acquire, &[Int(0), Int(250), Int(0), NOW], rejected(250, 0)),
         (acquire_fenced, &[Int(0), Int(250), Int(9), NOW], rejected(250, 9)),
         (acquire_fenced, &[Int(0), Int(0), Int(MAX + 1), NOW], rejected(0, 0)),
-        // A key that never expires, by whoever set it.
+        // A key that was set without an expiry.
         (acquire, &[Int(0), Int(-1), Int(0), NOW], REJECTED),
         (acquire, &[Int(2), Int(800)], quarantined(Duration::from_millis(800))),
         (acquire_fenced, &[Int(2), Int(-1)], quarantined(Ttl::MAX.as_duration())),
@@ -61,7 +61,7 @@ fn scripts_answer_arrays() {
         (extend, &[Int(0)], REJECTED),
         (release, &[Int(1)], ACCEPTED),
         (release, &[Int(0)], REJECTED),
-        // R15: a yes without a number is none.
+        // R15: an acceptance without a valid fence does not count.
         (acquire_fenced, &[Int(1), Int(0)], Reply::Unknown),
         (acquire_fenced, &[Int(1), Int(-9)], Reply::Unknown),
         (seal, &[Int(1), Int(MAX + 1)], Reply::Unknown),
@@ -73,13 +73,14 @@ fn scripts_answer_arrays() {
     }
 }
 
-/// R5: what answers one command is unknown to the others, and no script answers without an array.
+/// R5: the reply to one command is unknown for the other commands, and scripts always reply with an
+/// array.
 #[test]
 fn plain_commands_answer_ok_nothing_or_a_count() {
     let values = [Bytes(b"OK"), Nil, Int(1), Int(0), Array(&[Int(1)]), Array(&[Int(0)])];
     let rejection = [Int(0), Int(250), Int(0), NOW];
     let longer = [&[Int(1), Int(0)][..], &[Int(1), Int(9)], &rejection, &[Int(2), Int(800)]];
-    // The places of each command's yes and no among the values.
+    // The indexes of each command's acceptance and rejection among the values.
     let (set, delete, script) = (0..2, 2..4, 4..6);
     for (compare, op, places) in [
         (Compare::Script, acquire(), &set),
@@ -103,7 +104,7 @@ fn plain_commands_answer_ok_nothing_or_a_count() {
     }
 }
 
-/// Some answers to an acquire tell the node's time, and no other values do.
+/// Some replies to an acquire report the node's time, and no other values do.
 #[test]
 fn a_node_tells_its_time_when_a_client_may_need_it() {
     let time = |items: &[Value<'_>]| node_time(&Array(items));
@@ -115,7 +116,7 @@ fn a_node_tells_its_time_when_a_client_may_need_it() {
     assert_eq!(node_time(&Int(1)), None);
 }
 
-/// R5: a proxy, another program, or another version may answer anything.
+/// R5: a proxy, another program, or another version may reply with anything.
 #[test]
 fn nonsense_is_unknown() {
     const ONE: &[Value<'_>] = &[Int(1)];
@@ -159,7 +160,7 @@ fn nonsense_is_unknown() {
     }
 }
 
-/// R5: what is an answer to one operation is none to another.
+/// R5: a valid reply to one operation is not valid for another operation.
 #[test]
 fn an_answer_to_something_else_is_unknown() {
     let scripts = |op: Op, value| decoded(Dialect::SCRIPTS, &op, &value);
@@ -211,7 +212,7 @@ fn an_inspection_tells_who_holds_what() {
     }
 }
 
-/// Nodes with one holder are counted by it, so two tokens should not look like one.
+/// Nodes are grouped by the holder's fingerprint, so two tokens should not collide.
 #[test]
 fn tokens_that_differ_in_one_digit_are_told_apart() {
     let scripts = wire(Dialect::SCRIPTS);
@@ -227,8 +228,7 @@ fn tokens_that_differ_in_one_digit_are_told_apart() {
     }
 }
 
-/// `INFO server` of Redis 7.0.15 and 8.6.3, as they answered; of 8.0 and 8.4 it differs in the
-/// numbers.
+/// `INFO server` as recorded from Redis 7.0.15 and 8.6.3. For 8.0 and 8.4, only the numbers differ.
 const REDIS: &str = "# Server\r\nredis_version:VERSION\r\nredis_git_sha1:00000000\r\n\
     redis_git_dirty:0\r\nredis_build_id:ae4d7c971a948f0\r\nredis_mode:standalone\r\n\
     os:Linux 6.18.44 x86_64\r\narch_bits:64\r\nmonotonic_clock:POSIX clock_gettime\r\n\
@@ -238,7 +238,7 @@ const REDIS: &str = "# Server\r\nredis_version:VERSION\r\nredis_git_sha1:0000000
     server_time_usec:1795437736231136\r\nuptime_in_seconds:1\r\nuptime_in_days:0\r\nhz:10\r\n\
     configured_hz:10\r\nlru_clock:275624\r\nexecutable:/usr/bin/redis-server\r\nconfig_file:\r\n";
 
-/// `INFO server` of Valkey 8.1.8 and 9.1.2, as they answered; of 9.0 it differs in the numbers.
+/// `INFO server` as recorded from Valkey 8.1.8 and 9.1.2. For 9.0, only the numbers differ.
 const VALKEY: &str = "# Server\r\nredis_version:7.2.4\r\nserver_name:valkey\r\n\
     valkey_version:VERSION\r\nvalkey_release_stage:ga\r\nredis_git_sha1:00000000\r\n\
     redis_git_dirty:1\r\nredis_build_id:7eb4ebc9d7e91f4e\r\nserver_mode:standalone\r\n\

@@ -1,4 +1,4 @@
-//! From an operation to a list of byte strings.
+//! Encoding an operation as a list of byte strings.
 
 use redlatch_core::wire::{
     ACQUIRE, ACQUIRE_SEVERAL, Compare, DECLARE_FRESH, Dialect, EXTEND, EXTEND_SEVERAL, Form,
@@ -18,7 +18,7 @@ fn wire<'a>(names: &[&'a [u8]], dialect: Dialect) -> Wire<'a> {
     Wire::new(Keys::new(names).expect("legal names"), dialect).expect("names of this dialect")
 }
 
-/// The command as text; a script's text becomes its name.
+/// Formats the command as text, with a script's name in place of the script.
 fn text(args: &[&[u8]]) -> String {
     let names = [
         (ACQUIRE, "ACQUIRE"),
@@ -52,7 +52,7 @@ fn encoded(names: &[&[u8]], dialect: Dialect, op: &Op, form: Form) -> String {
     text(wire.encode(op, form, &mut buffer).expect("it fits").as_slice())
 }
 
-/// The texts are what the servers hash.
+/// Servers compute a script's SHA from its source.
 #[test]
 fn each_sha1_is_that_of_its_text() {
     let sha1 = |script: Script| sha1_smol::Sha1::from(script.text).digest().to_string();
@@ -142,17 +142,17 @@ fn scripts_take_their_arguments_in_order() {
         check(one, dialect, release(), "RELEASE 2 r redlatch:queue:{r} TOKEN 1");
     }
     check(one, usual, release_queued(), "RELEASE 2 r redlatch:queue:{r} TOKEN 1 1700000000000");
-    // A waiter of several keys does not queue, nor one of a name without a place for a queue.
+    // A waiter for several keys does not queue, nor does a waiter for a name without a queue key.
     let queues = "redlatch:queue:{o}:a redlatch:queue:{o}:b";
     for op in [release(), release_queued()] {
         check(two, usual, op, &format!("RELEASE_SEVERAL 4 {{o}}:a {{o}}:b {queues} TOKEN 2"));
         check(&[b"a}b"], usual, op, "RELEASE 1 a}b TOKEN 1");
     }
-    // The queue of `{b}` would be that of `b`.
+    // The queue key of `{b}` would collide with the queue key of `b`.
     check(&[b"{b}"], usual, release_queued(), "RELEASE 1 {b} TOKEN 1");
 }
 
-/// Both forms, because a plain command has one only.
+/// Checks both forms, because a plain command has only one form.
 #[test]
 fn the_plain_dialect_uses_the_best_command_there_is() {
     let set = "SET r TOKEN NX PX 30000";
@@ -174,8 +174,8 @@ fn the_plain_dialect_uses_the_best_command_there_is() {
     }
 }
 
-/// R18: whoever would find its own reservation in its way, or only some of its keys reserved,
-/// polls.
+/// R18: a waiter polls if its own reservation would block it, or only some of its keys would be
+/// reserved.
 #[test]
 fn waiters_of_one_key_with_scripts_can_queue_and_no_others() {
     for names in [&[b"r".as_slice()][..], &[b"{o}:a"], &[b"{"]] {
@@ -190,7 +190,7 @@ fn waiters_of_one_key_with_scripts_can_queue_and_no_others() {
     }
 }
 
-/// R15: rather no command than a lock without the fence that was asked for.
+/// R15: encoding fails, rather than taking a lock without the requested fence.
 #[test]
 fn the_plain_dialect_refuses_what_it_cannot_do() {
     for compare in COMPARES {
@@ -217,7 +217,7 @@ fn a_name_without_a_place_for_its_fence_is_rejected() {
     assert!(wire.encode(&acquire(), Form::Sha1, &mut [0; 512]).is_ok(), "but locked without one");
 }
 
-/// R3: whoever knows a token, or its nonce, can release the lock.
+/// R3: anyone who knows a token, or its nonce, can release the lock.
 #[test]
 fn debug_shows_no_token() {
     let one = Config::new(Quorum::of(1).unwrap(), ttl()).unwrap();
@@ -279,7 +279,8 @@ fn each_application_has_its_own_restart_guard() {
     assert!(args.contains(" redlatch:run_id:shop: redlatch:quarantine:shop: "), "{args}");
 }
 
-/// At every length: an error below what is needed, the same command from there on.
+/// Tries every length: a short buffer is an error, and all sufficient buffers give the same
+/// command.
 #[test]
 fn a_buffer_that_is_too_small_is_an_error_at_every_length() {
     let one: &[&[u8]] = &[b"r"];
@@ -352,7 +353,7 @@ fn buffer_len_is_enough_for_the_largest_command() {
     }
 }
 
-/// Of every length, at both of its ends.
+/// Covers every number of digits, at both ends of its range.
 #[test]
 fn numbers_are_written_in_decimal() {
     let powers = (0..20).map(|exponent| 10_u64.pow(exponent));
@@ -400,7 +401,7 @@ fn debug_output_hides_the_token() {
     }
 }
 
-/// The key is set with its expiry in one command, so a client that crashes leaves none without.
+/// The key and its expiry are set in one command, so a crash never leaves a key without an expiry.
 #[test]
 fn a_lock_key_never_exists_without_an_expiry() {
     assert!(ACQUIRE.text.contains("redis.call('SET',KEYS[1],ARGV[1],'PX',ARGV[2])"));

@@ -1,4 +1,4 @@
-//! The ways to call a script on a node that lacks it, or whose user may not send it.
+//! The fallbacks for calling a script on a node that lacks it, or whose ACL forbids sending it.
 
 use redlatch_core::wire::{
     ACQUIRE, EXTEND, RELEASE, RELEASE_45A02A2, Script, ScriptCall, ScriptFailure, all_scripts,
@@ -10,8 +10,8 @@ const RELEASE_7A7DF3D: &str = "e11b0eb45f741b18c08949e094c43445cf590c5c";
 const RELEASE_D5DDF26: &str = "49cd042ee6e2c39a04b1b4ad388bb632bc52432c";
 const BOTH: &[&str] = &["EVAL", "EVALSHA"];
 
-/// Calls `script` on a node that allows these commands and has these hashes. Returns the way that
-/// has worked, and the number of tries.
+/// Calls `script` on a node that allows these commands and has loaded these SHAs. Returns the call
+/// that succeeded, and the number of tries.
 fn run(
     mut call: ScriptCall,
     script: Script,

@@ -1,4 +1,4 @@
-//! The details of an answer that show other lists of nodes, and one server with two names (R20).
+//! The hints in a reply that reveal differing node lists, and one server with two names (R20).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The bytes: what is sent for each operation, what an answer means, and what may be locked.
+//! The wire format: the command for each operation, the meaning of each reply, and valid names.
 
 mod answers;
 mod arguments;
@@ -52,7 +52,7 @@ fn release() -> Op {
     Op::Release { token: TOKEN, position: None }
 }
 
-/// Of one that goes on waiting.
+/// The release of a client that keeps waiting.
 fn release_queued() -> Op {
     Op::Release { token: TOKEN, position: Some(QueuePosition::since_millis(1_700_000_000_000)) }
 }

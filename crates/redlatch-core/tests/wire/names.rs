@@ -12,8 +12,8 @@ static TABLE: LazyLock<Vec<u16>> = LazyLock::new(|| {
     (0..256).map(|byte| (0..8).fold(byte << 8, shifted) as u16).collect()
 });
 
-/// The slot of `key` by the words of the Redis Cluster specification; nothing is borrowed from what
-/// is tested here: a table-driven CRC-16/XMODEM and a search for the tag with string methods.
+/// Computes the slot of `key` from the Redis Cluster specification, independently of the code under
+/// test: with a table-driven CRC-16/XMODEM, and string methods to find the hash tag.
 fn slot(key: &[u8]) -> u16 {
     let hashed = match key.split(|&byte| byte == b'{').next() {
         Some(before) if before.len() < key.len() => {
@@ -31,7 +31,7 @@ fn slot(key: &[u8]) -> u16 {
     crc & 0x3FFF
 }
 
-/// The slot in which the crate sees `key`: told by the error beside a name in another one.
+/// Returns the slot that the crate computes for `key`, read from the error for a cross-slot pair.
 fn seen_slot(key: &[u8]) -> u16 {
     for other in [b"a".as_slice(), b"b"] {
         if let Err(KeysError::Slots { first, .. }) = Keys::new(&[key, other]) {
@@ -41,7 +41,7 @@ fn seen_slot(key: &[u8]) -> u16 {
     panic!("{key:?} is in the slots of both a and b");
 }
 
-/// The answers of Redis 7.0.15 to `CLUSTER KEYSLOT`. The first is also in the specification.
+/// The replies of Redis 7.0.15 to `CLUSTER KEYSLOT`. The first is also in the specification.
 const KNOWN_SLOTS: [(&str, u16); 15] = [
     ("123456789", 12_739),
     ("foo", 12_182),
@@ -69,7 +69,8 @@ fn slots_are_those_of_redis_cluster() {
     }
 }
 
-/// Or a lock on a fence number or on the guard's marker would be one on the library's own keys.
+/// Otherwise a lock could collide with the library's own keys, such as a fence key or the guard's
+/// marker.
 #[test]
 fn names_of_the_library_s_own_keys_are_rejected() {
     for name in ["redlatch:run_id", "redlatch:quarantine", "redlatch:fence:{report}"] {
@@ -79,7 +80,7 @@ fn names_of_the_library_s_own_keys_are_rejected() {
     }
 }
 
-/// Names of random bytes, some of them with a liking for braces.
+/// Generates names of random bytes, some of them with many braces.
 fn random_names(count: usize) -> Vec<Vec<u8>> {
     let mut state = 0x5EED_u64;
     println!("seed {state:#x}");
@@ -110,8 +111,8 @@ fn slots_are_right_for_random_names() {
     }
 }
 
-/// R15: one script handles both, so they must be in one slot. No two resources share a fence key
-/// but for `b` and `{b}`, whose numbers then rise together.
+/// R15: one script handles the lock key and the fence key, so they must be in one slot. No two
+/// resources share a fence key, except `b` and `{b}`, whose fences then rise together.
 #[test]
 fn a_fence_key_is_in_the_slot_of_its_resource() {
     let mut fence_keys = std::collections::BTreeMap::new();
