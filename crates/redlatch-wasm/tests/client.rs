@@ -1,4 +1,4 @@
-//! The client for Rust, with nodes in memory, in simulated time: one thread, no JavaScript.
+//! The Rust client with in-memory nodes, in simulated time: one thread, no JavaScript.
 
 mod deployed;
 mod endings;
@@ -189,7 +189,7 @@ fn a_taken_lock_costs_at_most_40_requests() {
         let world = World::of(nodes);
         let holder = world.client();
         let lock = world.run(holder.acquire("report", 3_600 * SECOND)).unwrap();
-        // The holder registers its list.
+        // The holder registers its node list.
         world.pass(SECOND);
         for node in 0..down {
             world.fault(node, Fault::Down);
@@ -362,7 +362,7 @@ fn people_see_who_holds_a_lock() {
     });
 }
 
-/// A client, and the tasks that it has handed to its Worker.
+/// Returns a client, and the tasks that it passes to its Worker's `wait_until`.
 fn in_worker(builder: Builder) -> (Redlatch, Rc<RefCell<Vec<Task>>>) {
     let handed = Rc::new(RefCell::new(Vec::new()));
     let tasks = handed.clone();
@@ -385,7 +385,7 @@ fn the_worker_gets_the_work_of_a_lock_before_its_guard_is_dropped() {
     });
 }
 
-/// Of the nodes in memory.
+/// The round trip time to the in-memory nodes.
 const ROUND_TRIP: Duration = Duration::from_millis(10);
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -441,7 +441,7 @@ fn once_costs_9_requests_and_waits_for_a_hung_node_only_briefly_and_without_wait
 fn the_keys_of_a_once_that_failed_make_no_other_replica_skip_the_job() {
     let world = World::of(3);
     let job = async || world.http_client().once("job", 1, DAY, async |_| Ok::<_, Error>(())).await;
-    // Its request ends when the nodes have accepted, and before it knows.
+    // The request ends after the nodes have accepted, but before their replies arrive.
     world.run(async {
         let mut attempt = Box::pin(job());
         assert!(futures_util::poll!(attempt.as_mut()).is_pending());
@@ -689,7 +689,7 @@ fn sizes<const N: usize>(redlatch: &Redlatch) -> [usize; 4] {
     ]
 }
 
-/// With several copies in each call, a few nested calls overflow the stack.
+/// If each call kept several copies of its work, a few nested calls would overflow the stack.
 #[test]
 fn a_call_keeps_one_copy_of_its_work() {
     const WORK: usize = 16 * 1_024;

@@ -16,7 +16,7 @@ use wasm_bindgen_test::wasm_bindgen_test;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Replaces the `fetch` of the engine until it is dropped. A request gets a status and a text.
+/// Replaces the engine's `fetch` until it is dropped. Each response has a status and a body.
 struct Fetch {
     original: JsValue,
     /// The address and the body of each request so far.
@@ -71,7 +71,7 @@ fn arguments(body: &str) -> Vec<String> {
     command.iter().map(|arg| arg.as_string().unwrap()).collect()
 }
 
-/// A Redis server in memory for each address, behind a proxy that speaks as Upstash does.
+/// Mocks an in-memory Redis server for each address, behind a proxy with Upstash's REST API.
 fn upstash_servers() -> Fetch {
     let mut servers: HashMap<String, Server> = HashMap::new();
     Fetch::with(move |url, body| {
@@ -146,7 +146,7 @@ async fn a_node_that_denies_access_says_so_whatever_the_status_is() {
         let mut requests = 0;
         let _fetch = Fetch::with(move |_, _| {
             requests += 1;
-            // After a 403 for a hash, the text may still be allowed.
+            // After a 403 for `EVALSHA`, `EVAL` may still be allowed.
             assert!(requests <= if status == 403 { 12 } else { 6 }, "it is asked again and again");
             (status, answer.to_owned())
         });
@@ -161,7 +161,7 @@ async fn an_answer_of_webdis_counts_only_for_its_own_request() {
     let _fetch = Fetch::with(move |url, body| {
         assert_eq!(body, "SET/a%2Eb/%C3%A9");
         let (_, callback) = url.split_once("/?callback=").unwrap();
-        // The second answer is that to the first request, which another client made.
+        // The second response belongs to the first request, which another client made.
         names.push(callback.to_owned());
         let callback = if names.len() == 2 { &names[0] } else { callback };
         (200, format!("{callback}({{\"SET\":[true,\"OK\"]}});\n"))
@@ -197,7 +197,7 @@ async fn upstash_without_key_locking_gets_the_scripts_as_they_are() {
     assert_eq!(commands[1][..2], ["EVAL", script.text]);
 }
 
-/// A value of JavaScript that is `Send` also with the oldest supported wasm-bindgen.
+/// A JavaScript value that is `Send` even with the oldest supported wasm-bindgen.
 #[derive(Clone)]
 struct Js(JsValue);
 
@@ -216,7 +216,7 @@ fn js(expression: &str) -> Js {
     Js(Function::new_no_args(&format!("return {expression}")).call0(&JsValue::NULL).unwrap())
 }
 
-/// Returns a `fetch` that answers with the value of this expression, as Upstash or Webdis would.
+/// Returns a `fetch` that responds with the value of this expression, as Upstash or Webdis would.
 fn answering(expression: &str) -> String {
     format!(
         "function (url, init) {{
@@ -344,7 +344,8 @@ async fn ten_checks_beside_a_hung_node_leave_no_request_open() {
         }
         assert_ne!(open(), 0);
 
-        // The abort takes two timers in a row. After a stall, a single one would come between them.
+        // The abort takes two consecutive timers. After a stall, a single timer here would fire
+        // between them.
         let node_timeout =
             js("new Promise((end) => setTimeout(() => setTimeout(end, 50), 1550))").0;
         wasm_bindgen_futures::JsFuture::from(Promise::from(node_timeout)).await.unwrap();
@@ -365,7 +366,7 @@ async fn a_check_of_several_resources_shares_requests_and_is_not_repeated_on_sup
             Reflect::set(&global, &name.into(), &Object::new()).unwrap();
         }
 
-        // It passes the acquire on, and leaves all later requests without an answer.
+        // The proxy forwards the acquire, and never responds to later requests.
         let proxy = js("{
             commands: [],
             get rounds() { return this.commands.slice(1).join(); },
@@ -379,7 +380,7 @@ async fn a_check_of_several_resources_shares_requests_and_is_not_repeated_on_sup
         let names = [0, 1].map(|index| format!("{{order}}:{is_repeated}:{index}"));
         let lock = redlatch.acquire(names.to_vec(), 3 * SECOND).await.unwrap();
 
-        // A Worker asks until the lease has ended.
+        // A Worker retries the check until the lease has ended.
         assert_eq!(lock.check().await.is_err(), is_repeated);
         let rounds = Reflect::get(&proxy.0, &"rounds".into()).unwrap().as_string().unwrap();
         assert!(rounds.starts_with(if is_repeated { "2,2" } else { "2" }), "{rounds}");
@@ -413,7 +414,7 @@ async fn a_node_that_is_down_gets_one_repetition_and_other_failures_none() {
     }
 }
 
-/// These need the server that `edge.test.mjs` starts.
+/// These tests need the server that `edge.test.mjs` starts.
 mod real_webdis {
     use redlatch_wasm::Options;
 

@@ -1,4 +1,4 @@
-//! The client for unit tests: what its nodes do by themselves, and what they do on command.
+//! The fake client for unit tests: the default behavior of its nodes, and the test's overrides.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use redlatch::fake::Cause;
 use redlatch::{Error, Guard, LeaseView, LockState, Loss, Options, Outcome, Redlatch, Vote};
 use tokio::time::sleep;
 
-/// Longer than any test runs: what takes a share of this does not end within a test at all.
+/// Longer than any test runs, so that even a fraction of it never elapses within a test.
 const FOREVER: Duration = Duration::from_secs(600);
 
 fn endless() -> Options {
@@ -27,7 +27,7 @@ fn assert_contended<T: std::fmt::Debug>(result: Result<T, Error>) {
     assert!(matches!(result, Err(Error::Contended { .. })), "{result:?}");
 }
 
-// Without commands.
+// Without overrides.
 
 #[tokio::test]
 async fn a_lock_is_granted_extended_released_and_granted_again_with_a_larger_fence() {
@@ -56,7 +56,7 @@ async fn a_lock_that_somebody_holds_is_refused_and_others_are_not() {
     assert!(refusals >= 2, "{votes}");
     let other = acquire(&redlatch, "other").await;
     assert!(guard.is_valid() && other.is_valid());
-    // Another fake is another world.
+    // Two fakes share no state.
     let (stranger, _fake) = Redlatch::fake().expect("a fake");
     drop(acquire(&stranger, "job").await);
 }
@@ -132,7 +132,7 @@ async fn several_resources_are_locked_together() {
     assert_contended(redlatch.acquire(both, endless()).await);
 }
 
-/// R11: by the deadline, not by a command.
+/// R11: the lock is lost by its deadline, not by an override.
 #[tokio::test]
 async fn a_lock_that_is_not_renewed_is_lost_at_its_end_and_then_free() {
     let (redlatch, _fake) = Redlatch::fake().expect("a fake");
@@ -146,7 +146,8 @@ async fn a_lock_that_is_not_renewed_is_lost_at_its_end_and_then_free() {
     drop(acquire(&redlatch, "job").await);
 }
 
-/// R14: it would expire before the hold is over. The test double has no virtual time.
+/// R14: without renewal, the lock would expire before `max_hold`. The test double has no virtual
+/// time.
 #[tokio::test]
 async fn a_lock_is_renewed_for_as_long_as_it_may_be_held() {
     let (redlatch, _fake) = Redlatch::fake().expect("a fake");
@@ -175,7 +176,7 @@ fn programs_without_async_have_it_too() {
     assert!(!guard.is_valid());
 }
 
-/// It is meant for programs without async, but those may have a `#[tokio::main]` too.
+/// The blocking API is meant for programs without async, but they may have a `#[tokio::main]` too.
 #[tokio::test]
 async fn the_blocking_api_outlasts_the_budget_of_a_task() {
     let redlatch = redlatch::blocking::Redlatch::from(Redlatch::fake().expect("a fake").0);
@@ -184,7 +185,7 @@ async fn the_blocking_api_outlasts_the_budget_of_a_task() {
     }
 }
 
-// On command.
+// With overrides.
 
 #[tokio::test]
 async fn contention_on_command_is_told_without_the_wait() {
@@ -223,7 +224,7 @@ async fn a_loss_on_command_has_been_told_when_the_command_returns() {
     assert_eq!(guard.extend().await.unwrap_err().loss(), Some(Loss::Expired));
     assert!(other.is_valid());
     assert!(!fake.lose("job"), "it is lost already");
-    // The fence of the holder that lost it is refused by whatever saw the next one.
+    // A resource that has seen the next holder's fence rejects the previous holder's fence.
     let next = acquire(&redlatch, "job").await;
     assert!(next.fence() > guard.fence());
     assert_eq!(guard.release().await.unwrap_err().loss(), Some(Loss::Expired));
@@ -289,7 +290,7 @@ async fn a_bypass_grants_everything_to_everybody() {
         assert!(guard.is_valid());
         guard.extend().await.expect("an extension");
     }
-    // Fences go on to grow.
+    // Fences keep growing.
     assert!(before.fence() < one.fence() && one.fence() < other.fence());
     for guard in [before, one, other] {
         guard.release().await.expect("a release");
@@ -438,7 +439,7 @@ fn sizes<const N: usize>(redlatch: &Redlatch) -> [usize; 4] {
     ]
 }
 
-/// With several copies in each call, a few nested calls overflow the stack.
+/// If each call kept several copies of its work, a few nested calls would overflow the stack.
 #[test]
 fn a_call_keeps_one_copy_of_its_work_and_is_send_and_sync() {
     const WORK: usize = 16 * 1_024;

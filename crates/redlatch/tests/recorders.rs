@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use redlatch::{Options, Redlatch};
 
-/// A recorder of any version, which notes what happens to each series.
+/// A recorder for any version, which records the operations on each series.
 #[derive(Clone, Default)]
 struct Notes {
     series: String,

@@ -1,4 +1,4 @@
-//! The clock of a Worker, beside that of any other runtime.
+//! The clock of a Worker, compared with the clock of other runtimes.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -12,12 +12,12 @@ use redlatch_wasm::{Builder, Error, Options, Redlatch, Runtime, Task};
 use crate::SECOND;
 use crate::world::{Fault, World};
 
-/// As many as a lock can have.
+/// The maximum number of resources of one lock.
 const RESOURCES: [&str; 8] = ["{a}0", "{a}1", "{a}2", "{a}3", "{a}4", "{a}5", "{a}6", "{a}7"];
 
 thread_local!(static WARNINGS: RefCell<Vec<String>> = RefCell::default());
 
-/// A runtime whose two clocks are behind those of its world by `lag`.
+/// A runtime whose two clocks are behind the world's clocks by `lag`.
 struct Lagging {
     world: World,
     lag: Rc<Cell<Duration>>,
@@ -183,7 +183,7 @@ fn a_renewal_that_was_on_its_way_does_not_end_a_check() {
     let guard = world.run(redlatch.acquire("report", 10 * SECOND)).unwrap();
     world.pass(3 * SECOND);
 
-    // The node accepts the extension, and is silent from then on.
+    // The node accepts the extension, and is unresponsive from then on.
     let check = async {
         world.sleep(Duration::from_millis(7)).await;
         world.fault(0, Fault::Silent);

@@ -1,5 +1,5 @@
-//! The protocol's rules of endings: a request without `wait_until` ends as soon as its call has.
-//! Its commands that have not arrived by then are lost.
+//! The protocol's rules for how calls end. A request without `wait_until` ends as soon as its call
+//! returns, and commands that are still in flight are lost.
 
 use std::cell::Cell;
 use std::future::pending;
@@ -112,7 +112,7 @@ fn a_wait_that_ends_during_an_attempt_leaves_no_key() {
     }
 }
 
-/// The canary, and the contract's exception.
+/// A canary, and the one exception to the contract.
 #[test]
 fn a_guard_that_is_only_dropped_leaves_its_keys_when_the_request_ends() {
     let world = World::of(3);

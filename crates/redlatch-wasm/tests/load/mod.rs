@@ -1,4 +1,4 @@
-//! The load map for edge Rust, on connections that reconnect by themselves.
+//! The load map for edge Rust, on connections that reconnect automatically.
 
 #[path = "../../../../tests/simulation/load_map/mod.rs"]
 mod load_map;
@@ -69,7 +69,8 @@ struct Connection {
 }
 
 impl Node for Connection {
-    /// Runs the command immediately. The link keeps their order, and no other client can tell.
+    /// Runs the command immediately. The link keeps commands in order, and no other client can
+    /// observe the difference.
     fn send(
         &self,
         command: Vec<Vec<u8>>,

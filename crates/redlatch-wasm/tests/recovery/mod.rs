@@ -1,4 +1,5 @@
-//! A busy client comes back with its nodes. Calls arrive on time, however the earlier ones fare.
+//! A busy client recovers when its nodes do. The load is open-loop: calls arrive on schedule,
+//! however earlier calls fare.
 
 use std::time::Duration;
 
@@ -17,9 +18,9 @@ const STEADY: Duration = Duration::from_millis(4);
 
 #[derive(Clone, Copy, Debug)]
 enum Outage {
-    /// The nodes run their commands afterwards.
+    /// The nodes run the pending commands after the outage.
     Hang,
-    /// The commands vanish.
+    /// The commands are dropped.
     Partition,
     Restart,
 }
@@ -34,13 +35,14 @@ fn no_call_fails_and_no_lock_is_lost_or_stays_if_the_wait_and_the_ttl_cover_the_
     }
 }
 
-/// `gap` is the time between two calls, and `length` that of the outage.
+/// Asserts that the client recovers. `gap` is the time between two calls, and `length` is the
+/// duration of the outage.
 fn assert_recovery(nodes: usize, is_http: bool, outage: Outage, gap: Duration, length: Duration) {
     let row = format!("{nodes} nodes, HTTP {is_http}, {outage:?} for {length:?}, gap {gap:?}");
     let world = World::of(nodes);
     let client = if is_http { world.http_client() } else { world.client() };
     let set = |fault| (0..nodes).for_each(|node| world.fault(node, fault));
-    // Each node takes 2,000 commands a second.
+    // Each node handles 2,000 commands a second.
     let narrow = Fault::Congested(Duration::from_micros(500) / nodes as u32);
     set(narrow);
 

@@ -1,4 +1,4 @@
-//! Redis nodes in memory, and a runtime in which time passes when nothing else can happen.
+//! In-memory Redis nodes, and a runtime whose clock advances when all tasks are idle.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -21,7 +21,7 @@ pub(crate) mod seed;
 /// The wall clock begins in 2027.
 const START: Duration = Duration::from_secs(1_800_000_000);
 
-/// The number of the future that `run` was given.
+/// The task id of the future that was passed to `run`.
 const MAIN: u64 = 0;
 
 /// A fault of a simulated node.
@@ -33,14 +33,14 @@ pub(crate) enum Fault {
     Denied,
     /// Commands that are sent now take this much longer to arrive.
     Slow(Duration),
-    /// All nodes with this fault together take one command in this time.
+    /// All nodes with this fault together handle one command per this interval.
     Congested(Duration),
 }
 
 #[derive(Clone, Default)]
 pub(crate) struct World {
     now: Rc<Cell<Duration>>,
-    /// The time of a computation, which the clock shows only at the next event.
+    /// The duration of a computation, which the clock shows only at the next event.
     lag: Rc<Cell<Duration>>,
     timers: Rc<RefCell<BTreeMap<(Duration, u64), Waker>>>,
     tasks: Rc<RefCell<BTreeMap<u64, Task>>>,
@@ -86,7 +86,7 @@ impl World {
         self.faults[node].set(fault);
     }
 
-    /// Lets congested nodes run no command for this time.
+    /// Pauses the congested nodes for this time.
     pub(crate) fn pause(&self, time: Duration) {
         self.congested_until.update(|until| until.max(self.now()) + time);
     }
@@ -99,7 +99,7 @@ impl World {
         self.timers.borrow().len()
     }
 
-    /// Lets time pass while the clock stands still, as that of a Worker does.
+    /// Lets time pass while the clock stands still, as a Worker's clock does during a computation.
     pub(crate) fn compute(&self, time: Duration) {
         self.lag.set(time);
     }
@@ -117,12 +117,12 @@ impl World {
             .collect()
     }
 
-    /// Ends all work in the background, as the end of a request does.
+    /// Cancels all background tasks, as the end of a request does.
     pub(crate) fn end_request(&self) {
         drop(self.tasks.take());
     }
 
-    /// Runs `future` to its end.
+    /// Runs `future` to completion.
     pub(crate) fn run<T>(&self, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
         loop {
@@ -133,7 +133,7 @@ impl World {
         }
     }
 
-    /// Lets time pass for what runs in the background.
+    /// Advances time, and runs the background tasks meanwhile.
     pub(crate) fn pass(&self, time: Duration) {
         let end = self.now() + time;
         loop {
@@ -145,7 +145,7 @@ impl World {
         self.now.set(end);
     }
 
-    /// Polls everything until all wait for a timer.
+    /// Polls all tasks until each waits for a timer.
     fn settle<T>(&self, mut main: Option<Pin<&mut dyn Future<Output = T>>>) -> Option<T> {
         self.waker(MAIN).wake();
         loop {
@@ -193,7 +193,7 @@ impl World {
         let now = (START + time).as_millis() as u64;
         let mut node = self.nodes[index].borrow_mut();
         match *args {
-            // What is no part of the protocol: names of clients, and revoking.
+            // Commands outside the lock protocol: client names, and revocation.
             [b"SET", key, text, b"EX", _] => {
                 self.texts.borrow_mut().insert(key.to_vec(), text.to_vec());
                 Reply::Status("OK")
@@ -274,7 +274,7 @@ impl Runtime for World {
     }
 
     fn random(&self, bytes: &mut [u8]) -> Result<(), String> {
-        // Nodes report a token that begins with eight zeros like a text that is no token.
+        // Nodes report a token that begins with eight zeros like a string that is not a token.
         bytes[..8].copy_from_slice(&((seed::first_seed() + self.number()) | 1 << 62).to_be_bytes());
         let end = bytes.len() - 8;
         bytes[end..].copy_from_slice(&(seed::first_seed() + self.number()).to_be_bytes());
@@ -282,7 +282,7 @@ impl Runtime for World {
     }
 }
 
-/// A node in memory. Each way takes 5 ms.
+/// An in-memory node with a one-way latency of 5 ms.
 struct Memory {
     world: World,
     index: usize,

@@ -1,4 +1,4 @@
-//! The clauses of the contract, as checks of what a program has seen and what the nodes have.
+//! The clauses of the contract, as checks of a program's observations and of the nodes' keys.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub(crate) enum Breach {
     StillLocked,
     NotMarked,
     MarkedUnfinished,
-    // The client frees no lock behind its holder's back.
+    // The client never frees a lock without its holder's knowledge.
     FreedBeforeTold,
     FreedDuringWork,
     BeganAfterStop,
@@ -32,14 +32,14 @@ pub(crate) struct Judge {
     pub(crate) breaches: BTreeSet<Breach>,
     /// How often the work has begun.
     pub(crate) terms: u32,
-    /// The lease of the work that is under way.
+    /// The lease of the running work.
     working: Option<LeaseView>,
-    /// Whether the latest work has run to its end under a valid lease.
+    /// Whether the latest work has run to completion under a valid lease.
     is_finished: bool,
     /// Whether the nodes have lost the lock of the latest work.
     is_lost: bool,
     is_stopped: bool,
-    /// The stop or the end of the work, whichever came last.
+    /// The time of the stop or of the end of the work, whichever came last.
     ending_since: Option<Instant>,
 }
 
@@ -74,8 +74,8 @@ impl Judge {
         self.ending_since = Some(Instant::now());
     }
 
-    /// Checks that work which is under way has its lock. If it `can_go_on`, telling it is not
-    /// enough.
+    /// Checks that running work has its lock. If the work `can_go_on`, reporting the loss to it is
+    /// not enough.
     pub(crate) fn watch(&mut self, world: &World, names: &[&str], can_go_on: bool) {
         let Some(lease) = self.working.clone().filter(|_| !self.is_lost) else { return };
         if names.iter().all(|name| is_free(world, name)) {
@@ -112,7 +112,7 @@ impl Judge {
     }
 }
 
-/// Whether another client could take the lock.
+/// Returns `true` if another client could acquire the lock.
 fn is_free(world: &World, name: &str) -> bool {
     world.tokens(name).iter().filter(|token| token.is_none()).count() >= world.majority()
 }

@@ -1,7 +1,7 @@
-//! The protocol's rules of endings, in virtual time: ends each call in each way, lets its program
-//! exit at that instant, and reads the nodes.
+//! The protocol's rules for how calls end, in virtual time. The tests end each call in each way,
+//! let its program exit at that instant, and read the nodes.
 //!
-//! Left out: work that blocks its thread, and sockets. `native/api/shutdown.rs` has those.
+//! Not covered: work that blocks its thread, and sockets. `native/api/shutdown.rs` tests those.
 
 mod judge;
 mod program;
@@ -15,7 +15,7 @@ use judge::Breach;
 use program::{Bug, Call, Case, Ending};
 use world::Layout;
 
-/// How often a call is stopped under each condition. Each condition draws other moments.
+/// How often a call is stopped under each condition. Each condition draws different stop times.
 const MOMENTS: u64 = 8;
 
 #[test]
@@ -70,7 +70,7 @@ fn assert_holds(endings: &[Ending], moments: u64) {
     assert!(found.is_empty(), "{} kinds of cases break the contract", found.len());
 }
 
-/// Returns the call under each condition, with so many moments for its stop.
+/// Returns the cases for the call under each condition, with `moments` stop times each.
 fn cases(call: Call, ending: Ending, moments: u64) -> Vec<Case> {
     let step_ms = program::LAST_MOMENT_MS / moments;
     let mut cases = Vec::new();

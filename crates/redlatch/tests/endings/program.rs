@@ -13,11 +13,11 @@ use tokio::time::sleep;
 use crate::judge::{Breach, Judge};
 use crate::world::{Layout, World};
 
-/// By then, most calls have waited for the lock, worked and ended.
+/// The latest stop time. By then, most calls have waited for the lock, worked and ended.
 pub(crate) const LAST_MOMENT_MS: u64 = 560;
 const TTL: Duration = Duration::from_secs(9);
 const NODE_TIMEOUT: Duration = ms(300);
-/// Enough for a release on the slow node, if that lacks the scripts.
+/// Enough for a release on the slow node, even if that node lacks the scripts.
 const SHUTDOWN: Duration = ms(300);
 
 #[derive(Clone, Copy, Debug)]
@@ -66,17 +66,17 @@ pub(crate) enum Ending {
     Limit,
     LostAtRenewal,
     LostAtRelease,
-    /// A leader's `stop` completes. Another call is dropped, and `shutdown` follows.
+    /// A leader's `stop` completes. Any other call is dropped, and `shutdown` follows.
     Stop,
     /// The call is neither polled nor dropped, and `shutdown` follows.
     Unpolled,
     /// The program exits when `shutdown` returns. Its work is short enough to finish.
     Shutdown,
-    /// The program exits when its call returns. Its work would go on for ever.
+    /// The program exits when its call returns. Its work would run forever.
     ShutdownAndJoin,
 }
 
-/// Each imitates a client that breaks one clause.
+/// Planted bugs. Each imitates a client that breaks one clause.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Bug {
     ExitsWithWork,
@@ -129,7 +129,7 @@ impl Case {
         tokio::spawn(sleep(ms(200)).map(|()| drop(guards)));
     }
 
-    /// How long the program may go on after its work or its stop.
+    /// Returns how long the program may keep running after its work or its stop.
     fn max_ending(self) -> Duration {
         // `shutdown` also waits a moment to see that a future is not polled.
         let slack = if self.ending == Ending::Unpolled { 300 } else { 50 };
@@ -292,7 +292,7 @@ impl Program {
     }
 }
 
-/// Tells the judge when the work has returned or been dropped.
+/// Notifies the judge when the work has returned or been dropped.
 struct Working<'a>(&'a Program);
 
 impl Drop for Working<'_> {

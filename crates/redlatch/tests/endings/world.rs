@@ -1,4 +1,4 @@
-//! Nodes in memory behind a network that takes its time, and a clock that follows a paused runtime.
+//! In-memory nodes behind a network with latency, and a clock that follows a paused runtime.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -27,11 +27,11 @@ pub(crate) enum Layout {
     Three,
     /// The last of three nodes is slow, as in the next two layouts.
     Slow,
-    /// The first node has a foreign key, so the slow one decides.
+    /// The first node has a foreign key, so the slow node decides.
     Foreign,
     /// The slow node has a rival's key at first.
     Rival,
-    /// The last of three nodes never answers.
+    /// The last of three nodes never replies.
     Hung,
 }
 
@@ -39,7 +39,7 @@ impl Layout {
     pub(crate) const ALL: [Self; 6] =
         [Self::One, Self::Three, Self::Slow, Self::Foreign, Self::Rival, Self::Hung];
 
-    /// How long a message to each node takes.
+    /// Returns the one-way latency to each node.
     const fn delays_ms(self) -> &'static [u64] {
         match self {
             Self::One => &[5],
@@ -62,7 +62,7 @@ pub(crate) struct World {
 
 struct Server {
     node: Node,
-    /// The hashes of the scripts that the program has yet to send.
+    /// The SHAs of the scripts that the program has yet to send.
     missing: BTreeSet<&'static [u8]>,
     channels: BTreeMap<Vec<u8>, mpsc::UnboundedSender<Vec<u8>>>,
 }
@@ -87,7 +87,8 @@ impl World {
         environment::enter(world.clone(), move || runtime.block_on(main(world)))
     }
 
-    /// Creates the client of the program under test, or that of another one, which never exits.
+    /// Creates the client of the program under test, or the client of another program that never
+    /// exits.
     pub(crate) fn client(self: &Arc<Self>, is_tested: bool) -> Redlatch {
         let mut builder = Redlatch::builder().runtime(Handle::current()).accept_other_nodes();
         for node in 0..self.servers.len() {
@@ -130,7 +131,7 @@ impl World {
         }
     }
 
-    /// Returns the token in the key on each node that answers.
+    /// Returns the token in the key on each responsive node.
     pub(crate) fn tokens(&self, name: &str) -> Vec<Option<Token>> {
         let answering = self.servers.len() - usize::from(self.layout == Layout::Hung);
         let key = |node| self.server(node).node.key(self.wall_ms(), name.as_bytes());
