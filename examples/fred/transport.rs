@@ -1,4 +1,4 @@
-//! A transport for Redlatch on the connections of fred.
+//! A Redlatch transport that uses fred's connections.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub struct Fred(pub Client);
 impl Transport for Fred {
     async fn send(&self, command: &[&[u8]]) -> Result<Reply, Error> {
         match self.connected().await {
-            // As an answer of the server, a wrong password ends the wait for a lock at once.
+            // Reported as a server reply, a wrong password ends the wait for a lock immediately.
             Err(error) if *error.kind() == ErrorKind::Auth => {
                 return Ok(Reply::Error(error.details().into()));
             }
@@ -24,13 +24,13 @@ impl Transport for Fred {
         }
         let [name, args @ ..] = command else { return Err("an empty command".into()) };
         let command = CustomCommand::new(str::from_utf8(name)?, ClusterHash::FirstKey, false);
-        // Unlike `custom`, this keeps the errors of the server apart from those of the connection.
+        // Unlike `custom`, this keeps server errors apart from connection errors.
         reply_of(self.0.custom_raw(command, args.to_vec()).await?)
     }
 
     async fn subscribe(&self, channel: &str) -> Result<Option<Messages>, Error> {
-        // A connection that has subscribed runs no other commands. This one must not reconnect by
-        // itself: Redlatch has to learn that it may have missed a message, and subscribes again.
+        // A subscribed connection runs no other commands. It must not reconnect automatically:
+        // Redlatch has to learn that it may have missed a message, and then resubscribes.
         let config = Config { fail_fast: true, ..self.0.client_config() };
         let client = Subscriber(Builder::from_config(config).build()?);
         let receiver = client.0.message_rx();
@@ -45,8 +45,8 @@ impl Transport for Fred {
 }
 
 impl Fred {
-    /// Waits for the next attempt to connect, if there is no connection. fred would queue commands
-    /// meanwhile, without a limit, and flood the server with them when it is back.
+    /// Waits for the next connection attempt, if there is no connection. Otherwise fred would queue
+    /// commands without a limit, and flood the server with them when it is back.
     async fn connected(&self) -> Result<(), fred::error::Error> {
         let mut errors = self.0.error_rx();
         tokio::select! {
@@ -57,7 +57,7 @@ impl Fred {
     }
 }
 
-/// Closes its connection when it is dropped. A client of fred does not.
+/// A client that closes its connection when it is dropped, which a plain fred client does not.
 struct Subscriber(Client);
 
 impl Drop for Subscriber {
@@ -83,8 +83,8 @@ fn reply_of(frame: Resp3Frame) -> Result<Reply, Error> {
     })
 }
 
-/// Creates a client for a URL, within a tokio runtime. It connects in the background and never
-/// gives up, because locks have to work while a minority of the nodes is down.
+/// Creates a client for a URL, within a tokio runtime. The client connects in the background and
+/// retries forever, because locks have to work while a minority of the nodes is down.
 impl FromStr for Fred {
     type Err = fred::error::Error;
 
@@ -93,9 +93,9 @@ impl FromStr for Fred {
         let client = Builder::from_config(config)
             .set_policy(ReconnectPolicy::new_constant(0, 50))
             .with_connection_config(|config| {
-                // Otherwise a command can wait 40 ms for the acknowledgement of the one before.
+                // Otherwise a command can wait 40 ms for the ACK of the previous command.
                 config.tcp.nodelay = Some(true);
-                // Redlatch repeats the commands that it still needs.
+                // Redlatch retries the commands that it still needs.
                 config.max_command_attempts = 1;
                 // Closes the connection to a server that hangs, so that commands do not pile up.
                 config.unresponsive.max_timeout = Some(Duration::from_secs(2));

@@ -15,7 +15,7 @@ unsafe extern "C" {
     safe fn random(bytes: &mut [u8; 16]);
     /// Adds an argument to the next request.
     safe fn argument(bytes: *const u8, length: usize);
-    /// Begins a request, and returns at once. The host calls `reply` by the deadline.
+    /// Starts a request, and returns immediately. The host calls `reply` by the deadline.
     safe fn request(id: u64, node: usize, deadline_nanos: u64);
     /// Asks the host to call `timeout` at this time. The host must round its delay up: after an
     /// early call, the plug-in sets the same timer again, and can spin.
@@ -33,7 +33,8 @@ extern "C" fn inbox(length: usize) -> *mut u8 {
     INBOX.with_borrow_mut(Vec::as_mut_ptr)
 }
 
-/// The text has the key prefix and the nodes, a line each. A restart guard of 0 ms is off.
+/// Creates the endpoint. The text has the key prefix and the nodes, one per line. A restart guard
+/// of 0 ms is off.
 #[unsafe(no_mangle)]
 extern "C" fn start(guard_ms: u64) -> u64 {
     with_text(|text| {
@@ -48,7 +49,8 @@ extern "C" fn start(guard_ms: u64) -> u64 {
     })
 }
 
-/// The text is the resource. Returns the lock, which the host must `release` in any case.
+/// Starts to acquire the resource in the text. Returns the lock, which the host must `release` in
+/// any case.
 #[unsafe(no_mangle)]
 extern "C" fn acquire(ttl_ms: u64, wait_ms: u64, renew_ms: u64, timeout_ms: u64) -> u64 {
     drive(|endpoint, now, resource| {
@@ -66,7 +68,7 @@ extern "C" fn acquire(ttl_ms: u64, wait_ms: u64, renew_ms: u64, timeout_ms: u64)
     })
 }
 
-/// Returns 0 until the acquire is decided.
+/// Returns the lock's fence, or 0 while the acquire is pending.
 #[unsafe(no_mangle)]
 extern "C" fn fence(lock: u64) -> u64 {
     drive(|endpoint, _, _| match endpoint.outcome(lock.into()) {
@@ -80,7 +82,7 @@ extern "C" fn remaining_ms(lock: u64) -> u64 {
     drive(|endpoint, now, _| Ok(endpoint.remaining(now, lock.into()).as_millis().try_into()?))
 }
 
-/// Returns 0 until a majority has confirmed the release, or has timed out.
+/// Releases the lock. Returns 0 until a majority has confirmed the release, or it has timed out.
 #[unsafe(no_mangle)]
 extern "C" fn release(lock: u64) -> u64 {
     drive(|endpoint, now, _| {
@@ -94,14 +96,14 @@ extern "C" fn is_quiet() -> u64 {
     drive(|endpoint, _, _| Ok(endpoint.is_quiet().into()))
 }
 
-/// Returns the next lock that has had an event, or 0. Wake only the task that waits for that one.
+/// Returns the next lock that has had an event, or 0. Wake only the task that waits for that lock.
 #[unsafe(no_mangle)]
 extern "C" fn changed_lock() -> u64 {
     let event = ENDPOINT.with_borrow_mut(|endpoint| endpoint.as_mut()?.poll_event());
     event.map_or(0, |(lock, _)| lock.into())
 }
 
-/// The text has the integers of the reply, with spaces between them, or else an error.
+/// Handles a reply. The text has the reply's integers, separated by spaces, or else an error.
 #[unsafe(no_mangle)]
 extern "C" fn reply(id: u64) -> u64 {
     drive(|endpoint, now, text| {

@@ -38,7 +38,7 @@ impl Client {
             if lock.is_some() || Instant::now() >= deadline {
                 return lock;
             }
-            // Clients that pause equally long would split the votes again.
+            // Without jitter, clients would split the votes again.
             sleep(self.node_timeout.mul_f32(fastrand::f32())).await;
         }
     }
@@ -57,7 +57,7 @@ impl Client {
         is_extended
     }
 
-    /// Extends the lock again and again. Returns when that has failed.
+    /// Extends the lock repeatedly. Returns when an extension fails.
     pub async fn renew(mut self, mut lock: Lock, ttl: Duration) {
         while self.extend(&mut lock, ttl).await {
             sleep(ttl / 3).await;
@@ -93,7 +93,7 @@ impl Client {
     }
 }
 
-/// Counts from before the request, and allows for clocks that drift.
+/// Returns the end of the validity, counted from before the request, minus a clock drift margin.
 fn end_of_validity(ttl: Duration) -> Instant {
     Instant::now() + ttl.saturating_sub(ttl / 100 + Duration::from_millis(2))
 }
@@ -110,7 +110,8 @@ impl Node {
     }
 
     async fn ask(&mut self, command: &Cmd) -> RedisResult<bool> {
-        // It is put back only after an answer, so an error or a timeout leads to a new one.
+        // The connection is put back only after a reply, so an error or a timeout causes a
+        // reconnect.
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.client.get_multiplexed_async_connection().await?,

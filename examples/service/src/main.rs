@@ -19,7 +19,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// How long the locks of a replica keep the others waiting after it has crashed.
+/// How long a crashed replica's locks keep the other replicas waiting.
 const TTL: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
@@ -57,7 +57,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             terminate.recv().await;
             stop.cancel();
         },
-        server.into_future(), // answers the requests that have begun
+        server.into_future(), // finishes the requests in flight
         write_invoices(&shop, &stop),
         write_reports(&shop, report_every.get(), &stop),
     );
@@ -77,7 +77,8 @@ fn connect(url: &str) -> Result<Pool, Box<dyn std::error::Error>> {
     Ok(Pool::builder(Manager::new(config, NoTls)).build()?)
 }
 
-/// Replicas start at the same time, and PostgreSQL fails if two of them create a table.
+/// Creates the tables under a lock. Replicas start at the same time, and PostgreSQL fails if two of
+/// them create a table concurrently.
 async fn create_tables(shop: &Shop) -> Result<(), Error> {
     let create =
         async |_lock| Ok(shop.db.get().await?.batch_execute(include_str!("schema.sql")).await?);
@@ -107,8 +108,8 @@ const CLAIM_ORDER: &str = "
 /// Changes nothing if another replica has claimed the order since.
 const WRITE_ORDER: &str = "UPDATE orders SET items = $3, price = $4 WHERE id = $1 AND fence = $2";
 
-/// Adds an item to an order, and returns the new price. A client that gets no answer can repeat the
-/// request.
+/// Adds an item to an order, and returns the new price. The request is idempotent, so a client that
+/// gets no response can retry it.
 async fn add_item(
     State(shop): State<Shop>,
     Path((id, item)): Path<(i64, String)>,
@@ -136,7 +137,7 @@ async fn calculate_price(items: &[String]) -> i64 {
     5 * items.len() as i64
 }
 
-// All replicas together run three exports at a time, because they are hard work for the database.
+// All replicas together run three exports at a time, because exports load the database heavily.
 
 async fn export(State(shop): State<Shop>) -> Result<String, Error> {
     let export = shop.exports.using(TTL, async |_lock| {
@@ -168,7 +169,7 @@ const CLAIM_TERM: &str = "
 
 /// Writes invoices until another leader has claimed the role.
 async fn serve_term(db: &Pool, fence: Option<i64>) -> Result<Infallible, Error> {
-    // A claim cannot be repeated, even if its answer was lost. The next term has a new fence.
+    // A claim cannot be retried, even if its reply was lost. The next term has a new fence.
     if db.get().await?.execute(CLAIM_TERM, &[&fence]).await? == 0 {
         return Err(Error::Outdated);
     }

@@ -30,7 +30,7 @@ const CUSTOMERS: usize = 6;
 const RUNNING: &str = "state = 'active'";
 const WAITING: &str = "wait_event_type = 'Lock'";
 
-/// No test measures time: this only tells an end from a hang, on a machine however slow.
+/// No test measures time. This limit only detects hangs, however slow the machine is.
 const LIMIT: Duration = Duration::from_secs(60);
 
 async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
@@ -97,8 +97,8 @@ impl Replica {
         self.process.lock().expect("no panic")
     }
 
-    /// Sends a request such as `GET /export`, again and again while the replica cannot get the
-    /// lock. Returns the status, or `None` if the replica ends before it answers.
+    /// Sends a request such as `GET /export`, and retries while the replica cannot get the lock.
+    /// Returns the status, or `None` if the replica exits before it responds.
     async fn send(&self, request: &str) -> Option<u16> {
         let request = format!("{request} HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n");
         loop {
@@ -107,7 +107,7 @@ impl Replica {
             let mut response = String::new();
             stream.read_to_string(&mut response).await.ok()?;
             let status = response.split(' ').nth(1)?.parse().ok()?;
-            // With these, the service tells its callers to ask again.
+            // With these statuses, the service tells its callers to retry.
             if !matches!(status, 423 | 503) {
                 return Some(status);
             }
@@ -119,7 +119,7 @@ struct Shop {
     replicas: Vec<Replica>,
     redlatch: Redlatch,
     urls: Vec<String>,
-    /// `None` if the servers are those of a rehearsal.
+    /// `None` if the servers belong to a rehearsal.
     nodes: Option<Cluster>,
     db: Client,
     postgres: Postgres,
@@ -186,13 +186,14 @@ impl Shop {
         self.db.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
     }
 
-    /// The first column of the only row.
+    /// Returns the first column of the only row.
     async fn query<T: FromSqlOwned>(&self, sql: &str) -> T {
         let row = self.db.query_one(sql, &[]).await;
         row.unwrap_or_else(|error| panic!("{sql}: {error:?}")).get(0)
     }
 
-    /// How many connections of replicas are `doing` something with a statement that has this text.
+    /// Counts the replicas' connections that are in the state `doing`, in a statement with this
+    /// text.
     async fn count(&self, doing: &str, text: &str) -> i64 {
         // Within a transaction, these statistics stay the same otherwise.
         self.execute("SELECT pg_stat_clear_snapshot()").await;
@@ -210,7 +211,7 @@ impl Shop {
         let first = &self.replicas[0];
         assert_eq!(self.add(0, order, "tea").await, Some(200));
 
-        // While we have the row, the first replica waits for the order.
+        // While we lock the row, the first replica waits for the order.
         self.execute(&format!("BEGIN; SELECT FROM orders WHERE id = {order} FOR UPDATE")).await;
         let pause = async {
             let read = "RETURNING items";
@@ -277,7 +278,7 @@ async fn a_replica_that_was_paused_does_not_overwrite_what_another_wrote() {
     assert_eq!(shop.pause_between_read_and_write(1, async |_| add_milk(1).await).await, Some(409));
     assert_eq!(shop.items(1).await, ["tea", "milk"]);
 
-    // The canary: the database forgets the second replica's claim.
+    // A canary: the database forgets the second replica's claim.
     let forget = async |fence| {
         add_milk(2).await;
         shop.execute(&format!("UPDATE orders SET fence = {fence} WHERE id = 2")).await;
@@ -289,7 +290,7 @@ async fn a_replica_that_was_paused_does_not_overwrite_what_another_wrote() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn of_two_holders_with_the_same_fence_only_one_writes() {
-    /// Far ahead of the clock, so that the nodes count on from the number that they have.
+    /// Far ahead of the clock, so that the nodes increment the stored fence.
     const FUTURE: i64 = 1 << 52;
     let shop = Shop::open().await;
     let nodes = shop.nodes.as_ref().expect("its own servers");
@@ -414,7 +415,7 @@ async fn a_replica_that_is_asked_to_stop_answers_first_and_leaves_no_lock() {
 #[ignore = "needs PostgreSQL"]
 async fn nothing_is_lost_or_happens_twice_while_replicas_and_nodes_fail() {
     let shop = Shop::open().await;
-    // They would hide what happens twice.
+    // These constraints would hide duplicates.
     shop.execute(
         "ALTER TABLE invoices DROP CONSTRAINT invoices_pkey, DROP CONSTRAINT invoices_order_id_key;
          ALTER TABLE reports DROP CONSTRAINT reports_pkey",
@@ -444,7 +445,7 @@ async fn nothing_is_lost_or_happens_twice_while_replicas_and_nodes_fail() {
     };
     let (orders, ()) = join(join_all(customers), faults).await;
 
-    // Each customer has put one item into each order that it got an answer for.
+    // Each customer has put one item into each order for which it got a response.
     for (customer, orders) in orders.into_iter().enumerate() {
         let sql = format!(
             "SELECT coalesce(array_agg(id ORDER BY id), '{{}}') FROM (SELECT id, unnest(items) AS item FROM orders) AS _
@@ -461,7 +462,7 @@ async fn nothing_is_lost_or_happens_twice_while_replicas_and_nodes_fail() {
 
     let sql = "SELECT count(*) - count(DISTINCT scheduled) FROM reports";
     assert_eq!(shop.query::<i64>(sql).await, 0, "reports that were written twice");
-    // A replica that is killed can take one report with it.
+    // One report can be lost when a replica is killed.
     let sql =
         "SELECT extract(epoch FROM max(scheduled) - min(scheduled)) - count(*) <= 0 FROM reports";
     until("no other report is missing", async || shop.query(sql).await).await;

@@ -9,7 +9,7 @@ use serde_json::Value as Json;
 use wstd::future::FutureExt as _;
 use wstd::http::{Client, Request, StatusCode, Uri};
 
-/// The answers to a lock's commands are far smaller.
+/// The maximum response size. The replies to a lock's commands are far smaller.
 const MAX_ANSWER_BYTES: usize = 64 * 1024;
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -111,7 +111,7 @@ impl Node for Rest {
     }
 }
 
-/// Returns `None` for JSON that no command of Redis can have as its result.
+/// Converts JSON to a value. Returns `None` for JSON that cannot be the result of a Redis command.
 fn value_of(json: &Json) -> Option<Value> {
     match json {
         Json::Null => Some(Value::Nil),

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use crate::Failure;
 
-/// Upstash may answer a plain `HGET` from a replica, but not a script that may write.
+/// Upstash may serve a plain `HGET` from a replica, but not a script that may write.
 const READ: &str = "
     if tonumber(redis.call('HGET', KEYS[1], 'fence') or 0) < tonumber(ARGV[1]) then
         redis.call('HSET', KEYS[1], 'fence', ARGV[1])
@@ -19,10 +19,11 @@ const WRITE: &str = "
     if tonumber(redis.call('HGET', KEYS[1], 'fence') or 0) > tonumber(ARGV[1]) then return 0 end
     redis.call('HSET', KEYS[1], 'fence', ARGV[1], 'json', ARGV[2])
     return 1";
-/// It is long because a write that times out may still apply, and remove the refresh token.
+/// The timeout is long because a write that times out may still apply, and remove the refresh
+/// token.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Values as JSON in a Redis.
+/// Stores values as JSON in Redis.
 pub(crate) struct Store(pub(crate) Upstash);
 
 impl Store {
@@ -39,7 +40,7 @@ impl Store {
     }
 
     /// Writes the value, unless a later holder of the lock has read or written. A request can be
-    /// delayed on its way to the database, until its lock has expired.
+    /// delayed in flight until its lock has expired.
     pub(crate) async fn write(
         &self,
         key: &str,

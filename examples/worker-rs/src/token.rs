@@ -54,7 +54,7 @@ pub(crate) async fn valid_account(
         store.write(key, &Account { refresh_token: None, ..account.clone() }, &lock).await?;
         let mut response = post(token_url, token).await?;
         let status = response.status_code();
-        // Only this answer says that the token was not used. The error lets another request try.
+        // Only this status says that the token was not used. The error lets another request try.
         if status == 429 {
             store.write(key, &account, &lock).await?;
         }

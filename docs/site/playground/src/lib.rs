@@ -1,8 +1,8 @@
 //! The simulator in the reader's browser: the playground on the start page of the website.
 //!
-//! `Playground.vue` hands in faults and gets the history of five nodes and three clients, which the
-//! harness's timeline draws. Each call simulates everything from the beginning, which takes a few
-//! milliseconds. Equal faults give equal histories.
+//! `Playground.vue` passes in faults and gets the history of five nodes and three clients, which
+//! the harness's timeline draws. Each call simulates everything from the beginning, which takes a
+//! few milliseconds. Equal faults give equal histories.
 
 mod naive;
 
@@ -21,7 +21,7 @@ thread_local! {
     static TEXT: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Gives the text this length, and returns where it is.
+/// Resizes the buffer to `len` bytes, and returns a pointer to it.
 #[unsafe(export_name = "text")]
 extern "C" fn text(len: usize) -> *mut u8 {
     TEXT.with_borrow_mut(|text| {
@@ -30,8 +30,8 @@ extern "C" fn text(len: usize) -> *mut u8 {
     })
 }
 
-/// Replaces the text, a list of faults in JSON, by the history in JSON, or by what is wrong with
-/// the faults. Returns its length.
+/// Reads a JSON list of faults from the buffer, and replaces it with the history in JSON, or with
+/// an error message. Returns the new length.
 #[unsafe(export_name = "simulate")]
 extern "C" fn simulate(seed: u32, is_naive: bool) -> usize {
     TEXT.with_borrow_mut(|text| {
@@ -45,13 +45,13 @@ extern "C" fn simulate(seed: u32, is_naive: bool) -> usize {
     })
 }
 
-/// Without the restart guard: a node that has lost its data votes at once.
+/// Disables the restart guard, so that a node that has lost its data votes immediately.
 fn unguarded(mut plan: Plan) -> Plan {
     plan.shape.restart_guard_ms = None;
     plan
 }
 
-/// Three clients that want the same lock all the time, and five nodes.
+/// Returns a plan with five nodes, and three clients that constantly contend for one lock.
 fn plan(seed: u64, faults: Vec<Fault>) -> Plan {
     // Any clock may jump.
     let calm = Plan::calm(seed, Profile::Asynchronous);

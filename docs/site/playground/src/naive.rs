@@ -1,6 +1,6 @@
 //! A lock as it is often written: `SET NX PX` on a majority of nodes, do the work, delete the key.
 //!
-//! It has no fencing token, and never looks at the time it has left.
+//! This lock has no fencing token, and never checks its remaining validity.
 
 use std::time::Duration;
 
@@ -36,13 +36,13 @@ pub(crate) struct NaiveLock {
 #[derive(Clone, Copy, Debug)]
 enum State {
     Idle,
-    /// It asks all nodes, and counts who says yes and who no.
+    /// The client has sent the command to all nodes, and counts acceptances and rejections.
     Asking {
         until: Instant,
         yes: NodeSet,
         no: NodeSet,
     },
-    /// It will ask again.
+    /// The client waits before it retries.
     Waiting {
         until: Instant,
     },
@@ -67,7 +67,7 @@ impl NaiveLock {
         self.send(PlainRequest::SetIfFree { token: self.token(), ttl: self.config.ttl() }, out);
     }
 
-    /// Deletes the keys of this attempt, and asks again after a random delay.
+    /// Deletes the keys of this attempt, and retries after a random delay.
     fn wait(&mut self, now: Instant, out: &mut Outbox<PlainRequest>) {
         self.send(PlainRequest::DeleteIfMine { token: self.token() }, out);
         let random = self.nonce[self.attempt as usize % self.nonce.len()];
