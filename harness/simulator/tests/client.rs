@@ -1,4 +1,4 @@
-//! The client for Rust in the simulator.
+//! Tests the Rust client in the simulator.
 
 use std::borrow::Cow;
 
@@ -43,14 +43,15 @@ fn the_client_keeps_its_promises() {
     }
 }
 
-/// One node has not answered before the release, which then lacks a majority.
+/// One node has not replied before the release, which then lacks a majority.
 #[test]
 fn a_release_may_wait_for_an_idle_connection_to_be_replaced() {
     let plan = Plan::draw(0x126d_6f6a_bc82, Profile::Synchronous);
     check(&plan, &CLIENT).unwrap_or_else(|failure| panic!("{failure}"));
 }
 
-/// Three clients want one lock all the time, for a millisecond on average.
+/// Returns a plan in which three clients constantly contend for one lock, and hold it for a
+/// millisecond on average.
 fn contended(seed: u64, nodes: u8, faults: &[Fault]) -> Plan {
     let mut plan = Plan { faults: faults.to_vec(), ..Plan::calm(seed, Profile::Synchronous) };
     let shape = &mut plan.shape;
@@ -66,7 +67,8 @@ fn contended(seed: u64, nodes: u8, faults: &[Fault]) -> Plan {
     plan
 }
 
-/// A turn takes about 1.8 ms if each release notifies the next client.
+/// Returns `true` if the lock changes hands quickly. A turn takes about 1.8 ms if each release
+/// notifies the next client.
 fn is_brisk(system: &impl System, plan: &Plan) -> bool {
     let outcome = check(plan, system).unwrap_or_else(|failure| panic!("{failure}"));
     println!("{} grants: {plan}", outcome.grants);

@@ -1,4 +1,5 @@
-//! Extensions of different lengths beside renewals, on a network that delays, reorders and loses.
+//! Tests extensions of different lengths alongside renewals, on a network that delays, reorders and
+//! drops messages.
 
 use std::time::Duration;
 
@@ -19,9 +20,9 @@ const SEEDS: u64 = 2_000;
 enum Bug {
     /// The driver drops the duration.
     IgnoresDuration,
-    /// It takes each answer for that to the node's latest command, whose ttl may be longer.
+    /// The driver attributes each reply to the node's latest command, whose ttl may be longer.
     CreditsLatest,
-    /// A short extension cuts a long one, as `SET … PX` would.
+    /// A short extension truncates a longer ttl, as `SET … PX` would.
     Shortens,
 }
 
@@ -59,7 +60,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), &'static str> {
             Due::Extend(ttl) => {
                 let given = if bug == Some(Bug::IgnoresDuration) { config.ttl() } else { ttl };
                 if lock.extend_for(now, given).is_ok() {
-                    // It may join an extension that began a node timeout earlier.
+                    // The call may join an extension that began a node timeout earlier.
                     let least = config.drift().validity(ttl).saturating_sub(config.node_timeout());
                     wanted = wanted.max(now.saturating_add(least).as_nanos());
                 }

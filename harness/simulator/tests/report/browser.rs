@@ -1,4 +1,4 @@
-//! The page in a real browser. What is tried is in `tests/browser/timeline.mjs`.
+//! Tests the page in a real browser. The checks are in `tests/browser/timeline.mjs`.
 
 use std::env;
 use std::fs;
@@ -12,7 +12,7 @@ use crate::folder;
 use crate::page::evil_case;
 use crate::stories::{everything, long, unbacked, untimed};
 
-/// Where `just setup` puts what Node needs.
+/// The folder in which `just setup` installs the Node.js modules.
 const MODULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/browser");
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/browser/timeline.mjs");
 const NAMES: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
@@ -21,7 +21,7 @@ const ON_A_MAC: [&str; 2] = [
     "/Applications/Google Chrome.app/Contents/MacOS/Google Chrome",
 ];
 
-/// Tests run side by side, and none may write the page of another.
+/// Numbers the pages, so that concurrent tests do not overwrite each other's pages.
 static PAGES: AtomicU32 = AtomicU32::new(0);
 
 fn chromium() -> PathBuf {
@@ -37,7 +37,7 @@ fn chromium() -> PathBuf {
         .expect("Chromium is missing; `just setup` installs it or says how, CHROMIUM names another")
 }
 
-/// Opens pages in Chromium and does with each what its check says.
+/// Opens each page in Chromium, and runs the named check on it.
 fn browser(tries: &[(&str, Case)]) {
     let modules = Path::new(MODULES);
     assert!(
@@ -91,7 +91,7 @@ fn every_kind_of_page_is_drawn_without_a_complaint() {
     browser(&[("draws", untimed()), ("draws", long(3_000)), ("says", told)]);
 }
 
-/// The checks can fail.
+/// Shows that the checks can fail.
 #[test]
 #[should_panic(expected = "shows on ")]
 #[ignore = "needs Chromium"]

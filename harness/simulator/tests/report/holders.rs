@@ -1,4 +1,5 @@
-//! A timeline says "two holders" only where there were two: from the history to the picture.
+//! Tests, from the history to the picture, that a timeline shows "two holders" only where there
+//! were two.
 
 use std::fs;
 use std::process::Command;
@@ -36,7 +37,7 @@ fn a_client_that_crashed_before_the_page_begins_is_no_holder() {
     let mut story = Story::new();
     story.client(MS, 0, granted(C0));
     story.client(2 * MS, 0, What::Crashed).client(3 * MS, 0, What::Restarted);
-    // More than fits on a page, which begins at the fault.
+    // Add more events than fit on a page, so that the page begins at the fault.
     for millis in 4..10_000 {
         story.client(millis * MS, 1, What::Retrying);
     }
@@ -49,7 +50,7 @@ fn a_client_that_crashed_before_the_page_begins_is_no_holder() {
     assert_ne!(with_two_holders("alive", &[canary]), "");
 }
 
-/// Returns the files of the cases whose pictures show two holders, one a line.
+/// Returns the files of the cases whose pictures show two holders, one per line.
 fn with_two_holders(name: &str, cases: &[Case]) -> String {
     let folder = folder(&format!("holders_{name}"));
     let mut node = Command::new("node");

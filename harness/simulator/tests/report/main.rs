@@ -1,4 +1,4 @@
-//! The artefacts of a run: what is in the folder, what the picture says, and how the page behaves.
+//! Tests the artefacts of a run: the files in the folder, the picture, and the page's behaviour.
 
 mod browser;
 mod files;
@@ -11,7 +11,7 @@ mod stories;
 use std::fs;
 use std::path::PathBuf;
 
-/// An empty folder for one test.
+/// Creates an empty folder for one test.
 fn folder(name: &str) -> PathBuf {
     let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("report").join(name);
     if folder.exists() {

@@ -1,4 +1,5 @@
-//! The page as a file: which events are in it, how large it is, and what is not in it.
+//! Tests the page as a file: which events it contains, how large it is, and what it must not
+//! contain.
 
 use redlatch_simulator::check::{Invariant, Violation};
 use redlatch_simulator::history::{Event, History, Process, What};
@@ -9,7 +10,7 @@ use serde_json::Value;
 
 use crate::stories::{C0, MS, everything, long, unbacked, untimed};
 
-/// The JSON in a page: what is said about the run, and its events.
+/// Returns the JSON in a page: the run's metadata, and its events.
 fn data(page: &str) -> (Value, Vec<Value>) {
     let (_, rest) = page.split_once("id=\"history\">").expect("there is such an element");
     let (text, _) = rest.split_once("</script>").expect("it ends");
@@ -55,7 +56,7 @@ fn of_a_long_history_the_page_has_the_end_with_the_violation() {
     }
 }
 
-/// Real servers run on after a violation.
+/// Runs on real servers continue after a violation.
 #[test]
 fn of_a_long_history_the_page_has_the_violation_wherever_it_is() {
     let case = violated(long(10_000));
@@ -86,7 +87,7 @@ fn without_a_violation_the_page_has_the_part_with_most_faults() {
     assert_eq!(events[first]["time_ns"], 20_000 * MS);
 }
 
-/// A node that got its key long before still has it.
+/// A node that got its key long before the window still has the key.
 #[test]
 fn what_stands_since_before_the_part_is_in_the_page() {
     let mut case = long(1);
@@ -116,7 +117,7 @@ fn nothing_is_loaded_from_elsewhere() {
     }
 }
 
-/// A case in which everything that can be is `evil`.
+/// Returns a case whose text fields are set to `evil`.
 pub(crate) fn evil_case(evil: &str) -> Case {
     let mut case = unbacked();
     for text in [&mut case.tier, &mut case.title, &mut case.replay] {

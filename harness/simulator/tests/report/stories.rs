@@ -1,17 +1,17 @@
-//! Small histories, made by hand, of which every word of a report can be foretold.
+//! Small handwritten histories, whose reports are fully predictable.
 
 use redlatch_simulator::check::{Invariant, Violation};
 use redlatch_simulator::history::{Answered, Asked, History, Process, TokenName, What};
 use redlatch_simulator::plan::{Plan, Profile};
 use redlatch_simulator::report::{Axis, Case, Effect, Fault, STEP, Shape};
 
-/// Nanoseconds.
+/// One millisecond, in nanoseconds.
 pub(crate) const MS: u64 = 1_000_000;
 
 pub(crate) const C0: TokenName = TokenName { client: 0, acquire: 1, attempt: 1 };
 pub(crate) const C1: TokenName = TokenName { client: 1, acquire: 1, attempt: 1 };
 
-/// Writes a history.
+/// A builder for a history.
 pub(crate) struct Story {
     pub(crate) history: History,
     messages: u32,
@@ -35,7 +35,7 @@ impl Story {
         self.note(at, Process::Node(node), what)
     }
 
-    /// A message leaves; its number.
+    /// Records that a message is sent, and returns its number.
     pub(crate) fn send(&mut self, at: u64, token: TokenName, asked: Asked, node: u8) -> u32 {
         self.messages += 1;
         let message = self.messages;
@@ -44,7 +44,7 @@ impl Story {
         message
     }
 
-    /// A node says yes to an acquire, and has the key until then.
+    /// Records that a node accepts an acquire, and keeps the key until `until`.
     pub(crate) fn gives(&mut self, at: u64, node: u8, message: u32, token: TokenName, until: u64) {
         let fence = 1_790_000_000_000_500 + u64::from(token.client);
         self.node(at, node, What::Key { resource: 0, owner: Some(token), until })
@@ -70,8 +70,8 @@ fn fault(who: Process, text: &str, effect: Effect) -> Fault {
     Fault { who: vec![who], text: text.to_owned(), effect }
 }
 
-/// c1 holds the lock; n1 is flushed, and a release that is meant for somebody else's key takes c1's
-/// key from n2: only n0 is left.
+/// Returns a case in which only n0 still backs the holder c1: n1 is flushed, and a release that is
+/// meant for another client's key deletes c1's key on n2.
 pub(crate) fn unbacked() -> Case {
     let mut story = Story::new();
     story.client(10 * MS, 0, What::Acquire { resource: 0, acquire: 1 });
@@ -115,7 +115,7 @@ pub(crate) fn unbacked() -> Case {
     }
 }
 
-/// Something of everything that can be drawn.
+/// Returns a case with a sample of everything that can be drawn.
 pub(crate) fn everything() -> Case {
     let (mut story, fence) = (Story::new(), 1_790_000_000_000_500);
     let still = |process: Process| (process, What::Clock { ahead: 5_000 * MS as i64, ppm: 0 });
@@ -180,7 +180,7 @@ pub(crate) fn everything() -> Case {
     }
 }
 
-/// A story of the exhaustive model: steps instead of time.
+/// Returns a story of the exhaustive model, with steps instead of time.
 pub(crate) fn untimed() -> Case {
     let mut story = Story::new();
     story.client(STEP, 0, What::Acquire { resource: 0, acquire: 1 });
@@ -214,7 +214,8 @@ pub(crate) fn untimed() -> Case {
     }
 }
 
-/// A history of a very long run: every client gets and releases the lock, again and again.
+/// Returns the case of a very long run, in which every client repeatedly acquires and releases the
+/// lock.
 pub(crate) fn long(rounds: u64) -> Case {
     let mut story = Story::new();
     let nodes = 5;

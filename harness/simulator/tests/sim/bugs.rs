@@ -1,4 +1,4 @@
-//! The planted bugs: each is found by the tier that it names, for the reason that it names.
+//! Tests that each planted bug is found by the expected tier, for the expected reason.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,8 @@ use redlatch_simulator::bugs::{BUGS, Evidence, Place, Seen, Verdict, run_one};
 use redlatch_simulator::check::Invariant;
 use redlatch_simulator::model::Budget;
 
-/// `just harness bugs` runs the whole registry, and these tests the bugs that are quick to judge.
+/// Asserts that a bug is found. `just harness bugs` runs the whole registry; these tests run only
+/// the bugs that are quick to judge.
 fn is_found(id: &str) {
     let row = run_one(id, Budget::default()).expect("there is such a bug");
     assert!(row.is_as_expected(), "{row}");

@@ -1,5 +1,5 @@
-//! Many workers on one lock, in virtual time: the same on every machine, so what is reached is
-//! asserted.
+//! Tests many workers on one lock, in virtual time. The results are the same on every machine, so
+//! the tests assert on them.
 
 use redlatch_simulator::sim::contention::{Measured, Workers};
 
@@ -21,14 +21,14 @@ fn measured_with(crowd: Workers, seed: u64) -> Measured {
     measured
 }
 
-/// Commands of a section without contention: five acquire, five release.
+/// The commands of an uncontended section: five acquires and five releases.
 const COMMANDS: f64 = 10.0;
 
 /// Checks the promise of harness/README.md: no time is wasted, and no worker waits longer than
 /// a round of all workers.
 fn is_good(crowd: Workers, seed: u64, max_commands: f64) -> bool {
     let Measured { share, longest_wait, evenness, commands, .. } = measured_with(crowd, seed);
-    // The delays of a round scatter, but by less than half a turn.
+    // The delays of a round vary, but by less than half a turn.
     let is_fair = longest_wait <= 1.0 + 0.5 / crowd.workers as f64 && evenness >= 0.975;
     is_fair && share >= 0.995 && commands <= max_commands
 }
@@ -75,7 +75,7 @@ fn a_host_whose_clock_is_behind_has_no_advantage() {
             assert!(is_good(crowd, first_seed(), 2.25 * COMMANDS));
         }
     }
-    // The canary: such a small difference matters if hosts do not learn of it.
+    // The canary: even a small skew matters if hosts do not correct it.
     let wrong = Workers { corrects_clocks: false, behind: 20, ..Workers::of(4) };
     assert!(measured(wrong).evenness < 0.5);
 }
@@ -86,7 +86,7 @@ fn equal_crowds_fare_equally() {
     assert_eq!(crowd.run(), crowd.run());
 }
 
-/// Also if messages take longer than a reservation lasts.
+/// Workers make progress even if messages take longer than a reservation lasts.
 #[test]
 fn a_crowd_on_a_busy_machine_makes_progress() {
     let busy = |workers, delay: u64| Workers {
@@ -101,7 +101,7 @@ fn a_crowd_on_a_busy_machine_makes_progress() {
             assert!(measured.sections >= sections && measured.evenness > 0.7, "{measured:?}");
         }
     }
-    // The canary has about 0.4 sections where the rule demands 2.5.
+    // The canary has about 0.4 sections per second, where the test above requires 2.5.
     let polls = Workers { queues: false, ..busy(16, 150) };
     assert!(measured(polls).sections < 1.0);
 }

@@ -70,7 +70,7 @@ proptest! {
     fn deleting_a_fault_that_does_nothing_changes_nothing(
         plan in plans(Profile::Synchronous)
     ) {
-        // This node does not exist.
+        // Add a fault on a node that does not exist.
         let mut with = plan.clone();
         with.faults.retain(|fault| !fault.kind.is_instant());
         let without = with.clone();

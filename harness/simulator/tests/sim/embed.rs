@@ -1,4 +1,4 @@
-//! The client of embedders, on byte streams to simulated nodes.
+//! Tests the client for embedders, on byte streams to simulated nodes.
 #![expect(deprecated, reason = "`Client` is an `Endpoint` with one lock, as the simulator has it")]
 
 use std::borrow::Cow;
@@ -41,7 +41,7 @@ fn an_answer_that_is_taken_for_that_of_another_command_is_found() {
 }
 
 struct Embedded {
-    /// The planted bug: each acquire gets the answer to the one before it.
+    /// The planted bug: each acquire gets the reply to the previous acquire.
     shifts: bool,
 }
 
@@ -174,7 +174,8 @@ impl Node for Server {
     }
 }
 
-/// A process. Each acquire has a client, which goes on beside the next one until it is over.
+/// A process. Each acquire has its own client, which keeps running alongside the next client until
+/// it is over.
 #[derive(Debug)]
 struct Driver {
     config: Config,
@@ -190,7 +191,7 @@ struct Driver {
 #[derive(Debug)]
 struct Lock {
     client: embed::Client,
-    /// The simulator knows a lock by this. The client overwrites a part of it.
+    /// The nonce by which the simulator identifies the lock. The client overwrites a part of it.
     nonce: Nonce,
     streams: Vec<Stream>,
 }

@@ -16,7 +16,7 @@ mod toy;
 use redlatch_simulator::plan::{Plan, Profile};
 use redlatch_simulator::sim::{Campaign, Outcome, Sessions, check};
 
-/// Seeds that fit into a test run: debug builds are a dozen times slower.
+/// Scales a number of seeds to fit into a test run, because debug builds are a dozen times slower.
 const fn affordable(release: u64) -> u64 {
     if cfg!(debug_assertions) { release / 20 } else { release }
 }

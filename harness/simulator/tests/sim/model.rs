@@ -1,5 +1,5 @@
-//! The exhaustive model: what it says of the shipped lock, and that what it leaves out changes
-//! nothing.
+//! Tests the exhaustive model: its verdict on the shipped lock, and that its reductions change no
+//! verdict.
 
 use redlatch_simulator::bugs::{LockBug, NodeBug, Planted};
 use redlatch_simulator::check::Invariant;
@@ -21,7 +21,7 @@ fn violation(system: Planted, reductions: Reductions) -> Story {
     explore(&system, &bounds, &Budget::default()).expect("a model").violation.expect("a violation")
 }
 
-/// `just simulate` runs the larger ones.
+/// `just simulate` runs the larger models.
 #[test]
 fn the_smaller_models_hold() {
     for bounds in [
@@ -55,7 +55,8 @@ fn a_model_that_is_given_up_is_incomplete_and_not_green() {
     assert!(outcome.missing.contains(&"granted"), "{outcome}");
 }
 
-/// With and without each reduction: the same verdict, the same things seen, and no fewer states.
+/// Asserts that each set of `reductions` gives the same verdict and coverage as the reductions in
+/// `bounds`, and no fewer states.
 fn assert_harmless(bounds: &Bounds, reductions: &[Reductions]) {
     let all = holds(bounds);
     for &reductions in reductions {
@@ -89,7 +90,7 @@ fn requests_and_clients_that_are_left_out_change_nothing() {
     assert_harmless(&Bounds { crashes: 1, ..Bounds::exclusion(1, 1) }, &off);
 }
 
-/// The canary: a violation is found with and without reductions, and its story is as short.
+/// The canary: a violation is found with and without reductions, and its story is equally short.
 #[test]
 fn a_violation_is_found_whatever_is_left_out() {
     let steps = |reductions| {

@@ -1,4 +1,4 @@
-//! A few planted bugs: the checker sees them, for the right reason, and shows a simple plan.
+//! Tests that the checker finds a few planted bugs, for the right reason, and shows a shrunk plan.
 
 use redlatch_simulator::bugs::{LockBug, NodeBug, Planted};
 use redlatch_simulator::check::{Invariant, Invariants};
@@ -12,8 +12,7 @@ use crate::seed::first_seed;
 /// the spare seeds cost nothing.
 const MAX_SEEDS: u64 = 200_000;
 
-/// Runs seeds until `invariant` (and only that is looked at) is violated, and makes the plan
-/// simple.
+/// Runs seeds until `invariant` is violated, and shrinks the plan. No other invariant is checked.
 fn caught(system: &Planted, profile: Profile, invariant: Invariant) -> Counterexample {
     let checked = Invariants::NONE.with(invariant);
     let campaign = Campaign { checked, ..campaign(profile, MAX_SEEDS) };
@@ -48,7 +47,8 @@ fn the_invariants_catch_planted_bugs_and_show_a_simple_plan() {
         (node(NodeBug::FenceExpires), Lossy, I::FenceOrder),
         (node(NodeBug::FenceExpires), Asynchronous, I::FenceOrder),
         (node(NodeBug::FenceExpires), Synchronous, I::HoldOrder),
-        // Needs keys that vanish between the two rounds of an acquire: no timing, no chance.
+        // This bug needs keys that vanish between the two rounds of an acquire, which does not
+        // happen within the timing assumptions.
         (node(NodeBug::SealDoesNotCompare), Asynchronous, I::FenceUnique),
         (lock(LockBug::HalfValidity), Synchronous, I::NoFalseLoss),
         (node(NodeBug::ReleaseKeepsTheKey), Synchronous, I::NoGhost),

@@ -23,16 +23,17 @@ fn the_models_of_repair_hold() {
     }
 }
 
-/// These are limits of the protocol, which show with one more crash than in the usual bounds.
+/// These are limitations of the protocol, which show with one more crash than in the default
+/// bounds.
 #[test]
 fn a_stale_repair_can_hide_a_rival_and_a_slow_revoker_can_miss_the_token() {
     for (model, crashes, accepted_repairs) in [
-        // A repair is still in flight when a later one has passed its probation. Like a late
-        // acquire, it then hides that the node has lost the key in between.
+        // A repair is still in flight when a later repair has passed its probation. Like a late
+        // acquire, the stale repair then hides that the node has lost the key in between.
         (RepairModel::Unguarded, 2, 2),
-        // During one pass of the revoker, a node that it has seen passes its probation, and the
-        // next one loses its key. So the pass finds the token nowhere. Without a crash, that takes
-        // a pass that outlasts the key.
+        // During one pass of the revoker, a node that it has visited passes its probation, and the
+        // next node loses its key. So the pass finds the token on no node. Without a crash, this
+        // requires a pass that outlasts the key.
         (RepairModel::Revoked, 1, 1),
     ] {
         let outcome = model.explore(&Bounds { crashes, ..model.bounds() }, &Budget::default());
@@ -66,7 +67,7 @@ fn random_plans_repair_nodes() {
     }
 }
 
-/// A node is `Copy` and has no context, so it counts here.
+/// The counter is a static, because a node is `Copy` and has no context.
 static ACCEPTED_REPAIRS: AtomicU64 = AtomicU64::new(0);
 
 struct CountsRepairs;

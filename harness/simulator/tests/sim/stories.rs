@@ -16,7 +16,7 @@ fn fault(at_ms: u64, for_ms: u64, target: Target, kind: FaultKind) -> Fault {
     Fault { at_us: at_ms * 1_000, for_us: for_ms * 1_000, target, kind }
 }
 
-/// Asserts that the story passes with many seeds, and that some of them meet each situation.
+/// Asserts that the story passes with many seeds, and that each situation occurs in some run.
 #[track_caller]
 fn shows(profile: Profile, situations: &[Situation], story: impl Fn(&mut Plan)) -> Coverage {
     let missing = |coverage: &Coverage| situations.iter().find(|it| !coverage.contains(**it));
@@ -37,7 +37,7 @@ fn shows(profile: Profile, situations: &[Situation], story: impl Fn(&mut Plan)) 
     coverage
 }
 
-/// Every 100 ms, the same thing.
+/// Injects the same kind of fault every 100 ms.
 fn again_and_again(plan: &mut Plan, for_ms: u64, who: impl Fn(u64) -> Target, kind: FaultKind) {
     for round in 0..9 {
         plan.faults.push(fault(50 + round * 100, for_ms, who(round), kind));
@@ -87,8 +87,8 @@ fn readers_come_after_all_writers_although_nodes_come_back_with_older_data() {
     assert!(coverage.contains(NodeForgot));
 }
 
-/// The clock of one client was a year ahead once. Then the lock was free for days, and the nodes
-/// forgot its number.
+/// One client's clock was once a year ahead. Then the lock was free for days, and its fence number
+/// expired on the nodes.
 #[test]
 fn a_client_from_the_future_leaves_no_fence_that_is_too_high() {
     const DAY_US: i64 = 24 * 60 * 60 * 1_000_000;
@@ -180,15 +180,15 @@ fn a_yes_that_comes_when_nobody_waits_any_more_is_given_back() {
 
 #[test]
 fn an_acquire_is_given_up_when_most_nodes_deny_access_and_not_before() {
-    // I11 and I13 check it, as the planted bugs S5 and S6 show.
+    // I11 and I13 check this behaviour, as the planted bugs S5 and S6 show.
     for target in [Target::Node(0), Target::All] {
         let deny = |plan: &mut Plan| again_and_again(plan, 60, |_| target, FaultKind::Refuse);
         shows(Synchronous, &[Failed], deny);
     }
 }
 
-/// Two majorities, of an old and a new list of nodes, have a node in common only if the lists
-/// differ by one.
+/// The majorities of an old and a new list of nodes always intersect only if the lists differ by at
+/// most one node.
 #[test]
 fn nodes_have_to_be_added_one_at_a_time() {
     let rollout = |nodes| {
@@ -196,7 +196,7 @@ fn nodes_have_to_be_added_one_at_a_time() {
             plan.shape.nodes = 5;
             plan.shape.clients = 4;
             plan.shape.older = Some(Older { nodes, ttl_ms: 50 });
-            // Majorities that miss each other do not order fences either.
+            // Disjoint majorities do not order fences either.
             if nodes == 3 {
                 plan.shape.fenced = false;
                 plan.shape.resource = ResourceMode::Unfenced;

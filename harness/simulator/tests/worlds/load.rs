@@ -150,7 +150,8 @@ impl World {
         self.kernel.set_timer(0, self.endpoint.poll_timeout());
     }
 
-    /// Runs the command immediately. The link keeps their order, and no other client can tell.
+    /// Runs the command immediately. The link keeps commands in order, and no other client can
+    /// observe the difference.
     fn send(&mut self, id: ConnectionId, args: &[&[u8]]) {
         let transit = self.network.send(self.now(), id.node(), Some(self.opened_at[&id]), args);
         let wall = EPOCH_MS + transit.runs_at.as_millis() as u64;

@@ -1,8 +1,8 @@
 //! A renewed lock survives any number of single failures, if there is time between them (R22).
 //!
-//! Nodes reboot one at a time, and lose their data. Each reboot follows the last one after its
-//! quarantine and two renewals. A standby's attempt has the key of the empty node for a round trip,
-//! and a repair that it rejects takes one more renewal.
+//! Nodes reboot one at a time, and lose their data. Each reboot waits for the previous reboot's
+//! quarantine and for two renewals. A standby's attempt holds the key of the empty node for a round
+//! trip, and a repair that is rejected because of that key takes one more renewal.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ struct Scenario {
     standbys: usize,
     /// Whether the standbys get notifications. Otherwise they poll.
     listens: bool,
-    /// The canary.
+    /// The canary: whether repairs are dropped.
     drops_repairs: bool,
 }
 
@@ -73,11 +73,11 @@ struct World {
     kernel: Kernel<Own>,
     servers: Vec<Server>,
     clients: Vec<(Session, NodeList)>,
-    /// The nodes that have yet to reboot in this round, in which each does so once.
+    /// The nodes that have yet to reboot in this round. Each node reboots once per round.
     to_reboot: Vec<usize>,
     reboots: u64,
     next_reboot_at: u64,
-    /// The number of repairs that a standby's attempt has rejected.
+    /// The number of repairs that were rejected because of a standby's attempt.
     postponed: u64,
 }
 
@@ -116,7 +116,8 @@ impl World {
         }
     }
 
-    /// Returns how many repairs the standbys have rejected, or fails if the holder's term ends.
+    /// Returns how many repairs were rejected because of standbys, or fails if the holder loses the
+    /// lock.
     fn run(mut self) -> Result<u64, String> {
         while let Some((number, due)) = self.kernel.advance() {
             match due {
@@ -206,7 +207,7 @@ impl World {
             self.kernel.execute(&mut server.data, wall, id, &op)
         };
 
-        // A reservation must not keep a repair out, so it earns no more time.
+        // A reservation must not block a repair, so it does not postpone the next reboot.
         let is_rejected = matches!(reply, Due::Input(Input::Answer(_, Reply::Rejected { .. }, _)));
         let is_taken = server.data.cell.owner(wall).is_some_and(|owner| !is_reservation(&owner));
         if op.is_repair() && is_rejected && is_taken {

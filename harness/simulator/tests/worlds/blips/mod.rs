@@ -1,4 +1,4 @@
-//! R21: one call that does not wait, and a disturbance at its acquire or its release.
+//! Tests R21: one call that does not wait, with a transient failure at its acquire or its release.
 
 mod world;
 
@@ -94,7 +94,7 @@ fn release_rules(scenario: &Scenario, outcome: &Outcome) -> Vec<(&'static str, b
     let is_confirmed = outcome.end == Some(Event::Released(Released::Confirmed));
     let may_have_run = matches!(blip, Blip::Reset | Blip::Dead);
 
-    // The usual releases, at intervals that double, add up to 12 within the ttl.
+    // The regular releases, with exponential backoff, add up to 12 within the ttl.
     let reminders = length.min(node_timeout + OVERTIME) / (50 * MS) + length / (1_000 * MS);
     let max_releases = if blip == Blip::None { 1 } else { reminders + 15 };
 

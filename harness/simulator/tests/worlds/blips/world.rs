@@ -1,4 +1,4 @@
-//! A driver that can recognize a disturbance, and the nodes that have one. Times are in ns.
+//! A driver that can recognize a transient failure, and nodes that suffer one. Times are in ns.
 
 use std::time::Duration;
 
@@ -17,31 +17,32 @@ const CALL: usize = 0;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scenario {
     pub(crate) nodes: usize,
-    /// The second node, if there is one, refuses connections all the time.
+    /// Whether the second node, if there is one, always refuses connections.
     pub(crate) is_one_down: bool,
     pub(crate) blip: Blip,
     pub(crate) moment: Moment,
     pub(crate) length: u64,
-    /// The nodes forget their keys just before the release.
+    /// Whether the nodes lose their keys just before the release.
     pub(crate) loses_keys: bool,
-    /// The application cancels an acquire that outlasts its node timeout.
+    /// Whether the application cancels an acquire that outlasts its node timeout.
     pub(crate) cancels: bool,
     pub(crate) node_timeout: u64,
     pub(crate) round_trip: u64,
     pub(crate) bug: Option<Bug>,
 }
 
-/// The fate of the commands during the disturbance, on all nodes.
+/// The effect of the transient failure on commands, on all nodes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Blip {
     None,
-    /// They fail without having run, as with a closed port or `LOADING`.
+    /// Commands fail without having run, as with a closed port or `LOADING`.
     Refusal,
-    /// The first runs, but its connection breaks. The others are refused.
+    /// The first command runs, but its connection breaks. Later commands are refused.
     Reset,
-    /// They wait for a new connection.
+    /// Commands wait for a new connection.
     Handshake,
-    /// The first runs, and then the connection is dead. Only reminders wait for a new one.
+    /// The first command runs, and then the connection is dead. Only reminders (retried releases)
+    /// wait for a new connection.
     Dead,
 }
 
@@ -55,23 +56,24 @@ pub(crate) enum Moment {
 pub(crate) enum Bug {
     NeverAway,
     NeverCold,
-    /// The driver says of each failed command that it may have run, or of none.
+    /// The driver reports that every failed command may have run (`AlwaysRan`), or that no failed
+    /// command has run (`NeverRan`).
     AlwaysRan,
     NeverRan,
-    /// The driver takes a new connection for the answer to a release.
+    /// The driver mistakes a new connection for the reply to a release.
     AssumesReleases,
     IgnoresCancel,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
-    /// The event that has ended the disturbed step, and how long that took.
+    /// The event that ended the disturbed operation. `waited` is how long that operation took.
     pub(crate) end: Option<Event>,
     pub(crate) waited: u64,
     pub(crate) is_lost: bool,
-    /// For how long after the start of the disturbance a majority had the key.
+    /// How long after the start of the failure a majority still had the key.
     pub(crate) blocked: u64,
-    /// The commands to the first node.
+    /// The number of acquires sent to the first node. `releases` counts its releases.
     pub(crate) attempts: u64,
     pub(crate) releases: u64,
     pub(crate) has_wrong_validity: bool,
@@ -82,7 +84,8 @@ impl Scenario {
         matches!(self.blip, Blip::Handshake | Blip::Dead)
     }
 
-    /// Whether a new connection comes early enough for a late acquire and two releases.
+    /// Returns `true` if a new connection is ready early enough for a late acquire and two
+    /// releases.
     pub(crate) const fn connects_in_time(&self) -> bool {
         self.is_cold() && self.length + 3 * self.round_trip < self.node_timeout + OVERTIME
     }
@@ -130,7 +133,7 @@ struct World {
     list: NodeList,
     session: Session,
     blip_at: u64,
-    /// When the latest acquire was handed out.
+    /// When the session emitted its latest acquire.
     acquired_at: u64,
     outcome: Outcome,
 }
@@ -180,7 +183,7 @@ impl World {
         self.note_cold();
     }
 
-    /// Each connection has been idle, whether it is disturbed or not.
+    /// Marks every connection as having been idle, whether or not the failure affects it.
     fn note_cold(&mut self) {
         if self.has(Bug::NeverCold) {
             return;
@@ -268,7 +271,7 @@ impl World {
         self.transmit(id, 0, Due::Own(Own::Failure { id, may_have_run }));
     }
 
-    /// Runs a command on its node, and returns the answer.
+    /// Runs a command on its node, and returns the reply.
     fn execute(&mut self, Command { id, op, .. }: &Command) -> Due<Own> {
         let wall = self.kernel.wall();
         let (answer, _) = self.kernel.execute(&mut self.nodes[id.node().index()], wall, *id, op);

@@ -1,7 +1,9 @@
-//! Clients with different lists of nodes (R20), in virtual time: the shipped `Session` and
-//! `NodeList` on model nodes. The rule must catch wrong lists, and spare correct applications.
+//! Tests clients with different lists of nodes (R20), in virtual time: the shipped `Session` and
+//! `NodeList` on model nodes.
 //!
-//! Left out: fences, readers, extensions, clock drift, the restart guard and the time to connect.
+//! The rule must catch wrong lists, without penalizing correct applications.
+//!
+//! Not modelled: fences, readers, extensions, clock drift, the restart guard and connection setup.
 
 mod world;
 
@@ -17,7 +19,7 @@ const fn far(nodes: &'static str, domain: &'static str, [a, b, c]: [u64; 3]) -> 
     Group { domain, round_trips_ms: [a, b, c, 1], ..near(nodes) }
 }
 
-/// Only C is in both lists, so each has a majority without the other.
+/// Only C is in both lists, so the lists allow disjoint majorities.
 const WRONG: Scenario = Scenario {
     groups: &[near("ABC"), near("CDE")],
     clients: 3,
@@ -41,7 +43,7 @@ const CRON: Scenario = Scenario {
     is_cron: true,
     ..WRONG
 };
-/// Two regions have their own names for the same servers.
+/// Two regions use different host names for the same servers.
 const REGIONS: Scenario = Scenario {
     groups: &[far("ABC", ".east", [1, 1, 80]), far("ABC", ".west", [80, 80, 1])],
     seconds: 300,
@@ -49,7 +51,7 @@ const REGIONS: Scenario = Scenario {
     faults: &[Fault::StaleKey],
     ..WRONG
 };
-/// Without a restart guard, a node that forgets can cause two holders. R16 deals with that.
+/// Without a restart guard, a node that loses data can cause two holders. R16 covers that case.
 const ONE_LIST: Scenario = Scenario {
     groups: &[
         near("ABC"),
@@ -68,10 +70,10 @@ const ONE_LIST: Scenario = Scenario {
     ..WRONG
 };
 
-/// A scenario, and the most that its figure may be, in percent.
+/// A named scenario, and the upper limit of its metric, in percent.
 type Check = (&'static str, Scenario, f64);
 
-/// The figure is the share of contended acquires that end with two holders.
+/// The metric is the share of contended acquires that end with two holders.
 const WRONG_LISTS: [Check; 4] = [
     ("busy services", WRONG, 1.0),
     ("other databases", Scenario { groups: &[near("ABC"), near("abC")], ..WRONG }, 1.0),
@@ -81,7 +83,7 @@ const WRONG_LISTS: [Check; 4] = [
 const FAR: &[Group] = &[far("ABC", "", [1, 1, 80]), far("CDE", "", [80, 1, 1])];
 const QUIET: Scenario = Scenario { clients: 2, seconds: 300, pause_ms: 5_000, ..WRONG };
 
-/// The figure is the share of acquires that fail.
+/// The metric is the share of acquires that fail.
 const INNOCENTS: [Check; 6] = [
     ("other names", REGIONS, 0.5),
     ("other names, processes", Scenario { kind: Some(Kind::Process), ..REGIONS }, 5.0),
@@ -108,9 +110,9 @@ fn with_one_list_no_fault_makes_the_rule_refuse_a_lock() {
     println!("one list, 10,000 seeds: {all:?}");
     assert!(all.grants > all.acquires / 2 && all.server_checks > 1_000, "{all:?}");
 
-    // Faults and contention make some waits end without the lock. The rule adds to that only by
-    // the first wait, during which a new client has the keys already.
-    // With so many seeds, the differences scatter by about 0.1.
+    // Faults and contention make some waits time out. The rule adds failures only through the first
+    // wait, during which a new client already has the keys. With this many seeds, the differences
+    // vary by about 0.1.
     let on = percent(all.failed, all.acquires);
     let [no_wait, off] = [Bug::NoFirstWait, Bug::RuleOff].map(|bug| {
         let mut figures = Figures::default();
@@ -125,7 +127,8 @@ fn with_one_list_no_fault_makes_the_rule_refuse_a_lock() {
     assert!(wrong.vetoes > 0 && wrong.warnings > 0, "{wrong:?}");
 }
 
-/// If its second vote is late or lost, a new client gets a true majority before it notices.
+/// If the duplicate server's second vote is late or lost, a new client gets a true majority before
+/// it detects the duplicate.
 #[test]
 fn a_server_that_is_listed_twice_is_nearly_always_noticed() {
     let faulty = Scenario { groups: const { &[near("AAB")] }, ..ONE_LIST };
@@ -138,7 +141,7 @@ fn a_server_that_is_listed_twice_is_nearly_always_noticed() {
 
     assert!(is_noticed(&calm, None) && is_noticed(&faulty, None));
 
-    // The canary. A client that lives for one call has only its first wait to notice.
+    // The canary. A client that lives for one call can detect the duplicate only in its first wait.
     let groups = const { &[Group { kind: Kind::Process, ..near("AAB") }] };
     let processes = Scenario { groups, ..calm };
     assert!(is_noticed(&processes, None));

@@ -1,4 +1,4 @@
-//! A driver for many clients of one lock, and the nodes that they ask.
+//! A driver for many clients of one lock, and their nodes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,30 +17,30 @@ const NODES: &str = "ABCDEab";
 #[derive(Clone, Copy)]
 pub(crate) struct Scenario {
     pub(crate) groups: &'static [Group],
-    /// In each group.
+    /// The number of clients in each group.
     pub(crate) clients: usize,
-    /// Replaces the kind of each group.
+    /// Overrides the kind of each group.
     pub(crate) kind: Option<Kind>,
     pub(crate) seconds: u64,
     pub(crate) ttl_ms: u64,
     pub(crate) wait_ms: u64,
-    /// On average, as is the pause before a client's next acquire.
+    /// The mean hold time. `pause_ms` is the mean pause before a client's next acquire.
     pub(crate) hold_ms: u64,
     pub(crate) pause_ms: u64,
-    /// All clients begin within 20 ms after each multiple of the pause. Such a round counts as one
-    /// contended acquire, which fails if no client gets the lock.
+    /// Whether all clients begin within 20 ms after each multiple of the pause. Each of these
+    /// rounds counts as one contended acquire, which fails if no client gets the lock.
     pub(crate) is_cron: bool,
-    /// One of these happens in each period, at a random time.
+    /// One of these faults happens in each period, at a random time.
     pub(crate) faults: &'static [Fault],
     pub(crate) faults_every_ms: u64,
 }
 
-/// Clients with the same list, at the same place.
+/// Clients with the same list, in the same location.
 #[derive(Clone, Copy)]
 pub(crate) struct Group {
     /// Letters of [`NODES`].
     pub(crate) nodes: &'static str,
-    /// The end of each host name.
+    /// The suffix of each host name.
     pub(crate) domain: &'static str,
     pub(crate) round_trips_ms: [u64; 4],
     pub(crate) kind: Kind,
@@ -50,7 +50,7 @@ pub(crate) struct Group {
 pub(crate) enum Kind {
     /// One client for all locks.
     Service,
-    /// A process for each lock, as with the command.
+    /// A process for each lock, as with the CLI.
     Process,
     /// A client for each request, as over HTTP: it has no first wait, and polls.
     Request,
@@ -58,19 +58,19 @@ pub(crate) enum Kind {
 
 #[derive(Clone, Copy)]
 pub(crate) enum Fault {
-    /// A node comes back empty.
+    /// A node restarts without data.
     Restart,
-    /// A node comes back with the data that it had at the fault before.
+    /// A node restarts with the data that it had at the previous fault.
     Restore,
     /// A node runs its commands up to a second late.
     Hang,
-    /// The next holder dies while it releases, and leaves its key on one node.
+    /// The next holder crashes while it releases, and leaves its key on one node.
     StaleKey,
     /// A proxy sends a node's next acquire twice.
     Repeat,
 }
 
-/// A part of the rule that the driver takes away.
+/// A planted bug: the driver disables a part of the rule.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Bug {
     RuleOff,
@@ -139,7 +139,7 @@ impl Scenario {
 }
 
 enum Own {
-    /// A client, whose number comes in place of a call's, acquires.
+    /// A client acquires. The event's number identifies the client instead of a call.
     Begin,
     Fault(Fault),
     /// The node has missed a deadline.
@@ -159,10 +159,10 @@ struct Server {
 struct Client {
     group: usize,
     list: NodeList,
-    /// The first half of its nonces.
+    /// The first half of the client's nonces.
     id: [u8; 8],
     silent: NodeSet,
-    /// Nodes that have shown another digest. Only a planted bug looks at them.
+    /// Nodes that have reported another digest. Only a planted bug reads this set.
     suspects: NodeSet,
 }
 
@@ -173,7 +173,7 @@ struct Call {
     began: u64,
     is_contended: bool,
     was_granted: bool,
-    /// Its process has died before it could release on this node.
+    /// The node on which the call's process crashed before it could release.
     died_before: Option<usize>,
 }
 
@@ -302,7 +302,8 @@ impl World<'_> {
             if self.bug == Some(Bug::NoVeto) {
                 hints.holder = None;
             } else if self.bug == Some(Bug::NeverHarmless) {
-                // Our few nodes never meet all majorities of a list of sixteen.
+                // Claim that the other list has sixteen nodes. Our few nodes never intersect all of
+                // its majorities.
                 hints.holder = Some(other | 0xF << 16);
             }
         }
@@ -353,7 +354,7 @@ impl World<'_> {
                 let is_veto =
                     matches!(cause, Cause::Contended { .. }) && tally.accepted.len() >= majority;
                 self.figures.vetoes += u64::from(is_veto);
-                // `with_free_attempts(0)` would take the repeats of split votes away as well.
+                // `with_free_attempts(0)` would also disable the retries after split votes.
                 let gives_up = is_veto && self.bug == Some(Bug::VetoNotRepeated);
                 if gives_up || matches!(event, Event::Failed { .. }) {
                     self.finish(number);
@@ -364,7 +365,8 @@ impl World<'_> {
         }
     }
 
-    /// Asks the nodes who they are if the list wants to know, which takes no time here.
+    /// Queries the nodes' identities if the list needs a server check, which takes no time here.
+    /// Returns `true` if two nodes are the same server.
     fn is_refused(&mut self, number: usize) -> bool {
         let client = &mut self.clients[self.calls[number].client];
         if !client.list.needs_server_check() {
@@ -394,7 +396,7 @@ impl World<'_> {
         self.clients[self.calls[number].client].group
     }
 
-    /// The open calls of other groups.
+    /// Returns the open calls of other groups.
     fn rivals(&self, number: usize) -> impl Iterator<Item = usize> {
         self.open.iter().copied().filter(move |it| self.group(*it) != self.group(number))
     }
@@ -405,7 +407,7 @@ impl World<'_> {
 
     // The network and the nodes.
 
-    /// Sends a message, which takes half a round trip, give or take 40 %. A few are late.
+    /// Sends a message, which takes half a round trip, ±40%. A few messages are late.
     fn send(&mut self, number: usize, node: NodeId, due: Due<Own>) {
         let round_trip = self.scenario.groups[self.group(number)].round_trips_ms[node.index()] * MS;
         let delay = self.kernel.dice.between(round_trip * 3 / 10, round_trip * 7 / 10);
@@ -432,7 +434,7 @@ impl World<'_> {
         }
         let (answer, notified) = self.kernel.execute(&mut node.data, wall, id, &op);
         for waiter in notified {
-            // The waiter may have the node at another place of its list.
+            // The waiter may have the node at another index in its list.
             let place = self.scenario.groups[self.group(waiter)].nodes.find(char::from(letter));
             let node = place.and_then(NodeId::new).expect("it has joined this node's queue");
             self.send(waiter, node, Due::Input(Input::Notification(node)));

@@ -1,7 +1,7 @@
-//! A job that runs once, in virtual time. Two invariants hold in every run: no replica skips the
-//! job unless another has won it, and the job is finished at most once.
+//! Tests a job that runs once, in virtual time. Two invariants hold in every run: no replica skips
+//! the job unless another replica has won it, and the job is finished at most once.
 //!
-//! Left out: fences, the restart guard, and nodes that lose their data.
+//! Not modelled: fences, the restart guard, and nodes that lose their data.
 
 mod world;
 
@@ -40,7 +40,8 @@ fn lacks_mark(scenario: Scenario, outcome: &Outcome) -> bool {
     count(outcome, End::Ran) > 0 && 2 * outcome.marks[0] <= scenario.nodes
 }
 
-/// The scenario with each number of nodes, distance, spread, wait and time of recovery.
+/// Returns variants of the scenario with each number of nodes, latency, spread, wait and recovery
+/// time.
 fn variants(scenario: Scenario) -> impl Iterator<Item = (Scenario, u64)> {
     seeds(SEEDS).map(move |seed| {
         let pick = |step: u64, values: [u64; 2]| values[(seed >> step & 1) as usize];
@@ -62,8 +63,8 @@ fn one_replica_runs_the_job_and_the_losers_of_the_race_do_not_fail() {
     }
 }
 
-/// On five nodes, one split vote makes requests scarce. With pauses that lack jitter, these seeds
-/// split each further vote.
+/// On five nodes, one split vote leaves few requests in the budget. Without jitter in the pauses,
+/// these seeds split every further vote.
 #[test]
 fn replicas_that_save_requests_do_not_stay_in_step() {
     for seed in [809_776_277_000_195, 1_057_874_007_000_003] {
@@ -72,8 +73,8 @@ fn replicas_that_save_requests_do_not_stay_in_step() {
     }
 }
 
-/// A replica goes beyond its budget rather than leave the job undecided. That takes several split
-/// votes in a row, which are more likely with two nodes left.
+/// A replica exceeds its budget rather than leave the job undecided. That takes several split votes
+/// in a row, which are more likely with two nodes left.
 #[test]
 fn a_race_on_three_nodes_rarely_takes_more_than_forty_requests() {
     let percent_beyond = |fault, bug| {
@@ -143,7 +144,7 @@ fn a_finished_job_is_marked_on_a_majority_for_keep_and_no_longer() {
     assert!(!variants(canary).all(is_marked));
 }
 
-/// A short lease has time for only a few rounds, and each of them can be lost.
+/// A short lease has time for only a few rounds, and each round can be lost.
 #[test]
 fn lost_messages_rarely_cost_the_mark_and_then_the_winner_reports_it() {
     let lossy = Scenario { fault: Some(Fault::Loss), ..RACE };
@@ -165,7 +166,7 @@ fn lost_messages_rarely_cost_the_mark_and_then_the_winner_reports_it() {
     assert!(unmarked <= rarely && with_bug > rarely);
 }
 
-/// Each row has a rule, and the obvious forms of it that are wrong.
+/// Each row has a scenario, its rule, and an obvious but wrong implementation as a planted bug.
 #[test]
 fn outages_and_fills_neither_cancel_nor_repeat_nor_fake_a_job() {
     let runs_once: fn(&Outcome) -> bool = |it| count(it, End::Ran) == 1;
@@ -197,7 +198,8 @@ fn outages_and_fills_neither_cancel_nor_repeat_nor_fake_a_job() {
     }
 }
 
-/// Three nodes that refuse each extension at once leave a Worker too few requests to start again.
+/// If three nodes fail each extension immediately, a Worker has too few requests left to start
+/// again.
 #[test]
 fn a_replica_whose_extensions_have_used_up_its_requests_fails() {
     let scenario = Scenario { replicas: 1, fault: Some(Fault::OutageAtClaim), ..RACE };

@@ -1,4 +1,4 @@
-//! Replicas that run one job with the shipped `Contest` and `Session`, and the nodes that they ask.
+//! Replicas that run one job with the shipped `Contest` and `Session`, and their nodes.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ pub(crate) struct Scenario {
     /// 0 stands for a call without a wait.
     pub(crate) wait_ms: u64,
     pub(crate) keep: Duration,
-    /// Each message takes half of it, give or take 30 %.
+    /// The round-trip time. Each message takes half of it, ±30%.
     pub(crate) round_trip_ms: u64,
     pub(crate) recover_after: Option<Duration>,
     /// All replicas but the first begin this much later.
@@ -41,19 +41,19 @@ pub(crate) struct Scenario {
 pub(crate) enum Fault {
     /// The first node refuses connections.
     Down,
-    /// It does not answer.
+    /// The first node does not reply.
     Hang,
-    /// It is down, and the second one has the key of a run that has failed.
+    /// The first node is down, and the second node has the key of a run that has failed.
     Leftover,
-    /// The first replica is frozen for good when it has sent its acquires.
+    /// The first replica freezes permanently after it has sent its acquires.
     Frozen,
     /// The job fails the first time.
     JobFails,
-    /// The first winner dies as its job begins.
+    /// The first winner crashes as its job begins.
     Crash,
     /// All nodes are down for 4 s from the first grant of a claim.
     OutageAtClaim,
-    /// The nodes run the first extension. For 4 s, its answers and the lock's further commands are
+    /// The nodes run the first extension. For 4 s, the replies and the lock's further commands are
     /// lost, so that the replica sees its own keys.
     LostExtension,
     /// All nodes are down for a second from the end of the job.
@@ -64,8 +64,8 @@ pub(crate) enum Fault {
     CutOff,
     /// All replicas but the first reach no node from the end of their first attempt until 10 s.
     CutOffAfterAttempt,
-    /// The last node has a loser's key as the job begins, and the first one hangs for 12 s from its
-    /// end.
+    /// The last node has a loser's key as the job begins, and the first node hangs for 12 s from
+    /// the end of the job.
     HangAtEnd,
     /// The keys on two nodes are deleted as the job ends.
     Revoked,
@@ -81,24 +81,27 @@ pub(crate) enum Bug {
     SkipsOnContention,
     /// An attempt takes the lock for the full time.
     NoClaim,
-    /// A replica believes the first node that it hears.
+    /// A replica trusts the first node that replies.
     OneNodeIsEvidence,
     /// The winner releases its lock when it is done.
     ForgetsRun,
-    /// A replica ignores the pauses between its attempts and looks.
+    /// A replica ignores the pauses between its attempts and inspections (`Step::Look`).
     NeverPauses,
     /// The winner sends its mark only once.
     MarksOnce,
-    /// A replica that cannot extend its claim fails, or takes its own keys for another winner's.
+    /// A replica that cannot extend its claim fails (`FailsWithClaim`), or mistakes its own keys
+    /// for another winner's keys (`TrustsOwnKeys`).
     FailsWithClaim,
     TrustsOwnKeys,
     /// The keys of a winner expire with `keep`.
     NoSurplus,
-    /// A call without a wait gives up at once in an outage, or only after 10 s.
+    /// In an outage, a call without a wait fails immediately (`NoPatience`), or only after 10 s
+    /// (`LongPatience`).
     NoPatience,
     LongPatience,
-    /// Nodes without the winner's key are filled at each rejection, by the script of the mark, or
-    /// only after a majority has stored the mark.
+    /// Nodes without the winner's key are filled at each rejection (`FillsAtOnce`), by the script
+    /// of the mark (`FillsInScript`), or only after a majority has stored the mark
+    /// (`FillsAfterMajority`).
     FillsAtOnce,
     FillsInScript,
     FillsAfterMajority,
@@ -117,13 +120,14 @@ pub(crate) enum End {
 pub(crate) struct Outcome {
     /// How each replica has ended, unless it is frozen.
     pub(crate) ends: Vec<End>,
-    /// Replicas that skipped the job as running although none had won it and was still going to run
-    /// it, or as done although none had finished it.
+    /// The number of replicas that skipped the job without a basis: as running although no replica
+    /// had won the job and was still going to run it, or as done although no replica had finished
+    /// it.
     pub(crate) baseless_skips: usize,
     pub(crate) max_requests: u64,
     /// How many nodes have the mark shortly before `keep` has passed, and shortly after.
     pub(crate) marks: [usize; 2],
-    /// Whether the winner has given up its mark, which a driver reports.
+    /// Whether the winner has stopped retrying its unconfirmed mark, which a driver reports.
     pub(crate) is_mark_unconfirmed: bool,
 }
 
@@ -187,10 +191,11 @@ impl Scenario {
 struct Replica {
     contest: Contest,
     began: u64,
-    /// The number of the look that is awaited. Answers to earlier ones are dropped.
+    /// The number of the pending inspection. Replies to earlier inspections are dropped.
     look: u64,
     requests: u64,
-    /// From the grant of its claim until it has released the lock, or for good.
+    /// The interval from the grant of the replica's claim until its release; unbounded if it never
+    /// releases.
     won: Option<(u64, u64)>,
     mark: Option<(Marking, Token)>,
 }
@@ -216,20 +221,20 @@ enum Stage {
     Over,
 }
 
-/// These events have the number of a replica.
+/// An event of this world. Its number identifies a replica.
 enum Own {
-    /// The look with this number is over.
+    /// The inspection with this number is over.
     Step(u64),
     Attempt,
     Look(NodeId, u64),
     Sighting(NodeId, u64, Value),
-    /// For the session with this number.
+    /// A reply for the session with this number.
     Reply(usize, CommandId, Reply),
     Extend(usize),
     Worked(usize),
-    /// The latest round of the mark has had its time.
+    /// The latest round of the mark has timed out.
     MarkRound,
-    /// The fills after that round have had theirs.
+    /// The fills after that round have timed out.
     NextMark,
     SendMark(NodeId, u64),
     Mark(NodeId, u64),
@@ -340,7 +345,7 @@ impl World {
                     let at = self.arrival(due(after));
                     self.count(replica);
                     self.kernel.at(at, replica, Own::Look(node, look));
-                    // A driver goes on when all have answered, or after a second.
+                    // A driver continues when all nodes have replied, or after a second.
                     let may_hang = matches!(
                         self.scenario.fault,
                         Some(Fault::Hang | Fault::Loss | Fault::Stall)
@@ -371,7 +376,7 @@ impl World {
         self.drive(self.sessions.len() - 1);
     }
 
-    /// A frozen replica gets no inputs.
+    /// Passes an input to a session, unless its replica is frozen.
     fn input(&mut self, hold: usize, input: impl FnOnce(&mut Session, Instant)) {
         let Hold { replica, session, .. } = &mut self.sessions[hold];
         if *replica > 0 || self.scenario.fault != Some(Fault::Frozen) {
@@ -518,7 +523,8 @@ impl World {
         }
     }
 
-    /// The invariant: a skip has a winner. It reads only what the replicas did, not the nodes.
+    /// Records a skip, and checks the invariant that every skip has a winner. The check reads only
+    /// what the replicas did, not the nodes.
     fn skip(&mut self, replica: usize, end: End) {
         let began = self.replicas[replica].began;
         let has_won = |other: &Replica| other.won.is_some_and(|(_, until)| until >= began);
@@ -620,7 +626,7 @@ fn nanos(duration: Duration) -> u64 {
     duration.as_nanos() as u64
 }
 
-/// Passes on an answer of a node in the form of the protocol.
+/// Converts a node's reply to a `wire::Value`, and passes it to `read`.
 fn lend<T>(value: &Value, read: impl FnOnce(&wire::Value<'_>) -> T) -> T {
     let Value::Array(items) = value else { panic!("a script has answered {value:?}") };
     let items = items.iter().map(|item| match item {

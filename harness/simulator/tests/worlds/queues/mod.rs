@@ -1,6 +1,7 @@
-//! One queue for every waiter (R18, R19), in virtual time: the shipped `Session` on model nodes.
+//! Tests that all waiters share one queue (R18, R19), in virtual time: the shipped `Session` on
+//! model nodes.
 //!
-//! Left out: extensions, the restart guard, the time to connect, and the time that a node needs.
+//! Not modelled: extensions, the restart guard, connection setup, and a node's processing time.
 
 mod world;
 
@@ -12,11 +13,11 @@ use crate::kernel::MS;
 use crate::seed::{first_seed, seeds};
 
 const SEEDS: u64 = 20;
-/// In a rare run, most waiters fail together. One such run must not decide a rate of 3 %.
+/// In a rare run, most waiters fail together. A single outlier must not decide a rate of 3%.
 const SEEDS_FOR_RATES: u64 = 100;
 const ALL_KINDS: [Kind; 5] = [Http, Poller, Listener, Unreachable, Released];
 
-/// Clients that come at once, wait for up to 10 s, and work for 20 ms.
+/// Returns clients that arrive concurrently, wait for up to 10 s, and work for 20 ms.
 const fn writers(clients: u64, kind: Kind) -> Group {
     Group {
         kind,
@@ -36,7 +37,7 @@ const fn readers(clients: u64, kind: Kind) -> Group {
     Group { is_reader: true, ..writers(clients, kind) }
 }
 
-/// A writer that has the lock before the others come.
+/// Returns a writer that holds the lock before the other clients arrive.
 const fn holder(hold_ms: u64) -> Group {
     Group { start_ms: 0, hold_ms, ..writers(1, Listener) }
 }
@@ -85,7 +86,8 @@ fn forty_requests_nearly_always_serve_a_short_queue_on_five_nodes() {
     assert!(!with(Some(Bug::HalfBudget)).fails_rarely());
 }
 
-/// Beyond its budget, a session still releases a key that was set late, and seals a fence again.
+/// Beyond its budget, a session still releases a key that was set late, and retries the seal of a
+/// fence.
 #[test]
 fn a_long_queue_on_five_nodes_rarely_takes_more_than_forty_requests() {
     let is_rare = |hold_ms, bug| {
@@ -94,7 +96,7 @@ fn a_long_queue_on_five_nodes_rarely_takes_more_than_forty_requests() {
         figures.beyond_forty_requests <= figures.calls_over_http / 200
     };
     assert!(is_rare(20, None));
-    // Behind longer work, most waiters spend all that they may.
+    // With longer holds, most waiters use up their budget.
     assert!(is_rare(2_000, None) && !is_rare(2_000, Some(Bug::DoubleBudget)));
 }
 
@@ -147,7 +149,7 @@ fn a_dead_poller_blocks_writers_for_a_second_and_readers_for_six() {
             measure("  canary", Scenario { bug: Some(Bug::PlacesNeverLapse), ..far(&groups) });
         assert!(canary.failed > 0);
 
-        // It has died at 150 ms, and the readers that come from 6.2 s on try only once.
+        // The poller has died at 150 ms, and the readers that arrive from 6.2 s on try only once.
         let reading = Group { is_reader: true, ..holder(9_000) };
         let once = Group { start_ms: 6_200, wait_ms: 0, ..readers(1, kind) };
         assert!(measure("  a reader after 6 s", far(&[reading, dead, once])).failed == 0);
@@ -165,7 +167,7 @@ fn waiters_of_all_kinds_are_served_in_spite_of_faults() {
     use Fault::{Down, Hang, OtherList, Reorder, Restart, Skew};
     let mixed = ALL_KINDS.map(|kind| Group { step_ms: 50, ..writers(4, kind) });
     let mixed = [&[holder(1_000), readers(2, Http), readers(2, Listener)][..], &mixed].concat();
-    // On five nodes, 40 requests leave ten peeks, which do not last through faults.
+    // On five nodes, 40 requests leave ten peeks, which is too few to outlast faults.
     let unlimited: Vec<_> = mixed.iter().copied().filter(|group| group.kind != Http).collect();
     let pollers = [holder(1_000), writers(20, Http)];
     let one = [holder(5_000), writers(1, Http)];
@@ -187,14 +189,14 @@ fn waiters_of_all_kinds_are_served_in_spite_of_faults() {
     let canary = Scenario { fault: Some(Hang), bug: Some(Bug::HalfBudget), ..far(&pollers) };
     assert!(!measure_rates("  canary", canary).fails_rarely());
 
-    // That is 1 in 500 of the calls over HTTP.
+    // This limit is 1 in 500 of the calls over HTTP.
     let rarely = 30;
     assert!(beyond_forty_requests <= rarely);
     let canary = Scenario { fault: Some(Down), bug: Some(Bug::DoubleBudget), ..far(&one) };
     assert!(measure_rates("  canary", canary).beyond_forty_requests > rarely);
 }
 
-/// R6: the release that leaves a queue can overtake the one that joins it.
+/// R6: the release that leaves a queue can overtake the release that joins the queue.
 #[test]
 fn a_waiter_that_gives_up_while_it_joins_leaves_no_place_behind() {
     for waiter in ALL_KINDS.into_iter().flat_map(|kind| [writers(1, kind), readers(1, kind)]) {
@@ -266,7 +268,7 @@ fn a_reader_comes_in_unless_a_live_writer_is_ahead() {
     }
 }
 
-/// A script looks at only `MAX_STEPS` waiters, so it cannot see whether a writer is behind them.
+/// A script scans only `MAX_STEPS` waiters, so it cannot see whether a writer is behind them.
 #[test]
 fn more_readers_than_a_script_sees_follow_the_last_writer_and_starve_no_other() {
     // Returns when the last client of the first group gets the lock for the first time.
@@ -285,7 +287,8 @@ fn more_readers_than_a_script_sees_follow_the_last_writer_and_starve_no_other() 
             last_grant_ms(&[many, reading, Group { wait_ms, ..writers(1, Listener) }], 0, seed)
         });
 
-        // The readers overlap each other for 8 s, so the lock never becomes free by itself.
+        // The readers overlap each other for 8 s, so the lock never becomes free unless later
+        // readers are kept out.
         let second = Group { start_ms: 800, ..writers(1, Listener) };
         let later = Group { start_ms: 900, step_ms: 40, ..Group { clients: 8, ..many } };
         let writer = last_grant_ms(&[second, holder(1_000), many, later], 8_000, seed);
@@ -312,7 +315,7 @@ fn the_invariants_catch_planted_bugs() {
 /// The sums and extremes of all seeds. Dead clients do not count.
 #[derive(Debug, Default)]
 struct Figures {
-    /// Of each group.
+    /// The number of grants to each group.
     grants: Vec<u64>,
     failed: u64,
     calls_over_http: u64,
@@ -328,7 +331,7 @@ struct Figures {
     hand_over_ms: f64,
     max_hand_over_ms: u64,
     max_wait_ms: u64,
-    /// Nine of ten calls over HTTP make no more.
+    /// The 90th percentile of the requests per call over HTTP.
     usual_requests: u64,
     max_requests: u64,
 }
@@ -352,7 +355,7 @@ fn measure_rates(name: &str, scenario: Scenario<'_>) -> Figures {
     measure_seeds(SEEDS_FOR_RATES, name, scenario)
 }
 
-/// Runs so many seeds, and checks the costs that no scenario may exceed.
+/// Runs `count` seeds, and checks the costs that no scenario may exceed.
 fn measure_seeds(count: u64, name: &str, scenario: Scenario<'_>) -> Figures {
     let mut figures = Figures { grants: vec![0; scenario.groups.len()], ..Figures::default() };
     let (mut hand_overs, mut requests) = (Vec::new(), Vec::new());
@@ -403,7 +406,7 @@ fn is_affordable(scenario: &Scenario<'_>, call: &Call, waited_ms: u64) -> bool {
     match group.kind {
         Http if scenario.bug == Some(Bug::DoubleBudget) => true,
         Http if group.wait_ms > 10_000 => call.requests <= 25 * nodes,
-        // One round more is rare, which the tests with five nodes and with faults check.
+        // One extra round is rare, which the tests with five nodes and with faults check.
         Http if nodes == 5 || scenario.fault.is_some() => call.requests <= 40 + nodes,
         Http => call.requests <= 40,
         Poller | Unreachable | Listener | Released => is_calm,

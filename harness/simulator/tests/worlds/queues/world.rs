@@ -1,4 +1,4 @@
-//! A driver for the clients of one lock, the nodes that they ask, and the invariants.
+//! A driver for the clients of one lock, their nodes, and the invariants.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -17,9 +17,9 @@ const MAX_NODES: usize = 5;
 pub(crate) struct Scenario<'a> {
     pub(crate) groups: &'a [Group],
     pub(crate) nodes: usize,
-    /// Each message takes half of it, give or take 30 %.
+    /// The round-trip time. Each message takes half of it, ±30%.
     pub(crate) round_trip_us: u64,
-    /// Until then, a client acquires again as soon as it is done.
+    /// Until this time, a client acquires again as soon as it is done.
     pub(crate) busy_ms: u64,
     pub(crate) fault: Option<Fault>,
     pub(crate) bug: Option<Bug>,
@@ -31,16 +31,16 @@ pub(crate) struct Group {
     pub(crate) kind: Kind,
     pub(crate) clients: u64,
     pub(crate) is_reader: bool,
-    /// When the first client begins, and how much later each further one does.
+    /// When the first client begins. Each further client begins `step_ms` later.
     pub(crate) start_ms: u64,
     pub(crate) step_ms: u64,
     pub(crate) wait_ms: u64,
     /// When the application cancels a call that still waits.
     pub(crate) cancel_ms: Option<u64>,
-    /// Replaces the default delays between attempts.
+    /// Overrides the default delays between attempts.
     pub(crate) delay_ms: Option<u64>,
     pub(crate) hold_ms: u64,
-    /// It stops without a word as soon as it is in the queues.
+    /// Whether each client crashes as soon as it is in the queues, without leaving them.
     pub(crate) dies: bool,
 }
 
@@ -50,27 +50,27 @@ pub(crate) enum Kind {
     Http,
     /// A poller without a budget, as on a cluster.
     Poller,
-    /// It subscribes when it first has to wait.
+    /// A listener, which subscribes when it first has to wait.
     Listener,
-    /// A listener that the nodes take for a poller.
+    /// A listener that the nodes treat as a poller.
     Unreachable,
     /// A listener with a driver for `Session::acquire`.
     Released,
 }
 
-/// Unless it says otherwise, a fault concerns the first node.
+/// A fault. Unless its description says otherwise, it affects the first node.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Fault {
     Down,
-    /// It stops answering after 300 ms.
+    /// The node becomes unresponsive after 300 ms.
     Hang,
-    /// It restarts empty after 300 ms, and so lacks the holder's key.
+    /// The node restarts without data after 300 ms, and so lacks the holder's key.
     Restart,
     /// The clocks of the nodes are 2 s apart.
     Skew,
-    /// All messages may overtake each other, and some are late.
+    /// All messages may be reordered, and some are late.
     Reorder,
-    /// For 3 s, it has the key of a client with other nodes (R20).
+    /// For 3 s, the node has the key of a client with another list of nodes (R20).
     OtherList,
     /// All nodes run the scripts of an earlier release.
     ReleasedScripts,
@@ -89,7 +89,7 @@ pub(crate) enum Bug {
     AlwaysFree,
     /// Over HTTP, the driver allows half of the requests.
     HalfBudget,
-    /// It allows twice as many.
+    /// Over HTTP, the driver allows twice as many requests.
     DoubleBudget,
 }
 
@@ -98,15 +98,15 @@ pub(crate) struct Call {
     pub(crate) group: usize,
     pub(crate) began: u64,
     pub(crate) granted: Option<u64>,
-    /// When it released the lock, gave up, or died.
+    /// When the call released the lock, failed, or crashed.
     pub(crate) ended: Option<u64>,
     pub(crate) requests: u64,
     pub(crate) peeks: u64,
     client: usize,
     session: Session,
-    /// The latest release with which it has joined each node's queue.
+    /// The latest release with which the call has joined each node's queue.
     joins: [Option<Op>; MAX_NODES],
-    /// Since when it is in the queues of a majority.
+    /// The time since which the call is in the queues of a majority.
     queued: Option<u64>,
 }
 
@@ -121,9 +121,10 @@ pub(crate) struct Outcome {
     pub(crate) calls: Vec<Call>,
     /// The times from a release to the next grant.
     pub(crate) hand_overs: Vec<u64>,
-    /// Grants beside a holder, unless both are readers.
+    /// The number of grants that overlap a holder, unless both clients are readers.
     pub(crate) overlaps: u64,
-    /// Grants to a call that began when a waiter was in the queues, unless both are readers.
+    /// The number of grants that overtook a waiter, which was already queued when the granted call
+    /// began, unless both are readers.
     pub(crate) passes: u64,
     /// Keys and waiters that the nodes have after the last command.
     pub(crate) leftovers: u64,
@@ -169,7 +170,7 @@ impl Scenario<'_> {
 }
 
 enum Own {
-    /// A client, whose number comes in place of a call's, acquires.
+    /// A client acquires. The event's number identifies the client instead of a call.
     Begin,
     Fault,
     Subscribed,
@@ -180,7 +181,7 @@ enum Own {
 struct Client {
     group: usize,
     list: NodeList,
-    /// The first half of its nonces.
+    /// The first half of the client's nonces.
     id: [u8; 8],
     is_subscribed: bool,
 }
@@ -382,7 +383,7 @@ impl<const R: usize, const W: usize> World<'_, R, W> {
         self.send(number, node, answer);
     }
 
-    /// The operation as the node understands it. `None` if a planted bug drops it.
+    /// Returns the operation as the node interprets it, or `None` if a planted bug drops it.
     fn as_run(&self, number: usize, node: NodeId, wall: u64, op: Op) -> Option<Op> {
         let Op::Release { token, position } = op else { return Some(correct_proposal(wall, op)) };
         let (Scenario { fault, bug, .. }, call) = (self.scenario, &self.outcome.calls[number]);

@@ -1,6 +1,6 @@
-//! Semaphores in virtual time: calls arrive at random, and wait for up to 10 s.
+//! Tests semaphores in virtual time: calls arrive at random, and wait for up to 10 s.
 //!
-//! Left out: fences, renewals, pipelines, and the line within a client.
+//! Not modelled: fences, renewals, pipelines, and the local queue within a client.
 
 mod world;
 
@@ -13,7 +13,7 @@ use crate::seed::seeds;
 const OVERTAKEN_AFTER: u64 = 5_000 * MS;
 /// Each transport gets about 30,000 calls, so this is a rate of 1 in 1,000.
 const RARE: usize = 30;
-/// The HTTP requests of a call. They last for five attempts.
+/// The budget of HTTP requests per call, which is enough for five attempts.
 const BUDGET: u64 = 40;
 /// If a node accepts an attempt that has already failed, its key is released beyond the budget.
 const MAX_REQUESTS: u64 = BUDGET + 5;
@@ -51,7 +51,7 @@ fn each_planted_bug_breaks_its_rule() {
     }
 }
 
-/// Returns each size, load, distance and fault once, with a seed.
+/// Returns each combination of size, load, latency and fault once, with a seed.
 fn scenarios(is_http: bool) -> impl Iterator<Item = (Scenario, u64)> {
     let faults = [None, Some(Fault::LongJobs), Some(Fault::Hang), Some(Fault::Deaths)];
     seeds(96).enumerate().map(move |(index, seed)| {
@@ -76,7 +76,7 @@ fn measure(is_http: bool) -> Figures {
     figures
 }
 
-/// The number of calls in all runs, and of those that have gone wrong in each way.
+/// The number of calls in all runs, and the number that have gone wrong in each way.
 #[derive(Debug, Default)]
 struct Figures {
     is_http: bool,
@@ -114,9 +114,11 @@ impl Figures {
         print_waits(scenario, &calls);
     }
 
+    /// Returns the violated rules.
+    ///
     /// Four rules are rates. Over HTTP, a call can lose the race of its last attempt while another
-    /// permit is free, or split the vote in each attempt. On sockets, a waiter can stand in the
-    /// queues of two long jobs, or miss its turn in a split vote.
+    /// permit is free, or split the vote in each attempt. On sockets, a waiter can be queued behind
+    /// two long jobs, or miss its turn in a split vote.
     fn broken_rules(&self) -> Vec<&'static str> {
         let max_beside_a_free_permit = if self.is_http { RARE } else { 0 };
         let rules = [
@@ -142,7 +144,7 @@ fn holders(calls: &[Call], at: u64) -> usize {
 }
 
 fn is_overtaken(waiter: &Call, calls: &[Call]) -> bool {
-    // A waiter leaves its queues a few round trips before it gives up.
+    // A waiter leaves its queues a few round trips before it times out.
     let leaves_at = waiter.failed.map(|_| waiter.began + WAIT - 500 * MS);
     let Some(end) = waiter.granted.or(leaves_at) else { return false };
 

@@ -1,4 +1,4 @@
-//! Calls that search for permits with the drivers' own loop, and the nodes that they ask.
+//! Calls that search for permits with the drivers' own loop, and their nodes.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -31,7 +31,7 @@ pub(crate) struct Scenario {
 pub(crate) enum Fault {
     /// Three jobs of 100 take twenty times as long.
     LongJobs,
-    /// The first node never answers.
+    /// The first node never replies.
     Hang,
     /// Every tenth call dies if it is between two attempts after 400 ms.
     Deaths,
@@ -45,9 +45,9 @@ pub(crate) enum Bug {
     ShortWait,
     /// Reads show all permits as taken.
     NeverFree,
-    /// The waits of a call go on after its first grant.
+    /// A call keeps waiting for other permits after its first grant.
     KeepsSecond,
-    /// Calls on sockets only poll, as those over HTTP do.
+    /// Calls on sockets only poll, as calls over HTTP do.
     NeverQueues,
     /// A call queues as the latest arrival whenever it changes its queue.
     ForgetsArrival,
@@ -61,10 +61,10 @@ pub(crate) struct Call {
     pub(crate) began: u64,
     pub(crate) granted: Option<u64>,
     pub(crate) released: u64,
-    /// When it gave up, and for how long a permit had been free then.
+    /// When the call failed, and how long a permit had been free at that time.
     pub(crate) failed: Option<(u64, u64)>,
     pub(crate) requests: u64,
-    /// Whether it got a permit for which a clearly earlier call was queueing.
+    /// Whether the call got a permit for which a clearly earlier call was queued.
     pub(crate) has_jumped_its_queue: bool,
     is_dead: bool,
 }
@@ -76,7 +76,7 @@ impl Call {
 }
 
 impl Scenario {
-    /// Returns the calls, and how many permits are still taken after the last one.
+    /// Returns the calls, and how many permits are still taken after the last call.
     pub(crate) fn run(self, seed: u64) -> (Vec<Call>, usize) {
         let world = &RefCell::new(World {
             scenario: self,
@@ -208,13 +208,13 @@ impl Drop for Guard<'_> {
 struct Lock {
     call: usize,
     permit: usize,
-    /// When it began to wait, until its call gives it up.
+    /// When the acquire began to wait; `None` once its call has dropped it.
     waits_since: Option<u64>,
     session: Session<&'static str>,
     result: Option<Result<(), Error>>,
 }
 
-/// These events have the number of a call.
+/// An event of this world. Its number identifies a call.
 enum Own {
     Wake,
     Death,
@@ -224,7 +224,8 @@ struct World {
     scenario: Scenario,
     quorum: Quorum,
     kernel: Kernel<Own>,
-    /// For each permit, its key on each node, and when a command last met a key there.
+    /// For each permit, its key on each node. `used_at` is when a command last saw a key for that
+    /// permit.
     nodes: Vec<[Node; NODES]>,
     used_at: Vec<u64>,
     calls: Vec<Call>,
@@ -232,7 +233,7 @@ struct World {
 }
 
 impl World {
-    /// Handles events up to the next one of a living call, and returns that call. Stops at `end`.
+    /// Handles events up to the next event of a live call, and returns that call. Stops at `end`.
     fn advance(&mut self, end: u64) -> Option<usize> {
         loop {
             let (number, due) = self.kernel.advance().filter(|_| self.kernel.wall() < end)?;
@@ -241,7 +242,8 @@ impl World {
             match due {
                 Due::Command(command) => self.run_command(number, command),
                 Due::Input(it) => self.input(number, |session, now| it.apply(session, list, now)),
-                // A process that dies with a key leaves it until it expires, as for any lock.
+                // A process that crashes with a key leaves the key until it expires, as for any
+                // lock.
                 Due::Own(Own::Death) => {
                     let mut locks = self.locks.iter().filter(|it| it.call == call);
                     self.calls[call].is_dead = self.calls[call].granted.is_none()
