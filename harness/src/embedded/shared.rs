@@ -184,7 +184,7 @@ impl Machine {
             return Some(Value::encode_push("subscribe", channel, &channel_count));
         }
 
-        let reply = self.answer_doctor(args).unwrap_or_else(|| self.run_on_data(args));
+        let reply = self.handle_doctor_command(args).unwrap_or_else(|| self.run_on_data(args));
         if self.state == State::Mute { None } else { Some(reply.encode()) }
     }
 
@@ -203,7 +203,7 @@ impl Machine {
 
     /// Handles the commands that only `redlatch doctor` sends. Returns `None` for any other
     /// command.
-    fn answer_doctor(&self, args: &[&[u8]]) -> Option<Value> {
+    fn handle_doctor_command(&self, args: &[&[u8]]) -> Option<Value> {
         match args {
             [command] if command.eq_ignore_ascii_case(b"TIME") => {
                 let micros = self.clock.read(self.elapsed_nanos()) / NANOS_PER_MICRO;

@@ -38,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A node that does not reply within this time counts as unreachable. The poll still waits for its
 /// reply.
-const MAX_SILENCE: Duration = Duration::from_millis(20);
+const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(20);
 
 /// The read-only script for one poll. Returns the value and `PTTL` of each key, whether the restart
 /// guard's marker matches the server's `run_id`, and whether the node is in quarantine.
@@ -301,14 +301,14 @@ impl Poller {
 
         let poll_command = self.poll_command.clone();
         loop {
-            let (sent_at, answer) = self.request(&mut frames, &mut writer, &poll_command).await?;
-            self.record_answer(sent_at, answer)?;
+            let (sent_at, reply) = self.request(&mut frames, &mut writer, &poll_command).await?;
+            self.record_reply(sent_at, reply)?;
             time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Sends a command, and returns its send time and reply. After `MAX_SILENCE`, records the node
-    /// as unreachable, and keeps waiting.
+    /// Sends a command, and returns its send time and reply. After `UNRESPONSIVE_AFTER`, records
+    /// the node as unreachable, and keeps waiting.
     async fn request(
         &mut self,
         frames: &mut Frames<OwnedReadHalf>,
@@ -318,7 +318,7 @@ impl Poller {
         let sent_at = self.origin.elapsed();
         writer.write_all(command).await?;
 
-        let frame = match time::timeout(MAX_SILENCE, frames.next()).await {
+        let frame = match time::timeout(UNRESPONSIVE_AFTER, frames.next()).await {
             Ok(frame) => frame?,
             Err(_) => {
                 self.record_unreachable(sent_at);
@@ -327,12 +327,12 @@ impl Poller {
         };
 
         let frame = frame.ok_or(io::ErrorKind::UnexpectedEof)?;
-        Ok((sent_at, reply::answer(&frame)))
+        Ok((sent_at, reply::parse(&frame)))
     }
 
     /// Records the reply to the poll that was sent at `sent_at`.
-    fn record_answer(&mut self, sent_at: Duration, answer: Answer) -> io::Result<()> {
-        let reply = PollReply::parse(answer, self.guard)?;
+    fn record_reply(&mut self, sent_at: Duration, reply: Answer) -> io::Result<()> {
+        let reply = PollReply::parse(reply, self.guard)?;
         self.record_poll_time(sent_at);
 
         for (key_index, state) in reply.key_states.into_iter().enumerate() {
@@ -439,8 +439,8 @@ fn parse_key_state(reply: Answer, may_vote: bool) -> io::Result<Seen> {
 }
 
 /// Unpacks a reply that has to be an array of `N` elements.
-fn into_array<const N: usize>(answer: Answer) -> io::Result<[Answer; N]> {
-    let Answer::Array(elements) = answer else { return Err(unexpected_reply()) };
+fn into_array<const N: usize>(reply: Answer) -> io::Result<[Answer; N]> {
+    let Answer::Array(elements) = reply else { return Err(unexpected_reply()) };
     elements.try_into().map_err(|_| unexpected_reply())
 }
 

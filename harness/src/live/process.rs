@@ -28,7 +28,7 @@ const KILL_PASSES: usize = 3;
 /// A request to the forking thread.
 struct Job {
     command: Command,
-    answer: SyncSender<io::Result<Child>>,
+    reply_to: SyncSender<io::Result<Child>>,
 }
 
 /// The channel to the forking thread. A static is never dropped, so the thread never ends.
@@ -45,9 +45,9 @@ pub fn spawn(mut command: Command) -> io::Result<Child> {
     #[cfg(target_os = "linux")]
     die_with_parent(&mut command);
 
-    let (answer, result) = mpsc::sync_channel(1);
+    let (reply_to, result) = mpsc::sync_channel(1);
     let thread_ended = || io::Error::other("the thread that starts processes ended");
-    spawner()?.send(Job { command, answer }).map_err(|_| thread_ended())?;
+    spawner()?.send(Job { command, reply_to }).map_err(|_| thread_ended())?;
     result.recv().map_err(|_| thread_ended())?
 }
 
@@ -62,7 +62,7 @@ fn spawner() -> io::Result<Sender<Job>> {
     thread::Builder::new().name("spawner".into()).spawn(move || {
         for mut job in jobs {
             // If the caller no longer waits for the child, this thread has to kill it.
-            if let Err(mpsc::SendError(child)) = job.answer.send(job.command.spawn()) {
+            if let Err(mpsc::SendError(child)) = job.reply_to.send(job.command.spawn()) {
                 kill_and_wait(child);
             }
         }

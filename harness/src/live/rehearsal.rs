@@ -209,7 +209,7 @@ impl Rehearsal {
 }
 
 /// Returns `true` if this fault removes a node's locks at the moment when it is injected.
-const fn destroys_locks_at_once(fault: &Fault) -> bool {
+const fn destroys_locks_immediately(fault: &Fault) -> bool {
     use FaultKind::{Crash, Evict, Flush, Jump};
     matches!(fault.kind, Evict | Flush | Jump { .. } | Crash { keep: Keep::Synced | Keep::Nothing })
 }

@@ -1,15 +1,15 @@
 //! The workload of the clients: contend for a few resources, work under the lock, and release it.
 //!
-//! A `Worker` alternates between a rest and a *turn*, in which it locks one resource once. It
+//! A `Worker` alternates between a rest and a *cycle*, in which it locks one resource once. It
 //! records each call for the judge. Faults pause or kill its client through an `Order`.
 
 mod calls;
 mod control;
+mod cycle;
 mod final_checks;
 mod hold;
 mod orders;
 mod output;
-mod turn;
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -141,12 +141,12 @@ impl Worker {
     /// Runs the workload until the run stops, or the client dies or hangs.
     pub(super) async fn run(mut self) -> Self {
         while !self.shared.lifecycle.is_stopped() {
-            if self.take_turn().await.is_err() || self.rest().await.is_err() {
+            if self.run_cycle().await.is_err() || self.rest().await.is_err() {
                 break;
             }
         }
 
-        self.give_up_reservation();
+        self.cancel_reservation();
         // Close the channel and drop its orders, so that no fault waits for a stopped worker.
         let (_, closed_channel) = mpsc::channel(1);
         self.orders = closed_channel;

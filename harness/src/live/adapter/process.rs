@@ -189,9 +189,9 @@ impl Adapter {
             options: (&init.options).into(),
         };
         let parse = |fields: Fields| Ok((fields.limits()?, fields.hello()?));
-        let answer = self.request("init", op, parse, patience).await?;
+        let reply = self.request("init", op, parse, patience).await?;
 
-        let (limits, hello) = answer.outcome.map_err(AdapterError::Refused)?;
+        let (limits, hello) = reply.outcome.map_err(AdapterError::Refused)?;
         self.limits = limits;
         Ok(hello)
     }

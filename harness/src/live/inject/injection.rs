@@ -27,7 +27,7 @@ use crate::live::workload::Order;
 use crate::plan::{Direction, FaultKind, Keep, Tier};
 
 /// The delay between retries.
-const RETRY_PAUSE: Duration = Duration::from_millis(2);
+const RETRY_DELAY: Duration = Duration::from_millis(2);
 
 /// How long to try to occupy a key, or to wait for the command that a fault targets.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(2);
@@ -501,7 +501,7 @@ impl<'a> Injection<'a> {
         // On a slow machine, the run stretches all its times by this scale.
         let deadline = Instant::now() + self.context.cues.scale.of(TARGET_TIMEOUT);
         while !has_fired() && Instant::now() < deadline {
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
         has_fired()
     }
@@ -601,7 +601,7 @@ fn set_foreign_key(
         if matches!(reply, redis::Value::Okay) {
             return Ok(true);
         }
-        thread::sleep(RETRY_PAUSE);
+        thread::sleep(RETRY_DELAY);
     }
     Ok(false)
 }

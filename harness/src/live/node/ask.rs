@@ -25,11 +25,11 @@ pub fn ask<T: FromRedisValue>(
 
     // A blocking connection with a timeout fails with `EINTR` if the process is stopped and
     // resumed, and redis-rs cannot retry that read.
-    let answer = block_on(async {
+    let reply = block_on(async {
         let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
         redis::Cmd::new().arg(args).query_async(&mut connection).await
     })?;
-    Ok(redis::from_redis_value(answer)?)
+    Ok(redis::from_redis_value(reply)?)
 }
 
 /// Runs `future` on another thread, because the calling thread may be inside a runtime.

@@ -100,11 +100,11 @@ impl dyn Node + '_ {
             return self.query(args);
         }
 
-        let answer = self.url().into_connection_info().and_then(|server| {
+        let reply = self.url().into_connection_info().and_then(|server| {
             let settings = server.redis_settings().clone().set_db(database.into());
             ask(server.set_redis_settings(settings), args, COMMAND_TIMEOUT)
         });
-        answer.map_err(|error| NodeError::failed(self.name(), args[0], error))
+        reply.map_err(|error| NodeError::failed(self.name(), args[0], error))
     }
 
     /// Returns the server's wall-clock time, since the Unix epoch.

@@ -504,8 +504,8 @@ impl Container {
         F: Future<Output = Result<T, EngineError>> + Send + 'static,
     {
         let id = self.id.clone();
-        let answer = self.engine.call(|docker| make_request(docker, id));
-        answer.map_err(|error| NodeError::failed(&self.node_name, what, error))
+        let response = self.engine.call(|docker| make_request(docker, id));
+        response.map_err(|error| NodeError::failed(&self.node_name, what, error))
     }
 
     fn inspect(&self) -> Result<ContainerInspectResponse, NodeError> {

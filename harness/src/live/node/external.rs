@@ -62,8 +62,8 @@ impl Backend for External {
 
         in_parallel(count, |index| {
             let node = ExternalNode::new(index, &self.urls[index], self.is_disposable)?;
-            let answers = ping(&node.url);
-            answers.map_err(|error| NodeError::failed(&node.name, "answer", error))?;
+            let pong = ping(&node.url);
+            pong.map_err(|error| NodeError::failed(&node.name, "answer", error))?;
             Ok(Arc::new(node) as Arc<dyn Node>)
         })
     }

@@ -39,11 +39,11 @@ pub fn launch<T, E: Display>(
     // If the harness is killed, its cleanup finds the server through this file.
     fs::write(folder.join(workspace::PID_FILE), format!("{}\n", process.id()))?;
 
-    let answered = wait_for(probe, || process.is_running());
+    let ready = wait_for(probe, || process.is_running());
     // Unlink libfaketime's files now, so that they cannot leak if the server is killed.
     clock::forget_shared_memory(process.id());
 
-    if let Err(error) = answered {
+    if let Err(error) = ready {
         let quoted = last_lines(&fs::read(output_path)?);
         let message = format!("{program} did not start: {error}; its output:\n{quoted}");
         return Err(io::Error::other(message));

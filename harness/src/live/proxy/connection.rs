@@ -328,14 +328,14 @@ async fn run_server_side(
     let (reader, writer) = server.split();
     let (pending_sender, pending) = mpsc::unbounded_channel();
     let forwarding = write_requests(writer, &shared, requests, pending_sender);
-    let answering = read_replies(Frames::new(reader), &shared, pending, deliveries);
+    let replying = read_replies(Frames::new(reader), &shared, pending, deliveries);
 
     // If the requests end first, wait for their replies. If the replies end first, the server has
     // closed the connection, so no request can be written any more.
-    tokio::pin!(forwarding, answering);
+    tokio::pin!(forwarding, replying);
     tokio::select! {
-        () = &mut forwarding => drop(answering.await),
-        _ = &mut answering => {}
+        () = &mut forwarding => drop(replying.await),
+        _ = &mut replying => {}
     }
 }
 
@@ -423,10 +423,10 @@ impl Delivery {
 impl PendingReply {
     /// Logs the reply that has arrived, and decides whether and when the client gets it.
     fn into_delivery(self, frame: Vec<u8>, shared: &Shared) -> Delivery {
-        shared.recorder.mark_answered(self.log_entry, reply::answer(&frame));
+        shared.recorder.mark_replied(self.log_entry, reply::parse(&frame));
         // If a rule has injected a fault into the command, a test may be waiting for this reply.
         if let Some(rule) = &self.rule {
-            rule.note_answer();
+            rule.count_reply();
         }
 
         let link_delay = shared.reply_delay();

@@ -251,7 +251,7 @@ pub(crate) fn with_address(url: &str, addr: SocketAddr) -> String {
     let path_at = rest.find(['/', '?']).unwrap_or(rest.len());
     let (authority, path) = rest.split_at(path_at);
     match authority.rsplit_once('@') {
-        Some((login, _)) => format!("{scheme}://{login}@{addr}{path}"),
+        Some((credentials, _)) => format!("{scheme}://{credentials}@{addr}{path}"),
         None => format!("{scheme}://{addr}{path}"),
     }
 }
@@ -282,7 +282,7 @@ impl Acceptor {
                 biased;
                 message = controls.recv() => {
                     let Some(ControlMessage { control, done }) = message else { return };
-                    task::spawn(answer_after_a_turn(done, self.handle(control).await));
+                    task::spawn(reply_after_yield(done, self.handle(control).await));
                 }
                 // Free the tasks of closed connections.
                 Some(_) = self.connection_tasks.join_next() => {}
@@ -336,7 +336,7 @@ impl Acceptor {
 
 /// Replies to a `Control` after the connections have relayed the data that has arrived. Otherwise a
 /// caller that immediately sends the next `Control` would starve them.
-async fn answer_after_a_turn(done: SyncSender<io::Result<()>>, result: io::Result<()>) {
+async fn reply_after_yield(done: SyncSender<io::Result<()>>, result: io::Result<()>) {
     // The first yield polls the sockets, and the second runs the tasks that the poll has woken.
     task::yield_now().await;
     task::yield_now().await;

@@ -57,7 +57,7 @@ impl LoggedCommand {
             let unbatched_args = member.alone().map(Vec::from).collect();
             let command = Command::new(self.connection, unbatched_args);
             let answer = match &self.answer {
-                Some(Answer::Array(answers)) => answers.get(index).cloned(),
+                Some(Answer::Array(replies)) => replies.get(index).cloned(),
                 // An error, or the lack of a reply, applies to all commands of the batch.
                 other => other.clone(),
             };
@@ -141,7 +141,7 @@ impl fmt::Debug for Answer {
             Self::Integer(number) => write!(f, "{number}"),
             Self::Text(text) => write!(f, "{} bytes", text.len()),
             Self::Error(error) => write!(f, "error {:?}", error.split(' ').next().unwrap_or("")),
-            Self::Array(answers) => f.debug_list().entries(answers).finish(),
+            Self::Array(replies) => f.debug_list().entries(replies).finish(),
             Self::Other => f.write_str("another kind of answer"),
         }
     }
@@ -236,10 +236,10 @@ impl Recorder {
         self.update_entry(entry, |logged, now| logged.at = Some(now));
     }
 
-    pub(super) fn mark_answered(&self, entry: Entry, answer: Answer) {
+    pub(super) fn mark_replied(&self, entry: Entry, reply: Answer) {
         self.update_entry(entry, |logged, now| {
             logged.answered = Some(now);
-            logged.answer = Some(answer);
+            logged.answer = Some(reply);
         });
     }
 
@@ -292,8 +292,8 @@ mod tests {
         let first = recorder.append(0, 0, command("SET"), Fate::Passed);
         recorder.append(1, 0, command("GET"), Fate::Passed);
         let third = recorder.append(0, 1, command("DEL"), Fate::Passed);
-        recorder.mark_answered(third, Answer::Nil);
-        recorder.mark_answered(first, Answer::Integer(1));
+        recorder.mark_replied(third, Answer::Nil);
+        recorder.mark_replied(first, Answer::Integer(1));
         let log = recorder.log();
         assert_eq!((log.commands.len(), log.missed), (2, 1));
         assert_eq!(log.commands[0].answer, Some(Answer::Integer(1)));
@@ -302,7 +302,7 @@ mod tests {
 
         recorder.clear();
         let again = recorder.append(0, 0, command("PING"), Fate::Passed);
-        recorder.mark_answered(first, Answer::Nil);
+        recorder.mark_replied(first, Answer::Nil);
         assert_eq!(recorder.log().commands[0].answer, None, "of one that was cleared away");
         recorder.mark_forwarded(again);
         assert!(recorder.log().commands[0].at.is_some() && recorder.log().missed == 0);
@@ -314,7 +314,7 @@ mod tests {
         let batch = format!("EVALSHA {} 4 a b queue c ere ta 500 tb tc 500", BATCH.sha1);
         let batch = Command::new(1, batch.split(' ').map(Vec::from).collect());
         let entry = recorder.append(0, 0, batch, Fate::Passed);
-        recorder.mark_answered(entry, Answer::Array([1, ALONE, 0].map(Answer::Integer).into()));
+        recorder.mark_replied(entry, Answer::Array([1, ALONE, 0].map(Answer::Integer).into()));
         let commands = recorder.log().without_batches().commands;
         let seen: Vec<_> = commands
             .iter()
@@ -334,11 +334,11 @@ mod tests {
     #[test]
     fn no_token_is_shown() {
         let recorder = Recorder::new(Instant::now());
-        let login = Command::new(1, vec![b"AUTH".into(), b"s3cret".into()]);
-        let entry = recorder.append(0, 0, login, Fate::Passed);
+        let auth = Command::new(1, vec![b"AUTH".into(), b"s3cret".into()]);
+        let entry = recorder.append(0, 0, auth, Fate::Passed);
         let text = || Answer::Text(b"s3cret".into());
         recorder
-            .mark_answered(entry, Answer::Array(vec![text(), Answer::Error("NO s3cret".into())]));
+            .mark_replied(entry, Answer::Array(vec![text(), Answer::Error("NO s3cret".into())]));
         let shown = format!("{recorder:?} {:?}", recorder.log());
         assert!(shown.contains("AUTH") && !shown.contains("s3cret"), "{shown}");
     }

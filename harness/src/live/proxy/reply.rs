@@ -27,7 +27,7 @@ pub(super) fn is_push(mut frame: &[u8]) -> bool {
 }
 
 /// Parses a reply. A reply that is malformed, too large or of a rare type becomes `Answer::Other`.
-pub(in crate::live) fn answer(mut frame: &[u8]) -> Answer {
+pub(in crate::live) fn parse(mut frame: &[u8]) -> Answer {
     parse_value(&mut frame, 0).unwrap_or(Answer::Other)
 }
 
@@ -62,7 +62,7 @@ fn parse_value(rest: &mut &[u8], depth: usize) -> Option<Answer> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Answer, answer, is_push};
+    use super::{Answer, is_push, parse};
 
     #[test]
     fn what_confirms_a_subscription_is_an_answer_and_a_message_is_none() {
@@ -94,7 +94,7 @@ mod tests {
             ("%1\r\n+k\r\n:1\r\n", Answer::Other),
             ("*9999\r\n", Answer::Other),
         ] {
-            assert!(answer(frame.as_bytes()) == expected, "{frame:?}");
+            assert!(parse(frame.as_bytes()) == expected, "{frame:?}");
         }
     }
 }

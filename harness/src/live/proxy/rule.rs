@@ -267,7 +267,7 @@ impl RuleShared {
         self.update(|progress| progress.struck += 1);
     }
 
-    pub(super) fn note_answer(&self) {
+    pub(super) fn count_reply(&self) {
         self.update(|progress| progress.answered += 1);
     }
 

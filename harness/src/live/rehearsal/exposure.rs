@@ -15,7 +15,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{Rehearsal, destroys_locks_at_once};
+use super::{Rehearsal, destroys_locks_immediately};
 use crate::live::plan::Plan;
 use crate::live::proxy::Command;
 use crate::live::run::{self, RunError};
@@ -73,7 +73,7 @@ impl Rehearsal {
         work: impl Future<Output = T>,
     ) -> Result<T, RunError> {
         let plan = self.plan(scenario, seed)?;
-        let exposure = if plan.faults.iter().any(destroys_locks_at_once) {
+        let exposure = if plan.faults.iter().any(destroys_locks_immediately) {
             self.destroy_held_lock(plan, work).await?
         } else {
             self.disturb_commands(scenario, plan, work).await?

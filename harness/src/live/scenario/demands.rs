@@ -66,10 +66,10 @@ fn is_link_blocked(client: usize, node: usize, plan: &Plan) -> bool {
 /// Returns `true` if a client with a fixed timeout may wait for an unresponsive node until its lock
 /// has expired.
 fn may_wait_beyond_ttl(plan: &Plan) -> bool {
-    let has_silent_node = plan.faults.iter().any(|fault| {
+    let has_unresponsive_node = plan.faults.iter().any(|fault| {
         hits_all_clients(fault) && matches!(fault.kind, FaultKind::Pause | FaultKind::Cut { .. })
     });
-    has_silent_node && plan.shape.ttl_ms < HUNG_TTL_MS
+    has_unresponsive_node && plan.shape.ttl_ms < HUNG_TTL_MS
 }
 
 /// Returns `true` if failed nodes may take the spare votes, while keys that one client cannot

@@ -42,7 +42,7 @@ impl<'a> Traffic<'a> {
             ended: hold.at,
             valid_until: Some(hold.until),
         };
-        hold.knew = self.majority_answered_at(&grant, majority);
+        hold.knew = self.majority_replied_at(&grant, majority);
 
         for extension in &mut hold.extensions {
             let call = Call {
@@ -51,25 +51,25 @@ impl<'a> Traffic<'a> {
                 valid_until: extension.until,
                 ..grant
             };
-            extension.knew = self.majority_answered_at(&call, majority);
+            extension.knew = self.majority_replied_at(&call, majority);
         }
     }
 
     /// Returns when the client got the reply that completed a majority for its last attempt.
     ///
     /// `None` means that the log does not narrow down the time of the claim.
-    fn majority_answered_at(&self, call: &Call, majority: usize) -> Option<Duration> {
+    fn majority_replied_at(&self, call: &Call, majority: usize) -> Option<Duration> {
         let attempt = self.last_attempt(call);
-        let answered_at = *answer_times(&attempt, call).get(majority - 1)?;
+        let replied_at = *reply_times(&attempt, call).get(majority - 1)?;
 
         // An adapter that counts from the start of the call may report zero validity after a slow
         // connect. If the keys are fresh, that must not look like the grant of an expired lock.
         let claims_zero_validity = call.valid_until.is_some_and(|until| until <= call.ended);
         let earliest_key_expiry = attempt.first()?.seen + self.plan.ttl();
-        if claims_zero_validity && answered_at < earliest_key_expiry {
+        if claims_zero_validity && replied_at < earliest_key_expiry {
             return None;
         }
-        Some(answered_at)
+        Some(replied_at)
     }
 
     /// Returns the commands of a call's last attempt.
@@ -105,14 +105,14 @@ impl<'a> Traffic<'a> {
 /// A waiter may use one token for all its attempts, and counted from the first attempt, its claim
 /// would seem to end sooner by the whole wait. The content of the replies does not help: some
 /// scripts return nil for success.
-fn answer_times(attempt: &[&LoggedCommand], call: &Call) -> Vec<Duration> {
+fn reply_times(attempt: &[&LoggedCommand], call: &Call) -> Vec<Duration> {
     let mut votes = HashMap::new();
     for logged in attempt {
         // The claim can only rest on replies that arrived during the call.
         let Some(delivered) = logged.delivered.filter(|at| *at <= call.ended) else { continue };
 
         let (first, voted_at) = votes.entry(logged.node).or_insert((&logged.command, delivered));
-        if is_repetition(&logged.command, first) {
+        if is_retry_of(&logged.command, first) {
             *voted_at = delivered;
         }
     }
@@ -123,7 +123,7 @@ fn answer_times(attempt: &[&LoggedCommand], call: &Call) -> Vec<Duration> {
 }
 
 /// Compares the name and the script or key. Later arguments may have a time, which changes.
-fn is_repetition(command: &Command, first: &Command) -> bool {
+fn is_retry_of(command: &Command, first: &Command) -> bool {
     let (arguments, earlier) = (command.args(), first.args());
     arguments.len() == earlier.len() && arguments.get(..2) == earlier.get(..2)
 }
@@ -144,7 +144,7 @@ mod tests {
                 let (at, text) = (ms(10 * index), format!("EVAL {script} 1 k one-token {index}"));
                 LoggedCommand { delivered: Some(at), ..LoggedCommand::passed(at, &text) }
             }));
-            assert_eq!(answer_times(&Vec::from_iter(&log), &call), [ms(expected)], "{scripts}");
+            assert_eq!(reply_times(&Vec::from_iter(&log), &call), [ms(expected)], "{scripts}");
         }
     }
 }

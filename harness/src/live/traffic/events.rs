@@ -115,15 +115,15 @@ fn push_round_trip(
     };
     events.push(event(logged.seen, client, sent));
 
-    let Some(answered_at) = logged.answered else {
+    let Some(replied_at) = logged.answered else {
         let dropped_at = logged.at.unwrap_or(logged.seen);
         events.push(event(dropped_at, node, What::Dropped { message, answer: false }));
         return;
     };
 
-    let answered = classify_answer(logged.answer.as_ref());
+    let answered = classify_reply(logged.answer.as_ref());
     events.push(event(
-        answered_at,
+        replied_at,
         node,
         What::Executed { message, asked: request.operation, answered, fence: NO_FENCE },
     ));
@@ -132,7 +132,7 @@ fn push_round_trip(
         Some(at) => events.push(event(at, client, What::Answer { message, answered })),
         // The client expects no reply to a copy.
         None if is_copy => {}
-        None => events.push(event(answered_at, node, What::Dropped { message, answer: true })),
+        None => events.push(event(replied_at, node, What::Dropped { message, answer: true })),
     }
 }
 
@@ -141,12 +141,12 @@ pub(super) fn event(at: Duration, process: Process, what: What) -> Event {
 }
 
 /// Classifies the reply to any script. Nil and 0 mean that the call was rejected.
-pub(super) fn classify_answer(answer: Option<&Answer>) -> Answered {
-    match answer {
+pub(super) fn classify_reply(reply: Option<&Answer>) -> Answered {
+    match reply {
         None | Some(Answer::Error(_)) => Answered::Unknown,
         Some(Answer::Nil | Answer::Integer(0)) => Answered::Rejected,
         // A script that returns several values usually puts its status first.
-        Some(Answer::Array(answers)) => match answers.first() {
+        Some(Answer::Array(replies)) => match replies.first() {
             Some(Answer::Integer(first)) if *first <= 0 => Answered::Rejected,
             Some(_) | None => Answered::Accepted,
         },

@@ -16,18 +16,18 @@ type Pattern<'a> = Vec<&'a [u8]>;
 pub(super) struct Scripts<'a> {
     traffic: &'a Traffic<'a>,
     /// The script sources that the clients have sent, by SHA.
-    texts: HashMap<Vec<u8>, &'a [u8]>,
+    sources: HashMap<Vec<u8>, &'a [u8]>,
     /// The last call of each of the clients' releases.
     of_releases: HashSet<Pattern<'a>>,
 }
 
 impl<'a> Scripts<'a> {
     pub(super) fn learn(traffic: &'a Traffic<'a>, acquires: &[Acquire]) -> Self {
-        let sent = traffic.log.iter().filter_map(|logged| sent_text(&logged.command));
-        let hashed = |text| (sha1_smol::Sha1::from(text).hexdigest().into_bytes(), text);
-        let texts = HashSet::<_>::from_iter(sent).into_iter().map(hashed).collect();
+        let sent = traffic.log.iter().filter_map(|logged| sent_source(&logged.command));
+        let hashed = |source| (sha1_smol::Sha1::from(source).hexdigest().into_bytes(), source);
+        let sources = HashSet::<_>::from_iter(sent).into_iter().map(hashed).collect();
 
-        let mut scripts = Self { traffic, texts, of_releases: HashSet::new() };
+        let mut scripts = Self { traffic, sources, of_releases: HashSet::new() };
         scripts.of_releases = acquires.iter().filter_map(|it| scripts.release_of(it)).collect();
         scripts
     }
@@ -73,13 +73,13 @@ impl<'a> Scripts<'a> {
         let first = command.args().get(1)?;
         match &*command.name() {
             "EVAL" => Some(first),
-            "EVALSHA" => self.texts.get(first).copied(),
+            "EVALSHA" => self.sources.get(first).copied(),
             _ => None,
         }
     }
 }
 
-fn sent_text(command: &Command) -> Option<&[u8]> {
+fn sent_source(command: &Command) -> Option<&[u8]> {
     let index = match &*command.name() {
         "EVAL" => 1,
         "SCRIPT" if command.arg(1).eq_ignore_ascii_case("LOAD") => 2,

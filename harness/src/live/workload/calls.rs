@@ -35,9 +35,9 @@ impl Worker {
         let factor = if self.acquire_count == 1 { FIRST_CALL_FACTOR } else { 1 };
         let tolerance = self.hang_tolerance() * factor;
         let timeout = wait + ttl + tolerance;
-        let answer = self.adapter.acquire(name, ttl, wait, timeout).await;
+        let reply = self.adapter.acquire(name, ttl, wait, timeout).await;
 
-        let (at, grant) = self.finish_call(Operation::Acquire, answer)?;
+        let (at, grant) = self.finish_call(Operation::Acquire, reply)?;
         let Some(Grant { handle, valid, fence }) = grant else {
             self.note(at, What::Failed);
             return Ok(None);
@@ -56,13 +56,13 @@ impl Worker {
     /// Sends one request to extend `lease`, and returns whether it has succeeded.
     pub(super) async fn extend(&mut self, lease: &mut Lease) -> Result<bool, Stopped> {
         self.note(self.now(), What::Extend);
-        let answer = self
+        let reply = self
             .adapter
             .extend(&lease.handle, self.ttl(), self.ttl() + self.hang_tolerance())
             .await;
         self.check_for_loss(lease);
 
-        let (at, validity) = self.finish_call(Operation::Extension, answer)?;
+        let (at, validity) = self.finish_call(Operation::Extension, reply)?;
         let Some(validity) = validity else {
             // This is the event for a failed extension. The old lease is still valid.
             self.note(at, What::AtRisk);
@@ -78,10 +78,10 @@ impl Worker {
     /// Sends one release request, and records whether the client confirms it.
     pub(super) async fn release(&mut self, mut lease: Lease) -> Result<(), Stopped> {
         self.note(self.now(), What::Release);
-        let answer = self.adapter.release(&lease.handle, self.ttl() + self.hang_tolerance()).await;
+        let reply = self.adapter.release(&lease.handle, self.ttl() + self.hang_tolerance()).await;
         self.check_for_loss(&mut lease);
 
-        let (at, released) = self.finish_call(Operation::Release, answer)?;
+        let (at, released) = self.finish_call(Operation::Release, reply)?;
         self.note(at, What::Released { confirmed: released.is_some() });
         Ok(())
     }
@@ -110,12 +110,12 @@ impl Worker {
     fn finish_call<T>(
         &mut self,
         operation: Operation,
-        answer: Result<Answer<T>, AdapterError>,
+        reply: Result<Answer<T>, AdapterError>,
     ) -> Result<(Duration, Option<T>), Stopped> {
-        let answer = answer.map_err(|error| self.abandon(&error))?;
-        let at = self.to_run_time(answer.read);
+        let reply = reply.map_err(|error| self.abandon(&error))?;
+        let at = self.to_run_time(reply.read);
 
-        match answer.outcome {
+        match reply.outcome {
             Ok(value) => Ok((at, Some(value))),
             Err(failure) => {
                 self.output.failed_calls.push(FailedCall { at, operation, failure });

@@ -63,7 +63,7 @@ impl LongHolds {
     }
 
     /// Returns `true` on every second call, so that extended leases are tested too.
-    pub(super) fn take_turn_to_extend(&self) -> bool {
+    pub(super) fn next_hold_extends(&self) -> bool {
         self.extends_next.fetch_not(Ordering::Relaxed)
     }
 }

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::turn::FIRST_RESOURCE;
+use super::cycle::FIRST_RESOURCE;
 use super::{Stopped, Worker};
 use crate::live::record::Demand;
 
 /// The pause between two acquires of a lock that has to be granted.
-const DEMAND_PAUSE: Duration = Duration::from_millis(10);
+const DEMAND_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 impl Worker {
     /// Lets a lock expire, and releases it while the `next` worker holds it. A client that does not
@@ -62,7 +62,7 @@ impl Worker {
                     if let Some(call) = self.output.failed_calls.last() {
                         last_error.clone_from(&call.failure.text);
                     }
-                    sleep(DEMAND_PAUSE).await;
+                    sleep(DEMAND_RETRY_DELAY).await;
                 }
                 // The client is no longer usable, which ends the loop.
                 Err(Stopped) => last_error = String::from("it has crashed, or hangs"),

@@ -13,8 +13,8 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use super::cycle::Awaited;
 use super::orders::Wakeup;
-use super::turn::Awaited;
 use super::{Lease, Stopped, Worker};
 use crate::history::{Process, What};
 use crate::judge::Access;
@@ -220,7 +220,7 @@ impl Worker {
 
     /// Extends every second lock early, so that the faults cover all of the extended lease.
     fn extension_for_validity_test(&self, lease: &Lease) -> Option<Duration> {
-        let extends = self.shared.long_holds.take_turn_to_extend();
+        let extends = self.shared.long_holds.next_hold_extends();
         if extends { Some(self.validity(lease) / EARLY_EXTENSION_DIVISOR) } else { None }
     }
 

@@ -202,20 +202,20 @@ impl Proxy {
     /// Handles one request. The node always runs the command, even if the response is replaced.
     async fn handle_request(self: Arc<Self>, mut stream: TcpStream) -> io::Result<()> {
         let request = read_request(&mut stream).await?;
-        let mut answer = self.execute(&request);
+        let mut response = self.execute(&request);
 
         let mut recorded = self.recorded.lock().await;
         if self.is_replaying.load(Ordering::Relaxed) {
             self.has_replayed.store(true, Ordering::Relaxed);
             // Once the recorded responses are used up, the client gets the real ones.
-            answer = recorded.pop_front().unwrap_or(answer);
+            response = recorded.pop_front().unwrap_or(response);
         } else {
-            recorded.push_back(answer.clone());
+            recorded.push_back(response.clone());
         }
 
-        let length = answer.len();
+        let length = response.len();
         let head = format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {length}");
-        stream.write_all(format!("{head}\r\n\r\n{answer}").as_bytes()).await
+        stream.write_all(format!("{head}\r\n\r\n{response}").as_bytes()).await
     }
 
     /// Runs the command in the body of a request, or else in its path. Returns the response that
@@ -233,13 +233,13 @@ impl Proxy {
             Err(error) => json!([false, error.to_string()]),
         };
         let command_name = args[0];
-        let answer = json!({ command_name: reply });
+        let response = json!({ command_name: reply });
 
         // With JSONP, the response echoes a name from the request, which a client can check.
         let mut parameters = query.split('&').filter_map(|parameter| parameter.split_once('='));
         match parameters.find(|(name, _)| matches!(*name, "callback" | "jsonp")) {
-            Some((_, callback)) => format!("{callback}({answer});\n"),
-            None => answer.to_string(),
+            Some((_, callback)) => format!("{callback}({response});\n"),
+            None => response.to_string(),
         }
     }
 }

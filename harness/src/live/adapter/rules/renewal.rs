@@ -118,7 +118,7 @@ impl Renewal<'_> {
 
         // The reply may be success or failure. `?` only catches a client that hangs or crashes.
         match while_hidden {
-            Ok(answer) => answer?,
+            Ok(reply) => reply?,
             Err(_still_retrying) => releasing.await?,
         };
 
@@ -153,11 +153,10 @@ impl Renewal<'_> {
 
         let max_wait = ttl;
         let reply_timeout = max_wait + PATIENCE;
-        let answer = holder.adapter.acquire_renewed(resource, ttl, max_wait, reply_timeout).await?;
+        let reply = holder.adapter.acquire_renewed(resource, ttl, max_wait, reply_timeout).await?;
 
         // An unknown op and an exception in the library have the same kind of failure.
-        let grant =
-            answer.outcome.map_err(|failure| RuleError::Unsupported(failure.to_string()))?;
+        let grant = reply.outcome.map_err(|failure| RuleError::Unsupported(failure.to_string()))?;
         if !self.has_key(&holder.hello.key_of(resource)) {
             return Err(RuleError::NoKey("no node has the `key` that the reply to init names"));
         }

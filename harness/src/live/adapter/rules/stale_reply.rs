@@ -137,8 +137,8 @@ async fn try_once(
     client: &mut Client,
     resource: &str,
 ) -> Result<Result<Grant, Failure>, RuleError> {
-    let answer = client.try_acquire(resource, LONG_TTL, Duration::ZERO).await.map_err(untested)?;
-    Ok(answer.outcome)
+    let reply = client.try_acquire(resource, LONG_TTL, Duration::ZERO).await.map_err(untested)?;
+    Ok(reply.outcome)
 }
 
 /// Only a grant breaks this rule. The scenarios report a client that hangs or crashes in a fault.

@@ -386,8 +386,8 @@ impl Client {
         resource: &str,
         ttl: Duration,
     ) -> Result<Grant, RuleError> {
-        let answer = self.try_acquire(resource, ttl, Duration::ZERO).await?;
-        answer.outcome.map_err(|failure| {
+        let reply = self.try_acquire(resource, ttl, Duration::ZERO).await?;
+        reply.outcome.map_err(|failure| {
             let seen = format!("a free lock was not granted: {failure}");
             client_bug(
                 Harm::NoLock,
@@ -406,8 +406,8 @@ impl Client {
         ttl: Duration,
     ) -> Result<Grant, RuleError> {
         for _ in 1..SHORT_ATTEMPTS {
-            let answer = self.try_acquire(resource, ttl, Duration::ZERO).await?;
-            if let Ok(grant) = answer.outcome {
+            let reply = self.try_acquire(resource, ttl, Duration::ZERO).await?;
+            if let Ok(grant) = reply.outcome {
                 return Ok(grant);
             }
             // The attempt may have left keys.
@@ -418,8 +418,8 @@ impl Client {
     }
 
     pub(super) async fn release(&mut self, handle: &Handle) -> Result<(), RuleError> {
-        let answer = self.try_release(handle).await?;
-        answer.outcome.map_err(|failure| {
+        let reply = self.try_release(handle).await?;
+        reply.outcome.map_err(|failure| {
             let seen = format!("release of a lock that is held failed: {failure}");
             client_bug(
                 Harm::NoLock,
@@ -479,7 +479,7 @@ impl Nodes {
     /// Checks that each node replies.
     pub(crate) fn connect(urls: &[String]) -> Result<Self, CheckError> {
         let nodes = Self { urls: urls.to_vec() };
-        nodes.ask_all::<()>(&["PING"])?;
+        nodes.query_all::<()>(&["PING"])?;
         Ok(nodes)
     }
 
@@ -494,7 +494,7 @@ impl Nodes {
 
     /// Deletes `key` everywhere, and returns how many nodes had it.
     pub(super) fn delete(&self, key: &str) -> Result<usize, CheckError> {
-        Ok(self.ask_all::<usize>(&["DEL", key])?.iter().sum())
+        Ok(self.query_all::<usize>(&["DEL", key])?.iter().sum())
     }
 
     /// Deletes `key` on just enough nodes that the rest are not a majority.
@@ -512,12 +512,12 @@ impl Nodes {
             PTTL_NO_EXPIRY => KeyState::NoExpiry,
             ms => KeyState::ExpiresIn(Duration::from_millis(u64::try_from(ms).unwrap_or(0))),
         };
-        Ok(self.ask_all(&["PTTL", key])?.into_iter().map(state).collect())
+        Ok(self.query_all(&["PTTL", key])?.into_iter().map(state).collect())
     }
 
     /// Reads the serialized value of `key` from each node. Unlike `GET`, `DUMP` also reads a hash.
     pub(super) fn dump(&self, key: &str) -> Result<Vec<Option<Vec<u8>>>, CheckError> {
-        self.ask_all(&["DUMP", key])
+        self.query_all(&["DUMP", key])
     }
 
     /// Returns `true` if some node has a key whose name contains `part`.
@@ -543,12 +543,12 @@ impl Nodes {
     }
 
     /// Returns each node's reply, or the index and the error of the first node that fails.
-    fn ask_all<T: FromRedisValue>(&self, args: &[&str]) -> Result<Vec<T>, CheckError> {
-        let mut answers = Vec::new();
+    fn query_all<T: FromRedisValue>(&self, args: &[&str]) -> Result<Vec<T>, CheckError> {
+        let mut replies = Vec::new();
         for (index, url) in self.urls.iter().enumerate() {
-            let answer = ask(url.as_str(), args, SERVER_TIMEOUT).map_err(|error| (index, error))?;
-            answers.push(answer);
+            let reply = ask(url.as_str(), args, SERVER_TIMEOUT).map_err(|error| (index, error))?;
+            replies.push(reply);
         }
-        Ok(answers)
+        Ok(replies)
     }
 }

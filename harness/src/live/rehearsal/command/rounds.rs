@@ -25,17 +25,17 @@ use crate::live::plan::{Cue, Fault, Plan};
 use crate::live::proxy::{self, Match, Rule, Then};
 use crate::live::record::Recorder;
 use crate::live::rehearsal::activity::{Activity, Key};
-use crate::live::rehearsal::{CLIENTS, ONLY_CLIENT, Rehearsal, destroys_locks_at_once};
+use crate::live::rehearsal::{CLIENTS, ONLY_CLIENT, Rehearsal, destroys_locks_immediately};
 use crate::live::run::RunError;
 use crate::live::scenario::Scenario;
 use crate::plan::FaultKind;
 
-/// The minimum pause between two rounds of faults.
-const MIN_PAUSE: Duration = Duration::from_millis(500);
+/// The minimum backoff between two rounds of faults.
+const MIN_BACKOFF: Duration = Duration::from_millis(500);
 
-/// The factor for the backoff between rounds. It multiplies the last round or the last pause,
+/// The factor for the backoff between rounds. It multiplies the last round or the last backoff,
 /// whichever was longer.
-const PAUSE_FACTOR: u32 = 2;
+const BACKOFF_FACTOR: u32 = 2;
 
 /// How long the key observer needs to see a new key: one poll to learn of the key, and one to read
 /// it.
@@ -143,41 +143,41 @@ impl<'a> Rounds<'a> {
             return Ok(());
         }
 
-        let mut pause = Duration::ZERO;
+        let mut backoff = Duration::ZERO;
         // A failover cannot be repeated, because there is only one replica.
         while self.log.failover_at.is_none() {
             let victim = tokio::select! {
                 biased;
                 _ = has_exited.wait_for(|has_exited| *has_exited) => break,
-                victim = self.wait_for_next_round(pause) => victim,
+                victim = self.wait_for_next_round(backoff) => victim,
             };
 
             let began = self.recorder.now();
             self.inject_round(victim).await?;
             let span = began..self.recorder.now();
 
-            pause = self.next_pause(span.end - span.start, pause);
+            backoff = self.next_backoff(span.end - span.start, backoff);
             self.log.spans.push(span);
         }
         Ok(())
     }
 
     /// Returns how long the program may recover after a round.
-    fn next_pause(&self, round_length: Duration, previous_pause: Duration) -> Duration {
+    fn next_backoff(&self, round_length: Duration, previous_backoff: Duration) -> Duration {
         if self.allows_progress {
-            return MIN_PAUSE;
+            return MIN_BACKOFF;
         }
 
         // The application may need arbitrarily long to recover: a key that a fault has left blocks
-        // it for its whole ttl, and a job that has lost its lock starts again. So the pauses grow
+        // it for its whole ttl, and a job that has lost its lock starts again. So the backoff grows
         // exponentially.
-        MIN_PAUSE.max(PAUSE_FACTOR * round_length.max(previous_pause))
+        MIN_BACKOFF.max(BACKOFF_FACTOR * round_length.max(previous_backoff))
     }
 
     /// Waits until the next round is due. Returns the key of its victim, if the faults need a
     /// victim.
-    async fn wait_for_next_round(&mut self, pause: Duration) -> Option<Key> {
-        sleep(pause).await;
+    async fn wait_for_next_round(&mut self, backoff: Duration) -> Option<Key> {
+        sleep(backoff).await;
         self.trigger.wait(&self.activity).await;
 
         if !self.needs_victim() {
@@ -382,15 +382,15 @@ impl RoundLog {
             }
 
             sighting.node = 0;
-            let answered_at = sighting.until;
-            self.failover_at.is_some_and(|failover_at| answered_at >= failover_at)
+            let replied_at = sighting.until;
+            self.failover_at.is_some_and(|failover_at| replied_at >= failover_at)
         });
     }
 }
 
 /// Returns `true` if this fault can remove a lock before its holder expects it to expire.
 const fn can_destroy_locks(fault: &Fault) -> bool {
-    destroys_locks_at_once(fault)
+    destroys_locks_immediately(fault)
         || matches!(fault.kind, FaultKind::Failover | FaultKind::Rate { .. })
 }
 

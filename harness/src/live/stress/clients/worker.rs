@@ -1,6 +1,6 @@
 //! One client of the stress test, which takes locks and uses them in random ways.
 //!
-//! In each *turn*, the worker acquires a lock, reads the resource that it protects, holds the lock
+//! In each *cycle*, the worker acquires a lock, reads the resource that it protects, holds the lock
 //! for a while, writes, and releases. It reports each step to the judge, which all workers share.
 //!
 //! The judge also simulates the resources. Each is a counter that rejects an access if it has seen
@@ -25,7 +25,7 @@ const STATE_BYTES: usize = 512;
 
 /// The random start delay, which staggers the clients.
 const START_DELAY_MS: RangeTo<u64> = ..3_000;
-/// The time between two turns.
+/// The time between two cycles.
 const REST_MS: Range<u64> = 100..900;
 /// How long an acquire waits for its lock.
 const WAIT_MS: RangeTo<u64> = ..1_500;
@@ -34,7 +34,7 @@ const WORK_MS: Range<u64> = 2..60;
 /// Gives the next holder time to get ahead of a late write.
 const LATE_WRITE_DELAY_MS: RangeTo<u64> = ..40;
 
-/// The share of turns after which a new client replaces the old one.
+/// The share of cycles after which a new client replaces the old one.
 const REPLACE_PERMILLE: u16 = 4;
 /// The share of locks that are renewed in the background.
 const RENEW_PERCENT: u8 = 5;
@@ -67,7 +67,7 @@ impl Worker {
         Self { client, shared: Arc::clone(shared), is_stopped: is_stopped.clone(), rng }
     }
 
-    /// Runs one turn after another, with a pause before each, until the test stops.
+    /// Runs one cycle after another, with a pause before each, until the test stops.
     pub(super) async fn run(mut self) {
         if self.shared.is_planted(StressBug::Task) {
             tokio::spawn(std::future::pending::<()>());
@@ -79,7 +79,7 @@ impl Worker {
 
         let mut rest = Duration::from_millis(self.rng.u64(START_DELAY_MS));
         while !self.is_stopped_within(rest).await {
-            self.take_turn(&redlatch).await;
+            self.run_cycle(&redlatch).await;
 
             if self.rng.u16(..1_000) < REPLACE_PERMILLE {
                 self.shared.counts().replaced += 1;
@@ -102,7 +102,7 @@ impl Worker {
     }
 
     /// Acquires one lock, works under it, and releases it, in one of many ways.
-    async fn take_turn(&mut self, redlatch: &Redlatch) {
+    async fn run_cycle(&mut self, redlatch: &Redlatch) {
         let shared = Arc::clone(&self.shared);
         let resource = self.rng.usize(..shared.init.resources.len());
         let (options, is_renewed) = self.draw_options();

@@ -1,11 +1,11 @@
-//! One turn of a worker: it chooses a resource, acquires its lock, and holds it.
+//! One cycle of a worker: it chooses a resource, acquires its lock, and holds it.
 //!
 //! Usually the resource is random. But two kinds of fault wait until client 0 locks the first
 //! resource. Its rivals avoid that resource meanwhile:
 //!
 //! - *Cued faults* hit a certain step, such as the grant, which client 0 announces through `Cues`.
 //!   The resource is reserved from the start of the fault phase until that acquire has ended.
-//! - An outage tests an extension by client 0. The rivals are excluded for that whole turn.
+//! - An outage tests an extension by client 0. The rivals are excluded for that whole cycle.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::live::plan::First;
 pub(super) const FIRST_RESOURCE: usize = 0;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Turn {
+enum Cycle {
     /// Client 0 takes the lock for which an outage waits.
     BeforeOutage,
     /// Client 0 takes the first resource, as it always does if the plan targets it.
@@ -34,36 +34,36 @@ pub(super) struct Awaited {
 }
 
 impl Worker {
-    pub(super) async fn take_turn(&mut self) -> Result<(), Stopped> {
+    pub(super) async fn run_cycle(&mut self) -> Result<(), Stopped> {
         let cues = Arc::clone(&self.shared.cues);
-        let turn = self.choose_turn();
-        match turn {
+        let cycle = self.choose_cycle();
+        match cycle {
             // If a rival locked some nodes, even a faulty extension would fail, and so look
             // correct. A rival's retries would also hide when the keys expire, since the harness
             // trusts its polls of a key only between commands.
-            Turn::BeforeOutage => {
-                cues.rivals.exclude_during(self.work(turn)).await?;
+            Cycle::BeforeOutage => {
+                cues.rivals.exclude_during(self.work(cycle)).await?;
                 if self.shared.outage_start.is_waiting() {
                     return Ok(());
                 }
 
                 // The rivals may be stuck on the other resource. Joining them would split the votes
                 // at the end of the outage, and hide a grant that comes too late.
-                self.work(Turn::Targeted).await
+                self.work(Cycle::Targeted).await
             }
             // Register as a rival, so that client 0 can wait until this client has left.
-            Turn::Random(FIRST_RESOURCE) => cues.rivals.join_during(self.work(turn)).await,
-            Turn::Targeted | Turn::Random(_) => self.work(turn).await,
+            Cycle::Random(FIRST_RESOURCE) => cues.rivals.join_during(self.work(cycle)).await,
+            Cycle::Targeted | Cycle::Random(_) => self.work(cycle).await,
         }
     }
 
-    fn choose_turn(&mut self) -> Turn {
+    fn choose_cycle(&mut self) -> Cycle {
         if self.client == 0 && self.shared.outage_start.is_waiting() {
-            Turn::BeforeOutage
+            Cycle::BeforeOutage
         } else if self.client == 0 && self.plan_targets_client_0() {
-            Turn::Targeted
+            Cycle::Targeted
         } else {
-            Turn::Random(self.draw_resource())
+            Cycle::Random(self.draw_resource())
         }
     }
 
@@ -79,15 +79,15 @@ impl Worker {
         }
     }
 
-    /// Acquires the lock of the turn's resource, works under it, and releases it.
-    async fn work(&mut self, turn: Turn) -> Result<(), Stopped> {
-        let resource = match turn {
-            Turn::BeforeOutage | Turn::Targeted => FIRST_RESOURCE,
-            Turn::Random(resource) => resource,
+    /// Acquires the lock of the cycle's resource, works under it, and releases it.
+    async fn work(&mut self, cycle: Cycle) -> Result<(), Stopped> {
+        let resource = match cycle {
+            Cycle::BeforeOutage | Cycle::Targeted => FIRST_RESOURCE,
+            Cycle::Random(resource) => resource,
         };
         let awaited = Awaited {
             by_cued_faults: self.client == 0 && self.is_reserved_for_cued_faults(),
-            by_outage: turn == Turn::BeforeOutage,
+            by_outage: cycle == Cycle::BeforeOutage,
         };
 
         let wait = Duration::from_millis(self.shared.plan.shape.wait_ms.into());
@@ -122,7 +122,7 @@ impl Worker {
     }
 
     /// Frees the first resource when client 0 stops, or the others would keep avoiding it.
-    pub(super) fn give_up_reservation(&self) {
+    pub(super) fn cancel_reservation(&self) {
         if self.client == 0 && self.plan_targets_client_0() {
             self.shared.cues.end_reservation();
         }
