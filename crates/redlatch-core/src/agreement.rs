@@ -27,11 +27,11 @@ pub enum Agreement {
 impl Agreement {
     /// Tallies the replies, which are in node order. `None` stands for a node without a reply.
     #[must_use]
-    pub fn of(quorum: Quorum, answers: &[Option<KeyState>]) -> Self {
+    pub fn of(quorum: Quorum, replies: &[Option<KeyState>]) -> Self {
         let mut longest = None;
-        for (index, answer) in answers.iter().enumerate() {
-            let (Some(key), Some(node)) = (answer, NodeId::new(index)) else { continue };
-            let others = answers.iter().flatten();
+        for (index, reply) in replies.iter().enumerate() {
+            let (Some(key), Some(node)) = (reply, NodeId::new(index)) else { continue };
+            let others = replies.iter().flatten();
             let others = others
                 .filter(|other| other.holder == key.holder && lifetime(other) >= lifetime(key));
             if others.count() < quorum.majority() {

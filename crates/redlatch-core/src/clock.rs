@@ -69,8 +69,8 @@ impl NodeClock {
     pub(crate) fn median(&self, micros: u64, unknown: Option<u64>) -> u64 {
         let (mut times, mut len) = ([0; MAX_NODES], 0);
         for node in self.quorum.nodes() {
-            let told = micros.saturating_add_signed(self.ahead[node.index()]);
-            if let Some(time) = self.observed.contains(node).then_some(told).or(unknown) {
+            let reported = micros.saturating_add_signed(self.ahead[node.index()]);
+            if let Some(time) = self.observed.contains(node).then_some(reported).or(unknown) {
                 times[len] = time;
                 len += 1;
             }

@@ -159,8 +159,8 @@ impl Replacement {
 
     /// Returns `true` if the reply to `encode`'s command says that the key was replaced.
     #[must_use]
-    pub fn is_accepted(answer: &Value<'_>) -> bool {
-        matches!(answer, Value::Array([Value::Int(crate::names::ACCEPTED)]))
+    pub fn is_accepted(reply: &Value<'_>) -> bool {
+        matches!(reply, Value::Array([Value::Int(crate::names::ACCEPTED)]))
     }
 
     /// Runs the script's check in the client, for a user without the ACL permission to run the

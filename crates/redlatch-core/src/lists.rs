@@ -168,29 +168,29 @@ impl Comparison {
 
     /// Checks the replies of a round, in node order, for a conflict. Pass an empty slice for a
     /// missing reply.
-    pub fn judge<'a>(&mut self, answers: &'a [impl AsRef<[u8]>]) -> Option<Conflict<'a>> {
-        self.note_ids(answers);
-        match same_server(answers) {
+    pub fn judge<'a>(&mut self, replies: &'a [impl AsRef<[u8]>]) -> Option<Conflict<'a>> {
+        self.note_ids(replies);
+        match same_server(replies) {
             Some((one, other)) => Some(Conflict::SameServer(one, other)),
-            None => answers.iter().find_map(|answer| self.other_list(answer.as_ref())),
+            None => replies.iter().find_map(|reply| self.other_list(reply.as_ref())),
         }
     }
 
     /// Records the node ids from the replies of a round. The ids are enough to register the list.
-    pub fn note_ids(&mut self, answers: &[impl AsRef<[u8]>]) {
-        for (node, answer) in self.quorum.nodes().iter().zip(answers.iter().map(AsRef::as_ref)) {
-            let Some(id) = field(answer, b"id=") else { continue };
+    pub fn note_ids(&mut self, replies: &[impl AsRef<[u8]>]) {
+        for (node, reply) in self.quorum.nodes().iter().zip(replies.iter().map(AsRef::as_ref)) {
+            let Some(id) = field(reply, b"id=") else { continue };
             let index = node.index();
             self.ids[index] =
                 Some(if id.is_empty() { self.proposed[index] } else { number(id, 16) });
-            self.ages[index] = decimal(answer, b"now=").saturating_sub(decimal(answer, b"born="));
+            self.ages[index] = decimal(reply, b"now=").saturating_sub(decimal(reply, b"born="));
         }
     }
 
     /// Searches a node's reply for a list whose majorities can be disjoint from ours.
-    fn other_list<'a>(&self, answer: &'a [u8]) -> Option<Conflict<'a>> {
-        let own = List::all(answer).find(|list| list.names == self.names && list.missing() == 0);
-        List::all(answer).find_map(|list| {
+    fn other_list<'a>(&self, reply: &'a [u8]) -> Option<Conflict<'a>> {
+        let own = List::all(reply).find(|list| list.names == self.names && list.missing() == 0);
+        List::all(reply).find_map(|list| {
             let theirs = Quorum::of(list.nodes).ok()?;
             let (common, at_most) = self.common(&list);
             let is_same = theirs == self.quorum
@@ -250,8 +250,8 @@ impl Comparison {
 /// Finds two nodes that are the same server. Pass the replies to a [`Comparison`] or to
 /// `INFO server` in node order, with an empty slice for a missing reply.
 #[must_use]
-pub fn same_server(answers: &[impl AsRef<[u8]>]) -> Option<(NodeId, NodeId)> {
-    let ids = answers.iter().map(|answer| server_id(answer.as_ref())).enumerate();
+pub fn same_server(replies: &[impl AsRef<[u8]>]) -> Option<(NodeId, NodeId)> {
+    let ids = replies.iter().map(|reply| server_id(reply.as_ref())).enumerate();
     ids.clone().find_map(|(other, id)| {
         let one = ids.clone().take(other).position(|(_, it)| id.is_some() && it == id)?;
         NodeId::new(one).zip(NodeId::new(other))
@@ -261,15 +261,15 @@ pub fn same_server(answers: &[impl AsRef<[u8]>]) -> Option<(NodeId, NodeId)> {
 /// Returns a server's id from its reply to a [`Comparison`] or to `INFO server`, if that id
 /// distinguishes it from other servers.
 #[must_use]
-pub fn server_id(answer: &[u8]) -> Option<&[u8]> {
-    let id = field(answer, b"server=").or_else(|| field(answer, b"run_id:"))?;
+pub fn server_id(reply: &[u8]) -> Option<&[u8]> {
+    let id = field(reply, b"server=").or_else(|| field(reply, b"run_id:"))?;
     (id.len() > MIN_ID_DIGITS && id.iter().any(|digit| *digit != b'0')).then_some(id)
 }
 
 /// Reads the previous client's restart guard from a node's reply; zero if that client had none.
 #[must_use]
-pub fn restart_guard(answer: &[u8]) -> Option<Duration> {
-    let millis = field(answer, b"guard=").filter(|millis| !millis.is_empty())?;
+pub fn restart_guard(reply: &[u8]) -> Option<Duration> {
+    let millis = field(reply, b"guard=").filter(|millis| !millis.is_empty())?;
     Some(Duration::from_millis(number(millis, 10)))
 }
 
@@ -287,9 +287,9 @@ struct List<'a> {
 }
 
 impl<'a> List<'a> {
-    fn all(answer: &'a [u8]) -> impl Iterator<Item = Self> {
-        let now = decimal(answer, b"now=");
-        fields(answer, b"list=").map(move |list| Self::parse(list, now))
+    fn all(reply: &'a [u8]) -> impl Iterator<Item = Self> {
+        let now = decimal(reply, b"now=");
+        fields(reply, b"list=").map(move |list| Self::parse(list, now))
     }
 
     /// Returns how many of the list's nodes did not reply to the client that registered it.
@@ -312,16 +312,16 @@ impl<'a> List<'a> {
     }
 }
 
-fn fields<'a>(answer: &'a [u8], name: &'static [u8]) -> impl Iterator<Item = &'a [u8]> {
-    answer.split(u8::is_ascii_whitespace).filter_map(move |word| word.strip_prefix(name))
+fn fields<'a>(reply: &'a [u8], name: &'static [u8]) -> impl Iterator<Item = &'a [u8]> {
+    reply.split(u8::is_ascii_whitespace).filter_map(move |word| word.strip_prefix(name))
 }
 
-fn field<'a>(answer: &'a [u8], name: &'static [u8]) -> Option<&'a [u8]> {
-    fields(answer, name).next()
+fn field<'a>(reply: &'a [u8], name: &'static [u8]) -> Option<&'a [u8]> {
+    fields(reply, name).next()
 }
 
-fn decimal(answer: &[u8], name: &'static [u8]) -> u64 {
-    number(field(answer, name).unwrap_or_default(), 10)
+fn decimal(reply: &[u8], name: &'static [u8]) -> u64 {
+    number(field(reply, name).unwrap_or_default(), 10)
 }
 
 fn number(digits: &[u8], radix: u64) -> u64 {

@@ -65,7 +65,7 @@ struct Other {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Servers {
     Unchecked,
-    Doubted,
+    Suspect,
     Independent,
 }
 
@@ -134,13 +134,13 @@ impl NodeList {
     /// [`set_same_server`](Self::set_same_server).
     #[must_use]
     pub const fn needs_server_check(&self) -> bool {
-        matches!(self.servers, Servers::Doubted)
+        matches!(self.servers, Servers::Suspect)
     }
 
     /// Records whether two of the nodes are the same server. If so, the driver refuses the lock,
     /// and checks again before the next lock: an address may lead to another server by then.
     pub const fn set_same_server(&mut self, is_same: bool) {
-        self.servers = if is_same { Servers::Doubted } else { Servers::Independent };
+        self.servers = if is_same { Servers::Suspect } else { Servers::Independent };
     }
 
     pub(crate) const fn first_wait_nanos(&self) -> u64 {
@@ -162,7 +162,7 @@ impl NodeList {
         // The key already had our token. Two nodes may be the same server, or a proxy replayed a
         // command.
         if hints.may_have_had_token && self.servers == Servers::Unchecked {
-            self.servers = Servers::Doubted;
+            self.servers = Servers::Suspect;
         }
         let own = self.own?;
         let digest = Digest::of_token(hints.holder?).filter(|digest| *digest != own)?;

@@ -93,7 +93,7 @@ pub(crate) struct Notifications {
     queued: NodeSet,
     /// Nodes whose latest release put this waiter into their queue. Each needs another release to
     /// remove the waiter.
-    asked: NodeSet,
+    sent_to: NodeSet,
     /// The previous attempt was triggered by notifications and still failed, so further
     /// notifications do not end this wait. They can therefore never keep a waiter spinning.
     is_ignored: bool,
@@ -103,7 +103,7 @@ impl Notifications {
     pub(crate) const NEW: Self = Self {
         notified: NodeSet::EMPTY,
         queued: NodeSet::EMPTY,
-        asked: NodeSet::EMPTY,
+        sent_to: NodeSet::EMPTY,
         is_ignored: false,
     };
 
@@ -114,7 +114,7 @@ impl Notifications {
 
     /// Records the start of an attempt.
     pub(crate) fn on_attempt(&mut self, quorum: Quorum) {
-        *self = Self { is_ignored: self.is_our_turn(quorum), asked: self.asked, ..Self::NEW };
+        *self = Self { is_ignored: self.is_our_turn(quorum), sent_to: self.sent_to, ..Self::NEW };
     }
 
     /// Records that the attempt failed. Only nodes that rejected it can have notified this waiter
@@ -130,20 +130,20 @@ impl Notifications {
     /// Records that a release was handed out.
     pub(crate) const fn on_release(&mut self, node: NodeId, position: Option<QueuePosition>) {
         match position {
-            Some(_) => self.asked.insert(node),
-            None => self.asked.remove(node),
+            Some(_) => self.sent_to.insert(node),
+            None => self.sent_to.remove(node),
         }
     }
 
     /// Returns the nodes that may have this waiter in their queue.
-    pub(crate) const fn asked(&self) -> NodeSet {
-        self.asked
+    pub(crate) const fn sent_to(&self) -> NodeSet {
+        self.sent_to
     }
 
     /// Records that a node accepted a release. If the release had a position, the node has queued
     /// this waiter.
     pub(crate) const fn on_released(&mut self, node: NodeId) {
-        if self.asked.contains(node) {
+        if self.sent_to.contains(node) {
             self.queued.insert(node);
         }
     }

@@ -213,10 +213,10 @@ impl Quorum {
     #[must_use]
     pub const fn verdict(self, tally: &Tally) -> Verdict {
         let accepted = tally.accepted.len();
-        let silent = self.nodes().minus(tally.answered()).len();
+        let pending = self.nodes().minus(tally.answered()).len();
         if accepted >= self.majority() {
             Verdict::Won
-        } else if accepted + silent < self.majority() {
+        } else if accepted + pending < self.majority() {
             Verdict::Failed
         } else {
             Verdict::Pending

@@ -191,7 +191,7 @@ impl Retry {
     }
 
     /// Returns when an `acquire` that began at `started` times out.
-    pub(crate) const fn give_up_at(&self, started: Instant) -> Instant {
+    pub(crate) const fn wait_deadline(&self, started: Instant) -> Instant {
         Instant::from_nanos(started.as_nanos().saturating_add(self.wait_nanos))
     }
 
@@ -200,7 +200,7 @@ impl Retry {
         if tries == 1 && self.first == First::InFull {
             Instant::MAX
         } else {
-            self.give_up_at(started)
+            self.wait_deadline(started)
         }
     }
 
@@ -217,7 +217,7 @@ impl Retry {
     pub(crate) fn retry_at(
         &self,
         now: Instant,
-        give_up_at: Instant,
+        wait_deadline: Instant,
         tries: u32,
         token: &Token,
         useful: Option<Duration>,
@@ -226,9 +226,9 @@ impl Retry {
         let at = now.plus_nanos(useful_delay(own, jitter(token), useful));
 
         let margin = LAST_ATTEMPT_NANOS.min(self.wait_nanos / u64::from(self.max_attempts));
-        let last = give_up_at.minus_nanos(margin);
+        let last = wait_deadline.minus_nanos(margin);
         let at = if self.covers_wait && now < last { at.min(last) } else { at };
-        (at < give_up_at).then_some(at)
+        (at < wait_deadline).then_some(at)
     }
 
     /// Postpones `retry_at` for a waiter that a majority has queued: to the upper half of a longer
@@ -236,7 +236,7 @@ impl Retry {
     pub(crate) fn queued_at(
         &self,
         now: Instant,
-        give_up_at: Instant,
+        wait_deadline: Instant,
         retry_at: Instant,
         token: &Token,
         useful: Option<Duration>,
@@ -246,7 +246,7 @@ impl Retry {
         let own = half + share(half, jitter(token));
         let at = now.plus_nanos(useful_delay(own, jitter(token), useful));
         let retry_at = retry_at.min(latest);
-        if at < give_up_at && !self.is_exact { at.max(retry_at) } else { retry_at }
+        if at < wait_deadline && !self.is_exact { at.max(retry_at) } else { retry_at }
     }
 
     /// Returns the backoff with jitter: a random share of a ceiling that doubles with every try.

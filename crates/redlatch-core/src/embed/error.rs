@@ -14,7 +14,7 @@ use crate::recipes::is_suspension;
 use crate::wire::Diagnosis;
 use crate::{Cause, Response, Session};
 
-pub(super) const SILENT: &str = "no answer in time";
+pub(super) const NO_REPLY: &str = "no answer in time";
 pub(super) const UNEXPECTED: &str = "its answer is not that of a Redis server to this command";
 const MAX_QUOTED_CHARS: usize = 300;
 /// A run of this many hexadecimal digits may be part of a token.
@@ -69,7 +69,7 @@ impl Error {
                 "it is locked, and another client uses different nodes; use one list for all clients"
             }
             Cause::Contended { .. } => "another client holds it",
-            Cause::NoQuorum if has_late_answers(session) => LATE_TEXT,
+            Cause::NoQuorum if has_late_replies(session) => LATE_TEXT,
             Cause::NoQuorum => "too many nodes have failed",
             Cause::TooLate => "the nodes took longer than the ttl allows",
             Cause::Quarantined { .. } => QUARANTINE_TEXT,
@@ -90,7 +90,7 @@ impl Error {
                 }
                 is_suspended |= is_suspension(text.as_bytes());
             } else if let Response::Overdue = response {
-                message.extend(["; ", &node.address, ": ", SILENT]);
+                message.extend(["; ", &node.address, ": ", NO_REPLY]);
             }
         }
         message.extend(advice.into_iter().flat_map(|it| ["; ", advice_for(it)]));
@@ -114,7 +114,7 @@ fn advice_for(diagnosis: Diagnosis) -> &'static str {
     }
 }
 
-fn has_late_answers(session: &Session<Failure>) -> bool {
+fn has_late_replies(session: &Session<Failure>) -> bool {
     let accepted = session.explanation().filter(|it| matches!(it, Response::Accepted));
     let failed =
         session.explanation().filter(|it| matches!(it, Response::Failed(_) | Response::Overdue));

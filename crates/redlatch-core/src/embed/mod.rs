@@ -16,7 +16,7 @@ mod endpoint;
 mod error;
 mod ids;
 mod lease;
-mod lines;
+mod local_queues;
 #[doc(hidden)]
 pub mod node;
 mod requests;

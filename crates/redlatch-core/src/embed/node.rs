@@ -64,12 +64,12 @@ impl Server {
             return Err("with TLS, only `#insecure` may stand at the end of an address");
         }
 
-        let asks_for_tls = |(key, value): &(&str, &str)| tls_parameter(key, value);
-        let tls_parameter = query.iter().find_map(asks_for_tls).filter(|_| !node.needs_tls);
+        let requests_tls = |(key, value): &(&str, &str)| tls_parameter(key, value);
+        let tls_parameter = query.iter().find_map(requests_tls).filter(|_| !node.needs_tls);
         node.needs_tls |= tls_parameter.is_some();
 
         let is_used = |it: &(&str, &str)| {
-            matches!(it.0, "db" | "database" | "protocol") || asks_for_tls(it).is_some()
+            matches!(it.0, "db" | "database" | "protocol") || requests_tls(it).is_some()
         };
         let has_unused_parts = !query.iter().all(is_used) || (!fragment.is_empty() && !is_insecure);
         Ok(Self { node, tls_parameter, is_insecure, has_unused_parts })
@@ -129,14 +129,14 @@ impl Node {
             return Err("must be the URL of one server");
         }
 
-        let (login, rest) = match rest.rsplit_once('@') {
+        let (userinfo, rest) = match rest.rsplit_once('@') {
             Some(parts) if !rest.starts_with('/') => parts,
             Some(_) | None => ("", rest),
         };
-        if login.contains('?') {
+        if userinfo.contains('?') {
             return Err("is ambiguous; in a password, write %3F for ? and %40 for @");
         }
-        let (mut user, mut password) = login.split_once(':').unwrap_or((login, ""));
+        let (mut user, mut password) = userinfo.split_once(':').unwrap_or((userinfo, ""));
 
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let is_redis = matches!(scheme, "redis" | "rediss" | "valkey" | "valkeys");
@@ -270,11 +270,11 @@ fn number_of(database: &str) -> Result<u32, &'static str> {
 
 /// An unknown scheme may be another client's name for TLS, so credentials are not sent in clear
 /// text.
-fn needs_tls(scheme: &str, has_login: bool) -> bool {
+fn needs_tls(scheme: &str, has_credentials: bool) -> bool {
     scheme.split('+').any(|word| match word {
         "" | "redis" | "valkey" | "tcp" | "unix" => false,
         "rediss" | "valkeys" | "tls" | "ssl" => true,
-        _ => has_login,
+        _ => has_credentials,
     })
 }
 

@@ -78,8 +78,8 @@ pub(super) struct Requests {
 #[derive(Default)]
 struct NodeRequests {
     pending: BTreeMap<u64, Pending>,
-    newest_answered: u64,
-    /// Whether a request newer than `newest_answered` has failed.
+    newest_replied: u64,
+    /// Whether a request newer than `newest_replied` has failed.
     has_failed: bool,
     /// How many of the pending requests are releases.
     releases: usize,
@@ -121,11 +121,11 @@ impl Requests {
         self.nodes.iter_mut().find_map(|node| node.take(id.0))
     }
 
-    pub(super) fn take_answered(&mut self, now: Instant, id: RequestId) -> Option<Pending> {
+    pub(super) fn take_replied(&mut self, now: Instant, id: RequestId) -> Option<Pending> {
         let request = self.take(id)?;
         let node = &mut self.nodes[request.command.id.node().index()];
-        if id.0 > node.newest_answered {
-            node.newest_answered = id.0;
+        if id.0 > node.newest_replied {
+            node.newest_replied = id.0;
             node.has_failed = false;
         }
         node.healthy_until = Some(now.saturating_add(request.timeout));
@@ -135,7 +135,7 @@ impl Requests {
     pub(super) fn take_failed(&mut self, id: RequestId) -> Option<Pending> {
         let request = self.take(id)?;
         let node = &mut self.nodes[request.command.id.node().index()];
-        node.has_failed |= id.0 > node.newest_answered;
+        node.has_failed |= id.0 > node.newest_replied;
         Some(request)
     }
 
@@ -144,16 +144,16 @@ impl Requests {
     }
 
     /// Returns the unresponsive nodes: those with an overdue request.
-    pub(super) fn silent(&self, now: Instant) -> NodeSet {
-        let is_silent = |node: &NodeId| self.nodes[node.index()].has_overdue(now, 1);
-        self.quorum.nodes().iter().filter(is_silent).collect()
+    pub(super) fn unresponsive(&self, now: Instant) -> NodeSet {
+        let is_unresponsive = |node: &NodeId| self.nodes[node.index()].has_overdue(now, 1);
+        self.quorum.nodes().iter().filter(is_unresponsive).collect()
     }
 
     /// Returns until when to wait for nodes with releases in flight. A node that works off a
     /// backlog misses the releases' deadlines, but is healthy as long as it keeps replying.
     pub(super) fn releases_awaited_until(&self, now: Instant) -> Option<Instant> {
-        let owing = self.nodes.iter().filter(|node| node.releases > 0);
-        owing.filter_map(|node| node.healthy_until).filter(|until| now < *until).max()
+        let releasing = self.nodes.iter().filter(|node| node.releases > 0);
+        releasing.filter_map(|node| node.healthy_until).filter(|until| now < *until).max()
     }
 
     /// Lets `command` share the reply of the request `id`, if that is the same release and not
@@ -199,11 +199,11 @@ impl Requests {
 
     /// Returns `true` if the same command is still in flight as request `id`, in a backlog that is
     /// draining.
-    pub(super) fn is_on_its_way(&self, now: Instant, id: RequestId, command: &Command) -> bool {
+    pub(super) fn is_in_flight(&self, now: Instant, id: RequestId, command: &Command) -> bool {
         let node = &self.nodes[command.id.node().index()];
         let is_same = node.pending.get(&id.0).is_some_and(|it| it.command.op == command.op);
         // A request that a later one has overtaken may be lost.
-        is_same && id.0 > node.newest_answered && node.has_backlog(now)
+        is_same && id.0 > node.newest_replied && node.has_backlog(now)
     }
 
     /// Returns `true` if no request to `node` has failed or become overdue since its latest reply.
@@ -244,7 +244,7 @@ impl NodeRequests {
     /// Ignores requests older than the newest one with a reply: they indicate a dead connection,
     /// not an unresponsive node.
     fn has_overdue(&self, now: Instant, count: usize) -> bool {
-        let open = self.pending.range(self.newest_answered..);
+        let open = self.pending.range(self.newest_replied..);
         open.take_while(|(_, it)| it.due() <= now).nth(count - 1).is_some()
     }
 }

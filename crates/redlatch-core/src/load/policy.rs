@@ -240,8 +240,8 @@ impl Policy {
         let Bounds { probes, min, initial, .. } = self.link.bounds();
         let few = min.max(probes.min(self.size / 2));
         let is_link_empty = sample.in_flight <= few && sample.sent_at >= self.settled_at;
-        let patience = nanos(sample.node_timeout).saturating_mul(3);
-        let stays_slow = self.slow_since.is_some_and(|since| now.nanos_since(since) > patience);
+        let grace = nanos(sample.node_timeout).saturating_mul(3);
+        let stays_slow = self.slow_since.is_some_and(|since| now.nanos_since(since) > grace);
 
         if is_link_empty || stays_slow || self.smoothed_nanos < self.base_nanos {
             self.base_nanos = self.smoothed_nanos;

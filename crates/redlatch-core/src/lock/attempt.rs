@@ -17,7 +17,7 @@ pub(crate) struct Attempt {
     proposal: Option<Proposal>,
     round: Round,
     /// The end of the application's wait. Nothing is granted from then on (R13).
-    give_up_at: Instant,
+    wait_deadline: Instant,
     /// For each node that rejected or is quarantined, the key's ttl or the quarantine's remaining
     /// time, rounded up.
     remaining_ms: [u32; MAX_NODES],
@@ -28,7 +28,7 @@ pub(crate) struct Attempt {
 /// The action to take when an attempt reaches a majority (R20).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Grant {
-    AtOnce,
+    Immediate,
     /// The session waits for more replies.
     Deferred,
     /// A node has the key of a client whose majority may be disjoint from ours.
@@ -60,16 +60,16 @@ impl Attempt {
         number: u32,
         token: Token,
         proposal: Option<Proposal>,
-        give_up_at: Instant,
+        wait_deadline: Instant,
     ) -> Self {
         let mut attempt = Self {
             token,
             proposal,
             round: Round::new(number, now, Instant::ZERO, config.quorum().nodes()),
-            give_up_at,
+            wait_deadline,
             remaining_ms: [0; MAX_NODES],
             sealing: Sealing::NONE,
-            grant: Grant::AtOnce,
+            grant: Grant::Immediate,
         };
         attempt.round.deadline = attempt.deadline(config, now);
         attempt
@@ -92,7 +92,7 @@ impl Attempt {
     /// Returns the deadline for a grant: from then on, too little validity would be left (R2), or
     /// the wait is over (R13).
     fn limit(&self, config: &Config) -> Instant {
-        self.round.sent.plus_nanos(config.grant_limit_nanos()).min(self.give_up_at)
+        self.round.sent.plus_nanos(config.grant_limit_nanos()).min(self.wait_deadline)
     }
 
     /// Returns the deadline of a command that is sent at `now` (R9).
@@ -101,8 +101,8 @@ impl Attempt {
     }
 
     /// R4: returns every node that may have received the acquire, whatever it replied.
-    pub(crate) const fn asked(&self) -> NodeSet {
-        self.round.asked
+    pub(crate) const fn sent_to(&self) -> NodeSet {
+        self.round.sent_to
     }
 
     pub(crate) const fn has_commands(&self) -> bool {
@@ -117,7 +117,7 @@ impl Attempt {
 
         let fence = Fence::new(self.sealing.mark)?;
         let node = self.sealing.unsent.pop()?;
-        self.sealing.asked.insert(node);
+        self.sealing.sent_to.insert(node);
 
         let id = self.round.id(node, self.token, Kind::Seal);
         Some(Command {
@@ -211,15 +211,15 @@ impl Attempt {
 
     /// Stops waiting for unresponsive nodes if only they are pending and another client has the
     /// lock. Their votes then count as unknown (R5).
-    pub(crate) fn pass_over(&mut self, silent: NodeSet) {
+    pub(crate) fn pass_over(&mut self, unresponsive: NodeSet) {
         let is_contended = !self.round.tally.rejected.union(self.sealing.rejected).is_empty();
-        let open = self.round.silent().union(self.sealing.open());
+        let open = self.round.pending().union(self.sealing.open());
 
-        if is_contended && open.minus(silent).is_empty() {
-            for node in self.round.silent() {
+        if is_contended && open.minus(unresponsive).is_empty() {
+            for node in self.round.pending() {
                 self.round.tally.record(node, Vote::Unknown);
             }
-            self.sealing.give_up();
+            self.sealing.time_out();
         }
     }
 
@@ -239,7 +239,7 @@ impl Attempt {
         // R2: exactly at the limit, too little validity is left.
         let in_time = now < self.limit(config);
         match self.verdict(config.quorum()) {
-            Verdict::Won if in_time && self.grant == Grant::AtOnce => {
+            Verdict::Won if in_time && self.grant == Grant::Immediate => {
                 Decision::Won { fence: self.fence() }
             }
             Verdict::Won if in_time && self.grant == Grant::Deferred => Decision::Pending,
@@ -251,7 +251,7 @@ impl Attempt {
     }
 
     /// Returns the attempt's majority if only a deferral keeps it from being granted.
-    pub(crate) fn deferred(&self, config: &Config, silent: NodeSet) -> Option<Majority> {
+    pub(crate) fn deferred(&self, config: &Config, unresponsive: NodeSet) -> Option<Majority> {
         if self.grant != Grant::Deferred || self.verdict(config.quorum()) != Verdict::Won {
             return None;
         }
@@ -259,7 +259,7 @@ impl Attempt {
         Some(Majority {
             sent: self.round.sent,
             limit: self.limit(config),
-            open: self.round.silent().minus(silent),
+            open: self.round.pending().minus(unresponsive),
         })
     }
 
@@ -274,12 +274,12 @@ impl Attempt {
             return Verdict::Won;
         }
 
-        let silent = self.round.silent();
-        let (accepted, open) = if silent.is_empty() {
+        let pending = self.round.pending();
+        let (accepted, open) = if pending.is_empty() {
             (self.sealing.registered(holding, self.sealing.mark), self.sealing.open())
         } else {
             // A node that has not replied may report a fence that the other nodes can be sealed to.
-            (holding, silent)
+            (holding, pending)
         };
         let possible = accepted.union(open);
         if possible.len() >= quorum.majority() { Verdict::Pending } else { Verdict::Failed }
@@ -307,7 +307,7 @@ impl Attempt {
         let rejected = tally.rejected.union(self.sealing.rejected).len();
         let reachable = quorum.nodes().minus(tally.unknown);
 
-        if now >= self.give_up_at {
+        if now >= self.wait_deadline {
             Cause::DeadlineExceeded
         } else if now >= self.limit(config) {
             Cause::TooLate
@@ -367,7 +367,7 @@ struct Sealing {
     /// The deadline of the latest seals. It also applies to earlier seals that are still pending.
     deadline: Instant,
     unsent: NodeSet,
-    asked: NodeSet,
+    sent_to: NodeSet,
     /// Nodes whose key no longer had the token.
     rejected: NodeSet,
     unknown: NodeSet,
@@ -379,7 +379,7 @@ impl Sealing {
         mark: 0,
         deadline: Instant::ZERO,
         unsent: NodeSet::EMPTY,
-        asked: NodeSet::EMPTY,
+        sent_to: NodeSet::EMPTY,
         rejected: NodeSet::EMPTY,
         unknown: NodeSet::EMPTY,
     };
@@ -402,7 +402,7 @@ impl Sealing {
         let current = id.round == self.round();
         if current {
             self.unsent.remove(node);
-            self.asked.remove(node);
+            self.sent_to.remove(node);
         }
 
         match reply {
@@ -411,7 +411,7 @@ impl Sealing {
                 self.note(node, Some(*fence));
                 if self.reported[node.index()] >= self.mark {
                     self.unsent.remove(node);
-                    self.asked.remove(node);
+                    self.sent_to.remove(node);
                 } else if current {
                     // The seal has not raised the node's fence, so repeating it would not help.
                     self.unknown.insert(node);
@@ -419,7 +419,7 @@ impl Sealing {
             }
             Reply::Rejected { .. } => {
                 self.unsent.remove(node);
-                self.asked.remove(node);
+                self.sent_to.remove(node);
                 self.rejected.insert(node);
             }
             Reply::Accepted { fence: None } | Reply::Unknown | Reply::Quarantined { .. } => {
@@ -459,7 +459,7 @@ impl Sealing {
 
         if self.mark < largest {
             self.mark = largest;
-            self.asked = NodeSet::EMPTY;
+            self.sent_to = NodeSet::EMPTY;
             self.unknown = NodeSet::EMPTY;
         }
 
@@ -473,20 +473,20 @@ impl Sealing {
 
     /// Returns the nodes that may still reply to a seal in time.
     const fn open(&self) -> NodeSet {
-        self.unsent.union(self.asked)
+        self.unsent.union(self.sent_to)
     }
 
     /// R9: times out the pending seals at their deadline.
     fn expire(&mut self, now: Instant) {
         if now >= self.deadline {
-            self.give_up();
+            self.time_out();
         }
     }
 
     /// Counts the nodes that have not replied as unknown.
-    const fn give_up(&mut self) {
+    const fn time_out(&mut self) {
         self.unknown = self.unknown.union(self.open());
         self.unsent = NodeSet::EMPTY;
-        self.asked = NodeSet::EMPTY;
+        self.sent_to = NodeSet::EMPTY;
     }
 }

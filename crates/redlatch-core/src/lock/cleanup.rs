@@ -16,9 +16,9 @@ pub(crate) struct Cleanup {
     round: u32,
     /// When the latest round's commands were sent.
     sent: Instant,
-    asks: u32,
+    rounds_sent: u32,
     /// Nodes that may still have the token in their key.
-    owed: NodeSet,
+    unreleased: NodeSet,
     /// For each node, the first round whose replies count: the round of its latest `reopen`.
     counts_since: [u32; MAX_NODES],
     unsent: NodeSet,
@@ -28,8 +28,8 @@ pub(crate) struct Cleanup {
     repairing: NodeSet,
     /// Nodes in `repairing` whose release has found no key.
     empty: NodeSet,
-    /// When to retry the nodes in `owed`. The interval doubles each time.
-    ask_again_at: Instant,
+    /// When to retry the nodes in `unreleased`. The interval doubles each time.
+    retry_at: Instant,
     interval_nanos: u64,
     /// When the last key will have expired.
     expires_at: Instant,
@@ -60,19 +60,19 @@ impl Cleanup {
             token,
             round: 0,
             sent: now,
-            asks: 0,
-            owed: nodes,
+            rounds_sent: 0,
+            unreleased: nodes,
             counts_since: [0; MAX_NODES],
             unsent: NodeSet::EMPTY,
             unknown: NodeSet::EMPTY,
             repairing: NodeSet::EMPTY,
             empty: NodeSet::EMPTY,
-            ask_again_at: now,
+            retry_at: now,
             interval_nanos: node_timeout_nanos,
             expires_at,
             then,
         };
-        cleanup.ask(now, rounds);
+        cleanup.send_round(now, rounds);
         cleanup
     }
 
@@ -104,8 +104,8 @@ impl Cleanup {
     }
 
     /// Returns the nodes that may still have the token in their key.
-    pub(crate) const fn owed(&self) -> NodeSet {
-        self.owed
+    pub(crate) const fn unreleased(&self) -> NodeSet {
+        self.unreleased
     }
 
     pub(crate) const fn expires_at(&self) -> Instant {
@@ -117,12 +117,12 @@ impl Cleanup {
     }
 
     pub(crate) const fn is_done(&self) -> bool {
-        self.owed.is_empty()
+        self.unreleased.is_empty()
     }
 
     /// Returns when the next releases are due.
     pub(crate) const fn timeout(&self) -> Instant {
-        if self.is_done() { Instant::MAX } else { self.ask_again_at }
+        if self.is_done() { Instant::MAX } else { self.retry_at }
     }
 
     /// Returns the next node to send a release to.
@@ -152,7 +152,7 @@ impl Cleanup {
             // A rejection means that the key was already gone.
             Reply::Accepted { .. } | Reply::Rejected { .. } => self.mark_released(id.node),
             // R5: a node without a usable reply never counts as released.
-            Reply::Unknown | Reply::Quarantined { .. } if self.owed.contains(id.node) => {
+            Reply::Unknown | Reply::Quarantined { .. } if self.unreleased.contains(id.node) => {
                 self.unknown.insert(id.node);
             }
             Reply::Unknown | Reply::Quarantined { .. } => {}
@@ -174,7 +174,7 @@ impl Cleanup {
     }
 
     const fn mark_released(&mut self, node: NodeId) {
-        self.owed.remove(node);
+        self.unreleased.remove(node);
         self.unsent.remove(node);
         self.unknown.remove(node);
     }
@@ -190,18 +190,18 @@ impl Cleanup {
     ) {
         self.expires_at = self.expires_at.max(expires_at);
         if self.is_done() {
-            self.ask_again_at = now.plus_nanos(self.interval_nanos).min(self.expires_at);
+            self.retry_at = now.plus_nanos(self.interval_nanos).min(self.expires_at);
         }
 
         self.begin_round(now, rounds);
         self.counts_since[node.index()] = self.round;
-        self.owed.insert(node);
+        self.unreleased.insert(node);
         self.unsent.insert(node);
         self.unknown.remove(node);
     }
 
     /// Sends `node` one more release. Unlike after `reopen`, its earlier replies still count.
-    pub(crate) fn repeat(&mut self, now: Instant, rounds: &mut u32, node: NodeId) {
+    pub(crate) fn resend(&mut self, now: Instant, rounds: &mut u32, node: NodeId) {
         self.begin_round(now, rounds);
         self.unsent.insert(node);
     }
@@ -214,15 +214,15 @@ impl Cleanup {
     /// Retries the remaining nodes when the backoff has elapsed, and ends when every key has
     /// expired.
     pub(crate) fn advance(&mut self, now: Instant, rounds: &mut u32) {
-        if self.is_done() || now < self.ask_again_at {
+        if self.is_done() || now < self.retry_at {
             return;
         }
 
         if now < self.expires_at {
-            self.ask(now, rounds);
+            self.send_round(now, rounds);
         } else {
-            self.unknown = self.owed;
-            self.owed = NodeSet::EMPTY;
+            self.unknown = self.unreleased;
+            self.unreleased = NodeSet::EMPTY;
             self.unsent = NodeSet::EMPTY;
         }
     }
@@ -233,26 +233,26 @@ impl Cleanup {
         self.sent = now;
     }
 
-    fn ask(&mut self, now: Instant, rounds: &mut u32) {
+    fn send_round(&mut self, now: Instant, rounds: &mut u32) {
         self.begin_round(now, rounds);
-        self.asks = self.asks.saturating_add(1);
-        self.unsent = self.owed;
+        self.rounds_sent = self.rounds_sent.saturating_add(1);
+        self.unsent = self.unreleased;
         self.unknown = NodeSet::EMPTY;
 
-        self.ask_again_at = now.plus_nanos(self.interval_nanos).min(self.expires_at).max(now);
+        self.retry_at = now.plus_nanos(self.interval_nanos).min(self.expires_at).max(now);
         self.interval_nanos = self.interval_nanos.saturating_add(self.interval_nanos);
     }
 
     /// Returns the release's outcome once, as soon as the outcome is certain.
     pub(crate) fn report(&mut self, quorum: Quorum) -> Option<Released> {
         let majority = quorum.majority();
-        let free = quorum.nodes().minus(self.owed).minus(self.unknown).len();
+        let free = quorum.nodes().minus(self.unreleased).minus(self.unknown).len();
         let possible = quorum.nodes().minus(self.unknown).len();
-        let asked_again = self.asks > 1;
+        let has_retried = self.rounds_sent > 1;
 
         let released = if free >= majority {
             Released::Confirmed
-        } else if possible < majority || asked_again {
+        } else if possible < majority || has_retried {
             Released::Unconfirmed { expires_at: self.expires_at }
         } else {
             return None;

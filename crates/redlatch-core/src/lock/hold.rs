@@ -16,7 +16,7 @@ pub(crate) struct Hold {
     token: Token,
     fence: Option<Fence>,
     /// Nodes that may have the token.
-    asked: NodeSet,
+    sent_to: NodeSet,
     promises: Promises,
     /// Nodes that rejected an extension or a seal: the token is gone there.
     rejected: NodeSet,
@@ -41,7 +41,7 @@ struct LongExtension {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Extension {
-    Resting,
+    Idle,
     /// The next extension starts at this instant.
     Due(Instant),
     Running(Round),
@@ -60,7 +60,7 @@ impl Hold {
         for node in attempt.holding() {
             promises.extend(node, attempt.valid_until(config));
         }
-        Self::start(config, now, attempt.token(), fence, attempt.asked(), promises, expires_at)
+        Self::start(config, now, attempt.token(), fence, attempt.sent_to(), promises, expires_at)
     }
 
     /// Creates the hold for a lease that was granted elsewhere. It is not known which majority made
@@ -84,7 +84,7 @@ impl Hold {
         now: Instant,
         token: Token,
         fence: Option<Fence>,
-        asked: NodeSet,
+        sent_to: NodeSet,
         promises: Promises,
         expires_at: Instant,
     ) -> Self {
@@ -96,12 +96,12 @@ impl Hold {
         let mut hold = Self {
             token,
             fence,
-            asked,
+            sent_to,
             promises,
             rejected: NodeSet::EMPTY,
             hold_until,
             expires_at,
-            extension: Extension::Resting,
+            extension: Extension::Idle,
             long: None,
             repairs: Repairs::default(),
         };
@@ -113,8 +113,8 @@ impl Hold {
         self.token
     }
 
-    pub(crate) const fn asked(&self) -> NodeSet {
-        self.asked
+    pub(crate) const fn sent_to(&self) -> NodeSet {
+        self.sent_to
     }
 
     /// Returns the nodes that may have the token only from a repair (R22).
@@ -158,7 +158,7 @@ impl Hold {
     pub(crate) const fn has_commands(&self) -> bool {
         match &self.extension {
             Extension::Running(round) => !round.unsent.is_empty(),
-            Extension::Resting | Extension::Due(_) => {
+            Extension::Idle | Extension::Due(_) => {
                 !self.repairs.due().intersection(self.rejected).is_empty()
             }
         }
@@ -189,7 +189,7 @@ impl Hold {
     /// Returns the hold's next timer deadline.
     pub(crate) fn timeout(&self, config: &Config) -> Instant {
         let extension = match &self.extension {
-            Extension::Resting => Instant::MAX,
+            Extension::Idle => Instant::MAX,
             Extension::Due(at) => *at,
             Extension::Running(round) => round.deadline,
         };
@@ -204,10 +204,11 @@ impl Hold {
         }
 
         let deadline = now.plus_nanos(config.node_timeout_nanos()).min(self.valid_until(config));
-        let mut round = Round::new(number, now, deadline, self.asked);
+        let mut round = Round::new(number, now, deadline, self.sent_to);
         // Nodes that were never sent an acquire have no key, and nodes on probation do not vote
         // (R22).
-        round.tally.unknown = config.quorum().nodes().minus(self.asked).union(self.on_probation());
+        round.tally.unknown =
+            config.quorum().nodes().minus(self.sent_to).union(self.on_probation());
         self.extension = Extension::Running(round);
 
         // Readers do not repair: a waiting writer rejects them, and their acquire raises the fence.
@@ -236,7 +237,7 @@ impl Hold {
             self.long = Some(LongExtension { ttl, round: number, is_pending: true });
             // Abandon a round in flight: its ttl is shorter, so it must not count for this
             // extension.
-            self.extension = Extension::Resting;
+            self.extension = Extension::Idle;
         }
         is_longer
     }
@@ -250,7 +251,7 @@ impl Hold {
     /// the next, so renewal stops.
     pub(crate) const fn stop_renewing(&mut self) {
         self.repairs.stop();
-        self.extension = Extension::Resting;
+        self.extension = Extension::Idle;
     }
 
     /// Returns `true` if the next extension is due.
@@ -334,7 +335,7 @@ impl Hold {
         match config.quorum().verdict(&tally) {
             Verdict::Pending => None,
             Verdict::Won => {
-                self.extension = Extension::Resting;
+                self.extension = Extension::Idle;
                 if let Some(long) = &mut self.long {
                     long.is_pending = false;
                 }

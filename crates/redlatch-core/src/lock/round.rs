@@ -15,7 +15,7 @@ pub(crate) struct Round {
     /// Nodes whose command waits to be handed out.
     pub(crate) unsent: NodeSet,
     /// Nodes whose command was handed out.
-    pub(crate) asked: NodeSet,
+    pub(crate) sent_to: NodeSet,
     pub(crate) tally: Tally,
 }
 
@@ -26,7 +26,7 @@ impl Round {
             sent,
             deadline,
             unsent: nodes,
-            asked: NodeSet::EMPTY,
+            sent_to: NodeSet::EMPTY,
             tally: Tally::default(),
         }
     }
@@ -34,7 +34,7 @@ impl Round {
     /// Returns the command for the next node.
     pub(crate) fn poll(&mut self, token: Token, kind: Kind, op: Op) -> Option<Command> {
         let node = self.unsent.pop()?;
-        self.asked.insert(node);
+        self.sent_to.insert(node);
         Some(Command { id: self.id(node, token, kind), op, deadline: self.deadline })
     }
 
@@ -43,13 +43,13 @@ impl Round {
     }
 
     /// Returns the nodes that may still reply in time.
-    pub(crate) const fn silent(&self) -> NodeSet {
-        self.unsent.union(self.asked).minus(self.tally.answered())
+    pub(crate) const fn pending(&self) -> NodeSet {
+        self.unsent.union(self.sent_to).minus(self.tally.answered())
     }
 
     /// Returns `true` if any reply is still pending.
     pub(crate) const fn is_open(&self) -> bool {
-        !self.silent().is_empty()
+        !self.pending().is_empty()
     }
 
     /// R9: at the deadline, nodes that have not replied count as unknown, and commands that were
@@ -59,7 +59,7 @@ impl Round {
             return;
         }
 
-        for node in self.silent() {
+        for node in self.pending() {
             self.tally.record(node, Vote::Unknown);
         }
         self.unsent = NodeSet::EMPTY;

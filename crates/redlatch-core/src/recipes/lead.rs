@@ -8,7 +8,7 @@ use super::Failure;
 pub const CAMPAIGN: Duration = Duration::from_secs(3_600);
 /// The pause after a term or a campaign. With some options, both end immediately.
 pub const SHORT_PAUSE: Duration = Duration::from_millis(250);
-const LONG_PAUSE: Duration = Duration::from_secs(1);
+const LONG_BACKOFF: Duration = Duration::from_secs(1);
 /// A server that has just started may not have its users yet, and a client that fetches its
 /// password may get a new one.
 const MAX_DENIALS: u32 = 6;
@@ -32,6 +32,6 @@ impl Candidacy {
             Failure::Denied => self.denials = self.denials.saturating_add(1),
             Failure::Invalid => return None,
         }
-        if self.denials < MAX_DENIALS { Some(LONG_PAUSE) } else { None }
+        if self.denials < MAX_DENIALS { Some(LONG_BACKOFF) } else { None }
     }
 }

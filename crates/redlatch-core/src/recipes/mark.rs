@@ -18,7 +18,7 @@ const MAX_AWAITED: Duration = Duration::from_secs(5);
 // <https://developers.cloudflare.com/workers/runtime-apis/context/>.
 const MAX_OVER_HTTP: Duration = Duration::from_secs(25);
 /// The backoff after the first round. It doubles with each round.
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
+const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Follows the name of a job whose mark is [unconfirmed](MarkEnd::Unconfirmed).
 pub const NOT_MARKED: &str = "has run, but too few nodes have confirmed that it is done; other clients may take it for running, and run it again when its lock expires";
@@ -84,7 +84,7 @@ impl Marking {
             return Err(end);
         }
 
-        let patience = match (is_awaited, self.is_http) {
+        let limit = match (is_awaited, self.is_http) {
             // With a long timeout, the first round can spend all that time on a dead connection.
             (true, false) if self.rounds < 2 => u64::MAX,
             (true, _) => nanos(MAX_AWAITED),
@@ -92,12 +92,12 @@ impl Marking {
             (false, false) => u64::MAX,
         };
         // Stop after 7/8 of the time, so that the last round arrives before the key expires.
-        let last = (nanos(self.validity).min(nanos(self.keep)) / 8 * 7).min(patience);
+        let last = (nanos(self.validity).min(nanos(self.keep)) / 8 * 7).min(limit);
 
         let after = match (self.rounds, last.saturating_sub(nanos(elapsed))) {
             (0, _) => 0,
             (_, 0) => return Err(MarkEnd::Unconfirmed),
-            (rounds, left) => left.min(nanos(FIRST_PAUSE) << (rounds - 1).min(20)),
+            (rounds, left) => left.min(nanos(FIRST_BACKOFF) << (rounds - 1).min(20)),
         };
 
         self.rounds += 1;

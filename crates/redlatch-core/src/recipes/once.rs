@@ -42,7 +42,7 @@ pub const LAST_EXTENSION: Duration = Duration::from_secs(2);
 /// The longest delay between two retries of any kind, unless the request budget is running low.
 pub const PAUSE: Duration = Duration::from_millis(250);
 /// The longest delay while the run is being decided, which takes a few round trips.
-const MAX_UNDECIDED_PAUSE: Duration = Duration::from_secs(1);
+const MAX_UNDECIDED_DELAY: Duration = Duration::from_secs(1);
 /// The number of requests at the end of the budget that are spread over the rest of the wait.
 const SPREAD_REQUESTS: u32 = 4;
 /// The rounds that a winner needs: acquire, extend and mark, plus one retry.
@@ -174,7 +174,7 @@ pub struct Contest {
     quorum: Quorum,
     keep_nanos: u64,
     /// The end of the wait that the application requested.
-    give_up_at: Instant,
+    wait_deadline: Instant,
     /// The contest's deadline during an outage, and when the contest last observed an outage.
     outage_until: Instant,
     outage_at: Instant,
@@ -186,7 +186,7 @@ pub struct Contest {
     /// The [owner](Key::owner) of the latest attempt's claim, if the claim could not be extended.
     failed_claim: Option<u64>,
     /// How long after the wait the contest continues while it has no winner.
-    patience_nanos: u64,
+    grace_nanos: u64,
     /// A mark on a minority has expired during the contest, so a free key proves nothing.
     is_forgotten: bool,
     /// The number of requests that are neither spent nor reserved.
@@ -197,7 +197,7 @@ pub struct Contest {
     /// The nodes whose keys may have changed, and must be read again immediately.
     outdated: NodeSet,
     /// The nodes that have not replied to the latest read.
-    silent: NodeSet,
+    unresponsive: NodeSet,
     /// The node that was polled last. Nodes are polled round-robin.
     watched: usize,
 }
@@ -249,20 +249,20 @@ impl Contest {
         Self {
             quorum,
             keep_nanos: nanos(keep),
-            give_up_at: now.plus_nanos(wait.map_or(0, nanos)),
+            wait_deadline: now.plus_nanos(wait.map_or(0, nanos)),
             outage_until: now.plus_nanos(wait.map_or(by_default, nanos)),
             outage_at: Instant::ZERO,
             first_failure: Instant::MAX,
             last_failure: Instant::ZERO,
             failure: None,
             failed_claim: None,
-            patience_nanos: nanos(MAX_CLAIM),
+            grace_nanos: nanos(MAX_CLAIM),
             is_forgotten: false,
             spare_requests: if is_http { MAX_REQUESTS.saturating_sub(of_winner) } else { u32::MAX },
             keys: [Key { content: Content::Free, is_won: false, owner: 0 }; MAX_NODES],
             known: NodeSet::EMPTY,
             outdated: NodeSet::EMPTY,
-            silent: NodeSet::EMPTY,
+            unresponsive: NodeSet::EMPTY,
             watched: 0,
         }
     }
@@ -270,7 +270,7 @@ impl Contest {
     /// Subtracts from the waits the time that the call took before its contest started.
     #[must_use]
     pub const fn after(mut self, elapsed: Duration) -> Self {
-        self.give_up_at = self.give_up_at.saturating_sub(elapsed);
+        self.wait_deadline = self.wait_deadline.saturating_sub(elapsed);
         self.outage_until = self.outage_until.saturating_sub(elapsed);
         self
     }
@@ -319,7 +319,7 @@ impl Contest {
         }
 
         self.known.insert(node);
-        self.silent.remove(node);
+        self.unresponsive.remove(node);
         self.evidence() != Evidence::Unclear
     }
 
@@ -345,8 +345,8 @@ impl Contest {
         let Some(failure) = self.failure else { return Step::Attempt { after: Duration::ZERO } };
 
         let evidence = self.evidence();
-        let mut until = self.give_up_at;
-        let mut max_pause = nanos(MAX_POLL_DELAY);
+        let mut until = self.wait_deadline;
+        let mut max_delay = nanos(MAX_POLL_DELAY);
         match (evidence, failure) {
             (Evidence::Done, _) => return Step::Done,
             (_, Failure::Suspended | Failure::Denied | Failure::Invalid) => return Step::Fail,
@@ -364,12 +364,12 @@ impl Contest {
             (Evidence::Free | Evidence::Claimed(_), _) => {
                 if evidence != Evidence::Free {
                     // Allow time for these claims to expire, and for the next ones.
-                    self.patience_nanos = 2 * nanos(MAX_CLAIM);
+                    self.grace_nanos = 2 * nanos(MAX_CLAIM);
                 }
                 // The key of a winner that has died looks like a claim for its last 5 s.
                 let is_costly = self.spare_requests == 0 && evidence != Evidence::Free;
-                max_pause =
-                    if is_costly { nanos(MAX_CLAIM) / 2 } else { nanos(MAX_UNDECIDED_PAUSE) };
+                max_delay =
+                    if is_costly { nanos(MAX_CLAIM) / 2 } else { nanos(MAX_UNDECIDED_DELAY) };
                 until = self.decide_by();
             }
         }
@@ -383,7 +383,7 @@ impl Contest {
         let left = until.nanos_since(now);
         // Only competing replicas need jitter. Replicas that poll a winner save requests instead.
         let random = if matches!(evidence, Evidence::Running(_)) { 0 } else { random };
-        let pause = self.pause_nanos(left, max_pause, random);
+        let delay = self.delay_nanos(left, max_delay, random);
 
         // Infrequent reads would miss the end of an outage. So the last read that can still lead to
         // an attempt is sent shortly before the end of the wait, and to all nodes.
@@ -391,7 +391,7 @@ impl Contest {
         if is_outage
             && self.spare_requests <= SPREAD_REQUESTS
             && let Some(until_last) = left.checked_sub(LAST_ATTEMPT_NANOS)
-            && (1..=pause).contains(&until_last)
+            && (1..=delay).contains(&until_last)
         {
             return self.look(until_last, self.quorum.nodes());
         }
@@ -405,14 +405,14 @@ impl Contest {
             _ if left == 0 => return Step::Blocked(self.obstacle()),
             Evidence::Free => {
                 self.failed_claim = None;
-                let after = self.last_failure.plus_nanos(pause).nanos_since(now);
+                let after = self.last_failure.plus_nanos(delay).nanos_since(now);
                 return Step::Attempt { after: Duration::from_nanos(after) };
             }
             // Skip unresponsive nodes, because a hung node would delay the result.
             Evidence::Running(nodes) | Evidence::Claimed(nodes)
-                if !nodes.minus(self.silent).is_empty() =>
+                if !nodes.minus(self.unresponsive).is_empty() =>
             {
-                nodes.minus(self.silent)
+                nodes.minus(self.unresponsive)
             }
             Evidence::Running(_)
             | Evidence::Claimed(_)
@@ -421,7 +421,7 @@ impl Contest {
             | Evidence::Unclear => self.quorum.nodes(),
         };
 
-        self.watch_next(pause, candidates)
+        self.watch_next(delay, candidates)
     }
 
     /// Polls the next of the `candidates`, round-robin.
@@ -439,7 +439,7 @@ impl Contest {
             self.spend(self.quorum.nodes().len());
         }
 
-        self.silent = self.silent.union(nodes);
+        self.unresponsive = self.unresponsive.union(nodes);
         Step::Look { after: Duration::from_nanos(after_nanos), nodes }
     }
 
@@ -450,21 +450,21 @@ impl Contest {
     /// Returns when a contest without a winner ends: after the wait and an outage, so that the
     /// losers of a race do not fail, but before the nodes could have forgotten a winner.
     fn decide_by(&self) -> Instant {
-        let from = self.give_up_at.max(self.first_failure).max(self.outage_at);
+        let from = self.wait_deadline.max(self.first_failure).max(self.outage_at);
         // An outage can also start after an attempt was rejected. Then only reads observe it.
-        let patient = from.plus_nanos(self.patience_nanos).max(self.outage_until);
-        patient.min(self.first_failure.plus_nanos(self.keep_nanos))
+        let grace_ends_at = from.plus_nanos(self.grace_nanos).max(self.outage_until);
+        grace_ends_at.min(self.first_failure.plus_nanos(self.keep_nanos))
     }
 
     /// Returns the delay before the next request, if the contest has `left` nanoseconds to go.
-    fn pause_nanos(&self, left: u64, max_pause: u64, random: u8) -> u64 {
+    fn delay_nanos(&self, left: u64, max_delay: u64, random: u8) -> u64 {
         let is_scarce = self.spare_requests <= SPREAD_REQUESTS;
         let even = if is_scarce { left / u64::from(self.spare_requests.max(1)) } else { 0 };
 
         // The longest delay needs jitter too, or replicas that save requests would stay in
         // lockstep.
         let jitter = u64::from(random) * (nanos(PAUSE) / 512);
-        even.max(nanos(PAUSE) - jitter).min(max_pause - jitter).min(left)
+        even.max(nanos(PAUSE) - jitter).min(max_delay - jitter).min(left)
     }
 
     fn evidence(&self) -> Evidence {

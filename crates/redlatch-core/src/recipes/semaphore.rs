@@ -62,7 +62,7 @@ pub struct Search {
     permits: Permits,
     waiting: Waiting,
     phase: Phase,
-    sight: Sight,
+    strategy: Strategy,
     wait_nanos: u64,
     /// Whether the read at the end of the wait has been issued.
     is_ending: bool,
@@ -71,9 +71,9 @@ pub struct Search {
     /// How much of the wait had passed at the end of the latest attempt.
     failed_at_nanos: u64,
     /// The nodes that have replied recently.
-    answering: NodeSet,
+    responsive: NodeSet,
     /// The nodes that have replied to the latest read.
-    heard: NodeSet,
+    replied: NodeSet,
     reads: u32,
 }
 
@@ -82,21 +82,21 @@ pub struct Search {
 enum Phase {
     Start,
     Trying,
-    Reading { asked: NodeSet },
+    Reading { sent_to: NodeSet },
 }
 
 /// How the call learns which permits are free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Sight {
+enum Strategy {
     /// A read shows them. Each read justifies only one attempt, because all waiters see the same
     /// permits.
     Reads,
     /// No node has replied to the read: the user may not send `MGET`, a cluster has refused it, or
     /// the nodes are unavailable. The call tries each permit.
     TriesAll,
-    /// The call has tried each permit, and has no budget to do so again. After each pause it tries
+    /// The call has tried each permit, and has no budget to do so again. After each delay it tries
     /// the next permit.
-    TriesInTurn,
+    RoundRobin,
 }
 
 impl Search {
@@ -109,13 +109,13 @@ impl Search {
             permits: Permits::new(count, seed),
             waiting: Waiting::new(quorum, link, wait, seed),
             phase: Phase::Start,
-            sight: Sight::Reads,
+            strategy: Strategy::Reads,
             wait_nanos: nanos(wait),
             is_ending: false,
             failure: Failure::Contended,
             failed_at_nanos: 0,
-            answering: NodeSet::EMPTY,
-            heard: NodeSet::EMPTY,
+            responsive: NodeSet::EMPTY,
+            replied: NodeSet::EMPTY,
             reads: 0,
         }
     }
@@ -147,20 +147,20 @@ impl Search {
     /// Notes that a [`Step::Try`] has failed, and which nodes have voted on it.
     pub const fn handle_failure(&mut self, failure: Failure, voters: NodeSet) {
         self.failure = failure;
-        self.answering = voters;
+        self.responsive = voters;
     }
 
     /// Takes a node's reply to a read: the value of each permit, which is empty if it is free.
     /// Returns `true` if the other nodes' replies are not needed.
     pub fn handle_keys(&mut self, node: NodeId, values: &[impl AsRef<[u8]>]) -> bool {
-        if self.heard.is_empty() {
-            self.permits.note_first_answer(values);
+        if self.replied.is_empty() {
+            self.permits.note_first_reply(values);
         } else {
-            self.permits.note_further_answer(values);
+            self.permits.note_further_reply(values);
         }
 
-        self.heard.insert(node);
-        self.heard.len() >= self.quorum.majority()
+        self.replied.insert(node);
+        self.replied.len() >= self.quorum.majority()
     }
 
     /// Decides the next step, when this much of the wait has `elapsed`.
@@ -170,7 +170,7 @@ impl Search {
                 Step::Try(self.permits.take_best(State::Free, self.queues).unwrap_or(1))
             }
             Phase::Trying => self.after_attempt(nanos(elapsed)),
-            Phase::Reading { asked } => self.after_read(nanos(elapsed), asked),
+            Phase::Reading { sent_to } => self.after_read(nanos(elapsed), sent_to),
         }
     }
 
@@ -181,35 +181,35 @@ impl Search {
         }
         // In an outage, another permit would fail too.
         if self.failure != Failure::Contended {
-            return self.pause(elapsed);
+            return self.schedule_read(elapsed);
         }
 
-        let tries_another = match self.sight {
-            Sight::Reads => self.is_ending && self.waiting.can_afford_attempt(),
-            Sight::TriesAll => true,
-            Sight::TriesInTurn => false,
+        let tries_another = match self.strategy {
+            Strategy::Reads => self.is_ending && self.waiting.can_afford_attempt(),
+            Strategy::TriesAll => true,
+            Strategy::RoundRobin => false,
         };
         if tries_another && let Some(step) = self.attempt() {
             return step;
         }
 
-        if self.sight == Sight::TriesAll && self.waiting.counts_requests() {
-            self.sight = Sight::TriesInTurn;
+        if self.strategy == Strategy::TriesAll && self.waiting.counts_requests() {
+            self.strategy = Strategy::RoundRobin;
             self.waiting.allow_overdraft();
         }
-        self.pause(elapsed)
+        self.schedule_read(elapsed)
     }
 
-    fn after_read(&mut self, elapsed: u64, asked: NodeSet) -> Step {
-        self.answering = self.answering.minus(asked).union(self.heard);
+    fn after_read(&mut self, elapsed: u64, sent_to: NodeSet) -> Step {
+        self.responsive = self.responsive.minus(sent_to).union(self.replied);
         self.reads = self.reads.saturating_add(1);
 
         let all = self.quorum.nodes();
-        if !self.heard.is_empty() {
-            self.sight = Sight::Reads;
+        if !self.replied.is_empty() {
+            self.strategy = Strategy::Reads;
             // Any outage is over.
             self.failure = Failure::Contended;
-        } else if asked == all || self.sight == Sight::TriesInTurn {
+        } else if sent_to == all || self.strategy == Strategy::RoundRobin {
             self.go_on_blind();
         } else {
             // Only one node was read, and the fault may be local to that node.
@@ -228,21 +228,21 @@ impl Search {
 
         // The last read can cost more than its reserve, and a call that cannot read has only its
         // attempts.
-        let is_only_chance = self.is_ending || self.sight != Sight::Reads;
+        let is_only_chance = self.is_ending || self.strategy != Strategy::Reads;
         let ignores_budget = is_only_chance && self.failure == Failure::Contended;
         let tries = ignores_budget || self.waiting.can_afford_attempt();
         if tries && let Some(step) = self.attempt() {
             return step;
         }
-        self.pause(elapsed)
+        self.schedule_read(elapsed)
     }
 
     /// Assumes that the permits to be tried are free, because no node can be read.
     fn go_on_blind(&mut self) {
-        if self.sight == Sight::Reads || self.is_ending {
-            self.sight = Sight::TriesAll;
+        if self.strategy == Strategy::Reads || self.is_ending {
+            self.strategy = Strategy::TriesAll;
         }
-        if self.sight == Sight::TriesAll || !self.permits.has_free() {
+        if self.strategy == Strategy::TriesAll || !self.permits.has_free() {
             self.permits.assume_free();
         }
         self.waiting.note_failed_read(self.wait_nanos);
@@ -265,34 +265,34 @@ impl Search {
     }
 
     /// Schedules the next read, or ends the search after the last one.
-    fn pause(&mut self, elapsed: u64) -> Step {
+    fn schedule_read(&mut self, elapsed: u64) -> Step {
         if self.is_ending {
             return if self.failure == Failure::Contended { Step::Full } else { Step::Fail };
         }
 
         // The first read is immediate, because only one random permit was tried so far.
         let left = self.wait_nanos.saturating_sub(elapsed);
-        let mut pause = 0;
+        let mut delay = 0;
         if self.reads > 0 {
-            pause = self.waiting.pause_nanos(elapsed, left, self.permits.draw() as u8);
+            delay = self.waiting.delay_nanos(elapsed, left, self.permits.draw() as u8);
         }
         if self.reads > 0 && left > 0 {
             self.waiting.change_queues(&mut self.queues, &mut self.permits, self.reads);
         }
 
-        if pause >= left {
+        if delay >= left {
             self.is_ending = true;
             self.waiting.use_reserve();
         }
 
-        let nodes = self.waiting.nodes_to_read(self.answering, self.reads);
-        self.read(pause.min(left), nodes.unwrap_or(self.quorum.nodes()))
+        let nodes = self.waiting.nodes_to_read(self.responsive, self.reads);
+        self.read(delay.min(left), nodes.unwrap_or(self.quorum.nodes()))
     }
 
     fn read(&mut self, after_nanos: u64, nodes: NodeSet) -> Step {
         self.waiting.pay_for_read(nodes);
-        self.phase = Phase::Reading { asked: nodes };
-        self.heard = NodeSet::EMPTY;
+        self.phase = Phase::Reading { sent_to: nodes };
+        self.replied = NodeSet::EMPTY;
         Step::Read { after: Duration::from_nanos(after_nanos), nodes }
     }
 }

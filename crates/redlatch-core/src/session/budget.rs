@@ -9,15 +9,15 @@ use crate::quorum::NodeSet;
 pub(crate) struct Budget {
     pub(crate) max: u32,
     pub(crate) used: u32,
-    /// The latest token that was released. `asked` has the nodes that were sent a release since
+    /// The latest token that was released. `sent_to` has the nodes that were sent a release since
     /// they last accepted the token.
     released: Option<Token>,
-    asked: NodeSet,
+    sent_to: NodeSet,
 }
 
 impl Budget {
     pub(crate) const UNLIMITED: Self =
-        Self { max: u32::MAX, used: 0, released: None, asked: NodeSet::EMPTY };
+        Self { max: u32::MAX, used: 0, released: None, sent_to: NodeSet::EMPTY };
 
     /// Counts a command, or returns `false` if it is a repeated release that can be skipped.
     pub(crate) fn allows(&mut self, id: &CommandId, is_acquiring: bool) -> bool {
@@ -26,18 +26,18 @@ impl Budget {
         }
 
         if id.kind == Kind::Release {
-            // Only a newer token resets `asked`. An older token is released only after a single
+            // Only a newer token resets `sent_to`. An older token is released only after a single
             // node's late acceptance.
             if self.released.is_none_or(|released| released.attempt() < id.token.attempt()) {
                 self.released = Some(id.token);
-                self.asked = NodeSet::EMPTY;
+                self.sent_to = NodeSet::EMPTY;
             }
 
-            let skips_repeats = is_acquiring || self.is_used_up();
-            if self.asked.contains(id.node) && skips_repeats {
+            let skips_duplicates = is_acquiring || self.is_used_up();
+            if self.sent_to.contains(id.node) && skips_duplicates {
                 return false;
             }
-            self.asked.insert(id.node);
+            self.sent_to.insert(id.node);
         }
 
         self.used = self.used.saturating_add(1);
@@ -47,13 +47,13 @@ impl Budget {
     /// R6: a node that has accepted the token after its release needs another release.
     pub(crate) fn accepted(&mut self, id: &CommandId) {
         if id.kind != Kind::Release {
-            self.asked.remove(id.node);
+            self.sent_to.remove(id.node);
         }
     }
 
     /// Stops treating the next release to each node as a duplicate, because its arguments differ.
     pub(crate) const fn forget_releases(&mut self) {
-        self.asked = NodeSet::EMPTY;
+        self.sent_to = NodeSet::EMPTY;
     }
 
     /// Returns how many commands remain after reserving one attempt, or `None` without a limit.

@@ -10,7 +10,7 @@ pub(super) struct Deletions {
     /// The end of the lease. Later, a key may be missing because it has expired.
     valid_until: Instant,
     /// The number of releases in flight to each node.
-    unanswered: [u8; MAX_NODES],
+    in_flight: [u8; MAX_NODES],
     /// Nodes on which one of our releases may have deleted the key.
     deleted: NodeSet,
     missing: NodeSet,
@@ -20,23 +20,23 @@ impl Deletions {
     /// Nodes `on_probation` count as missing, because a repaired key does not show that the lock
     /// was held throughout (R22).
     pub(super) const fn before(valid_until: Instant, on_probation: NodeSet) -> Self {
-        let unanswered = [0; MAX_NODES];
-        Self { valid_until, unanswered, deleted: NodeSet::EMPTY, missing: on_probation }
+        let in_flight = [0; MAX_NODES];
+        Self { valid_until, in_flight, deleted: NodeSet::EMPTY, missing: on_probation }
     }
 
     /// Records that a release was sent. Of two concurrent releases, one always finds no key, so
     /// they prove nothing unless the session `waits_for_both`.
-    pub(super) const fn ask(&mut self, node: NodeId, waits_for_both: bool) {
-        let unanswered = &mut self.unanswered[node.index()];
-        *unanswered = unanswered.saturating_add(1);
-        if *unanswered > 1 && !waits_for_both {
+    pub(super) const fn note_sent(&mut self, node: NodeId, waits_for_both: bool) {
+        let in_flight = &mut self.in_flight[node.index()];
+        *in_flight = in_flight.saturating_add(1);
+        if *in_flight > 1 && !waits_for_both {
             self.deleted.insert(node);
         }
     }
 
     /// Removes a release from those in flight, without counting it as a possible deletion.
     pub(super) const fn withdraw(&mut self, node: NodeId) {
-        self.unanswered[node.index()] = self.unanswered[node.index()].saturating_sub(1);
+        self.in_flight[node.index()] = self.in_flight[node.index()].saturating_sub(1);
     }
 
     pub(super) fn note(&mut self, now: Instant, node: NodeId, reply: &Reply) {
@@ -45,7 +45,7 @@ impl Deletions {
         let had_no_key = matches!(reply, Reply::Rejected { .. }) && now < self.valid_until;
         if !had_no_key {
             self.deleted.insert(node);
-        } else if self.unanswered[node.index()] == 0 && !self.deleted.contains(node) {
+        } else if self.in_flight[node.index()] == 0 && !self.deleted.contains(node) {
             self.missing.insert(node);
         }
     }
@@ -57,7 +57,7 @@ impl Deletions {
     /// Returns `true` if the pending replies could still prove a loss.
     pub(super) fn are_undecided(&self, quorum: Quorum) -> bool {
         let is_settled =
-            |node: &NodeId| self.unanswered[node.index()] == 0 || self.deleted.contains(*node);
+            |node: &NodeId| self.in_flight[node.index()] == 0 || self.deleted.contains(*node);
         let others = quorum.nodes().minus(self.missing).iter().filter(is_settled);
         !self.prove_loss(quorum) && others.count() < quorum.majority()
     }

@@ -9,7 +9,7 @@
 //! the largest of the measured time per holder, the time since the queue last moved, and three
 //! round trips. With the current holder half done, the expected wait is `(ahead + 1/2) * turn`. The
 //! poller sleeps for half of that and peeks again, so its pauses shrink as it nears the front.
-//! Turns may suddenly get shorter, so a pause is capped at `MAX_PAUSE_NANOS` plus two round trips
+//! Turns may suddenly get shorter, so a delay is capped at `MAX_DELAY_NANOS` plus two round trips
 //! for each waiter ahead. A reader's cap ignores the waiters ahead.
 //!
 //! A command budget limits the number of peeks, which adjusts the pause:
@@ -23,18 +23,18 @@ use crate::time::Instant;
 
 const MILLI: u64 = 1_000_000;
 /// The first waiter peeks at least this often, so that it finds its reservation of 500 ms.
-const MAX_PAUSE_NANOS: u64 = 400 * MILLI;
+const MAX_DELAY_NANOS: u64 = 400 * MILLI;
 /// How long a queue counts as moving after it has advanced. The waiter ahead may need its whole
 /// reservation, and then time for its work.
 const MAX_MOVING_NANOS: u64 = 1_200 * MILLI;
 /// With more peeks than this in its budget, a poller spends some to correct its estimates.
 const AMPLE_PEEKS: u32 = 15;
 /// With ample peeks, how far a pause may exceed the time that the fastest turns would take.
-const MAX_AMPLE_PAUSE_NANOS: u64 = 50 * MILLI;
+const MAX_AMPLE_DELAY_NANOS: u64 = 50 * MILLI;
 /// With this many peeks or fewer, a poller spaces them out.
 const SCARCE_PEEKS: u32 = 13;
 /// The resolution of timers.
-const MIN_PAUSE_NANOS: u64 = MILLI;
+const MIN_DELAY_NANOS: u64 = MILLI;
 /// The shortest turn that a poller with a budget assumes. It cannot afford to track faster turns.
 const MIN_LIMITED_TURN_NANOS: u64 = 20 * MILLI;
 
@@ -126,7 +126,7 @@ impl Pace {
 
     /// Returns the time until the next peek. `peeks` is the budget for the rest of the wait, or
     /// `None` without a limit.
-    pub(crate) fn pause_nanos(
+    pub(crate) fn delay_nanos(
         &self,
         now: Instant,
         ahead: u32,
@@ -136,23 +136,23 @@ impl Pace {
     ) -> u64 {
         let round_trip = self.round_trip_nanos;
         let ahead = u64::from(ahead);
-        let standstill = now.nanos_since(self.moved_at);
+        let stalled_for = now.nanos_since(self.moved_at);
 
         // A turn takes at least three round trips: a release, a peek and an acquire.
-        let turn = self.turn_nanos.max(standstill).max(3 * round_trip);
+        let turn = self.turn_nanos.max(stalled_for).max(3 * round_trip);
         let turn = if peeks.is_some() { turn.max(MIN_LIMITED_TURN_NANOS) } else { turn };
 
         // Sleep half of the expected wait, with a cap, because the next holders may be quick.
         let quickest = if self.is_reader { 0 } else { 2 * ahead * round_trip };
-        let pause = (turn / 4).saturating_mul(2 * ahead + 1).min(MAX_PAUSE_NANOS + quickest);
-        let Some(peeks) = peeks else { return pause.max(MIN_PAUSE_NANOS) };
+        let delay = (turn / 4).saturating_mul(2 * ahead + 1).min(MAX_DELAY_NANOS + quickest);
+        let Some(peeks) = peeks else { return delay.max(MIN_DELAY_NANOS) };
 
         // While many waiters arrive, turns and round trips are unusually slow, and a waiter that
         // sleeps too long delays all others. So the time waited at most triples between two peeks.
-        let soonest = quickest.max(ahead * MIN_LIMITED_TURN_NANOS) + MAX_AMPLE_PAUSE_NANOS;
-        let cautious = soonest.min(waited_nanos.saturating_mul(2).max(MAX_PAUSE_NANOS));
+        let soonest = quickest.max(ahead * MIN_LIMITED_TURN_NANOS) + MAX_AMPLE_DELAY_NANOS;
+        let cautious = soonest.min(waited_nanos.saturating_mul(2).max(MAX_DELAY_NANOS));
         let is_ample = peeks > AMPLE_PEEKS && !self.is_reader;
-        let pause = if is_ample { pause.min(cautious) } else { pause };
+        let delay = if is_ample { delay.min(cautious) } else { delay };
 
         // The longer a holder has kept the lock, the more likely it keeps it for the whole wait.
         // The peeks are then spread evenly, followed by the last attempt.
@@ -160,14 +160,14 @@ impl Pace {
 
         // The minimum pause for which the peeks last the whole wait, if each pause triples.
         let least = rest_nanos / 3_u64.saturating_pow(peeks);
-        let least = if self.is_imminent(now) { least.min(MAX_PAUSE_NANOS) } else { least };
+        let least = if self.is_imminent(now) { least.min(MAX_DELAY_NANOS) } else { least };
         // Even with short round trips, the poller must not spend its last peeks within one turn.
         let least = if peeks > SCARCE_PEEKS {
             least
         } else {
-            least.max(MAX_PAUSE_NANOS / u64::from(peeks + 1))
+            least.max(MAX_DELAY_NANOS / u64::from(peeks + 1))
         };
 
-        pause.max(even.min(standstill / 2)).max(least)
+        delay.max(even.min(stalled_for / 2)).max(least)
     }
 }

@@ -20,8 +20,8 @@ use crate::quorum::{NodeId, NodeSet};
 use crate::time::{Instant, nanos};
 
 /// The interval between reminders while the application waits, and after it has its result.
-const AWAITED_PAUSE_NANOS: u64 = 50_000_000;
-const BACKGROUND_PAUSE_NANOS: u64 = 1_000_000_000;
+const AWAITED_INTERVAL_NANOS: u64 = 50_000_000;
+const BACKGROUND_INTERVAL_NANOS: u64 = 1_000_000_000;
 /// The overtime for a node that becomes available just before its timeout.
 const RETURN_OVERTIME: Duration = Duration::from_secs(1);
 
@@ -53,7 +53,7 @@ pub(super) struct Recovery {
     /// verdict, because there can be any number of failed attempts.
     released_at: Option<Instant>,
     /// The nodes that get a reminder at `remind_at`.
-    away: NodeSet,
+    unavailable: NodeSet,
     remind_at: Instant,
     /// The nodes whose next command is a reminder.
     pub(super) reminded: NodeSet,
@@ -74,7 +74,7 @@ impl Recovery {
     pub(super) const fn new(released_at: Option<Instant>) -> Self {
         Self {
             released_at,
-            away: NodeSet::EMPTY,
+            unavailable: NodeSet::EMPTY,
             remind_at: Instant::MAX,
             reminded: NodeSet::EMPTY,
             cold: NodeSet::EMPTY,
@@ -97,15 +97,15 @@ impl Recovery {
 
     /// Records that a command has completed. It `is_late` if its node timeout has passed.
     pub(super) fn note(&mut self, id: &CommandId, reply: &Reply, is_late: bool) {
-        let is_answered = matches!(reply, Reply::Accepted { .. } | Reply::Rejected { .. });
-        if id.kind == Kind::Release && is_answered && self.overtime != Overtime::Over {
+        let has_reply = matches!(reply, Reply::Accepted { .. } | Reply::Rejected { .. });
+        if id.kind == Kind::Release && has_reply && self.overtime != Overtime::Over {
             self.cleared.insert(id.node);
         } else if id.kind == Kind::Acquire && matches!(reply, Reply::Accepted { .. }) {
             self.cleared.remove(id.node);
         }
 
         let needs_no_more_time = match self.overtime {
-            Overtime::Running { since, .. } => !is_answered && id.sent >= since,
+            Overtime::Running { since, .. } => !has_reply && id.sent >= since,
             Overtime::Unused { .. } | Overtime::Over => !is_late,
         };
         if needs_no_more_time {
@@ -114,7 +114,7 @@ impl Recovery {
     }
 
     fn remind(&mut self, nodes: NodeSet, at: Instant) {
-        self.away = self.away.union(nodes);
+        self.unavailable = self.unavailable.union(nodes);
         self.remind_at = self.remind_at.min(at);
     }
 }
@@ -148,7 +148,7 @@ impl<E> Session<E> {
         }
 
         // The lock sees no reply, so this node gets as much time as an unresponsive node.
-        self.unanswered = self.unanswered.saturating_sub(1);
+        self.in_flight = self.in_flight.saturating_sub(1);
         self.lock.handle_timeout(now);
         self.responses.begin(self.now);
         self.responses.note(&id, Response::Failed(error), false);
@@ -158,11 +158,11 @@ impl<E> Session<E> {
             Execution::NotRun => self.deletions.withdraw(id.node),
         }
 
-        let mut at = now.plus_nanos(AWAITED_PAUSE_NANOS);
+        let mut at = now.plus_nanos(AWAITED_INTERVAL_NANOS);
         if !self.is_awaited() {
             // Rounded, so that the reminders of many locks share one connection attempt.
-            let due = id.sent.plus_nanos(BACKGROUND_PAUSE_NANOS).as_nanos();
-            at = at.max(Instant::from_nanos(due - due % AWAITED_PAUSE_NANOS));
+            let due = id.sent.plus_nanos(BACKGROUND_INTERVAL_NANOS).as_nanos();
+            at = at.max(Instant::from_nanos(due - due % AWAITED_INTERVAL_NANOS));
         }
         self.recovery.remind(NodeSet::from_iter([id.node]), at);
         self.recovery.note(&id, &Reply::Unknown, true);
@@ -195,7 +195,7 @@ impl<E> Session<E> {
     /// Schedules a reminder for an unresponsive node whose commands are still in flight.
     #[cfg(feature = "alloc")]
     pub(crate) fn remind_later(&mut self, node: NodeId) {
-        let at = self.now.plus_nanos(BACKGROUND_PAUSE_NANOS);
+        let at = self.now.plus_nanos(BACKGROUND_INTERVAL_NANOS);
         self.recovery.remind(NodeSet::from_iter([node]), at);
     }
 
@@ -208,13 +208,13 @@ impl<E> Session<E> {
         }
 
         let retry = self.config().retry();
-        let may_repeat = !retry.can_wait() && !retry.ends_in_time() && self.lock.has_tried_once();
+        let may_retry = !retry.can_wait() && !retry.ends_in_time() && self.lock.has_tried_once();
         match (self.stage, verdict) {
-            (Stage::Acquiring, Event::Failed { cause: Cause::NoQuorum, tally }) if may_repeat => {
+            (Stage::Acquiring, Event::Failed { cause: Cause::NoQuorum, tally }) if may_retry => {
                 self.recovery.cold = cold.union(tally.accepted);
                 self.recovery.cleared = NodeSet::EMPTY;
                 // The first release follows the acquire, on the connection that may be dead.
-                self.recovery.remind(cold, self.now.plus_nanos(AWAITED_PAUSE_NANOS));
+                self.recovery.remind(cold, self.now.plus_nanos(AWAITED_INTERVAL_NANOS));
             }
             (Stage::Releasing(_), Event::Released(Released::Unconfirmed { .. })) => {}
             (_, _) => return false,
@@ -257,10 +257,10 @@ impl<E> Session<E> {
             return;
         }
 
-        let away = mem::take(&mut self.recovery.away);
+        let unavailable = mem::take(&mut self.recovery.unavailable);
         self.recovery.remind_at = Instant::MAX;
         if needs_reminders {
-            self.recovery.reminded = self.lock.repeat_release(away);
+            self.recovery.reminded = self.lock.resend_release(unavailable);
         }
     }
 

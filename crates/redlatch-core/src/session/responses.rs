@@ -68,10 +68,10 @@ pub(crate) struct Responses<E> {
     by_node: [Response<E>; MAX_NODES],
     /// The nodes whose entry belongs to the latest question, and not to an earlier try.
     current: NodeSet,
-    /// The nodes that have sent any reply since the try that was due at `heard_by`. Tries can
+    /// The nodes that have sent any reply since the try that was due at `replied_by`. Tries can
     /// follow each other so quickly that a hung node never misses the latest try's deadline.
-    heard: NodeSet,
-    heard_by: Instant,
+    replied: NodeSet,
+    replied_by: Instant,
 }
 
 impl<E> Responses<E> {
@@ -81,25 +81,25 @@ impl<E> Responses<E> {
         next: None,
         by_node: [const { Response::Pending }; MAX_NODES],
         current: NodeSet::EMPTY,
-        heard: NodeSet::EMPTY,
-        heard_by: Instant::ZERO,
+        replied: NodeSet::EMPTY,
+        replied_by: Instant::ZERO,
     };
 
-    pub(crate) const fn ask(&mut self, question: Question, due: Instant) {
+    pub(crate) const fn expect(&mut self, question: Question, due: Instant) {
         self.next = Some((question, due));
     }
 
-    /// Ignores the latest `ask`, because the event of the current question is still to come.
+    /// Ignores the latest `expect`, because the event of the current question is still to come.
     pub(crate) const fn keep_question(&mut self) {
         self.next = None;
     }
 
-    /// Switches to the question from the latest `ask`.
+    /// Switches to the question from the latest `expect`.
     pub(crate) fn begin(&mut self, now: Instant) {
         let Some((question, due)) = self.next.take() else { return };
 
         if !self.is_about(&question) {
-            *self = Self { heard_by: due, ..Self::NEW };
+            *self = Self { replied_by: due, ..Self::NEW };
         } else if self.question != Some(question) {
             for node in NodeSet::first(MAX_NODES) {
                 if self.is_hung(node, now) {
@@ -111,9 +111,9 @@ impl<E> Responses<E> {
             }
 
             self.current = NodeSet::EMPTY;
-            if now >= self.heard_by {
-                self.heard = NodeSet::EMPTY;
-                self.heard_by = due;
+            if now >= self.replied_by {
+                self.replied = NodeSet::EMPTY;
+                self.replied_by = due;
             }
         }
 
@@ -135,11 +135,11 @@ impl<E> Responses<E> {
             return;
         } else if matches!(response, Response::Accepted) {
             // A late acceptance does not count as a vote, but shows that the node is not hung.
-            self.heard.insert(id.node);
+            self.replied.insert(id.node);
             return;
         }
 
-        self.heard.insert(id.node);
+        self.replied.insert(id.node);
         let would_hide_failure = is_cut_short && is_failure && matches!(entry, Response::Failed(_));
         if !would_hide_failure {
             *entry = response;
@@ -154,7 +154,7 @@ impl<E> Responses<E> {
         }
     }
 
-    pub(crate) fn most_telling(&self, node: NodeId, now: Instant) -> Response<&E> {
+    pub(crate) fn most_informative(&self, node: NodeId, now: Instant) -> Response<&E> {
         if self.is_hung(node, now) {
             Response::Overdue
         } else {
@@ -165,10 +165,10 @@ impl<E> Responses<E> {
     /// Returns `true` if the node has been unresponsive for a node timeout, and has no more
     /// informative error.
     fn is_hung(&self, node: NodeId, now: Instant) -> bool {
-        let has_missed_all = now >= self.heard_by && !self.heard.contains(node);
+        let has_missed_all = now >= self.replied_by && !self.replied.contains(node);
         let has_missed_latest = now >= self.due && !self.current.contains(node);
-        let is_silent = has_missed_all || has_missed_latest;
-        is_silent && !matches!(self.by_node[node.index()], Response::Failed(_))
+        let is_unresponsive = has_missed_all || has_missed_latest;
+        is_unresponsive && !matches!(self.by_node[node.index()], Response::Failed(_))
     }
 
     fn is_about(&self, question: &Question) -> bool {

@@ -55,7 +55,7 @@ pub(crate) struct Waiter {
     watched: NodeSet,
     /// Nodes that have replied to a peek with `Turn` or `Join`. A node that lacks the holder's key
     /// would keep raising this false alarm.
-    doubted: NodeSet,
+    suspect: NodeSet,
     /// The round-robin cursor: the next peek goes to the first eligible node from this index on.
     cursor: u8,
     peek_at: Instant,
@@ -89,7 +89,7 @@ impl Waiter {
             placed: NodeSet::EMPTY,
             turn: NodeSet::EMPTY,
             watched: NodeSet::EMPTY,
-            doubted: NodeSet::EMPTY,
+            suspect: NodeSet::EMPTY,
             // Start at a random node, so that pollers do not all query the same node.
             cursor: nonce[15] % lock.config().quorum().nodes().len() as u8,
             peek_at: Instant::MAX,
@@ -150,7 +150,7 @@ impl Waiter {
                     self.on_join(sent, lock, &wait);
                 }
 
-                let millis = place_millis(lock.give_up_at().nanos_since(sent));
+                let millis = place_millis(lock.wait_deadline().nanos_since(sent));
                 let listens = self.listening.contains(node);
                 let waiting =
                     if listens { Waiting::Listens(millis) } else { Waiting::Polls(millis) };
@@ -207,7 +207,7 @@ impl Waiter {
 
         let is_alarm = matches!(standing, Standing::Turn | Standing::Join);
         if is_peek && is_alarm {
-            self.doubted.insert(id.node);
+            self.suspect.insert(id.node);
         }
 
         match standing {
@@ -223,8 +223,8 @@ impl Waiter {
             // Keep the planned peek: other nodes may still report `Turn`.
             Standing::Turn if self.peek_at < Instant::MAX => {}
             Standing::Turn | Standing::Join => {
-                let others_answer_at = now.plus_nanos(self.pace.round_trip_nanos);
-                self.plan_peek(others_answer_at, now, lock, budget, 0, None);
+                let others_reply_at = now.plus_nanos(self.pace.round_trip_nanos);
+                self.plan_peek(others_reply_at, now, lock, budget, 0, None);
             }
             Standing::Behind { ahead, remaining } => {
                 let is_reserved = remaining.is_some_and(|it| nanos(it) <= RESERVATION_MS * MILLI);
@@ -306,10 +306,10 @@ impl Waiter {
         self.has_turn = false;
 
         // Delay the next attempt until the nodes have reported this poller's standing.
-        let answered_at = now.plus_nanos(2 * self.pace.round_trip_nanos);
+        let replied_at = now.plus_nanos(2 * self.pace.round_trip_nanos);
         let awaits_standing = self.polls(lock) && !lock.config().retry().is_counted();
-        if awaits_standing && answered_at < wait.give_up_at {
-            lock.set_retry_at(wait.retry_at.max(answered_at));
+        if awaits_standing && replied_at < wait.wait_deadline {
+            lock.set_retry_at(wait.retry_at.max(replied_at));
         }
     }
 
@@ -368,7 +368,7 @@ impl Waiter {
         let waited = now.nanos_since(self.started);
         let rest = last.nanos_since(sent);
 
-        let mut at = sent.plus_nanos(self.pace.pause_nanos(now, ahead, peeks, waited, rest));
+        let mut at = sent.plus_nanos(self.pace.delay_nanos(now, ahead, peeks, waited, rest));
         if let Some(free_in) = free_in
             && ahead == 0
         {
@@ -406,7 +406,7 @@ impl Waiter {
 
     /// Returns the latest time at which a peek, an attempt and a seal still fit into the wait.
     fn last_attempt_at(&self, lock: &Lock) -> Instant {
-        lock.give_up_at().minus_nanos(4 * self.pace.round_trip_nanos + 10 * MILLI)
+        lock.wait_deadline().minus_nanos(4 * self.pace.round_trip_nanos + 10 * MILLI)
     }
 
     /// Returns `true` if fewer than a majority of the nodes would notify this waiter.
@@ -417,7 +417,7 @@ impl Waiter {
     /// Picks the node to peek at, round-robin. Nodes that reported `Turn` or raised a false alarm
     /// come last.
     fn next_node(&self) -> Option<NodeId> {
-        let trusted = self.watched.minus(self.turn).minus(self.doubted);
+        let trusted = self.watched.minus(self.turn).minus(self.suspect);
         let nodes = if trusted.is_empty() { self.watched } else { trusted };
         nodes.minus(NodeSet::first(self.cursor.into())).iter().chain(nodes).next()
     }
@@ -432,7 +432,7 @@ impl Waiter {
         }
 
         let uncovered =
-            lock.give_up_at().nanos_since(self.joined_at.unwrap_or(now).plus_nanos(PLACE_NANOS));
+            lock.wait_deadline().nanos_since(self.joined_at.unwrap_or(now).plus_nanos(PLACE_NANOS));
         let renewals =
             uncovered.div_ceil(PLACE_NANOS - RENEWAL_MARGIN_NANOS).saturating_mul(nodes as u64);
         budget.spare(nodes).map(|spare| u64::from(spare).saturating_sub(renewals) as u32)
@@ -452,7 +452,7 @@ impl Waiter {
 
         let at = lapses_at.minus_nanos(RENEWAL_MARGIN_NANOS);
         let is_needed =
-            lapses_at < wait.give_up_at && at < wait.retry_at && self.can_join(lock, budget);
+            lapses_at < wait.wait_deadline && at < wait.retry_at && self.can_join(lock, budget);
         if is_needed { at } else { Instant::MAX }
     }
 }
@@ -470,5 +470,5 @@ fn place_millis(rest_nanos: u64) -> u16 {
 /// Returns `true` if the wait has a deadline. Without a deadline there is no period to spread a
 /// budget over, and the attempts keep the delays of the retry policy.
 fn has_end(lock: &Lock) -> bool {
-    lock.give_up_at() < Instant::MAX
+    lock.wait_deadline() < Instant::MAX
 }

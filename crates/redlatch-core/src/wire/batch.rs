@@ -136,12 +136,12 @@ pub fn split<'a>(command: &'a [&'a [u8]]) -> Option<impl Iterator<Item = Member<
     }))
 }
 
-/// Decodes a batch's `answer` to `op`. Returns `None` if the node has not run the command, which
+/// Decodes a batch's `reply` to `op`. Returns `None` if the node has not run the command, which
 /// then has to be sent alone. A rejected acquire is not decoded here: instead of a number, it gets
 /// the same reply as outside a batch.
 #[must_use]
-pub fn decode(op: &Op, answer: i64) -> Option<Reply> {
-    match (op, answer) {
+pub fn decode(op: &Op, reply: i64) -> Option<Reply> {
+    match (op, reply) {
         (Op::Acquire { proposal, .. }, ACCEPTED) => {
             Some(Reply::Accepted { fence: proposal.map(|proposal| proposal.fence()) })
         }

@@ -40,7 +40,7 @@ pub enum ScriptFailure {
 }
 
 const HASH: u8 = 0;
-const TEXT: u8 = 1;
+const SOURCE: u8 = 1;
 /// The way that uses the latest release's SHA. The ways for earlier releases follow.
 const RELEASED: u8 = 2;
 /// The node does not allow `EVALSHA`.
@@ -60,7 +60,7 @@ impl ScriptCall {
     /// Begins with the script's SHA (`EVALSHA`), which saves bytes.
     pub const HASH: Self = Self { way: HASH, failed: 0 };
     /// Begins with the script's source (`EVAL`), for transports that may not know `EVALSHA`.
-    pub const TEXT: Self = Self { way: TEXT, failed: 0 };
+    pub const TEXT: Self = Self { way: SOURCE, failed: 0 };
 
     /// Probes whether a node has the current scripts. Without keys, the script fails before it
     /// writes.
@@ -82,7 +82,7 @@ impl ScriptCall {
         let script = find(sha1)?;
         Some(match self.way_for(script) {
             HASH => ["EVALSHA", script.current.sha1],
-            TEXT => ["EVAL", script.current.text],
+            SOURCE => ["EVAL", script.current.text],
             way => ["EVALSHA", script.released.get(usize::from(way - first_released(script)))?],
         })
     }
@@ -97,14 +97,14 @@ impl ScriptCall {
         let way = self.way_for(script);
         let mut failed = self.failed | 1 << way;
         if is_forbidden(error) {
-            failed |= if way == TEXT { 0 } else { NO_HASHES };
+            failed |= if way == SOURCE { 0 } else { NO_HASHES };
         } else if !is_missing(error) {
             return Err(ScriptFailure::Other);
         }
         // After a released script is missing, try older ones before the current one.
         let first = if way >= RELEASED { way } else { HASH };
         let is_open =
-            |way: &u8| failed >> way & 1 == 0 && (*way == TEXT || failed & NO_HASHES == 0);
+            |way: &u8| failed >> way & 1 == 0 && (*way == SOURCE || failed & NO_HASHES == 0);
         let exists = |way: &u8| !(RELEASED..first_released(script)).contains(way);
         let way = (first..ways(script)).chain(HASH..first).filter(exists).find(is_open);
         let failure =
@@ -116,7 +116,7 @@ impl ScriptCall {
     #[must_use]
     pub const fn remembered(self) -> Self {
         // `EVAL` has cached the missing script, so its SHA works from now on.
-        let was_missing = self.way == TEXT && self.failed & (1 << HASH | NO_HASHES) == 1 << HASH;
+        let was_missing = self.way == SOURCE && self.failed & (1 << HASH | NO_HASHES) == 1 << HASH;
         if was_missing { Self::HASH } else { Self { way: self.way, failed: 0 } }
     }
 

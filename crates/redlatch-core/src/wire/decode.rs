@@ -222,8 +222,8 @@ fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
 /// that time. See [`NodeClock`](crate::NodeClock). Pass only the reply to an acquire: the reply to
 /// a poller has another number at that index.
 #[must_use]
-pub fn node_time(answer: &Value<'_>) -> Option<u64> {
-    match *answer {
+pub fn node_time(reply: &Value<'_>) -> Option<u64> {
+    match *reply {
         Value::Array(
             &[Value::Int(ACCEPTED), _, Value::Int(time), ..]
             | &[Value::Int(REJECTED), _, _, Value::Int(time), ..],

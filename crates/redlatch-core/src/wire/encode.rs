@@ -306,7 +306,7 @@ impl<'a> Wire<'a> {
         'a: 'b,
     {
         let is_plain = matches!(self.dialect, Dialect::Plain { .. });
-        self.encode_sight(!is_plain, true, form, buffer)
+        self.encode_read(!is_plain, true, form, buffer)
     }
 
     /// As [`encode_inspect`](Self::encode_inspect), but the reply has the token even in the plain
@@ -325,10 +325,10 @@ impl<'a> Wire<'a> {
             Dialect::Scripts { .. } => (true, wants_fence),
             Dialect::Plain { compare } => (compare == Compare::Script, false),
         };
-        self.encode_sight(has_scripts, wants_fence, Form::Sha1, buffer)
+        self.encode_read(has_scripts, wants_fence, Form::Sha1, buffer)
     }
 
-    fn encode_sight(
+    fn encode_read(
         &self,
         has_scripts: bool,
         wants_fence: bool,

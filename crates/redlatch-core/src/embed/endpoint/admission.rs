@@ -7,9 +7,9 @@
 //!                  for its key                    ▲────────────────────────┘
 //! ```
 //!
-//! The "line" is the local queue of waiters for one key. A call with an attempt limit skips the
-//! line, because it may have no timeout that would end its time there. For the same reason, its
-//! retries do not wait for the end of an outage.
+//! Each key has a local queue of waiters. A call with an attempt limit skips it, because the call
+//! may have no timeout that would end its time there. For the same reason, its retries do not wait
+//! for the end of an outage.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -18,12 +18,12 @@ use core::time::Duration;
 use super::{Endpoint, Entry, note_cold};
 use crate::embed::error::{Error, Failure};
 use crate::embed::ids::LockId;
-use crate::embed::lines::Lines;
+use crate::embed::local_queues::LocalQueues;
 use crate::load::{self, Lane, Link, SWEEP_INTERVAL, Slot, SlotUse, Ticket, Window};
 use crate::{Cause, Config, Event, Instant, Proposal, Session, Tally};
 
 pub(super) struct Admission {
-    lines: Lines,
+    local_queues: LocalQueues,
     pub(super) window: Window<LockId>,
     /// The locks that are queued in the window, and those that have one of its slots.
     tickets: BTreeMap<LockId, Ticket>,
@@ -47,7 +47,7 @@ pub(super) struct Call {
 #[derive(Clone, Copy)]
 enum Place {
     /// Behind another waiter for its key.
-    InLine,
+    InLocalQueue,
     /// Queued for a slot. Only an outage uses up the call's wait here, so that a burst slows down
     /// instead of failing. The call fails at `until`: as overloaded, or because it has a hard
     /// deadline.
@@ -57,7 +57,7 @@ enum Place {
 impl Call {
     /// Returns what is left of its wait if all time since its arrival counts.
     fn rest_of_wait(&self, now: Instant, config: &Config) -> Duration {
-        config.retry().give_up_at(self.arrived_at).saturating_duration_since(now)
+        config.retry().wait_deadline(self.arrived_at).saturating_duration_since(now)
     }
 
     /// Returns `true` if the call has a hard deadline (`ends_in_time`), and that deadline has
@@ -70,7 +70,7 @@ impl Call {
 impl Admission {
     pub(super) fn new() -> Self {
         Self {
-            lines: Lines::default(),
+            local_queues: LocalQueues::default(),
             window: Window::new(Link::Sockets),
             tickets: BTreeMap::new(),
             slots: BTreeMap::new(),
@@ -83,12 +83,12 @@ impl Admission {
     /// Returns a queued lock's timeout, which overrides its session's timeout.
     pub(super) fn timeout_of(&mut self, lock: LockId, entry: &Entry) -> Option<Instant> {
         match entry.call {
-            Some(Call { place: Place::InLine, arrived_at, .. }) => {
-                Some(entry.session.config().retry().give_up_at(arrived_at))
+            Some(Call { place: Place::InLocalQueue, arrived_at, .. }) => {
+                Some(entry.session.config().retry().wait_deadline(arrived_at))
             }
             Some(Call { place: Place::BeforeWindow { until, .. }, .. }) => Some(until),
             None if entry.session.is_waiting() => {
-                self.tickets.contains_key(&lock).then(|| entry.session.give_up_at())
+                self.tickets.contains_key(&lock).then(|| entry.session.wait_deadline())
             }
             None => {
                 // The lock was woken for a reservation, which is too short to wait for a slot.
@@ -110,7 +110,7 @@ impl Admission {
 
     /// Lets the first waiter for a key try immediately, instead of at its next peek.
     pub(super) fn wake_first(&mut self, key: &str) {
-        if let Some(first) = self.lines.first(key) {
+        if let Some(first) = self.local_queues.first(key) {
             self.woken.push_back(first);
         }
     }
@@ -158,9 +158,9 @@ impl Admission {
     }
 
     fn place_before_window(&self, now: Instant, config: &Config, wait: Duration) -> Place {
-        let patience = wait.min(time_of_attempts(config)).max(load::MAX_ADMISSION);
-        let patience = if config.retry().ends_in_time() { patience.min(wait) } else { patience };
-        let until = now.saturating_add(patience);
+        let max_wait = wait.min(time_of_attempts(config)).max(load::MAX_ADMISSION);
+        let max_wait = if config.retry().ends_in_time() { max_wait.min(wait) } else { max_wait };
+        let until = now.saturating_add(max_wait);
         Place::BeforeWindow { wait, outages_before: self.window.policy().outage_time(now), until }
     }
 
@@ -174,27 +174,27 @@ impl Admission {
 }
 
 impl Endpoint {
-    /// Puts a new acquire into its line, or queues it for a slot.
+    /// Puts a new acquire into its local queue, or queues it for a slot.
     pub(super) fn enter(&mut self, lock: LockId, random: [u8; 16]) {
         let Some(entry) = self.locks.get_mut(&lock) else { return };
         let admission = &mut self.admission;
         let config = entry.session.config();
-        let place = if skips_line(config) || admission.lines.enter(&entry.key, lock) {
+        let place = if skips_local_queue(config) || admission.local_queues.enter(&entry.key, lock) {
             admission.enqueue(self.now, Lane::First, lock, entry);
             admission.place_before_window(self.now, config, config.retry().wait())
         } else {
-            Place::InLine
+            Place::InLocalQueue
         };
 
         entry.call = Some(Call { random, arrived_at: self.now, place });
         self.advance(lock);
     }
 
-    /// Takes an acquire that is decided or cancelled out of the queue and its line.
+    /// Takes an acquire that is decided or cancelled out of its lane and its local queue.
     pub(super) fn withdraw(&mut self, lock: LockId, key: &str) {
         self.admission.dequeue(lock);
 
-        if let Some(next) = self.admission.lines.leave(key, lock) {
+        if let Some(next) = self.admission.local_queues.leave(key, lock) {
             self.move_before_window(next);
         }
     }
@@ -205,11 +205,11 @@ impl Endpoint {
         let Some(entry) = self.locks.get(&lock) else { return };
 
         let config = entry.session.config();
-        let is_retry = entry.session.is_waiting() && self.now < entry.session.give_up_at();
+        let is_retry = entry.session.is_waiting() && self.now < entry.session.wait_deadline();
 
         if let Some(call) = entry.call {
             match call.place {
-                Place::InLine => self.end_wait_in_line(lock),
+                Place::InLocalQueue => self.end_local_wait(lock),
                 Place::BeforeWindow { .. } if call.is_overdue(self.now, config) => {
                     self.refuse(lock, self.error_of(entry, entry, Cause::DeadlineExceeded));
                 }
@@ -246,7 +246,7 @@ impl Endpoint {
             // release.
             Some(Cause::Cancelled | Cause::DeadlineExceeded) => {}
             Some(Cause::NoQuorum) if load::has_met_outage(&entry.session, Failure::text) => {
-                admission.lines.set_held(&entry.key, false);
+                admission.local_queues.set_held(&entry.key, false);
                 if let Some(slot) = admission.slots.remove(&lock) {
                     admission.window.on_failure(
                         self.now,
@@ -262,13 +262,13 @@ impl Endpoint {
             }
             None | Some(_) => {
                 let is_held = matches!(cause, None | Some(Cause::Contended { .. }));
-                admission.lines.set_held(&entry.key, is_held);
+                admission.local_queues.set_held(&entry.key, is_held);
                 admission.on_reply(self.now, lock, entry);
             }
         }
     }
 
-    /// Moves a call from its line to the lane of retries, with the rest of its wait.
+    /// Moves a call from its local queue to the lane of retries, with the rest of its wait.
     fn move_before_window(&mut self, lock: LockId) {
         let Some(entry) = self.locks.get_mut(&lock) else { return };
         let Some(call) = &mut entry.call else { return };
@@ -280,23 +280,23 @@ impl Endpoint {
             call.rest_of_wait(self.now, config),
         );
         self.admission.enqueue(self.now, Lane::Retry, lock, entry);
-        // This replaces the timer that the call had in the line.
+        // This replaces the timer that the call had in the local queue.
         self.drain(lock);
     }
 
-    fn end_wait_in_line(&mut self, lock: LockId) {
+    fn end_local_wait(&mut self, lock: LockId) {
         let Some(Entry { key, .. }) = self.locks.get(&lock).map(AsRef::as_ref) else { return };
-        let lines = &mut self.admission.lines;
-        let first = lines.first(key).and_then(|first| self.locks.get(&first));
+        let local_queues = &mut self.admission.local_queues;
+        let first = local_queues.first(key).and_then(|first| self.locks.get(&first));
 
         if let Some(first) = first
-            && lines.is_held(key)
+            && local_queues.is_held(key)
         {
             let error = self.error_of(first, first, Cause::Contended { retry_after: None });
             self.refuse(lock, error);
         } else {
             // There is no evidence that the lock is held, so the call makes one attempt itself.
-            lines.leave(key, lock);
+            local_queues.leave(key, lock);
             self.move_before_window(lock);
         }
     }
@@ -385,8 +385,8 @@ impl Endpoint {
         // A peek keeps its slot too, because thousands of them would swamp a slow transport.
         let last_id = self.last_id;
         self.drain(lock);
-        let has_asked = self.last_id != last_id;
-        if !has_asked {
+        let has_sent = self.last_id != last_id;
+        if !has_sent {
             self.admission.free_slot(lock);
         }
     }
@@ -399,7 +399,7 @@ impl Endpoint {
 }
 
 /// Readers can hold the lock together, and a call with an attempt limit has to make those attempts.
-const fn skips_line(config: &Config) -> bool {
+const fn skips_local_queue(config: &Config) -> bool {
     config.is_shared() || !config.retry().can_wait() || config.retry().is_counted()
 }
 

@@ -37,7 +37,7 @@ impl Permits {
     }
 
     /// Records the values in the first reply to a read.
-    pub(super) fn note_first_answer(&mut self, values: &[impl AsRef<[u8]>]) {
+    pub(super) fn note_first_reply(&mut self, values: &[impl AsRef<[u8]>]) {
         for (permit, value) in self.permits.iter_mut().zip(values) {
             let holder = value.as_ref().iter().fold(0, |sum: u8, it| sum.rotate_left(3) ^ it);
             let state = if value.as_ref().is_empty() {
@@ -51,7 +51,7 @@ impl Permits {
         }
     }
 
-    pub(super) fn note_further_answer(&mut self, values: &[impl AsRef<[u8]>]) {
+    pub(super) fn note_further_reply(&mut self, values: &[impl AsRef<[u8]>]) {
         for (permit, value) in self.permits.iter_mut().zip(values) {
             if value.as_ref().is_empty() != (permit.state == State::Free) {
                 permit.state = State::Unclear;

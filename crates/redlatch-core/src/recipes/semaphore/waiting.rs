@@ -46,7 +46,7 @@ pub(super) struct Budget {
     /// Whether the call could no longer afford a read when it started to use its reserve.
     is_spent: bool,
     /// The round-robin offset, so that calls start their reads at different nodes.
-    first_turn: usize,
+    first_index: usize,
 }
 
 impl Waiting {
@@ -60,8 +60,8 @@ impl Waiting {
         // its acquire, its release, and a seal or a second release. Without pipelines, the
         // comparison of the number of permits takes one more.
         let round = quorum.nodes().len() as u32;
-        let set_aside = 1 + round * if link == Link::Pipelines { 5 } else { 6 };
-        let usual = MAX_REQUESTS.saturating_sub(set_aside).max(3 * round);
+        let reserved = 1 + round * if link == Link::Pipelines { 5 } else { 6 };
+        let usual = MAX_REQUESTS.saturating_sub(reserved).max(3 * round);
 
         // A longer wait gets one more attempt for each further 5 s.
         let attempts = nanos(wait).saturating_sub(SHORT_WAIT_NANOS) / nanos(MAX_POLL_DELAY);
@@ -73,12 +73,12 @@ impl Waiting {
             has_overdraft: false,
             is_lifted: false,
             is_spent: false,
-            first_turn: (seed >> 24) as usize,
+            first_index: (seed >> 24) as usize,
         })
     }
 
     /// Returns the delay before the next read. `elapsed` and `left` refer to the call's wait.
-    pub(super) fn pause_nanos(&self, elapsed: u64, left: u64, jitter: u8) -> u64 {
+    pub(super) fn delay_nanos(&self, elapsed: u64, left: u64, jitter: u8) -> u64 {
         let jitter = u64::from(jitter);
         let Self::Polls(budget) = self else {
             return elapsed.clamp(250 * MILLI, 1_000 * MILLI) / 1_024 * (768 + jitter);
@@ -95,16 +95,16 @@ impl Waiting {
         let least = left / ((1 << reads.min(32)) - 1);
         let backoff =
             if budget.is_lifted { MAX_BACKOFF_NANOS.min(elapsed / 2) } else { elapsed / 2 };
-        let pause = least.max(backoff).max(50 * MILLI);
-        (pause / 256).saturating_mul(128 + jitter).min(nanos(MAX_POLL_DELAY))
+        let delay = least.max(backoff).max(50 * MILLI);
+        (delay / 256).saturating_mul(128 + jitter).min(nanos(MAX_POLL_DELAY))
     }
 
     /// Returns the nodes to read, or `None` for all nodes. A poller reads one node at a time,
     /// round-robin, so that a stale key on one node does not hide a permit for long.
-    pub(super) fn nodes_to_read(&self, answering: NodeSet, reads: u32) -> Option<NodeSet> {
+    pub(super) fn nodes_to_read(&self, responsive: NodeSet, reads: u32) -> Option<NodeSet> {
         let Self::Polls(budget) = self else { return None };
-        let turn = (reads as usize + budget.first_turn).checked_rem(answering.len())?;
-        answering.iter().nth(turn).map(|node| NodeSet::from_iter([node]))
+        let index = (reads as usize + budget.first_index).checked_rem(responsive.len())?;
+        responsive.iter().nth(index).map(|node| NodeSet::from_iter([node]))
     }
 
     /// Joins two queues, or moves from the queue of a stuck permit to the queue of a moving permit.
