@@ -46,7 +46,7 @@ impl Redlatch {
         Builder {
             nodes: Vec::new(),
             connect_timeout: Builder::CONNECT_TIMEOUT,
-            ask_timeout: ASK_TIMEOUT,
+            query_timeout: ASK_TIMEOUT,
             is_plain: false,
             has_batches: true,
             accepts_other_nodes: false,
@@ -96,7 +96,7 @@ impl Redlatch {
 pub struct Builder {
     nodes: Vec<Result<Address, String>>,
     connect_timeout: Duration,
-    ask_timeout: Duration,
+    query_timeout: Duration,
     is_plain: bool,
     has_batches: bool,
     accepts_other_nodes: bool,
@@ -422,7 +422,7 @@ impl Builder {
     /// on. Default: 1 s.
     #[doc(hidden)]
     pub fn ask_timeout(self, ask_timeout: Duration) -> Self {
-        Self { ask_timeout, ..self }
+        Self { query_timeout: ask_timeout, ..self }
     }
 
     /// Sets the first lock's wait, for the CLI, which takes only one lock. See
@@ -496,7 +496,7 @@ impl Builder {
         let shared = Arc::new(node::Client {
             connector: self.connector,
             connect_timeout: self.connect_timeout,
-            ask_timeout: self.ask_timeout,
+            query_timeout: self.query_timeout,
             has_restart_guard: self.restart_guard.is_some(),
             is_plain: self.is_plain,
             has_batches: self.has_batches,

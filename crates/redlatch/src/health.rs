@@ -14,7 +14,7 @@ use crate::diagnostic::{Diagnostic, Problem, Property};
 use crate::engine::{ClientDialect, LockContext, unexpected};
 use crate::node::run_script;
 use crate::node::{
-    Connection, ListRegistry, Node, NodeError, NodeErrorKind, ServerInfo, is_unanswered,
+    Connection, ListRegistry, Node, NodeError, NodeErrorKind, ServerInfo, is_transport_error,
 };
 
 /// The time limit for checking one node, as a multiple of the timeout for one request.
@@ -71,7 +71,7 @@ pub struct ClockReading {
 }
 
 /// The results of checking one node.
-struct Answers {
+struct CheckResults {
     info: ServerInfo,
     latency: Duration,
     clock: Result<ClockReading, NodeError>,
@@ -107,15 +107,15 @@ pub(crate) async fn check(
 ) -> HealthReport {
     let (nodes, has_restart_guard) = (context.nodes.clone(), settings.has_restart_guard());
     let trial = Trial { context, token: Token::new(nonce, 1), has_restart_guard };
-    let ask = |node| ask_all(node, &trial);
+    let query = |node| run_checks(node, &trial);
     let audits = join_all(nodes.iter().map(|node| node.sentinel_problems(config.node_timeout())));
     let (results, differences, of_sentinels) =
-        join3(join_all(nodes.iter().map(ask)), settings.compare(), audits).await;
+        join3(join_all(nodes.iter().map(query)), settings.compare(), audits).await;
 
     let mut report = HealthReport { nodes: Vec::new(), diagnostics: Vec::new() };
-    for (index, (node, answers)) in nodes.iter().zip(&results).enumerate() {
-        let mut problems = match answers {
-            Ok(answers) => answers.problems(node, has_restart_guard, config.node_timeout()),
+    for (index, (node, checks)) in nodes.iter().zip(&results).enumerate() {
+        let mut problems = match checks {
+            Ok(checks) => checks.problems(node, has_restart_guard, config.node_timeout()),
             Err(error) => vec![unreachable_problem(error)],
         };
         problems.extend(same_cluster_problem(index, &nodes, &results));
@@ -126,12 +126,12 @@ pub(crate) async fn check(
         let name = node.name();
         let diagnostic = |problem| Diagnostic { node: Some(name.clone()), problem };
         report.diagnostics.extend(problems.into_iter().map(diagnostic));
-        let answers = answers.as_ref().ok();
+        let checks = checks.as_ref().ok();
         report.nodes.push(NodeHealth {
             node: name.clone(),
-            server: answers.and_then(|answers| answers.info.version()),
-            latency: answers.map(|answers| answers.latency),
-            clock: answers.and_then(|answers| answers.clock.as_ref().ok()).copied(),
+            server: checks.and_then(|checks| checks.info.version()),
+            latency: checks.map(|checks| checks.latency),
+            clock: checks.and_then(|checks| checks.clock.as_ref().ok()).copied(),
         });
     }
     let clocks = report.nodes.iter().filter_map(|node| Some((node.node.clone(), node.clock?)));
@@ -160,7 +160,7 @@ fn unreachable_problem(error: &NodeError) -> Problem {
 fn same_cluster_problem(
     index: usize,
     nodes: &[Arc<Node>],
-    results: &[Result<Answers, NodeError>],
+    results: &[Result<CheckResults, NodeError>],
 ) -> Option<Problem> {
     let info = |index: usize| Some(&results.get(index)?.as_ref().ok()?.info);
     let own = info(index)?;
@@ -194,7 +194,7 @@ fn differing_clocks(
     differing.collect()
 }
 
-impl Answers {
+impl CheckResults {
     fn problems(
         &self,
         node: &Node,
@@ -222,18 +222,18 @@ fn unverified(property: Property, command: &'static str, error: &NodeError) -> P
     Problem::Unverified { properties: vec![property], command, error: Some(error.to_string()) }
 }
 
-async fn ask_all(node: &Arc<Node>, trial: &Trial) -> Result<Answers, NodeError> {
-    let timeout = node.ask_timeout().saturating_mul(MAX_TIMEOUTS);
+async fn run_checks(node: &Arc<Node>, trial: &Trial) -> Result<CheckResults, NodeError> {
+    let timeout = node.query_timeout().saturating_mul(MAX_TIMEOUTS);
     let attempt = || async {
         let deadline = clock::now().saturating_add(timeout);
-        let ask = |connection| Prober { node, connection }.ask_all(trial);
-        let answers = clock::timeout(timeout, node.ask(deadline, ask)).await;
-        answers.unwrap_or_else(|_| Err(node.timed_out()))
+        let query = |connection| Prober { node, connection }.run_checks(trial);
+        let checks = clock::timeout(timeout, node.query(deadline, query)).await;
+        checks.unwrap_or_else(|_| Err(node.timed_out()))
     };
 
     // Only a connection opened before the check can have died while it was idle.
     let was_connected = node.generation().is_some();
-    if was_connected { node.retry_after_silence(attempt).await } else { attempt().await }
+    if was_connected { node.retry_after_timeout(attempt).await } else { attempt().await }
 }
 
 /// Runs the checks on one node, over one connection.
@@ -243,12 +243,13 @@ struct Prober<'a> {
 }
 
 impl Prober<'_> {
-    async fn ask_all(self, trial: &Trial) -> Result<Answers, NodeError> {
-        let primaries = clock::timeout(self.node.ask_timeout(), self.connection.check_primaries());
+    async fn run_checks(self, trial: &Trial) -> Result<CheckResults, NodeError> {
+        let primaries =
+            clock::timeout(self.node.query_timeout(), self.connection.check_primaries());
         primaries.await.unwrap_or_else(|_| Err(self.node.timed_out()))?;
 
         let (latency, clock) = self.read_clock().await?;
-        let info = clock::timeout(self.node.ask_timeout(), self.connection.server_info()).await;
+        let info = clock::timeout(self.node.query_timeout(), self.connection.server_info()).await;
         let info = info.unwrap_or_else(|_| Err(self.node.timed_out()))?;
         // Skip the trial on a cluster's primary: its result would depend on the random name.
         let obstacle = match self.is_part_of_cluster(&info).await? {
@@ -262,7 +263,7 @@ impl Prober<'_> {
         if !trial.has_restart_guard && info.has_append_only_file() {
             problems.extend(self.sync_problem().await?);
         }
-        Ok(Answers { info, latency, clock, runs_scripts, problems })
+        Ok(CheckResults { info, latency, clock, runs_scripts, problems })
     }
 
     async fn is_part_of_cluster(&self, info: &ServerInfo) -> Result<bool, NodeError> {
@@ -270,8 +271,8 @@ impl Prober<'_> {
         if !info.is_cluster() || self.connection.socket().is_none() {
             return Ok(false);
         }
-        let answer = self.send(redis::cmd("CLUSTER").arg("INFO").clone()).await?;
-        let text = answer.ok().and_then(|value| redis::from_redis_value::<String>(value).ok());
+        let reply = self.send(redis::cmd("CLUSTER").arg("INFO").clone()).await?;
+        let text = reply.ok().and_then(|value| redis::from_redis_value::<String>(value).ok());
         Ok(text.is_some_and(|text| !text.lines().any(|line| line == "cluster_size:1")))
     }
 
@@ -281,11 +282,11 @@ impl Prober<'_> {
         &self,
         command: redis::Cmd,
     ) -> Result<redis::RedisResult<redis::Value>, NodeError> {
-        let answer = self.node.send(&self.connection, command);
-        let answer = clock::timeout(self.node.ask_timeout(), answer).await;
-        match answer.map_err(|_| self.node.timed_out())?.and_then(redis::Value::extract_error) {
-            Err(error) if is_unanswered(&error) => Err(error.into()),
-            answer => Ok(answer),
+        let reply = self.node.send(&self.connection, command);
+        let reply = clock::timeout(self.node.query_timeout(), reply).await;
+        match reply.map_err(|_| self.node.timed_out())?.and_then(redis::Value::extract_error) {
+            Err(error) if is_transport_error(&error) => Err(error.into()),
+            reply => Ok(reply),
         }
     }
 
@@ -297,18 +298,18 @@ impl Prober<'_> {
         let mut best: Option<ClockReading> = None;
         let mut failure = NodeError::new("unexpected answer");
         for _ in 0..READINGS {
-            let asked = clock::now();
-            let answer = self.send(redis::cmd("TIME")).await?;
-            let answered = clock::now();
-            latencies.push(answered.saturating_duration_since(asked));
-            match answer {
+            let sent = clock::now();
+            let reply = self.send(redis::cmd("TIME")).await?;
+            let replied = clock::now();
+            latencies.push(replied.saturating_duration_since(sent));
+            match reply {
                 Ok(value) => {
-                    let readings = [best, reading(&value, wall, [begin, asked, answered])];
+                    let readings = [best, reading(&value, wall, [begin, sent, replied])];
                     best = readings.into_iter().flatten().min_by_key(|one| one.uncertainty);
                 }
                 Err(error) => failure = error.into(),
             }
-            if answered >= begin.saturating_add(MAX_READING) {
+            if replied >= begin.saturating_add(MAX_READING) {
                 break;
             }
         }
@@ -408,19 +409,19 @@ impl Prober<'_> {
     /// Checks whether a server of the node may reply before it has synced its append-only file.
     async fn sync_problem(&self) -> Result<Option<Problem>, NodeError> {
         let command = redis::cmd("CONFIG").arg("GET").arg("*appendfsync*").clone();
-        let answers =
-            clock::timeout(self.node.ask_timeout(), self.connection.send_to_each(command));
-        match answers.await.map_err(|_| self.node.timed_out())? {
-            Ok(answers) => Ok(answers.into_iter().find_map(sync_problem_of)),
-            Err(error) if is_unanswered(&error) => Err(error.into()),
+        let replies =
+            clock::timeout(self.node.query_timeout(), self.connection.send_to_each(command));
+        match replies.await.map_err(|_| self.node.timed_out())? {
+            Ok(replies) => Ok(replies.into_iter().find_map(sync_problem_of)),
+            Err(error) if is_transport_error(&error) => Err(error.into()),
             Err(error) => Ok(Some(unknown_sync(&error.into()))),
         }
     }
 }
 
 /// Finds the problem in one server's reply to `CONFIG GET`.
-fn sync_problem_of(answer: redis::Value) -> Option<Problem> {
-    let settings: HashMap<String, String> = match answer.extract_error() {
+fn sync_problem_of(reply: redis::Value) -> Option<Problem> {
+    let settings: HashMap<String, String> = match reply.extract_error() {
         Ok(value) => redis::from_redis_value(value).unwrap_or_default(),
         Err(error) => return Some(unknown_sync(&error.into())),
     };
@@ -442,15 +443,15 @@ fn unknown_sync(error: &NodeError) -> Problem {
 fn reading(
     value: &redis::Value,
     wall: Duration,
-    [begin, asked, answered]: [Instant; 3],
+    [begin, sent, replied]: [Instant; 3],
 ) -> Option<ClockReading> {
     let redis::Value::Array(parts) = value else { return None };
     let [seconds, micros] = parts.as_slice() else { return None };
     let number = |part: &redis::Value| redis::from_redis_value_ref::<u64>(part).ok();
     let micros = Duration::from_micros(number(micros)?);
     let theirs = Duration::from_secs(number(seconds)?).checked_add(micros)?;
-    let uncertainty = answered.saturating_duration_since(asked) / 2;
-    let ours = wall + asked.saturating_duration_since(begin) + uncertainty;
+    let uncertainty = replied.saturating_duration_since(sent) / 2;
+    let ours = wall + sent.saturating_duration_since(begin) + uncertainty;
     let micros = |duration: Duration| i64::try_from(duration.as_micros()).ok();
     let ahead_us = micros(theirs)?.checked_sub(micros(ours)?)?;
     Some(ClockReading { ahead_us, uncertainty })

@@ -43,14 +43,14 @@ impl ClientNames {
             let mut command = redis::cmd("SET");
             command.arg(client_key(&self.key_prefix, client)).arg(name);
             command.arg("EX").arg(CLIENT_NAME_RETENTION.as_secs());
-            lookup::ask_all(nodes, &command).await;
+            lookup::query_all(nodes, &command).await;
         }
     }
 
     pub(crate) async fn read(&self, nodes: &[Arc<Node>], client: u64) -> Option<Arc<str>> {
         let mut command = redis::cmd("GET");
         command.arg(client_key(&self.key_prefix, client));
-        Some(redact(&lookup::ask_any(nodes, &command).await?).into())
+        Some(redact(&lookup::query_any(nodes, &command).await?).into())
     }
 }
 

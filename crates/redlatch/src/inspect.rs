@@ -22,21 +22,21 @@ pub(crate) async fn inspect(
     names: Arc<ClientNames>,
 ) -> Inspection {
     let nodes = &context.nodes;
-    let ask = |node| ask(node, |connection| read_key_and_queue(&context, node, connection));
-    let answers = join_all(nodes.iter().map(ask)).await;
-    let sightings: Vec<_> = answers.iter().map(|answer| Some(answer.as_ref().ok()?.0)).collect();
+    let query = |node| query(node, |connection| read_key_and_queue(&context, node, connection));
+    let replies = join_all(nodes.iter().map(query)).await;
+    let sightings: Vec<_> = replies.iter().map(|reply| Some(reply.as_ref().ok()?.0)).collect();
     let (state, holder) = match LockState::of(quorum, &sightings) {
         (state, Some(sighting)) => (state, name_holder(&sighting, nodes, &names).await),
         (state, None) => (state, None),
     };
-    let waiters = answers.iter().flatten().map(|(_, waiters)| waiters);
+    let waiters = replies.iter().flatten().map(|(_, waiters)| waiters);
     let waiters = waiters.max_by_key(|waiters| waiters.len()).into_iter().flatten();
     let anonymous = || "anonymous".into();
     let name = async |client: &u64| names.read(nodes, *client).await.unwrap_or_else(anonymous);
     let waiters = join_all(waiters.map(name)).await;
-    let nodes = nodes.iter().zip(&answers).map(|(node, answer)| NodeInspection {
+    let nodes = nodes.iter().zip(&replies).map(|(node, reply)| NodeInspection {
         node: node.name().clone(),
-        state: match answer {
+        state: match reply {
             Ok((sighting, _)) => Ok(NodeState::of(&sighting.key)),
             Err(error) => Err(error.to_string()),
         },
@@ -51,12 +51,12 @@ pub(crate) async fn find_holder(
     names: Arc<ClientNames>,
 ) -> Option<Holder> {
     let find = async {
-        let ask = |node| ask(node, |connection| read_key_and_queue(&context, node, connection));
-        let mut answers: FuturesUnordered<_> = context.nodes.iter().map(ask).collect();
+        let query = |node| query(node, |connection| read_key_and_queue(&context, node, connection));
+        let mut replies: FuturesUnordered<_> = context.nodes.iter().map(query).collect();
         let mut record = None;
-        while let Some(answer) = answers.next().await {
+        while let Some(reply) = replies.next().await {
             let sighting =
-                answer.map_or_else(|it| Sighting::of_error(it.text.as_bytes()), |it| Some(it.0));
+                reply.map_or_else(|it| Sighting::of_error(it.text.as_bytes()), |it| Some(it.0));
             match sighting.map(|it| (it, it.content())) {
                 // Report a key without a ttl here, because a rejected `SET NX` does not show it.
                 Some((_, Content::Record)) => record = Holder::of_content(Content::Record),
@@ -71,7 +71,7 @@ pub(crate) async fn find_holder(
         }
         record
     };
-    clock::timeout(context.nodes.first()?.ask_timeout() / 2, find).await.ok()?
+    clock::timeout(context.nodes.first()?.query_timeout() / 2, find).await.ok()?
 }
 
 /// Reads the key of a lock from one node.
@@ -80,8 +80,8 @@ pub(crate) async fn inspect_node(
     node: &Arc<Node>,
 ) -> Result<Sighting, NodeError> {
     let read = |connection| async move { read_key(context, node, &connection, false).await };
-    match ask(node, read).await {
-        Ok(answer) => sighting(&answer),
+    match query(node, read).await {
+        Ok(reply) => sighting(&reply),
         Err(error) => Sighting::of_error(error.text.as_bytes()).ok_or(error),
     }
 }
@@ -120,8 +120,8 @@ pub(crate) async fn read_key(
     })
 }
 
-pub(crate) fn sighting(answer: &redis::Value) -> Result<Sighting, NodeError> {
-    resp::with_value(answer, Sighting::of).ok_or_else(unexpected)
+pub(crate) fn sighting(reply: &redis::Value) -> Result<Sighting, NodeError> {
+    resp::with_value(reply, Sighting::of).ok_or_else(unexpected)
 }
 
 async fn name_holder(
@@ -145,8 +145,8 @@ async fn read_key_and_queue(
     let args = wire.encode_waiters(&mut buffer).map_err(NodeError::new)?;
     let queue = args.map(|it| command(&it).arg("WITHSCORES").clone());
     let waiters = async { node.send(&connection, queue?).await.ok() };
-    let (answer, waiters) = join(key, waiters).await;
-    let sighting = sighting(&answer?)?;
+    let (reply, waiters) = join(key, waiters).await;
+    let sighting = sighting(&reply?)?;
     Ok((sighting, waiters.map(|queue| waiting_clients(&queue, sighting.token)).unwrap_or_default()))
 }
 
@@ -167,14 +167,14 @@ fn waiting_clients(queue: &redis::Value, holder: Option<Token>) -> Vec<u64> {
 }
 
 /// Runs a query that no lock depends on against one node.
-pub(crate) async fn ask<T, F: Future<Output = Result<T, NodeError>>>(
+pub(crate) async fn query<T, F: Future<Output = Result<T, NodeError>>>(
     node: &Arc<Node>,
-    ask: impl Fn(Connection) -> F,
+    query: impl Fn(Connection) -> F,
 ) -> Result<T, NodeError> {
-    let timeout = node.ask_timeout();
+    let timeout = node.query_timeout();
     let attempt = || async {
-        let answer = node.ask(clock::now().saturating_add(timeout), &ask);
-        clock::timeout(timeout, answer).await.unwrap_or_else(|_| Err(node.timed_out()))
+        let reply = node.query(clock::now().saturating_add(timeout), &query);
+        clock::timeout(timeout, reply).await.unwrap_or_else(|_| Err(node.timed_out()))
     };
-    node.retry_after_silence(attempt).await
+    node.retry_after_timeout(attempt).await
 }

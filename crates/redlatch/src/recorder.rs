@@ -113,7 +113,7 @@ mod on {
         is_internal: bool,
         is_at_risk: bool,
         /// For each node, the number of in-flight commands of each kind.
-        unanswered: [[u16; COMMANDS]; MAX_NODES],
+        in_flight: [[u16; COMMANDS]; MAX_NODES],
     }
 
     impl LockMetrics {
@@ -129,7 +129,7 @@ mod on {
                 held_since: None,
                 was_held: false,
                 is_at_risk: false,
-                unanswered: [[0; COMMANDS]; MAX_NODES],
+                in_flight: [[0; COMMANDS]; MAX_NODES],
             }
         }
 
@@ -207,17 +207,17 @@ mod on {
         }
 
         pub(crate) fn sent(&mut self, command: &Command) {
-            if let Some(node) = self.unanswered.get_mut(command.id.node().index()) {
-                let unanswered = &mut node[command_of(&command.op)];
-                *unanswered = unanswered.saturating_add(1);
+            if let Some(node) = self.in_flight.get_mut(command.id.node().index()) {
+                let in_flight = &mut node[command_of(&command.op)];
+                *in_flight = in_flight.saturating_add(1);
             }
         }
 
-        pub(crate) fn answered(&mut self, now: Instant, id: &CommandId, op: &Op, reply: &Reply) {
+        pub(crate) fn replied(&mut self, now: Instant, id: &CommandId, op: &Op, reply: &Reply) {
             let (index, command) = (id.node().index(), command_of(op));
             let Some(node) = self.client.nodes.get(index) else { return };
-            if let Some(unanswered) = self.unanswered.get_mut(index) {
-                unanswered[command] = unanswered[command].saturating_sub(1);
+            if let Some(in_flight) = self.in_flight.get_mut(index) {
+                in_flight[command] = in_flight[command].saturating_sub(1);
             }
             let outcome = match reply {
                 Reply::Accepted { .. } => 0,
@@ -239,10 +239,10 @@ mod on {
             if self.held_since.is_some() {
                 self.client.held.decrement();
             }
-            for (node, unanswered) in self.client.nodes.iter().zip(&self.unanswered) {
-                for (counters, unanswered) in node.commands.iter().zip(unanswered) {
-                    if let Some(silent) = counters.last().filter(|_| *unanswered > 0) {
-                        silent.increment((*unanswered).into());
+            for (node, in_flight) in self.client.nodes.iter().zip(&self.in_flight) {
+                for (counters, in_flight) in node.commands.iter().zip(in_flight) {
+                    if let Some(timed_out) = counters.last().filter(|_| *in_flight > 0) {
+                        timed_out.increment((*in_flight).into());
                     }
                 }
             }
@@ -317,14 +317,14 @@ mod on {
         }
 
         /// Records that a command to the node timed out.
-        pub(crate) fn silent(&self) {
+        pub(crate) fn timed_out(&self) {
             if self.state.load(Ordering::Relaxed) == UP {
                 self.set_state(SUSPECT);
             }
         }
 
         /// Records that the node replied to a command.
-        pub(crate) fn answered(&self) {
+        pub(crate) fn replied(&self) {
             if self.state.load(Ordering::Relaxed) == SUSPECT {
                 self.set_state(UP);
             }
@@ -378,7 +378,7 @@ mod off {
         pub(crate) fn event(&mut self, _: &Event) {}
         pub(crate) fn ended(&mut self, _: End) {}
         pub(crate) fn sent(&mut self, _: &Command) {}
-        pub(crate) fn answered(&mut self, _: Instant, _: &CommandId, _: &Op, _: &Reply) {}
+        pub(crate) fn replied(&mut self, _: Instant, _: &CommandId, _: &Op, _: &Reply) {}
     }
 
     pub(crate) struct NodeMetrics;
@@ -391,8 +391,8 @@ mod off {
         pub(crate) fn connected(&self) {}
         pub(crate) fn not_connected(&self) {}
         pub(crate) fn disconnected(&self) {}
-        pub(crate) fn silent(&self) {}
-        pub(crate) fn answered(&self) {}
+        pub(crate) fn timed_out(&self) {}
+        pub(crate) fn replied(&self) {}
     }
 }
 

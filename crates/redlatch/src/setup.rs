@@ -6,13 +6,13 @@ use futures_util::future::join_all;
 use redlatch_core::wire::{Form, Value, all_scripts, encode_declare_fresh};
 
 use crate::engine::command;
-use crate::inspect::ask;
+use crate::inspect::query;
 use crate::node::{Connection, Node, NodeError, resp, run_script};
 
 /// Tells the nodes that they are new. Returns the names of the nodes that had not been used before.
 pub(crate) async fn declare_fresh(nodes: Arc<[Arc<Node>]>, key_prefix: Arc<[u8]>) -> Vec<Arc<str>> {
-    let ask = |node| ask(node, |connection| declare_node_fresh(node, connection, &key_prefix));
-    let results = join_all(nodes.iter().map(ask)).await;
+    let query = |node| query(node, |connection| declare_node_fresh(node, connection, &key_prefix));
+    let results = join_all(nodes.iter().map(query)).await;
     let fresh = nodes.iter().zip(results).filter(|(_, result)| matches!(result, Ok(true)));
     fresh.map(|(node, _)| node.name().clone()).collect()
 }
@@ -25,8 +25,8 @@ async fn declare_node_fresh(
 ) -> Result<bool, NodeError> {
     let mut buffer = vec![0; 16 + key_prefix.len()];
     let args = encode_declare_fresh(key_prefix, Form::Sha1, &mut buffer).map_err(NodeError::new)?;
-    let answer = run_script(node, &connection, command(&args)).await?;
-    Ok(resp::with_value(&answer, |value| matches!(value, Value::Array([Value::Int(1)]))))
+    let reply = run_script(node, &connection, command(&args)).await?;
+    Ok(resp::with_value(&reply, |value| matches!(value, Value::Array([Value::Int(1)]))))
 }
 
 /// Loads our scripts into the nodes. Returns, for each node, the replicas that were not loaded.
@@ -42,7 +42,7 @@ async fn load_node_scripts(
     node: &Arc<Node>,
     commands: &[Arc<redis::Cmd>],
 ) -> Result<Vec<String>, NodeError> {
-    let connection = ask(node, |connection| send_all(node, connection, commands)).await?;
+    let connection = query(node, |connection| send_all(node, connection, commands)).await?;
     Ok(node.send_to_replicas(&connection, commands).await)
 }
 

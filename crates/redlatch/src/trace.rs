@@ -56,7 +56,7 @@ pub(crate) fn not_renewed(resources: &Resources, votes: &Votes, left: Duration) 
     tracing::warn!(target: "redlatch", "lock {resources} was not renewed, and expires in {left:.1?}{}", votes.reasons());
 }
 
-pub(crate) fn silent(node: &str) {
+pub(crate) fn unresponsive(node: &str) {
     #[cfg(feature = "tracing")]
     tracing::warn!(target: "redlatch", node, "the node does not answer in time");
 }

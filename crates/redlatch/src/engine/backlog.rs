@@ -18,7 +18,7 @@ use crate::node::LockId;
 const MAX_HOLDERS: usize = 600;
 /// The maximum number of local waiters for one lock that contact the nodes. The other waiters join
 /// the nodes' queues as earlier ones leave, early enough to keep their queue positions.
-const MAX_ASKING: usize = 16;
+const MAX_ACTIVE_WAITERS: usize = 16;
 
 /// The calls that wait until the nodes, or one shard of a cluster, have capacity.
 pub(super) struct Backlog {
@@ -33,7 +33,7 @@ pub(super) struct Backlog {
 
 /// The local waiters for each lock, in order of arrival.
 #[derive(Default)]
-pub(super) struct Lines(BTreeSet<(u64, LockId)>);
+pub(super) struct LocalQueues(BTreeSet<(u64, LockId)>);
 
 impl Backlog {
     pub(super) const fn new() -> Self {
@@ -66,22 +66,25 @@ impl Backlog {
     }
 }
 
-impl Lines {
+impl LocalQueues {
     /// Adds a waiter. Returns `true` if it may contact the nodes.
-    pub(super) fn join(&mut self, line: u64, lock: LockId) -> bool {
-        let has_room = self.last_asking(line).is_none();
-        self.0.insert((line, lock));
+    pub(super) fn join(&mut self, queue_key: u64, lock: LockId) -> bool {
+        let has_room = self.last_active(queue_key).is_none();
+        self.0.insert((queue_key, lock));
         has_room
     }
 
     /// Removes a waiter. Returns the waiter that may contact the nodes in its place.
-    pub(super) fn leave(&mut self, line: u64, lock: LockId) -> Option<LockId> {
-        self.0.remove(&(line, lock));
-        self.last_asking(line).filter(|last| lock < *last)
+    pub(super) fn leave(&mut self, queue_key: u64, lock: LockId) -> Option<LockId> {
+        self.0.remove(&(queue_key, lock));
+        self.last_active(queue_key).filter(|last| lock < *last)
     }
 
-    fn last_asking(&self, line: u64) -> Option<LockId> {
-        self.0.range((line, 0)..=(line, LockId::MAX)).nth(MAX_ASKING - 1).map(|(_, lock)| *lock)
+    fn last_active(&self, queue_key: u64) -> Option<LockId> {
+        self.0
+            .range((queue_key, 0)..=(queue_key, LockId::MAX))
+            .nth(MAX_ACTIVE_WAITERS - 1)
+            .map(|(_, lock)| *lock)
     }
 }
 

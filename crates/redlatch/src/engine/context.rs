@@ -51,9 +51,9 @@ impl LockContext {
         dialect: Dialect,
         id: &CommandId,
         op: &Op,
-        answer: &redis::Value,
+        raw: &redis::Value,
     ) -> (Answer, Hints) {
-        resp::with_value(answer, |value| {
+        resp::with_value(raw, |value| {
             if let Op::Acquire { .. } = op {
                 self.observe_clock(id, value);
             }
@@ -61,8 +61,8 @@ impl LockContext {
         })
     }
 
-    fn observe_clock(&self, id: &CommandId, answer: &Value<'_>) {
-        if let Some(time) = node_time(answer) {
+    fn observe_clock(&self, id: &CommandId, value: &Value<'_>) {
+        if let Some(time) = node_time(value) {
             let round_trip = clock::now().saturating_duration_since(id.sent());
             let then = clock::wall().saturating_sub(round_trip / 2);
             lock(&self.clock).observe(id.node(), clock::micros(then), time);

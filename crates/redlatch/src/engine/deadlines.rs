@@ -7,12 +7,12 @@ use redlatch_core::{Command, Instant, NodeId};
 use super::request::Requests;
 use crate::node::Node;
 
-pub(super) struct AnswerDeadlines {
+pub(super) struct ReplyDeadlines {
     /// For each node with pending requests, the deadline of the first request.
     due: Vec<Option<Instant>>,
 }
 
-impl AnswerDeadlines {
+impl ReplyDeadlines {
     pub(super) fn new(nodes: usize) -> Self {
         Self { due: vec![None; nodes] }
     }
@@ -46,7 +46,7 @@ impl AnswerDeadlines {
             if due.take_if(|at| now >= *at).is_some()
                 && !requests.are_all_on_replaced_connections(index)
             {
-                node.note_silence();
+                node.note_timeout();
             }
         }
     }
@@ -54,8 +54,8 @@ impl AnswerDeadlines {
     /// Returns `true` if at least half of the nodes have a reply pending. Unresponsive nodes do not
     /// count, so that an outage does not look like load and delay renewals and releases.
     pub(super) fn is_load(&self, nodes: &[Arc<Node>]) -> bool {
-        let owing =
-            nodes.iter().zip(&self.due).filter(|(it, due)| due.is_some() && !it.is_silent());
-        2 * owing.count() >= self.due.len()
+        let with_pending =
+            nodes.iter().zip(&self.due).filter(|(it, due)| due.is_some() && !it.is_unresponsive());
+        2 * with_pending.count() >= self.due.len()
     }
 }

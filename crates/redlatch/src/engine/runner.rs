@@ -5,7 +5,7 @@
 //! extends or releases. Its commands are sent by the next pass. An immediate pass is fastest for
 //! that caller, but under load a later pass lets many callers share one write, and one batch.
 //!
-//! So after each change, [`State::next_turn`] decides who runs the pass. The first matching row
+//! So after each change, [`State::next_pass`] decides who runs the pass. The first matching row
 //! wins:
 //!
 //! | if                                    | the pass is run by           | because               |
@@ -76,10 +76,10 @@ impl CallerKind {
 
 /// Who runs the next scheduler pass.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Turn {
+enum Pass {
     /// This caller, before it unlocks the mutex.
     Now,
-    /// A caller, in [`Runner::take_deferred_turn`].
+    /// A caller, in [`Runner::run_deferred_pass`].
     AfterYield,
     /// The event loop, which this caller has to wake.
     WakeLoop,
@@ -100,7 +100,7 @@ pub(crate) struct Runner {
     /// Whether the `Engine` still exists.
     has_owner: AtomicBool,
     /// Tells the next waiting caller to yield, and then run a scheduler pass.
-    is_turn_deferred: AtomicBool,
+    is_pass_deferred: AtomicBool,
     pub(super) results: ResultQueue,
 }
 
@@ -113,19 +113,19 @@ struct State {
 
 impl State {
     /// Applies the table at the top of this file.
-    fn next_turn(&self, caller: CallerKind) -> Turn {
+    fn next_pass(&self, caller: CallerKind) -> Pass {
         let changes = self.scheduler.changes();
         match self.loop_state {
             // Another thread has run the pass during the yield.
-            _ if changes == 0 && caller == CallerKind::Yielded => Turn::Scheduled,
-            _ if changes >= caller.write_threshold() => Turn::Now,
-            LoopState::Awake | LoopState::Closed => Turn::Scheduled,
-            LoopState::Asleep { .. } if !self.scheduler.is_busy() => Turn::Now,
+            _ if changes == 0 && caller == CallerKind::Yielded => Pass::Scheduled,
+            _ if changes >= caller.write_threshold() => Pass::Now,
+            LoopState::Awake | LoopState::Closed => Pass::Scheduled,
+            LoopState::Asleep { .. } if !self.scheduler.is_busy() => Pass::Now,
             LoopState::Asleep { wakes_soon: true, .. } if caller == CallerKind::Awaiting => {
                 let is_first_caller = changes == 1;
-                if is_first_caller { Turn::AfterYield } else { Turn::Scheduled }
+                if is_first_caller { Pass::AfterYield } else { Pass::Scheduled }
             }
-            LoopState::Asleep { .. } => Turn::WakeLoop,
+            LoopState::Asleep { .. } => Pass::WakeLoop,
         }
     }
 
@@ -165,7 +165,7 @@ impl Runner {
             wake: Notify::new(),
             idle: Notify::new(),
             has_owner: AtomicBool::new(true),
-            is_turn_deferred: AtomicBool::new(false),
+            is_pass_deferred: AtomicBool::new(false),
             results: ResultQueue::default(),
         });
 
@@ -212,27 +212,27 @@ impl Runner {
         }
 
         let result = change(&mut state.scheduler);
-        let mut turn = state.next_turn(caller);
-        if turn == Turn::Now && is_thread_ending() {
+        let mut pass = state.next_pass(caller);
+        if pass == Pass::Now && is_thread_ending() {
             // Whatever the table says, this thread cannot enter the runtime to run a pass.
-            turn = Turn::WakeLoop;
+            pass = Pass::WakeLoop;
         }
 
         // A pass for several changes may have results for other callers.
-        let serves_others = turn == Turn::Now && state.scheduler.changes() > 1;
-        let needs_loop = match turn {
-            Turn::Now => {
+        let serves_others = pass == Pass::Now && state.scheduler.changes() > 1;
+        let needs_loop = match pass {
+            Pass::Now => {
                 // A task that the pass spawns belongs on the engine's runtime, not on the caller's.
                 let _context = self.handle.enter();
-                self.turn(&mut state.scheduler);
+                self.run_pass(&mut state.scheduler);
                 state.would_oversleep()
             }
-            Turn::AfterYield => {
-                self.is_turn_deferred.store(true, Ordering::Relaxed);
+            Pass::AfterYield => {
+                self.is_pass_deferred.store(true, Ordering::Relaxed);
                 false
             }
-            Turn::WakeLoop => true,
-            Turn::Scheduled => false,
+            Pass::WakeLoop => true,
+            Pass::Scheduled => false,
         };
         if needs_loop {
             state.loop_state = LoopState::Awake;
@@ -249,14 +249,14 @@ impl Runner {
         Some(result)
     }
 
-    /// Carries out [`Turn::AfterYield`], if a pass was deferred and no other caller has claimed it.
-    pub(super) async fn take_deferred_turn(self: &Arc<Self>) {
-        if !self.is_turn_deferred.swap(false, Ordering::Relaxed) {
+    /// Carries out [`Pass::AfterYield`], if a pass was deferred and no other caller has claimed it.
+    pub(super) async fn run_deferred_pass(self: &Arc<Self>) {
+        if !self.is_pass_deferred.swap(false, Ordering::Relaxed) {
             return;
         }
 
         let runner = self.clone();
-        let turn = async move {
+        let pass = async move {
             // The tasks that are ready add their commands first.
             tokio::task::yield_now().await;
             runner.change_as(CallerKind::Yielded, |_| ());
@@ -268,8 +268,8 @@ impl Runner {
         // the caller would stall although its result is ready. So a spawned task yields in its
         // place. `flush_lifo_slot` says when this workaround can be removed.
         match multi_thread_runtime() {
-            Some(runtime) => drop(runtime.spawn(turn)),
-            None => turn.await,
+            Some(runtime) => drop(runtime.spawn(pass)),
+            None => pass.await,
         }
     }
 
@@ -310,14 +310,14 @@ impl Runner {
             });
 
             // Run the pass here, so that the guards show the loss when this returns.
-            self.turn(scheduler);
+            self.run_pass(scheduler);
         });
         lost
     }
 
     /// Runs a scheduler pass, and wakes [`drain`](Self::drain) if no lock is active afterwards.
-    fn turn(&self, scheduler: &mut Scheduler) {
-        scheduler.turn();
+    fn run_pass(&self, scheduler: &mut Scheduler) {
+        scheduler.run_pass();
         if scheduler.is_idle() {
             self.idle.notify_waiters();
         }
@@ -364,7 +364,7 @@ async fn run(owner: CloseOnDrop, mut messages: Messages) {
 
         // Handle timers last, so that a reply that has arrived does not count as late.
         state.scheduler.handle_timers(clock::now());
-        runner.turn(&mut state.scheduler);
+        runner.run_pass(&mut state.scheduler);
 
         let has_owner = runner.has_owner.load(Ordering::SeqCst);
         // A finished lock lingers in case of a late reply from a node that is down. Once the client
@@ -372,7 +372,7 @@ async fn run(owner: CloseOnDrop, mut messages: Messages) {
         // would keep the sockets of each dropped client for a ttl.
         if !has_owner {
             state.scheduler.stop_lingering();
-            runner.turn(&mut state.scheduler);
+            runner.run_pass(&mut state.scheduler);
         }
 
         // Set the alarm for the next timer, or for the next periodic check if that comes first.

@@ -22,12 +22,12 @@ pub(super) struct FakeNode {
 impl Channel for FakeNode {
     fn send(&self, command: Arc<Cmd>) -> BoxFuture<'static, RedisResult<redis::Value>> {
         let this = self.clone();
-        Box::pin(async move { this.answer(&command) })
+        Box::pin(async move { this.execute(&command) })
     }
 }
 
 impl FakeNode {
-    fn answer(&self, cmd: &Cmd) -> RedisResult<redis::Value> {
+    fn execute(&self, cmd: &Cmd) -> RedisResult<redis::Value> {
         let notify: Notify<'_> = &mut |nonce| {
             let hex = reservation(nonce).to_hex();
             let id = NodeId::new(self.index);
@@ -38,8 +38,8 @@ impl FakeNode {
         };
 
         let args = script::args(cmd);
-        let answer = lock(&self.cluster.nodes).execute(now(), self.index, &args, notify);
-        convert(answer.map_err(error)?)
+        let reply = lock(&self.cluster.nodes).execute(now(), self.index, &args, notify);
+        convert(reply.map_err(error)?)
     }
 }
 

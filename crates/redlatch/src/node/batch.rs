@@ -13,8 +13,8 @@ use super::resp::{put_array, put_bulk, put_number};
 
 /// The initial and maximum number of batches to send as single commands after a rejected batch. The
 /// number doubles each time, so a client whose batches are always rejected seldom tries one.
-const MIN_PAUSE: u32 = 4;
-const MAX_PAUSE: u32 = 1 << 16;
+const MIN_BACKOFF: u32 = 4;
+const MAX_BACKOFF: u32 = 1 << 16;
 
 /// Commands, encoded as the parts of a batch.
 #[derive(Default)]
@@ -85,9 +85,9 @@ pub(super) struct Batcher {
     /// The offset of `last` in the unsent bytes.
     start: usize,
     /// The server lacks the batch script, so the next batch sends its source (`EVAL`).
-    sends_text: bool,
-    paused_for: u32,
-    last_pause: u32,
+    sends_source: bool,
+    backoff_left: u32,
+    last_backoff: u32,
 }
 
 impl Batcher {
@@ -112,15 +112,16 @@ impl Batcher {
     /// Replaces the last commands with a batch, if worthwhile. Returns how many it replaced.
     pub(super) fn close(&mut self, unsent: &mut Vec<u8>) -> Option<usize> {
         let len = self.len();
-        let is_worth_it = len >= MIN_LEN && self.is_allowed && self.paused_for == 0;
+        let is_worth_it = len >= MIN_LEN && self.is_allowed && self.backoff_left == 0;
         if is_worth_it {
-            let head = if self.sends_text { ["EVAL", BATCH.text] } else { ["EVALSHA", BATCH.sha1] };
-            self.sends_text = false;
+            let head =
+                if self.sends_source { ["EVAL", BATCH.text] } else { ["EVALSHA", BATCH.sha1] };
+            self.sends_source = false;
 
             unsent.truncate(self.start);
             self.last.encode(head, unsent);
         } else if len >= MIN_LEN {
-            self.paused_for = self.paused_for.saturating_sub(1);
+            self.backoff_left = self.backoff_left.saturating_sub(1);
             if let Some(sender) = self.on_burst.take() {
                 let _gone = sender.send(self.last.first_key().unwrap_or_default());
             }
@@ -132,16 +133,16 @@ impl Batcher {
 
     /// Parses the reply to a batch of `len` commands. Returns the progress of each command.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other answers are unexpected")]
-    pub(super) fn answered(&mut self, answer: Value, len: usize) -> Vec<Progress> {
-        let code = match &answer {
-            Value::Array(answers) if answers.len() == len => {
-                self.last_pause = 0;
-                let progress = |answer: &Value| match answer {
-                    Value::Int(answer) => Progress::Batched(*answer),
-                    Value::Array(_) => Progress::Answered(Ok(answer.clone())),
+    pub(super) fn handle_reply(&mut self, reply: Value, len: usize) -> Vec<Progress> {
+        let code = match &reply {
+            Value::Array(replies) if replies.len() == len => {
+                self.last_backoff = 0;
+                let progress = |reply: &Value| match reply {
+                    Value::Int(reply) => Progress::Batched(*reply),
+                    Value::Array(_) => Progress::Replied(Ok(reply.clone())),
                     _ => Progress::BatchFailed { may_have_run: true },
                 };
-                return answers.iter().map(progress).collect();
+                return replies.iter().map(progress).collect();
             }
             Value::ServerError(error) => error.code(),
             _ => "",
@@ -149,10 +150,10 @@ impl Batcher {
 
         // All batches of a burst fail together, so only the first one doubles the backoff.
         if code == "NOSCRIPT" {
-            self.sends_text = true;
-        } else if self.paused_for == 0 {
-            self.last_pause = (2 * self.last_pause).clamp(MIN_PAUSE, MAX_PAUSE);
-            self.paused_for = self.last_pause;
+            self.sends_source = true;
+        } else if self.backoff_left == 0 {
+            self.last_backoff = (2 * self.last_backoff).clamp(MIN_BACKOFF, MAX_BACKOFF);
+            self.backoff_left = self.last_backoff;
         }
 
         let may_have_run = !REFUSALS.contains(&code);

@@ -134,18 +134,18 @@ impl Connector {
     ) -> Result<Connected, NodeError> {
         let channel: Arc<dyn Channel> = match endpoint {
             Endpoint::Client(client) => {
-                let login = self.login(node).await?;
-                let channel = self.connect_to_server(login, client, inbox).await?;
+                let credentials = self.fetch_credentials(node).await?;
+                let channel = self.connect_to_server(credentials, client, inbox).await?;
                 return Ok(Connected { channel, server: Some(client.clone()), watch: None });
             }
             Endpoint::Sentinels(sentinels) => {
-                let login = self.login(node).await?;
-                return self.connect_to_primary(login, sentinels, timeout, inbox).await;
+                let credentials = self.fetch_credentials(node).await?;
+                return self.connect_to_primary(credentials, sentinels, timeout, inbox).await;
             }
             #[cfg(feature = "cluster")]
             Endpoint::Cluster(servers) => {
-                let login = self.login(node).await?;
-                Arc::new(self.connect_to_cluster(login, servers, timeout).await?)
+                let credentials = self.fetch_credentials(node).await?;
+                Arc::new(self.connect_to_cluster(credentials, servers, timeout).await?)
             }
             Endpoint::Function(connect) => connect().await?,
             Endpoint::Connection(channel) => channel.clone(),
@@ -161,36 +161,38 @@ impl Connector {
         server: &Client,
         pushes: Arc<dyn AsyncPushSender>,
     ) -> Result<MultiplexedConnection, NodeError> {
-        let login = self.login(node).await?;
+        let credentials = self.fetch_credentials(node).await?;
         // A `MultiplexedConnection` of redis-rs 1.8.5 cannot tell a push message from a reply in
         // RESP2. It refuses a push sender then (`check_resp3!` in `aio/multiplexed_connection.rs`).
-        let info = with_login(login, server);
+        let info = with_credentials(credentials, server);
         let settings = info.redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
         let client = Client::open(info.set_redis_settings(settings))?;
         self.connect_multiplexed(&client, Some(pushes)).await
     }
 
-    async fn login(&self, node: &str) -> Result<Option<Credentials>, NodeError> {
+    async fn fetch_credentials(&self, node: &str) -> Result<Option<Credentials>, NodeError> {
         let Some(provider) = &self.credentials else { return Ok(None) };
         self.steps.begin(Step::Credentials);
-        let login = provider(node).await?;
+        let credentials = provider(node).await?;
         self.steps.begin(Step::Unseen);
-        Ok(Some(login))
+        Ok(Some(credentials))
     }
 
     async fn connect_to_server(
         &self,
-        login: Option<Credentials>,
+        credentials: Option<Credentials>,
         client: &Client,
         inbox: &Inbox,
     ) -> Result<Arc<dyn Channel>, NodeError> {
-        let info = with_login(login, client);
+        let info = with_credentials(credentials, client);
         match self.open_stream(info.addr()).await? {
             Some(stream) => {
-                self.steps.begin(Step::Login);
-                let login = info.redis_settings();
-                let socket = Socket::open(stream, login, inbox.clone()).await;
-                Ok(Arc::new(socket.map_err(|error| NodeError::of_login(&error, login.password()))?))
+                self.steps.begin(Step::Auth);
+                let settings = info.redis_settings();
+                let socket = Socket::open(stream, settings, inbox.clone()).await;
+                Ok(Arc::new(
+                    socket.map_err(|error| NodeError::of_auth(&error, settings.password()))?,
+                ))
             }
             None => {
                 let connection = self.connect_multiplexed(&Client::open(info)?, None).await?;
@@ -261,14 +263,14 @@ impl Connector {
             config = config.set_push_sender(pushes);
         }
         let info = client.get_connection_info();
-        let login = info.redis_settings();
-        let failed = |error| NodeError::of_login(&error, login.password());
+        let settings = info.redis_settings();
+        let failed = |error| NodeError::of_auth(&error, settings.password());
         let Some(stream) = self.open_stream(info.addr()).await? else {
             let connecting = client.get_multiplexed_async_connection_with_config(&config);
             return connecting.await.inspect_err(note_error_of_redis_rs).map_err(failed);
         };
         let connecting =
-            MultiplexedConnection::new_with_config(login, Limited::new(stream), config);
+            MultiplexedConnection::new_with_config(settings, Limited::new(stream), config);
         let (connection, driver) = connecting.await.map_err(failed)?;
         tokio::spawn(driver);
         Ok(connection)
@@ -292,10 +294,10 @@ fn keep_alive(
 }
 
 /// Returns the settings for connecting to the server of `client` with these credentials.
-fn with_login(login: Option<Credentials>, client: &Client) -> ConnectionInfo {
+fn with_credentials(credentials: Option<Credentials>, client: &Client) -> ConnectionInfo {
     let info = client.get_connection_info().clone();
     let mut settings = info.redis_settings().clone();
-    if let Some(Credentials { username, password }) = login {
+    if let Some(Credentials { username, password }) = credentials {
         settings = settings.set_password(password);
         if let Some(username) = username {
             settings = settings.set_username(username);

@@ -65,7 +65,7 @@ fn value_of(reply: Reply) -> RedisResult<Value> {
             Value::Array(items.into_iter().map(value_of).collect::<Result<_, _>>()?)
         }
         // The parser splits the text into code and detail, as for a real connection.
-        // `Node::note_answer` needs the code to see a `READONLY`. `make_extension_error` of
+        // `Node::note_reply` needs the code to see a `READONLY`. `make_extension_error` of
         // redis-rs 1.8.5 (`errors/redis_error.rs`) would also do, if we split the text ourselves:
         // it leaves out the `ServerErrorKind`, on which no decision here depends.
         Reply::Error(text) => {

@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use redis::aio::ConnectionLike;
 use redis::{Client, ConnectionAddr, ConnectionInfo};
 
-use super::primary::Answer;
+use super::primary::SentinelReply;
 use super::socket::Channel;
 
 pub(crate) enum Endpoint {
@@ -88,7 +88,7 @@ pub(crate) struct Sentinels {
     pub(crate) last_named: Mutex<Option<String>>,
     /// The previous choice, so that a broken connection does not lead back to a former primary. A
     /// failed connection attempt clears it: the sentinels may have been set up from scratch.
-    pub(crate) followed: Mutex<Option<Answer>>,
+    pub(crate) followed: Mutex<Option<SentinelReply>>,
 }
 
 impl Sentinels {

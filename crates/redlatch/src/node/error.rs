@@ -56,7 +56,7 @@ impl NodeError {
     }
 
     /// Converts an authentication error, and hides the password, which a server may echo.
-    pub(crate) fn of_login(error: &redis::RedisError, password: Option<&str>) -> Self {
+    pub(crate) fn of_auth(error: &redis::RedisError, password: Option<&str>) -> Self {
         let error = Self::from(error);
         let Some(password) = password.filter(|it| !it.is_empty()) else { return error };
         Self { text: error.text.replace(password, "***").into(), ..error }
@@ -130,7 +130,7 @@ impl From<&redis::RedisError> for NodeError {
 
 /// Returns `true` if the connection has broken or timed out, so that the error is not a reply from
 /// the server.
-pub(crate) fn is_unanswered(error: &redis::RedisError) -> bool {
+pub(crate) fn is_transport_error(error: &redis::RedisError) -> bool {
     error.is_unrecoverable_error() || error.is_timeout()
 }
 

@@ -49,9 +49,9 @@ pub(crate) enum Step {
     Connection,
     #[cfg(feature = "tls-no-provider")]
     Tls,
-    Login,
+    Auth,
     /// The first reply after authentication.
-    Answer,
+    Reply,
     /// redis-rs or the application performs all steps, so the client cannot observe them.
     Unseen,
 }
@@ -86,8 +86,8 @@ impl Advisor<'_> {
             Step::Connection => ("the connection", Some(CHECK_NETWORK.to_owned())),
             #[cfg(feature = "tls-no-provider")]
             Step::Tls => ("TLS", self.other_scheme()),
-            Step::Login => ("the login", self.other_scheme().filter(|_| !self.is_tls())),
-            Step::Answer => ("an answer", None),
+            Step::Auth => ("the login", self.other_scheme().filter(|_| !self.is_tls())),
+            Step::Reply => ("an answer", None),
             Step::Unseen => ("the connection or the login", self.other_scheme()),
         };
         let advice = advice.map(|it| format!(" ({it})")).unwrap_or_default();
@@ -122,7 +122,7 @@ impl Advisor<'_> {
             return NodeError { text: text.into(), ..error };
         }
 
-        let advice = self.of_login(&text, &error.kind).or_else(|| self.of_transport(&text, step));
+        let advice = self.of_auth(&text, &error.kind).or_else(|| self.of_transport(&text, step));
         let Some(advice) = advice else { return error };
         NodeError {
             text: format!("{} ({advice})", error.text.trim_end_matches('.')).into(),
@@ -130,7 +130,7 @@ impl Advisor<'_> {
         }
     }
 
-    fn of_login(&self, text: &str, kind: &NodeErrorKind) -> Option<String> {
+    fn of_auth(&self, text: &str, kind: &NodeErrorKind) -> Option<String> {
         let user = self.endpoint.server().and_then(|it| it.redis_settings().username());
         if text.starts_with("noauth") {
             return user.map(|_| PASSWORD.to_owned());
@@ -169,7 +169,7 @@ impl Advisor<'_> {
         let is_refused = text.contains("certificaterequired") || text.contains("handshakefailure");
         if text.contains("not valid for name") || text.contains("notvalidforname") {
             Some(OTHER_NAME.to_owned())
-        } else if is_refused || (is_closed && step == Step::Login) {
+        } else if is_refused || (is_closed && step == Step::Auth) {
             Some(CLIENT_CERTIFICATE.to_owned())
         } else if is_closed || text.contains("handshake eof") {
             self.other_scheme().map(|advice| format!("{CLOSED_HANDSHAKE}; {advice}"))

@@ -95,7 +95,7 @@ impl ListRegistry {
     ) -> Result<(), InvalidInput> {
         // A concurrent registration would overwrite the marker that reveals a duplicate server.
         self.await_registration(within).await;
-        let same = self.ask_for_ids(&self.comparison(), within).await.same_server;
+        let same = self.query_ids(&self.comparison(), within).await.same_server;
         lock(&self.list).set_same_server(same.is_some());
         same.map_or(Ok(()), |(one, other)| Err(InvalidInput::SameServer(one, other)))
     }
@@ -122,7 +122,7 @@ impl ListRegistry {
     /// Compares and registers the node list. Returns `true` if a majority of the nodes replied.
     async fn compare_and_register(&self, keep: Duration) -> bool {
         let mut comparison = self.comparison();
-        let round = self.ask_for_ids(&comparison, lists::TIMEOUT).await;
+        let round = self.query_ids(&comparison, lists::TIMEOUT).await;
         for (node, problem) in self.problems(comparison.judge(&round.texts), &round) {
             self.nodes[node].report(problem);
         }
@@ -133,7 +133,7 @@ impl ListRegistry {
         if has_majority && !round.texts.iter().all(Vec::is_empty) {
             let restart_guard_ms = clock::micros(self.restart_guard) / 1_000;
             let own = Registration { restart_guard_ms, client: self.client_name.as_bytes(), keep };
-            self.ask(round.reached, lists::TIMEOUT, |node, arg| {
+            self.query(round.reached, lists::TIMEOUT, |node, arg| {
                 comparison.encode(&self.key, node, Some(&own), arg)
             })
             .await;
@@ -147,7 +147,7 @@ impl ListRegistry {
         let mut comparison = self.comparison();
         let nodes = self.quorum.nodes();
         let read = |node, arg: &mut dyn FnMut(&[u8])| comparison.encode_read(&self.key, node, arg);
-        let round = self.ask(nodes, lists::TIMEOUT, read).await;
+        let round = self.query(nodes, lists::TIMEOUT, read).await;
         self.problems(comparison.judge(&round.texts), &round)
     }
 
@@ -175,31 +175,31 @@ impl ListRegistry {
     }
 
     /// Runs the first round of a comparison, in which the nodes identify themselves.
-    async fn ask_for_ids(&self, comparison: &Comparison, within: Duration) -> Round {
+    async fn query_ids(&self, comparison: &Comparison, within: Duration) -> Round {
         let nodes = self.quorum.nodes();
-        self.ask(nodes, within, |node, arg| comparison.encode(&self.key, node, None, arg)).await
+        self.query(nodes, within, |node, arg| comparison.encode(&self.key, node, None, arg)).await
     }
 
-    async fn ask(
+    async fn query(
         &self,
         nodes: NodeSet,
         within: Duration,
         encode: impl Fn(NodeId, &mut dyn FnMut(&[u8])),
     ) -> Round {
-        let ask = |id: NodeId| {
+        let query = |id: NodeId| {
             let mut args = Vec::new();
             encode(id, &mut |arg| args.push(arg.to_vec()));
-            ask(&self.nodes[id.index()], self.is_plain, args).map(move |answer| (id, answer))
+            query(&self.nodes[id.index()], self.is_plain, args).map(move |reply| (id, reply))
         };
         let name = |id: NodeId| self.nodes[id.index()].name().clone();
-        let mut answers: FuturesUnordered<_> = nodes.iter().map(ask).collect();
+        let mut replies: FuturesUnordered<_> = nodes.iter().map(query).collect();
         let texts = vec![Vec::new(); self.nodes.len()];
         let mut round = Round { texts, reached: NodeSet::EMPTY, same_server: None };
         let mut deadline = clock::now().saturating_add(within);
-        while let Ok(Some((id, answer))) =
-            clock::timeout(clock::until(deadline), answers.next()).await
+        while let Ok(Some((id, reply))) =
+            clock::timeout(clock::until(deadline), replies.next()).await
         {
-            match answer {
+            match reply {
                 Ok(text) => {
                     round.texts[id.index()] = text;
                     round.reached.insert(id);
@@ -209,7 +209,7 @@ impl ListRegistry {
                 }
                 Err(_) => {}
             }
-            if 2 * answers.len() < self.nodes.len() {
+            if 2 * replies.len() < self.nodes.len() {
                 deadline = deadline.min(clock::now().saturating_add(lists::GRACE));
             }
         }
@@ -220,7 +220,7 @@ impl ListRegistry {
 
 /// Fails only if the node cannot be reached. Other errors count as an empty reply, because the user
 /// may lack the ACL permission for the settings.
-async fn ask(node: &Arc<Node>, is_plain: bool, args: Vec<Vec<u8>>) -> Result<Vec<u8>, NodeError> {
+async fn query(node: &Arc<Node>, is_plain: bool, args: Vec<Vec<u8>>) -> Result<Vec<u8>, NodeError> {
     let command = redis::cmd("EVALSHA").arg(LISTS.sha1).arg(&args[2..]).clone();
     let run = async |connection: Connection| {
         // The plain dialect promises to run no script on a server with `IFEQ`.
@@ -233,5 +233,5 @@ async fn ask(node: &Arc<Node>, is_plain: bool, args: Vec<Vec<u8>>) -> Result<Vec
             Ok(_) | Err(_) => Ok(Vec::new()),
         }
     };
-    node.ask(clock::now(), run).await
+    node.query(clock::now(), run).await
 }

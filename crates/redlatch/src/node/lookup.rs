@@ -10,29 +10,29 @@ use super::Node;
 use crate::clock;
 
 /// Returns the reply of each node: empty if it has no such string, `None` if it did not reply.
-pub(crate) async fn ask_all(nodes: &[Arc<Node>], command: &redis::Cmd) -> Vec<Option<String>> {
-    join_all(nodes.iter().map(|node| ask(node, command.clone()))).await
+pub(crate) async fn query_all(nodes: &[Arc<Node>], command: &redis::Cmd) -> Vec<Option<String>> {
+    join_all(nodes.iter().map(|node| query(node, command.clone()))).await
 }
 
 /// Returns the first non-empty reply from any node.
-pub(crate) async fn ask_any(nodes: &[Arc<Node>], command: &redis::Cmd) -> Option<String> {
-    let answers = nodes.iter().map(|node| ask(node, command.clone()));
-    let mut answers: FuturesUnordered<_> = answers.collect();
-    while let Some(answer) = answers.next().await {
-        if let Some(text) = answer.filter(|text| !text.is_empty()) {
+pub(crate) async fn query_any(nodes: &[Arc<Node>], command: &redis::Cmd) -> Option<String> {
+    let replies = nodes.iter().map(|node| query(node, command.clone()));
+    let mut replies: FuturesUnordered<_> = replies.collect();
+    while let Some(reply) = replies.next().await {
+        if let Some(text) = reply.filter(|text| !text.is_empty()) {
             return Some(text);
         }
     }
     None
 }
 
-pub(crate) async fn ask(node: &Arc<Node>, command: redis::Cmd) -> Option<String> {
-    let answer = async {
+pub(crate) async fn query(node: &Arc<Node>, command: redis::Cmd) -> Option<String> {
+    let reply = async {
         let connection = node.connection().await.ok()?;
         let value = node.send(&connection, command).await.ok()?;
         redis::from_redis_value::<Option<String>>(value).ok()
     };
     // Allow one timeout for connecting and one for the reply.
-    let timeout = node.ask_timeout().saturating_mul(2);
-    clock::timeout(timeout, answer).await.ok()?.map(Option::unwrap_or_default)
+    let timeout = node.query_timeout().saturating_mul(2);
+    clock::timeout(timeout, reply).await.ok()?.map(Option::unwrap_or_default)
 }

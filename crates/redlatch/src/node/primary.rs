@@ -6,7 +6,7 @@ pub(crate) type HostAndPort = (String, u16);
 
 /// A sentinel's view of the primary.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct SentinelReply {
     pub(crate) address: HostAndPort,
     /// Grows with each failover, but restarts at 0 with a new configuration file. `None` if the
     /// user lacks the ACL permission to read it.
@@ -22,17 +22,20 @@ pub(crate) struct Answer {
 /// Returns the sentinel replies to follow: one, or in a tie one for each server.
 ///
 /// `latest` has an entry for each listed sentinel, and `followed` is the previous choice.
-pub(crate) fn choose(latest: &[Option<Answer>], followed: Option<&Answer>) -> Vec<Answer> {
+pub(crate) fn choose(
+    latest: &[Option<SentinelReply>],
+    followed: Option<&SentinelReply>,
+) -> Vec<SentinelReply> {
     let agreed = agreed_on(latest);
     let has_epochs = latest.iter().flatten().all(|it| it.epoch.is_some());
-    let epoch = |it: &Answer| it.epoch.filter(|_| has_epochs);
-    let rank = |it: &Answer| (epoch(it), votes(latest, &it.address));
+    let epoch = |it: &SentinelReply| it.epoch.filter(|_| has_epochs);
+    let rank = |it: &SentinelReply| (epoch(it), votes(latest, &it.address));
 
     // A sentinel that is left over from an earlier set-up keeps its high epoch forever, because it
     // accepts only a higher one (`sentinelProcessHelloMessage` in `sentinel.c` of Redis 7.0.15). By
     // the epoch alone, its dead primary would win.
-    let is_outvoted = |it: &Answer| agreed.is_some_and(|agreed| *agreed != it.address);
-    let is_usable = |it: &Answer| !it.is_down && !it.is_replica;
+    let is_outvoted = |it: &SentinelReply| agreed.is_some_and(|agreed| *agreed != it.address);
+    let is_usable = |it: &SentinelReply| !it.is_down && !it.is_replica;
     let credible = latest.iter().flatten().filter(|it| is_usable(it) || !is_outvoted(it));
 
     let top = credible.clone().map(rank).max();
@@ -42,7 +45,7 @@ pub(crate) fn choose(latest: &[Option<Answer>], followed: Option<&Answer>) -> Ve
     if let Some(followed) = followed
         && agreed.is_none()
     {
-        let is_newer = |it: &Answer| match epoch(it).zip(followed.epoch) {
+        let is_newer = |it: &SentinelReply| match epoch(it).zip(followed.epoch) {
             Some((epoch, known)) => epoch > known,
             None => it.has_switched,
         };
@@ -57,14 +60,14 @@ pub(crate) fn choose(latest: &[Option<Answer>], followed: Option<&Answer>) -> Ve
 }
 
 /// Returns the server that a majority of the listed sentinels name.
-pub(crate) fn agreed_on(latest: &[Option<Answer>]) -> Option<&HostAndPort> {
+pub(crate) fn agreed_on(latest: &[Option<SentinelReply>]) -> Option<&HostAndPort> {
     let mut named = latest.iter().flatten().map(|it| &it.address);
     named.find(|address| 2 * votes(latest, address) > latest.len())
 }
 
 /// Counts the sentinels that report `address`. A replica gets no votes, because it cannot grant a
 /// lock.
-fn votes(latest: &[Option<Answer>], address: &HostAndPort) -> usize {
+fn votes(latest: &[Option<SentinelReply>], address: &HostAndPort) -> usize {
     latest.iter().flatten().filter(|it| it.address == *address && !it.is_replica).count()
 }
 
@@ -87,8 +90,8 @@ mod tests {
         }
     }
 
-    fn parse(word: &str) -> Option<Answer> {
-        (word != "-").then(|| Answer {
+    fn parse(word: &str) -> Option<SentinelReply> {
+        (word != "-").then(|| SentinelReply {
             address: (word[..1].to_owned(), 0),
             epoch: word[1..2].parse().ok(),
             is_down: word.ends_with('!'),
@@ -98,8 +101,8 @@ mod tests {
         })
     }
 
-    fn print(answer: &Answer) -> String {
-        let epoch = answer.epoch.map_or("?".to_owned(), |epoch| epoch.to_string());
-        format!("{}{epoch}", answer.address.0)
+    fn print(reply: &SentinelReply) -> String {
+        let epoch = reply.epoch.map_or("?".to_owned(), |epoch| epoch.to_string());
+        format!("{}{epoch}", reply.address.0)
     }
 }

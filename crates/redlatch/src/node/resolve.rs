@@ -35,7 +35,7 @@ impl Resolver {
         Self { custom: Some(Arc::new(resolver)), ..Self::default() }
     }
 
-    async fn ask_system(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    async fn query_system(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let (name, now) = ((host.to_owned(), port), clock::now());
         let lookup = {
             let mut pending = lock(&self.pending);
@@ -61,7 +61,7 @@ impl AsyncDNSResolver for Resolver {
         match &self.custom {
             Some(resolver) => resolver.resolve(host, port),
             None => Box::pin(async move {
-                Ok(Box::new(self.ask_system(host, port).await?.into_iter()) as Box<_>)
+                Ok(Box::new(self.query_system(host, port).await?.into_iter()) as Box<_>)
             }),
         }
     }

@@ -22,9 +22,9 @@ pub(crate) async fn run_script(
     let mut call = ScriptAttempt::to(node);
     loop {
         match node.send(connection, call.adapt(command.clone())).await {
-            Ok(answer) => {
+            Ok(reply) => {
                 call.worked(node, || Ok(command));
-                return Ok(answer);
+                return Ok(reply);
             }
             Err(error) => call.failed(&command, error.into())?,
         }
@@ -145,7 +145,7 @@ fn recheck_scripts(node: &Node, way: ScriptCall) {
     let (Ok(1..), Some(connection)) = (due, node.connection_if_up()) else { return };
 
     let script_call = node.script_call.clone();
-    tokio::spawn(clock::timeout(node.ask_timeout(), async move {
+    tokio::spawn(clock::timeout(node.query_timeout(), async move {
         let probe = redis::Cmd::new().arg(&ScriptCall::PROBE).clone();
         if let Some(error) = connection.error_of(probe).await {
             script_call.store(way.after_probe(error.text.as_bytes()).to_bits(), Ordering::Relaxed);
@@ -215,8 +215,8 @@ impl Connection {
     }
 
     async fn error_of(&self, command: redis::Cmd) -> Option<NodeError> {
-        let answer = self.channel.send(command.into()).await;
-        answer.and_then(redis::Value::extract_error).err().map(NodeError::from)
+        let reply = self.channel.send(command.into()).await;
+        reply.and_then(redis::Value::extract_error).err().map(NodeError::from)
     }
 }
 

@@ -39,17 +39,17 @@ struct Server {
 
 impl ServerInfo {
     /// Queries the servers on `channel`. Sections that the user may not read stay empty.
-    pub(crate) async fn ask(
+    pub(crate) async fn query(
         channel: &dyn Channel,
         client: Option<&redis::Client>,
     ) -> Result<Self, NodeError> {
         let names = ["server", "replication", "memory", "persistence"];
-        let answers = join_all(names.map(|name| ask_section(channel, name))).await;
+        let replies = join_all(names.map(|name| query_section(channel, name))).await;
 
         let mut servers: BTreeMap<String, Server> = BTreeMap::new();
         let mut missing = None;
-        for (index, answer) in answers.into_iter().enumerate() {
-            match answer {
+        for (index, reply) in replies.into_iter().enumerate() {
+            match reply {
                 Ok(Section::Texts(texts)) => {
                     for (address, text) in texts {
                         *servers.entry(address).or_default().sections()[index] = text;
@@ -267,12 +267,12 @@ enum Section {
     Missing(String),
 }
 
-async fn ask_section(channel: &dyn Channel, name: &str) -> Result<Section, NodeError> {
+async fn query_section(channel: &dyn Channel, name: &str) -> Result<Section, NodeError> {
     let mut command = redis::cmd("INFO");
     command.arg(name);
     match channel.send(Arc::new(command)).await.and_then(Value::extract_error) {
-        Ok(Value::Map(answers)) => {
-            let texts = answers.into_iter().map(|(address, info)| (text(address), text(info)));
+        Ok(Value::Map(replies)) => {
+            let texts = replies.into_iter().map(|(address, info)| (text(address), text(info)));
             Ok(Section::Texts(texts.collect()))
         }
         Ok(info) => Ok(Section::Texts(vec![(String::new(), text(info))])),

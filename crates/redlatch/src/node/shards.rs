@@ -47,8 +47,8 @@ async fn has_all_keys(socket: Socket, run_id: &str, key: &[u8]) -> Result<bool, 
     let server_of = |head: [&str; 2], sample| {
         let mut command = redis::Cmd::new();
         command.arg(&head).arg(1).arg(variant(key, sample)).arg("");
-        let answer = socket.send(Arc::new(command));
-        async { answer.await?.extract_error() }
+        let reply = socket.send(Arc::new(command));
+        async { reply.await?.extract_error() }
     };
     let by_hash = ["EVALSHA", BATCH.sha1];
     if let Err(error) = server_of(by_hash, 0).await {

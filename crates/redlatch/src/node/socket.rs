@@ -34,7 +34,7 @@ pub(crate) const MAX_IN_FLIGHT: usize = 16_384;
 const READ_SIZE: usize = 16 * 1024;
 /// The maximum size of one reply, so that a server cannot exhaust the memory. The longest reply
 /// that we expect is a section of `INFO`, with some kilobytes.
-const MAX_ANSWER: usize = 256 * 1024;
+const MAX_REPLY: usize = 256 * 1024;
 
 const TOO_LONG: &str = "an answer of more than 256 KiB";
 
@@ -44,8 +44,8 @@ pub(crate) trait Channel: Send + Sync {
 
     /// Sends a command to each primary that the channel is connected to.
     fn send_to_each(&self, command: redis::Cmd) -> BoxFuture<'static, RedisResult<Vec<Value>>> {
-        let answer = self.send(Arc::new(command));
-        Box::pin(async { Ok(vec![answer.await?]) })
+        let reply = self.send(Arc::new(command));
+        Box::pin(async { Ok(vec![reply.await?]) })
     }
 
     /// Returns the addresses of a cluster's primaries that the channel is not connected to.
@@ -160,12 +160,12 @@ impl Socket {
     /// Authenticates on `stream`, and starts a task on the current runtime that reads the replies.
     pub(crate) async fn open(
         stream: Arc<dyn Stream>,
-        login: &RedisConnectionInfo,
+        settings: &RedisConnectionInfo,
         inbox: Inbox,
     ) -> RedisResult<Self> {
         // redis-rs 1.8.5 authenticates only as a part of a new connection: `setup_connection` in
         // `aio/mod.rs` is private. It has then read all replies, so its connection can be dropped.
-        drop(MultiplexedConnection::new(login, Limited::new(stream.clone())).await?);
+        drop(MultiplexedConnection::new(settings, Limited::new(stream.clone())).await?);
 
         let shared = Shared { stream, queue: Mutex::default(), is_full: Notify::new(), inbox };
         let shared = Arc::new(shared);
@@ -312,11 +312,11 @@ impl Shared {
                 break;
             }
 
-            let answer = match resp::next(&mut rest, &mut input.parser)? {
+            let reply = match resp::next(&mut rest, &mut input.parser)? {
                 Some(Value::Push { .. }) => continue,
                 Some(value) => Ok(value),
                 // The application may have a large value under the name of a lock.
-                None if rest.len() > MAX_ANSWER => {
+                None if rest.len() > MAX_REPLY => {
                     input.unwanted = Rest::ONE_VALUE;
                     Err((redis::ErrorKind::Client, TOO_LONG).into())
                 }
@@ -325,13 +325,13 @@ impl Shared {
             let Some(recipient) = lock(&self.queue).pop() else {
                 return Err(unexpected("an answer without a command"));
             };
-            self.deliver(recipient, answer);
+            self.deliver(recipient, reply);
         }
 
         let at = input.len - rest.len();
         input.bytes.copy_within(at..input.len, 0);
         input.len -= at;
-        if input.len > MAX_ANSWER {
+        if input.len > MAX_REPLY {
             return Err(unexpected(TOO_LONG));
         }
         Ok(())
@@ -339,12 +339,10 @@ impl Shared {
 
     fn deliver(&self, recipient: Recipient, result: RedisResult<Value>) {
         match (recipient, result) {
-            (Recipient::Lock(lock, id), result) => {
-                self.report(lock, id, Progress::Answered(result))
-            }
+            (Recipient::Lock(lock, id), result) => self.report(lock, id, Progress::Replied(result)),
             (Recipient::Query(sender), result) => drop(sender.send(result)),
-            (Recipient::Batch(members), Ok(answer)) => {
-                let progress = lock(&self.queue).batcher.answered(answer, members.len());
+            (Recipient::Batch(members), Ok(reply)) => {
+                let progress = lock(&self.queue).batcher.handle_reply(reply, members.len());
                 for (member, progress) in members.into_iter().zip(progress) {
                     if let Recipient::Lock(lock, id) = member {
                         self.report(lock, id, progress);
@@ -375,16 +373,16 @@ pub(super) fn full() -> redis::RedisError {
 
 impl Channel for Socket {
     fn send(&self, command: Arc<redis::Cmd>) -> BoxFuture<'static, RedisResult<Value>> {
-        let (sender, answer) = oneshot::channel();
+        let (sender, reply) = oneshot::channel();
         self.queue(&command.get_packed_command(), None, Recipient::Query(sender));
         self.flush();
 
         // Keeps the connection open until the reply arrives.
         let this = self.clone();
         Box::pin(async move {
-            let answer = answer.await.ok();
+            let reply = reply.await.ok();
             drop(this);
-            answer.unwrap_or_else(|| Err(broken()))
+            reply.unwrap_or_else(|| Err(broken()))
         })
     }
 
@@ -431,7 +429,7 @@ impl Limited {
         }
 
         self.incomplete.drain(..at);
-        if self.incomplete.len() > MAX_ANSWER { Err(io::Error::other(TOO_LONG)) } else { Ok(()) }
+        if self.incomplete.len() > MAX_REPLY { Err(io::Error::other(TOO_LONG)) } else { Ok(()) }
     }
 }
 

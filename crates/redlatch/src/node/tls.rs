@@ -18,7 +18,7 @@ use crate::sync::lock;
 
 /// The minimum time between two reloads of the root certificates. A reload blocks the thread for
 /// milliseconds, and a server whose certificate stays untrusted is retried many times a second.
-const READING_PAUSE: Duration = Duration::from_secs(5);
+const MIN_RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Loads the system's root certificates on first use. Reloads them after a server's certificate was
 /// rejected, because that certificate may come from a new CA.
@@ -51,7 +51,9 @@ impl Tls {
         let mut roots = lock(&self.0);
         let config = match &*roots {
             None => Arc::new(read()?),
-            Some(old) if old.has_refused && now >= old.read_at.saturating_add(READING_PAUSE) => {
+            Some(old)
+                if old.has_refused && now >= old.read_at.saturating_add(MIN_RELOAD_INTERVAL) =>
+            {
                 // If the file cannot be read now, the other nodes still need the old roots.
                 read().map_or_else(|_| old.config.clone(), Arc::new)
             }
@@ -93,7 +95,7 @@ pub(crate) fn note_error_of_redis_rs(error: &redis::RedisError) {
         use redis::*;
 
         invalidate_cert_bundle();
-        *next_reading = now.saturating_add(READING_PAUSE);
+        *next_reading = now.saturating_add(MIN_RELOAD_INTERVAL);
     }
 }
 

@@ -116,11 +116,11 @@ impl Redlatch {
         outage: Option<OutageSender>,
     ) -> Result<Guard, Error> {
         let options = self.options(options.clone().for_term());
-        let mut pause = if has_led { lead::SHORT_PAUSE } else { Duration::ZERO };
+        let mut delay = if has_led { lead::SHORT_PAUSE } else { Duration::ZERO };
         let mut candidacy = Candidacy::default();
 
         loop {
-            self.pause(pause).await?;
+            self.sleep(delay).await?;
             let cleanup = Some(cleanups.add());
             match self.start(role.clone(), options.clone(), cleanup, outage.clone())?.await {
                 Ok(guard) => return Ok(guard),
@@ -128,7 +128,7 @@ impl Redlatch {
                     let Some(next) = candidacy.handle_failure(error.failure()) else {
                         return Err(error);
                     };
-                    pause = next;
+                    delay = next;
                     if let Some(outage) = &outage
                         && !error.is_contended()
                     {

@@ -20,7 +20,7 @@ use crate::clock;
 use crate::diagnostic::{Diagnostic, Problem};
 use crate::engine::LockContext;
 use crate::guard::Guard;
-use crate::inspect::ask;
+use crate::inspect::query;
 use crate::node::{Connection, Node, NodeError, NodeErrorKind, resp, run_script};
 use crate::recorder::End;
 
@@ -175,8 +175,8 @@ async fn fill(
     let name = key.resources.names().next().unwrap_or_default();
     let mark = token.done().to_hex();
     let set = &redis::cmd("SET").arg(name).arg(&mark[..]).arg("NX").arg("PX").arg(ttl_ms).clone();
-    let answer = ask(node, |it| async move { Ok(node.send(&it, set.clone()).await?) }).await?;
-    Ok(answer != redis::Value::Nil)
+    let reply = query(node, |it| async move { Ok(node.send(&it, set.clone()).await?) }).await?;
+    Ok(reply != redis::Value::Nil)
 }
 
 /// Stores the done marker on one node. Returns `false` if the node has neither the token nor its
@@ -189,15 +189,15 @@ async fn store(
 ) -> Result<bool, NodeError> {
     let name = key.resources.names().next().unwrap_or_default();
     let run = |script: Script| {
-        ask(node, move |connection: Connection| async move {
+        query(node, move |connection: Connection| async move {
             if !key.dialect.has_scripts(connection.compare) {
                 return store_plain(node, &connection, name, token, ttl_ms).await;
             }
 
             let mut command = redis::cmd("EVALSHA");
             command.arg(script.sha1).arg(1).arg(name).arg(&token.to_hex()[..]).arg(ttl_ms);
-            let answer = run_script(node, &connection, command).await?;
-            Ok(resp::with_value(&answer, Replacement::is_accepted))
+            let reply = run_script(node, &connection, command).await?;
+            Ok(resp::with_value(&reply, Replacement::is_accepted))
         })
     };
 
@@ -209,11 +209,11 @@ async fn store(
 
     let done = Replacement::done(token);
     let is_stored =
-        ask(node, |connection| revoke::replace_key(node, connection, key, done)).await?;
+        query(node, |connection| revoke::replace_key(node, connection, key, done)).await?;
     if is_stored {
         // The winner's key may outlive `keep`, and an extension does not shorten it.
         let expire = &redis::cmd("PEXPIRE").arg(name).arg(ttl_ms).clone();
-        drop(ask(node, |it| async move { Ok(node.send(&it, expire.clone()).await?) }).await);
+        drop(query(node, |it| async move { Ok(node.send(&it, expire.clone()).await?) }).await);
     }
     Ok(is_stored)
 }

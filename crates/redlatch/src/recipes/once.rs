@@ -169,7 +169,7 @@ impl Redlatch {
             let [.., random] = self.nonce()?;
             match contest.next(now, random) {
                 Step::Attempt { after } => {
-                    self.pause(after).await?;
+                    self.sleep(after).await?;
                     let cleanup = Some(cleanups.add());
                     let claim = self.start(name.clone(), options.for_claim(), cleanup, None)?.await;
                     let guard = match claim {
@@ -184,7 +184,7 @@ impl Redlatch {
                     contest.handle_failure(clock::now(), last_error.failure());
                 }
                 Step::Look { after, nodes } => {
-                    self.pause(after).await?;
+                    self.sleep(after).await?;
                     let look = self
                         .read_state(&name, nodes, |node, seen| contest.handle_sighting(node, seen));
                     self.inner.closing.interrupt(look).await??;
@@ -217,7 +217,7 @@ impl Redlatch {
                 if guard.remaining() <= once::LAST_EXTENSION {
                     return Err(error.not_prolonged());
                 }
-                self.pause(once::PAUSE).await?;
+                self.sleep(once::PAUSE).await?;
             }
             Ok(())
         };
@@ -246,9 +246,9 @@ impl Redlatch {
             })
         };
 
-        let mut answers: FuturesUnordered<_> = nodes.iter().map(read).collect();
-        while let Some(answer) = answers.next().await {
-            if let (node, Ok(sighting)) = answer?
+        let mut replies: FuturesUnordered<_> = nodes.iter().map(read).collect();
+        while let Some(reply) = replies.next().await {
+            if let (node, Ok(sighting)) = reply?
                 && is_enough(node, &sighting)
             {
                 break;

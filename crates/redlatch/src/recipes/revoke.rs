@@ -43,7 +43,7 @@ impl Redlatch {
     /// [`Error::NoQuorum`] if too few nodes replied; the holder may still have the lock.
     /// [`Error::Invalid`] if the resources cannot be locked.
     pub async fn revoke(&self, resources: impl Into<Resources>) -> Result<bool, Error> {
-        self.take_away(resources.into(), false, false).await
+        self.revoke_keys(resources.into(), false, false).await
     }
 
     /// Like [`revoke`](Self::revoke), but other clients can get the lock immediately.
@@ -65,7 +65,7 @@ impl Redlatch {
     /// # Errors
     /// As [`revoke`](Self::revoke), and [`Error::Unconfirmed`] if too few nodes deleted the lock.
     pub async fn revoke_now(&self, resources: impl Into<Resources>) -> Result<bool, Error> {
-        self.take_away(resources.into(), false, true).await
+        self.revoke_keys(resources.into(), false, true).await
     }
 
     /// Like [`revoke`](Self::revoke), or like [`revoke_now`](Self::revoke_now) if `now` is set, but
@@ -79,11 +79,11 @@ impl Redlatch {
         resources: impl Into<Resources>,
         now: bool,
     ) -> Result<bool, Error> {
-        self.take_away(resources.into(), true, now).await
+        self.revoke_keys(resources.into(), true, now).await
     }
 
     /// Replaces the token on all nodes that have one, and keeps its time to live.
-    async fn take_away(
+    async fn revoke_keys(
         &self,
         resources: Resources,
         is_foreign: bool,
@@ -171,7 +171,7 @@ async fn replace(node: &Arc<Node>, keys: &[Arc<LockContext>], replacement: Repla
     let mut vote = FREE;
     for key in keys {
         let replace = |connection| replace_key(node, connection, key, replacement);
-        match inspect::ask(node, replace).await {
+        match inspect::query(node, replace).await {
             Ok(true) => vote = Vote::Accepted,
             Ok(false) => {}
             Err(error) => return Vote::Failed(error.to_string()),
@@ -192,18 +192,18 @@ pub(crate) async fn replace_key(
         match run_script(node, &connection, script).await {
             // The node lacks this script, and the Redis user may not send scripts.
             Err(error) if error.kind == NodeErrorKind::Forbidden => {}
-            answer => return Ok(resp::with_value(&answer?, Replacement::is_accepted)),
+            reply => return Ok(resp::with_value(&reply?, Replacement::is_accepted)),
         }
     }
 
-    let answer = inspect::read_key(key, node, &connection, false).await?;
-    if !replacement.applies_to(&inspect::sighting(&answer)?) {
+    let reply = inspect::read_key(key, node, &connection, false).await?;
+    if !replacement.applies_to(&inspect::sighting(&reply)?) {
         return Ok(false);
     }
 
     let mut command = redis::cmd("SET");
     command.arg(name).arg(&replacement.token.to_hex()[..]);
-    match (connection.compare, answer.as_sequence()) {
+    match (connection.compare, reply.as_sequence()) {
         (Compare::Delex | Compare::Delifeq, Some([redis::Value::BulkString(seen), ..])) => {
             command.arg("IFEQ").arg(seen)
         }

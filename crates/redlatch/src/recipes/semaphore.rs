@@ -169,7 +169,7 @@ impl Semaphore {
         let ours = self.permits.count;
 
         self.redlatch.in_background(move |nodes| async move {
-            let previous = lookup::ask_all(&nodes, redis::Cmd::new().arg(&args)).await;
+            let previous = lookup::query_all(&nodes, redis::Cmd::new().arg(&args)).await;
             let other = |text: Option<String>| text?.parse().ok().filter(|it| *it != ours);
             for (node, text) in nodes.iter().zip(previous) {
                 if let Some(theirs) = other(text) {
@@ -183,17 +183,18 @@ impl Semaphore {
     async fn read(&self, node: NodeId, after: Duration) -> Option<Vec<Vec<u8>>> {
         let inner = &self.redlatch.inner;
         let mut command = redis::Cmd::new();
-        self.redlatch.pause(after).await.ok()?;
+        self.redlatch.sleep(after).await.ok()?;
         command.arg(self.permits.read_command(&inner.key_prefix));
 
         let node = inner.nodes[node.index()].clone();
-        let answer = self.redlatch.spawn(async move {
+        let reply = self.redlatch.spawn(async move {
             let node = &node;
             let command = &command;
-            inspect::ask(node, |it| async move { Ok(node.send(&it, command.clone()).await?) }).await
+            inspect::query(node, |it| async move { Ok(node.send(&it, command.clone()).await?) })
+                .await
         });
 
         // A free permit becomes an empty value.
-        redis::from_redis_value(answer.await.ok()?.ok()?).ok()
+        redis::from_redis_value(reply.await.ok()?.ok()?).ok()
     }
 }

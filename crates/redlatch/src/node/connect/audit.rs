@@ -12,14 +12,14 @@ use crate::clock;
 use crate::diagnostic::Problem;
 use crate::node::endpoint::{Sentinels, display};
 use crate::node::error::NodeError;
-use crate::node::primary::{Answer, HostAndPort, choose};
+use crate::node::primary::{HostAndPort, SentinelReply, choose};
 use crate::node::{Inbox, ServerInfo};
 
 /// How long sentinels may disagree after a failover, without that being a problem to report.
 ///
 /// Sentinels announce the primary to each other every 2 s (`sentinel_publish_period` in
 /// `sentinel.c` of Redis 7.0.15), and `Poll` queries them each second.
-const FAILOVER_NEWS: Duration = Duration::from_secs(4);
+const FAILOVER_GRACE: Duration = Duration::from_secs(4);
 
 const IS_FAILING_OVER: &str = "a failover is under way";
 
@@ -50,30 +50,34 @@ impl Audit<'_> {
         let latest = poll.latest();
         let Some(followed) = choose(&latest, None).into_iter().next() else { return Vec::new() };
 
-        let answers = latest.iter().enumerate().filter_map(|(at, it)| Some((at, it.as_ref()?)));
-        let others = answers.filter(|(_, answer)| answer.address != followed.address);
-        let compare = |(index, answer)| self.compare(index, answer, &followed);
+        let replies = latest.iter().enumerate().filter_map(|(at, it)| Some((at, it.as_ref()?)));
+        let others = replies.filter(|(_, reply)| reply.address != followed.address);
+        let compare = |(index, reply)| self.compare(index, reply, &followed);
         let mut differences = join_all(others.map(compare)).await;
 
         // In a planned failover, both servers are primaries for some seconds (see `FailoverWatch`).
         // The health check would report that as a second primary.
         let has_two = differences.iter().any(|it| matches!(it, Problem::OtherPrimary { .. }));
         if has_two && is_failing_over(&mut poll).await {
-            differences = differences.into_iter().map(excused).collect();
+            differences = differences.into_iter().map(attribute_to_failover).collect();
         }
 
         let fails = |error: NodeError| Problem::SentinelFails { error: error.to_string() };
         errors.into_iter().map(fails).chain(differences).collect()
     }
 
-    /// Classifies the `answer` of the sentinel at `index`, which reports a different primary from
+    /// Classifies the `reply` of the sentinel at `index`, which reports a different primary from
     /// the `followed` one.
-    async fn compare(&self, index: usize, answer: &Answer, followed: &Answer) -> Problem {
+    async fn compare(
+        &self,
+        index: usize,
+        reply: &SentinelReply,
+        followed: &SentinelReply,
+    ) -> Problem {
         let sentinel = display(self.sentinels.sentinels[index].get_connection_info().addr());
-        let named = self.name_of(&answer.address);
+        let named = self.name_of(&reply.address);
 
-        let servers =
-            tokio::join!(self.identify(&answer.address), self.identify(&followed.address));
+        let servers = tokio::join!(self.identify(&reply.address), self.identify(&followed.address));
         let reason = match servers {
             (Server::Unreachable, _) => "that server refuses the login, or cannot be reached",
             (Server::Replica, _) => "that server is a replica",
@@ -93,14 +97,15 @@ impl Audit<'_> {
     }
 
     async fn identify(&self, (host, port): &HostAndPort) -> Server {
-        let asked = async {
+        let query = async {
             let server = Client::open(self.sentinels.server_at(host.clone(), *port))?;
-            let login = self.connector.login(self.node).await?;
-            let channel = self.connector.connect_to_server(login, &server, self.inbox).await?;
-            ServerInfo::ask(&*channel, None).await
+            let credentials = self.connector.fetch_credentials(self.node).await?;
+            let channel =
+                self.connector.connect_to_server(credentials, &server, self.inbox).await?;
+            ServerInfo::query(&*channel, None).await
         };
 
-        match clock::timeout(self.timeout, asked).await {
+        match clock::timeout(self.timeout, query).await {
             Ok(Ok(info)) if info.is_replica() => Server::Replica,
             Ok(Ok(info)) => Server::Primary(info.run_id().map(str::to_owned)),
             Ok(Err(_)) | Err(_) => Server::Unreachable,
@@ -114,12 +119,12 @@ impl Audit<'_> {
 
 /// Returns `true` if a sentinel is leading a failover, or soon reports a different primary.
 async fn is_failing_over(poll: &mut Poll) -> bool {
-    let shows_it = |it: &Answer| it.is_failing_over || it.has_switched;
-    let news = poll.wait_for(|latest| latest.iter().flatten().any(shows_it));
-    clock::timeout(FAILOVER_NEWS, news).await.is_ok()
+    let shows_it = |it: &SentinelReply| it.is_failing_over || it.has_switched;
+    let failover = poll.wait_for(|latest| latest.iter().flatten().any(shows_it));
+    clock::timeout(FAILOVER_GRACE, failover).await.is_ok()
 }
 
-fn excused(problem: Problem) -> Problem {
+fn attribute_to_failover(problem: Problem) -> Problem {
     let Problem::OtherPrimary { sentinel, named, .. } = problem else { return problem };
     Problem::SentinelDiffers { sentinel, named, reason: IS_FAILING_OVER }
 }

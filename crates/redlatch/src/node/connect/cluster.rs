@@ -23,31 +23,31 @@ impl Channel for Cluster {
     fn send(&self, command: Arc<redis::Cmd>) -> BoxFuture<'static, RedisResult<Value>> {
         let mut connection = self.0.clone();
         Box::pin(async move {
-            let answer = connection.req_packed_command(&command).await;
-            answer.and_then(Value::extract_error).map_err(explain_redirection)
+            let reply = connection.req_packed_command(&command).await;
+            reply.and_then(Value::extract_error).map_err(explain_redirection)
         })
     }
 
     fn send_to_each(&self, command: redis::Cmd) -> BoxFuture<'static, RedisResult<Vec<Value>>> {
-        let answers = fan_out(self.0.clone(), command);
-        Box::pin(async { Ok(answers.await?.into_iter().map(|(_, answer)| answer).collect()) })
+        let replies = fan_out(self.0.clone(), command);
+        Box::pin(async { Ok(replies.await?.into_iter().map(|(_, reply)| reply).collect()) })
     }
 
     fn unreachable_primaries(&self) -> BoxFuture<'static, RedisResult<Vec<String>>> {
         // The user needs the ACL permission for this command anyway.
         let command = redis::cmd("CLUSTER").arg("SLOTS").clone();
-        let answers = fan_out(self.0.clone(), command);
+        let replies = fan_out(self.0.clone(), command);
         Box::pin(async {
-            let answers = answers.await?;
-            let mut primaries = answers.first().map(|(_, it)| primaries(it)).unwrap_or_default();
+            let replies = replies.await?;
+            let mut primaries = replies.first().map(|(_, it)| primaries(it)).unwrap_or_default();
             // With `cluster-preferred-endpoint-type unknown-endpoint`, `CLUSTER SLOTS` names no
             // hosts (`addNodeToNodeReply` in `cluster.c` of Redis 7.0.15). By their addresses, all
             // primaries would then look unreachable, so compare the counts first.
-            if primaries.len() <= answers.len() {
+            if primaries.len() <= replies.len() {
                 return Ok(Vec::new());
             }
 
-            primaries.retain(|primary| answers.iter().all(|(address, _)| address != primary));
+            primaries.retain(|primary| replies.iter().all(|(address, _)| address != primary));
             Ok(primaries.into_iter().collect())
         })
     }
@@ -63,9 +63,9 @@ async fn fan_out(
     command: redis::Cmd,
 ) -> RedisResult<Vec<(String, Value)>> {
     let routing = RoutingInfo::MultiNode((MultipleNodeRoutingInfo::AllMasters, None));
-    let answers = connection.route_command(command, routing).await?;
-    let answers = answers.into_map_iter().into_iter().flatten();
-    answers.map(|(address, answer)| Ok((redis::from_redis_value(address)?, answer))).collect()
+    let replies = connection.route_command(command, routing).await?;
+    let replies = replies.into_map_iter().into_iter().flatten();
+    replies.map(|(address, reply)| Ok((redis::from_redis_value(address)?, reply))).collect()
 }
 
 /// Reads the addresses of the primaries from a reply to `CLUSTER SLOTS`.
@@ -103,7 +103,7 @@ impl Connector {
     /// connection. See `create_initial_connections` in `cluster_handling/async_connection/mod.rs`.
     pub(super) async fn connect_to_cluster(
         &self,
-        login: Option<Credentials>,
+        credentials: Option<Credentials>,
         seeds: &[ConnectionInfo],
         timeout: Duration,
     ) -> Result<Cluster, NodeError> {
@@ -112,12 +112,12 @@ impl Connector {
         let head_start = MAX_HEAD_START.min(timeout / 4 / count);
         let connect = |(place, index): (u32, usize)| {
             let seed = &seeds[index];
-            let connect = self.connect_by_seed(login.clone(), seed, timeout);
-            let password = login.as_ref().map(|it| &*it.password);
+            let connect = self.connect_by_seed(credentials.clone(), seed, timeout);
+            let password = credentials.as_ref().map(|it| &*it.password);
             let password = password.or(seed.redis_settings().password()).map(str::to_owned);
             Box::pin(async move {
                 clock::sleep(head_start * place).await;
-                connect.await.map_err(|error| NodeError::of_login(&error, password.as_deref()))
+                connect.await.map_err(|error| NodeError::of_auth(&error, password.as_deref()))
             })
         };
         Ok(Cluster(select_ok((0..).zip(0..seeds.len()).map(connect)).await?.0))
@@ -125,7 +125,7 @@ impl Connector {
 
     async fn connect_by_seed(
         &self,
-        login: Option<Credentials>,
+        credentials: Option<Credentials>,
         seed: &ConnectionInfo,
         timeout: Duration,
     ) -> RedisResult<ClusterConnection<Shard>> {
@@ -154,7 +154,7 @@ impl Connector {
             .overall_response_timeout(None)
             .retries(MAX_REDIRECTIONS)
             .tcp_settings(tcp);
-        if let Some(Credentials { username, password }) = login {
+        if let Some(Credentials { username, password }) = credentials {
             cluster = cluster.password(password);
             if let Some(username) = username {
                 cluster = cluster.username(username);

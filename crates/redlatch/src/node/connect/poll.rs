@@ -13,7 +13,7 @@ use super::Connector;
 use crate::clock;
 use crate::node::endpoint::{Sentinels, display};
 use crate::node::error::{NodeError, NodeErrorKind};
-use crate::node::primary::{Answer, HostAndPort, agreed_on};
+use crate::node::primary::{HostAndPort, SentinelReply, agreed_on};
 
 /// The polling interval, and the timeout for a reply on an open connection.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -29,13 +29,13 @@ const AFTER_MAJORITY: Duration = Duration::from_millis(20);
 /// `sentinel_default_down_after` in `sentinel.c` of Redis 7.0.15.
 const DOWN_MS: u64 = 3000;
 /// The backoff after a sentinel has refused `SENTINEL MASTER`. Each refusal goes into its ACL log.
-const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
+const REFUSAL_BACKOFF: Duration = Duration::from_secs(60);
 
 const LOGIN: &str =
     "(sentinels have their own login, which is set by `?sentinel_username=…&sentinel_password=…`)";
 
 /// For each listed sentinel, the result of the last completed query.
-type Results = Vec<Option<Result<Answer, NodeError>>>;
+type Results = Vec<Option<Result<SentinelReply, NodeError>>>;
 
 /// Runs a task for each sentinel, so that a hung sentinel delays no other. Dropping this aborts the
 /// tasks.
@@ -57,11 +57,11 @@ impl Poll {
                 primary: all.primary.clone(),
                 connection: None,
                 named: None,
-                may_ask_state_at: Instant::ZERO,
+                may_query_state_at: Instant::ZERO,
             };
             tasks.spawn(async move {
                 loop {
-                    let result = sentinel.ask(connect_timeout).await;
+                    let result = sentinel.query(connect_timeout).await;
                     sender.send_modify(|results| results[index] = Some(result));
                     clock::sleep(INTERVAL).await;
                 }
@@ -71,8 +71,8 @@ impl Poll {
     }
 
     /// Returns the latest reply of each sentinel, unless it has failed since.
-    pub(super) fn latest(&self) -> Vec<Option<Answer>> {
-        answers(&self.results.borrow())
+    pub(super) fn latest(&self) -> Vec<Option<SentinelReply>> {
+        latest_replies(&self.results.borrow())
     }
 
     /// Waits until a sentinel replies or fails. Returns `false` if none ever will.
@@ -82,8 +82,8 @@ impl Poll {
 
     /// Waits for all sentinels, but for at most `max_wait` after the first reply.
     pub(super) async fn first_round(&mut self, max_wait: Duration) -> Result<(), NodeError> {
-        let has_answer = |latest: &[Option<Answer>]| latest.iter().any(Option::is_some);
-        self.wait_for_all_or(has_answer).await;
+        let has_reply = |latest: &[Option<SentinelReply>]| latest.iter().any(Option::is_some);
+        self.wait_for_all_or(has_reply).await;
 
         let others = async {
             self.wait_for_all_or(|latest| agreed_on(latest).is_some()).await;
@@ -91,7 +91,7 @@ impl Poll {
         };
         let _some_hang = clock::timeout(AFTER_FIRST.min(max_wait), others).await;
 
-        if has_answer(&self.latest()) {
+        if has_reply(&self.latest()) {
             return Ok(());
         }
         Err(NodeError::joined(&self.errors()))
@@ -104,21 +104,22 @@ impl Poll {
     }
 
     /// Waits until the latest replies meet a condition.
-    pub(super) async fn wait_for(&mut self, is_met: impl Fn(&[Option<Answer>]) -> bool) {
-        drop(self.results.wait_for(|it| is_met(&answers(it))).await);
+    pub(super) async fn wait_for(&mut self, is_met: impl Fn(&[Option<SentinelReply>]) -> bool) {
+        drop(self.results.wait_for(|it| is_met(&latest_replies(it))).await);
     }
 
     fn errors(&self) -> Vec<NodeError> {
         self.results.borrow().iter().flatten().filter_map(|it| it.clone().err()).collect()
     }
 
-    async fn wait_for_all_or(&mut self, is_enough: impl Fn(&[Option<Answer>]) -> bool) {
-        let is_over = |it: &Results| it.iter().all(Option::is_some) || is_enough(&answers(it));
+    async fn wait_for_all_or(&mut self, is_enough: impl Fn(&[Option<SentinelReply>]) -> bool) {
+        let is_over =
+            |it: &Results| it.iter().all(Option::is_some) || is_enough(&latest_replies(it));
         drop(self.results.wait_for(is_over).await);
     }
 }
 
-fn answers(results: &Results) -> Vec<Option<Answer>> {
+fn latest_replies(results: &Results) -> Vec<Option<SentinelReply>> {
     results.iter().map(|result| result.clone()?.ok()).collect()
 }
 
@@ -129,35 +130,38 @@ struct Sentinel {
     /// The connection on which the sentinel last replied.
     connection: Option<MultiplexedConnection>,
     named: Option<HostAndPort>,
-    may_ask_state_at: Instant,
+    may_query_state_at: Instant,
 }
 
 impl Sentinel {
     /// Queries the sentinel on the open connection, and on a new connection if that fails.
-    async fn ask(&mut self, connect_timeout: Duration) -> Result<Answer, NodeError> {
+    async fn query(&mut self, connect_timeout: Duration) -> Result<SentinelReply, NodeError> {
         if let Some(connection) = self.connection.take()
-            && let Ok(Ok(answer)) = clock::timeout(INTERVAL, self.ask_on(connection)).await
+            && let Ok(Ok(reply)) = clock::timeout(INTERVAL, self.query_on(connection)).await
         {
-            return Ok(answer);
+            return Ok(reply);
         }
 
-        let asked = async {
+        let attempt = async {
             let connection = self.connector.connect_multiplexed(&self.client, None).await?;
-            self.ask_on(connection).await
+            self.query_on(connection).await
         };
-        let result = clock::timeout(connect_timeout, asked).await;
+        let result = clock::timeout(connect_timeout, attempt).await;
         let result = result.unwrap_or_else(|_| Err(NodeError::new("no answer")));
         result.map_err(|error| self.explain(error))
     }
 
-    async fn ask_on(&mut self, mut connection: MultiplexedConnection) -> Result<Answer, NodeError> {
+    async fn query_on(
+        &mut self,
+        mut connection: MultiplexedConnection,
+    ) -> Result<SentinelReply, NodeError> {
         // Query the state first, so that the address is never older than the epoch.
-        let mut questions = redis::pipe();
-        if clock::now() >= self.may_ask_state_at {
-            questions.cmd("SENTINEL").arg("MASTER").arg(&self.primary);
+        let mut commands = redis::pipe();
+        if clock::now() >= self.may_query_state_at {
+            commands.cmd("SENTINEL").arg("MASTER").arg(&self.primary);
         }
-        questions.cmd("SENTINEL").arg("GET-MASTER-ADDR-BY-NAME").arg(&self.primary);
-        let mut replies = connection.req_packed_commands(&questions, 0, questions.len()).await?;
+        commands.cmd("SENTINEL").arg("GET-MASTER-ADDR-BY-NAME").arg(&self.primary);
+        let mut replies = connection.req_packed_commands(&commands, 0, commands.len()).await?;
 
         let address = replies.pop().unwrap_or(Value::Nil).extract_error()?;
         let Some(address) = redis::from_redis_value(address).map_err(RedisError::from)? else {
@@ -166,20 +170,20 @@ impl Sentinel {
 
         let state = replies.pop().unwrap_or(Value::Nil);
         if matches!(state, Value::ServerError(_)) {
-            self.may_ask_state_at = clock::now().saturating_add(REFUSAL_PAUSE);
+            self.may_query_state_at = clock::now().saturating_add(REFUSAL_BACKOFF);
         }
 
         self.connection = Some(connection);
-        let mut answer = read_answer(address, &redis::from_redis_value(state).unwrap_or_default());
-        let previous = self.named.replace(answer.address.clone());
-        answer.has_switched = previous.is_some_and(|it| it != answer.address);
-        Ok(answer)
+        let mut reply = parse_reply(address, &redis::from_redis_value(state).unwrap_or_default());
+        let previous = self.named.replace(reply.address.clone());
+        reply.has_switched = previous.is_some_and(|it| it != reply.address);
+        Ok(reply)
     }
 
     fn explain(&self, mut error: NodeError) -> NodeError {
         let info = self.client.get_connection_info();
-        let lacks_login = info.redis_settings().password().is_none();
-        if lacks_login && error.kind == NodeErrorKind::Denied {
+        let lacks_password = info.redis_settings().password().is_none();
+        if lacks_password && error.kind == NodeErrorKind::Denied {
             error.text = format!("{error} {LOGIN}").into();
         }
         error.explained(&format!("sentinel {}", display(info.addr())))
@@ -187,7 +191,7 @@ impl Sentinel {
 }
 
 /// Combines an address with the `state` that `SENTINEL MASTER` has returned.
-fn read_answer(address: HostAndPort, state: &HashMap<String, String>) -> Answer {
+fn parse_reply(address: HostAndPort, state: &HashMap<String, String>) -> SentinelReply {
     let field = |name| state.get(name).map(String::as_str);
     let number = |name| field(name)?.parse::<u64>().ok();
 
@@ -196,7 +200,7 @@ fn read_answer(address: HostAndPort, state: &HashMap<String, String>) -> Answer 
     // `sentinelGetCurrentMasterAddress` in `sentinel.c` of Redis 7.0.15.
     let (host, port) = &address;
     let is_described = field("ip") == Some(host) && number("port") == Some(u64::from(*port));
-    Answer {
+    SentinelReply {
         epoch: number("config-epoch"),
         is_down: is_described && number("last-ok-ping-reply") > Some(DOWN_MS),
         is_replica: is_described && field("role-reported") == Some("slave"),

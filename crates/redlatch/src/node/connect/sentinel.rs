@@ -14,7 +14,7 @@ use crate::node::Inbox;
 use crate::node::endpoint::{Sentinels, display};
 use crate::node::error::{NodeError, NodeErrorKind};
 use crate::node::handshake::{Step, Steps};
-use crate::node::primary::{Answer, HostAndPort, choose};
+use crate::node::primary::{HostAndPort, SentinelReply, choose};
 use crate::node::socket::Channel;
 use crate::sync::lock;
 
@@ -26,7 +26,7 @@ use crate::sync::lock;
 pub(crate) struct FailoverWatch {
     sentinels: Arc<Sentinels>,
     poll: Poll,
-    followed: Answer,
+    followed: SentinelReply,
 }
 
 impl FailoverWatch {
@@ -55,7 +55,7 @@ impl Connector {
     /// primary.
     pub(super) async fn connect_to_primary(
         &self,
-        login: Option<Credentials>,
+        credentials: Option<Credentials>,
         sentinels: &Arc<Sentinels>,
         timeout: Duration,
         inbox: &Inbox,
@@ -67,18 +67,18 @@ impl Connector {
         let mut latest = poll.latest();
         let followed = lock(&sentinels.followed).take();
 
-        let connect = async |answer: Answer| {
+        let connect = async |reply: SentinelReply| {
             let connecting =
-                self.connect_to_named(&answer.address, login.clone(), sentinels, inbox);
-            (connecting.await, answer)
+                self.connect_to_named(&reply.address, credentials.clone(), sentinels, inbox);
+            (connecting.await, reply)
         };
         let mut tried = HashSet::new();
         let mut attempts = FuturesUnordered::new();
         let mut errors = Vec::new();
         loop {
-            for answer in choose(&latest, followed.as_ref()) {
-                if tried.insert(answer.address.clone()) {
-                    attempts.push(connect(answer));
+            for reply in choose(&latest, followed.as_ref()) {
+                if tried.insert(reply.address.clone()) {
+                    attempts.push(connect(reply));
                 }
             }
 
@@ -95,8 +95,8 @@ impl Connector {
                     // primary would not be tried.
                     let same =
                         latest.iter_mut().flatten().filter(|it| it.address == failed.address);
-                    for answer in same {
-                        answer.is_replica |= error.kind == NodeErrorKind::Replica;
+                    for reply in same {
+                        reply.is_replica |= error.kind == NodeErrorKind::Replica;
                     }
                     errors.push(error);
                 }
@@ -108,7 +108,7 @@ impl Connector {
     async fn connect_to_named(
         &self,
         (host, port): &HostAndPort,
-        login: Option<Credentials>,
+        credentials: Option<Credentials>,
         sentinels: &Sentinels,
         inbox: &Inbox,
     ) -> Result<Connected, NodeError> {
@@ -117,7 +117,7 @@ impl Connector {
         *lock(&sentinels.last_named) = Some(name.clone());
 
         let server = Client::open(info)?;
-        let channel = self.connect_to_server(login, &server, inbox).await;
+        let channel = self.connect_to_server(credentials, &server, inbox).await;
         let channel = channel.map_err(|error| error.explained(&format!("the primary {name}")))?;
         if is_replica(&*channel).await {
             let text = format!("a sentinel names {name}, which is a replica");

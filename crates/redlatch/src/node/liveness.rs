@@ -20,12 +20,12 @@ use crate::{clock, trace};
 /// Load balancers and NAT do not drop a connection that is idle for less than this.
 const MIN_IDLE: Duration = Duration::from_secs(1);
 /// The time allowed for the first reply on a new connection: the longest default node timeout.
-const FIRST_ANSWER: Duration = Duration::from_millis(500);
+const FIRST_REPLY: Duration = Duration::from_millis(500);
 /// The minimum time between probes after failed redirections. While a primary is down, every
 /// redirection to it fails, and a probe cannot help.
-const REDIRECTION_PAUSE: Duration = Duration::from_secs(1);
+const REDIRECTION_BACKOFF: Duration = Duration::from_secs(1);
 /// The pause after a timeout of redis-rs, which the application may have made very short.
-const CATCH_UP_PAUSE: Duration = Duration::from_millis(100);
+const CATCH_UP_DELAY: Duration = Duration::from_millis(100);
 
 /// A second connection that is being made.
 pub(super) struct Probe {
@@ -37,21 +37,21 @@ pub(super) struct Probe {
 impl Node {
     /// Returns `true` if the node is unresponsive: it has not replied since it last missed a
     /// deadline.
-    pub(crate) fn is_silent(&self) -> bool {
-        self.silent_at.load(Ordering::Relaxed) > self.answered_at.load(Ordering::Relaxed)
+    pub(crate) fn is_unresponsive(&self) -> bool {
+        self.timed_out_at.load(Ordering::Relaxed) > self.replied_at.load(Ordering::Relaxed)
     }
 
     /// Returns `true` if no recent reply, timeout or failure shows whether the connection works.
     pub(crate) fn is_idle(&self, now: Instant) -> bool {
         let is_old = |at: &AtomicU64| elapsed(at, now) >= MIN_IDLE;
-        is_old(&self.answered_at) && is_old(&self.silent_at) && is_old(&self.failed_at)
+        is_old(&self.replied_at) && is_old(&self.timed_out_at) && is_old(&self.failed_at)
     }
 
     /// Returns `true` if a closed connection is being replaced, or its replacement has had no time
     /// to reply.
     pub(crate) fn has_new_connection(&self, now: Instant) -> bool {
         let age = elapsed(&self.replaced_at, now);
-        let is_unused = age < FIRST_ANSWER && age < elapsed(&self.answered_at, now);
+        let is_unused = age < FIRST_REPLY && age < elapsed(&self.replied_at, now);
         is_unused || matches!(*self.state(), State::Connecting { failures: 0, .. })
     }
 
@@ -63,23 +63,23 @@ impl Node {
 
     /// Returns how long it can take to get a reply on a new connection.
     pub(crate) fn max_reconnect_time(&self) -> Duration {
-        self.client.connect_timeout.saturating_add(FIRST_ANSWER)
+        self.client.connect_timeout.saturating_add(FIRST_REPLY)
     }
 
     /// Probes an unresponsive connection. Returns its replacement, or the same connection if a
     /// reply arrives meanwhile.
     pub(crate) async fn replacement(
         self: &Arc<Self>,
-        silent: u64,
+        generation: u64,
     ) -> Result<Connection, NodeError> {
-        if self.generation() == Some(silent)
+        if self.generation() == Some(generation)
             && let Some(done) = self.start_probe(false)
         {
             done.await;
         }
 
         let connection = self.connection().await?;
-        if connection.generation == silent && self.is_silent() {
+        if connection.generation == generation && self.is_unresponsive() {
             return Err(NodeError::new(Vote::TIMED_OUT));
         }
         Ok(connection)
@@ -89,15 +89,15 @@ impl Node {
     ///
     /// A hung server replies when it resumes, but a broken network may go unnoticed for minutes. So
     /// this opens a second connection, which replaces the first if the first stays unresponsive.
-    pub(crate) fn note_silence(self: &Arc<Self>) {
-        let was_silent = self.is_silent();
-        if !was_silent {
-            trace::silent(&self.name);
+    pub(crate) fn note_timeout(self: &Arc<Self>) {
+        let was_unresponsive = self.is_unresponsive();
+        if !was_unresponsive {
+            trace::unresponsive(&self.name);
         }
-        let is_first = !was_silent
-            || self.replaced_at.load(Ordering::Relaxed) > self.silent_at.load(Ordering::Relaxed);
-        self.metrics.silent();
-        self.silent_at.store(clock::now().as_nanos(), Ordering::Relaxed);
+        let is_first = !was_unresponsive
+            || self.replaced_at.load(Ordering::Relaxed) > self.timed_out_at.load(Ordering::Relaxed);
+        self.metrics.timed_out();
+        self.timed_out_at.store(clock::now().as_nanos(), Ordering::Relaxed);
         if self.can_reconnect() {
             self.start_probe(is_first);
         }
@@ -114,16 +114,16 @@ impl Node {
         let command = redis::cmd("PTTL").arg(key).clone();
         loop {
             // A connection that stays dead gets one command at a time, however many locks wait.
-            let _turn = connection.turn.lock().await;
+            let _guard = connection.catch_up_lock.lock().await;
             match self.send_unnoted(connection, command.clone()).await {
-                Err(error) if error.is_timeout() => clock::sleep(CATCH_UP_PAUSE).await,
-                answer => return drop(self.note_answer(connection, answer)),
+                Err(error) if error.is_timeout() => clock::sleep(CATCH_UP_DELAY).await,
+                reply => return drop(self.note_reply(connection, reply)),
             }
         }
     }
 
     /// Runs `attempt`, and retries once if it times out on a connection that is then replaced.
-    pub(crate) async fn retry_after_silence<T, F: Future<Output = Result<T, NodeError>>>(
+    pub(crate) async fn retry_after_timeout<T, F: Future<Output = Result<T, NodeError>>>(
         self: &Arc<Self>,
         attempt: impl Fn() -> F,
     ) -> Result<T, NodeError> {
@@ -133,7 +133,7 @@ impl Node {
             result => return result,
         };
 
-        self.note_silence();
+        self.note_timeout();
         if self.is_replaced_since(begun).await { attempt().await } else { Err(error) }
     }
 
@@ -151,7 +151,7 @@ impl Node {
 
         let now = clock::now();
         if now.as_nanos() >= self.may_probe_at.load(Ordering::Relaxed) {
-            let next = now.saturating_add(REDIRECTION_PAUSE);
+            let next = now.saturating_add(REDIRECTION_BACKOFF);
             self.may_probe_at.store(next.as_nanos(), Ordering::Relaxed);
             self.start_probe(false);
         }
@@ -177,7 +177,7 @@ impl Node {
         // and stalls all commands until then.
         let is_better = match self.endpoint.is_cluster() {
             true => self.reaches_all_primaries(&new.connection).await,
-            false => self.answered_at.load(Ordering::Relaxed) < since,
+            false => self.replied_at.load(Ordering::Relaxed) < since,
         };
         self.end_probe(is_better.then_some(new));
     }
@@ -191,7 +191,7 @@ impl Node {
 
     /// Returns an error text that names the unresponsive servers of a cluster, if a recent probe
     /// has found them.
-    pub(crate) fn cause_of_silence(&self) -> Option<String> {
+    pub(crate) fn timeout_cause(&self) -> Option<String> {
         let (found_at, error) = lock(&self.missing_primaries).clone()?;
         // While a server stays unresponsive, the next probe ends within two connect timeouts.
         let max_age = self.client.connect_timeout.saturating_mul(2);
@@ -214,7 +214,7 @@ impl Node {
     /// Waits for the replacement, within the connect timeout, only if the connection was idle and
     /// had shown no fault before: a hung server must not delay every call.
     pub(crate) async fn is_replaced_since(&self, begun: Instant) -> bool {
-        if !self.can_reconnect() || elapsed(&self.answered_at, begun) < MIN_IDLE {
+        if !self.can_reconnect() || elapsed(&self.replied_at, begun) < MIN_IDLE {
             return false;
         }
 
@@ -241,18 +241,18 @@ fn elapsed(since: &AtomicU64, now: Instant) -> Duration {
 
 /// Returns `true` if new connections make a majority reachable for a call that started at `begun`
 /// and lacked a majority.
-pub(crate) async fn is_worth_repeating(nodes: &[Arc<Node>], begun: Instant) -> bool {
+pub(crate) async fn is_worth_retrying(nodes: &[Arc<Node>], begun: Instant) -> bool {
     let check = |node: &Arc<Node>| {
         let node = node.clone();
         async move {
-            let has_answered = node.answered_at.load(Ordering::Relaxed) >= begun.as_nanos();
-            (has_answered, node.is_replaced_since(begun).await)
+            let has_replied = node.replied_at.load(Ordering::Relaxed) >= begun.as_nanos();
+            (has_replied, node.is_replaced_since(begun).await)
         }
     };
     let mut checks: FuturesUnordered<_> = nodes.iter().map(check).collect();
     let (mut usable, mut is_any_new) = (0, false);
-    while let Some((has_answered, is_new)) = checks.next().await {
-        usable += usize::from(has_answered || is_new);
+    while let Some((has_replied, is_new)) = checks.next().await {
+        usable += usize::from(has_replied || is_new);
         is_any_new |= is_new;
         if is_any_new && 2 * usable > nodes.len() {
             return true;

@@ -4,11 +4,11 @@ use redlatch_core::{Config, Instant};
 use redlatch_types::Options;
 
 /// The deadlines of an acquire in the backlog. They apply to its first attempt, and to each retry.
-pub(super) struct Patience {
+pub(super) struct QueueDeadlines {
     /// The latest start that leaves enough time for one attempt.
     start_by: Instant,
     /// From this instant on, an outage fails the call.
-    give_up_at: Instant,
+    fail_at: Instant,
     /// When to compute the [next step](Self::next_step).
     pub(super) check_at: Instant,
 }
@@ -19,10 +19,10 @@ pub(super) enum Step {
     Start,
     /// Fail without sending another command, which would only queue in the socket, ahead of the
     /// renewals.
-    GiveUp,
+    Fail,
 }
 
-impl Patience {
+impl QueueDeadlines {
     /// Returns the time until the call has to start.
     pub(super) const fn time_left(&self, now: Instant) -> std::time::Duration {
         self.start_by.saturating_duration_since(now)
@@ -30,7 +30,7 @@ impl Patience {
 
     /// The deadlines of a lock that is not being acquired, which never elapse.
     pub(super) const ENDLESS: Self =
-        Self { start_by: Instant::MAX, give_up_at: Instant::MAX, check_at: Instant::MAX };
+        Self { start_by: Instant::MAX, fail_at: Instant::MAX, check_at: Instant::MAX };
 
     pub(super) fn new(options: &Options, since: Instant, config: &Config) -> Self {
         let node_timeout = config.node_timeout();
@@ -47,8 +47,8 @@ impl Patience {
             }
             None => wait,
         };
-        let give_up_at = since.saturating_add(in_outage.min(wait));
-        Self { start_by, give_up_at, check_at: start_by.min(give_up_at) }
+        let fail_at = since.saturating_add(in_outage.min(wait));
+        Self { start_by, fail_at, check_at: start_by.min(fail_at) }
     }
 
     /// Decides what the queued call does next. `outage_at` is the earliest time at which the client
@@ -58,8 +58,8 @@ impl Patience {
             self.check_at = self.start_by.min(outage_at);
             if now < self.start_by { Step::Stay } else { Step::Start }
         } else {
-            self.check_at = self.give_up_at;
-            if now < self.give_up_at { Step::Stay } else { Step::GiveUp }
+            self.check_at = self.fail_at;
+            if now < self.fail_at { Step::Stay } else { Step::Fail }
         }
     }
 }
