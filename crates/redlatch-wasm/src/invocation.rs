@@ -29,7 +29,7 @@ extern "C" {
 }
 
 /// Exceeds the number of microtasks that run between a reply and the commands that it triggers.
-const TURN_STEPS: usize = 8;
+const TICK_STEPS: usize = 8;
 
 /// A function that returns `true` only when called in the invocation that created it.
 pub(crate) type Mark = Box<dyn Fn() -> bool>;
@@ -164,18 +164,18 @@ pub(crate) fn mark() -> Mark {
         return Box::new(is_current);
     }
     // Fall back on the current tick of the event loop, which belongs to one invocation.
-    let is_this_turn = Rc::new(Cell::new(true));
-    let flag = is_this_turn.clone();
+    let is_this_tick = Rc::new(Cell::new(true));
+    let flag = is_this_tick.clone();
     spawn_local(async move {
-        end_of_turn().await;
+        end_of_tick().await;
         flag.set(false);
     });
-    Box::new(move || is_this_turn.get())
+    Box::new(move || is_this_tick.get())
 }
 
 /// Completes late in the current tick of the event loop.
-pub(crate) async fn end_of_turn() {
-    for _ in 0..TURN_STEPS {
+pub(crate) async fn end_of_tick() {
+    for _ in 0..TICK_STEPS {
         drop(JsFuture::from(Promise::resolve(&JsValue::NULL)).await);
     }
 }

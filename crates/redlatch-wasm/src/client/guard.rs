@@ -286,7 +286,7 @@ impl Guard {
         };
 
         let released = driver.host.released();
-        self.give_up();
+        self.release_or_cancel();
         let Ok(result) = released.await else { return self.lost_after_cleanup().await };
 
         // A Worker's clock is frozen while the work computes, and then never passes the next timer
@@ -419,7 +419,7 @@ impl Guard {
     }
 
     /// Releases the lock, or cancels its acquire.
-    fn give_up(&self) {
+    fn release_or_cancel(&self) {
         let driver = &self.view.driver;
         let now = driver.host.client().now();
         let _idle = driver.session().release(now);
@@ -429,7 +429,7 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        self.give_up();
+        self.release_or_cancel();
     }
 }
 

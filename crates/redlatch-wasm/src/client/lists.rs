@@ -33,7 +33,7 @@ impl Inner {
         if !self.list.borrow().needs_server_check() {
             return Ok(());
         }
-        let same = lists::same_server(&self.ask_lists(&self.comparison()?, None, within).await);
+        let same = lists::same_server(&self.query_lists(&self.comparison()?, None, within).await);
         self.list.borrow_mut().set_same_server(same.is_some());
         let name = |node: NodeId| self.nodes[node.index()].name.clone();
         same.map_or(Ok(()), |(one, other)| {
@@ -56,13 +56,13 @@ impl Inner {
             Dialect::Scripts { .. } | Dialect::Plain { .. } => 0,
         };
         let mut comparison = self.comparison()?;
-        let texts = self.ask_lists(&comparison, None, lists::TIMEOUT).await;
+        let texts = self.query_lists(&comparison, None, lists::TIMEOUT).await;
         comparison.note_ids(&texts);
         if lists::same_server(&texts).is_some() {
             self.list.borrow_mut().set_same_server(true);
         } else if texts.iter().filter(|text| !text.is_empty()).count() >= self.quorum.majority() {
             let own = Registration { restart_guard_ms, client: b"", keep };
-            self.ask_lists(&comparison, Some(&own), lists::TIMEOUT).await;
+            self.query_lists(&comparison, Some(&own), lists::TIMEOUT).await;
         }
         Ok(())
     }
@@ -73,25 +73,25 @@ impl Inner {
     }
 
     /// Returns each node's reply. A missing reply is empty.
-    async fn ask_lists(
+    async fn query_lists(
         &self,
         comparison: &Comparison,
         registration: Option<&Registration<'_>>,
         within: Duration,
     ) -> Vec<Vec<u8>> {
         let key = settings_key(&self.key_prefix);
-        let ask = |id: NodeId| {
+        let query = |id: NodeId| {
             let mut args = Vec::new();
             comparison.encode(&key, id, registration, &mut |arg| args.push(arg.to_vec()));
             args.splice(..2, ["EVALSHA", LISTS.sha1].map(Vec::from));
-            ask(&self.nodes[id.index()], args, within).map(move |text| (id, text))
+            query(&self.nodes[id.index()], args, within).map(move |text| (id, text))
         };
-        let mut answers: FuturesUnordered<_> = self.quorum.nodes().iter().map(ask).collect();
+        let mut replies: FuturesUnordered<_> = self.quorum.nodes().iter().map(query).collect();
         let (mut texts, mut timer) =
             (vec![Vec::new(); self.nodes.len()], self.runtime.sleep(within));
-        while let Either::Left((Some((id, text)), _)) = select(answers.next(), &mut timer).await {
+        while let Either::Left((Some((id, text)), _)) = select(replies.next(), &mut timer).await {
             texts[id.index()] = text;
-            if answers.len() == self.nodes.len() - self.quorum.majority() {
+            if replies.len() == self.nodes.len() - self.quorum.majority() {
                 timer = self.runtime.sleep(lists::GRACE.min(within));
             }
         }
@@ -99,13 +99,13 @@ impl Inner {
     }
 }
 
-async fn ask(node: &Peer, args: Vec<Vec<u8>>, within: Duration) -> Vec<u8> {
-    let answer = match node.send(args, within).await {
+async fn query(node: &Peer, args: Vec<Vec<u8>>, within: Duration) -> Vec<u8> {
+    let reply = match node.send(args, within).await {
         // A Redis user without access to this script or its key may still run `INFO server`.
         Err(error) if error.is_denied() => {
             node.send(["INFO", "server"].map(Vec::from).into(), within).await
         }
-        answer => answer,
+        reply => reply,
     };
-    if let Ok(Value::Text(text)) = answer { text } else { Vec::new() }
+    if let Ok(Value::Text(text)) = reply { text } else { Vec::new() }
 }

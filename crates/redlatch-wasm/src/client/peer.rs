@@ -80,7 +80,7 @@ impl Peer {
     /// A command is retried on a second connection if the first one broke, because the first may
     /// have been dead before the command was sent. The lock's own retries need a timer, which never
     /// fires in a function that is frozen after its response: see `Host::may_leave_keys`. Mirrors
-    /// `peers/repeat.ts` in the npm package.
+    /// `peers/retry.ts` in the npm package.
     pub(super) async fn send_for(
         &self,
         purpose: Purpose,
@@ -90,16 +90,16 @@ impl Peer {
     ) -> Result<Value, NodeError> {
         match self.run(purpose, &command, timeout).await {
             Err(error) if error.is_disconnection() && !self.is_down.get() && is_wanted() => {}
-            answer => return answer.inspect(|_| self.is_down.set(false)),
+            reply => return reply.inspect(|_| self.is_down.set(false)),
         }
 
-        let answer = self.repeat(purpose, &command, timeout).await;
-        self.is_down.set(answer.as_ref().is_err_and(NodeError::is_disconnection));
-        answer
+        let reply = self.replay(purpose, &command, timeout).await;
+        self.is_down.set(reply.as_ref().is_err_and(NodeError::is_disconnection));
+        reply
     }
 
     /// Replays a command and corrects its reply, because a replayed command is not idempotent.
-    async fn repeat(
+    async fn replay(
         &self,
         purpose: Purpose,
         command: &[Vec<u8>],

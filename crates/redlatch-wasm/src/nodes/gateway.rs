@@ -7,7 +7,7 @@ pub(super) const MIN_SECRET_PART: usize = 8;
 const HIDDEN: &str = "***";
 
 /// Returns the part of a body that explains it and is safe to show. It may be empty.
-pub(super) fn clue(body: &str, secrets: &[&str]) -> String {
+pub(super) fn excerpt(body: &str, secrets: &[&str]) -> String {
     let body = hide(body, secrets);
     let is_page = body.trim_start().starts_with('<');
     let text = if is_page { title(&body).unwrap_or("a web page") } else { &body };

@@ -20,7 +20,7 @@ use redlatch_types::Vote;
 use wasm_bindgen_futures::spawn_local;
 
 use super::{NodeError, Value};
-use crate::invocation::{end_of_turn, has_isolated_requests, steady};
+use crate::invocation::{end_of_tick, has_isolated_requests, steady};
 
 /// The result of each command of a request.
 pub(super) type Results = Vec<Result<Value, NodeError>>;
@@ -64,7 +64,7 @@ impl Pipeline {
         args: Array,
         timeout: Duration,
     ) -> Result<Value, NodeError> {
-        let (caller, answer) = oneshot::channel();
+        let (caller, reply) = oneshot::channel();
         let deadline = steady().saturating_add(timeout);
         self.waiting.borrow_mut().push_back(Command { args, deadline, caller });
 
@@ -72,7 +72,7 @@ impl Pipeline {
             self.is_urgent.set(true);
         }
         self.flush_soon();
-        answer.await.unwrap_or_else(|_| Err(NodeError::new(Vote::TIMED_OUT)))
+        reply.await.unwrap_or_else(|_| Err(NodeError::new(Vote::TIMED_OUT)))
     }
 
     fn flush_soon(self: Rc<Self>) {
@@ -82,7 +82,7 @@ impl Pipeline {
         self.is_scheduled.set(true);
 
         spawn_local(async move {
-            end_of_turn().await;
+            end_of_tick().await;
             self.is_scheduled.set(false);
 
             let now = steady();

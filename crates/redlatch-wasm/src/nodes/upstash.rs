@@ -34,7 +34,7 @@ pub struct Upstash {
     trip: Rc<Cell<Option<Duration>>>,
     /// After the proxy has refused a pipeline, commands are sent singly until this steady-clock
     /// time.
-    paused_until: Rc<Cell<Duration>>,
+    no_pipeline_until: Rc<Cell<Duration>>,
 }
 
 /// Omits the pipelines, whose commands contain lock tokens.
@@ -76,7 +76,7 @@ impl Upstash {
             is_batched: true,
             pipelines: Rc::new(PerInvocation::new()),
             trip: Rc::default(),
-            paused_until: Rc::default(),
+            no_pipeline_until: Rc::default(),
         }
     }
 
@@ -170,8 +170,8 @@ impl Upstash {
     async fn post(self, commands: Vec<Array>, timeout: Duration) -> Results {
         if commands.len() > 1 {
             match self.post_pipeline(&commands, timeout).await {
-                Ok(Some(answers)) => return answers.iter().map(|it| self.result(&it)).collect(),
-                Ok(None) => self.paused_until.set(steady() + PIPELINE_PAUSE),
+                Ok(Some(replies)) => return replies.iter().map(|it| self.result(&it)).collect(),
+                Ok(None) => self.no_pipeline_until.set(steady() + PIPELINE_PAUSE),
                 Err(error) => return vec![Err(error); commands.len()],
             }
         }
@@ -194,7 +194,7 @@ impl Upstash {
         }
 
         match self.proxy.json(&page)?.dyn_into::<Array>() {
-            Ok(answers) if answers.length() as usize == commands.len() => Ok(Some(answers)),
+            Ok(replies) if replies.length() as usize == commands.len() => Ok(Some(replies)),
             Ok(_) => Err(NodeError::new("the answer to a pipeline has another length")),
             // If a database is "temporarily rate-limited", Upstash may refuse a whole pipeline with
             // the status 200 and a single error. Without this, the call would not show that reason,
@@ -219,7 +219,7 @@ impl Node for Upstash {
         async move {
             crate::engine::check().map_err(|why| NodeError::new(why).denied())?;
             let command = list(&command)?;
-            if !this.is_batched || steady() < this.paused_until.get() {
+            if !this.is_batched || steady() < this.no_pipeline_until.get() {
                 return this.post_alone(&command, timeout).await;
             }
 

@@ -57,8 +57,8 @@ impl Webdis {
     /// ```
     #[must_use]
     pub fn login(mut self, user: impl AsRef<str>, password: impl AsRef<str>) -> Self {
-        let login = format!("{}:{}", user.as_ref(), password.as_ref());
-        let credentials = base64(login.as_bytes());
+        let pair = format!("{}:{}", user.as_ref(), password.as_ref());
+        let credentials = base64(pair.as_bytes());
         self.proxy.authorization = Some(format!("Basic {credentials}"));
         self.proxy.secrets = vec![credentials, password.as_ref().into()];
         self
@@ -124,14 +124,14 @@ fn unwrap(page: &Page, callback: &str) -> Result<JsValue, NodeError> {
 
 /// Decodes `{"NAME": value}`, where `[true, text]` is a status and `[false, text]` an error.
 fn reply(proxy: &Proxy, json: &JsValue, name: &str) -> Result<Value, NodeError> {
-    let answer = get(json, name);
-    let parts = answer.dyn_ref::<Array>().map(|parts| (parts.get(0).as_bool(), parts.get(1)));
+    let result = get(json, name);
+    let parts = result.dyn_ref::<Array>().map(|parts| (parts.get(0).as_bool(), parts.get(1)));
     match parts {
         Some((Some(true), status)) => value(&status),
         Some((Some(false), error)) => {
             Err(proxy.error(error.as_string().as_deref().unwrap_or("unknown error")))
         }
-        Some((None, _)) | None => value(&answer),
+        Some((None, _)) | None => value(&result),
     }
 }
 

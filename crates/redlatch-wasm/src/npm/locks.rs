@@ -122,13 +122,14 @@ impl Core {
     pub fn reply(&self, lock: usize, id: u32, answer: &[f64]) -> u32 {
         let Some((driver, command)) = self.0.take(lock, id) else { return Answer::Pending as u32 };
 
-        let mut silent = self.0.silent.get();
-        silent.remove(command.id.node());
-        self.0.silent.set(silent);
-        driver.session().set_silent(silent);
+        let mut unresponsive = self.0.unresponsive.get();
+        unresponsive.remove(command.id.node());
+        self.0.unresponsive.set(unresponsive);
+        driver.session().set_silent(unresponsive);
 
         let mut items = [Value::Nil; MAX_ITEMS];
-        let response = driver.answer(&command, &value(answer, &mut items), || JsValue::UNDEFINED);
+        let response =
+            driver.handle_reply(&command, &value(answer, &mut items), || JsValue::UNDEFINED);
 
         let node_timeout = driver.session().config().node_timeout();
         if self.0.clock.latest() >= command.id.sent().saturating_add(node_timeout) {

@@ -14,7 +14,7 @@ use super::host::Core;
 use super::imports::Output;
 use super::problem::Invalid;
 use super::values::{bit, duration, or_negative, texts, write};
-use crate::driver::{Question, Target};
+use crate::driver::{Query, Target};
 
 #[wasm_bindgen]
 impl Core {
@@ -72,7 +72,7 @@ impl Core {
     /// Passes JavaScript the command that asks a node who holds a lock. Returns a `Problem`.
     pub fn inspect_command(&self, output: &Output, names: &[u8], wants_fence: bool) -> u32 {
         let target = Target { names: texts(names), key_prefix: 0, dialect: Dialect::SCRIPTS };
-        target.encode(Question::Inspect { wants_fence }, |args| write(output, args));
+        target.encode(Query::Inspect { wants_fence }, |args| write(output, args));
         Invalid::number(target.wire().map_err(Into::into))
     }
 

@@ -49,8 +49,8 @@ pub(super) const MAX_ITEMS: usize = 6;
 
 /// Converts a reply to its wire form. The first number is a [`Shape`]; an empty slice is not a
 /// valid reply to any of our commands.
-pub(super) fn value<'a>(answer: &[f64], items: &'a mut [Value<'a>; MAX_ITEMS]) -> Value<'a> {
-    let Some((shape, numbers)) = answer.split_first() else { return Value::Error(b"") };
+pub(super) fn value<'a>(reply: &[f64], items: &'a mut [Value<'a>; MAX_ITEMS]) -> Value<'a> {
+    let Some((shape, numbers)) = reply.split_first() else { return Value::Error(b"") };
     for (item, number) in items.iter_mut().zip(numbers) {
         *item = Value::Int(*number as i64);
     }

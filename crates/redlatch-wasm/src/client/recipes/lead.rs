@@ -48,11 +48,11 @@ impl Redlatch {
         let role = role.into();
         let options = self.options(options.into().for_term());
         let mut stop = pin!(stop.fuse());
-        let mut pause = Duration::ZERO;
+        let mut delay = Duration::ZERO;
 
         loop {
             let mut latest = None;
-            let elect = self.elect(&role, &options, pause, &mut latest);
+            let elect = self.elect(&role, &options, delay, &mut latest);
             let Some(guard) = unless_stopped(&mut stop, pin!(elect)).await.transpose()? else {
                 // The request may end next, and an attempt may have taken the lock.
                 if let Some(lock) = latest {
@@ -60,7 +60,7 @@ impl Redlatch {
                 }
                 return Ok(None);
             };
-            pause = lead::SHORT_PAUSE;
+            delay = lead::SHORT_PAUSE;
 
             let lead =
                 async |lease| unless_stopped(&mut stop, pin!(async { work(lease).await })).await;
@@ -77,18 +77,18 @@ impl Redlatch {
         }
     }
 
-    /// Waits for the `pause`, and then until this client is elected. Stores each acquire in
+    /// Waits for the `delay`, and then until this client is elected. Stores each acquire in
     /// `latest`.
     async fn elect(
         &self,
         role: &Resources,
         options: &Options,
-        mut pause: Duration,
+        mut delay: Duration,
         latest: &mut Option<LeaseView>,
     ) -> Result<Guard, Error> {
         let mut candidacy = Candidacy::default();
         loop {
-            self.inner.pause(pause).await;
+            self.inner.sleep(delay).await;
             let campaign = async {
                 let slot = self.admit(Lane::First, role, options, Duration::MAX).await?;
                 let options = options.clone().after(slot.outage);
@@ -99,7 +99,7 @@ impl Redlatch {
 
             match campaign.await {
                 Ok(guard) => return Ok(guard),
-                Err(error) => pause = candidacy.handle_failure(error.failure()).ok_or(error)?,
+                Err(error) => delay = candidacy.handle_failure(error.failure()).ok_or(error)?,
             }
         }
     }

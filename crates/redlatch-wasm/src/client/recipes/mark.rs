@@ -95,8 +95,8 @@ impl Mark {
         self.collect(marking, pending, false).await;
 
         let elapsed = self.elapsed();
-        let has_answer = !marking.stored.union(marking.rejected).is_empty();
-        if !has_answer && elapsed > self.timeout + LATE_TIMER {
+        let has_reply = !marking.stored.union(marking.rejected).is_empty();
+        if !has_reply && elapsed > self.timeout + LATE_TIMER {
             marking.rounds = 0;
             marking.validity = marking.validity.saturating_sub(elapsed);
             self.since.set(self.client.now());
@@ -114,7 +114,7 @@ impl Mark {
                 Ok(round) => round,
                 Err(end) => return end,
             };
-            self.client.pause(round.after).await;
+            self.client.sleep(round.after).await;
             self.send(pending, round, false);
             self.collect(marking, pending, false).await;
         }
@@ -175,25 +175,26 @@ impl Mark {
         let Self { client, resources, token, timeout, .. } = self;
         let key = [&client.key_prefix, resources.names().next().unwrap_or_default()].concat();
         let ttl = ttl_ms.to_string().into_bytes();
-        let ask = |args: &[&[u8]]| client.ask_within(*timeout, node, owned(args));
+        let query = |args: &[&[u8]]| client.query_within(*timeout, node, owned(args));
 
         if is_fill {
-            let answer = ask(&[b"SET", &key, &token.done().to_hex(), b"NX", b"PX", &ttl]).await?;
-            return Ok(answer != Value::Nil);
+            let reply = query(&[b"SET", &key, &token.done().to_hex(), b"NX", b"PX", &ttl]).await?;
+            return Ok(reply != Value::Nil);
         }
 
-        let run =
-            |it: Script| ask(&[b"EVALSHA", it.sha1.as_bytes(), b"1", &key, &token.to_hex(), &ttl]);
+        let run = |it: Script| {
+            query(&[b"EVALSHA", it.sha1.as_bytes(), b"1", &key, &token.to_hex(), &ttl])
+        };
         match run(MARK).await {
             // The node lacks `MARK`, and the Redis user may not send scripts.
             Err(error) if error.is_denied() => run(EXTEND).await?,
-            answer => return Ok(answer?.lend(Replacement::is_accepted)),
+            reply => return Ok(reply?.lend(Replacement::is_accepted)),
         };
 
         let is_stored = client.replace(node, resources, Replacement::done(*token)).await?;
         if is_stored {
             // The winner's key may outlive `keep`, and an extension does not shorten it.
-            drop(ask(&[b"PEXPIRE", &key, &ttl]).await);
+            drop(query(&[b"PEXPIRE", &key, &ttl]).await);
         }
         Ok(is_stored)
     }

@@ -20,7 +20,7 @@ impl Redlatch {
         let key = self.inner.name_key(&token);
         let command = [b"SET", &*key, name.as_bytes(), b"EX", retention.as_bytes()];
         // Ignore errors: names only appear in messages.
-        drop(self.inner.ask_all(&command).await);
+        drop(self.inner.query_all(&command).await);
         Ok(())
     }
 }

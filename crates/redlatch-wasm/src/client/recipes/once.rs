@@ -155,7 +155,7 @@ impl Redlatch {
         loop {
             match contest.next(inner.now(), inner.random_byte()?) {
                 Step::Attempt { after } => {
-                    inner.pause(after).await;
+                    inner.sleep(after).await;
 
                     let spent = contest.spent_requests();
                     let left =
@@ -177,7 +177,7 @@ impl Redlatch {
                     contest.handle_failure(inner.now(), last_error.failure());
                 }
                 Step::Look { after, nodes } => {
-                    inner.pause(after).await;
+                    inner.sleep(after).await;
                     self.read_state(&name, nodes, |node, seen| contest.handle_sighting(node, seen))
                         .await?;
                 }
@@ -209,7 +209,7 @@ impl Redlatch {
             if guard.remaining() <= once::LAST_EXTENSION {
                 return Err(guard.fail(error.not_prolonged()).await);
             }
-            self.inner.pause(once::PAUSE).await;
+            self.inner.sleep(once::PAUSE).await;
         }
         Ok(guard)
     }
@@ -225,10 +225,10 @@ impl Redlatch {
         let target = self.inner.target(name)?;
         let read =
             async |node: NodeId| (node, self.inner.inspect_node(node.index(), &target).await);
-        let mut answers: FuturesUnordered<_> = nodes.iter().map(read).collect();
+        let mut replies: FuturesUnordered<_> = nodes.iter().map(read).collect();
 
-        while let Some((node, answer)) = answers.next().await {
-            if answer.is_ok_and(|sighting| is_enough(node, &sighting)) {
+        while let Some((node, reply)) = replies.next().await {
+            if reply.is_ok_and(|sighting| is_enough(node, &sighting)) {
                 break;
             }
         }

@@ -41,7 +41,7 @@ impl Redlatch {
     /// [`Error::NoQuorum`] if too few nodes replied; the holder may still have the lock.
     /// [`Error::Invalid`] if the resources cannot be locked.
     pub async fn revoke(&self, resources: impl Into<Resources>) -> Result<bool, Error> {
-        self.take_away(resources.into(), false, false).await
+        self.revoke_keys(resources.into(), false, false).await
     }
 
     /// Like [`revoke`](Self::revoke), but other clients can get the lock immediately.
@@ -63,7 +63,7 @@ impl Redlatch {
     /// # Errors
     /// As [`revoke`](Self::revoke), and [`Error::Unconfirmed`] if too few nodes deleted the lock.
     pub async fn revoke_now(&self, resources: impl Into<Resources>) -> Result<bool, Error> {
-        self.take_away(resources.into(), false, true).await
+        self.revoke_keys(resources.into(), false, true).await
     }
 
     /// Like [`revoke`](Self::revoke), or like [`revoke_now`](Self::revoke_now) if `now` is set, but
@@ -77,11 +77,11 @@ impl Redlatch {
         resources: impl Into<Resources>,
         now: bool,
     ) -> Result<bool, Error> {
-        self.take_away(resources.into(), true, now).await
+        self.revoke_keys(resources.into(), true, now).await
     }
 
     /// Replaces the token on all nodes that have one, and keeps its time to live.
-    async fn take_away(
+    async fn revoke_keys(
         &self,
         resources: Resources,
         is_foreign: bool,
@@ -175,14 +175,14 @@ impl Inner {
         let mut is_replaced = false;
         for name in resources.names() {
             let key = [&self.key_prefix, name].concat();
-            is_replaced |= match self.ask(node, replacement.encode(&key, owned)).await {
+            is_replaced |= match self.query(node, replacement.encode(&key, owned)).await {
                 // The node lacks this script, and the Redis user may not send scripts.
                 Err(error) if error.is_denied() => {
                     let set = [b"SET", &*key, &replacement.token.to_hex(), b"XX", b"KEEPTTL"];
                     replacement.applies_to(&self.inspect_node(node, &self.key(name)?).await?)
-                        && self.ask(node, owned(&set)).await? != Value::Nil
+                        && self.query(node, owned(&set)).await? != Value::Nil
                 }
-                answer => answer?.lend(Replacement::is_accepted),
+                reply => reply?.lend(Replacement::is_accepted),
             };
         }
         Ok(is_replaced)

@@ -170,7 +170,7 @@ impl Semaphore {
         let Permits { name, count, .. } = self.permits.clone();
 
         self.redlatch.inner.runtime.spawn(Box::pin(async move {
-            let previous = inner.ask_all(&command.each_ref().map(Vec::as_slice)).await;
+            let previous = inner.query_all(&command.each_ref().map(Vec::as_slice)).await;
             let mut counts = previous.into_iter().filter_map(|it| it.ok()??.parse::<usize>().ok());
             let Some(theirs) = counts.find(|it| *it != count) else { return };
 
@@ -184,9 +184,9 @@ impl Semaphore {
 
     async fn read(&self, node: NodeId, after: Duration) -> Option<Vec<Vec<u8>>> {
         let inner = &self.redlatch.inner;
-        inner.pause(after).await;
-        let answer = inner.ask(node.index(), self.permits.read_command(&inner.key_prefix)).await;
-        let Ok(Value::Array(values)) = answer else { return None };
+        inner.sleep(after).await;
+        let reply = inner.query(node.index(), self.permits.read_command(&inner.key_prefix)).await;
+        let Ok(Value::Array(values)) = reply else { return None };
         let text = |value| if let Value::Text(text) = value { text } else { Vec::new() };
         Some(values.into_iter().map(text).collect())
     }

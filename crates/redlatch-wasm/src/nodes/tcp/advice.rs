@@ -15,8 +15,8 @@ use crate::nodes::{NodeError, gateway};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
     Connection,
-    Login,
-    Answer,
+    Auth,
+    Reply,
 }
 
 pub(super) fn of_timeout(wait: Option<String>) -> NodeError {
@@ -38,14 +38,14 @@ pub(super) fn of_wait(
     };
     let awaited = match (step, server.node.needs_tls) {
         (Step::Connection, _) if has_binding => format!("the connection ({CHECK_BINDING})"),
-        (Step::Login, _) if has_binding => format!("the login ({CHECK_BINDING})"),
+        (Step::Auth, _) if has_binding => format!("the login ({CHECK_BINDING})"),
         (Step::Connection, true) => {
             format!("the connection and TLS ({CHECK_NETWORK}; {without_tls})")
         }
         (Step::Connection, false) => format!("the connection ({CHECK_NETWORK})"),
-        (Step::Login, true) => "the login".to_owned(),
-        (Step::Login, false) => format!("the login ({TRY_TLS})"),
-        (Step::Answer, _) => return None,
+        (Step::Auth, true) => "the login".to_owned(),
+        (Step::Auth, false) => format!("the login ({TRY_TLS})"),
+        (Step::Reply, _) => return None,
     };
 
     let mut text = format!("waiting for {awaited}");
@@ -59,18 +59,18 @@ pub(super) fn of_wait(
 /// connect, and says only "connection attempt failed" (`api/sockets.c++`).
 pub(super) fn of_socket(server: &Server, has_binding: bool, step: Step, text: &str) -> NodeError {
     let advice: &[&str] = match (step, server.node.needs_tls) {
-        (Step::Connection | Step::Login, _) if has_binding => &[CHECK_BINDING],
+        (Step::Connection | Step::Auth, _) if has_binding => &[CHECK_BINDING],
         (Step::Connection, true) => &[WORKER_NETWORK, WORKER_TLS],
         (Step::Connection, false) => &[WORKER_NETWORK],
-        (Step::Login, true) => &[WORKER_TLS],
-        (Step::Login, false) => &[TRY_TLS],
-        (Step::Answer, _) => &[],
+        (Step::Auth, true) => &[WORKER_TLS],
+        (Step::Auth, false) => &[TRY_TLS],
+        (Step::Reply, _) => &[],
     };
     with_advice(text, advice)
 }
 
 /// Builds an error from the server's reply to authentication, which may quote the password.
-pub(super) fn of_login(server: &Server, text: &str) -> NodeError {
+pub(super) fn of_auth(server: &Server, text: &str) -> NodeError {
     let (user, _) = server.login();
     let mut advice = Vec::new();
     if text.starts_with("WRONGPASS") {

@@ -24,7 +24,7 @@ use crate::nodes::{NodeError, Purpose, Value};
 
 /// The longest reconnect backoff near the end of a wait. A shorter backoff lets quick retries
 /// connect too often.
-const LAST_PAUSE: Duration = WORKER_MIN_PAUSE.saturating_mul(4);
+const LAST_BACKOFF: Duration = WORKER_MIN_PAUSE.saturating_mul(4);
 
 /// The minimum time allowed for all handshakes. They continue after a shorter command timeout, for
 /// the next attempt.
@@ -74,7 +74,7 @@ pub(super) struct Link {
     /// When the link failed to connect, or turned out to lead to the wrong server.
     failed_at: OnceCell<Duration>,
     /// The reconnect backoff: how long the link stays in use after `failed_at`.
-    pause: Duration,
+    backoff: Duration,
 }
 
 impl Link {
@@ -91,13 +91,13 @@ impl Link {
             })?;
         // After a refused `SELECT`, a command would run in database 0.
         let has_database = server.handshake().iter().any(|it| it.starts_with(SELECT));
-        let awaits_login = has_database || old.is_some_and(|it| it.next_awaits_login());
+        let awaits_auth = has_database || old.is_some_and(|it| it.next_awaits_auth());
 
         Ok(Self {
             server,
             binding,
             socket,
-            writes_from: if awaits_login { Step::Answer } else { Step::Login },
+            writes_from: if awaits_auth { Step::Reply } else { Step::Auth },
             step: Cell::new(Step::Connection),
             takes: Cell::new(Takes::All),
             is_served: Cell::new(false),
@@ -110,7 +110,7 @@ impl Link {
             idle_time: Cell::new(WORKER_IDLE),
             error: OnceCell::new(),
             failed_at: OnceCell::new(),
-            pause: old.map_or(Duration::ZERO, |it| it.next_pause()),
+            backoff: old.map_or(Duration::ZERO, |it| it.next_backoff()),
         })
     }
 
@@ -127,14 +127,14 @@ impl Link {
     ///
     /// After a skipped backoff, links do so until one succeeds. Otherwise each acquire would need a
     /// release, which skips the backoff too.
-    fn next_awaits_login(&self) -> bool {
+    fn next_awaits_auth(&self) -> bool {
         let Some(failed_at) = self.failed_at.get() else { return false };
-        steady() < *failed_at + self.pause || self.writes_from == Step::Answer
+        steady() < *failed_at + self.backoff || self.writes_from == Step::Reply
     }
 
     /// Returns the backoff of the link that replaces this one.
-    fn next_pause(&self) -> Duration {
-        let doubled = (2 * self.pause).clamp(WORKER_MIN_PAUSE, WORKER_MAX_PAUSE);
+    fn next_backoff(&self) -> Duration {
+        let doubled = (2 * self.backoff).clamp(WORKER_MIN_PAUSE, WORKER_MAX_PAUSE);
         if self.failed_at.get().is_some() { doubled } else { Duration::ZERO }
     }
 
@@ -143,21 +143,22 @@ impl Link {
         // attempt would fail although the node has recovered.
         let is_unreachable = self.error.get().is_some() && self.refusal.get().is_none();
         let is_last_chance = purpose == Purpose::Acquire && timeout < WORKER_HANDSHAKES;
-        let max_pause = if is_unreachable && is_last_chance { LAST_PAUSE } else { self.pause };
-        if self.failed_at.get().is_some_and(|at| steady() >= *at + self.pause.min(max_pause)) {
+        let max_backoff =
+            if is_unreachable && is_last_chance { LAST_BACKOFF } else { self.backoff };
+        if self.failed_at.get().is_some_and(|at| steady() >= *at + self.backoff.min(max_backoff)) {
             return false;
         }
 
-        let is_logged_in = self.step.get() == Step::Answer && self.refusal.get().is_none();
-        if self.failed_at.get().is_some() && !is_logged_in {
+        let is_authenticated = self.step.get() == Step::Reply && self.refusal.get().is_none();
+        if self.failed_at.get().is_some() && !is_authenticated {
             // An acquire may have run, so its release does not wait for the backoff to end.
-            let is_owed = purpose == Purpose::Release && self.has_sent_acquire.get();
-            let has_ended = self.error.get().is_some() || self.socket.is_spoilt();
-            return !(is_owed && has_ended);
+            let is_needed = purpose == Purpose::Release && self.has_sent_acquire.get();
+            let has_ended = self.error.get().is_some() || self.socket.is_stale();
+            return !(is_needed && has_ended);
         }
 
         match self.takes.get() {
-            Takes::All => !self.socket.is_spoilt(),
+            Takes::All => !self.socket.is_stale(),
             Takes::Releases => purpose == Purpose::Release,
             Takes::Nothing => false,
         }
@@ -208,15 +209,15 @@ impl Link {
             self.socket.write(&bytes);
         }
 
-        let (caller, answer) = oneshot::channel();
+        let (caller, reply) = oneshot::channel();
         self.commands.borrow_mut().push_back(Command { bytes, purpose, caller });
         if !self.is_served.replace(true) {
             spawn_local(self.clone().serve(timeout.max(HANDSHAKES)));
         }
 
         let replies_before = self.replies.get();
-        if let Some(Ok(answer)) = within(timeout, answer).await {
-            return answer;
+        if let Some(Ok(reply)) = within(timeout, reply).await {
+            return reply;
         }
 
         // Handshakes that outlast a short timeout do not mean that the connection has stalled.
@@ -230,11 +231,11 @@ impl Link {
     }
 
     /// Runs until all commands have completed.
-    async fn serve(self: Rc<Self>, patience: Duration) {
-        if let Err(error) = self.answer_commands(patience).await {
+    async fn serve(self: Rc<Self>, open_timeout: Duration) {
+        if let Err(error) = self.run_commands(open_timeout).await {
             let error = self.error.get_or_init(|| self.refusal.get().cloned().unwrap_or(error));
             let is_retired = self.takes.get() == Takes::Nothing;
-            if self.step.get() != Step::Answer && !is_retired {
+            if self.step.get() != Step::Reply && !is_retired {
                 self.failed_at.get_or_init(steady);
             }
 
@@ -247,30 +248,30 @@ impl Link {
         self.close_when_idle();
     }
 
-    async fn answer_commands(&self, patience: Duration) -> Result<(), NodeError> {
+    async fn run_commands(&self, open_timeout: Duration) -> Result<(), NodeError> {
         if self.step.get() == Step::Connection {
-            let opened = within(patience, self.make_writable()).await;
-            opened.unwrap_or_else(|| Err(self.timeout_error(patience)))?;
+            let opened = within(open_timeout, self.make_writable()).await;
+            opened.unwrap_or_else(|| Err(self.timeout_error(open_timeout)))?;
         }
 
         // This read has no timeout, and continues after failed authentication, so that a release
         // can follow its acquire: a server whose default user needs no password runs commands after
         // a wrong password.
-        if self.step.get() == Step::Login {
+        if self.step.get() == Step::Auth {
             if let Some(refusal) = self.read_refusal().await? {
                 self.refusal.get_or_init(|| refusal);
                 self.failed_at.get_or_init(steady);
             }
-            self.step.set(Step::Answer);
+            self.step.set(Step::Reply);
         }
 
         while !self.commands.borrow().is_empty() {
             let frame = self.next_frame().await?;
             self.note_reply(&frame);
             if let Some(command) = self.commands.borrow_mut().pop_front() {
-                let answer = self.answer_of(command.purpose, frame);
-                self.choose_idle_time(command.purpose, Some(&answer));
-                let _gone = command.caller.send(answer);
+                let result = self.reply_of(command.purpose, frame);
+                self.choose_idle_time(command.purpose, Some(&result));
+                let _gone = command.caller.send(result);
             }
         }
 
@@ -281,23 +282,23 @@ impl Link {
     /// Connects, then writes the authentication commands and the queued commands.
     async fn make_writable(&self) -> Result<(), NodeError> {
         self.socket.opened().await.map_err(|text| self.failure(&text))?;
-        self.step.set(Step::Login);
+        self.step.set(Step::Auth);
 
-        let mut login = self.server.handshake().concat();
-        if login.is_empty() {
+        let mut handshake = self.server.handshake().concat();
+        if handshake.is_empty() {
             // The reply to `PING` distinguishes a missing password from other errors.
-            login = encode(&[b"PING".into()]);
+            handshake = encode(&[b"PING".into()]);
         }
         if self.is_writable() {
-            self.write_held_back(login);
+            self.write_held_back(handshake);
             return Ok(());
         }
 
-        self.socket.write(&login);
+        self.socket.write(&handshake);
         if let Some(refusal) = self.read_refusal().await? {
             return Err(refusal);
         }
-        self.step.set(Step::Answer);
+        self.step.set(Step::Reply);
         self.write_held_back(Vec::new());
         Ok(())
     }
@@ -308,13 +309,13 @@ impl Link {
         if commands.is_empty() {
             let Frame::Error(text) = self.next_frame().await? else { return Ok(None) };
             let forbids_ping = text.starts_with("NOPERM") || text.contains("unknown command");
-            return Ok((!forbids_ping).then(|| advice::of_login(&self.server, &text)));
+            return Ok((!forbids_ping).then(|| advice::of_auth(&self.server, &text)));
         }
 
         for _ in commands {
             let frame = self.next_frame().await?;
             if let Frame::Error(text) = &frame {
-                return Ok(Some(advice::of_login(&self.server, text)));
+                return Ok(Some(advice::of_auth(&self.server, text)));
             } else if frame != Frame::Ok {
                 return Ok(Some(NodeError::new(UNEXPECTED)));
             }
@@ -335,7 +336,7 @@ impl Link {
     }
 
     fn is_writable(&self) -> bool {
-        [self.writes_from, Step::Answer].contains(&self.step.get())
+        [self.writes_from, Step::Reply].contains(&self.step.get())
     }
 
     fn note_sent(&self, purpose: Purpose) {
@@ -346,7 +347,7 @@ impl Link {
 
     /// After failed authentication, only a release may succeed, or learn that its script is
     /// missing.
-    fn answer_of(&self, purpose: Purpose, frame: Frame) -> Result<Value, NodeError> {
+    fn reply_of(&self, purpose: Purpose, frame: Frame) -> Result<Value, NodeError> {
         let has_failed = matches!(&frame, Frame::Error(text) if !text.starts_with("NOSCRIPT"));
         match self.refusal.get() {
             Some(refusal) if purpose != Purpose::Release || has_failed => Err(refusal.clone()),
@@ -373,8 +374,8 @@ impl Link {
     }
 
     /// Raises the idle timeout if a renewal or a release is to follow this command.
-    fn choose_idle_time(&self, purpose: Purpose, answer: Option<&Result<Value, NodeError>>) {
-        match (purpose, answer) {
+    fn choose_idle_time(&self, purpose: Purpose, result: Option<&Result<Value, NodeError>>) {
+        match (purpose, result) {
             (Purpose::Release | Purpose::Mark, _) => self.idle_time.set(WORKER_IDLE),
             (Purpose::Other, _) | (_, Some(Err(_))) => {}
             (Purpose::Acquire, Some(Ok(reply))) if is_rejection(reply) => {}

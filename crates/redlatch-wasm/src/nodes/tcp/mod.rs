@@ -15,7 +15,7 @@ use wasm_bindgen::JsValue;
 
 use self::link::Link;
 use super::http::get;
-use super::{Answer, Node, NodeError, Purpose, Value};
+use super::{Node, NodeError, Purpose, ReplyFuture, Value};
 use crate::invocation::{Hint, Invocation};
 
 /// An ordinary Redis server, reached over TCP from a Cloudflare Worker.
@@ -77,17 +77,17 @@ impl Tcp {
 
         let invocation = Invocation::current(&self.previous);
         let link = self.link(&invocation, purpose, timeout)?;
-        let answer = link.send(purpose, &command, timeout).await;
+        let reply = link.send(purpose, &command, timeout).await;
 
         // Send the copy only after the reply: a release that ran after its copy would report a lost
         // lock.
-        let lacks_script = answer.as_ref().is_err_and(|it| it.text.starts_with("NOSCRIPT"));
+        let lacks_script = reply.as_ref().is_err_and(|it| it.text.starts_with("NOSCRIPT"));
         if purpose == Purpose::Release && !lacks_script {
             link.copy_release(&command);
         }
 
         invocation.recall();
-        answer.map_err(|error| NodeError { is_disconnection: link.is_broken(), ..error })
+        reply.map_err(|error| NodeError { is_disconnection: link.is_broken(), ..error })
     }
 
     /// Returns the invocation's link to this server, with its index.
@@ -132,7 +132,7 @@ impl Node for Tcp {
         self.clone().exchange(Purpose::Other, command, timeout)
     }
 
-    fn send_for(&self, purpose: Purpose, command: Vec<Vec<u8>>, timeout: Duration) -> Answer {
+    fn send_for(&self, purpose: Purpose, command: Vec<Vec<u8>>, timeout: Duration) -> ReplyFuture {
         Box::pin(self.clone().exchange(purpose, command, timeout))
     }
 

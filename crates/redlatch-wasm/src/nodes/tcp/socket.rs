@@ -146,7 +146,7 @@ impl Socket {
     }
 
     /// Returns `true` if the socket has closed or received data while it was idle.
-    pub(super) fn is_spoilt(&self) -> bool {
+    pub(super) fn is_stale(&self) -> bool {
         let Some((_, results)) = &*self.idle_read.borrow() else { return false };
         results.length() > 0 || !self.frames.borrow().is_empty()
     }
