@@ -62,8 +62,8 @@ Scenarios: start with --smoke. Without it, --scenario and --faults, the harness 
 good lock library hides: locks are still granted, and a single server never fails. So your code
 for a lost or unavailable lock may never run. In the harder ones, the pause between faults
 doubles each time, so that your application can recover. client-paused, client-killed, clock-skew
-and partition-at-start need `live`. clock-jump only shortens all ttls, which spares code that
-reads TIME.
+and partition-at-start need `live`. clock-jump only shortens all ttls, which does not affect
+code that reads TIME.
 
 Outages: by default, they begin with your first command and last a few seconds at most, so a call
 that waits sees no error. With --outage or --smoke, they begin when you first ask for a lock. A

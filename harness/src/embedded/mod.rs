@@ -16,7 +16,7 @@
 //! cluster[1].kill();                  // connections break, new ones are refused
 //! cluster[2].jump(-30_000);           // its wall clock steps back half a minute
 //! cluster[1].restart(Keep::Nothing)?; // with another run_id and without its keys
-//! cluster[0].resume();                // it now answers everything that waited
+//! cluster[0].resume();                // it now replies to all pending commands
 //! # Ok::<(), std::io::Error>(())
 //! ```
 

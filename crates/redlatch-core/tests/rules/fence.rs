@@ -301,7 +301,7 @@ fn a_rejected_seal_takes_the_nodes_promise_back() {
     assert_eq!(rig.lease_told().valid_until, ms(300 + VALIDITY), "a new yes is a new promise");
 }
 
-/// R6, R15: the fence of a node that rejected is recorded, but the node has no vote.
+/// R6, R15: a quarantined node has no vote, so the seal goes only to the nodes that accepted.
 #[test]
 fn a_quarantined_node_is_not_registered() {
     let mut rig = fenced(3);

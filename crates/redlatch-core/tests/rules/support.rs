@@ -1,7 +1,7 @@
 //! A sans-IO harness: a `Lock`, a clock that the test advances, and all of the lock's output.
 //!
 //! Each input is followed by a full drain, as is required of a driver. Each drain checks the
-//! invariants: no more output than nodes, no lease whose release is handed out, and a due timeout
+//! invariants: a bounded number of commands, no lease whose release is handed out, and a due timeout
 //! while any output is undrained.
 
 use std::collections::VecDeque;

@@ -474,7 +474,7 @@ test("10,000 calls at once are granted in batches, beside a node that hangs", as
         );
         return /evalsha:calls=(\d+)/.exec(await others[0].client.info("commandstats"))[1];
     };
-    // A server without the script for batches gets it only after a pause, which a burst may not last.
+    // A server that lacks the batch script gets it after a delay, which may outlast a burst.
     await until("the client sends batches", async () => (await scriptsOfBurst(100)) < 100);
     network.isDown = network.routes.at(-1).isStalled = true;
 
