@@ -157,14 +157,14 @@ pub(crate) fn wants_hints(args: &[&[u8]]) -> bool {
     /// The number of arguments of an acquire without hints.
     const ARGS: usize = 6;
     let [_, script, keys, rest @ ..] = args else { return false };
-    let is_meant = |it: &Script| [it.sha1, it.text].map(str::as_bytes).contains(script);
+    let matches = |it: &Script| [it.sha1, it.text].map(str::as_bytes).contains(script);
     index(keys).is_ok_and(|keys| rest.len() > keys + ARGS)
-        && [ACQUIRE, ACQUIRE_SEVERAL, SHARED].iter().any(is_meant)
+        && [ACQUIRE, ACQUIRE_SEVERAL, SHARED].iter().any(matches)
 }
 
 /// Returns the current version of a script. The model implements only that version.
-fn find(is_wanted: impl Fn(&Script) -> bool) -> Option<Script> {
-    let script = all_scripts().find(is_wanted)?;
+fn find(predicate: impl Fn(&Script) -> bool) -> Option<Script> {
+    let script = all_scripts().find(predicate)?;
     let versions = VERSIONS.iter().find(|versions| versions.released.contains(&script.sha1));
     Some(versions.map_or(script, |versions| versions.current))
 }

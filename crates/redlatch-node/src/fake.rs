@@ -103,10 +103,10 @@ impl Nodes {
             return self.behavior.run(node, now, &command, notify);
         }
 
-        let answer = node.execute(now, args, &mut no_listener);
+        let encoded = node.execute(now, args, &mut no_listener);
         let is_mark = args.get(1) == Some(&MARK.sha1.as_bytes());
         let is_bypassed = is_mark && self.behavior.mode == Mode::Bypass;
-        Ok(if is_bypassed { Value::ints([1]) } else { answer })
+        Ok(if is_bypassed { Value::ints([1]) } else { encoded })
     }
 }
 

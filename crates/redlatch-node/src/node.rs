@@ -89,8 +89,8 @@ impl Node {
     /// Parses and runs one Redis command. A release calls `notify`, which stands for `PUBLISH`, for
     /// each waiter until a notification is delivered.
     pub fn execute(&mut self, now: WallMillis, args: &[&[u8]], notify: Notify<'_>) -> Value {
-        if let Some(answer) = self.replace(now, args).or_else(|| self.mark(now, args)) {
-            return answer;
+        if let Some(encoded) = self.replace(now, args).or_else(|| self.mark(now, args)) {
+            return encoded;
         }
         if let [b"MGET", names @ ..] = args {
             let token = |key: Key| Value::Bytes(key.token.to_hex().into());
@@ -98,11 +98,11 @@ impl Node {
             return Value::Array(values.collect());
         }
         if let Some(members) = batch::split(args) {
-            let answers: Vec<_> = members.map(|it| self.run_in_batch(now, it, notify)).collect();
-            if answers.is_empty() {
+            let replies: Vec<_> = members.map(|it| self.run_in_batch(now, it, notify)).collect();
+            if replies.is_empty() {
                 return Value::Bytes(format!("{:040x}", self.run_id).into());
             }
-            return Value::Array(answers);
+            return Value::Array(replies);
         }
         match Command::parse(args) {
             Ok(command) if wants_hints(args) => self.run_with_hints(now, &command, notify),
@@ -138,18 +138,18 @@ impl Node {
                 return self.run_with_hints(now, &command, notify);
             }
             let stored = own_keys.first().map_or(0, |fence| self.read_fence(now, fence));
-            let is_usual = may_vote
+            let is_fast_path = may_vote
                 && held.is_none()
                 && proposal.is_none_or(|proposal| stored < proposal.fence().get())
                 && correct_proposal(now, *op) == *op;
-            if !is_usual {
+            if !is_fast_path {
                 return Value::Int(ALONE);
             }
         }
-        let Value::Array(mut answer) = self.run(now, &command, notify) else {
+        let Value::Array(mut encoded) = self.run(now, &command, notify) else {
             return Value::Int(ALONE);
         };
-        answer.swap_remove(0)
+        encoded.swap_remove(0)
     }
 
     /// Runs a command that revokes a lock, or marks its job as done. Returns `None` for all other
@@ -209,8 +209,8 @@ impl Node {
             keys.clone().any(|key| key.token == token.in_key()) && names.iter().all(is_reader);
         // For a rejected reader, any value in the key counts as the holder.
         let holder = keys.find(|key| token.is_shared() || key.rejects(now, op));
-        let mut answer = self.run(now, command, notify);
-        if let Value::Array(items) = &mut answer {
+        let mut encoded = self.run(now, command, notify);
+        if let Value::Array(items) = &mut encoded {
             match items.first() {
                 Some(Value::Int(1)) => {
                     items.resize(3, Value::Int(0));
@@ -223,7 +223,7 @@ impl Node {
                 Some(_) | None => {}
             }
         }
-        answer
+        encoded
     }
 
     /// Runs one command like [`execute`](Self::execute), but without hints in the reply.
@@ -250,8 +250,8 @@ impl Node {
                     return Value::ints([1, encode_standing(standing), left]);
                 }
                 // Add the node's time if the client's clock may be wrong.
-                let is_told = corrected != *op || matches!(reply, Reply::Rejected { .. });
-                encode(op, &reply, Some(now).filter(|_| is_told))
+                let reports_time = corrected != *op || matches!(reply, Reply::Rejected { .. });
+                encode(op, &reply, Some(now).filter(|_| reports_time))
             }
             Command::Inspect { names, fences } => self.inspect(now, names, fences),
             Command::DeclareFresh { marker } => {

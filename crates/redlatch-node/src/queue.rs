@@ -78,7 +78,7 @@ impl Waiter {
         self.polls.then_some(self.until)
     }
 
-    fn has_lapsed(&self, now: WallMillis) -> bool {
+    fn has_expired(&self, now: WallMillis) -> bool {
         self.polls && now > self.until
     }
 }
@@ -118,7 +118,7 @@ impl<const W: usize> WaitQueue<W> {
         if now > self.expires_at {
             0
         } else {
-            self.waiters().filter(|it| !it.has_lapsed(now)).count()
+            self.waiters().filter(|it| !it.has_expired(now)).count()
         }
     }
 
@@ -169,7 +169,7 @@ impl<const W: usize> WaitQueue<W> {
     /// Removes the pollers whose queue positions have expired.
     pub(crate) fn sweep(&mut self, now: WallMillis) {
         while self
-            .remove(|member| matches!(member, Member::Waiter(waiter) if waiter.has_lapsed(now)))
+            .remove(|member| matches!(member, Member::Waiter(waiter) if waiter.has_expired(now)))
             .is_some()
         {}
     }
@@ -281,20 +281,20 @@ impl<const W: usize> WaitQueue<W> {
         holder: Option<Nonce>,
     ) -> (u32, bool) {
         let counts = |waiter: &Waiter| {
-            !waiter.polls || !waiter.has_lapsed(now) && Some(waiter.nonce) != holder
+            !waiter.polls || !waiter.has_expired(now) && Some(waiter.nonce) != holder
         };
-        let (mut ahead, mut has_place) = (0, None);
+        let (mut ahead, mut has_position) = (0, None);
         for waiter in self.waiters().filter(|it| (it.since, it.role) <= (poller.since, poller.role))
         {
             if waiter.polls && waiter.nonce == poller.nonce {
-                has_place = Some(counts(&waiter));
-            } else if !waiter.polls || has_place.is_none() {
+                has_position = Some(counts(&waiter));
+            } else if !waiter.polls || has_position.is_none() {
                 // Listeners are compared with the time in the peek, even if the poller joined
                 // earlier.
                 ahead += u32::from(counts(&waiter));
             }
         }
-        (ahead, has_place == Some(true))
+        (ahead, has_position == Some(true))
     }
 
     fn insert(&mut self, member: Member) {
@@ -305,8 +305,8 @@ impl<const W: usize> WaitQueue<W> {
         }
     }
 
-    fn remove(&mut self, is_wanted: impl Fn(&Member) -> bool) -> Option<Member> {
-        let index = self.members.iter().map_while(Option::as_ref).position(is_wanted)?;
+    fn remove(&mut self, predicate: impl Fn(&Member) -> bool) -> Option<Member> {
+        let index = self.members.iter().map_while(Option::as_ref).position(predicate)?;
         let member = self.members[index].take();
         self.members[index..].rotate_left(1);
         member

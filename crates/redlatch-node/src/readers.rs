@@ -20,21 +20,21 @@ pub const WANTED_MS: u64 = names::PLACE_MS;
 pub struct Readers<const R: usize> {
     /// Readers, and reservations for readers.
     entries: [Option<Key>; R],
-    wanted_until: Option<WallMillis>,
+    readers_blocked_until: Option<WallMillis>,
     /// The latest fence that a reader has stored; 0 if a writer has sealed since.
     pub(crate) fence: u64,
 }
 
 impl<const R: usize> Default for Readers<R> {
     fn default() -> Self {
-        Self { entries: [None; R], wanted_until: None, fence: 0 }
+        Self { entries: [None; R], readers_blocked_until: None, fence: 0 }
     }
 }
 
 impl<const R: usize> Hash for Readers<R> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.entries.iter().flatten().for_each(|entry| entry.hash(state));
-        (self.wanted_until, self.fence).hash(state);
+        (self.readers_blocked_until, self.fence).hash(state);
     }
 }
 
@@ -84,7 +84,7 @@ impl<const R: usize> Readers<R> {
                     false => self.release_writer(cell, now, token, position),
                 };
                 // Leave the key free for a writer outside the queue, or readers would starve it.
-                if self.wanted(now).is_none() || cell.queue.may_have_writer() {
+                if self.readers_blocked_for(now).is_none() || cell.queue.may_have_writer() {
                     cell.hand_over(now, notify);
                 }
                 reply(is_done)
@@ -107,16 +107,19 @@ impl<const R: usize> Readers<R> {
         cell.expire(now);
         let (owner, own) = (cell.owner(now), reservation(&token.nonce()));
         let poller = Waiter::poller(position, Role::of(&token), token.nonce(), now);
-        let (ahead, has_place) =
+        let (ahead, has_position) =
             cell.queue.ahead_of(now, &poller, owner.map(|owner| owner.nonce()));
         let remaining = owner.map(|_| Duration::from_millis(cell.remaining(now)));
-        let waits = if has_place { Standing::Behind { ahead, remaining } } else { Standing::Join };
+        let waits =
+            if has_position { Standing::Behind { ahead, remaining } } else { Standing::Join };
         let may_read = self.may_read(&cell, now, &token);
         let is_reserved = self.entries.iter().flatten().any(|entry| entry.token == own);
         Some(match (owner, poller.role) {
             (Some(owner), _) if owner == own => Standing::Turn,
             (Some(Token::READERS), Role::Reader) if may_read || is_reserved => Standing::Turn,
-            (Some(Token::READERS), Role::Writer) if self.wanted(now).is_none() => Standing::Join,
+            (Some(Token::READERS), Role::Writer) if self.readers_blocked_for(now).is_none() => {
+                Standing::Join
+            }
             (Some(_), _) => waits,
             (None, Role::Reader) if !may_read => waits,
             (None, _) if ahead == 0 => Standing::Turn,
@@ -145,12 +148,12 @@ impl<const R: usize> Readers<R> {
         }
         cell.queue.leave(&reader.token.nonce());
         let writer = cell.queue.first_writer();
-        if is_first || cell.queue.may_have_writer() || self.wanted(now).is_none() {
-            self.bring_in(cell, now, notify);
+        if is_first || cell.queue.may_have_writer() || self.readers_blocked_for(now).is_none() {
+            self.reserve_for_readers(cell, now, notify);
         }
         if let Some(writer) = writer.filter(|_| is_first) {
             let millis = writer.deadline().map_or(WANTED_MS, |until| WANTED_MS.min(until - now));
-            self.keep_out(cell, now, millis);
+            self.block_readers(cell, now, millis);
         }
         cell.key = self.key(now);
         Reply::Accepted { fence: proposal.and(Fence::new(cell.fence)) }
@@ -180,7 +183,8 @@ impl<const R: usize> Readers<R> {
         reader: Key,
     ) -> Result<(), u64> {
         let own = reservation(&reader.token.nonce());
-        let left = cell.key.map_or(self.wanted(now).unwrap_or(0), |_| cell.remaining(now));
+        let left =
+            cell.key.map_or(self.readers_blocked_for(now).unwrap_or(0), |_| cell.remaining(now));
         if cell.owner(now) != Some(own) && !self.remove(|entry| entry.token == own) {
             let is_taken =
                 |key: Key| key.token != Token::READERS && key.keeps_out(now, &reader.token);
@@ -195,11 +199,11 @@ impl<const R: usize> Readers<R> {
     /// always ahead.
     fn may_read<const W: usize>(&self, cell: &Cell<W>, now: WallMillis, reader: &Token) -> bool {
         let is_ahead = || cell.queue.first_readers().any(|waiter| waiter.nonce == reader.nonce());
-        self.wanted(now).is_none() || cell.queue.may_have_writer() && is_ahead()
+        self.readers_blocked_for(now).is_none() || cell.queue.may_have_writer() && is_ahead()
     }
 
     /// Adds reservations for the readers that are ahead of all writers.
-    fn bring_in<const W: usize>(
+    fn reserve_for_readers<const W: usize>(
         &mut self,
         cell: &mut Cell<W>,
         now: WallMillis,
@@ -253,21 +257,21 @@ impl<const R: usize> Readers<R> {
         if waits.is_none() && (was_queued || was_undone) {
             // Only the last writer to leave admits readers. A writer that is too far back in the
             // queue to be scanned blocks readers again when it next joins.
-            if self.wanted(now).is_some() && cell.queue.first_writer().is_none() {
-                self.wanted_until = None;
+            if self.readers_blocked_for(now).is_some() && cell.queue.first_writer().is_none() {
+                self.readers_blocked_until = None;
             }
         } else if let Some(millis) = waits.or(seems_to_wait)
             && cell.owner(now) == Some(Token::READERS)
         {
-            self.keep_out(cell, now, millis);
+            self.block_readers(cell, now, millis);
         }
         was_undone || is_queued
     }
 
     /// Blocks new readers for at least `millis`.
-    fn keep_out<const W: usize>(&mut self, cell: &mut Cell<W>, now: WallMillis, millis: u64) {
-        if self.wanted(now).is_none_or(|left| millis > left) {
-            self.wanted_until = Some(now + millis);
+    fn block_readers<const W: usize>(&mut self, cell: &mut Cell<W>, now: WallMillis, millis: u64) {
+        if self.readers_blocked_for(now).is_none_or(|left| millis > left) {
+            self.readers_blocked_until = Some(now + millis);
             if !cell.queue.is_empty() {
                 cell.queue.keep(now);
             }
@@ -275,8 +279,8 @@ impl<const R: usize> Readers<R> {
     }
 
     /// Returns how much longer new readers are blocked.
-    fn wanted(&self, now: WallMillis) -> Option<u64> {
-        self.wanted_until?.checked_sub(now).filter(|left| *left <= WANTED_MS)
+    fn readers_blocked_for(&self, now: WallMillis) -> Option<u64> {
+        self.readers_blocked_until?.checked_sub(now).filter(|left| *left <= WANTED_MS)
     }
 
     /// Returns the lock key, which expires with its last reader. Redis cannot set an expiry of
@@ -291,7 +295,8 @@ impl<const R: usize> Readers<R> {
         free.map(|slot| *slot = Some(entry)).is_some()
     }
 
-    fn remove(&mut self, is_meant: impl Fn(&Key) -> bool) -> bool {
-        self.entries.iter_mut().filter_map(|slot| slot.take_if(|entry| is_meant(entry))).count() > 0
+    fn remove(&mut self, predicate: impl Fn(&Key) -> bool) -> bool {
+        self.entries.iter_mut().filter_map(|slot| slot.take_if(|entry| predicate(entry))).count()
+            > 0
     }
 }

@@ -27,14 +27,14 @@ pub fn redact(text: &str) -> String {
 /// Hides the credentials in URLs, and parameters such as `?pass=` and `&sentinel_password=`.
 fn without_passwords(text: &str) -> String {
     let words = text.split(' ').map(|word| match word.split_once("://") {
-        Some((scheme, rest)) => format!("{scheme}://{}", without_login(rest)),
+        Some((scheme, rest)) => format!("{scheme}://{}", without_credentials(rest)),
         None => word.to_owned(),
     });
     words.collect::<Vec<_>>().join(" ")
 }
 
 /// Hides everything up to the last `@`, because a password may contain any character.
-fn without_login(address: &str) -> String {
+fn without_credentials(address: &str) -> String {
     let safe = without_parameters(address);
     let hides_at = safe.matches('@').count() < address.matches('@').count();
     match safe.rfind('@') {

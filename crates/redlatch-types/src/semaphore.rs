@@ -81,41 +81,43 @@ where
     R: Future<Output = Option<Vec<Vec<u8>>>>,
 {
     let mut queues = Queues::new();
-    let mut refusal: Option<Error> = None;
+    let mut last_error: Option<Error> = None;
 
     let granted = loop {
         let elapsed = elapsed();
         let max_requests = search.max_requests(false);
         let step = search.next(elapsed);
-        queues.follow(search.queues, |it| acquire(it, options.for_search(elapsed), max_requests));
+        queues.set_permits(search.queues, |it| {
+            acquire(it, options.for_search(elapsed), max_requests)
+        });
 
         match step {
             Step::Try(permit) => {
                 // The application sees the first attempt, and the attempt that is granted.
-                let options = match refusal {
+                let options = match last_error {
                     None => options.clone(),
                     Some(_) => options.for_search(Duration::ZERO),
                 };
 
                 // Unboxed, an acquire can overflow the caller's stack in a debug build.
                 let attempt = Box::pin(acquire(permit, options.for_try(), max_requests));
-                match queues.beside(attempt).await {
+                match queues.race(attempt).await {
                     First::Queue(result) => break result?,
                     First::Step(Ok(granted)) => break granted,
                     First::Step(Err(error)) => {
                         search.handle_failure(error.failure(), voters(&error).collect());
-                        refusal = Some(error);
+                        last_error = Some(error);
                     }
                 }
             }
             Step::Read { after, nodes } => {
                 let reading = read_permits(&mut search, nodes, |node| read(node, after));
-                if let First::Queue(result) = queues.beside(reading).await {
+                if let First::Queue(result) = queues.race(reading).await {
                     break result?;
                 }
             }
-            Step::Full => return Err(explain(all_taken(refusal), &search)),
-            Step::Fail => return Err(explain(refusal.unwrap_or(Error::Closed), &search)),
+            Step::Full => return Err(explain(all_taken(last_error), &search)),
+            Step::Fail => return Err(explain(last_error.unwrap_or(Error::Closed), &search)),
         }
     };
     Ok((granted, search.max_requests(true)))
@@ -144,7 +146,7 @@ impl<G, A: Future<Output = Result<G, Error>>> Queues<A> {
     }
 
     /// Waits for these permits, and cancels the other waits. 0 stands for no permit.
-    fn follow(&mut self, permits: [usize; 2], acquire: impl Fn(usize) -> A) {
+    fn set_permits(&mut self, permits: [usize; 2], acquire: impl Fn(usize) -> A) {
         for (wait, permit) in self.waits.iter_mut().zip(permits) {
             if wait.as_ref().is_none_or(|it| it.permit != permit) {
                 *wait = (permit > 0).then(|| Wait { permit, acquire: Box::pin(acquire(permit)) });
@@ -154,7 +156,7 @@ impl<G, A: Future<Output = Result<G, Error>>> Queues<A> {
 
     /// Runs a step of the search, unless a queued acquire ends the call first. This crate has no
     /// `select`, because it depends on no runtime.
-    async fn beside<T>(&mut self, step: impl Future<Output = T>) -> First<G, T> {
+    async fn race<T>(&mut self, step: impl Future<Output = T>) -> First<G, T> {
         let mut step = pin!(step);
         poll_fn(|context| match self.poll_end(context) {
             Poll::Ready(result) => Poll::Ready(First::Queue(result)),
@@ -201,9 +203,9 @@ fn explain(error: Error, search: &Search) -> Error {
     if search.has_spent_budget() { error.with_spent_budget() } else { error }
 }
 
-/// Returns a `Contended` error. The latest `refusal` may stem from an outage that has since ended.
-fn all_taken(refusal: Option<Error>) -> Error {
-    let contended = refusal.filter(|error| matches!(error, Error::Contended { .. }));
+/// Returns a `Contended` error. `last_error` may stem from an outage that has since ended.
+fn all_taken(last_error: Option<Error>) -> Error {
+    let contended = last_error.filter(|error| matches!(error, Error::Contended { .. }));
     let cause = Cause::Contended { retry_after: None };
     contended.unwrap_or_else(|| Error::of(cause, "".into(), Votes::new(Vec::new())))
 }
