@@ -269,8 +269,8 @@ impl PlantedLock {
     fn handle_reply(&mut self, now: Instant, id: CommandId, op: &Op, reply: Reply) {
         let reply = self.distort_reply(id, op, reply);
         let node = id.node();
-        let answers_latest_attempt = self.latest_attempt.contains(id);
-        let answers_latest_extension = self.latest_extension.contains(id);
+        let is_for_latest_attempt = self.latest_attempt.contains(id);
+        let is_for_latest_extension = self.latest_extension.contains(id);
         let is_extension = matches!(op, Op::Extend { .. });
 
         match (self.bug, reply) {
@@ -285,13 +285,13 @@ impl PlantedLock {
             }
 
             // One node's acceptance counts for others too.
-            (LockBug::HalfIsEnough, Reply::Accepted { .. }) if answers_latest_attempt => {
+            (LockBug::HalfIsEnough, Reply::Accepted { .. }) if is_for_latest_attempt => {
                 self.deliver_first_acceptance_twice(now, id, reply);
             }
-            (LockBug::DuplicateYes, Reply::Accepted { .. }) if answers_latest_attempt => {
+            (LockBug::DuplicateYes, Reply::Accepted { .. }) if is_for_latest_attempt => {
                 self.deliver_duplicate_from_other_node(now, id, reply);
             }
-            (LockBug::OneExtendsAll, Reply::Accepted { .. }) if answers_latest_extension => {
+            (LockBug::OneExtendsAll, Reply::Accepted { .. }) if is_for_latest_extension => {
                 self.deliver_extension_from_all_nodes(now, id, reply);
             }
 
@@ -302,7 +302,7 @@ impl PlantedLock {
             (
                 LockBug::LargestFence | LockBug::SmallestFence,
                 Reply::Accepted { fence: Some(fence) },
-            ) if answers_latest_attempt => self.deliver_with_equal_fences(now, node, fence),
+            ) if is_for_latest_attempt => self.deliver_with_equal_fences(now, node, fence),
 
             (LockBug::NoRefusals, Reply::Rejected { .. }) if self.is_acquiring() => {
                 // The lock never learns of the rejection.

@@ -79,7 +79,7 @@ impl Cleanup {
     }
 
     /// Forgets a node's key if `answer` confirms its release.
-    pub(super) fn note_answer(&mut self, answer: &Answer) {
+    pub(super) fn note_reply(&mut self, answer: &Answer) {
         // A node rejects a release if it does not have the key, which is just as good.
         let confirms_release = answer.asked == Asked::Release
             && matches!(answer.answered, Answered::Accepted | Answered::Rejected);
@@ -105,7 +105,7 @@ impl Cleanup {
 #[derive(Debug, Default)]
 pub(super) struct LateAcceptances {
     /// The client has abandoned this token and all earlier ones, which have smaller names.
-    last_given_up: Option<TokenName>,
+    last_abandoned: Option<TokenName>,
     /// The late acceptance that the client is handling, until it sends the release.
     pending: Option<LateAcceptance>,
 }
@@ -120,18 +120,18 @@ struct LateAcceptance {
 
 impl LateAcceptances {
     /// Records that the client has abandoned `token`.
-    pub(super) fn give_up(&mut self, token: &Token) {
-        if !self.is_given_up(token) {
-            self.last_given_up = Some(TokenName::of(token));
+    pub(super) fn abandon(&mut self, token: &Token) {
+        if !self.is_abandoned(token) {
+            self.last_abandoned = Some(TokenName::of(token));
         }
     }
 
     /// Records `answer` as pending, if it is a late acceptance.
-    pub(super) fn note_answer(&mut self, client_time: u64, answer: &Answer, limits: &Limits) {
+    pub(super) fn note_reply(&mut self, client_time: u64, answer: &Answer, limits: &Limits) {
         let node_has_key = answer.answered == Answered::Accepted
             && matches!(answer.asked, Asked::Acquire | Asked::Seal | Asked::Extend);
 
-        if node_has_key && self.is_given_up(&answer.token) {
+        if node_has_key && self.is_abandoned(&answer.token) {
             self.pending = Some(LateAcceptance {
                 node: answer.node,
                 token: answer.token,
@@ -151,8 +151,8 @@ impl LateAcceptances {
         self.pending = None;
     }
 
-    fn is_given_up(&self, token: &Token) -> bool {
-        self.last_given_up.is_some_and(|last| TokenName::of(token) <= last)
+    fn is_abandoned(&self, token: &Token) -> bool {
+        self.last_abandoned.is_some_and(|last| TokenName::of(token) <= last)
     }
 }
 

@@ -74,8 +74,8 @@ impl ClientView {
     /// is no poller.
     fn next_poll_due(&self, began: u64) -> Option<u64> {
         let position_expires = self.attempt.polled_at? + POSITION_LIFETIME;
-        let application_gives_up = began.saturating_add(self.limits.max_wait);
-        Some(position_expires.min(application_gives_up))
+        let wait_deadline = began.saturating_add(self.limits.max_wait);
+        Some(position_expires.min(wait_deadline))
     }
 
     /// Returns the latest possible deadline of a client that may have to connect. The exact one is

@@ -369,7 +369,7 @@ impl ClientView {
 
 impl Attempt {
     /// Ends the wait for all nodes if `answer` shows that one of them has not accepted the attempt.
-    pub(super) fn note_answer(&mut self, client_time: u64, answer: &Answer) {
+    pub(super) fn note_reply(&mut self, client_time: u64, answer: &Answer) {
         let is_of_this_attempt = answer.asked == Asked::Acquire && self.token == Some(answer.token);
         if is_of_this_attempt && answer.answered != Answered::Accepted {
             self.awaits_all_nodes_until = client_time;

@@ -118,11 +118,11 @@ impl Checker {
             Handled::Answer { answer, is_taken } => {
                 // Even a reply that the lock does not receive shows what the node has done.
                 if !answer.is_repair {
-                    view.attempt.note_answer(client_time, answer);
+                    view.attempt.note_reply(client_time, answer);
                 }
-                view.late_acceptances.note_answer(client_time, answer, &view.limits);
+                view.late_acceptances.note_reply(client_time, answer, &view.limits);
                 if *is_taken {
-                    self.note_taken_answer(client, answer);
+                    self.note_delivered_reply(client, answer);
                 }
             }
             Handled::Notification | Handled::Input => {}
@@ -131,9 +131,9 @@ impl Checker {
 
     /// Records what the lock learns from a reply: that a key is gone, or that access is denied.
     /// Also notes the node, because the events of this input may not have counted its vote yet.
-    fn note_taken_answer(&mut self, client: usize, answer: &Answer) {
+    fn note_delivered_reply(&mut self, client: usize, answer: &Answer) {
         let view = &mut self.clients[client];
-        view.cleanup.note_answer(answer);
+        view.cleanup.note_reply(answer);
 
         let is_of_latest_acquire = TokenName::of(&answer.token).acquire == view.latest_acquire;
         if is_of_latest_acquire && let Some(node) = NodeId::new(answer.node) {
@@ -197,7 +197,7 @@ impl Checker {
         token: &Token,
     ) {
         let late_acceptances = &mut self.clients[client].late_acceptances;
-        late_acceptances.give_up(token);
+        late_acceptances.abandon(token);
 
         // A client has to undo a late acceptance even if it has used up its budget.
         if late_acceptances.resolve(node, token) {

@@ -118,9 +118,10 @@ impl NativeClient {
         out: &mut Outbox<Command>,
     ) {
         if self.is_batched(&input) {
-            let crowd = variation::crowd(&self.servers.tokens.latest().unwrap_or_default());
+            let bystanders =
+                variation::bystanders(&self.servers.tokens.latest().unwrap_or_default());
             let (runtime, wall) = (process.runtime.handle(), self.machine.wall());
-            force_batch(&process.redlatch, runtime, crowd, wall, &self.options);
+            force_batch(&process.redlatch, runtime, bystanders, wall, &self.options);
         }
 
         match input {

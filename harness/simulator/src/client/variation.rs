@@ -55,7 +55,7 @@ pub(super) fn random_bits(nonce: &Nonce) -> u64 {
 
 /// How the bystanders release their locks.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Crowd {
+pub(super) enum Bystanders {
     /// They drop their guards.
     Leaves,
     /// They wait for their results, and come back together with a second release. Then one of them
@@ -65,12 +65,12 @@ pub(super) enum Crowd {
     Vanishes,
 }
 
-/// Half of the crowds leave.
-pub(super) fn crowd(nonce: &Nonce) -> Crowd {
+/// Returns `Leaves` for half of all nonces.
+pub(super) fn bystanders(nonce: &Nonce) -> Bystanders {
     match random_bits(nonce) >> 4 & 0b11 {
-        0b00 => Crowd::Waits,
-        0b01 => Crowd::Vanishes,
-        _ => Crowd::Leaves,
+        0b00 => Bystanders::Waits,
+        0b01 => Bystanders::Vanishes,
+        _ => Bystanders::Leaves,
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) fn crowd(nonce: &Nonce) -> Crowd {
 pub(super) fn force_batch(
     redlatch: &Redlatch,
     runtime: &Handle,
-    crowd: Crowd,
+    bystanders: Bystanders,
     wall: Duration,
     options: &Options,
 ) {
@@ -95,11 +95,11 @@ pub(super) fn force_batch(
         let adopt = move || redlatch.adopt(&parts, &options).ok();
 
         let mut bystander = Box::pin(async move {
-            let first = adopt().filter(|_| crowd != Crowd::Leaves)?;
+            let first = adopt().filter(|_| bystanders != Bystanders::Leaves)?;
             first.release().await.ok()?;
 
             let second = adopt()?.release();
-            if crowd == Crowd::Vanishes {
+            if bystanders == Bystanders::Vanishes {
                 poll_once(pin!(second));
                 return None;
             }

@@ -556,7 +556,7 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
 
         let command = command_name(asked);
         let token = token_name(&message.request().token());
-        let answer = answer_text(answered, fence);
+        let answer = reply_text(answered, fence);
         self.record(
             Process::Node(message.node),
             What::Executed { message: number, asked, answered, fence },
@@ -586,7 +586,7 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
 
         let node = message.node;
         let command = command_name(message.request().asked());
-        let answer = answer_text(answered, fence);
+        let answer = reply_text(answered, fence);
         self.record(
             Process::Client(client),
             What::Answer { message: number, answered },
@@ -682,7 +682,7 @@ const fn command_name(asked: Asked) -> &'static str {
 }
 
 /// Returns the words that follow "answers". `fence` is 0 if the reply has no fencing token.
-fn answer_text(answered: Answered, fence: u64) -> String {
+fn reply_text(answered: Answered, fence: u64) -> String {
     let answer = match answered {
         Answered::Accepted => "accepted",
         Answered::Rejected => "rejected",

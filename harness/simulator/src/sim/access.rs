@@ -16,8 +16,8 @@ use crate::judge;
 use crate::sim::world::{Due, World};
 use crate::system::{Client, System};
 
-/// Each kind of `Mishap` affects one in this many trips.
-const MISHAP_ONE_IN: u64 = 16;
+/// Each kind of `AccessFault` affects one in this many trips.
+const FAULT_ONE_IN: u64 = 16;
 /// The longest stall, in ttls. It lets a write arrive long after its lease has ended.
 const MAX_STALL_TTLS: u64 = 2;
 
@@ -38,14 +38,14 @@ pub(super) struct Access {
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Read,
-    ReadAnswer { accepted: bool, value: u64 },
+    ReadResponse { accepted: bool, value: u64 },
     Write { value_read: u64 },
-    WriteAnswer,
+    WriteResponse,
 }
 
 /// A failure on a trip that even a careful application cannot prevent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mishap {
+enum AccessFault {
     /// The trip stalls, as in a GC pause or a stuck proxy. A write that follows it is unchecked.
     Stall,
     /// The trip is on time, but a write that follows it is unchecked.
@@ -53,11 +53,11 @@ enum Mishap {
 }
 
 impl Access {
-    const fn mishap(&self) -> Option<Mishap> {
-        let [.., for_mishap] = self.random.split();
-        match for_mishap.below(MISHAP_ONE_IN) {
-            0 => Some(Mishap::Stall),
-            1 => Some(Mishap::SkippedCheck),
+    const fn fault(&self) -> Option<AccessFault> {
+        let [.., for_fault] = self.random.split();
+        match for_fault.below(FAULT_ONE_IN) {
+            0 => Some(AccessFault::Stall),
+            1 => Some(AccessFault::SkippedCheck),
             _ => None,
         }
     }
@@ -97,7 +97,7 @@ impl<S: System> World<'_, S> {
         let latency = for_latency.around(self.settings.latency);
         let extra_delay = if self.settings.work.careless {
             self.careless_pause(&access)
-        } else if access.mishap() == Some(Mishap::Stall) {
+        } else if access.fault() == Some(AccessFault::Stall) {
             for_stall_time.below(MAX_STALL_TTLS * self.settings.ttl)
         } else {
             0
@@ -110,8 +110,8 @@ impl<S: System> World<'_, S> {
         let worker = &self.clients[usize::from(access.client)].worker;
         match access.step {
             // Half of the time between two actions of a holder, to end before the next one.
-            Step::ReadAnswer { .. } => worker.step_interval().map_or(0, |interval| interval / 2),
-            Step::Read | Step::Write { .. } | Step::WriteAnswer => 0,
+            Step::ReadResponse { .. } => worker.step_interval().map_or(0, |interval| interval / 2),
+            Step::Read | Step::Write { .. } | Step::WriteResponse => 0,
         }
     }
 
@@ -120,13 +120,13 @@ impl<S: System> World<'_, S> {
         match access.step {
             Step::Read => self.serve_read(access),
             Step::Write { value_read } => self.serve_write(access, value_read),
-            Step::ReadAnswer { .. } | Step::WriteAnswer => self.access_answer_arrives(access),
+            Step::ReadResponse { .. } | Step::WriteResponse => self.access_response_arrives(access),
         }
     }
 
     /// Proceeds to the write, or ends the access. A response is deferred while its client is
     /// paused, and lost if the client has crashed.
-    fn access_answer_arrives(&mut self, access: Access) {
+    fn access_response_arrives(&mut self, access: Access) {
         let client = usize::from(access.client);
         let process = &self.clients[client];
         if process.paused_until > self.now() {
@@ -139,7 +139,7 @@ impl<S: System> World<'_, S> {
             return;
         }
 
-        if let Step::ReadAnswer { accepted: true, value } = access.step
+        if let Step::ReadResponse { accepted: true, value } = access.step
             && self.decides_to_write(&access)
         {
             self.send_access(Access { step: Step::Write { value_read: value }, ..access });
@@ -177,7 +177,7 @@ impl<S: System> World<'_, S> {
         };
         self.checker.check_access(self.now(), &accessed);
 
-        self.send_access(Access { step: Step::ReadAnswer { accepted, value }, ..access });
+        self.send_access(Access { step: Step::ReadResponse { accepted, value }, ..access });
     }
 
     /// Returns `true` if the client follows its accepted read with a write. A shared holder only
@@ -187,7 +187,7 @@ impl<S: System> World<'_, S> {
             return false;
         }
 
-        let skips_check = self.settings.work.careless || access.mishap().is_some();
+        let skips_check = self.settings.work.careless || access.fault().is_some();
         let process = &self.clients[usize::from(access.client)];
         let reading = process.clock.read(self.now());
         let is_held = process.lock.lease().is_some_and(|lease| {
@@ -222,7 +222,7 @@ impl<S: System> World<'_, S> {
         };
         self.checker.check_access(self.now(), &accessed);
 
-        self.send_access(Access { step: Step::WriteAnswer, ..access });
+        self.send_access(Access { step: Step::WriteResponse, ..access });
     }
 
     /// Returns the fence of a read or a write; `None` if the resource does not check it.

@@ -29,7 +29,7 @@ struct Snapshot<N> {
 
 /// The random faults of one script.
 #[derive(Clone, Copy)]
-struct Mishaps {
+struct ScriptFaults {
     run: ScriptRun,
     is_subscription_lost: bool,
 }
@@ -55,10 +55,10 @@ impl<S: System> World<'_, S> {
         let is_repeated_acquire =
             request.asked() == Asked::Acquire && before.owner == Some(request.token());
 
-        let mishaps = self.draw_mishaps(node, random);
-        let reply = self.run_script(node, resource, request, mishaps);
+        let faults = self.draw_script_faults(node, random);
+        let reply = self.run_script(node, resource, request, faults);
 
-        self.record_script_outcome(node, mishaps.run, &reply);
+        self.record_script_outcome(node, faults.run, &reply);
         if is_repeated_acquire && matches!(reply, Reply::Accepted { .. }) {
             self.checker.cover(Situation::OwnToken);
         }
@@ -76,7 +76,7 @@ impl<S: System> World<'_, S> {
         Snapshot { cell, owner: cell.owner(server.wall(self.now())), guard: server.data.guard }
     }
 
-    fn draw_mishaps(&self, node: usize, random: RandomBits) -> Mishaps {
+    fn draw_script_faults(&self, node: usize, random: RandomBits) -> ScriptFaults {
         let [_, for_abort, for_abort_point, for_subscription] = random.split();
         let aborts = for_abort.chance(self.cluster.nodes[node].script_abort_permille);
         let abort = if for_abort_point.one_in(2) {
@@ -86,7 +86,7 @@ impl<S: System> World<'_, S> {
         };
         let is_lossy = self.settings.network.loss_permille > 0;
 
-        Mishaps {
+        ScriptFaults {
             run: if aborts { abort } else { ScriptRun::Completes },
             is_subscription_lost: is_lossy && for_subscription.one_in(LOST_SUBSCRIPTION_ONE_IN),
         }
@@ -98,14 +98,14 @@ impl<S: System> World<'_, S> {
         node: usize,
         resource: usize,
         request: &mut S::Request,
-        mishaps: Mishaps,
+        faults: ScriptFaults,
     ) -> Reply {
         // The script calls `notify` to publish, and learns whether the waiter is still subscribed.
         let clients = &self.clients;
         let mut notified = None;
         let mut notify = |nonce: &Nonce| match find_waiter(clients, nonce) {
             None => Notified::NoListener,
-            Some(_) if mishaps.is_subscription_lost => Notified::NoListener,
+            Some(_) if faults.is_subscription_lost => Notified::NoListener,
             Some(waiter) => {
                 notified = Some((waiter, *nonce));
                 Notified::Delivered
@@ -121,7 +121,7 @@ impl<S: System> World<'_, S> {
         }
 
         let quarantine = self.settings.quarantine_ms;
-        let reply = server.execute(now, resource, request, quarantine, mishaps.run, &mut notify);
+        let reply = server.execute(now, resource, request, quarantine, faults.run, &mut notify);
         // `Unknown` is the error of an aborted script, which returns no hints.
         if reply != Reply::Unknown {
             server.data.cells[resource].add_hints(wall, request);

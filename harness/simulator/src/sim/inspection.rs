@@ -51,7 +51,7 @@ impl<S: System> World<'_, S> {
         self.events += 1;
         match step {
             InspectionStep::Begins => self.begin_inspection(),
-            InspectionStep::Arrives(node) => self.answer_inspection(node),
+            InspectionStep::Arrives(node) => self.reply_to_inspection(node),
             InspectionStep::Ends => self.end_inspection(),
         }
     }
@@ -83,11 +83,12 @@ impl<S: System> World<'_, S> {
     }
 
     /// Records the node's key, if the node replies and its reply will arrive in time.
-    fn answer_inspection(&mut self, node: usize) {
+    fn reply_to_inspection(&mut self, node: usize) {
         let now = self.now();
         let server = &self.cluster.nodes[node];
-        let is_silent = server.is_down() || server.denies_access() || server.paused_until > now;
-        if is_silent {
+        let is_unresponsive =
+            server.is_down() || server.denies_access() || server.paused_until > now;
+        if is_unresponsive {
             return;
         }
 
@@ -103,8 +104,8 @@ impl<S: System> World<'_, S> {
     fn end_inspection(&mut self) {
         let Inspection { number, client, sightings, .. } = self.inspection;
         let quorum = self.settings.config(client).quorum();
-        let answers = sightings.map(|sighting| sighting.and_then(|sighting| sighting.answer()));
-        let verdict = self.system.agreement(quorum, &answers[..quorum.nodes().len()]);
+        let replies = sightings.map(|sighting| sighting.and_then(|sighting| sighting.reply()));
+        let verdict = self.system.agreement(quorum, &replies[..quorum.nodes().len()]);
         self.checker.check_inspection(client, self.schedule.now(), verdict, &sightings);
 
         let random = RandomBits::new(self.settings.seed, topic::INSPECTION, number);
@@ -115,7 +116,7 @@ impl<S: System> World<'_, S> {
 
 impl Sighting {
     /// Builds the node's Redis reply, and parses it as a client does. `None` if that fails.
-    fn answer(&self) -> Option<KeyState> {
+    fn reply(&self) -> Option<KeyState> {
         let hex = self.owner.map(|owner| owner.to_hex());
         let token = hex.as_ref().map_or(Value::Nil, |bytes| Value::Bytes(bytes));
         let remaining = self.remaining_ms.map_or(NO_EXPIRY, u64::cast_signed);

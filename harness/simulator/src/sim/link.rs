@@ -41,7 +41,7 @@ pub(super) struct Link {
     pub(super) released: Option<Token>,
     /// The token of the last acquire that the node may have accepted after the client stopped
     /// waiting for the reply.
-    pub(super) unanswered: Option<Token>,
+    pub(super) abandoned_acquire: Option<Token>,
 }
 
 impl Link {

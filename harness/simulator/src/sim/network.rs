@@ -263,14 +263,14 @@ impl<S: System> World<'_, S> {
         };
         self.handle_lock_output(client, &Handled::Answer { answer, is_taken });
         if is_taken {
-            self.check_taken_answer(client, &answer);
+            self.check_delivered_reply(client, &answer);
         } else {
             self.excuse_unknown_key(client, &answer);
         }
     }
 
     /// Checks a reply after the lock has reacted to it.
-    fn check_taken_answer(&mut self, client: usize, answer: &Answer) {
+    fn check_delivered_reply(&mut self, client: usize, answer: &Answer) {
         let reading = self.clients[client].latest_reading;
         self.checker.observe_reply(client, self.now(), reading, answer);
 
@@ -288,7 +288,7 @@ impl<S: System> World<'_, S> {
         // Only a client with connections is excused, because closing a connection loses its
         // replies.
         if self.settings.environment.has_connections && may_have_key {
-            self.links[client][answer.node].unanswered = Some(answer.token);
+            self.links[client][answer.node].abandoned_acquire = Some(answer.token);
         }
     }
 

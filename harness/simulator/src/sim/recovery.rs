@@ -239,10 +239,10 @@ impl<S: System> World<'_, S> {
 
     /// Returns `true` if all clients are idle and nothing is in flight.
     fn is_quiet(&self) -> bool {
-        let is_under_way =
+        let is_in_flight =
             |due: &Due<_>| matches!(due, Due::Message(_) | Due::Notification(_) | Due::Access(_));
         self.clients.iter().all(|client| client.lock.is_quiet())
-            && !self.schedule.pending().any(is_under_way)
+            && !self.schedule.pending().any(is_in_flight)
     }
 
     fn fail_run(&mut self, invariant: Invariant, message: &str) {
@@ -378,7 +378,7 @@ impl<S: System> World<'_, S> {
     /// A client cannot know about a key if the reply came after it had stopped waiting.
     fn is_excused(&self, node: usize, token: Token) -> bool {
         let client = usize::from(TokenName::of(&token).client);
-        self.links.get(client).is_some_and(|links| links[node].unanswered == Some(token))
+        self.links.get(client).is_some_and(|links| links[node].abandoned_acquire == Some(token))
     }
 
     fn is_among(&self, keys: Keys, token: Token) -> bool {

@@ -402,12 +402,12 @@ struct PlantedSession {
     session: Session,
     bug: SessionBug,
     /// Whether the bug `OneDenial` has cancelled the acquire.
-    is_given_up: bool,
+    is_cancelled: bool,
 }
 
 impl PlantedSession {
     const fn new(session: Session, bug: SessionBug) -> Self {
-        Self { session, bug, is_given_up: false }
+        Self { session, bug, is_cancelled: false }
     }
 
     /// Handles a node's denial of access, as after a wrong password.
@@ -418,7 +418,7 @@ impl PlantedSession {
 
         // A release before the grant cancels the acquire.
         if self.bug == SessionBug::OneDenial && self.session.lease().is_none() {
-            self.is_given_up = self.session.release(now).is_ok();
+            self.is_cancelled = self.session.release(now).is_ok();
         }
     }
 
@@ -456,7 +456,7 @@ impl PlantedSession {
     fn prepare_event(&mut self, mut event: Event) -> Event {
         if let Event::Failed { cause, .. } = &mut event {
             // `OneDenial` abandons the acquire by cancelling it, so replace the cause `Cancelled`.
-            if self.is_given_up {
+            if self.is_cancelled {
                 *cause = Cause::NoQuorum;
             }
             // Lift the budget of commands now, when only releases are left to send.

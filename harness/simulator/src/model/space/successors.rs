@@ -156,8 +156,8 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
                 // The request is still in flight, so the node is unchanged.
                 Delivery::ErrorWhilePending => error_id,
             };
-            let key = AnswerKey { client_state, message_index: request.index, reply_id, delivery };
-            next.clients[client] = self.answer(key, cache);
+            let key = ReplyKey { client_state, message_index: request.index, reply_id, delivery };
+            next.clients[client] = self.send_reply(key, cache);
 
             let step = Step::Execute {
                 client: client as u8,
@@ -242,8 +242,8 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     }
 
     /// Sends a reply to a client, and returns the id of the client's next state.
-    fn answer(&self, key: AnswerKey, cache: &mut Cache) -> ClientStateId {
-        *cache.answers.entry(key).or_insert_with(|| {
+    fn send_reply(&self, key: ReplyKey, cache: &mut Cache) -> ClientStateId {
+        *cache.replies.entry(key).or_insert_with(|| {
             let reply = *self.replies.get(key.reply_id);
             let client = &self.client(key.client_state).state;
             let next =
@@ -314,7 +314,7 @@ fn may_change_node<Node: ModelNode>(client: usize, node: &NodeEntry<Node>) -> bo
 pub(crate) struct Cache {
     executions: FxHashMap<ExecutionKey, Option<Execution>>,
     /// The id of the client's next state.
-    answers: FxHashMap<AnswerKey, ClientStateId>,
+    replies: FxHashMap<ReplyKey, ClientStateId>,
     pub(crate) coverage: Coverage,
 }
 
@@ -336,7 +336,7 @@ struct Execution {
 
 /// Everything on which a client's state depends once its request has a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct AnswerKey {
+struct ReplyKey {
     client_state: ClientStateId,
     message_index: u8,
     reply_id: u32,
