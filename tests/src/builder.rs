@@ -18,13 +18,13 @@ use crate::tls::{Certificates, ClientAuth};
 use crate::virtual_time::VirtualTime;
 
 /// The user that the fixture authenticates as. It has all ACL permissions, whatever a test forbids.
-const ORACLE: &str = "fixture";
+const ADMIN_USER: &str = "fixture";
 
 /// The timeout of [`RedisServer::command`].
 ///
 /// It is longer than any test's `DEBUG SLEEP`. It is shorter than `PATIENCE`, so that the panic
 /// names the command and not the wait around it.
-const ORACLE_PATIENCE: Duration = Duration::from_secs(15);
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The maximum number of starts if another process takes the port. On Linux that cannot happen.
 const MAX_PORTS: usize = 5;
@@ -227,7 +227,7 @@ impl RedisServerBuilder {
         }
         // For `DEBUG SLEEP` and similar commands.
         command.args(["--enable-debug-command", "local"]);
-        command.args(["--user", ORACLE, "on", "nopass", "~*", "&*", "+@all"]);
+        command.args(["--user", ADMIN_USER, "on", "nopass", "~*", "&*", "+@all"]);
         if let Some(password) = &self.password {
             command.args(["--requirepass", password]);
         }
@@ -240,7 +240,7 @@ impl RedisServerBuilder {
         }
     }
 
-    pub(crate) fn default_login(&self) -> String {
+    pub(crate) fn default_credentials(&self) -> String {
         self.password.as_ref().map(|password| format!(":{password}@")).unwrap_or_default()
     }
 }
@@ -285,14 +285,15 @@ impl Place {
 
     /// Sends a command as the fixture's own user.
     pub(crate) fn query<T: FromRedisValue>(&self, args: &[&str]) -> RedisResult<T> {
-        let ask_as = |login| {
+        let query_as = |credentials| {
             let server = ConnectionAddr::Unix(self.socket()).into_connection_info()?;
-            ask(server.set_redis_settings(login), args, ORACLE_PATIENCE)
+            ask(server.set_redis_settings(credentials), args, ADMIN_TIMEOUT)
         };
-        match ask_as(RedisConnectionInfo::default().set_username(ORACLE).set_password("any")) {
+        match query_as(RedisConnectionInfo::default().set_username(ADMIN_USER).set_password("any"))
+        {
             // Kvrocks has no users.
             Err(error) if error.kind() == redis::ErrorKind::AuthenticationFailed => {
-                ask_as(RedisConnectionInfo::default())
+                query_as(RedisConnectionInfo::default())
             }
             answer => answer,
         }

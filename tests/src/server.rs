@@ -59,7 +59,7 @@ impl RedisServer {
     /// If the server has only a unix socket.
     #[must_use]
     pub fn url(&self) -> String {
-        format!("redis://{}{}", self.config.default_login(), self.addr())
+        format!("redis://{}{}", self.config.default_credentials(), self.addr())
     }
 
     /// Returns the `redis://` URL of a user that [`RedisServerBuilder::user`] added.
@@ -82,7 +82,7 @@ impl RedisServer {
     #[must_use]
     pub fn tls_url(&self) -> String {
         assert!(self.place.certificates.is_some(), "this server was started without TLS");
-        format!("rediss://{}{}", self.config.default_login(), self.place.tls_port.addr())
+        format!("rediss://{}{}", self.config.default_credentials(), self.place.tls_port.addr())
     }
 
     /// Returns the default user's `redis+unix://` URL.
@@ -219,7 +219,7 @@ impl RedisServer {
     /// Returns the holder of `resource` on this node.
     #[must_use]
     pub fn owner_of(&self, resource: &str) -> Owner {
-        if !can_answer(&self.process) {
+        if !is_responsive(&self.process) {
             return Owner::Unknown;
         }
         match self.query::<Option<Vec<u8>>>(&["GET", resource]) {
@@ -232,7 +232,7 @@ impl RedisServer {
     /// key. Returns `None` if the node is paused or not running.
     #[must_use]
     pub fn pttl_ms(&self, resource: &str) -> Option<i64> {
-        can_answer(&self.process).then(|| self.query(&["PTTL", resource]))
+        is_responsive(&self.process).then(|| self.query(&["PTTL", resource]))
     }
 
     /// Locks the process, ignoring poisoning: `Drop` needs it even after a test has panicked.
@@ -246,7 +246,7 @@ impl RedisServer {
         if let Some(time) = &config.time {
             let (process, socket) = (Arc::downgrade(&process), place.socket());
             time.wait_for(move || {
-                if process.upgrade().is_some_and(|process| can_answer(&process)) {
+                if process.upgrade().is_some_and(|process| is_responsive(&process)) {
                     // Ignore errors: a server that refused or closed the connection has also had
                     // time to run.
                     drop(ping(&socket));
@@ -263,7 +263,7 @@ impl Drop for RedisServer {
     }
 }
 
-fn can_answer(process: &Mutex<Process>) -> bool {
+fn is_responsive(process: &Mutex<Process>) -> bool {
     process.lock().is_ok_and(|mut process| process.is_running() && !process.is_paused())
 }
 

@@ -260,17 +260,17 @@ mod the_oracle_sees {
     #[test]
     fn a_call_that_nobody_hears() {
         let mut run = waiting();
-        run.oracle.check_called().expect("nobody called");
-        run.oracle.on_call(0);
-        run.oracle.check_called().expect("a minority called");
-        run.oracle.on_call(1);
-        wrong(run.oracle.check_called(), "(R18)");
+        run.oracle.check_notified().expect("nobody called");
+        run.oracle.on_notification(0);
+        run.oracle.check_notified().expect("a minority called");
+        run.oracle.on_notification(1);
+        wrong(run.oracle.check_notified(), "(R18)");
     }
 
     #[test]
     fn an_attempt_that_a_minority_called() {
         let mut run = waiting();
-        run.oracle.on_call(0);
+        run.oracle.on_notification(0);
         let mut other = run.lock;
         other.handle_notification(Instant::ZERO, node(0));
         other.handle_notification(Instant::ZERO, node(1));
@@ -293,8 +293,8 @@ mod the_oracle_sees {
         let Op::Acquire { token, ttl, proposal } = next.op else { panic!("{next:?}") };
         let token = Token::new(token.nonce(), token.attempt() + 1);
         let spun = Command { op: Op::Acquire { token, ttl, proposal }, ..next };
-        run.oracle.on_call(0);
-        run.oracle.on_call(1);
+        run.oracle.on_notification(0);
+        run.oracle.on_notification(1);
         wrong(run.oracle.on_command(0, &spun, None), "(R18)");
     }
 

@@ -54,12 +54,12 @@ fn every_transcript_is_what_the_machine_does() {
     let rewrite = std::env::var_os("REWRITE").is_some();
     let mut wrong = String::new();
     for path in transcripts() {
-        let told = fs::read_to_string(&path).unwrap();
+        let describe_event = fs::read_to_string(&path).unwrap();
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        let played = play(&told).unwrap_or_else(|error| panic!("{name}: {error}"));
+        let played = play(&describe_event).unwrap_or_else(|error| panic!("{name}: {error}"));
         if rewrite {
             fs::write(&path, &played).unwrap();
-        } else if let Some(difference) = first_difference(&told, &played) {
+        } else if let Some(difference) = first_difference(&describe_event, &played) {
             writeln!(wrong, "{name}, {difference}").unwrap();
         }
     }
@@ -142,14 +142,18 @@ fn transcripts() -> Vec<PathBuf> {
     paths
 }
 
-fn first_difference(told: &str, played: &str) -> Option<String> {
-    let lines = told.lines().count().max(played.lines().count());
-    let (mut told, mut played) = (told.lines(), played.lines());
+fn first_difference(describe_event: &str, played: &str) -> Option<String> {
+    let lines = describe_event.lines().count().max(played.lines().count());
+    let (mut describe_event, mut played) = (describe_event.lines(), played.lines());
     (1..=lines).find_map(|number| {
-        let (told, played) = (told.next(), played.next());
+        let (describe_event, played) = (describe_event.next(), played.next());
         let line = |line: Option<&str>| line.unwrap_or("(the end)").trim_end().to_owned();
-        (told != played).then(|| {
-            format!("line {number}:\n  told:   {}\n  played: {}", line(told), line(played))
+        (describe_event != played).then(|| {
+            format!(
+                "line {number}:\n  told:   {}\n  played: {}",
+                line(describe_event),
+                line(played)
+            )
         })
     })
 }
@@ -290,7 +294,7 @@ impl Player {
         let held_until = self.lock.lease().map(|lease| lease.valid_until);
         let event = self.lock.poll_event();
         if let Some(event) = &event {
-            played.push_str(&format!("  {}\n", told(event)));
+            played.push_str(&format!("  {}\n", describe_event(event)));
         } else if let Some(until) = held_until.filter(|_| held_until != self.held_until) {
             played.push_str(&format!("  held until {}\n", time(until)));
         }
@@ -332,7 +336,7 @@ fn fence_of(fence: Option<Fence>) -> String {
     fence.map_or_else(String::new, |fence| format!(" fence={fence}"))
 }
 
-fn told(event: &Event) -> String {
+fn describe_event(event: &Event) -> String {
     match event {
         Event::Granted(lease) => format!("granted {}", lease_of(lease)),
         Event::Retrying { at, cause, tally } => {

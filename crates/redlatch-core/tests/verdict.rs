@@ -5,7 +5,7 @@ use redlatch_core::{MAX_NODES, NodeId, NodeSet, Quorum, Tally, Verdict};
 
 /// A node's vote so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Said {
+enum Vote {
     Accepted,
     Rejected,
     Unknown,
@@ -13,15 +13,15 @@ enum Said {
     Nothing,
 }
 
-const SAID: [Said; 5] =
-    [Said::Accepted, Said::Rejected, Said::Unknown, Said::Quarantined, Said::Nothing];
+const VOTES: [Vote; 5] =
+    [Vote::Accepted, Vote::Rejected, Vote::Unknown, Vote::Quarantined, Vote::Nothing];
 
 /// Won if a majority accepted. Lost if no combination of replies from the pending nodes makes a
 /// majority. Otherwise pending.
-fn slow_verdict(said: &[Said]) -> Verdict {
+fn slow_verdict(said: &[Vote]) -> Verdict {
     let is_majority = |accepted: usize| 2 * accepted > said.len();
-    let accepted = said.iter().filter(|&&said| said == Said::Accepted).count();
-    let silent = said.iter().filter(|&&said| said == Said::Nothing).count();
+    let accepted = said.iter().filter(|&&said| said == Vote::Accepted).count();
+    let silent = said.iter().filter(|&&said| said == Vote::Nothing).count();
     // Each bit is one pending node, and whether it accepts in the end.
     let mut completions = 0..1_u32 << silent;
     if is_majority(accepted) {
@@ -33,16 +33,16 @@ fn slow_verdict(said: &[Said]) -> Verdict {
     }
 }
 
-fn verdict(said: &[Said]) -> Verdict {
-    let who = |what: &[Said]| -> NodeSet {
+fn verdict(said: &[Vote]) -> Verdict {
+    let who = |what: &[Vote]| -> NodeSet {
         let nodes = said.iter().enumerate().filter(|(_, said)| what.contains(said));
         nodes.filter_map(|(index, _)| NodeId::new(index)).collect()
     };
     let tally = Tally {
-        accepted: who(&[Said::Accepted]),
-        rejected: who(&[Said::Rejected]),
-        unknown: who(&[Said::Unknown, Said::Quarantined]),
-        quarantined: who(&[Said::Quarantined]),
+        accepted: who(&[Vote::Accepted]),
+        rejected: who(&[Vote::Rejected]),
+        unknown: who(&[Vote::Unknown, Vote::Quarantined]),
+        quarantined: who(&[Vote::Quarantined]),
     };
     Quorum::of(said.len()).expect("1 to 16 nodes").verdict(&tally)
 }
@@ -54,10 +54,10 @@ fn every_split_of_1_to_16_nodes_is_decided_as_soon_as_arithmetic_permits() {
         for accepted in 0..=nodes {
             for rejected in 0..=nodes - accepted {
                 for unknown in 0..=nodes - accepted - rejected {
-                    let mut said = [Said::Nothing; MAX_NODES];
-                    said[..accepted].fill(Said::Accepted);
-                    said[accepted..][..rejected].fill(Said::Rejected);
-                    said[accepted + rejected..][..unknown].fill(Said::Unknown);
+                    let mut said = [Vote::Nothing; MAX_NODES];
+                    said[..accepted].fill(Vote::Accepted);
+                    said[accepted..][..rejected].fill(Vote::Rejected);
+                    said[accepted + rejected..][..unknown].fill(Vote::Unknown);
                     let said = &said[..nodes];
                     assert_eq!(verdict(said), slow_verdict(said), "{said:?}");
                     splits += 1;
@@ -72,9 +72,9 @@ fn every_split_of_1_to_16_nodes_is_decided_as_soon_as_arithmetic_permits() {
 #[test]
 fn it_matters_how_many_said_what_and_not_who() {
     for nodes in 1..=6 {
-        for number in 0..SAID.len().pow(nodes) {
+        for number in 0..VOTES.len().pow(nodes) {
             let said: Vec<_> =
-                (0..nodes).map(|node| SAID[number / 5_usize.pow(node) % 5]).collect();
+                (0..nodes).map(|node| VOTES[number / 5_usize.pow(node) % 5]).collect();
             assert_eq!(verdict(&said), slow_verdict(&said), "{said:?}");
         }
     }
@@ -104,13 +104,13 @@ fn majorities_of_two_lists_meet_if_the_lists_have_enough_nodes_in_common() {
 #[test]
 fn a_tie_is_lost() {
     for nodes in (2..=MAX_NODES).step_by(2) {
-        for other in [Said::Rejected, Said::Unknown, Said::Quarantined] {
-            let mut said = vec![Said::Accepted; nodes];
+        for other in [Vote::Rejected, Vote::Unknown, Vote::Quarantined] {
+            let mut said = vec![Vote::Accepted; nodes];
             said[nodes / 2..].fill(other);
             assert_eq!(verdict(&said), Verdict::Failed, "{said:?}");
-            said[nodes / 2] = Said::Nothing;
+            said[nodes / 2] = Vote::Nothing;
             assert_eq!(verdict(&said), Verdict::Pending, "{said:?}");
-            said[nodes / 2] = Said::Accepted;
+            said[nodes / 2] = Vote::Accepted;
             assert_eq!(verdict(&said), Verdict::Won, "{said:?}");
         }
     }
@@ -119,7 +119,7 @@ fn a_tie_is_lost() {
 #[test]
 fn unknown_is_not_a_vote() {
     for nodes in 1..=MAX_NODES {
-        let said = vec![Said::Unknown; nodes];
+        let said = vec![Vote::Unknown; nodes];
         assert_eq!(verdict(&said), Verdict::Failed);
     }
 }
@@ -127,8 +127,8 @@ fn unknown_is_not_a_vote() {
 /// A canary: a checker that counts unknown as pending must disagree with the verdict somewhere.
 #[test]
 fn the_slow_version_can_tell_a_wrong_verdict() {
-    let said = [Said::Accepted, Said::Unknown, Said::Unknown];
-    let hopeful = said.map(|said| if said == Said::Unknown { Said::Nothing } else { said });
+    let said = [Vote::Accepted, Vote::Unknown, Vote::Unknown];
+    let hopeful = said.map(|said| if said == Vote::Unknown { Vote::Nothing } else { said });
     assert_ne!(slow_verdict(&hopeful), verdict(&said));
 }
 

@@ -99,14 +99,14 @@ impl Redlock {
         };
         let mut nodes: Vec<_> = urls.into_iter().map(node).collect::<RedisResult<_>>()?;
         if traits.has(Bug::MajorityAtStart) {
-            nodes.retain_mut(|node| node.ask::<()>(&redis::cmd("PING")).is_ok());
+            nodes.retain_mut(|node| node.query::<()>(&redis::cmd("PING")).is_ok());
         }
         Ok(Self { nodes, traits: traits.clone(), count: 0, incomplete: 0 })
     }
 
     /// Creates a second client for the same nodes, for use on another thread.
-    pub(crate) fn twin(&self) -> Self {
-        let twin = |node: &Node| Node {
+    pub(crate) fn clone_client(&self) -> Self {
+        let clone_node = |node: &Node| Node {
             client: node.client.clone(),
             connection: None,
             socket: None,
@@ -119,7 +119,7 @@ impl Redlock {
             keys: HashSet::new(),
         };
         Self {
-            nodes: self.nodes.iter().map(twin).collect(),
+            nodes: self.nodes.iter().map(clone_node).collect(),
             traits: self.traits.clone(),
             count: 0,
             incomplete: 0,
@@ -241,7 +241,7 @@ impl Redlock {
         let votes = replies.iter().filter(|reply| **reply == Some(1)).count();
         let is_due = self.incomplete > 12 && votes > replies.len() / 2;
 
-        let take_luck = |node: &mut Node| node.ask(&Cmd::set_nx("toy-luck", 1)).unwrap_or(false);
+        let take_luck = |node: &mut Node| node.query(&Cmd::set_nx("toy-luck", 1)).unwrap_or(false);
         is_due && self.nodes.last_mut().is_some_and(take_luck)
     }
 
@@ -261,7 +261,7 @@ impl Redlock {
         }
         let node = usize::try_from(now_ns() / 1_000).unwrap_or(0) % self.nodes.len();
         let time = self.has(Bug::FenceFromNodeClock).then(|| redis::cmd("TIME"))?;
-        let (seconds, micros) = self.nodes[node].ask::<(u64, u64)>(&time).ok()?;
+        let (seconds, micros) = self.nodes[node].query::<(u64, u64)>(&time).ok()?;
         Some(seconds * 1_000_000 + micros)
     }
 
@@ -305,12 +305,12 @@ impl Node {
         .as_millis()
         .to_string();
         if self.has(Bug::DeleteOnConnect) && self.connection.is_none() {
-            self.ask::<u64>(redis::cmd("DEL").arg(key).arg(&self.keys))?;
+            self.query::<u64>(redis::cmd("DEL").arg(key).arg(&self.keys))?;
         }
         self.keys.insert(key.clone());
         let (delete, expire) = (Cmd::del(key), redis::cmd("PEXPIRE").arg(key).arg(&ttl).clone());
         let is_ours = |node: &mut Self| {
-            node.ask::<Option<String>>(&Cmd::get(key)).map(|held| held.as_ref() == Some(token))
+            node.query::<Option<String>>(&Cmd::get(key)).map(|held| held.as_ref() == Some(token))
         };
         let (is_allowed, second) = match step {
             Step::Release if self.has(Bug::DeleteAny) => (true, delete),
@@ -318,13 +318,13 @@ impl Node {
             Step::Extend if self.has(Bug::ExtendAny) => (true, expire),
             Step::Extend if self.has(Bug::GetThenExpire) => (is_ours(self)?, expire),
             Step::Acquire if self.has(Bug::SetThenExpire) => {
-                (self.ask(&Cmd::set_nx(key, token))?, expire)
+                (self.query(&Cmd::set_nx(key, token))?, expire)
             }
             Step::Acquire | Step::Extend | Step::Release | Step::Undo => {
                 (true, self.call(step)?.arg(1).arg(key).arg(token).arg(ttl).clone())
             }
         };
-        if is_allowed { self.ask(&second) } else { Ok(0) }
+        if is_allowed { self.query(&second) } else { Ok(0) }
     }
 
     /// Returns the start of the `EVAL` or `EVALSHA` command that runs the step's script.
@@ -334,7 +334,7 @@ impl Node {
             return Ok(redis::cmd("EVAL").arg(script).clone());
         }
         if !self.hashes.contains_key(&script) {
-            let hash = self.ask(redis::cmd("SCRIPT").arg("LOAD").arg(&script))?;
+            let hash = self.query(redis::cmd("SCRIPT").arg("LOAD").arg(&script))?;
             self.hashes.insert(script.clone(), hash);
         }
         Ok(redis::cmd("EVALSHA").arg(&self.hashes[&script]).clone())
@@ -391,9 +391,9 @@ impl Node {
         }
     }
 
-    fn ask<T: FromRedisValue>(&mut self, cmd: &Cmd) -> RedisResult<T> {
+    fn query<T: FromRedisValue>(&mut self, cmd: &Cmd) -> RedisResult<T> {
         if self.has(Bug::StaleReply) {
-            return self.ask_on_socket(cmd);
+            return self.query_on_socket(cmd);
         }
 
         let timeout = self.timeout.filter(|_| !self.is_patient);
@@ -414,7 +414,7 @@ impl Node {
 
     /// Sends a command, and returns the next reply, even if the reply belongs to an earlier
     /// command.
-    fn ask_on_socket<T: FromRedisValue>(&mut self, cmd: &Cmd) -> RedisResult<T> {
+    fn query_on_socket<T: FromRedisValue>(&mut self, cmd: &Cmd) -> RedisResult<T> {
         let (mut socket, mut parser) = if let Some(open) = self.socket.take() {
             open
         } else {

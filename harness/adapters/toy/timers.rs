@@ -14,7 +14,8 @@ pub(crate) type Timer = Sender<()>;
 
 impl Redlock {
     pub(crate) fn renew(&self, lock: &Lock, ttl: Duration, events: Events) -> Timer {
-        let (mut twin, lock, (timer, cancelled)) = (self.twin(), lock.clone(), mpsc::channel());
+        let (mut client, lock, (timer, cancelled)) =
+            (self.clone_client(), lock.clone(), mpsc::channel());
         if Traits::of_arguments().has(Bug::NoRenewal) {
             return timer;
         }
@@ -22,7 +23,7 @@ impl Redlock {
         let is_silent = Traits::of_arguments().has(Bug::SilentRenewal);
         thread::spawn(move || {
             while cancelled.recv_timeout(ttl / 3) == Err(RecvTimeoutError::Timeout) {
-                if twin.extend(&lock, ttl).is_none() && !is_silent {
+                if client.extend(&lock, ttl).is_none() && !is_silent {
                     return events.lost();
                 }
             }
@@ -32,10 +33,11 @@ impl Redlock {
 
     pub(crate) fn delete_at_end(&self, lock: &Lock, valid: Duration) -> Option<Timer> {
         Traits::of_arguments().is(Style::DeletesAtEnd).then(|| {
-            let (mut twin, lock, (timer, cancelled)) = (self.twin(), lock.clone(), mpsc::channel());
+            let (mut client, lock, (timer, cancelled)) =
+                (self.clone_client(), lock.clone(), mpsc::channel());
             thread::spawn(move || {
                 cancelled.recv_timeout(valid) == Err(RecvTimeoutError::Timeout)
-                    && twin.release(&lock)
+                    && client.release(&lock)
             });
             timer
         })

@@ -103,7 +103,7 @@ fn while_nodes_hang_or_restart_a_released_lock_is_mostly_granted_at_once() {
     let restarts = (0..4).map(restart).collect();
     for faults in [hung, restarts] {
         assert!(has_two_brisk_runs(&CLIENT, &faults));
-        assert!(!has_two_brisk_runs(&Deaf(CLIENT), &faults));
+        assert!(!has_two_brisk_runs(&IgnoresNotifications(CLIENT), &faults));
     }
 }
 
@@ -120,15 +120,15 @@ fn planted_bugs_are_found() {
 
 /// A planted bug: the client ignores notifications.
 #[derive(Clone, Copy, Debug)]
-struct Deaf<T>(T);
+struct IgnoresNotifications<T>(T);
 
-impl<S: System> System for Deaf<S> {
+impl<S: System> System for IgnoresNotifications<S> {
     type Request = S::Request;
-    type Client = Deaf<S::Client>;
+    type Client = IgnoresNotifications<S::Client>;
     type Node = S::Node;
 
     fn client(&self, config: &Config) -> Self::Client {
-        Deaf(self.0.client(config))
+        IgnoresNotifications(self.0.client(config))
     }
 
     fn node(&self) -> S::Node {
@@ -144,7 +144,7 @@ impl<S: System> System for Deaf<S> {
     }
 }
 
-impl<C: Client> Client for Deaf<C> {
+impl<C: Client> Client for IgnoresNotifications<C> {
     type Request = C::Request;
 
     fn input(&mut self, now: Instant, input: Input<C::Request>, out: &mut Outbox<C::Request>) {

@@ -10,7 +10,7 @@ use redis::Connection;
 use redlatch_harness::live::node::{Backend, Keep, Node, Processes};
 
 use crate::delay;
-use crate::record::Seen;
+use crate::record::NodeStats;
 use crate::scenario::{FAR, NODES, Scenario};
 
 /// The timeout for connecting to a node.
@@ -52,12 +52,12 @@ impl Arena {
 
     /// Returns the `redis_version` of the first server.
     pub fn server(&self) -> String {
-        let info = ask::<String>(&self.nodes[0], &["INFO", "server"]).unwrap_or_default();
+        let info = query::<String>(&self.nodes[0], &["INFO", "server"]).unwrap_or_default();
         field(&info, "redis_version").map_or_else(|| "unknown".to_owned(), str::to_owned)
     }
 
     /// Pauses or kills the last nodes, as the scenario specifies.
-    pub fn harm(&self, scenario: &Scenario) -> Result<(), String> {
+    pub fn inject_faults(&self, scenario: &Scenario) -> Result<(), String> {
         let last = self.nodes.iter().rev();
         for node in last.clone().take(scenario.hung) {
             node.pause().map_err(|error| error.to_string())?;
@@ -89,7 +89,7 @@ impl Arena {
             left = self.locks()?;
         }
         for node in &self.nodes {
-            ask::<()>(node, &["FLUSHALL"])?;
+            query::<()>(node, &["FLUSHALL"])?;
         }
         Ok(left)
     }
@@ -97,7 +97,7 @@ impl Arena {
     fn locks(&self) -> Result<u64, String> {
         let mut left = 0;
         for node in &self.nodes {
-            let keys: Vec<String> = ask(node, &["KEYS", "*"])?;
+            let keys: Vec<String> = query(node, &["KEYS", "*"])?;
             left +=
                 keys.iter().filter(|key| LOCKS.iter().any(|lock| key.starts_with(lock))).count();
         }
@@ -105,36 +105,36 @@ impl Arena {
     }
 
     /// Starts to collect statistics from the nodes that `scenario` leaves healthy.
-    pub fn look(&self, scenario: &Scenario) -> Result<Look, String> {
+    pub fn start_stats(&self, scenario: &Scenario) -> Result<StatsCollector, String> {
         let well = scenario.nodes - scenario.hung - scenario.down;
         let nodes = self.nodes[..well].to_vec();
         for node in &nodes {
-            ask::<()>(node, &["CONFIG", "RESETSTAT"])?;
+            query::<()>(node, &["CONFIG", "RESETSTAT"])?;
         }
         let before = nodes.iter().map(cpu_us).sum::<Result<f64, String>>()?;
-        Ok(Look { sampler: Sampler::start(&nodes[0])?, nodes, before })
+        Ok(StatsCollector { sampler: Sampler::start(&nodes[0])?, nodes, before })
     }
 }
 
 /// Statistics of the nodes during one phase.
-pub struct Look {
+pub struct StatsCollector {
     nodes: Vec<Arc<dyn Node>>,
     before: f64,
     sampler: Sampler,
 }
 
-impl Look {
+impl StatsCollector {
     /// Returns the nodes' statistics since the start of the phase.
-    pub fn end(self) -> Result<Seen, String> {
+    pub fn end(self) -> Result<NodeStats, String> {
         let peak = self.sampler.end();
         let count = self.nodes.len() as f64;
-        let mut seen = Seen { peak, ..Seen::default() };
+        let mut seen = NodeStats { peak, ..NodeStats::default() };
         for node in &self.nodes {
-            let info = ask::<String>(node, &["INFO", "commandstats"])?;
+            let info = query::<String>(node, &["INFO", "commandstats"])?;
             for (command, calls) in calls(&info) {
                 *seen.calls.entry(command).or_default() += calls / count;
             }
-            let info = ask::<String>(node, &["INFO", "stats"])?;
+            let info = query::<String>(node, &["INFO", "stats"])?;
             seen.reads += number(&info, "total_reads_processed") / count;
         }
         let after = self.nodes.iter().map(cpu_us).sum::<Result<f64, String>>()?;
@@ -190,7 +190,7 @@ fn connect(node: &Arc<dyn Node>) -> Result<Connection, String> {
     client.get_connection_with_timeout(PATIENCE).map_err(|error| error.to_string())
 }
 
-pub(crate) fn ask<T: redis::FromRedisValue>(
+pub(crate) fn query<T: redis::FromRedisValue>(
     node: &Arc<dyn Node>,
     words: &[&str],
 ) -> Result<T, String> {
@@ -201,7 +201,7 @@ pub(crate) fn ask<T: redis::FromRedisValue>(
 }
 
 fn cpu_us(node: &Arc<dyn Node>) -> Result<f64, String> {
-    let info = ask::<String>(node, &["INFO", "cpu"])?;
+    let info = query::<String>(node, &["INFO", "cpu"])?;
     Ok((number(&info, "used_cpu_user") + number(&info, "used_cpu_sys")) * 1e6)
 }
 

@@ -130,7 +130,7 @@ fn work(arguments: Arguments) -> Result<(), String> {
         Some(Work::Report { run, chart }) => {
             let text = fs::read_to_string(&run).map_err(|error| error.to_string())?;
             let run = serde_json::from_str(&text).map_err(|error| error.to_string())?;
-            tell(&run, chart)
+            print_report(&run, chart)
         }
         Some(Work::Footprint { adapters, locks }) => {
             let report = block_on(footprint::report(&adapters, locks))?;
@@ -164,10 +164,10 @@ fn measure(arguments: &Measure) -> Result<(), String> {
         let text = serde_json::to_string_pretty(&run).map_err(|error| error.to_string())?;
         fs::write(file, text + "\n").map_err(|error| error.to_string())?;
     }
-    tell(&run, arguments.chart.clone())
+    print_report(&run, arguments.chart.clone())
 }
 
-fn tell(run: &Run, chart: Option<PathBuf>) -> Result<(), String> {
+fn print_report(run: &Run, chart: Option<PathBuf>) -> Result<(), String> {
     println!("{}", report::text(run));
     let Some(file) = chart else { return Ok(()) };
     fs::write(file, chart::svg(run)?).map_err(|error| error.to_string())
@@ -179,7 +179,7 @@ fn plan(arguments: &Measure) -> Result<Plan, String> {
         scenarios.retain(|scenario| QUICK_SCENARIOS.contains(&scenario.to_string().as_str()));
     }
     if !arguments.scenarios.is_empty() {
-        scenarios.retain(|scenario| arguments.scenarios.iter().any(|name| scenario.is_meant(name)));
+        scenarios.retain(|scenario| arguments.scenarios.iter().any(|name| scenario.matches(name)));
         if scenarios.is_empty() {
             return Err(format!("no scenario is called {}", arguments.scenarios.join(" or ")));
         }

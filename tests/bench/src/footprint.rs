@@ -9,7 +9,7 @@ use std::time::Duration;
 use redlatch_harness::live::adapter::{self, Adapter, AdapterCommand, Handle, Init, Options};
 use redlatch_harness::live::node::{Backend, Fsync, Node, Processes};
 
-use crate::arena::{ask, number};
+use crate::arena::{number, query};
 use crate::report::table::Table;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -61,7 +61,7 @@ async fn growth(command: &AdapterCommand, locks: u32, ending: Ending) -> Result<
     let node = Processes::new().without_clocks().fsync(Fsync::Never).start(1)?.remove(0);
     // The harness turns AOF timestamps on, and latency histograms would count as the locks' memory.
     for setting in ["aof-timestamp-enabled", "latency-tracking"] {
-        ask::<()>(&node, &["CONFIG", "SET", setting, "no"])?;
+        query::<()>(&node, &["CONFIG", "SET", setting, "no"])?;
     }
 
     let options = Options { max_ttl: TTL, ..Options::default() };
@@ -97,6 +97,6 @@ async fn release(client: &mut Adapter, lock: &Handle) -> Result<()> {
 }
 
 fn usage(node: &Arc<dyn Node>) -> Result<Usage> {
-    let info: String = ask(node, &["INFO", "memory", "persistence"])?;
+    let info: String = query(node, &["INFO", "memory", "persistence"])?;
     Ok(Usage { memory: number(&info, "used_memory"), log: number(&info, "aof_current_size") })
 }

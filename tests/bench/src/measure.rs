@@ -66,17 +66,18 @@ async fn measure<C: Client>(task: &Task) -> Outcome {
     let client = C::connect(&task.nodes).await?;
     match task.scenario.shape {
         Shape::Pairs { workers } => {
-            let crowd = Crowd { clients: vec![client.clone()], workers, resource: Resource::Each };
-            crowd.warm_up().await?;
-            conductor.say(&Line::Ready).await?;
-            let measured = crowd.measure(task, task.seconds).await;
-            conductor.say(&Line::Measured(Box::new(measured))).await?;
+            let group =
+                Workers { clients: vec![client.clone()], workers, resource: Resource::Each };
+            group.warm_up().await?;
+            conductor.send_line(&Line::Ready).await?;
+            let measured = group.measure(task, task.seconds).await;
+            conductor.send_line(&Line::Measured(Box::new(measured))).await?;
         }
         Shape::Held => {
             let locks = hold(&client).await?;
-            conductor.say(&Line::Ready).await?;
+            conductor.send_line(&Line::Ready).await?;
             let measured = watch(&client, &locks, task.seconds).await;
-            conductor.say(&Line::Measured(Box::new(measured))).await?;
+            conductor.send_line(&Line::Measured(Box::new(measured))).await?;
             drop(locks);
         }
         Shape::Contention { workers, clients } => {
@@ -87,17 +88,17 @@ async fn measure<C: Client>(task: &Task) -> Outcome {
                 }
             }
             let solo =
-                Crowd { clients: vec![client.clone()], workers: 1, resource: Resource::Shared };
+                Workers { clients: vec![client.clone()], workers: 1, resource: Resource::Shared };
             solo.warm_up().await?;
-            let crowd = Crowd { clients: all, workers, resource: Resource::Each };
-            crowd.warm_up().await?;
-            let crowd = Crowd { resource: Resource::Shared, ..crowd };
-            conductor.say(&Line::Ready).await?;
+            let group = Workers { clients: all, workers, resource: Resource::Each };
+            group.warm_up().await?;
+            let group = Workers { resource: Resource::Shared, ..group };
+            conductor.send_line(&Line::Ready).await?;
             let measured = solo.measure(task, task.seconds * SOLO_SHARE).await;
-            conductor.say(&Line::Measured(Box::new(measured))).await?;
-            let measured = crowd.measure(task, task.seconds).await;
-            conductor.say(&Line::Measured(Box::new(measured))).await?;
-            for own in crowd.clients.into_iter().skip(1) {
+            conductor.send_line(&Line::Measured(Box::new(measured))).await?;
+            let measured = group.measure(task, task.seconds).await;
+            conductor.send_line(&Line::Measured(Box::new(measured))).await?;
+            for own in group.clients.into_iter().skip(1) {
                 own.drain().await;
             }
         }
@@ -120,7 +121,7 @@ impl Conductor {
         Self { lines }
     }
 
-    async fn say(&mut self, line: &Line) -> Outcome {
+    async fn send_line(&mut self, line: &Line) -> Outcome {
         let text = serde_json::to_string(line).map_err(|error| error.to_string())?;
         let mut out = std::io::stdout().lock();
         writeln!(out, "{text}").and_then(|()| out.flush()).map_err(|error| error.to_string())?;
@@ -166,7 +167,7 @@ fn micros(duration: Duration) -> f64 {
 }
 
 /// A group of workers, with their clients and the resource that they lock.
-struct Crowd<C> {
+struct Workers<C> {
     clients: Vec<C>,
     workers: usize,
     resource: Resource,
@@ -245,7 +246,7 @@ struct Section {
     last: Mutex<Option<(usize, Instant)>>,
 }
 
-impl<C: Client> Crowd<C> {
+impl<C: Client> Workers<C> {
     /// Makes every worker lock its own resource repeatedly, for the warm-up time.
     async fn warm_up(&self) -> Outcome {
         let mut workers = JoinSet::new();

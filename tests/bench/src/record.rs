@@ -127,7 +127,7 @@ fn micros(nanos: u64) -> f64 {
 /// Average statistics of the reachable nodes in one phase.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Seen {
+pub struct NodeStats {
     /// The calls of each command, including calls inside scripts.
     pub calls: BTreeMap<String, f64>,
     /// The number of reads from a node's connections.
@@ -144,7 +144,7 @@ pub struct Phase {
     /// The subject's measurements.
     pub measured: Measured,
     /// The nodes' statistics.
-    pub seen: Seen,
+    pub seen: NodeStats,
 }
 
 /// One subject in one scenario in one round.

@@ -12,7 +12,7 @@ use redlatch_harness::live::node::{Backend, Processes};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use crate::arena::ask;
+use crate::arena::query;
 use crate::delay::NarrowLink;
 use crate::report::table::Table;
 use crate::run::{Launcher, Running};
@@ -107,7 +107,7 @@ fn measure(subject: &str, fault: Fault) -> Result<[String; 3], String> {
 
     let calls: Vec<Call> = process.read(Duration::ZERO)?;
     thread::sleep(SETTLE);
-    let left: Vec<String> = ask(node, &["KEYS", "bench:*"])?;
+    let left: Vec<String> = query(node, &["KEYS", "bench:*"])?;
 
     let failed = calls.iter().filter(|call| !call.is_granted).count();
     let hit =

@@ -74,8 +74,8 @@ fn is_slow(subject: &str, scenario: &Scenario) -> bool {
         || is_peer && (subject != "rslock" || scenario.is_faulty())
 }
 
-/// Runs the whole plan, and calls `tell` with each record.
-pub fn run(plan: &Plan, mut tell: impl FnMut(&Record)) -> Result<Run, String> {
+/// Runs the whole plan, and calls `on_record` with each record.
+pub fn run(plan: &Plan, mut on_record: impl FnMut(&Record)) -> Result<Run, String> {
     let arena = Arena::start()?;
     let mut run = Run {
         started_unix: SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs()),
@@ -108,7 +108,7 @@ pub fn run(plan: &Plan, mut tell: impl FnMut(&Record)) -> Result<Run, String> {
                 for phase in &record.phases {
                     ours += phase.measured.cpu_us + phase.seen.cpu_us * scenario.nodes as f64;
                 }
-                tell(&record);
+                on_record(&record);
                 run.records.push(record);
             }
         }
@@ -169,15 +169,15 @@ fn conduct(
         Line::Ready => {}
         Line::Measured(_) => return Err("it measured before it was told to".to_owned()),
     }
-    arena.harm(&task.scenario)?;
+    arena.inject_faults(&task.scenario)?;
     for _ in 0..task.scenario.phases() {
-        let look = arena.look(&task.scenario)?;
+        let collector = arena.start_stats(&task.scenario)?;
         process.go_on()?;
         let measured = match process.read(length)? {
             Line::Measured(measured) => *measured,
             Line::Ready => return Err("it was ready twice".to_owned()),
         };
-        let seen = look.end()?;
+        let seen = collector.end()?;
         phases.push(Phase { measured, seen });
     }
     // Heal first, so that the subject finishes its background work on healthy nodes.

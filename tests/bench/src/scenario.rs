@@ -88,7 +88,7 @@ impl Scenario {
 
     /// Returns `true` if `filter` is this scenario's name, or a prefix of it that ends at a dash.
     #[must_use]
-    pub fn is_meant(&self, filter: &str) -> bool {
+    pub fn matches(&self, filter: &str) -> bool {
         let name = self.to_string();
         let rest = name.strip_prefix(filter);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))

@@ -1,7 +1,7 @@
 //! Reports and charts of runs: a recorded one, and small ones with round numbers.
 
 use redlatch_bench::chart;
-use redlatch_bench::record::{Contention, Line, Measured, Phase, Record, Run, Seen, Spread};
+use redlatch_bench::record::{Contention, Line, Measured, NodeStats, Phase, Record, Run, Spread};
 use redlatch_bench::report::{self, Ratio, figure, figures, ratio};
 use redlatch_bench::scenario::Scenario;
 
@@ -26,7 +26,7 @@ fn record(round: usize, subject: &str, p50: f64) -> Record {
         ..Measured::default()
     };
     let calls = [("set".to_owned(), 2_000.0), ("evalsha".to_owned(), 2_000.0)];
-    let seen = Seen { calls: calls.into(), reads: 1_000.0, ..Seen::default() };
+    let seen = NodeStats { calls: calls.into(), reads: 1_000.0, ..NodeStats::default() };
     Record {
         round,
         scenario: scenario("one"),
@@ -51,7 +51,7 @@ fn the_beginning_of_a_name_up_to_a_dash_means_all_that_begin_so() {
     let meant = |filter: &str| {
         Scenario::all()
             .iter()
-            .filter(|it| it.is_meant(filter))
+            .filter(|it| it.matches(filter))
             .map(Scenario::to_string)
             .collect::<Vec<_>>()
     };
@@ -131,7 +131,7 @@ fn contention_is_measured_against_one_worker_after_the_other() {
         ..Measured::default()
     };
     let calls = [("set".to_owned(), 1_000.0), ("evalsha".to_owned(), 1_000.0)];
-    let seen = Seen { calls: calls.into(), ..Seen::default() };
+    let seen = NodeStats { calls: calls.into(), ..NodeStats::default() };
     let record = Record {
         scenario: scenario("contention-8"),
         phases: vec![solo, Phase { measured, seen }],

@@ -68,7 +68,7 @@ impl Watched {
         eventually("the replica follows", async || synced()).await;
         let sentinels = Sentinels::start(3, SENTINEL_PASSWORD, &servers[0], PASSWORD);
         let watched = Self { sentinels, servers };
-        let known = || watched.ask::<Vec<Value>>("REPLICAS").is_ok_and(|them| them.len() == 1);
+        let known = || watched.query::<Vec<Value>>("REPLICAS").is_ok_and(|them| them.len() == 1);
         eventually("the replica is known", async || known()).await;
         watched
     }
@@ -77,13 +77,13 @@ impl Watched {
         sentinel_url(&self.sentinels.hosts())
     }
 
-    fn ask<T: redis::FromRedisValue>(&self, question: &str) -> redis::RedisResult<T> {
+    fn query<T: redis::FromRedisValue>(&self, question: &str) -> redis::RedisResult<T> {
         self.sentinels.try_query(SENTINEL_PASSWORD, &[question, Sentinels::MASTER])
     }
 
     /// Begins a failover to the replica.
     async fn fail_over(&self) {
-        let begun = || self.ask::<()>("FAILOVER").is_ok();
+        let begun = || self.query::<()>("FAILOVER").is_ok();
         eventually("the failover begins", async || begun()).await;
     }
 

@@ -30,6 +30,6 @@ fn a_lock_works_within_one_slot_of_a_redis_cluster() {
     let mut node = Node::on(server);
     let pair = ["{order:7}:stock", "{order:7}:invoice"];
     for op in [acquire(token(1, 1), MINUTE), extend(token(1, 1)), release(token(1, 1))] {
-        assert!(matches!(node.ask_about(&pair, Dialect::SCRIPTS, op), Reply::Accepted { .. }));
+        assert!(matches!(node.send_op_for(&pair, Dialect::SCRIPTS, op), Reply::Accepted { .. }));
     }
 }

@@ -46,11 +46,11 @@ impl Node {
     }
 
     /// Sends `op` for [`KEY`].
-    fn ask(&mut self, op: Op) -> Reply {
-        self.ask_about(&[KEY], Dialect::SCRIPTS, op)
+    fn send_op(&mut self, op: Op) -> Reply {
+        self.send_op_for(&[KEY], Dialect::SCRIPTS, op)
     }
 
-    fn ask_about(&mut self, names: &[&str], dialect: Dialect, op: Op) -> Reply {
+    fn send_op_for(&mut self, names: &[&str], dialect: Dialect, op: Op) -> Reply {
         let mut args = encode(names, dialect, &op, Form::Sha1);
         let names = bytes(names);
         let wire = Wire::new(Keys::new(&names).expect("names"), dialect).expect("a wire");

@@ -16,8 +16,8 @@ fn a_script_that_the_server_lacks_is_sent_once_and_named_from_then_on() {
     let mut node = Node::start();
     for round in 1..=2 {
         for attempt in 1..=3 {
-            assert_eq!(node.ask(acquire_unfenced(token(1, attempt))), APPLIED);
-            assert_eq!(node.ask(release(token(1, attempt))), APPLIED);
+            assert_eq!(node.send_op(acquire_unfenced(token(1, attempt))), APPLIED);
+            assert_eq!(node.send_op(release(token(1, attempt))), APPLIED);
         }
         let stats: String = node.server.query(&["INFO", "commandstats"]);
         assert!(stats.contains(&format!("cmdstat_eval:calls={}", 2 * round)), "{stats}");

@@ -33,7 +33,7 @@ async fn a_lock_is_renewed_for_hours_and_lost_in_time() {
     let renewals = network.commands() / 3;
     assert!((1_700..2_000).contains(&renewals), "{renewals}");
 
-    network.strike(Fault::Hang, HOUR);
+    network.apply_fault(Fault::Hang, HOUR);
     let cut_off = Instant::now();
     assert_eq!(guard.lost().await, Loss::Expired);
     let held_for = cut_off.elapsed();

@@ -80,7 +80,7 @@ impl Network {
         (builder.build().expect("a client"), network)
     }
 
-    pub(crate) fn strike(&self, fault: Fault, length: Duration) {
+    pub(crate) fn apply_fault(&self, fault: Fault, length: Duration) {
         let mut state = self.state();
         match fault {
             Fault::Hang => state.hangs_until = Instant::now() + length,

@@ -82,7 +82,7 @@ async fn no_call_fails_and_no_lock_is_lost_or_stays_if_the_wait_and_the_ttl_cove
         let calls = load.start(&redlatch);
         for length in lengths {
             sleep(ms(200)).await;
-            network.strike(fault, *length);
+            network.apply_fault(fault, *length);
             sleep(*length).await;
         }
         let back_at = Instant::now();
@@ -107,7 +107,7 @@ async fn a_queued_call_hears_of_an_outage_when_its_wait_ends_and_sends_nothing()
     for (wait, limit) in [(Duration::ZERO, 2 * NODE_TIMEOUT), (ms(2_000), ms(2_000))] {
         let (redlatch, network) = Network::start(3, NARROW);
         redlatch.using("first", TTL, async |_| ()).await.expect("a free lock");
-        network.strike(Fault::Hang, ms(4_000));
+        network.apply_fault(Fault::Hang, ms(4_000));
 
         // These calls start arriving before the outage is noticed, and continue long after.
         let (ahead, load) = (Load { prefix: "ahead:", ..BURST }, Load { calls: 1_500, ..STEADY });
@@ -128,7 +128,7 @@ async fn a_queued_call_hears_of_an_outage_when_its_wait_ends_and_sends_nothing()
 async fn a_queued_call_with_few_attempts_hears_of_an_outage_when_these_would_have_ended() {
     let (redlatch, network) = Network::start(1, NARROW);
     redlatch.using("first", TTL, async |_| ()).await.expect("a free lock");
-    network.strike(Fault::Hang, ms(12_000));
+    network.apply_fault(Fault::Hang, ms(12_000));
     let _ahead = BURST.start(&redlatch);
     sleep(ms(2_000)).await;
 
@@ -142,7 +142,7 @@ async fn a_queued_call_with_few_attempts_hears_of_an_outage_when_these_would_hav
 async fn a_client_comes_back_if_its_callers_give_up_after_a_second() {
     let (redlatch, network) = Network::start(1, NARROW);
     redlatch.using("first", TTL, async |_| ()).await.expect("a free lock");
-    network.strike(Fault::Hang, ms(7_000));
+    network.apply_fault(Fault::Hang, ms(7_000));
 
     let call = |number| {
         let redlatch = redlatch.clone();
@@ -164,7 +164,7 @@ async fn a_pause_of_less_than_two_node_timeouts_fails_no_queued_call() {
     let (redlatch, network) = Network::start(1, NARROW);
     let calls = Load { wait: Duration::ZERO, ..BURST }.start(&redlatch);
     sleep(ms(200)).await;
-    network.strike(Fault::Hang, ms(800));
+    network.apply_fault(Fault::Hang, ms(800));
 
     // Two windows of attempts are in flight during the pause, and get no second attempt.
     let failed = calls.join_all().await.iter().filter(|call| call.result.is_err()).count();

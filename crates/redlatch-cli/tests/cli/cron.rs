@@ -29,7 +29,7 @@ fn a_job_below_its_own_lock_fails_and_is_not_done() {
         &["job", "--wait 0 --exit-if-running 0 job"],
         &["--shared job", "--wait 0 --exit-if-running 0 job"],
     ] {
-        nested(&cluster, levels).with_code(75).saying("locks are not re-entrant");
+        nested(&cluster, levels).with_code(75).assert_stderr_contains("locks are not re-entrant");
         run(&cluster.urls(), ["status", "job"]).with_code(1);
     }
 }
@@ -76,7 +76,9 @@ fn a_job_that_cannot_be_marked_quotes_the_server() {
     let mut job = started(&cluster, &["run", "--once", "10m", "job"], "echo started; cat");
     cluster[0].command(&["CONFIG", "SET", "maxmemory", "1"]);
     drop(job.stdin());
-    job.end().with_code(0).saying(&format!("when its lock expires; {}: OOM", cluster[0].addr()));
+    job.end()
+        .with_code(0)
+        .assert_stderr_contains(&format!("when its lock expires; {}: OOM", cluster[0].addr()));
 }
 
 #[test]
@@ -92,10 +94,10 @@ fn only_a_busy_lock_is_skipped_in_silence() {
     for node in cluster.iter() {
         node.command(&["SET", "record", "never expires"]);
     }
-    skip("record").with_code(75).saying("record");
+    skip("record").with_code(75).assert_stderr_contains("record");
 
     nested(&cluster, &["--once 10m done"]).with_code(0);
-    skip("done").with_code(75).saying("finished");
+    skip("done").with_code(75).assert_stderr_contains("finished");
 
     cluster[0].kill();
     cluster[2].command(&["DEL", "record"]);
@@ -103,7 +105,9 @@ fn only_a_busy_lock_is_skipped_in_silence() {
 
     cluster[1].kill();
     for name in ["busy", "free"] {
-        skip(name).with_code(69).saying(&format!("the command was not run: cannot lock {name}"));
+        skip(name)
+            .with_code(69)
+            .assert_stderr_contains(&format!("the command was not run: cannot lock {name}"));
     }
 }
 
@@ -111,13 +115,15 @@ fn only_a_busy_lock_is_skipped_in_silence() {
 fn a_capital_m_gets_a_warning_and_stays_months() {
     let cluster = Cluster::start(1);
     let warning = "M in 10M means months; write 10m for minutes, or 10months";
-    nested(&cluster, &["--quiet --once 10M job"]).with_code(0).saying(warning);
+    nested(&cluster, &["--quiet --once 10M job"]).with_code(0).assert_stderr_contains(warning);
     assert!(cluster[0].pttl_ms("job") > Some(300 * 86_400_000));
     assert_eq!(nested(&cluster, &["--once 10months other"]).with_code(0).stderr, "");
 
     let file = cluster[0].directory().join("months.toml");
     std::fs::write(&file, "ttl = '10M'").expect("a file");
-    nested(&cluster, &[&format!("--config {} lock", file.display())]).with_code(0).saying(warning);
+    nested(&cluster, &[&format!("--config {} lock", file.display())])
+        .with_code(0)
+        .assert_stderr_contains(warning);
 }
 
 #[test]
@@ -128,6 +134,8 @@ fn a_lease_that_is_not_found_names_the_prefix_and_the_nodes() {
 
     for verb in ["extend", "release"] {
         let ended = run_with_input(&nodes, &[verb], &lease).with_code(76);
-        ended.saying("no key prefix").saying(&cluster[0].addr().to_string());
+        ended
+            .assert_stderr_contains("no key prefix")
+            .assert_stderr_contains(&cluster[0].addr().to_string());
     }
 }

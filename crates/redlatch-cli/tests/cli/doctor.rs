@@ -11,7 +11,7 @@ fn safe() -> RedisServer {
     RedisServer::builder().args(SAFE).start()
 }
 
-fn examine(nodes: &[String], args: &[&str]) -> Ended {
+fn run_doctor(nodes: &[String], args: &[&str]) -> Ended {
     run(nodes, ["doctor", "--json"].iter().chain(args))
 }
 
@@ -39,7 +39,7 @@ fn kinds(ended: &Ended, node: &str) -> Vec<String> {
 /// Asserts that the only node has exactly the `expected` diagnostics.
 #[track_caller]
 fn assert_found(server: &RedisServer, url: &str, args: &[&str], expected: &[&str]) -> Ended {
-    let ended = examine(&[url.to_owned()], args);
+    let ended = run_doctor(&[url.to_owned()], args);
     assert_eq!(kinds(&ended, &server.addr().to_string()), expected, "{ended:?}");
     ended.with_code(if expected.is_empty() { 0 } else { 1 })
 }
@@ -50,7 +50,7 @@ fn the_servers_of_the_compose_file_are_well() {
     let (_, command) = file.split_once("command: redis-server ").expect("the command");
     let args: Vec<_> = command.lines().next().expect("a line").split_whitespace().collect();
     let cluster = Cluster::start_with(5, |_, builder| builder.args(&args));
-    let ended = examine(&cluster.urls(), &[]).with_code(0);
+    let ended = run_doctor(&cluster.urls(), &[]).with_code(0);
     assert_eq!(diagnostics(&ended), []);
 }
 
@@ -72,12 +72,12 @@ fn three_good_nodes_are_well() {
 #[test]
 fn nodes_for_tests_are_no_reason_for_a_warning() {
     let cluster = Cluster::start(3);
-    let ended = examine(&cluster.urls(), &[]).with_code(0);
+    let ended = run_doctor(&cluster.urls(), &[]).with_code(0);
     assert_eq!(diagnostics(&ended), [("test_nodes".to_owned(), None)], "{ended:?}");
     // If one node is persistent, the other nodes may just not be configured yet.
     let safe = safe();
     let urls = [cluster[0].url(), cluster[1].url(), safe.url()];
-    let kinds = diagnostics(&examine(&urls, &[]).with_code(1));
+    let kinds = diagnostics(&run_doctor(&urls, &[]).with_code(1));
     assert!(kinds.iter().all(|(kind, _)| kind == "not_persistent"), "{kinds:?}");
 }
 
@@ -85,7 +85,7 @@ fn nodes_for_tests_are_no_reason_for_a_warning() {
 fn its_json_has_the_documented_fields() {
     let cluster = Cluster::start_with(3, |_, builder| builder.args(SAFE));
     cluster[2].kill();
-    let ended = examine(&cluster.urls(), &[]).with_code(1);
+    let ended = run_doctor(&cluster.urls(), &[]).with_code(1);
     let json = ended.json();
     assert_eq!(json["version"], 1);
     let (node, dead) = (&json["nodes"][0], &json["nodes"][2]);
@@ -199,7 +199,7 @@ fn a_node_with_a_replica_is_found_and_so_is_a_replica() {
 #[test]
 fn a_server_with_two_addresses_is_found() {
     let (server, other) = (safe(), safe());
-    let ended = examine(&[server.url(), server.unix_url(), other.url()], &[]).with_code(1);
+    let ended = run_doctor(&[server.url(), server.unix_url(), other.url()], &[]).with_code(1);
     let found = diagnostics(&ended);
     let [(kind, Some(node))] = found.as_slice() else { panic!("{ended:?}") };
     assert_eq!(kind, "same_server");
@@ -217,7 +217,7 @@ fn nodes_that_are_down_or_hang_are_found_in_bounded_time() {
     let cluster = Cluster::start_with(3, |_, builder| builder.args(SAFE));
     cluster[0].kill();
     cluster[1].pause();
-    let ended = examine(&cluster.urls(), &[]).with_code(1);
+    let ended = run_doctor(&cluster.urls(), &[]).with_code(1);
     for node in cluster.iter().take(2) {
         assert_eq!(kinds(&ended, &node.addr().to_string()), ["unreachable"], "{ended:?}");
     }
@@ -237,7 +237,7 @@ fn a_node_that_takes_too_long_to_answer_is_found() {
 fn an_even_number_of_nodes_is_advised_against_and_nothing_more() {
     for (count, kind) in [(1, Some("one_node")), (2, Some("even_count")), (3, None)] {
         let cluster = Cluster::start_with(count, |_, builder| builder.args(SAFE));
-        let ended = examine(&cluster.urls(), &[]).with_code(0);
+        let ended = run_doctor(&cluster.urls(), &[]).with_code(0);
         let expected: Vec<_> = kind.map(|kind| (kind.to_owned(), None)).into_iter().collect();
         assert_eq!(diagnostics(&ended), expected, "{ended:?}");
     }

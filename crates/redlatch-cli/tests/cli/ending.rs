@@ -6,9 +6,10 @@ use rustix::process::Signal;
 use crate::support::{SHORT_TTL, is_free, started};
 
 /// A script that cleans up and exits on SIGTERM.
-const OBEDIENT: &str = "trap 'echo TERM; exit 0' TERM; echo started; while :; do sleep 0.01; done";
+const EXITS_ON_TERM: &str =
+    "trap 'echo TERM; exit 0' TERM; echo started; while :; do sleep 0.01; done";
 /// A script that keeps running after SIGTERM.
-const DEAF: &str = "trap 'echo TERM' TERM; echo started; while :; do sleep 0.01; done";
+const IGNORES_TERM: &str = "trap 'echo TERM' TERM; echo started; while :; do sleep 0.01; done";
 
 /// Applies the fault `how` to three of the five nodes.
 fn break_majority(cluster: &Cluster, how: impl Fn(&redlatch_tests::RedisServer)) {
@@ -18,7 +19,8 @@ fn break_majority(cluster: &Cluster, how: impl Fn(&redlatch_tests::RedisServer))
 #[test]
 fn a_command_whose_lock_is_lost_is_told_to_end() {
     let cluster = Cluster::start(5);
-    let running = started(&cluster, &["run", "--ttl", SHORT_TTL, "--grace", "9s", "job"], OBEDIENT);
+    let running =
+        started(&cluster, &["run", "--ttl", SHORT_TTL, "--grace", "9s", "job"], EXITS_ON_TERM);
     break_majority(&cluster, |node| node.kill());
     // Redlatch exits with 76 regardless of the command's exit code.
     let ended = running.end().with_code(76);
@@ -30,7 +32,8 @@ fn a_command_whose_lock_is_lost_is_told_to_end() {
 #[test]
 fn a_command_that_does_not_end_is_killed() {
     let cluster = Cluster::start(5);
-    let running = started(&cluster, &["run", "--ttl", SHORT_TTL, "--grace", "5s", "job"], DEAF);
+    let running =
+        started(&cluster, &["run", "--ttl", SHORT_TTL, "--grace", "5s", "job"], IGNORES_TERM);
     break_majority(&cluster, |node| node.pause());
     let ended = running.end().with_code(76);
     assert_eq!(ended.stdout, "TERM\n");
@@ -40,7 +43,8 @@ fn a_command_that_does_not_end_is_killed() {
 #[test]
 fn a_lock_whose_keys_are_somebody_elses_is_lost_and_left_to_them() {
     let cluster = Cluster::start(5);
-    let running = started(&cluster, &["run", "--ttl", SHORT_TTL, "--grace", "9s", "job"], OBEDIENT);
+    let running =
+        started(&cluster, &["run", "--ttl", SHORT_TTL, "--grace", "9s", "job"], EXITS_ON_TERM);
     break_majority(&cluster, |node| drop(node.command(&["SET", "job", "other"])));
     assert_eq!(running.end().with_code(76).stdout, "TERM\n");
     assert_eq!(cluster.holds("job", "other"), 3);
@@ -52,7 +56,7 @@ fn a_command_is_ended_when_the_lock_was_held_for_as_long_as_is_allowed() {
     let running = started(
         &cluster,
         &["run", "--ttl", SHORT_TTL, "--max-hold", "12s", "--grace", "9s", "job"],
-        OBEDIENT,
+        EXITS_ON_TERM,
     );
     let ended = running.end().with_code(76);
     assert_eq!(ended.stdout, "TERM\n");

@@ -75,7 +75,9 @@ fn a_lease_file_is_a_regular_file() {
     for args in
         [&["acquire", "--lease-file", pipe, "report"][..], &["release", "--lease-file", pipe]]
     {
-        run(&cluster.urls(), args).with_code(74).saying("not a regular file of yours");
+        run(&cluster.urls(), args)
+            .with_code(74)
+            .assert_stderr_contains("not a regular file of yours");
     }
     #[cfg(target_os = "linux")]
     if rustix::process::geteuid().is_root() {
@@ -152,7 +154,7 @@ fn a_lease_that_nodes_have_forgotten_is_lost() {
     }
     run_with_input(&nodes, &["extend"], &lease)
         .with_code(76)
-        .saying("most nodes do not have it any more");
+        .assert_stderr_contains("most nodes do not have it any more");
 }
 
 #[test]
@@ -164,9 +166,9 @@ fn a_lease_is_not_harmed_when_too_few_nodes_extend_it() {
     cluster[1].pause();
     let ended = run_with_input(&nodes, &["extend", "--node-timeout", "500ms"], &lease)
         .with_code(69)
-        .saying("was not renewed, and expires in");
+        .assert_stderr_contains("was not renewed, and expires in");
     assert_eq!(ended.stdout, "");
-    run_with_input(&nodes, &["status"], "").with_code(64).saying("RESOURCE");
+    run_with_input(&nodes, &["status"], "").with_code(64).assert_stderr_contains("RESOURCE");
     cluster[0].resume();
     cluster[1].resume();
     assert!(cluster.holds("job", word(&lease, "token")) >= 2);
@@ -195,7 +197,7 @@ fn a_release_that_is_not_confirmed_tells_when_the_lock_is_free() {
     cluster[1].kill();
     run_with_input(&nodes, &["release", "--node-timeout", "500ms"], &lease)
         .with_code(69)
-        .saying("it is free in");
+        .assert_stderr_contains("it is free in");
 }
 
 #[test]
@@ -228,7 +230,9 @@ fn a_lease_that_cannot_be_written_is_given_back() {
         let full = fs::OpenOptions::new().write(true).open("/dev/full").expect("a full disk");
         let mut command = redlatch(&cluster.urls(), ["acquire", "job"]);
         command.stdout(full);
-        crate::support::ended(command).with_code(74).saying("cannot write to standard output");
+        crate::support::ended(command)
+            .with_code(74)
+            .assert_stderr_contains("cannot write to standard output");
         assert!(is_free(&cluster, "job"));
     }
 }

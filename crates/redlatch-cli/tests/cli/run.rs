@@ -230,7 +230,7 @@ fn the_restart_guard_and_declare_fresh_go_together() {
     let cluster = Cluster::start(3);
     let flags = ["run", "--restart-guard", "10m", "--wait", "0"];
     let guarded = || flags.iter().copied().chain(["job", "--", "echo", "ran"]);
-    run(&cluster.urls(), guarded()).with_code(69).saying("try again in");
+    run(&cluster.urls(), guarded()).with_code(69).assert_stderr_contains("try again in");
     cluster.command(&["FLUSHALL"]);
     let fresh = run(&cluster.urls(), ["declare-fresh"]).with_code(0);
     assert_eq!(fresh.stdout.lines().count(), 3, "{fresh:?}");

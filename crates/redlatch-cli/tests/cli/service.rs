@@ -104,7 +104,7 @@ fn a_worker_of_a_failed_leader_is_killed_if_it_does_not_stop_and_a_daemon_lives_
     assert!(is_free(&cluster, "job"));
 
     writeln!(input).unwrap();
-    assert_eq!(running.end().with_code(3).saying("killing it").stdout, "alive\n");
+    assert_eq!(running.end().with_code(3).assert_stderr_contains("killing it").stdout, "alive\n");
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn with_the_flag_the_workers_get_a_signal_only_when_the_command_has_ended() {
     let mut stopped = [running.line(), running.line()];
     stopped.sort();
     assert_eq!(stopped, ["daemon", "worker"]);
-    running.end().with_code(0).saying("elected");
+    running.end().with_code(0).assert_stderr_contains("elected");
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn a_job_that_an_alarm_has_cut_short_is_not_done() {
     let script = "trap 'exit 0' ALRM; echo started; while :; do sleep 0.01; done";
     let running = started(&cluster, &["run", "--once=1h", "job"], script);
     running.signal(Signal::ALARM);
-    running.end().with_code(142).saying("not done");
+    running.end().with_code(142).assert_stderr_contains("not done");
 }
 
 #[test]
@@ -237,22 +237,22 @@ fn an_operator_learns_which_settings_are_used() {
     };
 
     let origin = r#"redlatch.toml; key prefix "a:""#;
-    with("status -v --key-prefix=a: job", &[]).saying(origin);
+    with("status -v --key-prefix=a: job", &[]).assert_stderr_contains(origin);
     assert!(with("doctor --key-prefix=a:", &[]).stdout.contains(origin));
     let report = with("doctor --json --config=/dev/null --key-prefix=a:", &[]).json();
     assert_eq!([&report["config"], &report["key_prefix"]], ["/dev/null", "a:"]);
 
     let guess = [("REDLATCH_KEY_PREFIX", "a:")];
-    with("status job", &guess).saying(r#"has no effect, so the key prefix is """#);
+    with("status job", &guess).assert_stderr_contains(r#"has no effect, so the key prefix is """#);
     assert_eq!(with("status --key-prefix=a: job", &guess).stderr, "");
 
     // Not even root can search this folder.
     let folder = cluster[0].directory().join("loop");
     symlink(&folder, &folder).unwrap();
     let home = [("REDLATCH_CONFIG", ""), ("XDG_CONFIG_HOME", folder.to_str().unwrap())];
-    with("status job", &home).saying("cannot look for");
+    with("status job", &home).assert_stderr_contains("cannot look for");
 
     let address = cluster[0].url().replace("//", "//:sesame\n@");
     let refused = with("status job", &[("REDLATCH_NODES", &address)]).with_code(64);
-    assert!(!refused.saying("line break").stderr.contains("sesame"));
+    assert!(!refused.assert_stderr_contains("line break").stderr.contains("sesame"));
 }

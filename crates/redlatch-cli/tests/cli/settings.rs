@@ -135,7 +135,9 @@ fn all_documented_keys_are_known_and_others_are_refused_by_name() {
     for (text, expected) in cases {
         let path = file(server, "wrong.toml", text);
         let path = path.to_str().expect("a path in UTF-8");
-        let ended = acquire(&["--config", path, "report"], &[]).with_code(64).saying(expected);
+        let ended = acquire(&["--config", path, "report"], &[])
+            .with_code(64)
+            .assert_stderr_contains(expected);
         assert!(ended.stderr.starts_with("redlatch: "), "{ended:?}");
         assert!(!ended.stderr.contains("sesame"), "{ended:?}");
     }
@@ -147,6 +149,8 @@ fn a_file_that_was_named_must_exist() {
         (&["--config", "/nonexistent/file", "report"][..], &[][..]),
         (&["report"], &[("REDLATCH_CONFIG", "/nonexistent/file")]),
     ] {
-        acquire(args, environment).with_code(64).saying("/nonexistent/file: cannot be read");
+        acquire(args, environment)
+            .with_code(64)
+            .assert_stderr_contains("/nonexistent/file: cannot be read");
     }
 }

@@ -9,7 +9,7 @@ use crate::support::{eventually, is_free, program, redlatch, run, start, start_s
 ///
 /// On standard error, the shell also reports `sleep` children that receive the same signals. They
 /// must not dump core.
-const TALKATIVE: &str = "
+const PRINTS_SIGNALS: &str = "
     ulimit -c 0
     for name in HUP INT QUIT USR1 USR2 CONT WINCH; do trap \"echo $name\" $name; done
     trap 'echo TERM; exit 3' TERM
@@ -19,7 +19,7 @@ const TALKATIVE: &str = "
 #[test]
 fn every_signal_is_passed_on_once() {
     let cluster = Cluster::start(3);
-    let mut running = started(&cluster, &["run", "job"], TALKATIVE);
+    let mut running = started(&cluster, &["run", "job"], PRINTS_SIGNALS);
     let signals = [
         (Signal::HUP, "HUP"),
         (Signal::INT, "INT"),
@@ -56,7 +56,7 @@ fn a_command_that_a_signal_ends_is_told_by_its_code_and_its_lock_is_released() {
 #[test]
 fn an_interrupt_of_the_whole_process_group_comes_once_and_releases_the_lock() {
     let cluster = Cluster::start(3);
-    let mut running = started(&cluster, &["run", "job"], TALKATIVE);
+    let mut running = started(&cluster, &["run", "job"], PRINTS_SIGNALS);
     let group = || rustix::process::kill_process_group(running.pid(), Signal::INT);
     group().expect("a process group");
     running.wait_for("INT");

@@ -51,7 +51,7 @@ pub(crate) fn program<S: AsRef<OsStr>>(
 
 /// Builds a command with piped output and the test settings.
 pub(crate) fn bare(program: &str) -> Command {
-    let mut command = heeding_signals(program);
+    let mut command = with_default_signals(program);
     for name in ["NODES", "CONFIG", "RESOURCE", "FENCE", "KEY_PREFIX"] {
         command.env_remove(format!("REDLATCH_{name}"));
     }
@@ -64,7 +64,7 @@ pub(crate) fn bare(program: &str) -> Command {
 
 /// Builds a command with default signal dispositions, even if the tests inherited ignored signals,
 /// as under nohup or in a script's background job.
-fn heeding_signals(program: &str) -> Command {
+fn with_default_signals(program: &str) -> Command {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
@@ -117,7 +117,7 @@ impl Ended {
 
     /// Checks that the standard error contains `text`.
     #[track_caller]
-    pub(crate) fn saying(self, text: &str) -> Self {
+    pub(crate) fn assert_stderr_contains(self, text: &str) -> Self {
         assert!(self.stderr.contains(text), "no {text:?}: {self:#?}");
         self
     }

@@ -74,7 +74,7 @@ fn bad_usage_has_a_code_of_its_own_and_asks_no_node() {
     // `--quiet` hides runtime messages, but not usage errors.
     run(&nodes, ["run", "-q", "--ttl", "101y", "report", "--", "true"])
         .with_code(64)
-        .saying("1 ms to 100 years");
+        .assert_stderr_contains("1 ms to 100 years");
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn a_job_that_a_signal_has_stopped_is_not_done_although_it_exits_with_0() {
         let job = unique_resource("report");
         let running = started(&cluster, &["run", "--once", "10m", &job], script);
         signals.iter().for_each(|signal| running.signal(*signal));
-        running.end().with_code(128 + signals[0].as_raw()).saying("it is not done");
+        running.end().with_code(128 + signals[0].as_raw()).assert_stderr_contains("it is not done");
         assert!(is_free(&cluster, &job));
     }
 }

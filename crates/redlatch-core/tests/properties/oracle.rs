@@ -44,7 +44,7 @@ pub(crate) struct Oracle {
     /// For each node: the nonce that the lock has queued there and not yet withdrawn.
     queued: [Option<[u8; 16]>; MAX_NODES],
     /// The nodes that have sent a notification since the latest attempt began.
-    called: [bool; MAX_NODES],
+    notified: [bool; MAX_NODES],
     /// The wait between two attempts.
     wait: Option<Wait>,
     /// The driver has just subscribed to a majority, which immediately ends a wait in the queues.
@@ -53,7 +53,7 @@ pub(crate) struct Oracle {
     /// The latest attempt began before it was due.
     is_early: bool,
     /// The latest attempt began after notifications from a majority.
-    is_called: bool,
+    was_notified: bool,
     /// Everything was drained after every input so far.
     is_tidy: bool,
 }
@@ -69,7 +69,7 @@ struct Wait {
     floor: u64,
     /// The lock waits in the queues, and can be notified.
     queues: bool,
-    called: [bool; MAX_NODES],
+    notified: [bool; MAX_NODES],
 }
 
 /// The history of one token.
@@ -101,7 +101,7 @@ struct Node {
     lives_until: u64,
     /// The node has since replied that the token is not in its key.
     freed: bool,
-    said: Option<Said>,
+    said: Option<Vote>,
     /// The upper bound of the node's promise, counting every acceptance that it ever sent (R1).
     promised_at_most: u64,
     /// The lower bound, counting only the replies that must count: before the grant, the first
@@ -139,12 +139,12 @@ struct Ballot {
 struct Extension {
     deadline: u64,
     asked: [bool; MAX_NODES],
-    said: [Option<Said>; MAX_NODES],
+    said: [Option<Vote>; MAX_NODES],
 }
 
 /// The reply to a command that counts as a vote: the first definite reply, or else unknown (R7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Said {
+enum Vote {
     Accepted,
     Rejected,
     Unknown,
@@ -180,8 +180,8 @@ impl Oracle {
     pub(crate) fn acquire_began(&mut self, now: u64, nonce: [u8; 16]) {
         self.nonce = nonce;
         self.acquire = Some((now, self.tokens.len()));
-        self.called = [false; MAX_NODES];
-        (self.wait, self.is_early, self.is_called) = (None, false, false);
+        self.notified = [false; MAX_NODES];
+        (self.wait, self.is_early, self.was_notified) = (None, false, false);
     }
 
     pub(crate) fn position_set(&mut self, position: Option<QueuePosition>) {
@@ -199,11 +199,11 @@ impl Oracle {
     }
 
     /// Records a notification from `node`.
-    pub(crate) fn on_call(&mut self, node: usize) {
+    pub(crate) fn on_notification(&mut self, node: usize) {
         if node < self.setup.nodes {
-            self.called[node] = true;
+            self.notified[node] = true;
             if let Some(wait) = &mut self.wait {
-                wait.called[node] = true;
+                wait.notified[node] = true;
             }
         }
     }
@@ -217,7 +217,7 @@ impl Oracle {
 
     /// Returns `true` if the latest input subscribed the lock to a majority, so that the next
     /// attempt is due (R18).
-    pub(crate) fn is_due_at_once(&mut self) -> bool {
+    pub(crate) fn is_due_immediately(&mut self) -> bool {
         self.listening &= self.wait.as_ref().is_some_and(|wait| wait.queues);
         self.listening
     }
@@ -225,28 +225,28 @@ impl Oracle {
     /// Checks the start of a retry: it is due, or the driver has just subscribed, or a majority has
     /// notified the lock. Notifications never trigger two consecutive attempts (R18).
     fn attempt_began(&mut self, now: u64) -> Check {
-        let calls = count(&self.called);
-        self.called = [false; MAX_NODES];
+        let calls = count(&self.notified);
+        self.notified = [false; MAX_NODES];
         let listening = core::mem::take(&mut self.listening);
         let Some(wait) = self.wait.take() else { return Ok(()) };
-        let is_called = calls >= self.setup.majority();
+        let was_notified = calls >= self.setup.majority();
         let is_due = now >= wait.at.min(wait.renews_at) && wait.at >= wait.floor;
         let is_early = wait.queues && !listening && !is_due;
         ensure!(wait.queues || now >= wait.at, "an attempt at {now}, not at {wait:?} (R13)");
         ensure!(
-            !is_early || is_called,
+            !is_early || was_notified,
             "an attempt at {now}, {calls} nodes called: {wait:?} (R18)"
         );
         ensure!(!(is_early && self.is_early), "called at {now}, and spinning: {wait:?} (R18)");
-        (self.is_early, self.is_called) = (is_early, is_called);
+        (self.is_early, self.was_notified) = (is_early, was_notified);
         Ok(())
     }
 
     /// Checks that a notified lock does not keep waiting (R18). Holds when everything is drained.
-    pub(crate) fn check_called(&self) -> Check {
+    pub(crate) fn check_notified(&self) -> Check {
         let Some(wait) = &self.wait else { return Ok(()) };
-        let calls = count(&wait.called);
-        let hears = wait.queues && !self.is_early && !self.is_called;
+        let calls = count(&wait.notified);
+        let hears = wait.queues && !self.is_early && !self.was_notified;
         ensure!(
             !hears || calls < self.setup.majority(),
             "called, and still waiting: {wait:?} (R18)"
@@ -415,7 +415,7 @@ impl Oracle {
                 let Some(history) = self.of(&token) else { return };
                 let node = &mut history.nodes[index];
                 let is_without = matches!(reply, Reply::Accepted { fence: None });
-                let says = if is_without && history.fenced { Said::Unknown } else { said(reply) };
+                let says = if is_without && history.fenced { Vote::Unknown } else { said(reply) };
                 let counts = vote(&mut node.said, says);
                 if is_accepted && handed.at >= node.rejected_at && !node.is_on_probation {
                     node.promised_at_most = node.promised_at_most.max(promise);
@@ -423,13 +423,13 @@ impl Oracle {
                         node.promised_at_least = node.promised_at_least.max(promise);
                     }
                 }
-                node.hear(reply, counts);
+                node.record_fence(reply, counts);
             }
             Op::Seal { token, .. } => {
                 let Some(history) = self.of(&token) else { return };
                 let node = &mut history.nodes[index];
                 node.gone |= matches!(reply, Reply::Rejected { .. });
-                node.hear(reply, true);
+                node.record_fence(reply, true);
             }
             Op::Extend { token, .. } => {
                 let Some(history) = self.of(&token) else { return };
@@ -461,7 +461,7 @@ impl Oracle {
                 }
             }
             Op::Release { token, .. } => {
-                if matches!(said(reply), Said::Accepted | Said::Rejected) {
+                if matches!(said(reply), Vote::Accepted | Vote::Rejected) {
                     let undone = self.tokens.iter_mut().filter(|of| undoes(&token, &of.token));
                     undone.for_each(|history| history.nodes[index].freed = true);
                 }
@@ -496,7 +496,7 @@ impl Oracle {
             );
             ensure!(history.fenced == lease.fence.is_some(), "{lease:?} and its fence (R15)");
             let counting = history.nodes.iter().filter(|node| {
-                node.said == Some(Said::Accepted)
+                node.said == Some(Vote::Accepted)
                     && lease.fence.is_none_or(|fence| node.reports.contains(&fence))
             });
             ensure!(counting.count() >= majority, "{lease:?} is granted by too few (R1, R15)");
@@ -530,14 +530,14 @@ impl Oracle {
         }
         let nodes = &history.nodes[..self.setup.nodes];
         let count = |said| nodes.iter().filter(|node| node.said == said).count();
-        let (yes, silent) = (count(Some(Said::Accepted)), count(None));
+        let (yes, silent) = (count(Some(Vote::Accepted)), count(None));
         let won = yes >= self.setup.majority();
         let lost = yes + silent < self.setup.majority();
         let over = history.over;
         ensure!(!lost || over, "the attempt of {token:?} is lost and goes on (R8)");
         if history.fenced {
             let holding =
-                || nodes.iter().filter(|node| node.said == Some(Said::Accepted) && !node.gone);
+                || nodes.iter().filter(|node| node.said == Some(Vote::Accepted) && !node.gone);
             let agree = |fence| holding().filter(|node| node.reports == [fence]).count();
             let mut numbers = holding().flat_map(|node| &node.reports);
             let agreed = numbers.any(|&fence| agree(fence) >= self.setup.majority());
@@ -566,8 +566,8 @@ impl Oracle {
         let votes = || extension.said.iter().zip(&history.nodes[..nodes]);
         let at_most = |says| votes().filter(|(said, _)| **said == says).count();
         let count = |says| votes().filter(|(said, it)| **said == says && !it.was_repaired).count();
-        let (yes, silent) = (count(Some(Said::Accepted)), count(None));
-        let (most_yes, most_silent) = (at_most(Some(Said::Accepted)), at_most(None));
+        let (yes, silent) = (count(Some(Vote::Accepted)), count(None));
+        let (most_yes, most_silent) = (at_most(Some(Vote::Accepted)), at_most(None));
         let round = history.rounds.iter().nth_back(usize::from(is_earlier));
         let counted = round.map_or(0, votes_for).min(most_yes);
         let in_time = now < extension.deadline;
@@ -651,8 +651,8 @@ impl Oracle {
         let Event::Retrying { at, cause, .. } = event else { return self.check_left("given up") };
         let at = at.as_nanos();
         let Cause::Contended { retry_after } = *cause else {
-            let called = [false; MAX_NODES];
-            self.wait = Some(Wait { at, renews_at: at, floor: 0, queues: false, called });
+            let notified = [false; MAX_NODES];
+            self.wait = Some(Wait { at, renews_at: at, floor: 0, queues: false, notified });
             return self.check_left("for something else");
         };
         let queued = self.queued.iter().flatten().count();
@@ -662,7 +662,7 @@ impl Oracle {
         let floor = now.saturating_add(useful.min(self.setup.min_delay));
         let queues = self.position.is_some();
         let renews_at = now.saturating_add(30_000 * MILLI);
-        self.wait = Some(Wait { at, renews_at, floor, queues, called: [false; MAX_NODES] });
+        self.wait = Some(Wait { at, renews_at, floor, queues, notified: [false; MAX_NODES] });
         Ok(())
     }
 
@@ -734,7 +734,7 @@ impl Node {
         }
     }
 
-    fn hear(&mut self, reply: &Reply, counts: bool) {
+    fn record_fence(&mut self, reply: &Reply, counts: bool) {
         if let Reply::Accepted { fence: Some(fence) } = reply {
             self.reports.push(*fence);
             if counts {
@@ -754,17 +754,17 @@ fn count(nodes: &[bool]) -> usize {
 }
 
 /// Converts `reply` to a vote.
-const fn said(reply: &Reply) -> Said {
+const fn said(reply: &Reply) -> Vote {
     match reply {
-        Reply::Accepted { .. } => Said::Accepted,
-        Reply::Rejected { .. } => Said::Rejected,
-        Reply::Unknown | Reply::Quarantined { .. } => Said::Unknown,
+        Reply::Accepted { .. } => Vote::Accepted,
+        Reply::Rejected { .. } => Vote::Rejected,
+        Reply::Unknown | Reply::Quarantined { .. } => Vote::Unknown,
     }
 }
 
 /// Records a vote, unless the node has already cast a definite vote. Returns whether it counts.
-fn vote(position: &mut Option<Said>, says: Said) -> bool {
-    let counts = matches!(position, None | Some(Said::Unknown));
+fn vote(position: &mut Option<Vote>, says: Vote) -> bool {
+    let counts = matches!(position, None | Some(Vote::Unknown));
     if counts {
         *position = Some(says);
     }

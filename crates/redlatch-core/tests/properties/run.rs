@@ -137,7 +137,7 @@ impl Run {
                 self.input(now, Input::QueuePosition(position), step.drain)
             }
             What::Call { node } => self.call(now, node.into(), step.drain),
-            What::Calls { nodes } => (0..MAX_NODES)
+            What::Notifications { nodes } => (0..MAX_NODES)
                 .filter(|node| nodes & (1 << node) != 0)
                 .try_for_each(|node| self.call(now, node, step.drain)),
             What::Listening { nodes } => {
@@ -145,8 +145,8 @@ impl Run {
                 let nodes = nodes.filter_map(NodeId::new).collect();
                 self.input(now, Input::Listening(nodes), step.drain)
             }
-            What::Answer { which, answer } => self.answer_any(now, which.into(), answer, step),
-            What::Repeat { which, answer } => self.answer_any(now, which.into(), answer, step),
+            What::Answer { which, answer } => self.reply_to_any(now, which.into(), answer, step),
+            What::Repeat { which, answer } => self.reply_to_any(now, which.into(), answer, step),
             What::Answers { nodes, answer } => {
                 for index in 0..self.handed.len() {
                     let handed = &self.handed[index];
@@ -157,12 +157,14 @@ impl Run {
                 }
                 Ok(())
             }
-            What::Stranger { which, answer } => self.stranger(now, which, answer, step.drain),
+            What::UnknownNode { which, answer } => {
+                self.unknown_node(now, which, answer, step.drain)
+            }
         }
     }
 
     /// Replies to one command. Only `What::Repeat` may choose a command that already has a reply.
-    fn answer_any(&mut self, now: Instant, which: usize, answer: Answer, step: &Step) -> Check {
+    fn reply_to_any(&mut self, now: Instant, which: usize, answer: Answer, step: &Step) -> Check {
         let repeats = matches!(step.what, What::Repeat { .. });
         let choices = (0..self.handed.len()).filter(|it| repeats || !self.handed[*it].answered);
         match pick(&choices.collect::<Vec<_>>(), which) {
@@ -176,12 +178,12 @@ impl Run {
         let Some(node) = NodeId::new(node) else { return Ok(()) };
         let mut as_if_none = self.lock;
         as_if_none.handle_timeout(now);
-        let mut called = self.lock;
-        apply(&mut called, now, &Input::Call(node)).ok();
+        let mut notified = self.lock;
+        apply(&mut notified, now, &Input::Call(node)).ok();
         let is_known = node.index() < self.setup.nodes;
-        ensure!(called == as_if_none || is_known, "the call of an unknown {node:?} counts (R18)");
+        ensure!(notified == as_if_none || is_known, "the call of an unknown {node:?} counts (R18)");
         let lease = |lock: &Lock| lock.lease();
-        ensure!(lease(&called) == lease(&as_if_none), "the call of {node:?} is a vote (R18)");
+        ensure!(lease(&notified) == lease(&as_if_none), "the call of {node:?} is a vote (R18)");
         self.input(now, Input::Call(node), drain)
     }
 
@@ -233,13 +235,13 @@ impl Run {
     }
 
     /// Delivers a reply from a node that the lock does not have, which must have no effect (R7).
-    fn stranger(&mut self, now: Instant, which: u8, answer: Answer, drain: Drain) -> Check {
+    fn unknown_node(&mut self, now: Instant, which: u8, answer: Answer, drain: Drain) -> Check {
         let mut as_if_none = self.lock;
         as_if_none.handle_timeout(now);
-        let Some(stranger) = self.stranger_command(which) else {
+        let Some(unknown_node) = self.unknown_node_command(which) else {
             return self.input(now, Input::Timeout, drain);
         };
-        let input = Input::Reply(stranger.id, answer.reply(&stranger.op));
+        let input = Input::Reply(unknown_node.id, answer.reply(&unknown_node.op));
         let mut lock = self.lock;
         apply(&mut lock, now, &input).ok();
         ensure!(lock == as_if_none, "{input:?} of an unknown node changed something (R7)");
@@ -248,7 +250,7 @@ impl Run {
 
     /// Returns a command like this lock's commands, but to a node that this lock does not have. It
     /// comes from a lock with the same latest token and the maximum number of nodes.
-    fn stranger_command(&self, which: u8) -> Option<Command> {
+    fn unknown_node_command(&self, which: u8) -> Option<Command> {
         let config = self.setup.config_of(MAX_NODES).ok()?;
         let token = self.oracle.tokens.last()?.token;
         let now = Instant::from_nanos(self.now);
@@ -287,7 +289,7 @@ impl Run {
             {
                 late_call = Some(node.index())
             }
-            (Input::Call(node), _) => self.oracle.on_call(node.index()),
+            (Input::Call(node), _) => self.oracle.on_notification(node.index()),
             (Input::Listening(nodes), _) => self.oracle.on_listening(*nodes),
             (Input::Timeout | Input::Reply(..), _) => {}
         }
@@ -305,11 +307,11 @@ impl Run {
             Drain::Majority => self.commands(self.setup.majority())?,
         }
         if let Some(node) = late_call {
-            self.oracle.on_call(node);
+            self.oracle.on_notification(node);
         }
         let is_due = self.lock.poll_timeout().is_some_and(|at| at.as_nanos() <= self.now);
         ensure!(
-            !(tidy && self.oracle.is_due_at_once()) || is_due,
+            !(tidy && self.oracle.is_due_immediately()) || is_due,
             "a majority can notify it from now on, and it does not ask again (R18)"
         );
         if let (true, Some(token), false) = (tidy, attempt, matches!(input, Input::Release)) {
@@ -401,7 +403,7 @@ impl Run {
         self.transcript.push(Line::Timeout(timeout));
         let now = Instant::from_nanos(self.now);
         if self.tidy && timeout != Some(now) {
-            self.oracle.check_called()?;
+            self.oracle.check_notified()?;
         }
         ensure!(timeout.is_none_or(|at| at >= now), "the timeout {timeout:?} is before {now:?}");
         if let Some(lease) = lease {

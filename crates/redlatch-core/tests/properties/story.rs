@@ -166,7 +166,7 @@ pub(crate) enum What {
         node: u8,
     },
     /// Notifications from all of these nodes.
-    Calls {
+    Notifications {
         nodes: u16,
     },
     /// The driver receives the notifications of these nodes from now on.
@@ -189,7 +189,7 @@ pub(crate) enum What {
         answer: Answer,
     },
     /// A reply from a node that the lock does not have, to a command with the lock's latest token.
-    Stranger {
+    UnknownNode {
         which: u8,
         answer: Answer,
     },
@@ -367,12 +367,13 @@ fn whats(answers: impl Strategy<Value = Answer> + Clone + 'static) -> impl Strat
         1 => Just(What::Release),
         1 => option::weighted(0.8, any::<u64>()).prop_map(|since| What::QueuePosition { since }),
         2 => (0..MAX_NODES as u8).prop_map(|node| What::Call { node }),
-        2 => any::<u16>().prop_map(|nodes| What::Calls { nodes }),
+        2 => any::<u16>().prop_map(|nodes| What::Notifications { nodes }),
         1 => (any::<u16>(), any::<bool>()).prop_map(|(nodes, all)| What::Listening { nodes: if all { u16::MAX } else { nodes } }),
         10 => (any::<u8>(), answers.clone()).prop_map(|(which, answer)| What::Answer { which, answer }),
         4 => (any::<u16>(), answers.clone()).prop_map(|(which, answer)| What::Repeat { which, answer }),
         8 => (any::<u16>(), answers.clone()).prop_map(|(nodes, answer)| What::Answers { nodes, answer }),
-        1 => (any::<u8>(), answers.clone()).prop_map(|(which, answer)| What::Stranger { which, answer }),
+        1 => (any::<u8>(), answers.clone())
+            .prop_map(|(which, answer)| What::UnknownNode { which, answer }),
     ]
 }
 

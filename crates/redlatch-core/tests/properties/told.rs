@@ -44,7 +44,7 @@ fn an_extension_does_not_wait_for_a_node_that_it_has_not_asked() {
 /// A notification arrives when the next attempt is due anyway, and that attempt is rejected.
 #[test]
 fn the_oracle_takes_a_call_for_later_than_the_attempt_that_was_due() {
-    let call = due(What::Calls { nodes: 1 });
+    let call = due(What::Notifications { nodes: 1 });
     let steps = [now(QUEUES), now(ACQUIRE), all(NO), call, all(NO), due(What::Timeout)];
     goes_well(retrying(1, 3), &steps);
 }

@@ -12,7 +12,7 @@ fn validity_counts_from_the_sending_not_from_the_reply() {
     let mut rig = Rig::new(config(3));
     rig.at(40).acquire();
     rig.at(130).answers([0, 1], YES);
-    assert_eq!(rig.lease_told().valid_until, ms(40 + VALIDITY));
+    assert_eq!(rig.next_lease().valid_until, ms(40 + VALIDITY));
 }
 
 /// R1: a transport may resend a command, but the lock handed it out only once.
@@ -21,7 +21,7 @@ fn a_reply_to_a_repeated_command_counts_from_the_first_sending() {
     let mut rig = Rig::acquiring(config(1));
     let command = rig.last_to(0);
     rig.at(90).reply(&command, YES);
-    assert_eq!(rig.lease_told().valid_until, ms(VALIDITY));
+    assert_eq!(rig.next_lease().valid_until, ms(VALIDITY));
     rig.at(99).reply(&command, YES);
     assert_eq!(rig.lock.lease().unwrap().valid_until, ms(VALIDITY));
 }
@@ -102,7 +102,7 @@ fn attempts_are_numbered_upwards() {
 fn a_lost_attempt_is_undone_on_every_node_whatever_it_answered() {
     let mut rig = Rig::acquiring(config(5));
     rig.commands();
-    rig.answer_in_turn(&[YES, no(300), UNKNOWN]);
+    rig.reply_in_order(&[YES, no(300), UNKNOWN]);
     rig.timeout_at(NODE_TIMEOUT);
     assert!(matches!(rig.event(), Some(Event::Retrying { .. })));
     rig.assert_releases(1, 0..5);
@@ -406,7 +406,7 @@ fn an_earlier_now_counts_as_the_latest_seen() {
         back.at(now).answer(0, YES);
     }
     back.at(0).answer(1, YES);
-    assert_eq!(back.lease_told().valid_until, ms(5_000 + VALIDITY));
+    assert_eq!(back.next_lease().valid_until, ms(5_000 + VALIDITY));
 }
 
 /// R17: a deadline that has passed stays passed.

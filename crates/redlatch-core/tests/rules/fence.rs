@@ -15,7 +15,7 @@ fn fenced(nodes: usize) -> Rig {
 /// Two of three nodes have replied with 100 and 105, so node 0 is being sealed.
 fn sealing() -> Rig {
     let mut rig = fenced(3);
-    rig.answer_in_turn(&[yes(100), yes(105)]);
+    rig.reply_in_order(&[yes(100), yes(105)]);
     rig
 }
 
@@ -58,7 +58,7 @@ fn the_fence_is_the_first_number_that_a_majority_answers() {
     ];
     for (numbers, replies, fence) in stories {
         let mut rig = fenced(5);
-        rig.answer_in_turn(&numbers.iter().copied().map(yes).collect::<Vec<_>>());
+        rig.reply_in_order(&numbers.iter().copied().map(yes).collect::<Vec<_>>());
         rig.decide(replies);
         assert_eq!(rig.granted().fence, Fence::new(fence), "{numbers:?}");
     }
@@ -99,7 +99,7 @@ fn a_late_rejection_of_a_seal_ends_the_promise_of_its_node() {
 #[test]
 fn only_nodes_that_hold_the_token_are_sealed() {
     let mut rig = fenced(5);
-    rig.answer_in_turn(&[rejected_at(300), yes(105), yes(100), yes(105)]);
+    rig.reply_in_order(&[rejected_at(300), yes(105), yes(100), yes(105)]);
     assert_seals(&mut rig, 105, [2]);
     // A node that replies later with a lower fence is sealed as well. The higher fence in a
     // rejection is ignored.
@@ -113,7 +113,7 @@ fn only_nodes_that_hold_the_token_are_sealed() {
 #[test]
 fn a_late_larger_number_raises_the_mark() {
     let mut rig = fenced(5);
-    rig.answer_in_turn(&[yes(100), yes(103), yes(105)]);
+    rig.reply_in_order(&[yes(100), yes(103), yes(105)]);
     assert_seals(&mut rig, 105, [0, 1]);
     rig.answer(3, yes(110));
     assert_seals(&mut rig, 110, [0, 1, 2]);
@@ -150,7 +150,7 @@ fn an_old_unknown_does_not_answer_a_newer_seal() {
 fn a_rejected_seal_loses_the_attempt_if_no_other_majority_is_left() {
     let mut rig = fenced(3);
     rig.answer(2, NO);
-    rig.answer_in_turn(&[yes(100), yes(105)]);
+    rig.reply_in_order(&[yes(100), yes(105)]);
     rig.commands();
     rig.answer(0, NO);
     rig.failed();
@@ -192,7 +192,7 @@ fn a_yes_without_a_number_is_no_vote_for_a_fenced_lock() {
     assert_eq!(tally.unknown, set([0, 1]));
 
     let mut rig = fenced(2);
-    rig.answer_in_turn(&[yes(100), yes(101)]);
+    rig.reply_in_order(&[yes(100), yes(101)]);
     rig.answer(0, YES);
     rig.failed();
 }
@@ -201,7 +201,7 @@ fn a_yes_without_a_number_is_no_vote_for_a_fenced_lock() {
 #[test]
 fn a_lock_without_a_proposal_has_no_fence() {
     let mut rig = Rig::acquiring(config(3));
-    rig.answer_in_turn(&[yes(5), yes(6)]);
+    rig.reply_in_order(&[yes(5), yes(6)]);
     assert_eq!(rig.granted().fence, None);
 }
 
@@ -234,7 +234,7 @@ fn a_proposal_above_2_to_the_52_is_rejected() {
 fn next_proposal(first: u64, replies: &[Reply], at: u64) -> u64 {
     let mut rig = Rig::new(config(3).with_retry(attempts_every(2, at)));
     rig.acquire_fenced(first);
-    rig.answer_in_turn(replies);
+    rig.reply_in_order(replies);
     rig.answers(0..3, YES);
     assert_eq!(rig.sleep(), ms(at));
     proposal(&rig.last_to(0))
@@ -285,7 +285,7 @@ fn a_lease_keeps_its_token_and_its_fence_through_extensions_and_late_answers() {
     rig.at(300).extend().unwrap();
     assert_eq!(rig.last_to(0).op, Op::Extend { token: token(1), ttl: config(3).ttl() });
     rig.answers([1, 2], YES);
-    assert_eq!(identity(rig.lease_told()), (token(1), Fence::new(101)));
+    assert_eq!(identity(rig.next_lease()), (token(1), Fence::new(101)));
 }
 
 /// R15, R1: a node that rejects its seal withdraws its promise.
@@ -298,14 +298,14 @@ fn a_rejected_seal_takes_the_nodes_promise_back() {
     rig.at(300).extend().unwrap();
     rig.answer(1, YES);
     rig.answer(0, YES);
-    assert_eq!(rig.lease_told().valid_until, ms(300 + VALIDITY), "a new yes is a new promise");
+    assert_eq!(rig.next_lease().valid_until, ms(300 + VALIDITY), "a new yes is a new promise");
 }
 
 /// R6, R15: a quarantined node has no vote, so the seal goes only to the nodes that accepted.
 #[test]
 fn a_quarantined_node_is_not_registered() {
     let mut rig = fenced(3);
-    rig.answer_in_turn(&[quarantined(500), yes(100), yes(104)]);
+    rig.reply_in_order(&[quarantined(500), yes(100), yes(104)]);
     assert_seals(&mut rig, 104, [1]);
     rig.answer(1, yes(104));
     assert_eq!(rig.granted().fence, Fence::new(104));
@@ -315,7 +315,7 @@ fn a_quarantined_node_is_not_registered() {
 #[test]
 fn seals_that_are_not_answered_are_no_contention() {
     let mut rig = fenced(3);
-    rig.answer_in_turn(&[yes(100), yes(105), yes(107)]);
+    rig.reply_in_order(&[yes(100), yes(105), yes(107)]);
     rig.answers([0, 1], Reply::Unknown);
     assert_eq!(rig.failed().0, Cause::NoQuorum);
 }

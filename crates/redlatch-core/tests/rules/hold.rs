@@ -29,7 +29,7 @@ fn missed() -> (Rig, Vec<Command>) {
 fn a_late_yes_raises_its_nodes_promise_after_the_grant() {
     let mut rig = Rig::acquiring(config(3));
     rig.answers([0, 1], YES);
-    rig.lease_told();
+    rig.next_lease();
     rig.at(50).answer(2, YES);
     assert_eq!(valid_until(&rig), ms(VALIDITY), "the second largest of three equal promises");
     // Two of the three old promises back the lease. Extending it takes two new promises, not one.
@@ -37,7 +37,7 @@ fn a_late_yes_raises_its_nodes_promise_after_the_grant() {
     rig.answer(0, YES);
     assert_eq!(valid_until(&rig), ms(VALIDITY));
     rig.answer(2, YES);
-    assert_eq!(rig.lease_told().valid_until, ms(200 + VALIDITY));
+    assert_eq!(rig.next_lease().valid_until, ms(200 + VALIDITY));
 }
 
 /// R1: an acceptance after its command's deadline is a promise too, although it is not a vote.
@@ -84,12 +84,12 @@ fn partial_extensions_add_up() {
     let mut rig = Rig::extending(config(3), 200);
     rig.answer(0, YES);
     rig.answers([1, 2], UNKNOWN);
-    let at_risk = rig.lease_told();
+    let at_risk = rig.next_lease();
     assert_eq!(at_risk.valid_until, ms(VALIDITY));
     rig.at(300).extend().unwrap();
     rig.answer(1, YES);
     rig.answers([0, 2], UNKNOWN);
-    assert_eq!(rig.lease_told().valid_until, ms(200 + VALIDITY), "of 200 and 300");
+    assert_eq!(rig.next_lease().valid_until, ms(200 + VALIDITY), "of 200 and 300");
 }
 
 /// R7: the reply is a promise of its node, but the round that it belongs to is over.
@@ -103,7 +103,7 @@ fn an_answer_of_an_earlier_round_is_a_promise_and_no_vote() {
     assert_eq!(valid_until(&rig), ms(200 + VALIDITY), "but promises");
     rig.reply(&first[2], NO);
     rig.decide(&each([0, 1], YES));
-    assert_eq!(rig.lease_told().valid_until, ms(400 + VALIDITY));
+    assert_eq!(rig.next_lease().valid_until, ms(400 + VALIDITY));
 }
 
 /// R7, R8: a duplicate reply counts once.
@@ -113,7 +113,7 @@ fn an_extension_takes_a_majority_and_no_more() {
     for (nodes, replies) in majorities.chain([(3, each([0, 0, 0, 0, 1], YES))]) {
         let mut rig = Rig::extending(config(nodes), 300);
         rig.decide(&replies);
-        assert_eq!(rig.lease_told().valid_until, ms(300 + VALIDITY), "{nodes} nodes");
+        assert_eq!(rig.next_lease().valid_until, ms(300 + VALIDITY), "{nodes} nodes");
     }
 }
 
@@ -192,10 +192,10 @@ fn a_yes_from_before_a_rejection_is_no_promise() {
     let mut rig = Rig::extending(config(3), 200);
     rig.answer(0, NO);
     rig.answers([1, 2], YES);
-    rig.lease_told();
+    rig.next_lease();
     rig.at(300).extend().unwrap();
     rig.answers([0, 1], YES);
-    assert_eq!(rig.lease_told().valid_until, ms(300 + VALIDITY));
+    assert_eq!(rig.next_lease().valid_until, ms(300 + VALIDITY));
 }
 
 /// R10: the extension is retried automatically, even without renewal, and each miss is reported.
@@ -216,7 +216,7 @@ fn an_extension_that_missed_is_tried_again_until_it_succeeds() {
     }
     let at = rig.sleep();
     rig.answers([0, 1], YES);
-    assert_eq!(rig.lease_told().valid_until, at.saturating_add(millis(VALIDITY)));
+    assert_eq!(rig.next_lease().valid_until, at.saturating_add(millis(VALIDITY)));
     assert_eq!(rig.lock.poll_timeout(), Some(valid_until(&rig)), "asked for once, extended once");
 }
 
@@ -252,7 +252,7 @@ fn an_extension_joins_the_one_under_way() {
     rig.at(210).extend().unwrap();
     assert!(rig.commands().is_empty());
     rig.answers([0, 1], YES);
-    assert_eq!(rig.lease_told().valid_until, ms(200 + VALIDITY));
+    assert_eq!(rig.next_lease().valid_until, ms(200 + VALIDITY));
     assert_eq!(rig.event(), None);
 }
 
@@ -396,7 +396,7 @@ fn a_lease_is_renewed_again_and_again() {
         let at = rig.sleep();
         assert!(rig.is_valid());
         rig.answers([0, 2], YES);
-        assert_eq!(rig.lease_told().valid_until, at.saturating_add(millis(VALIDITY)));
+        assert_eq!(rig.next_lease().valid_until, at.saturating_add(millis(VALIDITY)));
     }
     assert!(rig.now() > ms(100 * VALIDITY / 3));
 }
@@ -412,7 +412,7 @@ fn a_lease_that_reaches_the_longest_hold_is_not_renewed() {
             rig.sleep();
         }
         rig.answers(0..nodes, YES);
-        assert_eq!(rig.lease_told().valid_until, ms(max_hold));
+        assert_eq!(rig.next_lease().valid_until, ms(max_hold));
         assert_eq!(rig.sleep(), ms(max_hold));
         assert_eq!(rig.lost().1, Loss::MaxHold, "{max_hold} ms");
     }
@@ -423,7 +423,7 @@ fn a_lease_that_reaches_the_longest_hold_is_not_renewed() {
 fn an_extension_does_not_reach_beyond_the_longest_hold() {
     let mut rig = Rig::extending(renewed(1, 1_200), 900);
     rig.answer(0, YES);
-    assert_eq!(rig.lease_told().valid_until, ms(1_200));
+    assert_eq!(rig.next_lease().valid_until, ms(1_200));
 }
 
 /// R14: missed renewals are retried like any other extension.
@@ -438,7 +438,7 @@ fn a_renewal_that_misses_puts_the_lease_at_risk_and_then_succeeds() {
     let at = rig.sleep();
     assert!(at < ms(VALIDITY));
     rig.answers([1, 2], YES);
-    assert_eq!(rig.lease_told().valid_until, at.saturating_add(millis(VALIDITY)));
+    assert_eq!(rig.next_lease().valid_until, at.saturating_add(millis(VALIDITY)));
 }
 
 /// Returns a lease that was granted to another holder.
@@ -454,7 +454,7 @@ fn a_partial_extension_of_an_adopted_lease_adds_nothing() {
     rig.extend().unwrap();
     rig.answers([0, 1], YES);
     rig.answers([2, 3, 4], UNKNOWN);
-    assert_eq!(rig.lease_told().valid_until, ms(VALIDITY));
+    assert_eq!(rig.next_lease().valid_until, ms(VALIDITY));
     rig.sleep();
     rig.answer(2, YES);
     assert_eq!(valid_until(&rig), ms(300 + VALIDITY), "three in all");
@@ -524,7 +524,7 @@ fn arithmetic_at_the_ends_of_time_saturates() {
     let mut rig = Rig::of(Lock::new(config), end);
     rig.acquire();
     rig.answer(0, YES);
-    assert_eq!(rig.lease_told().valid_until, Instant::MAX);
+    assert_eq!(rig.next_lease().valid_until, Instant::MAX);
     rig.extend().unwrap();
     rig.answer(0, YES);
     rig.release().unwrap();

@@ -172,7 +172,7 @@ fn an_old_no_to_a_release_does_not_answer_the_one_more() {
     let acquire = rig.last_to(2);
     rig.release().unwrap();
     let first = rig.last_to(2);
-    rig.answer_in_turn(&[YES, UNKNOWN]);
+    rig.reply_in_order(&[YES, UNKNOWN]);
     rig.granted();
     rig.reply(&acquire, YES);
     assert_eq!(released(&rig.last_to(2)), Some(token(1)));

@@ -213,7 +213,7 @@ fn a_call_is_no_vote() {
     rig.notify(0..3);
     assert_eq!((rig.is_valid(), rig.event()), (false, None), "one yes and three calls");
     rig.answer(1, YES);
-    assert_eq!(rig.lease_told().token, token(2));
+    assert_eq!(rig.next_lease().token, token(2));
 }
 
 /// R18: a node that notifies after it has rejected this attempt reserves the key for the next
@@ -427,7 +427,7 @@ fn a_late_release_queues_as_its_waiter_does() {
     rig.reply(&late, YES);
     assert_eq!(told(&rig.commands()), [("queue", 1)], "it goes on waiting if this attempt is lost");
     rig.answers([0, 1], YES);
-    rig.lease_told();
+    rig.next_lease();
     rig.reply(&late, YES);
     assert_eq!(told(&rig.commands()), [("leave", 1)], "it holds the lock");
 }

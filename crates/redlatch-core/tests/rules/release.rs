@@ -105,7 +105,7 @@ fn a_release_that_is_not_answered_is_unconfirmed_at_its_deadline() {
 #[test]
 fn nodes_that_did_not_confirm_are_asked_again_at_growing_intervals_until_their_keys_expired() {
     let mut rig = releasing(config(3), 50);
-    rig.answer_in_turn(&[YES, UNKNOWN]);
+    rig.reply_in_order(&[YES, UNKNOWN]);
     rig.commands();
     let mut asked = vec![ms(50)];
     loop {
@@ -214,7 +214,7 @@ fn a_released_lock_is_acquired_again() {
     rig.answer(2, YES);
     rig.acquire();
     rig.answers([1, 2], YES);
-    assert_eq!(rig.lease_told().token, token(2));
+    assert_eq!(rig.next_lease().token, token(2));
 }
 
 /// The error names the wrong phase.

@@ -12,7 +12,7 @@ fn renewed() -> Config {
 fn renew(rig: &mut Rig, replies: [Reply; 3]) -> Option<Event> {
     rig.sleep();
     assert_eq!(targets(&rig.commands()), set(0..3));
-    rig.answer_in_turn(&replies);
+    rig.reply_in_order(&replies);
     rig.event()
 }
 
@@ -37,7 +37,7 @@ fn only_a_renewal_that_a_majority_has_accepted_repairs_and_only_where_it_was_rej
 
     let mut rig = Rig::extending(renewed(), 10);
     rig.commands();
-    rig.answer_in_turn(&[YES, YES, NO]);
+    rig.reply_in_order(&[YES, YES, NO]);
     assert_eq!(rig.commands(), [], "the application has extended it");
 }
 
@@ -103,7 +103,7 @@ fn a_repair_that_lands_after_the_release_is_released_too() {
     renew(&mut rig, [YES, YES, UNKNOWN]);
     rig.release().expect("it is held");
     rig.assert_releases(1, 0..3);
-    rig.answer_in_turn(&[YES, YES, NO]);
+    rig.reply_in_order(&[YES, YES, NO]);
     assert!(!rig.lock.is_idle());
 
     rig.reply(&repair, YES);

@@ -208,7 +208,7 @@ impl Rig {
     }
 
     /// Node 0 gives the first of these replies, then node 1 the second, and so on.
-    pub(crate) fn answer_in_turn(&mut self, replies: &[Reply]) {
+    pub(crate) fn reply_in_order(&mut self, replies: &[Reply]) {
         for (node, reply) in replies.iter().enumerate() {
             self.answer(node, *reply);
         }
@@ -290,7 +290,7 @@ impl Rig {
     }
 
     /// The lease that the next event grants, extends or puts at risk.
-    pub(crate) fn lease_told(&mut self) -> Lease {
+    pub(crate) fn next_lease(&mut self) -> Lease {
         match self.event() {
             Some(Event::Granted(lease) | Event::Extended(lease) | Event::AtRisk { lease, .. }) => {
                 lease

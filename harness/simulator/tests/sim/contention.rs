@@ -5,15 +5,15 @@ use redlatch_simulator::sim::contention::{Measured, Workers};
 
 use crate::seed::{first_seed, seeds};
 
-fn measured(crowd: Workers) -> Measured {
-    measured_with(crowd, first_seed())
+fn measured(scenario: Workers) -> Measured {
+    measured_with(scenario, first_seed())
 }
 
-fn measured_with(crowd: Workers, seed: u64) -> Measured {
-    let measured = crowd.run_with_seed(seed).expect("a lock of ten seconds");
+fn measured_with(scenario: Workers, seed: u64) -> Measured {
+    let measured = scenario.run_with_seed(seed).expect("a lock of ten seconds");
     let Measured { sections, share, longest_wait, evenness, commands } = measured;
-    let (workers, hung) = (crowd.workers, crowd.hung);
-    let how = if crowd.queues { "queues" } else { "polls " };
+    let (workers, hung) = (scenario.workers, scenario.hung);
+    let how = if scenario.queues { "queues" } else { "polls " };
     println!(
         "{workers:2} workers, {how}, {hung} hung: {sections:6.1} sections/s ({share:.3}), longest wait \
          {longest_wait:5.2} shares, evenness {evenness:.2}, {commands:5.1} commands"
@@ -26,10 +26,10 @@ const COMMANDS: f64 = 10.0;
 
 /// Checks the promise of harness/README.md: no time is wasted, and no worker waits longer than
 /// a round of all workers.
-fn is_good(crowd: Workers, seed: u64, max_commands: f64) -> bool {
-    let Measured { share, longest_wait, evenness, commands, .. } = measured_with(crowd, seed);
+fn is_good(scenario: Workers, seed: u64, max_commands: f64) -> bool {
+    let Measured { share, longest_wait, evenness, commands, .. } = measured_with(scenario, seed);
     // The delays of a round vary, but by less than half a turn.
-    let is_fair = longest_wait <= 1.0 + 0.5 / crowd.workers as f64 && evenness >= 0.975;
+    let is_fair = longest_wait <= 1.0 + 0.5 / scenario.workers as f64 && evenness >= 0.975;
     is_fair && share >= 0.995 && commands <= max_commands
 }
 
@@ -48,7 +48,7 @@ fn a_crowd_that_queues_wastes_little_and_is_fair_also_while_a_node_hangs() {
 
     // While a node hangs, about one run in a hundred has a worker that waits for a second.
     let is_mostly_good =
-        |crowd| seeds(5).filter(|seed| is_good(crowd, *seed, 2.25 * COMMANDS)).count() >= 3;
+        |scenario| seeds(5).filter(|seed| is_good(scenario, *seed, 2.25 * COMMANDS)).count() >= 3;
     for workers in [2, 8, 16, 64] {
         assert!(is_mostly_good(Workers { hung: 1, ..Workers::of(workers) }));
     }
@@ -71,8 +71,8 @@ fn a_crowd_that_polls_is_not_as_fair() {
 fn a_host_whose_clock_is_behind_has_no_advantage() {
     for behind in [20, 500, 15_000] {
         for workers in [2, 4, 16, 64] {
-            let crowd = Workers { behind, ..Workers::of(workers) };
-            assert!(is_good(crowd, first_seed(), 2.25 * COMMANDS));
+            let scenario = Workers { behind, ..Workers::of(workers) };
+            assert!(is_good(scenario, first_seed(), 2.25 * COMMANDS));
         }
     }
     // The canary: even a small skew matters if hosts do not correct it.
@@ -82,8 +82,8 @@ fn a_host_whose_clock_is_behind_has_no_advantage() {
 
 #[test]
 fn equal_crowds_fare_equally() {
-    let crowd = Workers::of(8);
-    assert_eq!(crowd.run(), crowd.run());
+    let scenario = Workers::of(8);
+    assert_eq!(scenario.run(), scenario.run());
 }
 
 /// Workers make progress even if messages take longer than a reservation lasts.

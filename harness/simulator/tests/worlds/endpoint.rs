@@ -128,7 +128,7 @@ impl LinkFault {
         Self::ReadOnly,
     ];
 
-    const fn strikes_new_connections(self) -> bool {
+    const fn affects_new_connections(self) -> bool {
         match self {
             Self::Cut | Self::Forgotten | Self::Stall => false,
             Self::Refused | Self::Partition | Self::Hang | Self::ReadOnly => true,
@@ -620,14 +620,14 @@ impl World {
             Own::Fault(fault, node, end) => {
                 self.faults.insert(node, (fault, end));
                 for id in self.connections.clone().into_iter().filter(|id| id.node() == node) {
-                    self.strike(id, fault, end);
+                    self.apply_fault(id, fault, end);
                 }
             }
             Own::CountKeys => self.count_keys(),
         }
     }
 
-    fn strike(&mut self, id: ConnectionId, fault: LinkFault, end: u64) {
+    fn apply_fault(&mut self, id: ConnectionId, fault: LinkFault, end: u64) {
         let link = self.links.get_mut(&id).expect("it was opened");
         match fault {
             LinkFault::Cut | LinkFault::Refused => {
@@ -726,10 +726,10 @@ impl World {
         self.run.opened += 1;
 
         if let Some(&(fault, end)) = self.faults.get(&id.node())
-            && fault.strikes_new_connections()
+            && fault.affects_new_connections()
             && self.kernel.now() < end
         {
-            self.strike(id, fault, end);
+            self.apply_fault(id, fault, end);
         }
     }
 

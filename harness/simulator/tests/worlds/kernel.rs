@@ -184,6 +184,6 @@ impl<E> Kernel<E> {
 }
 
 /// Returns the input for a command whose node is down.
-pub(crate) fn no_answer<E>(id: CommandId) -> Due<E> {
+pub(crate) fn no_reply<E>(id: CommandId) -> Due<E> {
     Due::Input(Input::Answer(id, Reply::Unknown, Hints::default()))
 }

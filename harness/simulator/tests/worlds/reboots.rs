@@ -12,7 +12,7 @@ use redlatch_core::{
 };
 use redlatch_node::{Guard, is_reservation};
 
-use crate::kernel::{Due, Input, Kernel, MS, Node, Output, no_answer};
+use crate::kernel::{Due, Input, Kernel, MS, Node, Output, no_reply};
 use crate::seed::seeds;
 
 const SEEDS: u64 = 10;
@@ -200,7 +200,7 @@ impl World {
         let (reply, notified) = if now < server.down_until
             || (op.is_repair() && self.scenario.drops_repairs)
         {
-            (no_answer(id), Vec::new())
+            (no_reply(id), Vec::new())
         } else if is_guarded && let Err(reply) = server.guard.check(wall, server.run_id, TTL_MS) {
             (Due::Input(Input::Answer(id, reply, Hints::default())), Vec::new())
         } else {

@@ -6,7 +6,7 @@ use std::fmt::Write;
 
 use table::Table;
 
-use crate::record::{Contention, Record, Run, Seen};
+use crate::record::{Contention, NodeStats, Record, Run};
 use crate::run::last as measured;
 use crate::scenario::{Scenario, Shape};
 use crate::subject;
@@ -79,7 +79,7 @@ fn of<'a>(run: &'a Run, scenario: Scenario, subject: &'a str) -> impl Iterator<I
     all.filter(move |record| Some(record.threads) == best)
 }
 
-fn seen(record: &Record) -> Option<&Seen> {
+fn seen(record: &Record) -> Option<&NodeStats> {
     record.phases.last().map(|phase| &phase.seen)
 }
 
@@ -236,7 +236,7 @@ pub mod figures {
 }
 
 /// Counts the commands that a client sent to a node, without the calls inside its scripts.
-fn sent(record: &Record, seen: &Seen) -> f64 {
+fn sent(record: &Record, seen: &NodeStats) -> f64 {
     /// Commands that clients send, and scripts do not.
     const SENT: [&str; 8] = [
         "eval",

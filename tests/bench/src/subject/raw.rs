@@ -75,7 +75,7 @@ impl Client for Raw {
             };
             let mut set = redis::cmd("SET");
             set.arg(resource).arg(&held.token).arg("NX").arg("PX").arg(TTL.as_millis() as u64);
-            if self.ask_all(set, |value| *value == Value::Okay).await {
+            if self.send_to_all(set, |value| *value == Value::Okay).await {
                 return Ok(held);
             }
             self.delete(&held).await;
@@ -99,13 +99,13 @@ impl Raw {
     async fn delete(&self, held: &Held) -> bool {
         let mut delete = redis::cmd("EVALSHA");
         delete.arg(&*self.sha1).arg(1).arg(&held.resource).arg(&held.token);
-        self.ask_all(delete, |value| matches!(value, Value::Int(_))).await
+        self.send_to_all(delete, |value| matches!(value, Value::Int(_))).await
     }
 
     /// Sends the command to all nodes, and returns whether a majority accepted it. The other
     /// replies are awaited in the background, because redis-rs does not send a command whose future
     /// was dropped.
-    async fn ask_all(&self, command: redis::Cmd, is_yes: impl Fn(&Value) -> bool) -> bool {
+    async fn send_to_all(&self, command: redis::Cmd, is_yes: impl Fn(&Value) -> bool) -> bool {
         let command = Arc::new(command);
         let mut asked: FuturesUnordered<_> = self
             .connections

@@ -40,14 +40,14 @@ impl Dice {
 }
 
 /// A client under test, with the locks that it holds.
-struct Teller {
+struct TestClient {
     redlatch: Redlatch,
     held: Vec<(usize, Guard)>,
     /// The largest fence so far of each resource.
     fences: [u64; 2],
 }
 
-impl Teller {
+impl TestClient {
     fn new(redlatch: Redlatch) -> Self {
         Self { redlatch, held: Vec::new(), fences: [0; 2] }
     }
@@ -114,13 +114,13 @@ async fn the_nodes_of_a_fake_answer_as_redis_does() {
     for seed in [1, 2, 3] {
         let cluster = Cluster::start(3);
         let (fake, _commands) = Redlatch::fake().expect("a fake");
-        let mut real = Teller::new(client(&cluster));
+        let mut real = TestClient::new(client(&cluster));
         // A node that is not connected yet, or that still needs a script's source, would execute a
         // step only after the step is over.
         for (node, loaded) in real.redlatch.load_scripts().await {
             loaded.unwrap_or_else(|error| panic!("{node}: {error}"));
         }
-        let mut fake = Teller::new(fake);
+        let mut fake = TestClient::new(fake);
         let mut dice = (Dice(seed), Dice(seed));
         let (mut grants, mut refusals) = (0, 0);
         for step in 0..STEPS {

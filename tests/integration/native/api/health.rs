@@ -30,9 +30,9 @@ fn kinds(diagnostics: &[Diagnostic]) -> Vec<&'static str> {
 
 /// The diagnostics that `on_diagnostic` has received.
 #[derive(Clone, Default)]
-struct Heard(Arc<Mutex<Vec<Diagnostic>>>);
+struct Diagnostics(Arc<Mutex<Vec<Diagnostic>>>);
 
-impl Heard {
+impl Diagnostics {
     fn listen(&self, builder: Builder) -> Builder {
         let heard = self.0.clone();
         builder
@@ -54,7 +54,7 @@ impl Heard {
 #[tokio::test]
 async fn a_listener_hears_once_of_each_problem_of_a_node() {
     let server = RedisServer::start();
-    let heard = Heard::default();
+    let heard = Diagnostics::default();
     let redlatch = heard.listen(client_builder().named_node("attic", server.url()));
     let redlatch = redlatch.build().expect("a client");
     let round_trip = async || {
@@ -81,7 +81,7 @@ async fn a_listener_hears_once_of_each_problem_of_a_node() {
 #[tokio::test]
 async fn a_listener_hears_nothing_of_nodes_with_which_nothing_is_wrong() {
     let guarded = Cluster::start(3);
-    let heard = Heard::default();
+    let heard = Diagnostics::default();
     let client = |cluster: &Cluster, builder: Builder| {
         let builder = cluster.urls().into_iter().fold(builder, |builder, url| builder.node(url));
         heard.listen(builder).build().expect("a client")
@@ -112,7 +112,7 @@ async fn a_listener_hears_of_replicas_and_of_servers_that_are_listed_twice() {
         node.query::<String>(&["INFO", "replication"]).contains("connected_slaves:1")
     })
     .await;
-    let heard = Heard::default();
+    let heard = Diagnostics::default();
     let redlatch = heard.listen(client_builder().node(node.url()).node(node.unix_url()));
     let redlatch = redlatch.build().expect("a client");
     redlatch.inspect("job").await.expect("a name");
@@ -125,7 +125,7 @@ async fn a_listener_hears_of_replicas_and_of_servers_that_are_listed_twice() {
 fn clients_notice_others_with_other_nodes_or_another_restart_guard() {
     in_virtual_time(async {
         let cluster = safe_cluster(5);
-        let listener = Heard::default();
+        let listener = Diagnostics::default();
         let client = |nodes: &[usize], builder: Builder| {
             let add = |builder: Builder, node: &usize| {
                 // Machines may have different names for a node.

@@ -25,7 +25,7 @@ const AWAITS: usize = 6;
 const REPEATS: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
-enum Mishap {
+enum Fault {
     Dropped,
     Panics,
     Blocks,
@@ -92,7 +92,7 @@ impl Drop for Neighbours {
 /// sender is dropped.
 async fn culprit(
     redlatch: Redlatch,
-    mishap: Mishap,
+    mishap: Fault,
     mut polls: usize,
     report: mpsc::Sender<mpsc::Sender<()>>,
 ) {
@@ -107,10 +107,10 @@ async fn culprit(
     let (sender, checked) = mpsc::channel();
     report.send(sender).expect("the test waits");
     match mishap {
-        Mishap::Dropped => drop(call),
-        Mishap::Panics => resume_unwind(Box::new("a bug of the application")),
-        Mishap::Blocks => drop(checked.recv()),
-        Mishap::Forgotten => drop(thread::spawn(move || (checked.recv(), call))),
+        Fault::Dropped => drop(call),
+        Fault::Panics => resume_unwind(Box::new("a bug of the application")),
+        Fault::Blocks => drop(checked.recv()),
+        Fault::Forgotten => drop(thread::spawn(move || (checked.recv(), call))),
     }
 }
 
@@ -121,14 +121,14 @@ fn assert_nobody_is_held_up(spawn: Spawn<'_>, can_block: bool) {
     let (client, outside) = (redlatch.clone(), blocking::Redlatch::from(redlatch.clone()));
     let neighbours = Neighbours::start(spawn, move || use_lock(client.clone()).boxed());
 
-    for mishap in [Mishap::Dropped, Mishap::Panics, Mishap::Blocks, Mishap::Forgotten] {
+    for mishap in [Fault::Dropped, Fault::Panics, Fault::Blocks, Fault::Forgotten] {
         for polls in (1..=AWAITS + 1).flat_map(|polls| [polls; REPEATS]) {
             let (report, reported) = mpsc::channel();
             let culprit = AssertUnwindSafe(culprit(redlatch.clone(), mishap, polls, report));
             spawn(culprit.catch_unwind().map(drop).boxed());
             let _until_checked = reported.recv_timeout(PATIENCE).expect("the culprit runs");
 
-            if can_block || !matches!(mishap, Mishap::Blocks) {
+            if can_block || !matches!(mishap, Fault::Blocks) {
                 assert!(neighbours.go_on(), "{mishap:?} after {polls} polls");
             }
             let guard = outside.acquire(unique_resource("job"), endless()).expect("a free lock");

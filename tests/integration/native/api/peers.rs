@@ -50,7 +50,7 @@ impl Peer {
                 lock.ok().map(|lock| PeerLock::Rslock(Box::new(lock)))
             }
             Self::RedlockPy(python) => {
-                let answer = python.ask(&format!("lock {resource} {}", ttl.as_millis()));
+                let answer = python.query(&format!("lock {resource} {}", ttl.as_millis()));
                 let token = answer.strip_prefix("LOCKED ").map(str::to_owned)?;
                 Some(PeerLock::RedlockPy { resource: resource.to_owned(), token })
             }
@@ -75,7 +75,7 @@ impl Peer {
                 without_timeouts(manager.unlock(lock)).await;
             }
             (Self::RedlockPy(python), PeerLock::RedlockPy { resource, token }) => {
-                assert_eq!(python.ask(&format!("unlock {resource} {token}")), "RELEASED");
+                assert_eq!(python.query(&format!("unlock {resource} {token}")), "RELEASED");
             }
             (Self::Rslock(_) | Self::RedlockPy(_), _) => panic!("another peer's lock"),
         }
@@ -142,7 +142,7 @@ impl Python {
         Self { process, questions, answers }
     }
 
-    fn ask(&mut self, question: &str) -> String {
+    fn query(&mut self, question: &str) -> String {
         let sent = writeln!(self.questions, "{question}");
         let mut answer = String::new();
         let read = self.answers.read_line(&mut answer);

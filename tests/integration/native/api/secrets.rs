@@ -14,9 +14,9 @@ const WRONG: &str = "wrong-horse-battery-staple";
 
 /// Everything that was printed.
 #[derive(Default)]
-struct Paper(String);
+struct Output(String);
 
-impl Paper {
+impl Output {
     fn debug(&mut self, value: &impl Debug) {
         self.0 += &format!("{value:?}\n{value:#?}\n");
     }
@@ -56,47 +56,47 @@ fn bytes_of(token: Token) -> String {
 async fn nothing_that_is_printed_shows_a_token_or_a_password() {
     let cluster = Cluster::start_with(3, |_, builder| builder.password(PASSWORD));
     let redlatch = client(&cluster);
-    let mut paper = Paper::default();
-    paper.debug(&redlatch);
-    paper.debug(&redlatch::blocking::Redlatch::from(redlatch.clone()));
-    paper.debug(&options());
+    let mut output = Output::default();
+    output.debug(&redlatch);
+    output.debug(&redlatch::blocking::Redlatch::from(redlatch.clone()));
+    output.debug(&options());
 
     let guard = cluster.granted(redlatch.acquire("job", options())).await;
     let token = holder(&cluster, "job").expect("a majority");
-    paper.debug(&guard);
-    paper.debug(&guard.view());
-    paper.debug(guard.resources());
-    paper.debug(&redlatch.inspect("job").await.expect("a name"));
-    paper.error(&redlatch.try_acquire("job", options()).await.expect_err("it is taken"));
+    output.debug(&guard);
+    output.debug(&guard.view());
+    output.debug(guard.resources());
+    output.debug(&redlatch.inspect("job").await.expect("a name"));
+    output.error(&redlatch.try_acquire("job", options()).await.expect_err("it is taken"));
     let past = Instant::now();
-    paper.error(&redlatch.acquire_by(past, "job", options()).await.expect_err("it is late"));
-    paper.error(&redlatch.try_acquire("", options()).await.expect_err("no name"));
+    output.error(&redlatch.acquire_by(past, "job", options()).await.expect_err("it is late"));
+    output.error(&redlatch.try_acquire("", options()).await.expect_err("no name"));
     let impatient = options().wait(Duration::ZERO);
     let used = redlatch.using("job", impatient, async |_| ()).await;
-    paper.error(&used.expect_err("it is taken"));
+    output.error(&used.expect_err("it is taken"));
 
     let parts = guard.into_parts().expect("a lease");
     assert_eq!(hex(parts.token), token);
-    paper.debug(&parts);
-    paper.debug(&parts.token);
+    output.debug(&parts);
+    output.debug(&parts.token);
     let ended = LeaseParts { valid_until: SystemTime::now(), ..parts.clone() };
-    paper.error(&redlatch.adopt(&ended, &options()).expect_err("it has ended"));
+    output.error(&redlatch.adopt(&ended, &options()).expect_err("it has ended"));
     // The release waits this long for the nodes that are down.
     let guard = redlatch
         .adopt(&parts, &options().node_timeout(Duration::from_millis(200)))
         .expect("a lease");
-    paper.debug(&guard);
-    paper.debug(&redlatch::blocking::Redlatch::from(redlatch.clone()));
+    output.debug(&guard);
+    output.debug(&redlatch::blocking::Redlatch::from(redlatch.clone()));
     for node in cluster.iter().take(2) {
         node.kill();
     }
-    paper.error(&guard.extend().await.expect_err("two nodes are down"));
-    paper.error(&guard.release().await.expect_err("two nodes are down"));
-    paper.error(&redlatch.try_acquire("other", options()).await.expect_err("two nodes are down"));
-    paper.debug(&redlatch.inspect("job").await.expect("a name"));
+    output.error(&guard.extend().await.expect_err("two nodes are down"));
+    output.error(&guard.release().await.expect_err("two nodes are down"));
+    output.error(&redlatch.try_acquire("other", options()).await.expect_err("two nodes are down"));
+    output.debug(&redlatch.inspect("job").await.expect("a name"));
 
-    paper.assert_hides(&[PASSWORD, &token, &token[..32], &bytes_of(parts.token)]);
-    paper.assert_has_no_token();
+    output.assert_hides(&[PASSWORD, &token, &token[..32], &bytes_of(parts.token)]);
+    output.assert_has_no_token();
 }
 
 /// Servers echo the arguments of an unknown command.
@@ -104,14 +104,14 @@ async fn nothing_that_is_printed_shows_a_token_or_a_password() {
 async fn what_a_server_repeats_is_not_passed_on() {
     let hide = ["--rename-command", "EVALSHA", "", "--rename-command", "EVAL", ""];
     let cluster = Cluster::start_with(3, |_, builder| builder.args(&hide));
-    let mut paper = Paper::default();
+    let mut output = Output::default();
     let scripts = client(&cluster).try_acquire("job", options()).await.expect_err("no scripts");
     assert!(scripts.to_string().contains("unknown command"), "{scripts}");
-    paper.error(&scripts);
+    output.error(&scripts);
 
     let plain = builder(&cluster).plain().build().expect("a client");
-    paper.error(&plain.acquire("job", options()).await.expect_err("it could not be released"));
-    paper.assert_has_no_token();
+    output.error(&plain.acquire("job", options()).await.expect_err("it could not be released"));
+    output.assert_has_no_token();
 }
 
 #[tokio::test]
@@ -126,11 +126,11 @@ async fn a_password_that_is_wrong_or_missing_is_named_as_such_and_not_shown() {
         let redlatch = new_client(urls);
         let error = no_quorum(redlatch.try_acquire("job", options()).await);
         assert!(error.to_string().contains(expected), "{error}");
-        let mut paper = Paper::default();
-        paper.error(&error);
-        paper.debug(&redlatch);
-        paper.debug(&redlatch.inspect("job").await.expect("a name"));
-        paper.assert_hides(&[PASSWORD, WRONG]);
+        let mut output = Output::default();
+        output.error(&error);
+        output.debug(&redlatch);
+        output.debug(&redlatch.inspect("job").await.expect("a name"));
+        output.assert_hides(&[PASSWORD, WRONG]);
     }
 }
 
@@ -138,7 +138,7 @@ async fn a_password_that_is_wrong_or_missing_is_named_as_such_and_not_shown() {
 #[test]
 #[should_panic(expected = "a token is in")]
 fn a_token_that_is_shown_is_found() {
-    let mut paper = Paper::default();
-    paper.debug(&hex(Token::new([0xab; 16], 1)));
-    paper.assert_has_no_token();
+    let mut output = Output::default();
+    output.debug(&hex(Token::new([0xab; 16], 1)));
+    output.assert_has_no_token();
 }

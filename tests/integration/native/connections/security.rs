@@ -78,7 +78,8 @@ const SCRIPTS: &[&str] = &[
     "+zrange",
 ];
 /// The additional permissions for notifications.
-const CALLS: &[&str] = &["&redlatch:notify:*", "+subscribe", "+publish", "+pubsub|numsub", "+zadd"];
+const NOTIFICATIONS: &[&str] =
+    &["&redlatch:notify:*", "+subscribe", "+publish", "+pubsub|numsub", "+zadd"];
 /// The additional permissions for the restart guard.
 const GUARD: &[&str] = &["~redlatch:run_id", "~redlatch:quarantine", "+info"];
 /// The key patterns for locks without fences.
@@ -138,7 +139,7 @@ async fn a_restart_guard_needs_these_rights_in_addition() {
 #[tokio::test]
 async fn with_these_rights_in_addition_waiters_are_called() {
     let server = RedisServer::start();
-    grant(&server, &[SCRIPTS, CALLS].concat());
+    grant(&server, &[SCRIPTS, NOTIFICATIONS].concat());
     let redlatch = as_locker(&server).build().expect("a client");
     let guard = redlatch.try_acquire("job:1", options()).await.expect("a free lock");
     assert_notified(&redlatch, &server, guard).await;
@@ -147,9 +148,9 @@ async fn with_these_rights_in_addition_waiters_are_called() {
 /// A client that lacks an ACL permission for notifications polls instead.
 #[tokio::test]
 async fn whatever_right_to_be_called_is_missing_who_waits_gets_the_lock() {
-    for left_out in &CALLS[..4] {
+    for left_out in &NOTIFICATIONS[..4] {
         let server = RedisServer::start();
-        let others = CALLS.iter().copied().filter(|right| right != left_out);
+        let others = NOTIFICATIONS.iter().copied().filter(|right| right != left_out);
         let rights: Vec<_> = SCRIPTS.iter().copied().chain(others).collect();
         grant(&server, &rights);
         let redlatch = as_locker(&server).build().expect("a client");

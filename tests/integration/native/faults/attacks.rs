@@ -181,10 +181,10 @@ fn endless_server(
         for stream in listener.incoming() {
             let (stream, count, tls) = (stream.expect("a client"), count.clone(), tls.clone());
             thread::spawn(move || match tls {
-                None => answer_endlessly(stream, last, &count),
+                None => reply_endlessly(stream, last, &count),
                 Some(config) => {
                     let session = ServerConnection::new(config).expect("a session");
-                    answer_endlessly(StreamOwned::new(session, stream), last, &count);
+                    reply_endlessly(StreamOwned::new(session, stream), last, &count);
                 }
             });
         }
@@ -192,7 +192,7 @@ fn endless_server(
     (address, sent)
 }
 
-fn answer_endlessly(mut stream: impl Read + Write, last: &[u8], sent: &AtomicUsize) {
+fn reply_endlessly(mut stream: impl Read + Write, last: &[u8], sent: &AtomicUsize) {
     let mut buffer = [0; 4096];
     while !last.is_empty() {
         match stream.read(&mut buffer) {

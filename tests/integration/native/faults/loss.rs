@@ -342,7 +342,7 @@ fn a_release_that_fails_does_not_mask_what_the_work_says() {
 
 /// A fault that takes a majority away from a held lock.
 #[derive(Clone, Copy, Debug)]
-enum Trouble {
+enum MajorityFault {
     Killed,
     Hung,
     BlackHoles,
@@ -350,7 +350,7 @@ enum Trouble {
     Flushed,
 }
 
-impl Trouble {
+impl MajorityFault {
     const ALL: [Self; 5] =
         [Self::Killed, Self::Hung, Self::BlackHoles, Self::Refused, Self::Flushed];
 
@@ -371,7 +371,7 @@ impl Trouble {
 #[test]
 fn work_is_stopped_when_a_majority_is_lost() {
     in_virtual_time(async {
-        for trouble in Trouble::ALL {
+        for trouble in MajorityFault::ALL {
             let (nodes, redlatch) = Nodes::with_client(3).await;
             let stopped = Arc::new(AtomicBool::new(false));
             let seen: Mutex<Option<LeaseView>> = Mutex::default();
@@ -384,10 +384,11 @@ fn work_is_stopped_when_a_majority_is_lost() {
                 pending::<()>().await;
             }));
             let loss = match trouble {
-                Trouble::Flushed => Loss::Rejected,
-                Trouble::Killed | Trouble::Hung | Trouble::BlackHoles | Trouble::Refused => {
-                    Loss::Expired
-                }
+                MajorityFault::Flushed => Loss::Rejected,
+                MajorityFault::Killed
+                | MajorityFault::Hung
+                | MajorityFault::BlackHoles
+                | MajorityFault::Refused => Loss::Expired,
             };
             let error = result.await.unwrap_err();
             assert_eq!(error.loss(), Some(loss), "{trouble:?}");
@@ -409,7 +410,7 @@ async fn work_that_ends_after_its_lock_is_not_done_under_it() {
         let (nodes, redlatch) = Nodes::with_client(3).await;
         let result =
             ends(redlatch.using("job", endless().ttl(ms(500)).wait(FOREVER), async |lease| {
-                Trouble::Killed.begin(&nodes);
+                MajorityFault::Killed.begin(&nodes);
                 while lease.is_valid() {
                     match blocks {
                         true => std::thread::sleep(ms(5)),

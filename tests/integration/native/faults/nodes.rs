@@ -640,14 +640,14 @@ async fn fences_grow_whatever_the_nodes_count_and_whichever_answer() {
 // Nodes that reply with errors.
 
 /// A node that replies with errors.
-struct Ailing {
+struct FailingNode {
     server: Arc<RedisServer>,
     url: String,
     /// The text that the node's error must contain.
     says: &'static str,
 }
 
-impl Ailing {
+impl FailingNode {
     fn start(
         says: &'static str,
         build: impl FnOnce(RedisServerBuilder) -> RedisServerBuilder,
@@ -729,12 +729,12 @@ async fn a_wrong_or_missing_password_or_right_is_named_and_no_password_is_shown(
         ("no-scripts:s3cret@", "NOPERM"),
         ("no-keys:s3cret@", "NOPERM"),
     ] {
-        let mut ailing = Ailing::start(says, |builder| {
+        let mut failing = FailingNode::start(says, |builder| {
             let builder = builder.user("no-scripts", "s3cret", &["+ping", "+info", "~*"]);
             builder.user("no-keys", "s3cret", &["+@all", "~other:*"]).password("right-s3cret")
         });
-        ailing.url = format!("redis://{login}{}", ailing.server.addr());
-        ailing.assert_unknown().await;
+        failing.url = format!("redis://{login}{}", failing.server.addr());
+        failing.assert_unknown().await;
     }
 }
 
@@ -742,83 +742,84 @@ async fn a_wrong_or_missing_password_or_right_is_named_and_no_password_is_shown(
 #[tokio::test]
 async fn a_server_without_scripts_does_not_make_the_error_show_the_token() {
     let renamed = ["--rename-command", "EVALSHA", "", "--rename-command", "EVAL", ""];
-    Ailing::start("unknown command", |builder| builder.args(&renamed)).assert_unknown().await;
+    FailingNode::start("unknown command", |builder| builder.args(&renamed)).assert_unknown().await;
     let renamed = ["--rename-command", "EVAL", ""];
-    Ailing::start("unknown command", |builder| builder.args(&renamed)).assert_unknown().await;
+    FailingNode::start("unknown command", |builder| builder.args(&renamed)).assert_unknown().await;
 }
 
 #[tokio::test]
 async fn a_server_that_may_not_write_is_unknown() {
-    let ailing = Ailing::start("READONLY", |builder| builder);
-    ailing.server.command(&["REPLICAOF", "127.0.0.1", "1"]);
-    ailing.assert_unknown_until(&["REPLICAOF", "NO", "ONE"]).await;
+    let failing = FailingNode::start("READONLY", |builder| builder);
+    failing.server.command(&["REPLICAOF", "127.0.0.1", "1"]);
+    failing.assert_unknown_until(&["REPLICAOF", "NO", "ONE"]).await;
 
     let stale = ["--replica-serve-stale-data", "no"];
-    let ailing = Ailing::start("MASTERDOWN", |builder| builder.args(&stale));
-    ailing.server.command(&["REPLICAOF", "127.0.0.1", "1"]);
-    ailing.assert_unknown_until(&["REPLICAOF", "NO", "ONE"]).await;
+    let failing = FailingNode::start("MASTERDOWN", |builder| builder.args(&stale));
+    failing.server.command(&["REPLICAOF", "127.0.0.1", "1"]);
+    failing.assert_unknown_until(&["REPLICAOF", "NO", "ONE"]).await;
 
-    let ailing = Ailing::start("NOREPLICAS", |builder| builder);
-    ailing.server.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
-    ailing.assert_unknown_until(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await;
+    let failing = FailingNode::start("NOREPLICAS", |builder| builder);
+    failing.server.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    failing.assert_unknown_until(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await;
 
     // A directory in place of the dump file makes every save fail, and then every write.
-    let ailing = Ailing::start("MISCONF", |builder| builder);
-    let dump = ailing.server.directory().join("dump.rdb");
+    let failing = FailingNode::start("MISCONF", |builder| builder);
+    let dump = failing.server.directory().join("dump.rdb");
     std::fs::create_dir_all(dump.join("full")).expect("a directory");
-    ailing.server.command(&["CONFIG", "SET", "save", "3600 1"]);
-    ailing.server.command(&["BGSAVE"]);
+    failing.server.command(&["CONFIG", "SET", "save", "3600 1"]);
+    failing.server.command(&["BGSAVE"]);
     eventually("the save failed", async || {
-        let info: String = ailing.server.query(&["INFO", "persistence"]);
+        let info: String = failing.server.query(&["INFO", "persistence"]);
         info.contains("rdb_last_bgsave_status:err")
     })
     .await;
-    ailing.assert_unknown_until(&["CONFIG", "SET", "stop-writes-on-bgsave-error", "no"]).await;
+    failing.assert_unknown_until(&["CONFIG", "SET", "stop-writes-on-bgsave-error", "no"]).await;
 }
 
 #[tokio::test]
 async fn a_server_without_memory_is_unknown_and_can_still_release() {
-    let ailing = Ailing::start("OOM", |builder| builder);
-    let redlatch = new_client([ailing.server.url()]);
+    let failing = FailingNode::start("OOM", |builder| builder);
+    let redlatch = new_client([failing.server.url()]);
     let resource = unique_resource("memory");
     let guard = ends(redlatch.try_acquire(&resource, endless())).await.expect("the node");
-    ailing.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    failing.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
     ends(guard.release()).await.expect("nothing is written for it");
-    assert_eq!(ailing.server.owner_of(&resource), Owner::Nobody);
-    ailing.assert_unknown_until(&["CONFIG", "SET", "maxmemory", "0"]).await;
+    assert_eq!(failing.server.owner_of(&resource), Owner::Nobody);
+    failing.assert_unknown_until(&["CONFIG", "SET", "maxmemory", "0"]).await;
 }
 
 #[tokio::test]
 async fn a_server_that_is_busy_with_a_script_is_unknown() {
-    let ailing = Ailing::start("BUSY", |builder| builder.args(&["--busy-reply-threshold", "1"]));
+    let failing =
+        FailingNode::start("BUSY", |builder| builder.args(&["--busy-reply-threshold", "1"]));
     let busy = tokio::task::spawn_blocking({
-        let server = ailing.server.clone();
+        let server = failing.server.clone();
         move || server.try_query::<()>(&["EVAL", "while true do end", "0"])
     });
-    eventually("it is busy", async || ailing.server.try_query::<()>(&["PING"]).is_err()).await;
-    ailing.assert_unknown_until(&["SCRIPT", "KILL"]).await;
+    eventually("it is busy", async || failing.server.try_query::<()>(&["PING"]).is_err()).await;
+    failing.assert_unknown_until(&["SCRIPT", "KILL"]).await;
     ends(busy).await.expect("no panic").expect_err("it was killed");
 }
 
 #[tokio::test]
 async fn a_server_that_is_loading_is_unknown() {
-    let ailing = Ailing::start("LOADING", |builder| {
+    let failing = FailingNode::start("LOADING", |builder| {
         builder.args(&["--loading-process-events-interval-bytes", "1024"])
     });
     let fill = "for i = 1, 2000 do redis.call('SET', i, string.rep('x', 1024)) end";
-    ailing.server.command(&["EVAL", fill, "0"]);
-    ailing.server.command(&["CONFIG", "SET", "rdbcompression", "no"]);
-    ailing.server.command(&["CONFIG", "SET", "key-load-delay", "100000"]);
+    failing.server.command(&["EVAL", fill, "0"]);
+    failing.server.command(&["CONFIG", "SET", "rdbcompression", "no"]);
+    failing.server.command(&["CONFIG", "SET", "key-load-delay", "100000"]);
     let reload = tokio::task::spawn_blocking({
-        let server = ailing.server.clone();
+        let server = failing.server.clone();
         move || drop(server.try_query::<()>(&["DEBUG", "RELOAD"]))
     });
     eventually("it loads", async || {
-        let ping = ailing.server.try_query::<()>(&["PING"]);
+        let ping = failing.server.try_query::<()>(&["PING"]);
         ping.is_err_and(|error| error.code() == Some("LOADING"))
     })
     .await;
-    ailing.assert_unknown_until(&["CONFIG", "SET", "key-load-delay", "0"]).await;
+    failing.assert_unknown_until(&["CONFIG", "SET", "key-load-delay", "0"]).await;
     ends(reload).await.expect("no panic");
 }
 

@@ -326,7 +326,7 @@ async fn who_may_use_no_channel_locks_waits_and_releases_all_the_same() {
 // Kinds of connection.
 
 /// Checks that `server` notifies a waiter of this client.
-async fn assert_called(redlatch: &Redlatch, server: &RedisServer) {
+async fn assert_notified(redlatch: &Redlatch, server: &RedisServer) {
     listening(redlatch, [server]).await;
     let guard = redlatch.acquire("job", patient()).await.expect("a free lock");
     let waiting = wait(redlatch, "job", hourly());
@@ -341,14 +341,14 @@ async fn calls_come_by_both_versions_of_the_protocol() {
     let server = RedisServer::start();
     for protocol in ["resp2", "resp3"] {
         let url = format!("{}?protocol={protocol}", server.url());
-        assert_called(&new_client([url]), &server).await;
+        assert_notified(&new_client([url]), &server).await;
     }
 }
 
 #[tokio::test]
 async fn calls_come_over_a_unix_socket() {
     let server = RedisServer::builder().password(PASSWORD).unix_only().start();
-    assert_called(&new_client([server.unix_url()]), &server).await;
+    assert_notified(&new_client([server.unix_url()]), &server).await;
 }
 
 #[tokio::test]
@@ -358,7 +358,7 @@ async fn calls_come_over_tls() {
     let certificates = redis::TlsCertificates { client_tls: None, root_cert };
     let client = redis::Client::build_with_tls(server.tls_url(), certificates).expect("a client");
     let redlatch = client_builder().client(client).build().expect("a client");
-    assert_called(&redlatch, &server).await;
+    assert_notified(&redlatch, &server).await;
 }
 
 #[tokio::test]
@@ -371,7 +371,7 @@ async fn calls_come_to_whoever_the_credentials_name() {
         .node(format!("redis://{}", server.addr()))
         .credentials(|_: &str| async { Ok::<_, String>(Credentials::new("locker", PASSWORD)) })
         .build();
-    assert_called(&redlatch.expect("a client"), &server).await;
+    assert_notified(&redlatch.expect("a client"), &server).await;
 }
 
 /// The client cannot subscribe on connections that the application provides.

@@ -23,8 +23,8 @@ fn the_rules_hold_for_each_blip_and_moment() {
 #[test]
 fn each_planted_bug_breaks_its_rule() {
     for (bug, rule) in [
-        (Bug::NeverAway, "a short blip fails the release"),
-        (Bug::NeverAway, "the lock stays after an outage"),
+        (Bug::NeverUnavailable, "a short blip fails the release"),
+        (Bug::NeverUnavailable, "the lock stays after an outage"),
         (Bug::NeverCold, "a short blip fails the release"),
         (Bug::NeverCold, "a free lock is refused"),
         (Bug::AlwaysRan, "a loss is missed"),

@@ -54,7 +54,7 @@ pub(crate) enum Moment {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Bug {
-    NeverAway,
+    NeverUnavailable,
     NeverCold,
     /// The driver reports that every failed command may have run (`AlwaysRan`), or that no failed
     /// command has run (`NeverRan`).
@@ -151,7 +151,7 @@ impl World {
             Due::Own(Own::Release) => self.release(),
             Due::Own(Own::Cancel) if self.outcome.end.is_some() => {}
             Due::Own(Own::Cancel) => _ = self.session.release(now),
-            Due::Own(Own::Failure { id, .. }) if self.has(Bug::NeverAway) => {
+            Due::Own(Own::Failure { id, .. }) if self.has(Bug::NeverUnavailable) => {
                 self.session.handle_failure(now, id, (), false);
             }
             Due::Own(Own::Failure { id, may_have_run }) => {

@@ -7,7 +7,7 @@
 
 mod world;
 
-use world::{Bug, Fault, Figures, Group, Kind, Scenario};
+use world::{Bug, Fault, Group, Kind, Metrics, Scenario};
 
 use crate::seed::seeds;
 
@@ -101,10 +101,10 @@ const SEEDS: u64 = 20;
 
 #[test]
 fn with_one_list_no_fault_makes_the_rule_refuse_a_lock() {
-    let mut all = Figures::default();
+    let mut all = Metrics::default();
     for seed in seeds(10_000) {
         ONE_LIST.run(seed, None, &mut all);
-        let Figures { vetoes, warnings, refusals, lost, .. } = all;
+        let Metrics { vetoes, warnings, refusals, lost, .. } = all;
         assert_eq!([vetoes, warnings, refusals, lost], [0; 4], "seed {seed}: {all:?}");
     }
     println!("one list, 10,000 seeds: {all:?}");
@@ -115,7 +115,7 @@ fn with_one_list_no_fault_makes_the_rule_refuse_a_lock() {
     // vary by about 0.1.
     let on = percent(all.failed, all.acquires);
     let [no_wait, off] = [Bug::NoFirstWait, Bug::RuleOff].map(|bug| {
-        let mut figures = Figures::default();
+        let mut figures = Metrics::default();
         seeds(10_000).for_each(|seed| ONE_LIST.run(seed, Some(bug), &mut figures));
         percent(figures.failed, figures.acquires)
     });
@@ -189,22 +189,22 @@ fn equal_seeds_give_equal_figures() {
 }
 
 fn is_caught((name, scenario, max): &Check, bug: Option<Bug>) -> bool {
-    let Figures { two_holders, contended, lost, .. } = measure(scenario, bug);
+    let Metrics { two_holders, contended, lost, .. } = measure(scenario, bug);
     let share = percent(two_holders, contended);
     println!("{name}, bug {bug:?}: two holders in {share:.2} % of {contended}, {lost} lost");
     share < *max && lost == 0
 }
 
 fn is_spared((name, scenario, max): &Check, bug: Option<Bug>) -> bool {
-    let Figures { failed, acquires, lost, two_holders, vetoes, .. } = measure(scenario, bug);
+    let Metrics { failed, acquires, lost, two_holders, vetoes, .. } = measure(scenario, bug);
     let share = percent(failed, acquires);
     println!("{name}, bug {bug:?}: {share:.2} % of {acquires} fail, {vetoes} vetoes, {lost} lost");
     assert_eq!(two_holders, 0, "{name}: all majorities meet");
     share < *max && lost == 0
 }
 
-fn measure(scenario: &Scenario, bug: Option<Bug>) -> Figures {
-    let mut figures = Figures::default();
+fn measure(scenario: &Scenario, bug: Option<Bug>) -> Metrics {
+    let mut figures = Metrics::default();
     seeds(SEEDS).for_each(|seed| scenario.run(seed, bug, &mut figures));
     figures
 }

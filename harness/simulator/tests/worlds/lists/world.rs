@@ -9,7 +9,7 @@ use redlatch_core::{
 };
 use redlatch_node::no_listener;
 
-use crate::kernel::{Due, Input, Kernel, MS, Node, Output, no_answer};
+use crate::kernel::{Due, Input, Kernel, MS, Node, Output, no_reply};
 
 /// Five servers, and database 1 of the first two.
 const NODES: &str = "ABCDEab";
@@ -85,7 +85,7 @@ pub(crate) enum Bug {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Figures {
+pub(crate) struct Metrics {
     pub(crate) acquires: u64,
     pub(crate) grants: u64,
     pub(crate) failed: u64,
@@ -105,7 +105,7 @@ pub(crate) struct Figures {
 
 impl Scenario {
     /// Adds the outcome of this seed to `figures`.
-    pub(crate) fn run(&self, seed: u64, bug: Option<Bug>, figures: &mut Figures) {
+    pub(crate) fn run(&self, seed: u64, bug: Option<Bug>, figures: &mut Metrics) {
         let mut world = World {
             scenario: self,
             figures,
@@ -179,7 +179,7 @@ struct Call {
 
 struct World<'a> {
     scenario: &'a Scenario,
-    figures: &'a mut Figures,
+    figures: &'a mut Metrics,
     bug: Option<Bug>,
     kernel: Kernel<Own>,
     nodes: [Server; NODES.len()],
@@ -426,7 +426,7 @@ impl World<'_> {
             return self.kernel.send(None, node.hangs_until - now, number, Due::Command(command));
         }
         if now < node.down_until {
-            return self.send(number, id.node(), no_answer(id));
+            return self.send(number, id.node(), no_reply(id));
         }
         let wall = now / MS + 1;
         if matches!(op, Op::Acquire { .. }) && std::mem::take(&mut node.repeats) {

@@ -314,7 +314,7 @@ fn the_invariants_catch_planted_bugs() {
 
 /// The sums and extremes of all seeds. Dead clients do not count.
 #[derive(Debug, Default)]
-struct Figures {
+struct Metrics {
     /// The number of grants to each group.
     grants: Vec<u64>,
     failed: u64,
@@ -336,7 +336,7 @@ struct Figures {
     max_requests: u64,
 }
 
-impl Figures {
+impl Metrics {
     fn is_flawless(&self) -> bool {
         self.failed + self.overlaps + self.passes + self.leftovers == 0
     }
@@ -347,17 +347,17 @@ impl Figures {
     }
 }
 
-fn measure(name: &str, scenario: Scenario<'_>) -> Figures {
+fn measure(name: &str, scenario: Scenario<'_>) -> Metrics {
     measure_seeds(SEEDS, name, scenario)
 }
 
-fn measure_rates(name: &str, scenario: Scenario<'_>) -> Figures {
+fn measure_rates(name: &str, scenario: Scenario<'_>) -> Metrics {
     measure_seeds(SEEDS_FOR_RATES, name, scenario)
 }
 
 /// Runs `count` seeds, and checks the costs that no scenario may exceed.
-fn measure_seeds(count: u64, name: &str, scenario: Scenario<'_>) -> Figures {
-    let mut figures = Figures { grants: vec![0; scenario.groups.len()], ..Figures::default() };
+fn measure_seeds(count: u64, name: &str, scenario: Scenario<'_>) -> Metrics {
+    let mut figures = Metrics { grants: vec![0; scenario.groups.len()], ..Metrics::default() };
     let (mut hand_overs, mut requests) = (Vec::new(), Vec::new());
     for seed in seeds(count) {
         let outcome = scenario.run(seed);

@@ -9,7 +9,7 @@ use redlatch_core::{
 };
 use redlatch_node::{Key, correct_proposal, no_listener};
 
-use crate::kernel::{Due, EPOCH_MS, Input, Kernel, MS, Node, Output, no_answer};
+use crate::kernel::{Due, EPOCH_MS, Input, Kernel, MS, Node, Output, no_reply};
 
 const MAX_NODES: usize = 5;
 
@@ -371,7 +371,7 @@ impl<const R: usize, const W: usize> World<'_, R, W> {
         let wall = self.wall(node.index(), now);
         let op = self.as_run(number, node, wall, op);
         let Some(op) = op.filter(|_| !is_down) else {
-            return self.send(number, node, no_answer(id));
+            return self.send(number, node, no_reply(id));
         };
         self.plant_in_node(node, wall, &op);
         let (answer, notified) = self.kernel.execute(&mut self.nodes[node.index()], wall, id, &op);

@@ -41,7 +41,7 @@ fn each_planted_bug_breaks_its_rule() {
         (Bug::NoBudget, true, "too many requests"),
     ] {
         // The figures only grow, so the remaining runs would not change the verdict.
-        let mut figures = Figures { is_http, ..Figures::default() };
+        let mut figures = Metrics { is_http, ..Metrics::default() };
         let is_found = scenarios(is_http).any(|(scenario, seed)| {
             figures.add(Scenario { bug: Some(bug), ..scenario }, seed);
             figures.broken_rules().contains(&rule)
@@ -67,8 +67,8 @@ fn scenarios(is_http: bool) -> impl Iterator<Item = (Scenario, u64)> {
     })
 }
 
-fn measure(is_http: bool) -> Figures {
-    let mut figures = Figures { is_http, ..Figures::default() };
+fn measure(is_http: bool) -> Metrics {
+    let mut figures = Metrics { is_http, ..Metrics::default() };
     for (scenario, seed) in scenarios(is_http) {
         figures.add(scenario, seed);
     }
@@ -78,7 +78,7 @@ fn measure(is_http: bool) -> Figures {
 
 /// The number of calls in all runs, and the number that have gone wrong in each way.
 #[derive(Debug, Default)]
-struct Figures {
+struct Metrics {
     is_http: bool,
     calls: usize,
     beyond_the_permits: usize,
@@ -91,7 +91,7 @@ struct Figures {
     max_requests: u64,
 }
 
-impl Figures {
+impl Metrics {
     fn add(&mut self, scenario: Scenario, seed: u64) {
         let (calls, left_over) = scenario.run(seed);
         let max_free = if self.is_http { 2_000 * MS } else { 1_000 * MS };
