@@ -20,7 +20,8 @@ const FIXED_POINT_ONE: u64 = 1 << FRACTION_BITS;
 /// The rate of a correct clock, in parts per million.
 const TRUE_RATE_PPM: i64 = 1_000_000;
 const MAX_RATE_PPM: i64 = 100 * TRUE_RATE_PPM;
-/// A later reading is over a century away and counts as never, so that no arithmetic overflows.
+/// Readings beyond this are over a century away. They count as never reached, so that no arithmetic
+/// overflows.
 const MAX_REACHABLE_READING: u64 = u64::MAX / 4;
 
 /// A clock that is piecewise linear in true time.
@@ -31,7 +32,8 @@ pub struct Clock {
     since: TrueTime,
     /// The clock's reading at `since`, in nanoseconds.
     base_reading: u64,
-    /// Nanoseconds of reading per nanosecond of true time, 32 bits after the point.
+    /// Nanoseconds on this clock per nanosecond of true time, as a fixed-point number with 32
+    /// fractional bits.
     rate: u64,
     /// The reciprocal of `rate`, which saves `when` a division; 0 for a stopped clock.
     inverse: u64,
@@ -54,8 +56,8 @@ impl Clock {
         self.base_reading + ((elapsed as u128 * self.rate as u128) >> FRACTION_BITS) as u64
     }
 
-    /// Returns the earliest true time, from its last change on, at which the clock reads `reading`
-    /// or more; `TrueTime::MAX` for never.
+    /// Returns the earliest true time at which the clock reads at least `reading`, or
+    /// `TrueTime::MAX` if it never does. The result is never before the clock's last change.
     #[must_use]
     pub const fn when(&self, reading: u64) -> TrueTime {
         if reading <= self.base_reading {
@@ -95,7 +97,7 @@ impl Clock {
         ((nanos as u128 * self.inverse as u128) >> FRACTION_BITS) as u64
     }
 
-    /// From `now` on the clock is off by `ppm`; at −1,000,000 it stands still.
+    /// Changes the clock's drift to `ppm`, starting at `now`. At −1,000,000 the clock stands still.
     pub fn set_rate(&mut self, now: TrueTime, ppm: i64) {
         self.base_reading = self.read(now);
         self.since = now;
@@ -103,11 +105,12 @@ impl Clock {
         let rate_ppm = (TRUE_RATE_PPM + ppm).clamp(0, MAX_RATE_PPM).unsigned_abs();
         let one = u128::from(FIXED_POINT_ONE);
         self.rate = (one * u128::from(rate_ppm) / TRUE_RATE_PPM as u128) as u64;
-        // Dividing two fixed-point numbers cancels their scale, so 1 / rate needs a second `one`.
+        // Compute 1 / `rate`. Dividing two fixed-point numbers cancels their scale, so multiply by
+        // `one` again to restore it.
         self.inverse = (one * one).checked_div(self.rate.into()).unwrap_or(0) as u64;
     }
 
-    /// At `now` the clock jumps by `nanos`.
+    /// Makes the clock jump by `nanos` at `now`.
     pub const fn jump(&mut self, now: TrueTime, nanos: i64) {
         self.base_reading = self.read(now).saturating_add_signed(nanos);
         self.since = now;

@@ -7,11 +7,11 @@
 
 /// The increment of SplitMix64: 2^64 divided by the golden ratio.
 const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
-/// An arbitrary constant that sets the numbers of `Dice` apart from other uses of its seed.
+/// An arbitrary constant that makes the output of `Dice` differ from other uses of the same seed.
 const DICE_SALT: u64 = 0x5EED_D1CE;
 const PART_BITS: u32 = 16;
 
-/// Sixty-four well-mixed bits: the finaliser of SplitMix64.
+/// Mixes the bits of `word`, with the finaliser of SplitMix64.
 #[must_use]
 pub const fn mix(word: u64) -> u64 {
     let word = (word ^ (word >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -108,7 +108,7 @@ impl RandomPart {
     }
 }
 
-/// A stream of random numbers, for drawing plans (never for what happens in a world).
+/// A stream of random numbers for drawing plans. It is never used for the events of a run.
 #[derive(Clone, Debug)]
 pub struct Dice(u64);
 

@@ -13,7 +13,7 @@ use crate::system::Environment;
 pub(super) const BUGS: &[Entry] = &[
     bug("M11", "a node that forgot votes at once")
         .found_by(Invariant::Witness, Model(|| Bounds { quarantine_ticks: 0, ..crashing() })),
-    // A lease of this model is valid for two ticks.
+    // A lease in this model is valid for two ticks, so a quarantine of one tick is too short.
     bug("M12", "quarantine ends a tick early")
         .found_by(Invariant::Witness, Model(|| Bounds { quarantine_ticks: 1, ..crashing() })),
     bug("M22", "fence numbers do not survive a crash")

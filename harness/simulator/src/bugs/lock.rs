@@ -29,10 +29,10 @@ pub enum LockBug {
     LateMajority,
     /// Half of the nodes are a majority.
     HalfIsEnough,
-    /// All attempts use the token of the first one, those of later calls as well.
+    /// Every attempt reuses the first attempt's token, even in later calls to acquire.
     SameToken,
-    /// A reply counts for the latest acquire that was sent to its node, whichever command it
-    /// replies to.
+    /// The client matches replies by node only: any reply from a node counts as the reply to the
+    /// latest acquire sent to that node.
     AnyReply,
     /// A node's acceptance that arrives twice counts as two votes.
     DuplicateYes,
@@ -53,8 +53,8 @@ pub enum LockBug {
     SmallestFence,
     /// Any node that accepts a seal counts as sealed, whatever fence it returns.
     AnySeal,
-    /// Like `AnySeal`, and a node that replies to the acquire late is sealed too, although its
-    /// fence should raise the fence.
+    /// Like `AnySeal`. In addition, if a node accepts the acquire after the seal has begun, the
+    /// client sends it the same seal, even if that node's reply calls for a larger fence.
     AnySealOfLatecomers,
     /// An extension revives a lease that has expired.
     Revived,
@@ -76,8 +76,8 @@ pub enum LockBug {
     EndlessNotifications,
     /// The reply of a quarantined node counts as an acceptance.
     QuarantineIsYes,
-    /// For 1 µs after each grant, the client reports too long a validity. That is so brief that the
-    /// lease is never seen without a majority.
+    /// For 1 µs after each grant, the client overstates the lease's validity. It reports the true
+    /// lease again long before the keys expire.
     LongerLease,
     /// The client swaps neighbouring fences when it reports them. They are still unique, but in the
     /// wrong order.

@@ -5,13 +5,12 @@
 //! finds each bug and the [`Place`] where it does so. [`run_one`] searches for one bug.
 //!
 //! The letter of an id names the area: M for the protocol, L for liveness, Q for queues, S for
-//! sessions, W for readers and writers, and P for repair and probation. The X bugs give every
-//! invariant a bug that no other invariant finds in the same place ([`Seen::Once`]), so that no
-//! check can be removed unnoticed.
+//! sessions, W for readers and writers, and P for repair and probation. The X bugs ensure that no
+//! check can be removed unnoticed. With them, every invariant has a bug that only this invariant
+//! finds in the bug's `Place` ([`Seen::Once`]).
 //!
-//! There is no bug for an acquire that takes a key which is reserved for another client. Such an
-//! acquire violates no invariant, because a reservation is not a lock; it only makes waiting
-//! unfair.
+//! No planted bug lets an acquire take a key that is reserved for another client. Such an acquire
+//! violates no invariant, because a reservation is not a lock; it only makes waiting unfair.
 
 mod environment;
 mod lock;
@@ -41,7 +40,7 @@ pub use runner::run_one;
 use self::registry::Entry;
 use crate::system::{CoreRequest, Environment, System};
 
-/// The first letters of ids, in the order of [`BUGS`].
+/// The first letters of the bug ids, in the order in which [`BUGS`] lists them.
 const AREAS: &str = "MLQSWPX";
 
 /// All planted bugs: M01, M02 and so on, then L, Q, S, W, P and X.

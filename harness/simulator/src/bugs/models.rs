@@ -1,8 +1,8 @@
 //! The small worlds in which the model checker looks for planted bugs.
 //!
 //! The checker tries every interleaving within some [`Bounds`], so each model allows only what its
-//! bugs need. The checker's reductions assume a correct lock and correct nodes, so a model disables
-//! the reductions that its bugs make unsound.
+//! bugs need. The checker's state-space reductions assume a correct lock and correct nodes. If a
+//! bug makes a reduction unsound, the bug's model disables that reduction.
 
 use crate::check::Invariant;
 use crate::model::{Bounds, Fences, Reductions};
@@ -12,9 +12,10 @@ const CLIENTS: usize = 2;
 
 /// All reductions, for a bug that makes no reduction unsound.
 pub(super) const ALL_REDUCTIONS: Reductions = Reductions::ALL;
-/// Reductions for a faulty node, on which a request that is a no-op now may take effect later.
+/// Disables the pruning of no-op requests: on a faulty node, a request that is a no-op now may take
+/// effect later.
 pub(super) const KEEP_ALL_REQUESTS: Reductions = Reductions { dead: false, ..Reductions::ALL };
-/// Reductions for a faulty lock that does not treat nodes as interchangeable.
+/// Disables node symmetry, for a faulty lock that does not treat nodes as interchangeable.
 pub(super) const NO_NODE_SYMMETRY: Reductions = Reductions { nodes: false, ..Reductions::ALL };
 
 /// The fence number with which each node starts. A model of three nodes reads the first three.
@@ -30,7 +31,7 @@ pub(super) const ONE_NODE_AHEAD: InitialFences = [1, 0, 0, 0, 0];
 /// have to learn its fence number from a client, and store it.
 pub(super) const ONE_NODE_FAR_AHEAD: InitialFences = [5, 1, 1, 0, 0];
 
-/// Returns a model of two clients on three nodes, which the models below vary.
+/// Returns a model of two clients on three nodes, the base of most models below.
 pub(super) fn two_clients() -> Bounds {
     Bounds::exclusion(NODES, CLIENTS)
 }
@@ -85,7 +86,8 @@ pub(super) fn one_client(invariant: Invariant) -> Bounds {
         invariants: vec![invariant],
         fences: None,
         reductions: Reductions::NONE,
-        // Unlike `exclusion`, this base is untimed. Its fences are not needed.
+        // Start from `fencing` because it is untimed, unlike `exclusion`. Fences are not needed,
+        // and are disabled above.
         ..Bounds::fencing(2, 1)
     }
 }

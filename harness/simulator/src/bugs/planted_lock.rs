@@ -21,10 +21,10 @@ use crate::system::{Client, CoreClient, CoreRequest, Input, Outbox, Request};
 /// A nonce that belongs to no client.
 const UNKNOWN_NONCE: [u8; 16] = [u8::MAX; 16];
 
-/// How long `LateMajority` uses a lock whose validity was over before the grant.
+/// How long `LateMajority` uses a lease that had already expired when it was granted.
 const LATE_GRANT_VALIDITY: Duration = Duration::from_millis(1);
-/// How long `LongerLease` overstates a lease. It stops long before the keys expire, so that only
-/// the check of the grant can find the bug.
+/// How long `LongerLease` overstates a lease. The overstatement ends long before the keys expire,
+/// so the checker can only find the bug at the moment of the grant.
 const OVERSTATED_FOR: Duration = Duration::from_micros(1);
 /// `LongerLease` adds a quarter of the ttl, to exceed the lock's margin for clock drift.
 const OVERSTATEMENT_TTL_DIVISOR: u32 = 4;
@@ -33,7 +33,8 @@ const OVERSTATEMENT_TTL_DIVISOR: u32 = 4;
 const HALF_TTL_PPM: u32 = 500_000;
 
 /// The shipped lock, with a bug that alters its inputs or outputs.
-// A bug sets only the fields that it needs, because each value adds states to the model checker.
+// A bug sets only the fields that it needs, because every distinct value gives the model checker
+// more states to explore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlantedLock {
     bug: LockBug,
@@ -42,9 +43,9 @@ pub struct PlantedLock {
     /// The kind of the latest command; `None` if the lock has sent none since its latest event.
     latest_command: Option<Asked>,
 
-    /// Bugs that forge replies to acquires: the commands of the latest attempt.
+    /// The commands of the latest attempt, for bugs that forge replies to acquires.
     latest_attempt: Round,
-    /// Bugs that forge replies to extensions: the commands of the latest extension.
+    /// The commands of the latest extension, for bugs that forge replies to extensions.
     latest_extension: Round,
     /// `OneByOne`: the acquires that it sends one at a time.
     acquire_queue: AcquireQueue,
@@ -52,7 +53,8 @@ pub struct PlantedLock {
     first_extension: Round,
     /// `SameToken`: the token of the first attempt, which replaces all later ones.
     first_token: Option<Token>,
-    /// `NoUndo` and `NoUndoAtOneNode`: the token of the latest grant, which they do release.
+    /// `NoUndo` and `NoUndoAtOneNode`: the token of the latest grant. Releases of this token are
+    /// sent unchanged.
     granted_token: Option<Token>,
     /// `HeldInRelease`: the lease that it keeps reporting during a release.
     lingering_lease: Option<Lease>,
@@ -89,7 +91,7 @@ impl PlantedLock {
         self.latest_command == Some(Asked::Acquire) && self.client.lock.lease().is_none()
     }
 
-    /// Passes `input` to the lock, with the time and the reply that the bug lets it see.
+    /// Passes `input` to the lock. The bug may distort the time and the reply.
     fn handle_input(&mut self, now: Instant, input: Input<CoreRequest>) {
         self.end_overstatement_if_due(now);
         let lock_time = self.distort_clock(now);
@@ -131,8 +133,8 @@ impl PlantedLock {
         }
     }
 
-    // Time. The lock reads no clock: it gets the time with each input, and says when to wake it. So
-    // it misses a deadline if it gets an earlier time and is not woken.
+    // Time. The lock reads no clock: it gets the time with each input, and requests a timer. To
+    // make the lock miss a deadline, a bug passes it an earlier time and suppresses the timer.
 
     /// Returns the time that the lock sees instead of `now`.
     fn distort_clock(&self, now: Instant) -> Instant {
@@ -172,8 +174,8 @@ impl PlantedLock {
         }
     }
 
-    // Commands. A bug that later forges replies records the commands here, because it needs their
-    // ids.
+    // Commands. A bug that forges replies later records the commands here, because forging a reply
+    // takes the command's id.
 
     /// Returns the command to send instead of `command`, or `None` to send nothing now.
     fn distort_command(&mut self, now: Instant, mut command: Command) -> Option<Command> {
@@ -182,13 +184,14 @@ impl PlantedLock {
 
         match (self.bug, &mut command.op) {
             (LockBug::NeverReleases, Op::Release { .. }) => return None,
-            // The queue sends the command when the previous node has replied.
+            // Hold the command back. `acquire_queue` sends it once the previous node has replied.
             (LockBug::OneByOne, Op::Acquire { .. }) => {
                 self.acquire_queue.push(command);
                 return None;
             }
 
-            // The validity is how long the client relies on its keys, so no margin is left.
+            // Shorten the ttl to the validity, which is how long the client relies on its keys.
+            // This leaves no margin for drift.
             (LockBug::NoDriftMargin, Op::Acquire { ttl, .. } | Op::Extend { ttl, .. }) => {
                 *ttl = Ttl::new(self.config().validity()).unwrap_or(*ttl);
             }
@@ -249,9 +252,10 @@ impl PlantedLock {
             return;
         }
 
-        // The node rejects an unknown token, so the key stays, although the lock considers it gone.
+        // Substitute an unknown token. The node rejects the release and keeps the key, while the
+        // lock considers the key gone.
         *token = Token::new(UNKNOWN_NONCE, 0);
-        // A release with a position would put the unknown client into the node's queue.
+        // Clear the position, or the release would put the unknown client into the node's queue.
         *position = None;
     }
 
@@ -261,8 +265,9 @@ impl PlantedLock {
         node.index() == 0 && self.config().quorum().nodes().len() > 2
     }
 
-    // Replies and notifications. A bug can change what a reply says, or which commands it counts
-    // for: the lock takes the node and the command from the `CommandId` that comes with a reply.
+    // Replies and notifications. A bug can change a reply's content, or attribute the reply to
+    // other commands. The lock identifies the node and the command only by the `CommandId` that
+    // comes with the reply.
 
     /// Passes the reply to the command `id` to the lock. The bug may change the reply, drop it, or
     /// deliver it with the ids of other commands.
@@ -324,7 +329,8 @@ impl PlantedLock {
             (LockBug::RejectionIsSilence, Op::Extend { .. }, Reply::Rejected { .. }) => {
                 Reply::Unknown
             }
-            // The lock must not rely on an extension whose ttl the bug has halved.
+            // Report a rejection, so that the lock does not rely on an extension whose ttl the bug
+            // has halved.
             (LockBug::ShortFirstExtension, ..) if self.first_extension.contains(id) => {
                 Reply::Rejected { remaining: None, fence: None }
             }
@@ -347,7 +353,7 @@ impl PlantedLock {
         self.client.lock.handle_reply(now, id, reply);
     }
 
-    /// Applies the bug after the lock has handled a node's notification that it is its turn.
+    /// Applies the bug after the lock has handled a notification from the node `node_index`.
     fn after_notification(&mut self, now: Instant, node_index: usize) {
         if self.bug == LockBug::NotifiedIsYes && self.is_acquiring() {
             let acquire_id =
@@ -373,7 +379,8 @@ impl PlantedLock {
         if let Event::Granted(lease) = &mut event
             && let Some(valid_until) = self.wrong_end_of_grant(now, lease)
         {
-            // The lock has to believe the wrong end too, so replace it with one that does.
+            // The lock has to believe the wrong end too, so replace it with a new lock that adopts
+            // the altered lease.
             lease.valid_until = valid_until;
             self.client.lock = Lock::adopt(*self.config(), now, lease);
         }
@@ -411,7 +418,8 @@ impl PlantedLock {
         }
     }
 
-    /// Returns the end of a lease that is granted `now`, if the bug miscalculates it.
+    /// Returns the wrong `valid_until` for a lease granted `now`, or `None` if the bug does not
+    /// miscalculate it.
     fn wrong_end_of_grant(&self, now: Instant, lease: &Lease) -> Option<Instant> {
         if self.bug == LockBug::ValidFromReply {
             return Some(now.saturating_add(self.config().validity()));
@@ -477,8 +485,8 @@ impl PlantedLock {
             self.deliver(now, forged_id, reply);
         }
 
-        // The real reply is repeated so that it comes last: a lock that has moved on to a new token
-        // releases the old one only on the last node that accepted it.
+        // Deliver the real reply again, so that it comes last. If the lock has moved on to a new
+        // token, it releases the old token only on the node whose acceptance came last.
         self.deliver(now, id, reply);
     }
 
@@ -543,7 +551,8 @@ impl PlantedLock {
 
     /// Delivers the acceptance of an extension so that its validity counts from `now`.
     fn deliver_extension_as_if_sent_now(&mut self, now: Instant, id: CommandId, reply: Reply) {
-        // The forged id makes the lease too long, but only the real id counts as a vote.
+        // Deliver the reply twice: the forged id makes the lease too long, and the real id is
+        // needed because only it counts as a vote.
         if let Some(forged_id) = self.forge_id_of_new_extension(now, id.node()) {
             self.deliver(now, forged_id, reply);
         }
@@ -552,15 +561,17 @@ impl PlantedLock {
 
     /// Returns the id that an extension would have if the lock sent it to `node` right `now`.
     ///
-    /// Only a lock can make ids, so a copy of the lock does. The real lock accepts any id with its
-    /// token, and counts the validity from the time in that id.
+    /// Only a `Lock` can create ids, so this starts an extension on a copy of the lock. The real
+    /// lock accepts any id that carries its token, and counts the validity from the time in that
+    /// id.
     fn forge_id_of_new_extension(&self, now: Instant, node: NodeId) -> Option<CommandId> {
-        // A lock runs one extension at a time, so the current one has to fail first.
+        // Fail the current extension first, because a lock runs only one at a time.
         let mut copy = self.client.lock;
         for id in self.latest_extension.ids() {
             copy.handle_reply(now, id, Reply::Unknown);
         }
-        // This fails only if the lease is over, and then there is nothing to prolong.
+        // Ignore the error: `extend` fails only if the lease is over, and then there is nothing to
+        // prolong.
         let _ = copy.extend(now);
 
         std::iter::from_fn(|| copy.poll_command())
@@ -573,7 +584,8 @@ impl Client for PlantedLock {
     type Request = CoreRequest;
 
     fn input(&mut self, now: Instant, input: Input<CoreRequest>, out: &mut Outbox<CoreRequest>) {
-        // Only `OneByOne` uses the queue. It sends each acquire when that becomes the head.
+        // Remember the head of the queue, so that a new head can be sent below. Only `OneByOne`
+        // uses the queue.
         let in_flight = self.acquire_queue.head();
         self.handle_input(now, input);
         self.send_commands(now, out);
@@ -595,11 +607,12 @@ impl Client for PlantedLock {
     }
 }
 
-// The model checker compares locks by their hashed fields. A lock has only one bug, which uses at
-// most one round, one token and one time. The others stay empty, and are left out.
+// The model checker compares locks by their hashed fields. A lock has only one bug, and a bug uses
+// at most one of the `Round` fields, one of the token fields and one of the time fields. Hash only
+// those, because the unused fields stay empty.
 impl Hash for PlantedLock {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        // Without `..`, a new field cannot be forgotten here.
+        // Destructure without `..`, so that the compiler flags a new field that is missing here.
         let Self {
             bug,
             client,
@@ -626,12 +639,12 @@ impl Hash for PlantedLock {
     }
 }
 
-/// Swaps 2 with 3, 4 with 5, and so on. Fence 1 stays, because 0 is no fence.
+/// Swaps 2 with 3, 4 with 5, and so on. Fence 1 is unchanged, because 0 is not a valid fence.
 fn swap_with_neighbour(fence: Fence) -> Fence {
     Fence::new(fence.get() ^ 1).unwrap_or(fence)
 }
 
-/// Returns `config` with the bug applied. It stays as it is if the result would be invalid.
+/// Returns `config` with the bug applied, or unchanged if the result would be invalid.
 fn distort_config(bug: LockBug, config: Config) -> Config {
     if bug == LockBug::NoDriftMargin {
         with_full_validity(config).unwrap_or(config)
@@ -646,8 +659,8 @@ fn distort_config(bug: LockBug, config: Config) -> Config {
 
 /// Returns settings whose validity is the whole ttl of `config`.
 fn with_full_validity(config: Config) -> Option<Config> {
-    // Even without drift the lock subtracts a fixed margin, so add that to its ttl.
-    // `distort_command` puts the original ttl back into the commands.
+    // Even with zero drift, the lock subtracts a fixed margin from the ttl. Add that margin to the
+    // ttl to cancel it out. `distort_command` puts the original ttl back into the commands.
     let no_drift = Drift::from_ppm(0)?;
     let ttl = config.ttl().as_duration() + no_drift.margin(config.ttl());
 
@@ -678,7 +691,7 @@ struct AcquireQueue(Round);
 impl AcquireQueue {
     const EMPTY: Self = Self(Round::EMPTY);
 
-    /// Adds an acquire, and forgets those of earlier attempts.
+    /// Adds an acquire, and discards any acquires of earlier attempts.
     fn push(&mut self, acquire: Command) {
         self.0.record(acquire);
     }
@@ -721,7 +734,7 @@ impl Round {
     const EMPTY: Self =
         Self { commands: Vec::new(), accepted: NodeSet::EMPTY, fence_to_grant: None };
 
-    /// Adds `command`. If it begins another round, the recorded one is forgotten.
+    /// Adds `command`. If it belongs to a new round, the previous round is discarded first.
     fn record(&mut self, command: Command) {
         let begins_new_round = self.number().is_some_and(|number| number != command.id.round());
         if begins_new_round {
@@ -753,7 +766,7 @@ impl Round {
         self.ids().filter(|id| nodes.contains(id.node())).collect()
     }
 
-    /// Returns the id of the first command that its node has not accepted.
+    /// Returns the id of the first command whose node has not accepted it.
     fn first_unaccepted(&self) -> Option<CommandId> {
         self.ids().find(|id| !self.accepted.contains(id.node()))
     }

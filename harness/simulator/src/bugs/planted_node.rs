@@ -14,8 +14,8 @@ use crate::system::{CoreRequest, Node};
 pub struct PlantedNode {
     bug: NodeBug,
     cell: Cell,
-    /// The fence that [`NodeBug::FenceIsWrittenLate`] shows to the checker. It catches up with the
-    /// cell's fence only while there is no key.
+    /// The fence that [`NodeBug::FenceIsWrittenLate`] shows to the checker. It is updated from
+    /// `cell.fence` only while there is no key.
     late_fence: u64,
 }
 
@@ -79,7 +79,7 @@ impl PlantedNode {
         let has_reservation = owner == Some(reservation(&op.token().nonce()));
 
         match (self.bug, *op) {
-            // The script finds the lock free.
+            // Delete the key, so that the script finds the lock free.
             (NodeBug::AcquireOverwrites, Op::Acquire { token, .. }) if owner != Some(token) => {
                 cell.key = None;
             }
@@ -111,7 +111,8 @@ impl PlantedNode {
     fn after_script(&mut self, fence_before: u64, reply: &mut Reply) {
         match (self.bug, &mut self.cell.key, reply) {
             (NodeBug::FenceNeverRises, _, Reply::Accepted { fence: Some(fence) }) => {
-                // The very first fence stays, because the 0 before it is no fence.
+                // Restore the previous fence. The very first fence is kept, because the previous
+                // value, 0, is not a valid fence.
                 *fence = Fence::new(fence_before).unwrap_or(*fence);
                 self.cell.fence = fence.get();
             }

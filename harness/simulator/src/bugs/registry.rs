@@ -82,7 +82,7 @@ pub(super) enum FaultySystem {
     Shared(SharedBug),
     /// A session: the layer around a lock that cleans up the lock's keys and explains its errors.
     Session(SessionBug),
-    /// A lock that is renewed and repaired, and its nodes and opponents in this model.
+    /// A bug in the repair of a renewed lock, and the model that supplies its nodes and opponents.
     Repair(RepairModel, RepairBug),
 }
 

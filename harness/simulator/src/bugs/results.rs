@@ -119,7 +119,7 @@ impl Report {
         self.rows.iter().filter(|row| !row.is_as_expected())
     }
 
-    /// Counts the invariants that found a bug which all others missed.
+    /// Counts the invariants that were the only one to find some bug.
     fn count_needed_invariants(&self) -> usize {
         let mut invariants = BTreeSet::new();
         for row in &self.rows {

@@ -21,7 +21,8 @@ const AUTOMATIC_JOBS: usize = 0;
 /// Searches for the planted bug with this id. Returns `None` if the id is unknown.
 #[must_use]
 pub fn run_one(id: &str, budget: Budget) -> Option<Row> {
-    // The result refers to the public description, but only the entry has every kind of system.
+    // Look the bug up twice. `Row` refers to the public `PlantedBug`, but the search needs the
+    // `Entry`, which can describe every kind of system.
     let bug = BUGS.iter().find(|bug| bug.id == id)?;
     let entry = entries().find(|entry| entry.id == id)?;
 
@@ -43,8 +44,8 @@ enum Scope {
 fn search(bug: &Entry, scope: Scope, budget: Budget) -> Verdict {
     match bug.place {
         Place::Model(make_bounds) => {
-            // A model has its own list of invariants. The first search checks them all, so the
-            // expected invariant has to find the bug before any other does.
+            // A model has its own list of invariants. `Scope::ExpectedInvariant` checks the whole
+            // list, so the expected invariant has to find the bug before any other does.
             let mut bounds = make_bounds();
             if scope == Scope::OtherInvariants {
                 bounds.invariants.retain(|invariant| *invariant != bug.found_by);

@@ -24,13 +24,14 @@ use crate::history::{Asked, TokenName};
 pub(super) struct Attempt {
     /// `None` until the process has made an attempt.
     pub(super) token: Option<Token>,
-    /// Until when each node has promised to keep the attempt's key.
+    /// How long each node has promised to keep the attempt's key.
     pub(super) promises: Promises,
-    /// Until when a reader waits for all nodes to accept. From then on, a majority is enough.
+    /// The time until which a reader waits for all nodes to accept. After that, a majority is
+    /// enough.
     pub(super) awaits_all_nodes_until: u64,
     /// Whether the client has sent a seal: a second round, which raises the nodes to one fence.
     pub(super) has_sealed: bool,
-    /// When the client last polled a node's queue, since this attempt began.
+    /// When the client last polled a node's queue; `None` if it has not polled during this attempt.
     pub(super) polled_at: Option<u64>,
 }
 
@@ -67,7 +68,8 @@ impl Checker {
     /// Sets the deadline of a new attempt, and checks that the retry policy allows it.
     fn count_attempt(&mut self, client: usize, now: TrueTime, client_time: u64) {
         let view = &mut self.clients[client];
-        // A request that waited for a connection can leave after its acquire has ended.
+        // Ignore the request if its acquire has already ended. That can happen if the request had
+        // to wait for a connection.
         let Operation::Acquiring { began, attempts, .. } = view.operation else { return };
         let number = attempts + 1;
         let waited = client_time - began;
@@ -91,9 +93,10 @@ impl Checker {
         }
     }
 
-    // When a session has to stop acquiring (I11): at the end of its budget, or if nodes *deny
-    // access*, for example because the password is wrong. Retrying does not help then, so an
-    // acquire ends as soon as the remaining nodes are no majority.
+    // When a session has to stop acquiring (I11): when it has used up its budget of commands, or
+    // when nodes *deny access*, for example because the password is wrong. Retrying does not help
+    // against a denial, so an acquire must end as soon as the remaining nodes cannot form a
+    // majority.
 
     /// Sets the maximum number of commands that the client may send for one acquire.
     pub(crate) fn set_max_commands(&mut self, client: usize, max_commands: u32) {
@@ -103,7 +106,7 @@ impl Checker {
     /// Counts a command with `token`, and checks that the budget allows it.
     pub(super) fn charge_to_budget(&mut self, client: usize, now: TrueTime, token: &Token) {
         let view = &mut self.clients[client];
-        // An earlier acquire may still be cleaning up, which does not count for this one.
+        // Charge only the latest acquire. An earlier one may still be cleaning up.
         if TokenName::of(token).acquire != view.latest_acquire {
             return;
         }
@@ -157,8 +160,8 @@ fn is_attempt_allowed(limits: &Limits, number: u32, waited: u64) -> bool {
         return false;
     }
 
-    // The first attempt is made however short the wait is. If it is the only one, and times out
-    // while the client connects, it may be repeated once.
+    // The first attempt is always allowed, however short `max_wait` is. A client that tries only
+    // once may also repeat that attempt once, if it times out while the client connects.
     let guaranteed_attempts = if limits.must_connect && limits.tries_once { 2 } else { 1 };
     number <= guaranteed_attempts || waited <= limits.max_wait.saturating_add(ROUNDING_SLACK)
 }
@@ -195,7 +198,8 @@ impl SessionView {
         match answer.asked {
             Asked::Acquire if answer.is_repair => {}
             Asked::Acquire | Asked::Seal | Asked::Extend => self.denied.insert(node),
-            // A node that denies only these commands may still accept an acquire.
+            // Ignore these denials: a node that denies only these commands may still accept an
+            // acquire.
             Asked::Release | Asked::Connect => {}
         }
     }
@@ -210,7 +214,7 @@ impl SessionView {
 pub(super) struct Backoff {
     /// The current pause; `None` during an attempt.
     pause: Option<Pause>,
-    /// How many consecutive pauses notifications have cut short.
+    /// The number of consecutive pauses that were cut short by a notification.
     cut_short_in_a_row: u32,
 }
 
@@ -245,7 +249,8 @@ impl Backoff {
             Some(Pause::Optional) | None => false,
         };
 
-        // Other early attempts are fine: a client also retries once it has subscribed.
+        // Count only early attempts that a notification caused. Others are allowed: a client also
+        // retries once it has subscribed.
         if is_early && is_handling_notification {
             self.cut_short_in_a_row += 1;
         } else {

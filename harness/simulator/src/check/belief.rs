@@ -1,7 +1,8 @@
 //! Checks that a simulated client is right to rely on its lock (invariants I1, I2 and I8).
 //!
-//! A majority has to back each belief until it ends. Keys expire at known times, so the checker can
-//! look ahead to that end:
+//! A *belief* is a lease that a client believes it holds. A majority of nodes has to back each
+//! belief until the lease ends. Keys expire at known times, so the checker can look ahead to the
+//! end of the lease:
 //!
 //! ```text
 //! now                   too few keys are left                the lease ends
@@ -34,7 +35,7 @@ enum Forecast {
     Lasts,
     /// Until this future time, at which the lease is still valid.
     EndsEarly(TrueTime),
-    /// Not even now.
+    /// No majority backs the lease even now.
     Gone,
 }
 
@@ -85,8 +86,8 @@ impl Checker {
         }
     }
 
-    /// Returns `true` if any client has a belief in `resource`, even one that has expired
-    /// unnoticed.
+    /// Returns `true` if any client believes that it holds `resource`, even if its lease has
+    /// expired unnoticed.
     pub(crate) fn is_believed(&self, resource: usize) -> bool {
         self.clients.iter().any(|view| view.belief.is_some() && view.resource == resource)
     }
@@ -140,7 +141,7 @@ impl Checker {
                 self.report(now, client, broken);
                 None
             }
-            // The client may still give the lease up in time.
+            // Check again at `at`: the client may still give up the lease before then.
             (Forecast::EndsEarly(at), Reason::Change) => Some(at),
             // The lease is too long from the start (I8).
             (Forecast::EndsEarly(at), Reason::GrantOrExtension) => {
@@ -161,7 +162,8 @@ impl Checker {
     /// Checks that a new lease overlaps no other client's, unless both are readers (I2).
     fn check_mutex(&mut self, client: usize, now: TrueTime, lease: &Lease, ends: TrueTime) {
         let resource = self.clients[client].resource;
-        // A lease that is already over still counts for the nanosecond of its grant.
+        // Give an already expired lease a length of 1 ns, so that it still counts at the moment of
+        // its grant.
         let ends = ends.max(now + 1);
 
         let mut overlaps = Vec::new();
@@ -175,7 +177,7 @@ impl Checker {
             }
         }
 
-        // Unlike a real run, a simulated one has exact times.
+        // Tolerate no overlap: unlike a real run, a simulated one has exact times.
         let tolerated = Duration::ZERO;
         if let Some(broken) = judge_exclusion(resource, client, overlaps, tolerated) {
             self.cover(Situation::TwoHolders);
@@ -195,7 +197,7 @@ struct LeaseKeys<'a, N> {
 
 impl<N: Nodes> LeaseKeys<'_, N> {
     fn forecast(&self, now: TrueTime, lease_ends: TrueTime) -> Forecast {
-        // Without new commands the backing only shrinks, so the last moment decides.
+        // Without new commands the backing only shrinks, so check the lease's last moment first.
         let last_moment = lease_ends - 1;
         if self.is_backed_by_majority(last_moment) {
             Forecast::Lasts
@@ -207,7 +209,7 @@ impl<N: Nodes> LeaseKeys<'_, N> {
     }
 
     fn is_backed_by(&self, node: usize, at: TrueTime) -> bool {
-        // A withheld node may not vote, as after a restart.
+        // A withheld node also counts as backing, because it may not vote, as after a restart.
         self.nodes.has(node, self.resource, at, &self.token) || self.nodes.is_withheld(node, at)
     }
 

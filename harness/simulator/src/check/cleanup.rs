@@ -17,7 +17,7 @@ use crate::plan::MAX_NODES;
 /// The keys that one client still has to release.
 #[derive(Debug, Default)]
 pub(super) struct Cleanup {
-    /// For each node, the latest key whose release it has not confirmed.
+    /// For each node, the latest key whose release the node has not confirmed.
     unreleased: [Option<UnreleasedKey>; MAX_NODES],
 }
 
@@ -32,7 +32,8 @@ impl Checker {
     /// Checks a client that has no work left: each of its keys is released or has expired.
     pub(crate) fn check_no_keys_left(&mut self, client: usize, now: TrueTime, client_time: u64) {
         let view = &self.clients[client];
-        // A client may stop repeating releases if it has to connect or has a budget of commands.
+        // Skip the check if the client has to connect or has a budget of commands. Such a client is
+        // allowed to stop retrying its releases.
         if view.limits.must_connect || view.session.has_budget() {
             return;
         }
@@ -53,7 +54,8 @@ impl Checker {
 
     // Late acceptances.
 
-    /// Checks that the client has left no late acceptance pending after an input.
+    /// Checks that, if the latest input was a late acceptance, the client has sent a release for
+    /// it.
     pub(super) fn check_late_acceptance_is_released(&mut self, client: usize, now: TrueTime) {
         let Some(late) = self.clients[client].late_acceptances.pending.take() else { return };
         if late.is_excused {
@@ -87,8 +89,8 @@ impl Cleanup {
             return;
         }
 
-        // Token names grow with each attempt, and a release says nothing about the key of a later
-        // attempt.
+        // Forget the key only if it belongs to the released attempt or an earlier one (token names
+        // grow with each attempt). A release says nothing about the key of a later attempt.
         let released = TokenName::of(&answer.token);
         if self.unreleased[answer.node].is_some_and(|key| key.token <= released) {
             self.unreleased[answer.node] = None;
@@ -104,7 +106,8 @@ impl Cleanup {
 /// Recognizes the late acceptances among the replies to one client.
 #[derive(Debug, Default)]
 pub(super) struct LateAcceptances {
-    /// The client has abandoned this token and all earlier ones, which have smaller names.
+    /// The latest token that the client has abandoned. All earlier tokens, which have smaller
+    /// names, count as abandoned too.
     last_abandoned: Option<TokenName>,
     /// The late acceptance that the client is handling, until it sends the release.
     pending: Option<LateAcceptance>,
@@ -114,7 +117,7 @@ pub(super) struct LateAcceptances {
 struct LateAcceptance {
     node: usize,
     token: Token,
-    /// Whether the client may leave the key alone.
+    /// Whether the client is allowed to skip the immediate release.
     is_excused: bool,
 }
 
@@ -140,8 +143,8 @@ impl LateAcceptances {
         }
     }
 
-    /// Clears the pending acceptance if a release of `token` on `node` undoes it. Returns whether
-    /// it does.
+    /// Clears the pending late acceptance if it is for `token` on `node`. Returns `true` if it was
+    /// cleared.
     pub(super) fn resolve(&mut self, node: usize, token: &Token) -> bool {
         self.pending.take_if(|late| late.node == node && late.token == *token).is_some()
     }
@@ -160,6 +163,7 @@ impl LateAcceptances {
 const fn is_excused(client_time: u64, answer: &Answer, limits: &Limits) -> bool {
     // After a ttl, the client may leave the key to expire.
     let has_ttl_passed = client_time >= answer.sent + limits.ttl;
-    // It may also ignore a duplicate, and its release may have to wait for a connection.
+    // The client may also ignore the reply to a duplicated request. And if it has to connect, its
+    // release may be waiting for a connection.
     has_ttl_passed || answer.is_duplicated || limits.must_connect
 }

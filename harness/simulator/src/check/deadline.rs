@@ -49,8 +49,9 @@ impl ClientView {
     /// Returns by when the client has to act; `None` if it waits for nothing.
     fn deadline(&self, client_time: u64, lease: Option<&Lease>) -> Option<u64> {
         let deadline = match self.operation {
-            // A lease that was seen to expire and a cancelled acquire have to end immediately,
-            // without a timer. `observe_state` has separate checks for them.
+            // No deadline applies here. After an observed expiry or a cancellation, the operation
+            // has to end immediately, without a timer. `observe_state` checks both cases
+            // separately.
             Operation::None | Operation::SeenOver | Operation::Cancelled => return None,
             Operation::Acquiring { began, .. } if self.limits.must_connect => {
                 self.estimate_acquire_deadline(client_time, began)
@@ -70,8 +71,8 @@ impl ClientView {
         Some(deadline)
     }
 
-    /// Returns by when a poller has to wake, in an acquire that `began` then; `None` if the client
-    /// is no poller.
+    /// Returns the time by which a poller has to wake up, or `None` if the client is not polling.
+    /// `began` is the start of the acquire.
     fn next_poll_due(&self, began: u64) -> Option<u64> {
         let position_expires = self.attempt.polled_at? + POSITION_LIFETIME;
         let wait_deadline = began.saturating_add(self.limits.max_wait);

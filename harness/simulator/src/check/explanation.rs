@@ -27,8 +27,10 @@ impl Sighting {
 }
 
 impl Checker {
-    /// Checks that the votes `reported` for `event` are those that the lock counted. Call it before
-    /// `observe_event`, because it needs to know whether the client was already between attempts.
+    /// Checks that the votes `reported` for `event` match the votes that the lock counted.
+    ///
+    /// Call this before `observe_event`, because it needs to know whether the client was already
+    /// between attempts.
     pub(crate) fn check_explanation(
         &mut self,
         client: usize,
@@ -67,7 +69,8 @@ impl Checker {
         // counted its node as unknown, but the client reports the reply.
         let mut changed = view.answering_node.intersection(tally.unknown);
 
-        // A node that has accepted the acquire can reject the second round, which seals the fence.
+        // If the attempt sent a seal, include the nodes that accepted the acquire: they may have
+        // rejected the seal since.
         let is_extension = matches!(event, Event::AtRisk { .. });
         if !is_extension && view.attempt.has_sealed {
             changed = changed.union(tally.accepted);
@@ -96,7 +99,8 @@ impl Checker {
         let unavailable = tally.unknown.union(view.session.denied);
         let voters = view.limits.nodes - unavailable.len();
 
-        // The tally shows only the first round. A seal can miss its quorum after that succeeded.
+        // Skip attempts that sent a seal. The tally shows only the first round, and the seal can
+        // miss its quorum even if the first round succeeded.
         if voters >= view.limits.majority && !view.attempt.has_sealed {
             self.violate(Invariant::Api, now, Some(client), || {
                 format!("c{client} gives up for want of a quorum, but {voters} nodes can give one")
@@ -149,7 +153,7 @@ fn is_verdict_correct(verdict: Agreement, sightings: &[Option<Sighting>], majori
             same_owner.filter(|answer| answer.lasts_at_least(reported_ms)).count() >= majority
         }
 
-        // No reply has a majority.
+        // No owner, and no absence of a key, is reported by a majority.
         Agreement::Undecided => answers().all(|answer| {
             let same_owner = answers().filter(|other| other.owner == answer.owner);
             same_owner.count() < majority
@@ -157,10 +161,11 @@ fn is_verdict_correct(verdict: Agreement, sightings: &[Option<Sighting>], majori
     }
 }
 
-/// Returns `true` if the reported votes are those that counted, except on the `ignored` nodes.
+/// Returns `true` if the `reported` votes match the `counted` votes, except on the `ignored` nodes.
 fn votes_agree(reported: &Tally, counted: &Tally, ignored: NodeSet) -> bool {
     let agree = |left: NodeSet, right: NodeSet| left.minus(ignored) == right.minus(ignored);
-    // An attempt can end before a node is late, so fewer nodes may be reported as unknown.
+    // Allow `reported` to have fewer unknown nodes than `counted`: an attempt can end before a node
+    // has timed out.
     let wrongly_unknown = reported.unknown.minus(ignored).minus(counted.unknown);
 
     agree(reported.accepted, counted.accepted)

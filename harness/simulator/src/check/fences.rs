@@ -29,15 +29,16 @@ use crate::plan::{CLOCK_ORDER_GAP_MS, Plan, ResourceMode};
 /// A time after all grants.
 const END_OF_TIME: Duration = Duration::MAX;
 
-/// How much order of fences the lock can guarantee, given the faults of a run.
+/// Which fences the lock can keep in order, given the faults of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FenceGuarantee {
     /// All fences are in order.
     Full,
-    /// A node goes back to older data at this time. From then on, only writers are in order.
+    /// A node rolls back to older data at this time. From then on, only writers' fences are in
+    /// order.
     UntilRollback(TrueTime),
-    /// A node may lose its fence, and start again from its wall clock. Only writers are in order,
-    /// and only if they are more than `CLOCK_ORDER_GAP_MS` apart.
+    /// A node may lose its fence, and start again from its wall clock. Only writers' fences are in
+    /// order, and only if their grants are more than `CLOCK_ORDER_GAP_MS` apart.
     ClocksOnly,
 }
 
@@ -74,7 +75,8 @@ enum Holder {
 }
 
 impl Checker {
-    /// Records the floor of an acquire that begins now.
+    /// Records the *floor* of an acquire that begins now: the earlier grant whose fence it must
+    /// exceed.
     pub(super) fn note_floor(&mut self, nodes: &impl Nodes, client: usize, now: TrueTime) {
         let view = &mut self.clients[client];
         let fences = &self.fences[view.resource];
@@ -83,7 +85,7 @@ impl Checker {
             FenceGuarantee::Full | FenceGuarantee::UntilRollback(_) => {
                 fences.largest_before(END_OF_TIME)
             }
-            // A grant only counts once the clocks of all nodes are well past it.
+            // Consider only grants that are `CLOCK_ORDER_GAP_MS` in the past on every node's clock.
             FenceGuarantee::ClocksOnly => {
                 let slowest_clock_ms = wall_clocks(nodes, now).min().unwrap_or(0);
                 let long_ago_ms = slowest_clock_ms.saturating_sub(CLOCK_ORDER_GAP_MS);
@@ -92,13 +94,15 @@ impl Checker {
         };
     }
 
-    /// Notes the time on the nodes' clocks, before one of them changes or after a grant.
+    /// Records the latest time on any node's clock. Called before a node's clock changes, and after
+    /// a grant.
     pub(crate) fn note_node_clocks(&mut self, nodes: &impl Nodes, now: TrueTime) {
         let latest = wall_clocks(nodes, now).max().unwrap_or(0);
         self.latest_node_clock_ms = self.latest_node_clock_ms.max(latest);
     }
 
-    /// Drops the floors that rely on the nodes' clocks, because one of those clocks is set back.
+    /// Handles a node's clock being set back, by clearing the floors that rely on the nodes'
+    /// clocks.
     pub(crate) fn node_clock_goes_back(&mut self) {
         if self.fence_guarantee == FenceGuarantee::ClocksOnly {
             for view in &mut self.clients {
@@ -152,7 +156,8 @@ impl Checker {
         let view = &self.clients[grant.client];
         let fences = &self.fences[view.resource];
         let below_floor = fences.judge_order(grant, view.floor);
-        // Recent grants count too, because I5 is never reported under `ClocksOnly`.
+        // Compare with all grants, even recent ones. This is safe because I5 is never reported
+        // under `ClocksOnly`.
         let overtaken = fences.judge_holder(grant, END_OF_TIME);
 
         if overtaken.is_some() {
@@ -183,11 +188,12 @@ impl Checker {
         }
     }
 
-    // Stored fences (I6). A node is a *witness* of all fences up to its fence number. If a holder
-    // has a majority of witnesses, the next holder's majority includes one of them, and so leads to
-    // a larger fence.
+    // Stored fences (I6). A node is a *witness* of every fence up to the fence number that it
+    // stores. If a holder has a majority of witnesses, the next holder's majority includes one of
+    // them, so the next holder gets a larger fence.
 
-    /// Checks that a majority of nodes has a number as large as a newly granted `fence` (I6).
+    /// Checks that a majority of nodes stores a fence number of at least the newly granted `fence`
+    /// (I6).
     fn check_fence_is_stored(
         &mut self,
         nodes: &impl Nodes,
@@ -211,7 +217,8 @@ impl Checker {
         }
     }
 
-    /// Checks that each holder still has a majority of witnesses after a node's number fell (I6).
+    /// Checks that each holder still has a majority of witnesses after a node's fence number has
+    /// decreased (I6).
     pub(crate) fn check_fence_fall(&mut self, nodes: &impl Nodes, resource: usize, now: TrueTime) {
         for client in 0..self.clients.len() {
             let view = &self.clients[client];
@@ -226,7 +233,7 @@ impl Checker {
         }
     }
 
-    // Readers that overlap have the same fence (part of I5). A resource rejects all but the
+    // Readers that overlap have the same fence (part of I5). A resource rejects every fence but the
     // largest, so a reader that joined with a larger fence would lock the other readers out.
     //
     // To find the fence of the other readers, a reader waits for all nodes before it seals:
@@ -234,8 +241,8 @@ impl Checker {
     // attempt begins              half of its time               attempt ends
     // |----- waits for all nodes -----|----- a majority is enough -----|
     //
-    // A reader that seals without some node may miss that fence, so this check then ends for its
-    // resource.
+    // A reader that seals without a reply from some node may miss the other readers' fence. Once
+    // that happens, this check is disabled for the reader's resource.
 
     /// Records that the client sends a seal. If a reader has stopped waiting for all nodes by then,
     /// the readers of its resource may have different fences for the rest of the run.
@@ -263,17 +270,18 @@ impl Checker {
         }
 
         for (other, view) in self.clients.iter().enumerate() {
-            // A belief is the lease on which a client relies. The new reader has none yet.
+            // This skips the new reader itself: its lease has not been recorded as a belief yet.
             let belief = view.valid_belief(resource, now);
             let Some(reader) = belief.filter(|belief| belief.token.is_shared()) else { continue };
-            // Fences begin at 1, so a missing one is smaller than all.
+            // Treat a missing fence as 0, which is smaller than any real fence.
             let theirs = reader.fence.unwrap_or(0);
 
             let is_allowed = match fence.cmp(&theirs) {
                 Ordering::Equal => true,
                 Ordering::Less => false,
-                // Where the other reader has lost its key, a writer's failed attempt can raise the
-                // node's fence. Too few nodes may then be left to tell the new reader the old one.
+                // Allow a larger fence if the other reader has lost a key. On such a node, a
+                // writer's failed attempt can raise the fence. Too few nodes may then be left to
+                // report the old fence to the new reader.
                 Ordering::Greater => view.has_lost_a_key(&reader.token, nodes, now),
             };
             if !is_allowed {
@@ -296,7 +304,8 @@ impl Checker {
             return;
         }
 
-        // A resource that checks fewer fences is expected to lose updates.
+        // A lost update is a violation only if the resource checks fences on both reads and writes.
+        // Otherwise it is expected.
         if lost_update && self.resource_mode == ResourceMode::FencedReadsAndWrites {
             self.report(now, client, [judge::lost_update(resource, client, Some(fence))]);
         } else if lost_update {
@@ -310,7 +319,8 @@ impl Checker {
         }
     }
 
-    /// Checks that the fences that a resource accepts never decrease, and have one writer each.
+    /// Checks that a resource never accepts a smaller fence than before, or the same fence from two
+    /// writers.
     fn check_accepted_fence(&mut self, now: TrueTime, access: &Accessed) {
         let Accessed { client, resource, token, fence, .. } = *access;
 
@@ -340,17 +350,18 @@ fn wall_clocks(nodes: &impl Nodes, now: TrueTime) -> impl Iterator<Item = u64> {
     (0..nodes.count()).map(move |node| nodes.wall(node, now))
 }
 
-/// Counts the client's nodes whose number is at least `fence`.
+/// Counts the client's nodes whose fence number is at least `fence`.
 fn count_witnesses(view: &ClientView, fence: u64, nodes: &impl Nodes) -> usize {
     (0..view.limits.nodes).filter(|&node| nodes.fence(node, view.resource) >= fence).count()
 }
 
 impl ClientView {
-    /// Returns until when an attempt that begins at `client_time` waits for all nodes.
+    /// Returns when an attempt that begins at `client_time` stops waiting for all nodes.
     pub(super) fn end_of_wait_for_all_nodes(&self, client_time: u64) -> u64 {
         let Limits { node_timeout, validity, max_wait, .. } = self.limits;
 
-        // A request can leave after its acquire has ended. No grant follows, so any start will do.
+        // Use 0 if the acquire ended before this request was sent. No grant follows, so the value
+        // does not matter.
         let began = if let Operation::Acquiring { began, .. } = self.operation { began } else { 0 };
         let until_acquire_ends = began.saturating_add(max_wait).saturating_sub(client_time);
 
@@ -368,7 +379,7 @@ impl ClientView {
 }
 
 impl Attempt {
-    /// Ends the wait for all nodes if `answer` shows that one of them has not accepted the attempt.
+    /// Stops the wait for all nodes if `answer` shows that a node has not accepted this attempt.
     pub(super) fn note_reply(&mut self, client_time: u64, answer: &Answer) {
         let is_of_this_attempt = answer.asked == Asked::Acquire && self.token == Some(answer.token);
         if is_of_this_attempt && answer.answered != Answered::Accepted {

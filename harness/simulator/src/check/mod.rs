@@ -8,8 +8,8 @@
 //! The simulator calls the checker after each step, and the checker keeps the first violation. Each
 //! submodule adds the methods for one group of invariants; `observe` has the main entry points.
 //!
-//! Times are in nanoseconds. `now` is true time, and `client_time` is the client's reading then.
-//! Other times of a client are readings too, unless their module says otherwise.
+//! Times are in nanoseconds. `now` is true time, and `client_time` is the same moment on the
+//! client's clock. A client's other times are on its clock too, unless their module says otherwise.
 
 mod attempt;
 mod belief;
@@ -55,8 +55,8 @@ pub trait Nodes {
     fn has(&self, node: usize, resource: usize, at: TrueTime, token: &Token) -> bool {
         self.owner(node, resource, at) == Some(*token)
     }
-    /// Returns `true` if the node is barred from voting at this time, if nothing else changes until
-    /// then.
+    /// Returns `true` if the node is barred from voting at time `at`, assuming that nothing else
+    /// changes until then.
     fn is_withheld(&self, node: usize, at: TrueTime) -> bool;
     /// Returns the node's wall clock, in milliseconds.
     fn wall(&self, node: usize, at: TrueTime) -> u64;
@@ -156,7 +156,8 @@ impl Checker {
             ..ClientView::default()
         };
 
-        // Readers learn their common fence from the nodes, so all must ask the same ones.
+        // Readers learn their common fence from the nodes. They can agree only if they all use the
+        // same nodes, and no node forgets its fence.
         let can_readers_agree = plan.has_one_node_list() && !plan.forgets_fences();
 
         Self {

@@ -23,7 +23,7 @@ pub(crate) struct Answer {
     pub(crate) token: Token,
     /// The kind of the request.
     pub(crate) asked: Asked,
-    /// Whether the request is a repair, which has the kind of an acquire.
+    /// Whether the request is a repair. If so, `asked` is `Asked::Acquire`.
     pub(crate) is_repair: bool,
     /// The kind of the reply.
     pub(crate) answered: Answered,
@@ -45,7 +45,7 @@ pub(crate) enum Handled {
     /// A node has replied to a request.
     Answer {
         answer: Answer,
-        /// Whether the lock received the reply. It does not if the connection or session has ended.
+        /// Whether the lock received the reply; `false` if the connection or session has ended.
         is_taken: bool,
     },
     /// The application has seen its lease expire.
@@ -64,7 +64,7 @@ impl Checker {
         now: TrueTime,
         client_time: u64,
     ) {
-        // The fence of this acquire will have to exceed those that were granted before it.
+        // Record the fences granted so far, which the fence of this acquire has to exceed.
         self.note_floor(nodes, client, now);
 
         let view = &mut self.clients[client];
@@ -130,7 +130,9 @@ impl Checker {
     }
 
     /// Records what the lock learns from a reply: that a key is gone, or that access is denied.
-    /// Also notes the node, because the events of this input may not have counted its vote yet.
+    ///
+    /// Also records the replying node, because the events that this reply triggers may not include
+    /// its vote yet.
     fn note_delivered_reply(&mut self, client: usize, answer: &Answer) {
         let view = &mut self.clients[client];
         view.cleanup.note_reply(answer);
@@ -170,7 +172,8 @@ impl Checker {
         }
     }
 
-    /// Records a repair (R22). It is no attempt and costs no budget, but its key needs a release.
+    /// Records a repair (R22). A repair does not count as an attempt or against the budget, but its
+    /// key needs a release.
     pub(crate) fn observe_repair(
         &mut self,
         client: usize,
@@ -181,8 +184,9 @@ impl Checker {
         let view = &mut self.clients[client];
         view.cleanup.note_acquire(node, token, client_time);
 
-        // A client that has to connect can send the extensions of one renewal at different times,
-        // so the checker cannot tell when a probation ends. Its promises stay an upper bound.
+        // Don't track probation for a client that has to connect. It can send the extensions of one
+        // renewal at different times, so the checker cannot tell when a probation ends. For such a
+        // client, the recorded promises are only an upper bound.
         if view.attempt.token == Some(*token) && !view.limits.must_connect {
             view.attempt.promises.begin_probation(node);
         }
@@ -199,7 +203,8 @@ impl Checker {
         let late_acceptances = &mut self.clients[client].late_acceptances;
         late_acceptances.abandon(token);
 
-        // A client has to undo a late acceptance even if it has used up its budget.
+        // Don't charge the release of a late acceptance: the client has to send it even if its
+        // budget is used up.
         if late_acceptances.resolve(node, token) {
             self.cover(Situation::LateAcceptance);
         } else {

@@ -10,7 +10,7 @@ use crate::check::{Checker, ClientView, Invariant, Situation};
 use crate::clock::TrueTime;
 use crate::history::TokenName;
 
-/// The current operation of a client's lock, seen from outside. Times are on its clock.
+/// The current operation of a client's lock, seen from outside. Times are on the client's clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum Operation {
     /// No operation is in progress.
@@ -27,7 +27,7 @@ pub(super) enum Operation {
     Cancelled,
     /// The lock is held.
     Held { granted: u64 },
-    /// The application has seen the end of its lease, which has to be reported as lost immediately.
+    /// The application has seen its lease expire. The lock has to report the loss immediately.
     SeenOver,
     /// A release is in progress.
     Releasing {
@@ -168,7 +168,7 @@ impl Checker {
         }
     }
 
-    /// Checks that the lock reports a `lease` exactly while its events say that it has one.
+    /// Checks that the lock reports a `lease` if and only if its events say that it holds one.
     pub(super) fn check_lease_matches_events(
         &mut self,
         client: usize,
@@ -184,7 +184,8 @@ impl Checker {
     }
 }
 
-/// Describes how a lock's `lease` contradicts the token that it holds according to its events.
+/// Describes how a lock's `lease` contradicts `granted`, the token that the lock holds according to
+/// its events.
 fn describe_mismatch(
     client_time: u64,
     granted: Option<Token>,

@@ -2,11 +2,11 @@
 //!
 //! A node that accepts an acquire or an extension *promises* to keep the key for a time. While the
 //! promises of a majority stand, the client must not report a loss (invariant I12). Once rejections
-//! have taken that majority away, it must (I13).
+//! have taken that majority away, the client must report the loss (I13).
 //!
-//! A node that is sent a repair is *on probation*, and promises nothing (R22). First it has to
-//! reply that it has the token. It counts again when it accepts an extension that began after this
-//! reply, and that extension succeeds.
+//! A node that is sent a repair is *on probation*, and promises nothing (R22). The probation ends
+//! in two steps. First, the node replies that it has the token. Then it accepts an extension that
+//! began after this reply, and that extension succeeds.
 
 use redlatch_core::{Loss, Token};
 
@@ -25,7 +25,8 @@ pub(super) struct Promises {
 /// One node's statements about the key.
 #[derive(Clone, Copy, Debug, Default)]
 struct Promise {
-    /// Until when the node keeps the key, if it has a standing promise.
+    /// The time until which the node has promised to keep the key; `None` without a standing
+    /// promise.
     kept_until: Option<u64>,
     /// When the node last reported that the key is gone.
     withdrawn_at: Option<u64>,
@@ -39,14 +40,14 @@ struct Promise {
 struct Probation {
     /// Whether the node has replied that it has the token.
     has_token: bool,
-    /// The latest extension, if it began after that reply.
+    /// The latest extension, if it began after the node replied that it has the token.
     trial: Option<Trial>,
 }
 
 /// An extension that can end a probation.
 #[derive(Clone, Copy, Debug, Default)]
 struct Trial {
-    /// When it was sent; `None` until the node has accepted it.
+    /// When the extension was sent; `None` until the node has accepted it.
     sent_at: Option<u64>,
     has_succeeded: bool,
 }
@@ -72,7 +73,8 @@ impl Checker {
         }
     }
 
-    /// Records a reply that has reached the lock, after the events that it caused.
+    /// Records a reply that has reached the lock. Call this after observing the events that the
+    /// reply caused.
     pub(crate) fn observe_reply(
         &mut self,
         client: usize,
@@ -81,7 +83,7 @@ impl Checker {
         answer: &Answer,
     ) {
         let view = &mut self.clients[client];
-        // The keys of earlier attempts do not count for the lease.
+        // Ignore replies to earlier attempts: their keys do not count for the lease.
         if view.attempt.token != Some(answer.token) {
             return;
         }
@@ -95,8 +97,8 @@ impl Checker {
             (Asked::Acquire | Asked::Extend, Answered::Accepted) => {
                 promise.renew(answer.sent, view.limits.validity);
             }
-            // A node rejects these if the key is gone. A seal only raises the fence, so accepting
-            // one promises nothing.
+            // A rejected seal or extension means that the key is gone. An accepted seal is ignored:
+            // it only raises the fence, and promises nothing.
             (Asked::Seal | Asked::Extend, Answered::Rejected) => {
                 promise.withdraw(client_time);
                 self.check_rejected_holder(client, now, client_time, answer.node);
@@ -116,7 +118,8 @@ impl Checker {
         let view = &self.clients[client];
         let time_left = view.attempt.promises.time_left(view.limits.majority, client_time);
 
-        // The reply's events came first, so a client that has reported the loss has no belief.
+        // The reply's events have been observed already, so `belief` is `None` if the client has
+        // reported the loss.
         let is_holder = view.belief.is_some();
         if is_holder && time_left == 0 {
             self.violate(Invariant::Api, now, Some(client), || {
@@ -171,8 +174,9 @@ impl ClientView {
     fn guaranteed_time_left(&self, client_time: u64) -> u64 {
         let promised = self.attempt.promises.time_left(self.limits.majority, client_time);
         if self.limits.must_connect {
-            // Such a client counts from before it connects, which is earlier than the checker sees
-            // its requests. So its lease may end before the promises do.
+            // Cap the time at the client's own lease, which may end before the promises do. A
+            // client that has to connect counts from before it connects, but the checker only sees
+            // its requests afterwards.
             let Some(belief) = self.belief else { return 0 };
             promised.min(belief.valid_until.saturating_sub(client_time))
         } else {
@@ -208,8 +212,8 @@ impl Promises {
         longest_first[majority - 1]
     }
 
-    /// Returns `true` if `node` has lost the key: it has said so, or it lacks a key that it
-    /// accepted.
+    /// Returns `true` if `node` has lost the key: either it has reported that the key is gone, or
+    /// it accepted the key and no longer has it.
     pub(super) const fn has_lost_key(&self, node: usize, has_key_now: bool) -> bool {
         let promise = self.by_node[node];
         promise.withdrawn_at.is_some() || (promise.kept_until.is_some() && !has_key_now)
@@ -223,7 +227,8 @@ impl Promise {
 
     /// Records an acceptance, which counts from when its request was sent.
     fn renew(&mut self, sent_at: u64, validity: u64) {
-        // Replies can overtake each other, so the key may have gone after this request ran.
+        // Ignore a request that was sent before the node reported the key gone. Replies can be
+        // reordered, so the key may have been lost after this request ran.
         if self.withdrawn_at.is_some_and(|withdrawn_at| sent_at < withdrawn_at) {
             return;
         }
@@ -232,7 +237,8 @@ impl Promise {
 
     fn advance_probation(&mut self, answer: &Answer, validity: u64) {
         let Some(probation) = &mut self.probation else { return };
-        // R7: once the next extension has begun, a reply may be from before the key was lost again.
+        // R7: ignore replies to requests older than the latest extension. The node may have lost
+        // the key again since it sent such a reply.
         if answer.number < self.latest_extension {
             return;
         }

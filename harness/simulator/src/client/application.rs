@@ -4,8 +4,8 @@
 //! has async methods and a [`Guard`]. `Application` starts a call for each input, polls it, and
 //! reports its result as an event.
 //!
-//! The checker also needs what those results lack: each retry, and the moment and the cause of a
-//! failure. `observe` takes these from the events of the state machine inside the client.
+//! The checker also needs information that these results lack: each retry, and the time and cause
+//! of a failure. `observe` takes it from the events of the state machine inside the client.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -47,7 +47,8 @@ enum State {
     Idle,
     Acquiring {
         call: Call<Result<Guard, Error>>,
-        /// Whether `observe` has reported a failure. The call continues, to look up the holder.
+        /// Whether `observe` has already reported that the acquire failed. The call keeps running
+        /// after that, to look up the holder.
         is_failure_reported: bool,
     },
     Holding {
@@ -138,7 +139,8 @@ impl Application {
                 drop(lost);
                 drop(extension);
 
-                // Only the extension shared the guard, so `into_inner` succeeds.
+                // The extension, dropped above, held the only other reference, so `into_inner`
+                // succeeds.
                 let mut guard = Arc::into_inner(guard);
                 if style == ReleaseStyle::Explicit
                     && let Some(lease) = lease
@@ -228,8 +230,9 @@ impl Application {
             (Event::Extended(_), _) if self.bug == Some(Bug::LateRenewal) => {
                 self.wrong_lease_end = Some(now.saturating_add(self.validity));
             }
-            // The client may retry early when its subscription to notifications completes. The
-            // checker demands a pause after `Contended`, so report another cause until then.
+            // Report `NoQuorum` until the client has subscribed to notifications. The client may
+            // retry early when the subscription completes, but the checker demands a pause after
+            // `Contended`.
             (Event::Retrying { at, tally, .. }, State::Acquiring { .. })
                 if !servers.is_subscribed() =>
             {
@@ -258,7 +261,7 @@ impl Application {
         Some(Lease { token, fence, valid_until })
     }
 
-    /// Returns a lease for the event of a loss, when the guard no longer reports one.
+    /// Returns a placeholder lease for `Event::Lost`, for when the guard no longer reports a lease.
     fn expired_lease(&self, now: Instant) -> Option<Lease> {
         Some(Lease { token: self.token?, fence: None, valid_until: now })
     }
@@ -272,14 +275,15 @@ const fn extension_event(result: &Result<(), Error>, lease: Lease) -> Option<Eve
     match result {
         Ok(()) => Some(Event::Extended(lease)),
         Err(Error::AtRisk { .. }) => Some(Event::AtRisk { lease, tally: NO_TALLY }),
-        // The lock is lost, which is reported when `Guard::lost` finishes.
+        // The lock is lost. Report nothing here: the loss is reported when `Guard::lost` finishes.
         Err(_) => None,
     }
 }
 
 const fn release_event(result: &Result<(), Error>, lease: Lease, now: Instant) -> Event {
     match result {
-        // A proxy that repeats the release makes it look as if the keys had been gone.
+        // Treat `Rejected` as success: if a proxy repeats the release, it looks as if the keys were
+        // already gone.
         Ok(()) | Err(Error::Lost { loss: Loss::Rejected, .. }) => {
             Event::Released(Released::Confirmed)
         }

@@ -1,8 +1,9 @@
 //! Decodes the real Rust client's commands for the simulator's network, and encodes the replies as
 //! Redlatch's scripts on a real Redis would return them.
 //!
-//! The simulator's replies have no room for details. So a node writes those into the [`Command`],
-//! which comes back with the reply, and both together are then encoded for the client.
+//! The simulator's replies have no room for details such as the node's time. A node therefore
+//! writes these details into the [`Command`], which comes back with the reply. The client's answer
+//! is encoded from both.
 //!
 //! Simulated nodes know only the operations on a lock. The answer to any other command, such as
 //! authentication or a subscription, does not depend on their state, so it is worked out here.
@@ -120,7 +121,7 @@ pub(super) fn decode(args: &[&[u8]], node: usize, scripts: ScriptCache) -> Decod
         return Decoded::Lock(op);
     }
 
-    // An empty node can answer the rest. Each server needs a run id of its own, other than 0.
+    // Let a fresh, empty node answer any other command. Each server needs its own nonzero run id.
     let run_id = node as u64 + 1;
     let any_time = 0;
     let answer = Node::new(run_id).execute(any_time, args, &mut no_listener);
@@ -155,17 +156,21 @@ pub(super) fn encode_reply(command: &Command, op: &Op, reply: &Reply) -> Vec<u8>
         return encode_standing(standing).encode();
     }
 
-    // A node reports its clock if it has corrected the client's timestamp, and with a rejection.
+    // A node includes its time if it has corrected the client's timestamp, or if it rejects the
+    // command.
     let reports_time = command.is_corrected || matches!(reply, Reply::Rejected { .. });
     let node_time = if reports_time { command.time } else { None };
     encode(op, reply, node_time).encode()
 }
 
-/// Returns the answer to a member of a batch, or `None` if the client must send it again alone.
+/// Returns the answer to a command in a batch, or `None` if the client must resend the command
+/// outside of a batch.
 ///
-/// Unlike a real node, the simulated one has already run such a member, so it then runs twice.
+/// In the `None` case, the simulated node has already run the command, unlike a real node. So the
+/// command runs twice.
 pub(super) fn encode_in_batch(command: &Command, reply: &Reply) -> Option<Value> {
-    // The other members are releases of unrelated locks, which only fill the batch.
+    // A member that is not a lock command is the release of an unrelated lock, which only fills the
+    // batch. Accept it.
     let Kind::Lock(op) = command.kind else { return Some(Value::Int(ACCEPTED)) };
 
     // Only a rejected acquire gets a full answer.
@@ -173,7 +178,8 @@ pub(super) fn encode_in_batch(command: &Command, reply: &Reply) -> Option<Value>
         return Some(encode(&op, reply, command.time));
     }
 
-    // Any other reply has to fit into a status code, which has no room for the node's clock.
+    // Any other reply has to fit into a status code. A corrected command needs the node's time in
+    // its answer, so it has to be resent.
     if command.is_corrected {
         return None;
     }
@@ -188,7 +194,8 @@ pub(super) fn encode_in_batch(command: &Command, reply: &Reply) -> Option<Value>
 
 /// Returns the answer to a waiter that asks for its place in the queue.
 fn encode_standing(standing: Standing) -> Value {
-    // The fields are the status, the number of waiters ahead or a code, and the key's ttl.
+    // The fields are the status, the number of waiters ahead (or `TURN` or `JOIN`), and the key's
+    // ttl.
     let fields = if let Standing::Behind { ahead, remaining } = standing {
         let remaining_ms = remaining.map_or(NO_TTL, |left| left.as_millis() as i64);
         [ACCEPTED, ahead.into(), remaining_ms]

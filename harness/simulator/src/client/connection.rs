@@ -1,7 +1,8 @@
 //! One connection between the real Rust client and a simulated Redis server.
 //!
 //! `Connection` splits the client's bytes into commands, and passes them to the simulator. Each
-//! waits in a `Pipeline` for the simulator's reply, which is then encoded as an answer.
+//! command waits in a `Pipeline` for the simulator's reply, which is then encoded as an *answer*:
+//! the bytes that Redis would send.
 //!
 //! The members of a batch travel one by one here, so other commands can run between them, unlike on
 //! a real node.
@@ -31,7 +32,7 @@ const NARROW_BYTES: usize = 100;
 
 /// The server's side of a connection.
 pub(super) struct Connection {
-    /// Counts the client's connections, from 1.
+    /// The connection's number. A client's connections are numbered from 1.
     pub(super) number: u32,
     pub(super) node: usize,
     pub(super) socket: ServerEnd,
@@ -111,7 +112,8 @@ impl Connection {
 
     /// If `args` is a batch that the node can run, returns the arguments of each of its members.
     fn split_batch<'a>(&self, args: &'a [&'a [u8]]) -> Option<Vec<Vec<&'a [u8]>>> {
-        // A node without the script answers the whole call with one `NOSCRIPT`.
+        // Don't split the batch if the node lacks the script: the whole call gets a single
+        // `NOSCRIPT` error.
         if self.scripts == ScriptCache::Empty {
             return None;
         }
@@ -196,20 +198,21 @@ impl Connection {
     }
 }
 
-/// Gives a command the token by which the simulator knows its acquire.
+/// Converts a decoded command to its `Kind`, with the simulator's token for the command's acquire.
 fn translate(command: &Decoded, tokens: &mut Tokens) -> Kind {
     match command {
         Decoded::Lock(op) => Kind::Lock(tokens.translate_op(*op)),
         Decoded::Other { .. } => {
-            // The command has no token of its own, but the simulator needs one for each request.
-            // `Connect` stands for any command that changes no lock, and 0 for no attempt.
+            // The command has no token, but the simulator needs one for each request. Use the nonce
+            // of the latest acquire with attempt 0, which means no attempt. `Connect` stands for
+            // any command that changes no lock.
             let latest_acquire = tokens.latest().unwrap_or_default();
             Kind::Connect(Token::new(latest_acquire, 0))
         }
     }
 }
 
-/// Returns `true` if this answers `SUBSCRIBE`. No other answer names the channel.
+/// Returns `true` if `answer` confirms a `SUBSCRIBE`. No other answer contains the channel's name.
 fn confirms_subscription(answer: &[u8]) -> bool {
     let channel = b":notify:";
     answer.windows(channel.len()).any(|part| part == channel)
@@ -273,8 +276,11 @@ impl Pipeline {
         }
     }
 
-    /// A failure normally means that the server has died or restarted. To test errors too, half of
-    /// the lock commands outside of batches are answered with an error instead.
+    /// Decides how the server reacts to a failed command.
+    ///
+    /// A failure normally means that the server has died or restarted, so the connection is closed.
+    /// To test error replies too, half of the lock commands outside of batches get an error
+    /// instead.
     fn reaction_to_failure(&self, command: &Command) -> Reaction {
         let is_in_batch = matches!(self.pending.front(), Some(Pending::InBatch { .. }));
         let is_single_lock_command = matches!(command.kind, Kind::Lock(_)) && !is_in_batch;
@@ -287,15 +293,15 @@ impl Pipeline {
     }
 }
 
-/// Planted bugs with which the client matches answers to the wrong commands.
+/// Planted bugs that make the client match answers to the wrong commands.
 ///
 /// The client has no switches for bugs, so the simulated servers mix up the answers instead.
 #[derive(Default)]
 pub(super) struct AnswerBugs {
-    /// Whether each acquire gets the answer to the one before it.
+    /// Whether each acquire gets the answer to the previous acquire.
     swaps_acquires: bool,
     latest_acquire_answer: Option<Vec<u8>>,
-    /// Whether each command of a batch gets the answer to the one before it.
+    /// Whether each command in a batch gets the answer to the previous command.
     pub(super) shifts_batches: bool,
 }
 

@@ -31,7 +31,8 @@ use crate::system::{Client, Input, Outbox};
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct NativeClient {
     machine: Machine,
-    /// The latest time that its clock has shown. The client reads a clock that never goes back.
+    /// The latest time that the simulator has passed in. It never decreases, so the client reads a
+    /// monotonic clock.
     now: Instant,
     /// How far the wall clock is ahead of the monotonic clock, in microseconds.
     wall_ahead_us: u64,
@@ -74,8 +75,8 @@ impl NativeClient {
         self.lease = process.application.lease(self.now);
     }
 
-    /// Sets the wall clock from an acquire. The simulator does not pass that clock itself, but the
-    /// proposed fence and the queue position are both timestamps of it.
+    /// Derives the wall clock from an `Input::Acquire`. The simulator does not pass the wall clock
+    /// itself, but the proposed fence and the queue position are both wall-clock timestamps.
     fn adjust_wall_clock(&mut self, input: &Input<Command>) {
         let Input::Acquire { proposal, position, .. } = input else { return };
         let wall_us = match (proposal, position) {
@@ -99,7 +100,8 @@ impl NativeClient {
         }
     }
 
-    /// Runs the process and forwards its commands, until no full socket holds it up.
+    /// Runs the process and forwards its commands. Repeats as long as a full socket may have
+    /// blocked the client from sending more.
     fn run_until_idle(&mut self, process: &mut Process, out: &mut Outbox<Command>) {
         loop {
             process.run(self.now, &self.machine, &self.servers, out);
@@ -178,8 +180,8 @@ impl Client for NativeClient {
         self.now = self.now.max(now);
         self.adjust_wall_clock(&input);
 
-        // Inside `enter`, the client uses the machine's clocks and sockets. The closure borrows all
-        // of `self`, so it needs the process and a handle to the machine separately.
+        // Inside `enter`, the client uses the machine's clocks and sockets. Take the process out
+        // and clone the machine's handle first, because the closure borrows all of `self`.
         let Some(mut process) = self.process.take() else { return };
         let machine = self.machine.clone();
         machine.enter(|| self.step(input, &mut process, out));
@@ -210,8 +212,8 @@ impl Client for NativeClient {
 
 impl Drop for NativeClient {
     fn drop(&mut self) {
-        // A guard releases its lock when it is dropped, which must use the simulated sockets. No
-        // server reads them any more, as after a crash.
+        // Drop the process inside `enter`, because a dropped guard releases its lock, and that must
+        // use the simulated sockets. No server reads those sockets any more, as after a crash.
         self.machine.enter(|| drop(self.process.take()));
     }
 }
@@ -224,8 +226,8 @@ impl fmt::Debug for NativeClient {
 
 /// The process of a simulated client: a tokio runtime, the real client, and an application.
 ///
-/// A crash destroys all of this. The order of the fields matters: the runtime is dropped after
-/// those that have tasks on it.
+/// A crash destroys all of this. The order of the fields matters: `runtime` must be dropped after
+/// `application` and `redlatch`, which have tasks on it.
 struct Process {
     application: Application,
     redlatch: Redlatch,
@@ -247,7 +249,7 @@ impl Process {
             builder = builder.node(format!("redis://n{node}"));
         }
         let redlatch = builder
-            // Simulated nodes do not store the list of nodes that the client would compare.
+            // Disable the comparison of node lists, which simulated nodes do not store.
             .accept_other_nodes()
             .runtime(runtime.handle().clone())
             .build()
@@ -270,15 +272,16 @@ impl Process {
         out: &mut Outbox<Command>,
     ) {
         let Self { application, runtime, idle_detector, .. } = self;
-        // The client's tasks run while this future is pending. When they all wait, the runtime
-        // parks, and the detector has this future polled again.
+        // The client's tasks run while this future is pending. When all tasks are waiting, the
+        // runtime parks, and `idle_detector` wakes this future.
         runtime.block_on(poll_fn(|cx| {
             let mut has_finished_call = false;
             while application.poll(cx, now, machine, servers, out) {
                 has_finished_call = true;
             }
 
-            // A call that has finished may have given the client's tasks new work.
+            // Keep running if a call has just finished: it may have given the client's tasks new
+            // work.
             let was_idle = idle_detector.take_has_parked();
             if was_idle && !has_finished_call {
                 return Poll::Ready(());

@@ -15,7 +15,7 @@ use std::time::Duration;
 use redlatch::environment::{self, Environment, Sleep, Stream};
 use redlatch_core::{Event, Instant};
 
-/// The number of clock reads at one instant that counts as a busy loop.
+/// A client that reads the clock this many times at one instant is considered to be in a busy loop.
 const MAX_READS: u32 = 100_000;
 
 /// The simulated machine of a client.
@@ -59,7 +59,7 @@ impl Machine {
         state.reads = 0;
         state.wall = wall;
 
-        // The largest serial sorts after all timers whose deadline is exactly now.
+        // Split at the largest serial, so that timers whose deadline is exactly `now` count as due.
         let later = state.timers.split_off(&TimerId { deadline: now, serial: u64::MAX });
         let due = std::mem::replace(&mut state.timers, later);
         drop(state);

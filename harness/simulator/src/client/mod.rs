@@ -1,8 +1,8 @@
 //! The client for Rust in the simulator.
 //!
 //! [`Native`] is the crate `redlatch` as a [`System`]: its engine, tasks, sockets and parsers run
-//! unchanged, on a simulated machine. So plans, faults, invariants, shrinking and timelines are
-//! those of the simulator.
+//! unchanged, on a simulated machine. The simulator's plans, faults, invariants, shrinking and
+//! timelines therefore all apply to it.
 //!
 //! The simulator decides each *reply*, and the client gets it as an *answer*: the bytes that Redis
 //! would send. A *batch* is one script call that carries several commands.
@@ -45,7 +45,7 @@ pub enum Bug {
     ForgottenRelease,
     /// A renewed lease counts from when the nodes replied, not from when the commands were sent.
     LateRenewal,
-    /// A command gets the answer to the one before it.
+    /// Each acquire command gets the answer to the previous one.
     SwappedAnswers,
 }
 
@@ -79,8 +79,8 @@ impl System for Native {
         Environment { has_connections: true, ..Environment::CORRECT }
     }
 
-    /// The client always waits in the queues of the nodes. Only `Duplicate` faults repeat commands,
-    /// as a proxy could.
+    /// Enables queues, because the client always waits in the nodes' queues. Disables random
+    /// duplication, so that only `Duplicate` faults repeat commands, as a proxy could.
     fn adapt<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
         let mut plan = plan.clone();
         plan.shape.queues = true;
@@ -89,8 +89,8 @@ impl System for Native {
     }
 }
 
-/// The client with a planted bug in its batches. Adding it to the public enum [`Bug`] would be a
-/// breaking change.
+/// The client with a planted bug in its batches. This is a separate type, because adding a variant
+/// to the public enum [`Bug`] would be a breaking change.
 #[cfg(test)]
 pub(crate) struct ShiftedBatches;
 

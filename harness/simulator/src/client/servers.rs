@@ -93,8 +93,8 @@ impl Servers {
     /// Publishes a node's notification on the client's subscribed connections to that node.
     pub(super) fn notify(&self, node: usize, nonce: &Nonce) {
         let Some(client_nonce) = self.tokens.client_nonce(nonce) else { return };
-        // A node reserves the key for the waiter with a token. The start of that token names the
-        // client's channel, and a longer part of it is the message.
+        // A node reserves the key for the waiter with a token. The token's first `CLIENT_DIGITS`
+        // digits name the client's channel, and its first `NONCE_DIGITS` digits are the message.
         let hex = reservation(&client_nonce).to_hex();
         let channel = [b"redlatch:notify:", &hex[..CLIENT_DIGITS]].concat();
         let waiter = Value::Bytes(hex[..NONCE_DIGITS].to_vec());

@@ -15,7 +15,7 @@ use redlatch_node::Nonce;
 use super::variation::random_bits;
 use crate::dice::mix;
 
-/// How many of the upper bytes of its random number the client puts at the end of a nonce.
+/// The client copies this many upper bytes of its random number to the end of a nonce.
 const INDEX_BYTES: usize = 5;
 
 /// Maps the client's tokens to the harness's tokens, which identify the client and its acquire.

@@ -1,7 +1,8 @@
 //! Varies how the simulated application uses the real client, so that runs reach more of its code.
 //!
 //! A system under test may not draw random numbers. So each choice reads a few bits of the
-//! acquire's nonce. Other bits would do as well, but would change the history of each seed.
+//! acquire's nonce. Which bits a choice reads is arbitrary, but changing them would change the
+//! history of every seed.
 //!
 //! The client forms batches only under load, and the simulated application uses one lock at a time.
 //! So the load comes from releases of *bystanders*: locks that have nothing to do with the test.
@@ -31,24 +32,25 @@ pub(super) enum ReleaseStyle {
     DropGuard,
 }
 
-/// Chooses each style for half of the locks.
+/// Chooses how to release a lock. Each style is used for half of the locks.
 pub(super) fn release_style(nonce: &Nonce) -> ReleaseStyle {
     if random_bits(nonce) & 0b1 == 0 { ReleaseStyle::Explicit } else { ReleaseStyle::DropGuard }
 }
 
-/// Returns `true` if the acquire is sent in a batch with other commands, as one in eight is.
+/// Returns `true` if the acquire is sent in a batch with other commands. One in eight acquires is.
 pub(super) fn batches_acquire(nonce: &Nonce) -> bool {
     random_bits(nonce) & 0b111 == 0b010
 }
 
-/// Returns `true` if the lock's extensions and its release are sent in batches. For one in eight
-/// they are.
+/// Returns `true` if the lock's extensions and its release are sent in batches. This applies to one
+/// in eight locks.
 pub(super) fn batches_extend_and_release(nonce: &Nonce) -> bool {
-    // Leave out the lowest bit, so that both styles of release get batches.
+    // Ignore the lowest bit, which selects the `ReleaseStyle`, so that both styles get batches.
     random_bits(nonce) & 0b1110 == 0b0100
 }
 
-/// Returns the second half of a nonce. The first half is not all random: it names the acquire.
+/// Returns the random second half of a nonce. The first half is only partly random, because it
+/// identifies the acquire.
 pub(super) fn random_bits(nonce: &Nonce) -> u64 {
     u128::from_be_bytes(*nonce) as u64
 }
@@ -58,14 +60,16 @@ pub(super) fn random_bits(nonce: &Nonce) -> u64 {
 pub(super) enum Bystanders {
     /// They drop their guards.
     Leaves,
-    /// They wait for their results, and come back together with a second release. Then one of them
-    /// writes for all.
+    /// Each waits for the result of its release, and then all start a second release together. One
+    /// of them then writes the commands of all to the socket.
     Waits,
-    /// As `Waits`, but each drops its second call at the first `await`, so the writer is gone.
+    /// Like `Waits`, but each drops its second release at the first `await`. So the bystander that
+    /// was to write the commands is gone.
     Vanishes,
 }
 
-/// Returns `Leaves` for half of all nonces.
+/// Chooses the bystanders' behaviour: `Leaves` for half of all nonces, and the others for a quarter
+/// each.
 pub(super) fn bystanders(nonce: &Nonce) -> Bystanders {
     match random_bits(nonce) >> 4 & 0b11 {
         0b00 => Bystanders::Waits,
@@ -105,7 +109,7 @@ pub(super) fn force_batch(
             }
             second.await.ok()
         });
-        // Its first release has to come before the client's next command.
+        // Poll once now, so that the bystander's first release precedes the client's next command.
         if poll_once(bystander.as_mut()) {
             runtime.spawn(bystander);
         }
