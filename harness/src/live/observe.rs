@@ -33,7 +33,8 @@ use crate::frames::Frames;
 /// How much two readings of the same expiry may differ, since Redis counts whole milliseconds.
 const ROUNDING: Duration = Duration::from_millis(2);
 
-/// The pause between two polls of a node. Polling this often takes a few percent of its time.
+/// The pause between two polls of a node. At this rate, polling takes a few percent of the node's
+/// time.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A node that does not reply within this time counts as unreachable. The poll still waits for its
@@ -158,7 +159,7 @@ impl Watch {
     #[must_use]
     pub fn stop(self) -> Vec<Sighting> {
         let Self { sightings, host, .. } = self;
-        // This ends the polls.
+        // Dropping the thread's handle ends the polls.
         drop(host);
         let mut sightings =
             std::mem::take(&mut *sightings.lock().unwrap_or_else(PoisonError::into_inner));
@@ -229,7 +230,7 @@ impl Sighting {
     /// Returns whether `later` shows the same state with the same expiry. A remaining ttl that just
     /// counts down is not a change, but an extension is.
     fn is_same_as(&self, later: &Self) -> bool {
-        // Unless both keys have a ttl, no countdown has to be allowed for.
+        // Unless both sightings have a ttl, there is no countdown, so compare the states directly.
         let (Some(expiry), Some(later_expiry)) = (self.expiry(), later.expiry()) else {
             return self.seen == later.seen;
         };
@@ -393,7 +394,8 @@ fn auth_command(url: &str) -> Option<Vec<u8>> {
 fn poll_command(databases: &[u32], keys: &[String], guard: Guard) -> Vec<u8> {
     let guard_keys = [MARKER, QUARANTINE];
     let key_count = guard_keys.len() + keys.len();
-    // Without a guard there is no marker, and each poll would try all prefixes in vain.
+    // Without a guard, pass an empty key. There is no marker then, so each poll would try all
+    // prefixes of the key in vain.
     let guarded_key = keys.first().filter(|_| guard == Guard::On).map_or("", String::as_str);
 
     let mut command = redis::cmd("EVAL");
@@ -425,8 +427,8 @@ impl PollReply {
 /// Parses the value and the `PTTL` of one key.
 fn parse_key_state(reply: Answer, may_vote: bool) -> io::Result<Seen> {
     match into_array(reply)? {
-        // The node grants no lock, so the value does not matter. On a former replica, the value may
-        // still be an earlier owner's token.
+        // Ignore the value, because the node grants no lock anyway. On a former replica, the value
+        // may still be an earlier owner's token.
         [_, Answer::Integer(_)] if !may_vote => Ok(Seen::Withheld),
         [Answer::Text(value), Answer::Integer(pttl)] => {
             // `PTTL` is negative for a key that never expires.

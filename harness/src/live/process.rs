@@ -80,7 +80,7 @@ fn die_with_parent(command: &mut Command) {
     unsafe {
         command.pre_exec(move || {
             set_parent_process_death_signal(Some(Signal::KILL))?;
-            // If the parent died before the call above, no signal will arrive.
+            // Fail if the parent died before the call above, because no signal would arrive.
             if getppid() != Some(parent) {
                 return Err(io::ErrorKind::BrokenPipe.into());
             }
@@ -184,8 +184,8 @@ impl Process {
         if self.status.is_none() {
             self.status = self.child.try_wait().ok().flatten();
             if self.status.is_some() {
-                // Kill its descendants too. While any descendant exists, the group's id is not
-                // reused.
+                // Kill the process's descendants too. This is safe: while any descendant exists,
+                // the group's id is not reused.
                 let _ = kill_process_group(self.pid, Signal::KILL);
             }
         }
@@ -211,9 +211,9 @@ impl Process {
     pub fn pause(&mut self) -> io::Result<()> {
         self.signal(Signal::STOP)?;
 
-        // Signals are asynchronous: without this wait the process could still act on something that
-        // comes after `pause`. An exit ends the wait too, and `NOWAIT` leaves its status for
-        // `exited` to collect.
+        // Wait until the process has stopped. Signals are asynchronous, so it could otherwise still
+        // act on input that arrives after `pause` has returned. An exit ends the wait too, and
+        // `NOWAIT` leaves the exit status for `exited` to collect.
         let until = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         waitid(WaitId::Pid(self.pid), until)?;
         self.is_paused = true;
@@ -262,7 +262,8 @@ impl Process {
     pub fn kill(&mut self) -> Option<ExitStatus> {
         if self.is_running() {
             let _ = kill_process_group(self.pid, Signal::KILL);
-            // A child that was started in our group has no separate process group.
+            // Kill the child directly as well: if it was started in our group, it has no process
+            // group of its own.
             let _ = self.child.kill();
             self.status = self.child.wait().ok();
         }
@@ -271,7 +272,7 @@ impl Process {
 
     /// Sends a signal to the process and its descendants.
     fn signal(&mut self, signal: Signal) -> io::Result<()> {
-        // Once a child has been reaped, its id may belong to another process.
+        // Don't signal a child that has been reaped: its id may belong to another process by now.
         if !self.is_running() {
             return Err(io::Error::other("the process is not running"));
         }

@@ -141,7 +141,7 @@ impl Rehearsal {
         seed: u64,
         work: impl Future<Output = T>,
     ) -> Result<T, RunError> {
-        // Without the box, each nested call would reserve room for `work`, which may be large.
+        // Box `work`, which may be large. Otherwise each nested future would reserve room for it.
         self.expose_to_faults(scenario, seed, Box::pin(work)).await
     }
 
@@ -218,7 +218,8 @@ const fn destroys_locks_immediately(fault: &Fault) -> bool {
 fn immediate_faults(faults: &[Fault]) -> BTreeSet<u16> {
     let mut numbers = BTreeSet::new();
     for (number, fault) in (0..).zip(faults) {
-        // `OccupyKey` sets a lock's key, so it may have to wait until the caller releases it.
+        // Don't wait for `OccupyKey`: it sets a lock's key, so it may not begin until the caller
+        // has released that lock.
         if fault.at_ms == 0 && fault.kind != FaultKind::OccupyKey {
             numbers.insert(number);
         }

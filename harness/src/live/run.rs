@@ -96,7 +96,7 @@ pub enum RunError {
     Unknown(String),
 }
 
-/// Writes the message, because this is how Rust prints an error that a test returns.
+/// Prints the plain message, because Rust uses `Debug` to print an error that a test returns.
 impl fmt::Debug for RunError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -180,7 +180,7 @@ fn play_and_judge(setup: &Setup, plan: &Plan, scale: Scale) -> Result<Judged, Ru
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let played = runtime.block_on(async { timeout(max_run, stage.play()).await });
-    // Tasks that are still blocked will finish, so there is no need to wait for them.
+    // Don't wait for tasks that are still blocked. They finish on their own.
     runtime.shutdown_background();
 
     let Ok(recording) = played else {
@@ -242,7 +242,8 @@ pub fn simulate_at(
     Ok(finished.judge())
 }
 
-/// Returns the scenario that `plan` names, with only the guarantees that its faults allow.
+/// Returns the scenario that `plan` names, without the guarantees that no client can keep under the
+/// plan's faults.
 fn scenario_of(plan: &Plan) -> Result<Scenario, RunError> {
     // `RANDOM` is not in the list of scenarios, because it cannot draw faults by itself.
     let named = if plan.scenario == RANDOM.name { &RANDOM } else { scenario(&plan.scenario)? };

@@ -11,7 +11,8 @@ use super::pace::Pace;
 use super::plan::{Fault, Plan, Shape, Work};
 use crate::plan::FaultKind;
 
-/// How much a tolerable delay grows for each millisecond that the ttl gains: 2 %.
+/// How much a link delay may grow for each millisecond that is added to the ttl: 2 %. It applies to
+/// delays that clients must tolerate.
 const DELAY_US_PER_TTL_MS: u32 = 20;
 /// The time that a client gets for its retry delays, after a lock has become free.
 const RETRY_ALLOWANCE: Duration = Duration::from_secs(2);
@@ -93,7 +94,8 @@ impl Scale {
     /// Returns how long a client may take to get a free lock after the faults have ended. `plan`
     /// has to be stretched already.
     pub(super) fn max_progress(self, plan: &Plan) -> Duration {
-        // Keys from the fault phase may have to expire first, and a restart guard waits for a ttl.
+        // Allow two ttls: keys from the fault phase may have to expire first, and a restart guard
+        // waits for a ttl.
         let blocked_time = plan.ttl() * 2;
         blocked_time + self.of(RETRY_ALLOWANCE)
     }

@@ -162,7 +162,8 @@ impl Cell {
         let mut headlines: Vec<&str> =
             self.confirmed_findings().map(|finding| finding.problem.as_str()).collect();
 
-        // Two holders cannot both have a majority, so the second headline would add nothing.
+        // Omit `NoMajority` beside `TwoHolders`, which implies it: two holders cannot both have a
+        // majority.
         if headlines.contains(&Harm::TwoHolders.headline()) {
             headlines.retain(|headline| *headline != Harm::NoMajority.headline());
         }

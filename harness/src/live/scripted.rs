@@ -1,7 +1,8 @@
 //! The rules of `redlatch-harness scripted`, for faults around a lock that a plan cannot express.
 //!
-//! Each function starts its own servers, and returns a description of the violation, or `None` if
-//! the client has passed. A function fails if the client does not work before the fault.
+//! Each function starts its own servers, and returns a description of the bug that it has found or
+//! suspects, or `None` if the client has passed. A function fails if the client does not work
+//! before the fault.
 
 use super::adapter::AdapterCommand;
 use super::adapter::rules::renewal::Loss;
@@ -9,8 +10,8 @@ use super::adapter::rules::trial::{Outcome, RuleError, RuleResult};
 use super::adapter::rules::{RULES, Test, deployment, wrapper};
 use super::run::RunError;
 
-/// Returns the name and the text of each rule. A rule that tests a wrapper also has help for that
-/// argument.
+/// Returns the name and the text of each rule. For a rule that tests a wrapper, the third element
+/// is the help text for the wrapper argument.
 #[doc(hidden)]
 pub fn rules() -> impl Iterator<Item = (&'static str, &'static str, Option<&'static str>)> {
     RULES.iter().filter(|rule| rule.is_scripted()).map(|rule| {

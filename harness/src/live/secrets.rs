@@ -12,20 +12,23 @@ use std::sync::LazyLock;
 /// The placeholder for a secret.
 pub(super) const PLACEHOLDER: &str = "***";
 
-/// Shorter values, such as `true` or `redis`, also occur in ordinary text.
+/// The minimum length of a secret. Shorter values, such as `true` or `redis`, also occur in
+/// ordinary text.
 const MIN_SECRET_BYTES: usize = 8;
 /// The minimum length of a hidden fragment of a secret. Shorter fragments would match ordinary
 /// words, and longer ones would miss the 12 characters that pytest keeps before an ellipsis.
 const FRAGMENT_BYTES: usize = 12;
 
-/// The words of a name that mark a secret. `PWD` alone is the working directory, hence a path.
+/// The words that mark a variable's name as a secret. The variable `PWD` matches too, but is exempt
+/// because its value is a path.
 const SECRET_WORDS: [&str; 6] = ["AUTH", "KEY", "KEYS", "PASS", "PWD", "SSHPASS"];
 /// These words also mark a secret at the end of a word, as in `PGPASSWORD`, and in the plural.
 const SECRET_SUFFIXES: [&str; 7] =
     ["APIKEY", "CREDENTIAL", "PASSPHRASE", "PASSWD", "PASSWORD", "SECRET", "TOKEN"];
 /// The last words of settings that only describe a secret, such as `TOKEN_FILE`.
 const SETTING_WORDS: [&str; 7] = ["DIR", "FILE", "NAME", "PATH", "PREFIX", "TIMEOUT", "TTL"];
-/// The endings of names in which a key is not a secret. Reports have to name the keys of locks.
+/// Name endings in which `KEY` does not mean a secret. Reports have to be able to name the keys of
+/// locks.
 const PUBLIC_KEYS: [&str; 3] = ["CACHE_KEY", "LOCK_KEY", "PUBLIC_KEY"];
 /// Default passwords and settings that are also ordinary words of an error message.
 const COMMON_VALUES: [&str; 8] = [
@@ -41,7 +44,7 @@ const COMMON_VALUES: [&str; 8] = [
 
 static SECRETS: LazyLock<Secrets> = LazyLock::new(|| {
     let mut secrets = Secrets::default();
-    // `env::vars` would panic on a variable that is not UTF-8.
+    // Use `vars_os`, because `env::vars` would panic on a variable that is not UTF-8.
     for (name, value) in env::vars_os() {
         secrets.add_variable(&name.to_string_lossy(), &value.to_string_lossy());
     }
@@ -68,7 +71,8 @@ impl Secrets {
         for line in value.lines().map(str::trim).filter(|line| line.len() >= MIN_SECRET_BYTES) {
             self.add_fragments(line);
 
-            // String literals escape the backslash, and the quote that delimits them.
+            // Also hide the secret as it appears in a string literal, which escapes backslashes and
+            // its own kind of quote.
             let escaped = line.replace('\\', r"\\");
             self.add_fragments(&escaped.replace('"', "\\\""));
             self.add_fragments(&escaped.replace('\'', "\\'"));
@@ -127,7 +131,8 @@ fn is_secret_name(name: &str) -> bool {
 
 /// Returns `true` if hiding this value would garble a report.
 fn is_ordinary_value(value: &str) -> bool {
-    // The path in `GOOGLE_APPLICATION_CREDENTIALS` shares its folders with those of a stack trace.
+    // Don't hide an existing path, such as the value of `GOOGLE_APPLICATION_CREDENTIALS`: the same
+    // folders appear in stack traces.
     let is_path = value.starts_with('/') && Path::new(value).exists();
     is_path || COMMON_VALUES.iter().any(|common| value.eq_ignore_ascii_case(common))
 }

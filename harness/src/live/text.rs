@@ -41,7 +41,8 @@ pub fn shorten(text: &str, max_chars: usize) -> String {
     let Some((end, next)) = text.char_indices().nth(max_chars) else { return text.to_owned() };
     let with_next = &text[..end + next.len_utf8()];
 
-    // Compact JSON has no spaces, and Chinese may have no ASCII at all.
+    // Prefer to cut at a space in the second half. Otherwise cut at any character other than an
+    // ASCII letter or digit: compact JSON has no spaces, and Chinese may have no ASCII at all.
     let space = with_next.rfind(char::is_whitespace).filter(|at| *at >= end / 2);
     let gap = space.or_else(|| with_next.rfind(|c: char| !c.is_ascii_alphanumeric()));
     format!("{} …", text[..gap.unwrap_or(end)].trim_end())

@@ -77,7 +77,7 @@ impl<'a> Traffic<'a> {
             key_kind: Keys::default(),
         };
 
-        // `token_uses` and `key_kind` are placeholders so far. `key_kind` depends on `token_uses`.
+        // Fill in the two placeholders, `token_uses` first, because `key_kind` depends on it.
         traffic.token_uses = traffic.find_token_uses(acquires);
         traffic.key_kind = traffic.classify_keys();
         traffic

@@ -89,7 +89,7 @@ impl Workspace {
         }
 
         for folder in abandoned_folders(&std::env::temp_dir()) {
-            // The folder of another user cannot be removed.
+            // Ignore errors: another user's folder cannot be removed.
             let _ = fs::remove_dir_all(folder);
         }
 
@@ -234,7 +234,8 @@ mod tests {
         assert!(is_abandoned(&workspace_name(&parent.path().join("gone"))));
         assert!(!is_abandoned(&format!("another-{}", workspace_name(&left))));
         drop(owner);
-        // A child that another test is starting shares the file lock between its fork and exec.
+        // Wait until the lock is free: a child that another test is starting shares the file lock
+        // between its fork and its exec.
         while !is_abandoned(&workspace_name(&held)) {
             std::thread::yield_now();
         }

@@ -23,8 +23,8 @@ pub fn ask<T: FromRedisValue>(
         .set_connection_timeout(Some(patience))
         .set_response_timeout(Some(patience));
 
-    // A blocking connection with a timeout fails with `EINTR` if the process is stopped and
-    // resumed, and redis-rs cannot retry that read.
+    // Use an async connection: a blocking connection with a timeout fails with `EINTR` if the
+    // process is stopped and resumed, and redis-rs cannot retry that read.
     let reply = block_on(async {
         let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
         redis::Cmd::new().arg(args).query_async(&mut connection).await
@@ -37,7 +37,7 @@ fn block_on<T: Send>(future: impl Future<Output = RedisResult<T>> + Send) -> Red
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let output = runtime.block_on(future);
-        // Dropping the runtime would wait for a DNS lookup, which may hang.
+        // Don't just drop the runtime: that would wait for a DNS lookup, which may hang.
         runtime.shutdown_background();
         output
     };

@@ -126,7 +126,7 @@ pub(in crate::live) fn preload() -> Option<String> {
 /// keeps its mapping.
 pub(in crate::live) fn forget_shared_memory(pid: u32) {
     for name in [format!("faketime_shm_{pid}"), format!("sem.faketime_sem_{pid}")] {
-        // The files exist only if the process uses libfaketime.
+        // Ignore errors: the files exist only if the process uses libfaketime.
         let _ = fs::remove_file(Path::new("/dev/shm").join(name));
     }
 }

@@ -12,8 +12,8 @@ use redis::{FromRedisValue, IntoConnectionInfo, Value};
 use super::{Ability, Node, NodeError, ask};
 use crate::live::{PATIENCE, POLL_INTERVAL};
 
-/// The timeout of [`Node::command`](trait.Node.html#method.command). It is half the general
-/// timeout, so that the error names the command and not the wait around it.
+/// The timeout of [`Node::command`](trait.Node.html#method.command). It is half of `PATIENCE`, so
+/// that a hung command fails with its own error before a surrounding wait times out.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many times [`evict`](trait.Node.html#method.evict) may lower the limit. It takes a few steps
@@ -130,8 +130,9 @@ impl dyn Node + '_ {
         }
         self.wait_for_rewrite()?;
 
-        // Unlike `set_config`, save the settings only now: `remember` also records the length of
-        // the append-only file for simulated power losses, so that file has to be complete.
+        // Save the settings only after the rewrite, instead of using `set_config`. `remember` also
+        // records the length of the append-only file for simulated power losses, so the file has to
+        // be complete.
         for (name, value) in fsync.settings() {
             self.remember(name, value);
         }
@@ -226,7 +227,7 @@ impl dyn Node + '_ {
             }
 
             let used = self.statistic("memory", "used_memory")?;
-            // To Redis, 0 would mean no limit.
+            // Keep the limit above 0, which to Redis would mean no limit.
             let limit = used.saturating_sub(step_bytes).max(1);
             self.set_config("maxmemory", &limit.to_string())?;
 

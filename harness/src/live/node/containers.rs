@@ -195,10 +195,11 @@ impl ContainerNode {
         let host_port = Port::reserve().map_err(setup_error)?;
         let owner_label = workspace.label_for_containers().map_err(setup_error)?;
 
-        // Docker forwards to the container's network interface, so loopback would not do.
+        // Listen on all interfaces: Docker forwards to the container's network interface, not to
+        // its loopback address.
         let listen = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), CONTAINER_PORT);
         let mut home = Home::new(folder.path(), Path::new(MOUNT_PATH), listen, fsync);
-        // This writes the configuration. A new node has no data to discard.
+        // Write the configuration. A new node has no data to discard, hence `Keep::All`.
         home.prepare(Keep::All).map_err(setup_error)?;
 
         let request = container_request(image, folder.path(), &host_port, &owner_label);
@@ -249,7 +250,7 @@ impl ContainerNode {
 
     /// Sends `signal`, and waits until the container has exited.
     fn terminate(&self, state: &mut State, signal: &'static str) -> Result<(), NodeError> {
-        // The engine refuses to signal a container that has already exited.
+        // Signal only a running container: the engine refuses to signal one that has exited.
         if self.container.is_running()? {
             self.container.signal(signal)?;
             let always_retry = || true;
@@ -304,7 +305,8 @@ impl Node for ContainerNode {
         match state.status {
             Status::Down => return Ok(()),
             Status::Running => {}
-            // SIGSTOP is still in effect, so the server does nothing before it dies.
+            // Unfreeze the container before killing it. SIGSTOP is still in effect, so the server
+            // does nothing before it dies.
             Status::Paused => self.container.unfreeze()?,
         }
         self.terminate(&mut state, "SIGKILL")
@@ -473,7 +475,8 @@ impl Container {
     fn remove(&mut self) {
         let handle = self.handle.get_mut().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(handle) = handle {
-            // If the engine is unresponsive, the next harness process removes the container.
+            // Ignore errors. If the engine is unresponsive, the next harness process removes the
+            // container.
             let _ = self.engine.host.run(ENGINE_TIMEOUT, async move { handle.rm().await });
         }
     }
@@ -542,7 +545,7 @@ fn container_request(
         .with_user(user)
         .with_label(workspace::LABEL, owner_label)
         .with_startup_timeout(ENGINE_TIMEOUT)
-        // A port that Docker chooses would change with each restart.
+        // Bind a fixed host port: a port that Docker chooses would change with each restart.
         .with_host_config_modifier(move |config| {
             let bindings = [(format!("{CONTAINER_PORT}/tcp"), Some(vec![binding.clone()]))];
             config.publish_all_ports = Some(false);
@@ -619,7 +622,7 @@ impl Engine {
                 && let Some(owner) = owner
                 && workspace::is_abandoned(&owner)
             {
-                // Another process may be removing it too.
+                // Ignore errors: another process may be removing the same container.
                 let _ = self.remove(id);
             }
         }
@@ -662,7 +665,7 @@ impl Engine {
     /// Looks for an image among those that the engine has stored.
     fn find_local(&self, wanted: &str) -> Result<Option<Image>, String> {
         let (name, tag) = name_and_tag(wanted);
-        // The engine lists the images of its default registry under their short names.
+        // Strip the default registry's prefix: the engine lists its images under their short names.
         let short = name.trim_start_matches("docker.io/").trim_start_matches("library/");
         let filters = [("reference", vec![format!("{short}:{tag}")])].into();
         let options = ListImagesOptionsBuilder::new().filters(&filters).build();
@@ -683,7 +686,7 @@ fn flatten_timeout<T>(result: io::Result<Result<T, String>>) -> Result<T, String
 ///
 /// testcontainers joins the two with a colon, so `redis@sha256:ab` becomes `redis@sha256` and `ab`.
 fn name_and_tag(image: &str) -> (String, String) {
-    // Docker ignores the tag in `redis:8@sha256:ab`, and stores the image without it.
+    // Drop the tag from `redis:8@sha256:ab`: Docker ignores it, and stores the image without it.
     if let Some((tagged, digest)) = image.split_once('@')
         && let Some((algorithm, hash)) = digest.split_once(':')
     {

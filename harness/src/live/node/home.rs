@@ -83,7 +83,7 @@ impl Home {
         match keep {
             Keep::All => {}
             Keep::Synced => self.lose_power()?,
-            // The configuration then names a new AOF folder, so Redis finds no data.
+            // Make the configuration name a new AOF folder, so that Redis finds no data.
             Keep::Nothing => self.generation += 1,
         }
         self.baseline_bytes = self.append_only_bytes();
@@ -106,11 +106,12 @@ impl Home {
         let mut lines = vec![
             format!("bind {}", self.listen.ip()),
             format!("port {}", self.listen.port()),
-            // Only this machine can reach the address.
+            // Protected mode is unnecessary, because only this machine can reach the address.
             "protected-mode no".to_owned(),
             format!("dir \"{}\"", self.server_path.display()),
             format!("appenddirname aof-{}", self.generation),
-            // `lose_power` needs to know when each command was written, and a file that only grows.
+            // Add timestamps to the AOF, and never rewrite it automatically: `lose_power` needs to
+            // know when each command was written, and needs a file that only grows.
             "aof-timestamp-enabled yes".to_owned(),
             "auto-aof-rewrite-percentage 0".to_owned(),
             // Disable snapshots, so that data survives only in the AOF.

@@ -36,7 +36,7 @@ pub fn launch<T, E: Display>(
     command.stdin(Stdio::null()).stderr(output.try_clone()?).stdout(output);
 
     let mut process = Process::start(command).map_err(|error| cannot_run(&program, &error))?;
-    // If the harness is killed, its cleanup finds the server through this file.
+    // Record the pid, so that the cleanup can find the server if the harness is killed.
     fs::write(folder.join(workspace::PID_FILE), format!("{}\n", process.id()))?;
 
     let ready = wait_for(probe, || process.is_running());
@@ -68,7 +68,8 @@ pub(super) fn last_lines(output: &[u8]) -> String {
     let lines: Vec<_> = output.lines().collect();
     let quoted = lines[lines.len().saturating_sub(MAX_QUOTED_LINES)..].join("\n");
 
-    // Redis quotes the first line of its configuration that it does not know.
+    // Redis quotes the first line of its configuration that it does not understand. If that is
+    // `appenddirname`, the server is too old.
     if quoted.contains(">>> 'appenddirname") {
         return format!("{quoted}\n{TOO_OLD}");
     }

@@ -188,7 +188,7 @@ impl Node for ProcessNode {
         if let Some(mut process) = state.process.take() {
             process.kill();
             state.home.record_stop();
-            // A killed process cannot remove the files that libfaketime has created for it.
+            // Remove the files that libfaketime has created, since the killed process cannot.
             clock::forget_shared_memory(process.id());
         }
         Ok(())

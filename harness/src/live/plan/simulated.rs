@@ -31,7 +31,7 @@ const MAX_SEARCH_MS: u32 = 3_600_000;
 /// The minimum share of locks that are held until they expire.
 const MIN_LAPSE_PERMILLE: u16 = 100;
 
-/// For how long a lock has to be free before the acquire.
+/// How long the lock has to have been free before the acquire that the faults target.
 ///
 /// The nodes write to disk at the last whole millisecond before the acquire. If they saved an
 /// earlier holder's key, a crash would restore that key, and no rival could take the lock.
@@ -89,12 +89,13 @@ impl Plan {
         let fault_ends = self.faults.iter().map(|fault| micros(fault.at_ms) + micros(fault.for_ms));
         let fault_phase_us = fault_ends.fold(micros(during_ms), u64::max);
 
-        // At the end all holders release, so a lock that a fault has hit must have expired by then.
+        // Continue for at least one ttl after the faults. All holders release at the end of the
+        // run, so a lock that a fault has hit must have expired before then.
         fault_phase_us + micros(self.shape.ttl_ms.max(after_ms))
     }
 
-    /// Returns `true` if the faults need client 0 to hold a lock for a long time, which it does
-    /// only by chance.
+    /// Returns `true` if the faults need client 0 to hold a lock for a long time. A simulated
+    /// client does that only by chance.
     fn needs_long_hold(&self) -> bool {
         let is_slow_holder = self.work.first == First::Slow;
         let waits_for_client = self.faults.iter().any(|fault| fault.when != Cue::Start);
@@ -115,7 +116,8 @@ impl Plan {
         let shape = sim::Shape {
             nodes,
             clients,
-            // A simulated client uses only one resource, and client 0 needs a rival.
+            // Use fewer resources than clients: a simulated client uses only one resource, and
+            // client 0 needs a rival.
             resources: self.shape.resources.min(clients.saturating_sub(1)).max(1),
             // The length of the trial run. `simulated` shortens it for the final plan.
             horizon_ms: MAX_SEARCH_MS,
@@ -144,9 +146,11 @@ impl Plan {
         let can_extend = abilities.contains(&Ability::Extend);
 
         sim::Work {
-            // The trial run needs a lock that is free at times, so pauses last as long as holds.
+            // Let pauses last as long as holds, because the trial run needs a lock that is free at
+            // times.
             think_ms: max_rest_ms.max(max_hold_ms),
-            // The trial run also needs a lock that is held until it expires.
+            // Let some locks be held until they expire, because the trial run needs such a lock
+            // too.
             lapse_permille: self.work.lapse_permille.max(MIN_LAPSE_PERMILLE),
             hold_ms: max_hold_ms,
             extend_permille: if can_extend { self.work.extend_permille } else { 0 },
@@ -251,7 +255,7 @@ struct CueSearch {
     candidate: Candidate,
 }
 
-/// The progress of client 0's current acquire, for as long as it is suitable.
+/// The progress of client 0's current acquire, as long as it matches the diagram at `find_cues`.
 #[derive(Clone, Copy)]
 enum Candidate {
     /// There is no acquire yet, or it does not match the diagram above.
@@ -300,7 +304,7 @@ impl CueSearch {
     fn on_acquire(&mut self, now_us: u64) {
         let was_free = self.free_since_us.is_some_and(|since| since + MIN_FREE_US < now_us);
         self.candidate = if was_free {
-            // The faults have to be active already when the first command is sent.
+            // Put the cue 1 µs early, so that the faults are active when the first command is sent.
             Candidate::Acquiring { acquire_us: now_us - 1 }
         } else {
             Candidate::Unsuitable
@@ -316,8 +320,8 @@ impl CueSearch {
             Candidate::Holding(cues) => cues.acquire_us,
         };
 
-        // Faults that target the acquire last `ACQUIRE_US`. Faults that target the holder begin
-        // afterwards.
+        // Put the `Granted` cue at least `ACQUIRE_US` after the acquire, so that the faults that
+        // target the holder begin only when the faults that target the acquire have ended.
         let granted_us = now_us.max(acquire_us + ACQUIRE_US);
         self.candidate = Candidate::Holding(CueTimes { acquire_us, granted_us });
     }
@@ -348,8 +352,9 @@ fn simulated_kind(fault: &Fault) -> FaultKind {
         (FaultKind::DropReply | FaultKind::ResetReply, _) => {
             FaultKind::Cut { direction: Direction::Replies }
         }
-        // In the simulator, `Refuse` makes a node reply to the commands of all clients with errors.
-        // So it cannot cut off one client, but it can stand in for a node that grants no lock.
+        // Cut off a single client with `Cut`: in the simulator, `Refuse` makes a node reply to the
+        // commands of all clients with errors. That is also why, in the next arm, `Refuse` can
+        // stand in for a node that grants no lock.
         (FaultKind::Refuse, Target::Client(_) | Target::Link(..)) => {
             FaultKind::Cut { direction: Direction::Both }
         }
@@ -360,7 +365,8 @@ fn simulated_kind(fault: &Fault) -> FaultKind {
 
 fn simulated_duration_us(fault: &Fault) -> u64 {
     match (fault.kind, fault.target) {
-        // These affect one acquire: it is delayed, finds its key taken, or is not replicated.
+        // These faults affect one acquire, which is delayed, finds its key taken, or is not
+        // replicated.
         (FaultKind::HoldRequest { .. } | FaultKind::OccupyKey | FaultKind::Failover, _) => {
             ACQUIRE_US
         }

@@ -48,7 +48,7 @@ pub(super) async fn serve(
     let _ = client.set_nodelay(true);
 
     let relaying = async {
-        // A connection that is meant to hang waits here.
+        // Wait until the link lets new connections pass. In `Hang` mode, the connection hangs here.
         let is_link_dropped = modes.wait_for(|mode| *mode == Connections::Pass).await.is_err();
         if is_link_dropped {
             return Close::Graceful;
@@ -78,7 +78,8 @@ struct Request {
 struct PendingReply {
     log_entry: Entry,
     action: ReplyAction,
-    /// The rule that has fired on the command, if a test may wait for this reply through that rule.
+    /// The rule that has fired on the command, if the rule has to count this reply. Tests can wait
+    /// for that count.
     rule: Option<Arc<RuleShared>>,
 }
 
@@ -153,8 +154,8 @@ async fn relay(
     let (reader, writer) = client.split();
     let (request_sender, requests) = mpsc::channel(MAX_FRAMES);
     let (delivery_sender, deliveries) = mpsc::channel(MAX_FRAMES);
-    // A separate task outlives the client side, so delayed requests arrive even after the client
-    // has left.
+    // Run the server side as a separate task. It outlives the client side, so delayed requests
+    // arrive even after the client has left.
     tokio::spawn(run_server_side(upstream, Arc::clone(shared), requests, delivery_sender));
 
     let reads = read_requests(Frames::new(reader), connection_number, shared, request_sender);
@@ -204,7 +205,8 @@ async fn read_requests(
         let args: Vec<_> = args.into_iter().map(<[u8]>::to_vec).collect();
         let command = Command::new(connection_number, args);
         if has_lost_request {
-            // TCP delivers nothing after lost data.
+            // An earlier request was dropped, so drop this one too: TCP delivers nothing after lost
+            // data.
             shared.log_command(command, Fate::Lost);
             continue;
         }
@@ -300,7 +302,7 @@ fn route(frame: Vec<u8>, command: Command, shared: &Shared) -> Route {
         }
     }
 
-    // The rule counts the reply, so that a test can wait until the server has run the command.
+    // Let the rule count the reply, so that a test can wait until the server has run the command.
     request.pending.rule = Some(rule);
     Route::Once(request)
 }
@@ -319,7 +321,8 @@ async fn run_server_side(
     // because the node may be down.
     shared.state().uses += 1;
     let Ok(Ok(mut server)) = time::timeout(PATIENCE, TcpStream::connect(upstream)).await else {
-        // The proxy has accepted the client already, so a reset is the closest thing to a refusal.
+        // The server is unreachable, so reset the client's connection. The proxy has accepted it
+        // already, and can no longer refuse it.
         let _ = deliveries.send(Delivery::Lost(Then::Reset)).await;
         return;
     };
@@ -394,7 +397,7 @@ async fn read_replies(
             },
         };
 
-        // Even if the client is gone, the log needs the server's replies.
+        // Keep reading even if the client is gone, because the log needs the server's replies.
         let _ = deliveries.send(delivery).await;
     }
 }
@@ -424,7 +427,8 @@ impl PendingReply {
     /// Logs the reply that has arrived, and decides whether and when the client gets it.
     fn into_delivery(self, frame: Vec<u8>, shared: &Shared) -> Delivery {
         shared.recorder.mark_replied(self.log_entry, reply::parse(&frame));
-        // If a rule has injected a fault into the command, a test may be waiting for this reply.
+        // If a rule has injected a fault into the command, count the reply: a test may be waiting
+        // for it.
         if let Some(rule) = &self.rule {
             rule.count_reply();
         }

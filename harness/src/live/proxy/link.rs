@@ -115,8 +115,7 @@ impl Link {
         host.spawn(acceptor.run(control_receiver));
 
         let link = Self { port, url, shared, controls, _host: host };
-        // The acceptor starts without a listener. This call opens a listener, and reports if that
-        // fails.
+        // Open the listener, because the acceptor starts without one.
         link.connections(Connections::Pass)?;
         Ok(link)
     }
@@ -334,8 +333,8 @@ impl Acceptor {
     }
 }
 
-/// Replies to a `Control` after the connections have relayed the data that has arrived. Otherwise a
-/// caller that immediately sends the next `Control` would starve them.
+/// Replies to a `Control`, but first lets the connections relay the data that has arrived.
+/// Otherwise a caller that immediately sends the next `Control` would starve the connections.
 async fn reply_after_yield(done: SyncSender<io::Result<()>>, result: io::Result<()>) {
     // The first yield polls the sockets, and the second runs the tasks that the poll has woken.
     task::yield_now().await;
@@ -364,7 +363,7 @@ struct Listener(TcpListener);
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        // Only Linux can shut down a listener. Other systems just close it.
+        // Ignore errors: only Linux can shut down a listener. Other systems just close it.
         let _ = rustix::net::shutdown(&self.0, Shutdown::Both);
     }
 }

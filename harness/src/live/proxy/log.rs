@@ -253,7 +253,7 @@ impl Recorder {
         let mut record = self.record();
 
         let Some(number) = entry.number else { return };
-        // A smaller number belongs to an entry that has been cleared.
+        // If `number` is less than `cleared`, the entry has been cleared.
         let Some(index) = number.checked_sub(record.cleared) else { return };
         if let Some(logged) = record.log.commands.get_mut(index) {
             change(logged, now);

@@ -1,4 +1,4 @@
-//! Draws the candidate faults, of which a random plan then takes a few.
+//! Draws the candidate faults. A random plan then takes a few of them.
 //!
 //! Two things limit them. The nodes must support a fault (`node::Ability`): the harness cannot kill
 //! a user's own server, for example. And the client must have the features to survive it
@@ -47,7 +47,7 @@ impl FaultPool {
         let tolerated = self.draw_tolerated(rng);
 
         let cut = FaultKind::Cut { direction: DIRECTIONS[rng.usize(..DIRECTIONS.len())] };
-        // Milliseconds times thousandths are microseconds.
+        // The timeout in milliseconds, times a factor in thousandths, is a delay in microseconds.
         let slow = FaultKind::Slow { by_us: shape.node_timeout_ms * rng.u32(DELAY_PERMILLE) };
         let jump = FaultKind::Jump { by_us: i64::from(shape.ttl_ms) * rng.i64(JUMP_PERMILLE) };
         let late_request = FaultKind::HoldRequest { reset: rng.bool() };
@@ -79,8 +79,9 @@ impl FaultPool {
 
     /// Decides from the client's claims which of the harsher faults one plan may have.
     fn draw_tolerated(&self, rng: &mut Rng) -> Tolerated {
-        // Fencing tokens stay in order if nodes lose their data, or if clocks are wrong and keys
-        // vanish early, but not if both happen. So each plan gets only one of the two kinds.
+        // Give each plan either data loss or clock faults, never both. Fencing tokens stay in order
+        // if nodes lose their data, or if clocks are wrong and keys vanish early, but not if both
+        // happen.
         let prefers_data_loss = rng.bool();
         let claims = match &self.scope {
             Scope::Claimed(claims) => claims,
@@ -115,8 +116,8 @@ impl FaultPool {
         if self.nodes_can(node::Ability::Pause) {
             kinds.push(FaultKind::Pause);
         }
-        // This fault restarts nothing, but needs a server that the harness owns: if the harness is
-        // killed meanwhile, the server stays read-only.
+        // Require `can_restart` although `ReadOnly` restarts nothing, so that it only hits servers
+        // that the harness owns: if the harness is killed meanwhile, the server stays read-only.
         if can_restart && can_configure {
             kinds.extend([FaultKind::ReadOnly; 2]);
         }
@@ -208,10 +209,11 @@ fn draw_fault(shape: Shape, target_kind: TargetKind, kind: FaultKind, rng: &mut 
 fn draw_times(shape: Shape, target: Target, kind: FaultKind, rng: &mut Rng) -> (u32, u32) {
     let ttl_ms = shape.ttl_ms;
     let overlap_start_ms = ttl_ms / 3;
-    // Long faults ignore this value, but skipping the draw would change the plan of each seed.
+    // Draw this even for long faults, which ignore it: skipping the draw would change the plan that
+    // each seed generates.
     let short_start_ms = rng.u32(overlap_start_ms..=ttl_ms * 2);
 
-    // A killed client is not restarted, so its crash has no duration either.
+    // A killed client is not restarted, so its crash has no duration, like an instant fault.
     let kills_client = matches!((kind, target), (FaultKind::Crash { .. }, Target::Client(_)));
     if kind.is_instant() || kills_client {
         (short_start_ms, 0)

@@ -6,8 +6,8 @@
 //! Half of the plans are built around a hung node, and test that the client still gets locks. The
 //! others combine faults freely, even if no majority is left.
 //!
-//! Random plans name the scenario `RANDOM`, which has no faults itself and drops the demands that a
-//! plan's faults make impossible.
+//! Random plans name the scenario `RANDOM`, which has no faults itself. It drops each requirement
+//! that a client cannot meet under the plan's faults.
 
 use std::ops::RangeInclusive;
 
@@ -83,7 +83,8 @@ impl Plans {
         self.draw_freely(seed)
     }
 
-    /// Draws a hung node, and more faults that end with the hang and leave the clients a majority.
+    /// Draws a plan with a hung node and further faults. These end when the hang ends, and leave
+    /// the clients a majority.
     ///
     /// `template` is a plan of the scenario `node-hung`. It provides the shape and the workload.
     fn draw_around_hang(&self, template: Plan) -> Plan {
@@ -104,8 +105,8 @@ impl Plans {
                 continue;
             }
 
-            // The hang starts at 0, so its duration is also its end. Candidates start well before
-            // that.
+            // Make the fault end with the hang. The hang starts at 0, so `for_ms` is also its end
+            // time, and all candidates start well before then.
             let until_hang_ends_ms = hang.for_ms - candidate.at_ms;
             let fault = Fault { for_ms: until_hang_ends_ms, ..candidate };
             if keeps_grant_requirement(fault, &plan) {
@@ -126,7 +127,8 @@ impl Plans {
         let kind = if self.pool.nodes_can(NodeAbility::Pause) {
             pause.kind
         } else {
-            // To the clients, a node whose traffic is held back looks like a paused node.
+            // These nodes cannot be paused, so hold back the node's traffic instead. To the
+            // clients, that looks the same.
             FaultKind::Cut { direction: Direction::Both }
         };
         Fault { at_ms: 0, target, kind, ..pause }
@@ -136,7 +138,7 @@ impl Plans {
     fn draw_freely(&self, seed: u64) -> Plan {
         // The scenario `RANDOM` provides the shape and the workload.
         let mut plan = RANDOM.plan(seed, self.sizes);
-        // Long enough for a fault at a random time to hit a holder.
+        // Hold locks long enough that a fault at a random time can hit a holder.
         let max_hold_ms = plan.shape.ttl_ms / 4;
         plan.work = Work { hold_ms: (MIN_HOLD_MS, max_hold_ms), ..plan.work };
 
@@ -163,12 +165,13 @@ fn can_accompany_hang(fault: &Fault, ttl_ms: u32) -> bool {
     fault.for_ms > ttl_ms && !matches!(fault.target, Target::Client(_))
 }
 
-/// Returns `true` if `fault` can be added to `plan` without excusing the clients from getting
-/// locks.
+/// Returns `true` if adding `fault` to `plan` does not change whether the clients must get locks
+/// during the faults.
 fn keeps_grant_requirement(fault: Fault, plan: &Plan) -> bool {
     let mut with_fault = plan.clone();
     with_fault.faults.push(fault);
-    // With a single node, the hang alone excuses the clients. Then any fault may be added.
+    // Compare with the old plan: with a single node, the hang alone already lifts the requirement,
+    // and then any fault may be added.
     requires_grants(&with_fault) == requires_grants(plan)
 }
 

@@ -43,7 +43,7 @@ pub struct Subject {
     claims: Vec<adapter::Ability>,
     /// The faults that the servers support.
     node_abilities: Vec<node::Ability>,
-    /// A plan has shown a violation, so proptest is trying simpler ones.
+    /// Whether a plan has failed, so that proptest is now trying simpler ones.
     is_shrinking: AtomicBool,
 }
 
@@ -104,21 +104,22 @@ impl Subject {
         if let Err(error) = &verdict {
             show_error(&plan.scenario, error);
         }
-        // proptest does not say when it shrinks, but it begins right after the first failure.
+        // Assume that proptest is shrinking from now on. It does not announce that, but it begins
+        // right after the first failure.
         if matches!(verdict, Err(RunError::Violated(_))) {
             self.is_shrinking.store(true, Ordering::Relaxed);
         }
         verdict.map(Judged::into_run).map_err(|error| TestCaseError::fail(error.to_string()))
     }
 
-    /// Checks whether a violation still occurs in a plan that proptest has simplified.
+    /// Checks whether a plan that proptest has simplified still fails.
     fn check_simpler_plan(&self, plan: &Plan) -> Result<Run, TestCaseError> {
         let faults = count(plan.faults.len(), "fault");
         let clients = plan.shape.clients;
         show_progress(&format!("shrinking: trying {faults} and {clients} clients"));
 
         let mut verdict = self.verdict_of(plan);
-        // A violation does not always reproduce on real servers, so try a second time.
+        // A failure does not always reproduce on real servers, so try a second time.
         if verdict.is_ok() {
             verdict = self.verdict_of(plan);
         }
@@ -127,7 +128,7 @@ impl Subject {
             Ok(run) => Ok(run.into_run()),
             Err(error @ RunError::Violated(_)) => Err(TestCaseError::fail(error.to_string())),
             // This run has proved nothing. `reject` makes proptest skip the plan, whereas `fail`
-            // would make it report this plan instead of the plan with the violation.
+            // would make it report this plan instead of the plan that has really failed.
             Err(error) => Err(TestCaseError::reject(error.to_string())),
         }
     }
@@ -193,7 +194,7 @@ impl Subject {
         Some(format!("needs nodes that can {need}"))
     }
 
-    /// Runs a plan, and turns a violation or an unknown result into an error.
+    /// Runs a plan, and turns a failed or unknown verdict into an error.
     fn verdict_of(&self, plan: &Plan) -> Result<Judged, RunError> {
         let title = format!("{}, seed {:#x}", plan.scenario, plan.seed);
         let cannot_run = |error| RunError::Unknown(format!("{title} could not be run: {error}"));
@@ -216,7 +217,8 @@ impl Subject {
         }
     }
 
-    /// Runs a plan as `live` does. If its faults still miss, starts over at the original scale.
+    /// Runs a plan as the `live` command does. If its faults still miss the client, starts over at
+    /// the original scale, for at most `MAX_TRIES` tries in total.
     fn run_until_faults_hit(&self, plan: &Plan) -> Result<Judged, RunError> {
         let job = Job { setup: Arc::clone(&self.setup), plan: plan.clone() };
 
@@ -249,8 +251,8 @@ impl Subject {
             Err(error) => format!("no timeline: cannot write {}: {error}", folder.display()),
         };
 
-        // Label these times as planned, because the times in a violation differ: they count from
-        // the start of the run, and may have been stretched.
+        // Label these times as planned, because the times in a finding differ: those count from the
+        // start of the run, and may have been stretched.
         let planned = faults.iter().map(|fault| format!("planned: {}", fault.with_times()));
         planned.chain([timeline]).map(|line| format!("  {line}\n")).collect()
     }

@@ -18,12 +18,12 @@ use crate::plan::Target;
 const MAX_LATEST_LOCKS: usize = 6;
 
 // The timeline has limited room, so more important kinds of key have higher limits.
-/// The number of keys in the timeline at which it stops admitting keys that are merely possible
-/// locks.
+/// A key that is only a possible lock is added to the timeline only while the timeline has fewer
+/// keys than this.
 const TIMELINE_LIMIT_FOR_CANDIDATES: usize = 6;
-/// The number of keys at which the timeline stops admitting locks.
+/// A lock is added to the timeline only while the timeline has fewer keys than this.
 const TIMELINE_LIMIT_FOR_LOCKS: usize = 24;
-/// The number of keys at which the timeline stops admitting even the targets of faults.
+/// The maximum number of keys in the timeline, including the targets of faults.
 const TIMELINE_LIMIT: usize = 30;
 
 /// A key that may be a lock.
@@ -78,7 +78,8 @@ impl Activity {
         activity
     }
 
-    /// Returns the classification of the keys, which is current even in an old clone.
+    /// Returns the classification of the keys. All clones of `Activity` share it, so it is up to
+    /// date even in an old clone.
     pub(super) fn roles(&self) -> MutexGuard<'_, Roles> {
         self.roles.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -91,8 +92,7 @@ impl Activity {
         !self.latest_locks.is_empty()
     }
 
-    /// Returns `true` if the program has sent a command to a node that a fault with this target
-    /// affects.
+    /// Returns `true` if the program has sent a command to any node that `target` covers.
     pub(super) fn has_used(&self, target: Target) -> bool {
         self.used_nodes
             .iter()
@@ -125,7 +125,8 @@ impl Activity {
         if self.roles().is_lock(&key.name) {
             self.record_lock(key);
         } else if self.timeline_keys.len() < TIMELINE_LIMIT_FOR_CANDIDATES {
-            // A lock that overwrites its key looks like a cache until its first release.
+            // Poll this possible lock too: a lock that overwrites its key looks like a cache until
+            // its first release.
             self.add_to_timeline(&key);
         }
     }

@@ -71,8 +71,8 @@ pub struct Rehearsed {
     pub keys: Vec<String>,
     /// All keys that the harness classified as locks.
     pub locks: Vec<String>,
-    /// Whether the faults were probably wasted: they hit only keys that behaved less like locks
-    /// than other keys did.
+    /// Whether the faults probably missed the real locks: some other key looked more like a lock
+    /// than any key that the faults hit.
     pub has_missed_likeliest_locks: bool,
     /// A sentence about the first held lock that a fault hit.
     pub first_hit: Option<String>,
@@ -128,7 +128,8 @@ pub fn rehearse(
         let status = run_program(&cluster, &plan.scenario, task, &output, &mut observer).await;
         has_exited.send_replace(true);
 
-        // An error ends the join below immediately, without waiting for the current round.
+        // On cancellation, return an error. That ends the `try_join!` below immediately, without
+        // waiting for the current round of faults.
         if task.is_cancelled.load(Ordering::Relaxed) {
             return Err(stopped_by_signal());
         }
@@ -138,7 +139,8 @@ pub fn rehearse(
     let (exit, ()) = runtime.block_on(async {
         tokio::select! {
             both = async { tokio::try_join!(run_program, inject_faults) } => both,
-            // The last round continues after the program has ended.
+            // Watch for cancellation here too, because the last round of faults continues after the
+            // program has ended.
             () = wait_until_set(task.is_cancelled) => Err(stopped_by_signal()),
         }
     })?;
@@ -171,7 +173,7 @@ fn stopped_by_signal() -> RunError {
 /// If a rehearsal cannot cause its fault.
 pub fn plan(scenario: &Scenario, seed: u64, nodes: u8, pace: Pace) -> Result<Plan, RunError> {
     let mut plan = draw_plan(scenario, seed, nodes, pace)?;
-    // The harness cannot change the clock of the user's program.
+    // Drop the faults of the client: the harness cannot change the clock of the user's program.
     plan.faults.retain(|fault| !matches!(fault.target, Target::Client(_)));
     Ok(plan)
 }
@@ -217,8 +219,8 @@ pub fn set_outage(plan: &mut Plan, length: Duration) {
 
     for fault in &mut plan.faults {
         fault.for_ms = length.as_millis().try_into().unwrap_or(u32::MAX);
-        // A client without a timeout would wait for an unresponsive node indefinitely, and see no
-        // error.
+        // Refuse connections instead of holding traffic back. A client without a timeout would
+        // otherwise wait for the node indefinitely, and see no error.
         if matches!(fault.kind, FaultKind::Cut { .. }) {
             fault.kind = FaultKind::Refuse;
         }
@@ -262,7 +264,7 @@ impl FinishedRun<'_> {
         let blind_spot = self.describe_blind_spot(&holders, &keys, &roles, &log);
 
         let case = self.report_case(holders, keys.len());
-        // The program chooses its keys, and may build one from a secret, such as an API key.
+        // Hide secrets in key names: the program may build a key from a secret, such as an API key.
         let shown = |keys: &[String]| keys.iter().map(|key| hide_secrets(key)).collect();
         let first_hit = self.rounds.log.hit_keys.first().map(|key| hide_secrets(key));
         Rehearsed {
@@ -310,7 +312,8 @@ impl FinishedRun<'_> {
     /// Returns the time after which two holders do not prove a bug, because a lock may have been
     /// destroyed.
     fn overlaps_excused_since(&self, log: &Log) -> Option<Duration> {
-        // An incomplete log may lack the command that deleted a lock, at any time.
+        // Excuse all overlaps if the log is incomplete: it may lack a command that deleted a lock,
+        // at any time.
         if log.missed > 0 {
             return Some(Duration::ZERO);
         }
@@ -400,7 +403,8 @@ async fn run_program(
     command.args(args).env("REDLATCH_NODES", &urls).env("REDLATCH_SCENARIO", scenario);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
 
-    // The ports in the URLs are unique to this run, so no unrelated process has this value.
+    // On return, kill the program's descendants, which are recognized by this variable. The ports
+    // in the URLs are unique to this run, so no unrelated process has this value.
     let _descendants = DescendantsGuard { variable: format!("REDLATCH_NODES={urls}") };
     let mut process = start_program(command)
         .map_err(|error| RunError::Plan(format!("cannot run {program}: {error}")))?;
@@ -422,7 +426,8 @@ async fn run_program(
 }
 
 fn start_program(command: Command) -> io::Result<Process> {
-    // In a separate process group, the program would be stopped when it uses the terminal.
+    // If there is a terminal, keep the program in our process group. In a separate group, it would
+    // be stopped as soon as it uses the terminal.
     let has_terminal = File::open("/dev/tty").is_ok();
     if has_terminal { Process::start_in_our_group(command) } else { Process::start(command) }
 }

@@ -23,10 +23,10 @@ use crate::live::{POLL_INTERVAL, inject};
 use crate::plan::{FaultKind, Keep, Target};
 
 const MICROS_PER_MILLI: i64 = 1_000;
-/// How many times the remaining ttl of a lock is added to a clock jump. Once would not be enough
-/// if the lock is being renewed right now.
+/// A clock jump is lengthened by this many times the lock's remaining ttl. A factor of 1 would not
+/// be enough if the lock is being renewed right now.
 const JUMP_TTLS: i64 = 2;
-/// How long a node may take to get a lock that a majority has granted.
+/// How long to wait for the first node to store a lock that a majority has already granted.
 const SLOW_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Commands that clients send without taking a lock.
 const KEYLESS_COMMANDS: [&str; 7] = ["AUTH", "CLIENT", "HELLO", "INFO", "PING", "SCRIPT", "SELECT"];
@@ -115,7 +115,8 @@ impl Rehearsal {
         let has_tried_to_lock = if keeps_granting_locks {
             self.may_have_locked_since(finished.began) && finished.was_in_time
         } else {
-            // If the faults prevent all locks, a correct client may not get beyond its handshake.
+            // Don't require a lock command: if the faults prevent all locks, a correct client may
+            // not get beyond its handshake.
             finished.was_in_time
         };
         if has_tried_to_lock {
@@ -131,7 +132,7 @@ impl Rehearsal {
         mut plan: Plan,
         work: impl Future<Output = T>,
     ) -> Result<FinishedWork<T>, RunError> {
-        // `leave_bare_majority` takes the place of this fault.
+        // Leave out `OccupyKey`, which `leave_bare_majority` replaces.
         plan.faults.retain(|fault| fault.kind != FaultKind::OccupyKey);
         let faults = plan.faults.clone();
         let running_faults = self.carry_out(plan)?;
@@ -180,9 +181,8 @@ impl Rehearsal {
         Ok(())
     }
 
-    /// Deletes `key` from the nodes that the plan denies to the holder with `OccupyKey`. A lock on
-    /// five of five nodes would survive a fault of the first node, but a lock on three of five does
-    /// not.
+    /// Deletes `key` from the nodes that the plan's `OccupyKey` faults target. A lock on five of
+    /// five nodes would survive a fault of the first node, but a lock on three of five does not.
     fn leave_bare_majority(&self, plan: &Plan, key: &str) -> Result<(), RunError> {
         for fault in &plan.faults {
             if fault.kind == FaultKind::OccupyKey

@@ -10,7 +10,7 @@ use crate::live::proxy::Command;
 
 /// Redlatch keeps its records under this name, after any prefix of the client.
 const REDLATCH_RECORDS: &str = "redlatch:";
-/// Shorter arguments are options, such as `NX`.
+/// The minimum length of a token. Shorter arguments are options, such as `NX`.
 const MIN_TOKEN_BYTES: usize = 3;
 const MAX_TOKEN_BYTES: usize = 256;
 /// The smallest number that counts as a token. Smaller ones may be amounts or timestamps.
@@ -60,7 +60,7 @@ impl Role {
         // In `SET key value NX`, the options follow the value.
         let values = Arguments::of(command).values;
         let has_nx = values.iter().skip(1).any(|option| option.eq_ignore_ascii_case(b"NX"));
-        // A zero starts a counter, and a document fills a cache.
+        // These values are not tokens: `0` initializes a counter, and a document fills a cache.
         let is_data = values.first().is_none_or(|value| value == b"0" || is_document(value));
 
         match command.name().as_str() {
@@ -75,7 +75,8 @@ impl Role {
 
     fn of_script_call(command: &Command, scripts: &Scripts) -> Self {
         let Arguments { keys, values } = Arguments::of(command);
-        // Redlatch's own scripts need no guessing: this role marks their key as a lock immediately.
+        // A script that names one of Redlatch's bookkeeping keys is Redlatch's own, so no guess is
+        // needed. `Takes` marks its key as a lock immediately.
         if keys.iter().any(|key| is_redlatch_record(key)) {
             return Self::Takes;
         }
@@ -101,7 +102,8 @@ impl Scripts {
         let text = if command.is("EVAL") {
             command.arg(1)
         } else if command.is("SCRIPT") {
-            // Other subcommands add a harmless entry, whose SHA no call uses.
+            // Don't check for `LOAD`: other subcommands only add a harmless entry, whose SHA no
+            // call uses.
             command.arg(2)
         } else {
             return;
@@ -148,8 +150,9 @@ impl Script {
             return false;
         }
 
-        // Without a token, only `SET NX` suggests a lock, and not if the script also counts: that
-        // is a rate limiter. With a token, such a counter numbers the grants of the lock.
+        // If the call has a token, any conditional write suggests a lock, and a counter beside
+        // `SET NX` just numbers the grants. Without a token, require `SET NX` and no counter: a
+        // script with both is a rate limiter.
         if values.iter().any(|value| is_token(value)) {
             self.sets_if_free() || self.checks_and_sets() || self.checks_hash_field()
         } else {
@@ -172,12 +175,13 @@ impl Script {
         self.mentions_any(&["hexists", "hsetnx"])
     }
 
-    /// A release. With `ZADD`, it is more likely a semaphore that drops old entries as it acquires.
+    /// Detects a release. A script that also uses `ZADD` does not count: it is more likely a
+    /// semaphore that drops old entries as it acquires.
     fn removes(&self) -> bool {
         self.mentions_any(&["del", "unlink", "hdel", "zrem"]) && !self.mentions_any(&["zadd"])
     }
 
-    /// The script of a job queue, which may also set keys with a ttl and a token.
+    /// Detects the script of a job queue, which may also set keys with a ttl and a token.
     fn uses_queue(&self) -> bool {
         self.mentions_any(&["xadd", "lpush", "rpush", "rpoplpush", "lmove", "srem"])
     }

@@ -36,7 +36,7 @@ const NO_FENCE: u64 = 0;
 pub(super) struct Holders<'a> {
     pub(super) events: Vec<Event>,
     holds: Vec<Hold<'a>>,
-    /// The tokens with which the lock was never certainly held.
+    /// The tokens that were seen on a node, but that cannot be shown to have held the lock.
     tokens_without_hold: Vec<Token<'a>>,
     workers: Vec<Worker>,
 }
@@ -172,7 +172,7 @@ impl<'a> Holders<'a> {
         names: &HashMap<(usize, &[u8]), TokenName>,
     ) {
         for sighting in sightings {
-            // A change counts from when the reply to the poll arrived.
+            // Date the change at the arrival of the poll's reply.
             let at = sighting.until;
             let resource = history_index(sighting.key);
             let what = match &sighting.seen {
@@ -285,14 +285,16 @@ fn collect_tokens<'a>(
 
     let mut tokens = Vec::new();
     for stored in stored_values(sightings) {
-        // A value that no command contains is probably a Redis hash with the token as a field.
+        // If no command contains the whole value, it is probably a Redis hash with the token as a
+        // field, so take its first field.
         let argument = if commands_by_argument.contains_key(stored.value) {
             stored.value
         } else {
             hash_entries(stored.value).next().unwrap_or_default()
         };
 
-        // A token may be the id of a job, which commands for other keys have too.
+        // Keep only the commands that name this key. The token may be a job id, which also appears
+        // in commands for other keys.
         let key = &keys[stored.key_index];
         let mut commands = commands_by_argument.get(argument).cloned().unwrap_or_default();
         commands.retain(|logged| names_key(&logged.command, key));
@@ -308,8 +310,8 @@ impl Token<'_> {
         self.stored.appearances[0].at
     }
 
-    /// Returns a connection that sent the token. Choosing the lowest gives the same connection for
-    /// all tokens of a client.
+    /// Returns the lowest connection that sent the token. Taking the lowest yields the same
+    /// connection for all tokens of one client.
     fn connection(&self) -> Option<Connection> {
         let commands = self.commands.iter();
         commands.map(|logged| Connection { node: logged.node, number: logged.connection }).min()
@@ -322,8 +324,9 @@ impl Token<'_> {
             || hash_entries(self.stored.value).any(|entry| entry == earlier.argument)
     }
 
-    /// Returns when expiry leaves the token without a majority. A single node that got the acquire
-    /// late does not prolong the lock: keys that expire at 10, 11 and 50 s yield 11 s.
+    /// Returns when so many keys have expired that the token has no majority. A single node that
+    /// got the acquire late does not prolong the lock: keys that expire at 10, 11 and 50 s yield 11
+    /// s.
     fn majority_expiry(&self, majority: usize) -> Option<Duration> {
         let mut expiries: Vec<_> = self.stored.expiries.values().copied().collect();
         expiries.sort_unstable();
@@ -343,7 +346,8 @@ impl Token<'_> {
     fn hold_time(&self, majority: usize, expiry: Duration) -> Option<Range<Duration>> {
         // The appearances on the nodes are sorted by time, so this one completes the majority.
         let granted_at = self.stored.appearances.get(majority - 1)?.at;
-        // The release cannot be found without commands, or if several acquires share the value.
+        // Report no hold if no command contains the token, or if several acquires share it: the
+        // release cannot be identified then.
         if self.is_reused(majority) || self.commands.is_empty() {
             return None;
         }
@@ -357,8 +361,8 @@ impl Token<'_> {
 
     /// Returns when the holder first sent a command during which the token vanished from a node.
     ///
-    /// This finds a release that more commands follow, such as an `EVAL` with the script's source
-    /// for a node that has not cached the script.
+    /// This finds a release even if it is not the holder's last command. For example, an `EVAL`
+    /// with the script's source may follow, for a node that has not cached the script.
     fn removing_command_at(&self) -> Option<Duration> {
         let mut possible_releases =
             self.commands.iter().filter(|logged| !self.is_acquire(&logged.command));
@@ -373,7 +377,8 @@ impl Token<'_> {
             return None;
         }
 
-        // A client sends a copy to each node, and may repeat it.
+        // Use the time of the first copy: a client sends the command to each node, and may repeat
+        // it.
         let first_copy =
             self.commands.iter().find(|logged| logged.command.args() == last.args())?;
         if first_copy.seen > granted_at { Some(first_copy.seen) } else { None }
@@ -384,8 +389,8 @@ impl Token<'_> {
         self.stored.removals.first().map(|removal| removal.between.start)
     }
 
-    /// Returns `true` if the program uses this value for several acquires: it returned to some
-    /// node, other than by a repair.
+    /// Returns `true` if the program uses this value for several acquires. That is assumed if the
+    /// value reappeared on a node after its removal, unless `is_repair` explains it.
     fn is_reused(&self, majority: usize) -> bool {
         self.stored.removals.iter().any(|removal| {
             let returned_at = self.stored.returned_at(removal);
@@ -396,8 +401,9 @@ impl Token<'_> {
     /// Returns `true` if the token returned by a *repair*: a holder that still has a majority
     /// writes its token again on a node that has lost it.
     ///
-    /// A delayed repair can land after the release. So the majority counts at the holder's next
-    /// command to that node, which is the renewal that reveals the loss.
+    /// A delayed repair can arrive after the release, when the majority is gone. So the majority is
+    /// checked at an earlier time: at the holder's first command to that node after the removal,
+    /// which is the renewal that reveals the loss.
     fn is_repair(&self, removal: &Removal, returned_at: Duration, majority: usize) -> bool {
         let to_node = self.commands.iter().filter(|logged| logged.node == removal.node);
         let next_command_at =
@@ -437,7 +443,8 @@ impl Token<'_> {
     /// The commands that contain the token show what the lock's normal commands look like. Any
     /// other write may have revoked the lock.
     fn may_be_revoked(&self, key: &str, log: &[LoggedCommand], by: Duration) -> bool {
-        // Without a ttl, the lease may end at a time that only the library knows.
+        // If the key has no ttl, assume so: the lease may end at a time that only the library
+        // knows.
         if self.stored.expiries.is_empty() {
             return true;
         }
@@ -587,7 +594,7 @@ impl<'a> Replay<'a> {
         // After failed polls, the old value is certain only up to the last poll that succeeded.
         let last_read_at = state.unknown_since.take().unwrap_or(sighting.since);
         let previous = std::mem::replace(&mut state.content, content);
-        // An extension is a sighting too, although it changes only the ttl.
+        // Ignore a sighting with the same value, such as an extension, which changes only the ttl.
         if previous == content {
             return;
         }

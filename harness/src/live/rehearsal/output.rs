@@ -48,14 +48,14 @@ impl Output {
 
         let mut lines = text.lines();
         if is_truncated {
-            // The first line may begin in the middle of a password.
+            // Drop the first line, which may begin in the middle of a password.
             lines.next();
         }
         lines.map(|line| plain_line(line) + "\n").collect()
     }
 
-    /// Returns `true` if a thread still has its reference. Joining the threads would have no
-    /// timeout.
+    /// Returns `true` if a copying thread still holds its reference to `tail`. `finish` polls this
+    /// instead of joining the threads, because a join cannot time out.
     fn is_copying(&self) -> bool {
         Arc::strong_count(&self.tail) > 1
     }
@@ -70,7 +70,8 @@ impl Output {
         let mut buffer = [0; READ_BYTES];
 
         let copy = move || {
-            // Keep whole lines, or the other pipe's output could land in the middle of a secret.
+            // Append only whole lines to the tail. Otherwise the other pipe's output could land in
+            // the middle of a secret, which would then not be redacted.
             let mut pending = Vec::new();
             while let Ok(length @ 1..) = from.read(&mut buffer) {
                 // Ignore write errors, so that the command keeps running if our output is closed.
@@ -100,9 +101,10 @@ fn append(tail: &Mutex<VecDeque<u8>>, bytes: impl IntoIterator<Item = u8>) {
 /// Returns a line as a terminal would show it, without colors and secrets.
 fn plain_line(line: &str) -> String {
     let line = without_ansi(line);
-    // A progress bar overwrites its line.
+    // Keep only the text after the last carriage return, with which a progress bar overwrites its
+    // line.
     let shown = line.rsplit('\r').find(|part| !part.is_empty()).unwrap_or_default();
 
-    // XML has no way to write these two characters.
+    // Replace U+FFFE and U+FFFF, which XML cannot represent.
     redact(shown).replace(['\u{fffe}', '\u{ffff}'], "\u{fffd}")
 }

@@ -79,7 +79,7 @@ impl Roles {
         }
 
         let mut arguments = Arguments::of(command);
-        // Redlatch's scripts also name the keys of its bookkeeping, which are not locks.
+        // Ignore Redlatch's bookkeeping keys, which its scripts name too, but which are not locks.
         arguments.keys.retain(|key| !is_redlatch_record(key));
         if self.patterns.is_empty() {
             let write = self.parse_write(command, &arguments)?;
@@ -102,7 +102,8 @@ impl Roles {
     fn parse_write(&self, command: &Command, arguments: &Arguments<'_>) -> Option<Write> {
         let Arguments { keys, values } = arguments;
 
-        // A script may have several keys. Usually, the lock is the first.
+        // If a script has several keys, prefer a known lock. Otherwise take the first key, which is
+        // usually the lock.
         let known_lock = keys.iter().find(|key| self.is_lock(key));
         Some(Write {
             key: known_lock.or(keys.first())?.clone(),
@@ -137,7 +138,8 @@ impl Roles {
         use Class::{ConfirmedLock, Counter, PresumedLock, Unknown};
 
         match (self.class(&write.key), write.role) {
-            // A rate limiter may create its counter with `SET NX`, so a presumption can be wrong.
+            // An increment turns even a presumed lock into a counter: a rate limiter may create its
+            // counter with `SET NX`.
             (Unknown | PresumedLock, Role::Counts) | (Counter, _) => Counter,
             // Only a holder has a reason to send its token again.
             _ if self.is_release(write) || self.is_extension(write) => {
@@ -157,8 +159,8 @@ impl Roles {
         (write.role == Role::Removes || is_unknown_script) && self.repeats_token(write)
     }
 
-    /// Returns `true` if a script repeats the token of a lock. A plain write may just store the
-    /// same data.
+    /// Returns `true` if a script sends a lock's token again. Plain writes do not count, because
+    /// they may just store the same data again.
     fn is_extension(&self, write: &Write) -> bool {
         write.is_script && self.is_lock(&write.key) && self.repeats_token(write)
     }
@@ -173,8 +175,8 @@ impl Roles {
         }
     }
 
-    /// Returns `true` if a write has a token that another operation has sent for its key. The same
-    /// operation would just be a retry.
+    /// Returns `true` if a write contains a token that a different operation first sent for the
+    /// same key. If the operation is the same, the write is just a retry.
     fn repeats_token(&self, write: &Write) -> bool {
         write.tokens.iter().any(|token| {
             let first_operation = self.first_operations.get(&(write.key.clone(), token.clone()));
@@ -213,7 +215,8 @@ impl Roles {
             return false;
         }
 
-        // A script with further keys, such as a counter of grants, has to take or remove a key.
+        // A script that also has other keys, such as a counter of grants, counts only if it takes
+        // or removes a key.
         let writes_only_locks = lock_count == keys.len() && !is_reading(command);
         writes_only_locks || matches!(Role::of(command, &self.scripts), Role::Takes | Role::Removes)
     }

@@ -41,7 +41,8 @@ impl<'a> KeyObserver<'a> {
     pub(super) fn poll_new_keys(&mut self) -> io::Result<()> {
         // Work on a copy, so that the proxies need not wait.
         let keys = self.activity.borrow().timeline_keys.clone();
-        // Keys are only ever appended, so the indexes in earlier sightings stay valid too.
+        // Comparing lengths is enough, because keys are only ever appended. That also keeps the
+        // indexes in earlier sightings valid.
         if keys.len() <= self.names.len() {
             return Ok(());
         }

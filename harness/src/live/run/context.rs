@@ -23,11 +23,11 @@ pub(super) struct Context {
     pub(super) foreign_writes: Vec<(Duration, String)>,
     /// Findings in the commands themselves.
     pub(super) unsafe_commands: Vec<Found>,
-    /// A key for which a node has reported far more than its ttl.
+    /// The finding for a key whose ttl, as a node reported it, was far longer than requested.
     pub(super) excessive_ttl: Option<Found>,
     /// How much the client's keys reveal about who holds a lock.
     pub(super) keys: Keys,
-    /// Set if a client got no lock before the faults, which were then left out.
+    /// Why the warm-up failed, if a client got no lock in it. No faults were injected in that case.
     pub(super) warm_up_error: Option<String>,
     /// Whether the proxies saw more commands than their log can hold.
     pub(super) is_log_truncated: bool,
@@ -54,14 +54,16 @@ impl Context {
 
     /// Returns the checks that were left out.
     pub(super) fn skipped_checks(&self) -> Vec<Skipped> {
-        // A client that got no lock has no keys either, which needs no remark.
+        // Don't report missing keys after a failed warm-up: a client that got no lock cannot have
+        // any.
         let of_keys = self.keys.skipped().filter(|_| self.warm_up_error.is_none());
         of_keys.into_iter().chain(self.skipped_trials.iter().cloned()).collect()
     }
 
     /// Returns the longest stall, if a stall may have decided the run.
     pub(super) fn suspect_stall(&self) -> Option<Duration> {
-        // A client's crash decides the run, and no stall can cause a crash.
+        // Ignore stalls if a client has crashed: the crash decides the run, and no stall can cause
+        // it.
         if self.outputs.iter().any(|output| output.crashed_at.is_some()) {
             return None;
         }

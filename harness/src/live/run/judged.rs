@@ -30,8 +30,8 @@ pub struct Judged {
     /// The longest stall, if a stall may have decided the run.
     pub stall: Duration,
     pub(in crate::live) doubt: Option<Doubt>,
-    /// Whether chance left too few extensions to judge. That alone does not make the run
-    /// inconclusive.
+    /// Whether the run happened to have too few extensions to judge them. That alone does not make
+    /// the run inconclusive.
     pub(in crate::live) lacks_extensions: bool,
     pub(in crate::live) skipped: Vec<Skipped>,
     pub(super) shape: Shape,
@@ -49,7 +49,8 @@ pub enum Verdict<'a> {
     Untested(Skipped),
     /// The run is inconclusive, for this reason.
     Unknown(&'a str),
-    /// The run has this failure, and perhaps more. A failure counts however little else was tested.
+    /// The run has failed, with this finding and perhaps more. A failure counts even if the run has
+    /// tested little else.
     Failed(&'a Found),
 }
 
@@ -57,7 +58,7 @@ pub enum Verdict<'a> {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rigor {
-    /// A client has to do only what it declares.
+    /// Only violations of the guarantees that the client declares fail a run.
     Declared,
     Strict,
 }
@@ -69,10 +70,10 @@ pub(in crate::live) struct Doubt {
     why: String,
 }
 
-/// Decides whether a run is repeated.
+/// The kind of reason why a run is inconclusive, which decides whether the run is repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::live) enum DoubtKind {
-    /// A stall may have hidden a violation, or caused a false one.
+    /// A stall may have hidden a finding, or caused a false one.
     TooBusy,
     FaultMissed,
     /// The fault waited for a grant that never came.
@@ -158,14 +159,15 @@ impl Judged {
         self.findings.iter().filter(|found| found.blame == Blame::Warning)
     }
 
-    /// Returns why the run tested too little, even if it has failed. With faked wall clocks,
-    /// libfaketime may be the cause, so such a run is never unknown.
+    /// Returns why the run tested too little, even if it has also failed. Always `None` for a run
+    /// with faked wall clocks, because libfaketime may be the cause.
     #[must_use]
     pub fn unknown(&self) -> Option<&str> {
         if self.plan.has_skew() { None } else { self.doubt.as_ref().map(Doubt::why) }
     }
 
-    /// Returns the reason for inconclusiveness that a retry would have to resolve.
+    /// Returns why the run is inconclusive, unless it has a violation, which settles the verdict
+    /// anyway.
     pub(in crate::live) fn open_doubt(&self) -> Option<&Doubt> {
         if self.violations().next().is_some() { None } else { self.doubt.as_ref() }
     }
@@ -183,7 +185,7 @@ impl Judged {
     #[must_use]
     pub fn case(&self, replay: String) -> Case {
         let main = main_finding(self.violations()).or_else(|| main_finding(self.warnings()));
-        // Events long after a finding do not help to explain it.
+        // End the timeline one ttl after the finding. Later events do not help to explain it.
         let timeline_end = main.map(|found| found.finding.at + self.scale.plan(&self.plan).ttl());
 
         let mut remarks = Vec::new();
@@ -228,8 +230,8 @@ impl Judged {
     }
 }
 
-/// Prefers a finding of two holders, whose timeline is clearer than the timeline of the underlying
-/// key loss.
+/// Selects the finding that the report illustrates. Prefers two holders, whose timeline is clearer
+/// than the timeline of the key loss that caused them.
 fn main_finding<'a>(findings: impl Iterator<Item = &'a Found>) -> Option<&'a Found> {
     findings.min_by_key(|found| found.finding.invariant != Invariant::Mutex)
 }

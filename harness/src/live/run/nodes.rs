@@ -52,7 +52,7 @@ pub(in crate::live) fn keep_on_disk(nodes: &[Arc<dyn Node>], plan: &Plan) -> Res
 
 /// Makes `replica` replicate `primary`, and waits until the replication link is up.
 fn start_replication(replica: &dyn Node, primary: &dyn Node) -> Result<(), RunError> {
-    // By default, Redis waits 5 s for more replicas before it starts the sync.
+    // Start the sync immediately. By default, Redis first waits 5 s for more replicas.
     primary.command(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"])?;
 
     let address = primary.addr_among_nodes()?;

@@ -39,7 +39,7 @@ pub(super) fn play(
     let healed_at = Duration::from_millis(sim_plan.shape.horizon_ms.into());
     let ended = healed_at + scale.max_progress(plan);
 
-    // Disable the simulator's checks, which would end the run before the judge sees a violation.
+    // Disable the simulator's checks, which would end the run before the judge sees the problem.
     let mut world = World::new(system, &sim_plan, Invariants::NONE)?;
     let key_logs = KeyLog::for_all_keys(plan.shape.nodes.into(), resources);
     let key_states = run_and_poll(&mut world, key_logs, nanos(ended));
@@ -70,7 +70,7 @@ fn run_and_poll<S: System>(
     while world.now() < end_ns && world.step() {
         let Some(next_step) = world.next_step() else { continue };
 
-        // Keys also expire between two steps.
+        // Poll between two steps too, because keys can expire there.
         for at_ns in (world.now()..next_step.min(end_ns)).step_by(POLL_INTERVAL_NS) {
             for log in &mut key_logs {
                 log.poll(world.nodes(), at_ns);

@@ -1,9 +1,9 @@
 //! Runs in which the clients have different wall clocks, which libfaketime gives them.
 //!
 //! libfaketime has no effect on some runtimes, and breaks the timers of others: Python's
-//! `time.sleep` may fail, for example. So errors, hangs and crashes prove nothing here. A run that
-//! shows neither a violation nor working clients is *untested*, which, unlike an inconclusive run,
-//! does not fail the command.
+//! `time.sleep` may fail, for example. So errors, hangs and crashes prove nothing here. If the
+//! clients do not work and the run has no reliable finding, the run is *untested*. Unlike an
+//! inconclusive run, that does not fail the command.
 
 use std::collections::HashSet;
 use std::fs::{self, File};
@@ -25,7 +25,7 @@ pub(super) const NO_LIBFAKETIME: &str =
 
 /// The type and the name of the ELF note that has the build id of a Go program.
 const GO_NOTE: &[u8] = b"\x04\0\0\0Go\0\0";
-/// That note lies within this many bytes from the start of the program.
+/// `GO_NOTE` lies within this many bytes from the start of the program.
 const GO_NOTE_RANGE: u64 = 32 * 1_024;
 
 /// How the clients behaved with their faked clocks.
@@ -33,7 +33,7 @@ pub(super) enum Skew {
     Worked,
     /// A client got no lock or often timed out, which a busy machine may have caused.
     Disturbed(String),
-    /// Another run would have the same result.
+    /// The clients cannot be tested with faked clocks, and another run would have the same result.
     Unusable(String),
 }
 
@@ -48,7 +48,8 @@ impl Skew {
                 return Self::Unusable(failed(error));
             }
 
-            // Until its first lock, a client may be connecting, or waiting for a restart guard.
+            // Ignore errors before the client's first lock: it may still be connecting, or waiting
+            // for a restart guard.
             let holds = || record.holds().filter(|(acquire, _)| acquire.client == client);
             let Some((_, first)) = holds().next() else {
                 let last_call = output.failed_calls.last();
@@ -57,7 +58,8 @@ impl Skew {
                 continue;
             };
 
-            // Many libraries report a contended lock as an error, whose text may vary.
+            // Accept the client if most of its errors also occur in clients with a true clock. Many
+            // libraries report a contended lock as an error, whose text may vary.
             let calls = || output.failed_calls.iter().filter(|call| call.at > first.at);
             let usual = calls().filter(|call| usual_errors.contains(&call.failure.text)).count();
             if 2 * usual > calls().count() {
@@ -72,7 +74,8 @@ impl Skew {
                     FailureKind::Other => return Self::Unusable(failed(&call.failure.text)),
                 }
             }
-            // A busy machine causes a few timeouts, which do not keep a client from being tested.
+            // Tolerate timeouts as long as there are fewer of them than grants. A busy machine
+            // causes a few, and the client is still tested.
             if timeouts.len() >= holds().count() {
                 skew = Self::Disturbed(failed(&timeouts[0].failure.text));
             }
@@ -104,7 +107,8 @@ impl Skew {
     }
 }
 
-/// Returns the errors of acquires that libfaketime cannot have caused, other than `Contended`.
+/// Returns the error texts of failed acquires, other than `Contended`, from the clients with a true
+/// clock. libfaketime cannot have caused these errors.
 fn errors_with_true_clock<'a>(plan: &Plan, outputs: &'a [Output]) -> HashSet<&'a String> {
     let unskewed = (0..).zip(outputs).filter(|(client, _)| plan.client_skew_us(*client) == 0);
     unskewed
@@ -132,7 +136,7 @@ pub(super) fn shift_clock(command: &mut AdapterCommand, by_us: i64) {
         ("LD_PRELOAD", libraries.join(":")),
         ("FAKETIME", format!("{:+.6}", by_us as f64 / 1e6)),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
-        // With libfaketime's monotonic fix enabled, timed waits on the monotonic clock return
+        // Disable libfaketime's monotonic fix, with which timed waits on the monotonic clock return
         // immediately.
         ("FAKETIME_FORCE_MONOTONIC_FIX", "0".to_owned()),
         // Parse the offset only once, because threads would race for it.
@@ -151,13 +155,14 @@ pub(super) fn find_unreached(plan: &Plan, adapters: &[Adapter]) -> Option<String
     Some(format!("libfaketime does not reach `{}`, as with Go and static programs", name.trim()))
 }
 
-/// `process` is a folder of `/proc`.
+/// Returns `true` if libfaketime has no effect on a process. `process` is its folder in `/proc`.
 fn has_true_clock(process: &Path) -> bool {
-    // A process that has exited has no memory maps.
+    // Empty maps prove nothing: a process that has exited has none.
     let maps = fs::read_to_string(process.join("maps")).unwrap_or_default();
     let lacks_library = !maps.is_empty() && !maps.contains("libfaketime");
 
-    // Go gets the time from the kernel, even if libfaketime is loaded.
+    // Also check for a Go program, which gets the time from the kernel even if libfaketime is
+    // loaded.
     let mut start = Vec::new();
     let program = File::open(process.join("exe"));
     drop(program.and_then(|file| file.take(GO_NOTE_RANGE).read_to_end(&mut start)));

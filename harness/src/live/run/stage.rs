@@ -106,7 +106,8 @@ impl<'a> Stage<'a> {
         let observers = self.start_observers(&keys, &hello)?;
         let running = self.start_workers(adapters, &hello);
         let workload = self.run_phases(running, &keys).await?;
-        // The observers still run, and record how long leftover keys stay.
+        // Keep the observers running until the keys are gone, to record how long leftover keys
+        // stay.
         self.wait_until_free(keys.clone()).await;
 
         let (record, mut context) = self.collect(observers, workload, &keys, &hello).await;
@@ -170,8 +171,8 @@ impl<'a> Stage<'a> {
             let drift_ppm = self.plan.client_rate(client);
             if drift_ppm != 0 {
                 // Ask the client to let its clock drift. For clients that cannot, the harness
-                // emulates the drift in the leases that it records. libfaketime is no alternative:
-                // under it, timed futex waits, such as those in Rust's `std`, never return.
+                // emulates the drift in the leases that it records. libfaketime cannot be used for
+                // this: under it, timed futex waits, such as those in Rust's `std`, never return.
                 command.environment.insert(CLIENT_RATE_VARIABLE.to_owned(), drift_ppm.to_string());
             }
             let skew_us = self.plan.client_skew_us(client);
@@ -199,8 +200,10 @@ impl<'a> Stage<'a> {
         Ok((adapters, hello))
     }
 
-    /// Starts the clients while each can reach only a different minority of the nodes. A client is
-    /// allowed to wait for the other nodes, or to refuse to start without them.
+    /// Starts the clients during a partition, in which each client reaches only a minority of the
+    /// nodes, and a different one.
+    ///
+    /// A client is allowed to wait for the other nodes, or to refuse to start without them.
     async fn spawn_clients_partitioned(
         &self,
         clients: usize,
@@ -375,7 +378,8 @@ impl<'a> Stage<'a> {
                 let has_failed = demand.granted.is_none();
                 demands.push(demand);
 
-                // One failure decides the run, and each takes seconds.
+                // Stop at the first failure: it decides the run, and each further failure would
+                // take seconds.
                 if has_failed {
                     return demands;
                 }
@@ -408,9 +412,10 @@ impl<'a> Stage<'a> {
         let watch = Watch::start(&self.nodes, keys.to_vec(), origin, guard)?;
         let pulse = Pulse::start(Arc::clone(&self.recorder));
 
-        // The scheduler favors a mostly idle thread, so `pulse` can miss stalls of the busy thread
-        // that runs all proxies. Ping that thread through any two links, since a command passes
-        // through the thread twice: for the request and for the reply.
+        // Also detect stalls of the busy thread that runs all proxies. `pulse` can miss them,
+        // because the scheduler favors its mostly idle thread. Ping the proxies' thread twice,
+        // through any two links, since a command also passes through it twice: as a request and as
+        // a reply.
         let proxies = Arc::clone(&self.network);
         let round_trip = move || proxies.links().take(2).for_each(|link| drop(link.ping()));
         let proxy_pulse = Pulse::start_with_probe(Arc::clone(&self.recorder), round_trip);
@@ -437,8 +442,9 @@ impl<'a> Stage<'a> {
             demands: workload.demands,
             ..self.read_calls(events, workload.fault_phase, hello)
         };
-        // Require no grants during the faults if a correct client may have got no lock: a failed
-        // warm-up may be due to a busy machine, and a stretched delay may exceed a fixed timeout.
+        // Don't require grants during the faults in two cases, in which a correct client may get no
+        // lock. The warm-up has failed, perhaps because the machine is busy. Or a link's delay was
+        // stretched, and may now exceed a client's fixed timeout.
         if workload.warm_up_error.is_some() || self.has_stretched_delay() {
             record.waive_progress();
         }
@@ -486,7 +492,7 @@ impl<'a> Stage<'a> {
     /// Returns `true` if a link is slower than planned, because all times were stretched for a slow
     /// machine.
     fn has_stretched_delay(&self) -> bool {
-        // A scale has a ttl only if it changes the default ttl.
+        // `Scale::ttl` returns `Some` only if the scale changes the default ttl.
         let is_stretched = self.scale.ttl().is_some();
         let mut faults = self.plan.faults.iter();
         is_stretched && faults.any(|fault| matches!(fault.kind, FaultKind::Slow { .. }))
@@ -585,10 +591,10 @@ struct FaultPhase {
     during: Range<Duration>,
 }
 
-/// Returns when a lock has to be granted so that all faults affect its validity. The times count
-/// from the start of the fault phase.
+/// Returns the window in which a lock has to be granted for all faults to affect its validity. The
+/// times count from the start of the fault phase.
 fn grants_under_faults(plan: &Plan) -> Range<Duration> {
-    // It takes a moment to change the clocks of all nodes.
+    // Start the window a little late, because it takes a moment to change the clocks of all nodes.
     let injection_time = plan.ttl() / 20;
     let all_in_effect = plan.faults.iter().map(affects_grants_from).max().unwrap_or_default();
     let start = all_in_effect + injection_time;
@@ -596,19 +602,20 @@ fn grants_under_faults(plan: &Plan) -> Range<Duration> {
     let delays = plan.faults.iter().filter(|fault| matches!(fault.kind, FaultKind::Slow { .. }));
     let first_delay_end = delays.map(|fault| millis(fault.at_ms) + millis(fault.for_ms)).min();
     match first_delay_end {
-        // A link has to be slow only until the grant.
+        // A link has to be slow only until the grant, so accept grants until the first delay ends.
         Some(end) => start..end,
         // A clock has to drift during the hold as well, so take only the early grants.
         None => start..start + plan.ttl(),
     }
 }
 
-/// Returns the time from which `fault` has affected each lock that is granted.
+/// Returns the time from which every grant is affected by `fault`.
 fn affects_grants_from(fault: &Fault) -> Duration {
     let start = millis(fault.at_ms);
     let FaultKind::Slow { by_us } = fault.kind else { return start };
 
-    // An attempt that began just before a link became slow is granted up to a round trip later.
+    // Add a round trip: an attempt that began just before the link became slow can be granted that
+    // much later.
     let round_trip = 2 * Duration::from_micros(by_us.into());
     start + round_trip
 }
@@ -630,7 +637,8 @@ fn add_errors(record: &mut Record, outputs: &[Output]) {
         let End::Rejected { at, kind, text } = &mut acquire.end else { continue };
         let failed_calls = &outputs[acquire.client].failed_calls;
 
-        // The worker gave the event and its error the same time, which identifies the call.
+        // Find the failed call by its time: the worker has recorded the event and the error with
+        // the same timestamp.
         if let Some(call) = failed_calls.iter().find(|call| call.at == *at) {
             *kind = call.failure.kind;
             text.clone_from(&call.failure.text);

@@ -1,7 +1,7 @@
 //! The last step of a run: collects its findings, and decides how each counts against the client.
 //!
-//! Most findings come from the workload. The scenario `calm` adds those of the trials. Apart from
-//! that, `coverage` decides whether the run has tested enough.
+//! Most findings come from the workload. The scenario `calm` adds the findings of its *trials*,
+//! which test single rules. Separately, `coverage` decides whether the run has tested enough.
 
 mod blind_spots;
 mod coverage;
@@ -79,8 +79,8 @@ impl FinishedRun<'_> {
         }
     }
 
-    /// With only a bare majority of nodes left, contending clients often split the votes, and get
-    /// few locks.
+    /// Returns `true` if a node failed, but the run had too few extensions to judge them. With only
+    /// a bare majority of nodes left, contending clients often split the votes, and get few locks.
     fn lacks_extensions(&self) -> bool {
         let must_extend = self.scenario.group == Group::Node && self.record.can(Ability::Extend);
         must_extend && !self.context.is_simulated() && has_too_few_extensions(&self.scaled_record())
@@ -114,7 +114,8 @@ impl FinishedRun<'_> {
             explain(found, self);
         }
 
-        // No fault excuses the finding of a trial, and it already has an explanation.
+        // Add the trials' findings without `blame_for` and `explain`: no fault excuses them, and
+        // they already have an explanation.
         for mut found in self.context.trial_findings.iter().cloned() {
             found.finding.at = self.record.ended;
             findings.push(found);
@@ -125,8 +126,8 @@ impl FinishedRun<'_> {
 
     /// Returns a finding for each client whose process died, other than through a fault.
     fn client_crashes(&self) -> Vec<Found> {
-        // Unless all clients have had a lock, the setup may be the cause. In a run with faked
-        // clocks, libfaketime may be the cause.
+        // Don't blame the client for a crash if the warm-up failed, because the setup may be the
+        // cause. Nor in a run with faked clocks, where libfaketime may be the cause.
         if self.context.warm_up_error.is_some() || self.context.skew.is_some() {
             return Vec::new();
         }

@@ -12,7 +12,7 @@ use crate::plan::{FaultKind, Target};
 
 /// The time from a grant to a fault that has to hit its holder.
 pub(super) const SOON_AFTER_GRANT_MS: RangeInclusive<u32> = 1..=10;
-/// A call counts as hung if it takes this much longer than a ttl and its wait.
+/// A call counts as hung if it exceeds the ttl plus its wait time by this much.
 pub(super) const HANG_TOLERANCE_MS: u32 = HANG_TOLERANCE.as_millis() as u32;
 
 /// Creates faults that suit the sizes and timeouts of a plan.
@@ -37,7 +37,7 @@ impl FaultBuilder {
         Fault { at_ms: self.jitter_ms(rng), ..self.fault(Cue::Start, target, kind) }
     }
 
-    /// Creates a fault of node 0, during which locks have to be granted after the fault's first
+    /// Creates a fault of node 0. Clients must get locks during the fault, except in its first
     /// `grace_ms`.
     pub(super) fn failed_node(&self, rng: &mut Rng, kind: FaultKind, grace_ms: u32) -> Fault {
         let fault = self.after_random_delay(rng, Target::Node(0), kind);
@@ -45,7 +45,8 @@ impl FaultBuilder {
             return fault;
         }
 
-        // Each client has time for three waits, so that one lucky grant stands out.
+        // Make the fault long enough for three waits of each client, so that a single lucky grant
+        // can be told from real progress.
         Fault { for_ms: grace_ms + self.shape.ttl_ms * 5 / 2, ..fault }
     }
 
@@ -108,7 +109,7 @@ impl FaultBuilder {
         self.shape.ttl_ms * 3 / 2
     }
 
-    /// Returns a time within which an attempt without replies has safely timed out.
+    /// Returns a time after which an attempt that gets no replies has certainly timed out.
     pub(super) const fn failed_attempt_ms(&self) -> u32 {
         self.shape.node_timeout_ms * 2
     }

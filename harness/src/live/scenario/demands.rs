@@ -15,10 +15,12 @@ use crate::plan::{FaultKind, Keep, Target};
 const MAX_DRIFT_PPM: i32 = 5_000;
 
 impl Scenario {
-    /// This scenario, without the demands that the faults of `plan` make impossible.
+    /// Returns this scenario, without the requirements that no client can meet under the faults of
+    /// `plan`.
     pub(in crate::live) fn adjusted_to(&self, plan: &Plan) -> Self {
         let clients = usize::from(plan.shape.clients);
-        // One such client is enough, because the judge only demands that some lock is granted.
+        // It is enough that one client reaches a majority, because the judge only requires that
+        // some lock is granted.
         let is_majority_reachable = (0..clients).any(|client| reaches_majority(client, plan));
         let has_wrong_clock = plan.faults.iter().any(is_wrong_clock);
         // Even with a reachable majority, correct clients may get no lock for a while.
@@ -72,8 +74,8 @@ fn may_wait_beyond_ttl(plan: &Plan) -> bool {
     has_unresponsive_node && plan.shape.ttl_ms < HUNG_TTL_MS
 }
 
-/// Returns `true` if failed nodes may take the spare votes, while keys that one client cannot
-/// release block the rest.
+/// Returns `true` if faults of both a node and a client may leave no majority. The failed nodes use
+/// up the spare votes, and keys that the client cannot release block the remaining nodes.
 fn may_run_out_of_votes(plan: &Plan) -> bool {
     let blocking_faults = || plan.faults.iter().filter(|fault| may_block_votes(fault, plan));
     let has_failed_node = blocking_faults().any(hits_all_clients);
@@ -81,7 +83,8 @@ fn may_run_out_of_votes(plan: &Plan) -> bool {
     has_failed_node && has_failed_client
 }
 
-/// A fault of a node affects all clients. A fault of a client or its link affects only that client.
+/// Returns `true` if `fault` targets a node or all nodes. A fault of a client or its link affects
+/// only that client.
 const fn hits_all_clients(fault: &Fault) -> bool {
     matches!(fault.target, Target::Node(_) | Target::All)
 }
@@ -162,8 +165,8 @@ mod tests {
             assert_eq!(outage.is_some_and(is_judged), scenario.is_outage, "{scenario:?}");
         }
 
-        // The first ttl after a node becomes a replica is not judged, unless a stored plan's fault
-        // is too short to wait that long.
+        // In the first ttl after a node becomes a replica, grants do not count. The exception is a
+        // stored plan whose fault is too short to skip a whole ttl.
         let read_only = Scenario::named("node-read-only").expect("a scenario");
         for (for_ms, start_ms) in [(1_750, 562), (750, 62)] {
             let mut plan = plan(read_only.name, 1, 5);

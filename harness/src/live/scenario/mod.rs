@@ -65,8 +65,8 @@ pub struct Scenario {
     /// Whether no lock can be granted during the fault, because no client reaches a majority of
     /// nodes.
     pub is_outage: bool,
-    /// Whether nodes lose data, and also have wrong clocks or evict keys. Then not even fences
-    /// hold. Only `adjusted_to` sets this, for a plan that combines such faults.
+    /// Whether even fencing tokens may fail, because nodes lose data and also have wrong clocks or
+    /// evict keys. Only `adjusted_to` sets this, for a plan that combines such faults.
     breaks_fences: bool,
     /// The checks that the scenario adds to its faults.
     pub(super) focus: Focus,
@@ -130,7 +130,8 @@ impl fmt::Display for Group {
     }
 }
 
-/// Which assumption of locks a scenario breaks, and therefore what may be demanded under it.
+/// Which assumption of locks a scenario breaks, which determines the guarantees that a client must
+/// still keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Breaks {
     /// No assumption is broken, so all guarantees must hold.
@@ -148,12 +149,13 @@ pub enum Breaks {
 pub(super) enum Focus {
     /// Nothing but the faults.
     Faults,
-    /// Whether each command would be safe if it were late.
+    /// Examines each command that the client sends: could it harm the next holder if the network
+    /// delayed it? A plain `DEL` could, for example.
     Commands,
     /// The clients start while most nodes are unreachable.
     Start,
-    /// Whether a lease ends before its keys do: the first locks under the faults are held until
-    /// they expire.
+    /// Tests whether a lease ends before its keys expire. For that, the first locks that are
+    /// granted under the faults are held until they expire.
     Validity,
     /// Several faults at random times, of which some may hit no client.
     Mixture,
@@ -254,7 +256,7 @@ impl Scenario {
         match self.breaks {
             Breaks::Nothing => Invariants::ALL,
             Breaks::Memory if abilities.contains(&Cap::Guard) => Invariants::ALL,
-            // A fencing token that the node has lost may be issued again.
+            // Don't require fencing: a node that has lost its data may issue a fencing token again.
             // `NoGhost` still applies: no key may be left behind.
             Breaks::Memory => always.with(Invariant::NoGhost),
             Breaks::Keys => with_fencing,
@@ -287,10 +289,10 @@ impl Scenario {
         }
 
         match self.breaks {
-            // The client is excused, but its users should know the risk.
+            // Report it anyway: the client is not to blame, but its users should know the risk.
             Breaks::Nothing | Breaks::Memory => true,
             Breaks::Keys if self.breaks_fences => true,
-            // Keys expire early, but fencing tokens still protect the resource.
+            // Don't report it: keys expire early, but fencing tokens still protect the resource.
             Breaks::Keys if abilities.contains(&Cap::Fence) => false,
             // Nothing protects the resource, so warn of holders that lose their majority or
             // overlap.

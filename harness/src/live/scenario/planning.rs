@@ -13,7 +13,8 @@ const RESTART_TTL_MS: u32 = 1_500;
 /// The shortest ttl with `Timing::LongLocks`.
 const LONG_TTL_MS: u32 = 3_000;
 
-/// Few enough resources for contention, with one to spare while the first is reserved for client 0.
+/// The number of resources. It is low enough for contention, and leaves the other clients a
+/// resource while the first is reserved for client 0.
 const RESOURCES: u8 = 2;
 
 /// How many locks in 1,000 are held until they expire, in scenarios that let locks expire.
@@ -65,11 +66,13 @@ impl Scenario {
         match self.timing {
             Timing::Usual | Timing::ShortHolds => usual,
             Timing::SlowNodes => Shape { node_timeout_ms: node_timeout_ms * 2, ..usual },
-            // This is at most one node timeout, so an attempt that times out is the last.
+            // This wait is at most one node timeout, so the acquire does not retry after an attempt
+            // has timed out.
             Timing::ShortWait => Shape { wait_ms: ttl_ms / 8, ..usual },
             Timing::NoWait => Shape { wait_ms: 0, ..usual },
             Timing::Restart => Shape { ttl_ms: ttl_ms.max(RESTART_TTL_MS), ..usual },
-            // A node has to hang for longer than the wait, so a short wait shortens the run.
+            // Keep the wait short to shorten the run: the node has to hang for longer than the
+            // wait.
             Timing::HungNodes => {
                 Shape { ttl_ms: ttl_ms.max(HUNG_TTL_MS), wait_ms: ttl_ms / 2, ..usual }
             }

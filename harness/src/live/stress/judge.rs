@@ -134,7 +134,8 @@ impl Judge {
         let mut findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
         findings.total += 1;
 
-        // Many violations of one invariant must not hide a violation of another invariant.
+        // Keep a new kind even beyond the limit, so that many findings of one kind cannot hide
+        // another kind.
         let is_new_kind = findings.kept.iter().all(|finding| finding.what != kind);
         if findings.kept.len() < MAX_FINDINGS || is_new_kind {
             findings.kept.push(Finding { what: kind.to_owned(), story: description });

@@ -47,7 +47,7 @@ impl Baseline {
         }
         findings.extend(self.find_process_leaks(clients, deadline)?);
 
-        // Keys that could not be released expire in this time.
+        // Wait one ttl, so that keys that could not be released expire.
         thread::sleep(ttl);
         for node in nodes {
             findings.extend(find_node_leaks(node.as_ref(), resources, deadline)?);

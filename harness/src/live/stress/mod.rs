@@ -93,10 +93,10 @@ impl StressBug {
     }
 }
 
-/// A violation or a leak that the stress test has detected.
+/// A problem that the stress test has detected, such as a safety violation, a hang or a leak.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// The violation or the leak, in one word.
+    /// The kind of problem, in one word.
     pub what: String,
     /// A description in one sentence.
     pub story: String,
@@ -148,7 +148,8 @@ pub struct Outcome {
     pub struck: BTreeMap<&'static str, u64>,
     /// The memory use of the clients' process.
     pub memory: Memory,
-    /// The violations and leaks. If there are many violations, only the first ones are kept.
+    /// The findings, including leaks. If the clients have many findings, only the first ones are
+    /// kept.
     pub findings: Vec<Finding>,
     /// The total number of findings, including those omitted from `findings`.
     pub found: u64,
@@ -218,7 +219,7 @@ pub fn stress_on(
     }
     clients.quit();
 
-    // The report lists only the first violations, but counts all.
+    // The report lists only the clients' first findings, but `report.found` counts all of them.
     let found = report.found + leaks.len() as u64;
     let mut findings = report.findings;
     findings.extend(leaks);
@@ -246,7 +247,8 @@ impl<F: FnMut(&Counts)> FaultPhase<'_, F> {
         clients.start_workers()?;
 
         let faults = Faults::new(self.stress.seed, self.nodes, &self.network, self.resources);
-        // Sampling needs the clients' process too, so the faults ask this loop to pause it.
+        // This loop needs `clients` for sampling, so the faults cannot borrow it. They send their
+        // pauses through this channel instead.
         let (pause_sender, mut pauses) = mpsc::unbounded_channel();
         let mut injecting = std::pin::pin!(faults.inject_until(end, pause_sender));
         let injected = loop {
@@ -272,8 +274,8 @@ impl<F: FnMut(&Counts)> FaultPhase<'_, F> {
         let Counts { heap, acquires, .. } = counts;
         self.samples.push(Sample { at: began.elapsed(), resident, heap, acquires });
 
-        // All proxies share one command log, which would otherwise keep growing. Any link can clear
-        // it.
+        // Clear the command log, which would otherwise keep growing. All proxies share one log, so
+        // any link will do.
         self.network.link(0, 0).clear_log();
         Ok(())
     }

@@ -159,7 +159,8 @@ fn spawn_reader(stdout: ChildStdout, latest: Arc<Mutex<Counts>>) -> Receiver<Lin
                     *latest.lock().unwrap_or_else(PoisonError::into_inner) = counts;
                 }
                 Ok(other) => drop(sender.send(other)),
-                // The receiver reports the closed channel as an error.
+                // Stop at invalid output. That closes the channel, which the receiver reports as an
+                // error.
                 Err(_) => return,
             }
         }

@@ -62,8 +62,9 @@ impl<'a> Traffic<'a> {
         let attempt = self.last_attempt(call);
         let replied_at = *reply_times(&attempt, call).get(majority - 1)?;
 
-        // An adapter that counts from the start of the call may report zero validity after a slow
-        // connect. If the keys are fresh, that must not look like the grant of an expired lock.
+        // Report no time if the client claims zero validity although its keys are still fresh, so
+        // that this does not look like the grant of an expired lock. It happens after a slow
+        // connect, if the adapter counts the validity from the start of the call.
         let claims_zero_validity = call.valid_until.is_some_and(|until| until <= call.ended);
         let earliest_key_expiry = attempt.first()?.seen + self.plan.ttl();
         if claims_zero_validity && replied_at < earliest_key_expiry {
@@ -84,7 +85,8 @@ impl<'a> Traffic<'a> {
                 tokens.push(token);
                 attempt.clear();
             }
-            // Older tokens may still turn up, while the client cleans up after failed attempts.
+            // Keep only the commands with the newest token. Older tokens may still appear while the
+            // client cleans up after failed attempts.
             if tokens.last() == Some(&token) {
                 attempt.push(logged);
             }
@@ -101,10 +103,10 @@ impl<'a> Traffic<'a> {
 
 /// Returns when the vote of each node reached the client, sorted by time.
 ///
-/// The vote is the reply to the first command for that node, or to the last retry of that command.
-/// A waiter may use one token for all its attempts, and counted from the first attempt, its claim
-/// would seem to end sooner by the whole wait. The content of the replies does not help: some
-/// scripts return nil for success.
+/// A node's vote is its reply to the first command, or to the last retry of that command. Retries
+/// matter because a waiter may use one token for all its attempts. If the first attempt counted,
+/// the claim would seem to end too soon, by the length of the whole wait. The content of the
+/// replies cannot identify the vote: some scripts return nil for success.
 fn reply_times(attempt: &[&LoggedCommand], call: &Call) -> Vec<Duration> {
     let mut votes = HashMap::new();
     for logged in attempt {
@@ -122,7 +124,8 @@ fn reply_times(attempt: &[&LoggedCommand], call: &Call) -> Vec<Duration> {
     times
 }
 
-/// Compares the name and the script or key. Later arguments may have a time, which changes.
+/// Returns `true` if `command` has the same name, script or key, and number of arguments as
+/// `first`. Later arguments are not compared, because they may contain a time that changes.
 fn is_retry_of(command: &Command, first: &Command) -> bool {
     let (arguments, earlier) = (command.args(), first.args());
     arguments.len() == earlier.len() && arguments.get(..2) == earlier.get(..2)

@@ -21,7 +21,8 @@ use crate::live::observe::{Seen, Sighting};
 use crate::live::proxy::{Answer, Command, Fate, LoggedCommand};
 use crate::live::record::{Acquire, Content, End, Hold, client_of, history_index, nanos};
 
-/// The harness cannot tell which part of a script's reply is a fencing token.
+/// The fence in the events of commands. It is always unknown, because the harness cannot tell which
+/// part of a script's reply is a fencing token.
 const NO_FENCE: u64 = 0;
 
 /// In an event, the expiry of a key that is missing or has no ttl.
@@ -180,9 +181,9 @@ struct Exchange<'a> {
 
 /// Interprets the commands of a run, which must be passed in the order of the log.
 ///
-/// The harness recognizes only scripts that delete, and repeated calls. Otherwise it goes by the
-/// token: the first command with a token acquires, and a later command belongs to the operation
-/// that the harness had requested by then.
+/// From a command itself, the harness can only tell whether it deletes, or repeats an earlier call.
+/// Otherwise it goes by the token. The first command with a token is an acquire. A later command
+/// belongs to the operation that the harness had requested by then.
 struct Interpreter<'a> {
     traffic: &'a Traffic<'a>,
     /// The harness's requests for locks.
@@ -282,8 +283,8 @@ fn is_extending(hold: &Hold, sent_at: Duration) -> bool {
 /// fence.
 fn is_sealing(hold: &Hold, usage: &TokenUse, sent_at: Duration) -> bool {
     let precedes_grant = sent_at < hold.at;
-    // The cleanup of a failed attempt also precedes the grant. But only the token of the attempt
-    // that succeeded appears in commands after the grant.
+    // Exclude the cleanup of a failed attempt, which also precedes the grant. Only the successful
+    // attempt's token still appears in commands after the grant.
     let is_granted_token = usage.last_run.is_some_and(|last_run| last_run >= hold.at);
     hold.fence.is_some() && precedes_grant && is_granted_token
 }

@@ -16,12 +16,13 @@ impl Traffic<'_> {
     /// Returns evidence that a fault took effect, for faults that only the commands can show.
     pub(in crate::live) fn evidence(&self, fault: &Fault, record: &FaultRecord) -> Option<String> {
         let during: Range<Duration> = record.began?..record.ended?;
-        // The effect of a fault on a client is already known when it is injected.
+        // Skip faults of a client, whose effect is recorded when they are injected.
         if matches!(fault.target, Target::Client(_)) {
             return None;
         }
 
-        // Only these kinds of fault produce no evidence when they are injected.
+        // Only pauses, cuts and delays need evidence from the log. Other faults record their own
+        // when they are injected.
         let delays_commands =
             matches!(fault.kind, FaultKind::Pause | FaultKind::Cut { .. } | FaultKind::Slow { .. });
         if !delays_commands {

@@ -2,7 +2,7 @@
 //! key.
 //!
 //! A client has to compare the token before it deletes or extends a key. Otherwise a late command
-//! hits the lock of the next holder. The report quotes such a write to explain a violation that
+//! hits the lock of the next holder. The report quotes such a write to explain a finding that
 //! follows it. Plain commands and scripts leave different traces.
 
 use std::ops::{Range, RangeInclusive};
@@ -18,7 +18,7 @@ use crate::live::observe::{Seen, Sighting};
 use crate::live::proxy::{Answer, LoggedCommand};
 use crate::live::record::{Acquire, Content, End, Hold, Record};
 
-/// A key that vanishes this shortly before its computed expiry may still have expired.
+/// If a key vanishes at most this long before its computed expiry, it may simply have expired.
 ///
 /// It is the same margin that the checks of a run allow for the delay of a client's pipe.
 const EXPIRY_TOLERANCE: Duration = PIPE;
@@ -46,7 +46,8 @@ impl Traffic<'_> {
     ///
     /// `intervals` are the states of all keys that polling has found, sorted by start.
     ///
-    /// The reply shows that it changed a key, and the earlier polls show whose key that was.
+    /// The reply shows that the command changed a key, and the earlier polls show whose key that
+    /// was.
     fn foreign_plain_command(
         &self,
         logged: &LoggedCommand,
@@ -62,7 +63,8 @@ impl Traffic<'_> {
         let at = logged.answered?;
         let resource = self.resource_of(command)?;
         let Ownership { owner, since } = self.last_owner(intervals, node, resource, at)?;
-        // The client may have set its own key since then, between two polls.
+        // Don't blame the client if it may have set its own key after the owner was seen, between
+        // two polls.
         if owner == client || self.may_have_set_key(client, node, resource, since..at) {
             return None;
         }
@@ -149,7 +151,7 @@ impl Traffic<'_> {
 
         let mut changes = later.iter().filter(|next| next.node == node && next.key == resource);
         let last_seen = changes.clone().next()?.since;
-        // On a busy machine, a healthy node can seem unreachable.
+        // Skip `Unreachable` sightings: on a busy machine, a healthy node can seem unreachable.
         let next = changes.find(|next| next.seen != Seen::Unreachable)?;
         if next.seen == Seen::Withheld || next.seen.value() == sighting.seen.value() {
             return None;
@@ -188,7 +190,8 @@ impl Traffic<'_> {
         let mut suspect = None;
         let mut gone_at = *during.end();
         for logged in commands {
-            // The key was free by now, so later commands do not matter.
+            // Stop once a client other than the owner has taken the key. The key was free by then,
+            // so later commands do not matter.
             if suspect.is_some() && logged.client != owner && has_taken_free_key(logged) {
                 gone_at = gone_at.min(logged.answered?);
                 break;
@@ -199,7 +202,8 @@ impl Traffic<'_> {
 
             let hold = latest_hold(logged, record);
             let is_releasing = hold.and_then(|it| it.given_up).is_some_and(|at| at <= logged.seen);
-            // Without a hold, the owner may be cleaning up after a failed attempt.
+            // Blame nobody if the owner may have deleted the key itself: it is releasing, or it has
+            // no hold and may be cleaning up after a failed attempt.
             if logged.client == owner && (is_releasing || hold.is_none()) {
                 return None;
             }

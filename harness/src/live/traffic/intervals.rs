@@ -36,7 +36,8 @@ struct Role {
 impl<'a> Traffic<'a> {
     /// Returns the intervals in which the content of each key is certain.
     pub(in crate::live) fn certain_intervals(&self) -> Vec<Kept> {
-        // The client stores its locks under other keys, so the polled keys only seem free.
+        // If no key was ever seen, nothing is certain: the client stores its locks under other
+        // keys, so the polled keys only seem free.
         if self.key_kind == Keys::Absent {
             return Vec::new();
         }
@@ -107,7 +108,8 @@ impl<'a> Traffic<'a> {
             let Some(forwarded_at) = logged.at else { continue };
             let Some(resource) = self.resource_of(&logged.command) else { continue };
 
-            // A command without a reply was lost with its node or its connection.
+            // A command without a reply was lost with its node or its connection, so use the time
+            // at which it was forwarded.
             let finished_at = logged.answered.unwrap_or(forwarded_at);
             let next_poll = self.next_poll(logged.node, finished_at).unwrap_or(Duration::MAX);
             all_gaps.entry((logged.node, resource)).or_default().push(forwarded_at..next_poll);

@@ -68,7 +68,8 @@ impl Traffic<'_> {
         }
 
         match (owned, anonymous) {
-            // The keys expired before any poll saw them. The checks must stay on to find that bug.
+            // Keys were set, but expired before any poll saw them. Return `Owned`, so that the
+            // checks stay enabled and find that bug.
             (0, 0) if self.has_set_any_key() => Keys::Owned,
             (0, 0) => Keys::Absent,
             _ if anonymous > owned => Keys::Anonymous,
@@ -112,7 +113,8 @@ impl Traffic<'_> {
         if let Some(waiter) = self.waiter_of(value) {
             return Some(Content::Reserved { client: waiter.client });
         }
-        // Among anonymous keys, a value matches a token only by chance.
+        // Name an owner only for `Keys::Owned`. Among anonymous keys, a value matches a token only
+        // by chance.
         if self.key_kind == Keys::Owned
             && let Some(TokenUse { client, acquire, last_run, .. }) = self.owner_of(sighting)
         {
@@ -133,7 +135,7 @@ impl Traffic<'_> {
         let token = self.token_in_value(sighting.seen.value()?)?;
         let owner = self.token_use_at(token, sighting.key, sighting.until)?;
 
-        // A small number in a command may equally be a ttl or a flag.
+        // A short number identifies no owner: in a command, it may just as well be a ttl or a flag.
         let is_number = token.len() < MIN_TOKEN_BYTES && token.iter().all(u8::is_ascii_digit);
         // A value that several clients send identifies none of them.
         let mut uses = self.token_uses.get(token)?.iter();

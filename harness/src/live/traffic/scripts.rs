@@ -10,14 +10,15 @@ use super::tokens::contains;
 use crate::live::proxy::Command;
 use crate::live::record::{Acquire, End};
 
-/// The arguments of a call, without the lock's name and the token.
+/// The arguments of a call, without the token and any argument that contains the lock's key.
 type Pattern<'a> = Vec<&'a [u8]>;
 
 pub(super) struct Scripts<'a> {
     traffic: &'a Traffic<'a>,
     /// The script sources that the clients have sent, by SHA.
     sources: HashMap<Vec<u8>, &'a [u8]>,
-    /// The last call of each of the clients' releases.
+    /// The patterns with which the clients release locks, learned from the last call of each
+    /// confirmed release.
     of_releases: HashSet<Pattern<'a>>,
 }
 
@@ -50,7 +51,8 @@ impl<'a> Scripts<'a> {
             return None;
         };
 
-        // Earlier commands may belong to a slow extension.
+        // Take the last command of the release, because earlier ones may belong to a slow
+        // extension.
         let of_client = self.traffic.log.iter().rev().filter(|it| it.client == acquire.client);
         let mut commands = of_client.filter(|it| (began..=ended).contains(&it.seen));
         commands.find_map(|it| self.pattern_of(&it.command))

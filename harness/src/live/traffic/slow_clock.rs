@@ -26,8 +26,8 @@ impl Traffic<'_> {
             return;
         }
 
-        // A drift of -200,000 parts per million is a speed of 0.8. The validity was stretched with
-        // the same lower limit.
+        // A drift of -200,000 parts per million is a speed of 0.8. Clamp it to `MIN_RATE_PPM`, as
+        // the worker did when it stretched the validity.
         let speed = 1.0 + f64::from(drift_ppm.max(MIN_RATE_PPM)) / TRUE_SPEED_PPM;
         let between_ends = between_ends(hold, speed);
 

@@ -52,7 +52,8 @@ impl<'a> Traffic<'a> {
         uses_by_token
     }
 
-    /// Returns `None` unless the command has a token, for a lock that its client was asked to get.
+    /// Parses a command that carries a token. Returns `None` if it has none, or if the harness has
+    /// not yet asked its client to acquire that lock.
     fn token_command(
         &self,
         logged: &'a LoggedCommand,
@@ -118,8 +119,7 @@ impl TokenUse {
     }
 }
 
-/// Returns the client and the number of each acquire that sent a token that no earlier acquire had
-/// sent.
+/// Returns the acquires that were the first to send some token, each as its client and its number.
 fn acquires_with_fresh_token(commands: &[TokenCommand<'_>]) -> HashSet<(usize, u32)> {
     let mut known_tokens = HashSet::new();
     let mut acquires = HashSet::new();

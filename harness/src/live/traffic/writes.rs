@@ -60,7 +60,8 @@ pub(super) fn unguarded_writes<'a>(
         let LoggedCommand { client, node, connection, command, .. } = logged;
         let transaction = transactions.entry((client, node, connection)).or_default();
         match &*command.name() {
-            // A library may keep the token in a second key, which it names after the first key.
+            // Also accept a `WATCH` of any key whose name contains `key`: a library may keep the
+            // token in a second key that is named after the first.
             "WATCH" if !transaction.has_begun => {
                 let mut watched = (1..command.args().len()).map(|index| command.arg(index));
                 transaction.is_watching |= watched.any(|name| name.contains(key));
@@ -72,7 +73,8 @@ pub(super) fn unguarded_writes<'a>(
         }
 
         let Some(write) = Write::of(command, key) else { continue };
-        // An expiry may belong to a key that the same transaction creates.
+        // A write is guarded in a transaction after `WATCH`. An expiry is also accepted without
+        // `WATCH`, because the same transaction may have created the key.
         let is_guarded =
             transaction.has_begun && (transaction.is_watching || write == Write::Expiry);
         if !is_guarded {

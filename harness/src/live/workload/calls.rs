@@ -64,7 +64,7 @@ impl Worker {
 
         let (at, validity) = self.finish_call(Operation::Extension, reply)?;
         let Some(validity) = validity else {
-            // This is the event for a failed extension. The old lease is still valid.
+            // `AtRisk` is the event for a failed extension. The old lease is still valid.
             self.note(at, What::AtRisk);
             return Ok(false);
         };
@@ -99,7 +99,8 @@ impl Worker {
     pub(super) fn note_loss(&self, reported_at: Instant, lease: &mut Lease) {
         lease.is_lost = true;
 
-        // Another thread of the client may have reported the loss before the grant.
+        // Never date the loss before the grant, although another thread of the client may have
+        // reported it first.
         let at = self.to_run_time(reported_at).max(lease.granted_at);
         self.note(at, What::Lost { token: self.token() });
     }

@@ -55,8 +55,8 @@ impl LongHolds {
 
     /// Returns the minimum length of a long hold, or `None` for a grant outside the window.
     ///
-    /// The hold lasts until the window ends, because some libraries retry the release of an expired
-    /// lock, which on slow links would look like a hang.
+    /// The hold lasts at least until the window ends. Some libraries retry the release of an
+    /// expired lock, and while the links are still slow, that would look like a hang.
     pub(super) fn min_length(&self, granted_at: Duration) -> Option<Duration> {
         let window = self.window.get()?;
         if window.contains(&granted_at) { Some(window.end - granted_at) } else { None }
@@ -89,7 +89,7 @@ impl OutageStart {
         *self.is_waiting.borrow()
     }
 
-    /// Lets the outage begin. Returns `false` if it has already stopped waiting.
+    /// Lets the outage begin. Returns `false` if `wait_for_holder` is no longer waiting.
     pub(super) fn announce_holder(&self) -> bool {
         self.is_waiting.send_replace(false)
     }

@@ -18,7 +18,7 @@ pub(super) const FIRST_RESOURCE: usize = 0;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cycle {
-    /// Client 0 takes the lock for which an outage waits.
+    /// Client 0 takes the first resource, and the outage begins once it has the lock.
     BeforeOutage,
     /// Client 0 takes the first resource, as it always does if the plan targets it.
     Targeted,
@@ -26,7 +26,7 @@ enum Cycle {
     Random(usize),
 }
 
-/// The faults that have waited for a grant. For most grants there are none.
+/// Which faults were waiting for a grant. For most grants, none were.
 #[derive(Clone, Copy)]
 pub(super) struct Awaited {
     pub(super) by_cued_faults: bool,
@@ -38,17 +38,18 @@ impl Worker {
         let cues = Arc::clone(&self.shared.cues);
         let cycle = self.choose_cycle();
         match cycle {
-            // If a rival locked some nodes, even a faulty extension would fail, and so look
-            // correct. A rival's retries would also hide when the keys expire, since the harness
-            // trusts its polls of a key only between commands.
+            // Keep the rivals away for the whole cycle. If a rival locked some nodes, even a faulty
+            // extension would fail, and so look correct. A rival's retries would also hide when the
+            // keys expire, since the harness trusts its polls of a key only between commands.
             Cycle::BeforeOutage => {
                 cues.rivals.exclude_during(self.work(cycle)).await?;
                 if self.shared.outage_start.is_waiting() {
                     return Ok(());
                 }
 
-                // The rivals may be stuck on the other resource. Joining them would split the votes
-                // at the end of the outage, and hide a grant that comes too late.
+                // Lock the first resource once more, instead of drawing one. The rivals may be
+                // stuck on the other resource. Joining them would split the votes at the end of the
+                // outage, and hide a grant that comes too late.
                 self.work(Cycle::Targeted).await
             }
             // Register as a rival, so that client 0 can wait until this client has left.
@@ -130,7 +131,8 @@ impl Worker {
 
     /// Returns `true` if the first resource is reserved right now.
     fn is_reserved_for_cued_faults(&self) -> bool {
-        // `Cues` reserves the first resource in every run, even if no client will use and free it.
+        // Check the plan too: `Cues` reserves the first resource in every run, even if no client
+        // will use it and end the reservation.
         self.plan_targets_client_0() && self.shared.cues.is_reserved()
     }
 

@@ -21,9 +21,10 @@ impl Worker {
     /// compare tokens then deletes the keys of `next`, which the judge will find.
     pub(in crate::live) async fn release_late(&mut self, next: &mut Self) {
         let ttl = self.ttl();
-        // Separates the steps clearly, even on a busy machine.
+        // A pause that keeps the steps apart, even on a busy machine.
         let margin = ttl / 10;
-        // Long enough to see missing keys, but well within the lease of `next`.
+        // How long `next` holds on after the late release: long enough for the polls to see missing
+        // keys, but well within its lease.
         let observation_time = ttl / 2;
 
         let Ok(Some(expired_lease)) = self.acquire(FIRST_RESOURCE, ttl).await else { return };

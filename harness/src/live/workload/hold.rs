@@ -4,7 +4,8 @@
 //! waits, and writes. If another client has written in between, the resource detects a lost update.
 //! A `HoldPlan` says how long the worker waits, and whether it extends the lock meanwhile.
 //!
-//! Holds are drawn at random, to exercise the whole client. Three needs of scenarios come first:
+//! Holds are drawn at random, to exercise the whole client. In three cases, the scenario overrides
+//! the draw:
 //!
 //! - *Cued faults*, which have waited for this acquire, get the hold that the run's plan names.
 //! - An outage needs a holder that tries to extend during it.
@@ -106,7 +107,8 @@ impl Worker {
                 // The expiry has moved, so the end of the hold moves with it.
                 end = end.max(start + self.length_past_expiry(lease));
             } else if !is_extended && plan.kind == HoldKind::UntilExpiry {
-                // Stop here. The client may keep retrying, so the expiry to wait for is unknown.
+                // End the hold now. The client may keep retrying the extension, so its final expiry
+                // is unknown.
                 end = extend_at;
             }
         }
@@ -210,11 +212,13 @@ impl Worker {
 
     /// Lets the waiting outage begin, and returns whether it begins with this hold.
     fn try_start_outage(&self, cued_kind: Option<HoldKind>) -> bool {
-        // A careless holder is cut off by its own fault, so the outage waits for another hold.
+        // Don't start the outage with a careless holder, which its own fault cuts off. The outage
+        // waits for another hold.
         if cued_kind == Some(HoldKind::Careless) {
             return false;
         }
-        // This fails if the outage has timed out during the acquire, and begun without a holder.
+        // This returns `false` if the outage stopped waiting during the acquire, and has begun
+        // without a holder.
         self.shared.outage_start.announce_holder()
     }
 
@@ -234,7 +238,8 @@ impl Worker {
         (lease.valid_until - lease.granted_at).min(self.ttl() * 2)
     }
 
-    /// Returns how long to hold a lock, so that its end and the report of its loss are seen.
+    /// Returns how long to hold a lock so that it expires, and the client has time to report the
+    /// loss.
     fn length_past_expiry(&self, lease: &Lease) -> Duration {
         let time_to_report_loss = self.shared.scale.of(judge::LOSS_LATE + LOSS_REPORT_MARGIN);
         self.validity(lease) + time_to_report_loss

@@ -33,8 +33,8 @@ use crate::plan::FaultKind;
 /// The minimum backoff between two rounds of faults.
 const MIN_BACKOFF: Duration = Duration::from_millis(500);
 
-/// The factor for the backoff between rounds. It multiplies the last round or the last backoff,
-/// whichever was longer.
+/// The backoff after a round is this factor times the length of that round or the previous backoff,
+/// whichever is longer.
 const BACKOFF_FACTOR: u32 = 2;
 
 /// How long the key observer needs to see a new key: one poll to learn of the key, and one to read
@@ -44,7 +44,7 @@ const OBSERVER_DELAY: Duration = POLL_INTERVAL.saturating_mul(2);
 /// The pause between two searches for a held lock.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(1);
 
-/// How far a clock jumps beyond the whole seconds that a lock has left.
+/// A clock jumps by at least the whole seconds that the victim has left, plus this margin.
 const JUMP_MARGIN_SECS: i64 = 2;
 
 const MICROS_PER_SEC: i64 = 1_000_000;
@@ -94,8 +94,8 @@ impl<'a> Rounds<'a> {
         activity: watch::Sender<Activity>,
         trigger: Trigger,
     ) -> Self {
-        // `OccupyKey` denies a holder the vote of a node by setting its key first, but the keys are
-        // not known yet. `VictimSearch` deletes the holder's key from that node instead.
+        // Leave out `OccupyKey`. It denies a holder a node's vote by setting the key first, but the
+        // keys are not known yet. `VictimSearch` deletes the holder's key from that node instead.
         let mut faults = plan.faults.clone();
         faults.retain(|fault| fault.kind != FaultKind::OccupyKey);
 
@@ -118,7 +118,8 @@ impl<'a> Rounds<'a> {
 
     /// Intercepts the commands that trigger the faults, so that they cannot outrun the faults.
     pub(super) fn intercept_first_commands(&mut self) {
-        // Faults that wait for a victim need the commands to pass, or no lock would be granted.
+        // Don't intercept if the faults wait for a victim: the commands have to pass, or no lock
+        // would be granted.
         if self.faults.is_empty() || self.needs_victim() {
             return;
         }
@@ -168,9 +169,8 @@ impl<'a> Rounds<'a> {
             return MIN_BACKOFF;
         }
 
-        // The application may need arbitrarily long to recover: a key that a fault has left blocks
-        // it for its whole ttl, and a job that has lost its lock starts again. So the backoff grows
-        // exponentially.
+        // Back off exponentially, because the application may need arbitrarily long to recover. A
+        // leftover key blocks it for a whole ttl, and a job that has lost its lock starts again.
         MIN_BACKOFF.max(BACKOFF_FACTOR * round_length.max(previous_backoff))
     }
 
@@ -191,14 +191,16 @@ impl<'a> Rounds<'a> {
     /// Waits for a victim that the observer has had time to see. Otherwise the report's timeline
     /// would lack the very lock that the fault destroys.
     async fn wait_for_observed_victim(&self) -> Victim {
-        // Before the first hit, even a key that is in the timeline may not have been polled yet.
+        // Before the first hit, always give the observer time: even a key that is already in the
+        // timeline may not have been polled yet.
         if self.log.hit_keys.is_empty() {
             let victim = self.wait_for_victim().await;
             self.add_to_timeline(&victim.key);
             sleep(OBSERVER_DELAY).await;
         }
 
-        // A lock may be released while the observer catches up, so each delay needs a new search.
+        // Search again after each delay, because the lock may have been released while the observer
+        // caught up.
         loop {
             let victim = self.wait_for_victim().await;
             let is_new_to_observer = self.add_to_timeline(&victim.key);
@@ -230,7 +232,8 @@ impl<'a> Rounds<'a> {
         spawn_blocking(move || search.find_and_weaken(&activity)).await.ok().flatten()
     }
 
-    /// Makes clocks jump by more than a lock has `left`. The plan does not know the program's ttl.
+    /// Lengthens each clock jump beyond `left`, the time that the victim has left. The plan cannot
+    /// do that itself, because it does not know the program's ttl.
     fn lengthen_clock_jumps(&mut self, left: Duration) {
         for fault in &mut self.faults {
             if let FaultKind::Jump { by_us } = &mut fault.kind {
@@ -322,8 +325,8 @@ impl Trigger {
         drop(activity.subscribe().wait_for(is_triggered).await);
     }
 
-    /// Returns a matcher for the triggering commands. Even a clone of `Activity` knows the locks
-    /// found later.
+    /// Returns a matcher for the triggering commands. It also matches locks that are detected
+    /// later, because all clones of `Activity` share the classification of the keys.
     fn matching_commands(self, activity: Activity) -> Match {
         match self {
             Self::AnyCommand => Match::any(),
@@ -376,7 +379,7 @@ impl RoundLog {
     /// before the failover, when the program could not reach the replica.
     pub(super) fn merge_replica_sightings(&self, sightings: &mut Vec<Sighting>, node_count: usize) {
         sightings.retain_mut(|sighting| {
-            // The replica's index follows those of the nodes.
+            // Keep the sightings of regular nodes. The replica has the index after the last node.
             if sighting.node < node_count {
                 return true;
             }
@@ -394,7 +397,8 @@ const fn can_destroy_locks(fault: &Fault) -> bool {
         || matches!(fault.kind, FaultKind::Failover | FaultKind::Rate { .. })
 }
 
-/// The rules that keep the trigger from reaching the nodes before the faults do.
+/// The proxy rules that keep the triggering command from reaching the nodes until the faults are in
+/// effect.
 ///
 /// The faults take a moment to come into effect, in which a short program could finish. So the
 /// proxies intercept the command that triggers them.
@@ -420,7 +424,8 @@ impl Interception {
         for (node, link) in cluster.network.links().enumerate() {
             let commands = trigger.matching_commands(activity.borrow().clone());
             if trigger == Trigger::LockCommand && will_refuse_connections(node, faults) {
-                // A held acquire would still arrive, and its key would outlast the outage.
+                // Drop the command instead of holding it back: a held acquire would still reach the
+                // node later, and its key would outlast the outage.
                 let drop_and_reset = proxy::Fault::DropRequest(Then::Reset);
                 dropping_rules.push(link.inject(commands, drop_and_reset));
             } else {
@@ -491,7 +496,8 @@ impl VictimSearch {
         activity
             .latest_locks
             .iter()
-            // Locks are guessed from commands, and a key may have turned out to be a counter.
+            // Check the classification again: it is a guess, and the key may have turned out to be
+            // a counter since.
             .filter(|key| activity.roles().is_lock(&key.name))
             .find_map(|key| self.weaken_if_held(key, activity.majority()))
     }
@@ -507,7 +513,8 @@ impl VictimSearch {
             return None;
         }
 
-        // The fault has to take the majority away, so this preparation must leave it intact.
+        // Delete the spare keys only if the holder keeps its majority without them. It is the fault
+        // that has to take the majority away.
         if self.can_do_without_spare_nodes(&values, &digest) {
             self.delete_from_spare_nodes(key, &digest)?;
         }

@@ -1,7 +1,8 @@
 //! Finds the locks for which the harness would have missed a second holder.
 //!
-//! A hold is known only by its token, and its end is guessed in favor of the program. So a run
-//! without an overlap proves little unless each holder had its own token, and sent it again.
+//! The harness recognizes a hold only by its token, and guesses its end in favor of the program. So
+//! a run without an overlap proves little, unless each holder had its own token and sent it again
+//! after the acquire.
 
 use std::collections::{HashMap, HashSet};
 
@@ -38,7 +39,7 @@ impl BlindSpot {
                     "{key:?} is released by a script that gets no token. Such a release {REMEDY}"
                 )
             }
-            // A correct holder may stop when its renewal is rejected, so this gives no advice.
+            // Give no advice here: a correct holder may just stop when its renewal is rejected.
             Self::NoRelease => format!(
                 "A holder lost {key:?} and sent no release with its token, so the harness does not \
                  know when its work ended."
@@ -96,10 +97,12 @@ struct Lock<'a> {
 
 impl Lock<'_> {
     fn blind_spot(&self) -> Option<BlindSpot> {
-        // The log also shows the acquires that happened between two polls.
+        // Take the grants from the log, which also has the acquires that happened between two
+        // polls.
         let grants: Vec<_> = self.commands.iter().copied().filter(|it| is_grant(it)).collect();
 
-        // After `WATCH`, a client compares the token itself, and its `DEL` is correct.
+        // If the key is used with `WATCH`, don't blame the release: the client compares the token
+        // itself, so its `DEL` is correct.
         let is_watched = self.commands.iter().any(|it| it.command.is("WATCH"));
         let unless_watched = |it| if is_watched { BlindSpot::Transaction } else { it };
 
@@ -123,7 +126,8 @@ impl Lock<'_> {
         }
     }
 
-    /// If holders send their tokens again, a `DEL` is more likely the cleanup of a test.
+    /// Returns `true` if the lock seems to be released with `DEL` or `UNLINK`. If any holder has
+    /// ended its hold with its token, such a command is more likely a test's cleanup.
     fn is_released_by_plain_delete(&self, grants: &[&LoggedCommand]) -> bool {
         let polled = self.tokens.iter().map(|token| token.first_seen());
         let Some(first) = polled.chain(grants.iter().map(|grant| grant.seen)).min() else {
@@ -145,8 +149,9 @@ impl Lock<'_> {
 
     /// Returns `true` if a majority of the nodes has granted the lock twice with one value.
     ///
-    /// Over time, a holder may repair every node with `SET NX`, but only a minority after each
-    /// renewal. So the count starts again at each script that has the value.
+    /// Repairs must not count. Over time, a holder may repair every node with `SET NX`, but it
+    /// repairs only a minority after each renewal. So each script call that contains the value
+    /// resets the count for that value.
     fn repeats_value(&self) -> bool {
         let mut seen = HashSet::new();
         let mut repeats: Vec<&LoggedCommand> = Vec::new();
@@ -195,15 +200,15 @@ impl Lock<'_> {
 }
 
 impl Token<'_> {
-    /// Returns `true` if the holder has removed its token, or has sent a new command after losing
-    /// it.
+    /// Returns `true` if a command shows when the hold ended: the holder has removed its token, or
+    /// has sent the token again after losing it on a node.
     fn has_known_end(&self) -> bool {
         let after_loss = self.first_removal_at().and_then(|at| self.last_command_after(at));
         after_loss.is_some() || self.removing_command_at().is_some()
     }
 
-    /// Returns `true` if `logged` calls the script that has stored this token, on a node that had
-    /// lost it.
+    /// Returns `true` if `logged` may be another acquire of this lock: it calls the same script
+    /// that stored this token, on a node that had already lost the token.
     fn is_lost_before_acquire(&self, logged: &LoggedCommand) -> bool {
         let is_eval = logged.command.is("EVAL") || logged.command.is("EVALSHA");
         let is_lost = self.stored.removals.iter().any(|removal| {
@@ -216,7 +221,8 @@ impl Token<'_> {
     }
 }
 
-/// Returns `true` if a command is a successful `SET NX`. The reply of a script could mean anything.
+/// Returns `true` if a command is a successful `SET NX`. Scripts never count, because their replies
+/// could mean anything.
 fn is_grant(logged: &LoggedCommand) -> bool {
     let LoggedCommand { command, answer, .. } = logged;
     let has_nx = command.args().iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"NX"));

@@ -37,7 +37,7 @@ const REPLY_MARGIN: Duration = Duration::from_secs(3);
 
 type Results = Vec<(&'static Rule, RuleResult)>;
 
-/// The contribution of one rule to a run.
+/// The result of one rule, as it is added to the run's context.
 enum Entry {
     Found(Found),
     /// The title of what went untested, and the reason.
@@ -53,7 +53,7 @@ impl Stage<'_> {
         self.scenario.focus == Focus::Commands
     }
 
-    /// Lets client 0 release an expired lock while client 1 holds the lock.
+    /// Makes client 0 release its expired lock after client 1 has acquired the same resource.
     pub(super) async fn release_late_if_calm(&self, workers: &mut [Worker]) {
         let [late, next, ..] = workers else { return };
         if self.is_calm() && late.is_usable() && next.is_usable() {
@@ -67,11 +67,11 @@ impl Stage<'_> {
         record: &Record,
         context: &mut Context,
     ) -> Result<(), RunError> {
-        // A failed warm-up already makes the run inconclusive.
+        // Skip the checks after a failed warm-up, which already makes the run inconclusive.
         if !self.is_calm() || context.warm_up_error.is_some() {
             return Ok(());
         }
-        // A plan file can add faults to any scenario.
+        // Even `calm` can have faults, because a plan file can add them to any scenario.
         if !self.plan.faults.is_empty() {
             let reason = "they need healthy nodes, but the plan has faults.";
             context.skipped_trials.push(Skipped::new("The rules of `calm` were skipped", reason));
@@ -87,7 +87,8 @@ impl Stage<'_> {
         for entry in protocol.into_iter().chain(judge_renewal(renewal)) {
             match entry {
                 Entry::Found(found) => context.trial_findings.push(found),
-                // If no key was seen at all, one remark covers each rule that needs a key.
+                // If no key was seen at all, don't list each rule that needs one. A single note
+                // about the missing key covers them all.
                 Entry::Untested(_, RuleError::NoKey(_) | RuleError::WrongKey(_))
                     if context.keys == Keys::Absent => {}
                 Entry::Untested(what, why) => {
@@ -101,7 +102,7 @@ impl Stage<'_> {
             }
         }
 
-        // A stall of the machine during these checks matters only if it may explain a failure.
+        // Record the stalls during these checks only if there is a violation that they may explain.
         if context.trial_findings.iter().any(|found| found.blame == Blame::Violation) {
             context.stalls.extend(stalls);
         }
@@ -130,7 +131,8 @@ impl Stage<'_> {
 
         let mut entries = Vec::new();
         for (rule, mut result) in test_concurrently(&mut trial).await {
-            // The load can make a correct client miss a timeout, so a second attempt runs alone.
+            // Retry with no other test running: the load of the concurrent tests can make a correct
+            // client miss a timeout.
             if rule.should_retry(&result) {
                 result = weigh_attempts(&result, rule.check(&mut trial).await);
             }
@@ -144,7 +146,8 @@ impl Stage<'_> {
             }
             entries.extend(judge_protocol(rule, result));
 
-            // The second attempt at each further rule would hang for just as long.
+            // Stop after a hang: the second attempt at each further rule would hang for just as
+            // long.
             if harm == Some(Harm::Hang) {
                 entries.push(Entry::CutShort(rule.name));
                 break;
@@ -153,9 +156,11 @@ impl Stage<'_> {
         Ok(entries)
     }
 
-    /// Tests the rules for renewing holders, all at the same time. Returns the last row first.
+    /// Tests the rules for holders that renew their locks, all concurrently. The results are in the
+    /// reverse order of `RULES`.
     async fn test_renewal(&self, run_ttl: Duration) -> Results {
-        // Not every client can set every ttl, so round up to a multiple of a ttl that has worked.
+        // Use a multiple of the run's ttl, which is known to work: not every client can set every
+        // ttl. Take the first multiple that is at least `renewal::TTL`.
         let mut multiples = (1..).map(|factor| run_ttl * factor);
         let ttl = multiples.find(|multiple| *multiple >= renewal::TTL).unwrap_or(renewal::TTL);
 
@@ -170,14 +175,15 @@ impl Stage<'_> {
             return first;
         }
 
-        // A longer ttl outlasts a stall of the machine.
+        // Retry with twice the ttl, so that the lock outlasts a stall of the machine.
         let second = self.attempt(rule, 2, ttl * 2).await;
         let is_tie = matches!((first, &second), (Ok(Outcome::LibraryBug(..)), Ok(Outcome::Passed)));
         if !is_tie || rule.in_calm != Some(Retry::WithTieBreak) {
             return second;
         }
 
-        // A holder that reports losses only after a fixed timeout fails again with the first ttl.
+        // Break the tie with a third attempt, at the original ttl. A holder that reports losses
+        // only after a fixed timeout may pass with the longer ttl, but fails this attempt again.
         match self.attempt(rule, 3, ttl).await {
             third @ Ok(Outcome::LibraryBug(..)) => third,
             Ok(_) | Err(_) => second,
@@ -185,7 +191,8 @@ impl Stage<'_> {
     }
 
     async fn attempt(&self, rule: &Rule, number: u32, ttl: Duration) -> RuleResult {
-        // The keys of earlier attempts may still exist.
+        // Use a new resource for each attempt, because the keys of earlier attempts may still
+        // exist.
         let resource = format!("{}-{}.{number}", self.setup.prefix, rule.name);
         let renewal = Renewal { adapter: &self.setup.adapter, nodes: &self.nodes, resource, ttl };
         match rule.test {
@@ -206,7 +213,7 @@ async fn test_concurrently(trial: &mut Trial<'_>) -> Results {
         started = START.check(trial).await;
     }
 
-    // The last rules take longest, so they begin first.
+    // Start the rules in reverse order, because the last ones take longest.
     let others = RULES[1..].iter().filter(|rule| rule.in_calm.is_some() && rule.is_in_check());
     let tests = others.rev().map(|rule| {
         let mut trial = trial.clone();
@@ -219,8 +226,8 @@ async fn test_concurrently(trial: &mut Trial<'_>) -> Results {
     RULES.iter().filter_map(|rule| Some((rule, results.remove(rule.name)?))).collect()
 }
 
-/// Lets the second attempt decide, except that it cannot erase a persistent bug, which a stall can
-/// also hide.
+/// Combines two attempts at a rule. The second decides, with one exception: if the first found a
+/// persistent bug and the second passed, the rule is skipped. A stall can hide such a bug too.
 fn weigh_attempts(first: &RuleResult, second: RuleResult) -> RuleResult {
     match (first, &second) {
         (Ok(Outcome::LibraryBug(_, Excuse::Freeze, _)), Ok(Outcome::Passed)) => {
@@ -240,10 +247,13 @@ fn judge_protocol(rule: &Rule, result: RuleResult) -> Option<Entry> {
         Ok(Outcome::Passed | Outcome::Note(_)) => return None,
         Ok(Outcome::LibraryBug(harm, excuse, seen)) => violation(rule, harm, excuse, story(&seen)),
         Ok(Outcome::SuspectedBug(harm, seen)) => warning(rule, harm, story(&seen)),
-        // Without a capability that declares an op, its error looks the same as an unknown op.
+        // Ignore an unsupported op if the rule needs a capability, which the client has just not
+        // declared. Other rules report the error: no capability declares their op, so a failure of
+        // the op looks the same as an unknown op.
         Err(RuleError::Unsupported(_)) if rule.needs.is_some() => return None,
         Err(error) => {
-            // A mistake of the adapter alone says nothing about the library.
+            // If the error shows no bug in the library, for example because only the adapter is at
+            // fault, report the rule as untested.
             let Some((harm, excuse)) = error.bug() else {
                 let feature = rule.title.filter(|_| error.advice().is_none());
                 let title = feature.map_or_else(|| format!("The rule `{name}`"), str::to_owned);
@@ -264,8 +274,8 @@ fn judge_renewal(results: Results) -> Vec<Entry> {
         return first_error.map(|why| Entry::Untested(RENEWAL_TITLE.to_owned(), why)).collect();
     }
 
-    // Some libraries cannot report losses at all. A library that reports any loss has to report
-    // every loss.
+    // A missed loss is a violation only if the library has reported some other loss. Some libraries
+    // cannot report losses at all, and only get a warning.
     let can_report = results
         .iter()
         .any(|(rule, it)| matches!((rule.test, it), (Test::LostLock(_), Ok(Outcome::Passed))));
@@ -299,8 +309,8 @@ fn violation(rule: &Rule, harm: Harm, excuse: Excuse, story: String) -> Found {
     Found::new(finding, excuse).caused_by(Cause::Rule(rule.name))
 }
 
-/// A warning never causes a rerun, so its excuse does not matter. Its trial has had a second
-/// attempt.
+/// Creates a warning that `rule` has revealed. Its excuse does not matter, because a warning never
+/// causes a rerun. The rule's trial has already had a second attempt.
 fn warning(rule: &Rule, harm: Harm, story: String) -> Found {
     violation(rule, harm, Excuse::ShortStall, story).only_suspected()
 }

@@ -33,7 +33,8 @@ pub(super) fn find(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doubt>
         return Some(doubt);
     }
 
-    // If the keys do not show which client owns them, a run without stalls would prove no more.
+    // Skip the remaining checks if the keys do not show which client owns them: a run without
+    // stalls would not prove more.
     if run.context.keys != Keys::Owned {
         return None;
     }
@@ -45,7 +46,7 @@ pub(super) fn find(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doubt>
     }
 }
 
-/// Finds a violation that the judge would have reported, had the machine not stalled.
+/// Finds a broken guarantee that the judge would have reported, had the machine not stalled.
 fn excused_violation(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doubt> {
     for excused in excused_by_stalls(&run.scaled_record(), findings) {
         if run.is_broken_promise(&excused) && run.context.can_judge(&excused) {
@@ -55,8 +56,11 @@ fn excused_violation(run: &FinishedRun<'_>, findings: &[Finding]) -> Option<Doub
     None
 }
 
-/// An outage begins with a hold, whose extension has to fail. A stall can make a faulty extension
-/// time out too, or keep the client from getting that lock.
+/// Returns why the run is inconclusive, if the machine stalled around the start of an outage.
+///
+/// An outage begins while a client holds a lock, whose extension then has to fail. A stall can hide
+/// a bug there: it can make even a faulty extension time out, or keep the client from getting the
+/// lock at all.
 fn outage_began_in_stall(run: &FinishedRun<'_>) -> Option<Doubt> {
     let start = run.record.outage.as_ref()?.start;
     let hold = start.saturating_sub(run.record.ttl / 4)..start + run.record.ttl;
@@ -85,7 +89,7 @@ fn key_lost_too_late(run: &FinishedRun<'_>) -> Option<Doubt> {
     let faults = run.plan.faults.iter().zip(&run.record.faults);
     let mut possibly_late =
         faults.filter(|(fault, _)| fault.target == Target::Node(0) && may_be_late(run, fault));
-    // If there are several such faults, the earlier faults only prepare the loss.
+    // Check only the last such fault. Any earlier ones only prepare the loss.
     let (fault, injected) = possibly_late.next_back()?;
 
     let fault_span = injected.began?..injected.ended?;
@@ -108,8 +112,8 @@ fn may_be_late(run: &FinishedRun<'_>, fault: &Fault) -> bool {
     fault.when == Cue::Granted && has_stalled
 }
 
-/// Returns `true` if the fault came in time for one of the locks that client 0 had got by the end
-/// of the fault.
+/// Returns `true` if the fault took effect while client 0 held a lock. Considers all locks that
+/// client 0 was granted before the fault ended.
 fn has_hit_holder(record: &Record, fault: Range<Duration>) -> bool {
     let mut candidates =
         record.holds().filter(|(acquire, hold)| acquire.client == 0 && hold.at <= fault.end);
@@ -163,7 +167,8 @@ fn validity_hidden_by_stalls(run: &FinishedRun<'_>) -> Option<Doubt> {
 
 /// Returns the longest stall under which most of an overstated validity is still observable.
 ///
-/// On a slow link, the validity is too long by one delay, which grows less than the scale.
+/// On a slow link, a faulty client overstates its validity by one link delay. That delay grows less
+/// than the scale does, so the result is also limited to a third of it.
 fn max_harmless_stall(run: &FinishedRun<'_>) -> Duration {
     let delays = run.plan.faults.iter().filter_map(|fault| {
         let FaultKind::Slow { by_us } = fault.kind else { return None };
@@ -221,8 +226,8 @@ fn critical_spans(
         Some(extension) => extension.asked..extension.at,
         None => acquire.asked..hold.at,
     };
-    // A call may make many attempts. Only the attempt that set the keys matters, and it began a ttl
-    // before the expiry.
+    // Begin the first span one ttl before the expiry, which is when the attempt that set the keys
+    // began. The call may have made many earlier attempts, which do not matter.
     let attempt_start = earliest_expiry.saturating_sub(ttl).max(last_call.start);
 
     [attempt_start..last_call.end, earliest_expiry..recorded_expiry]

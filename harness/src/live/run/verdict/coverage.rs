@@ -83,15 +83,16 @@ fn ineffective_fault(run: &FinishedRun<'_>) -> Option<Doubt> {
 fn needs_evidence(run: &FinishedRun<'_>, fault: &Fault) -> bool {
     let FinishedRun { scenario, record, .. } = run;
 
-    // Some faults of a random combination miss by chance, and a client with long timeouts may not
-    // get to use each link during an outage.
+    // In two cases, it is enough that any one fault has evidence. In a random combination, some
+    // faults miss by chance. And during an outage, a client with long timeouts may not get to use
+    // each link.
     let is_one_fault_enough = scenario.focus == Focus::Mixture || scenario.is_outage;
     if is_one_fault_enough && record.faults.iter().any(|other| other.evidence.is_some()) {
         return false;
     }
 
-    // `record.nodes` counts only the nodes that the clients used. A fault on any other node cannot
-    // affect them.
+    // Require evidence only if the fault targets a client, or a link to a node that the clients
+    // used. `record.nodes` counts only those nodes.
     (0..record.clients).any(|client| {
         let targets_used_link = (0..record.nodes).any(|node| fault.target.is_link(client, node));
         targets_used_link || fault.target.is_client(client)

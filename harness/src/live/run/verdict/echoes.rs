@@ -5,10 +5,11 @@
 
 use crate::live::finding::{Blame, Cause, Found, Harm, Problem};
 
-/// The rules that test those steps. Each rule's trial may rely on the rules before it.
+/// The rules that test these setup steps. Each rule's trial may rely on the rules before it.
 const BASIC_RULES: [&str; 5] = ["free", "release", "key", "wait", "renewal-taken"];
 
-/// Removes the duplicates, but keeps each harm in `findings`, because baselines store harms.
+/// Removes the duplicates. At least one finding of each harm remains, because baselines store
+/// harms.
 pub(super) fn remove(findings: &mut Vec<Found>) {
     for name in BASIC_RULES {
         let broken = findings.iter().find(|found| found.cause == Some(Cause::Rule(name)));
@@ -19,12 +20,14 @@ pub(super) fn remove(findings: &mut Vec<Found>) {
 }
 
 fn is_echo(found: &Found, basic: &Found) -> bool {
-    // Different bugs share the few safety harms, and each bug needs a separate fix.
+    // Never drop a safety violation as a duplicate: different bugs cause the same few safety harms,
+    // and each bug needs its own fix.
     if found.finding.problem == Problem::Violated {
         return false;
     }
 
-    // The workload's other findings have a timeline that shows more than the rule's story.
+    // Only a rule's finding, or the workload's `NoLock`, can be a duplicate. Keep the workload's
+    // other findings, because their timeline shows more than the rule's description.
     let can_repeat = matches!(found.cause, Some(Cause::Rule(_))) || found.harm() == Harm::NoLock;
     let is_same_symptom = can_repeat && found.harm() == basic.harm() && found.cause != basic.cause;
 

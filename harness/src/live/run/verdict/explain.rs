@@ -39,7 +39,8 @@ pub(super) fn explain(found: &mut Found, run: &FinishedRun<'_>) {
     if let Some(deletion) = own_deletion::describe(finding, record, &context.traffic_events) {
         hints.push(deletion);
     } else if plan.has_skew() {
-        // A key that has expired early because of a faked clock looks as if a rival had deleted it.
+        // Blame the wall clock, and skip `likely_cause`: a key that has expired early because of a
+        // faked clock looks as if a rival had deleted it.
         cause.get_or_insert(Cause::WallClock);
         hints.push(TRUSTS_WALL_CLOCK.to_owned());
     } else {
@@ -58,7 +59,8 @@ pub(super) fn explain(found: &mut Found, run: &FinishedRun<'_>) {
         details.push(format!("Faults: {}", faults.join("; ")));
     }
 
-    // Without a fault, the client's error message is the best hint.
+    // If no fault had begun, the client's messages are the best clue, so add them to `hints`.
+    // Otherwise they go into `details`.
     let rest = if faults.is_empty() { hints } else { details };
     rest.extend(quote_error(finding, &context.outputs));
     rest.extend(quote_stderr(finding, record, &context.outputs));
@@ -101,7 +103,8 @@ fn concerns(finding: &Finding, client: usize) -> bool {
 
 /// Quotes the last error before a finding.
 fn quote_error(finding: &Finding, outputs: &[Output]) -> Option<String> {
-    // A failed call can explain a client that is stuck, but not two holders.
+    // Quote nothing for a safety finding: a failed call can explain a client that is stuck, but not
+    // two holders.
     if is_about_safety(finding) {
         return None;
     }
@@ -129,7 +132,8 @@ fn quote_stderr(finding: &Finding, record: &Record, outputs: &[Output]) -> Optio
         }
 
         for (at, line) in output.stderr.iter().rev() {
-            // An old message can explain a client that is stuck, but not two holders.
+            // For a safety finding, quote only a recent line: an old message can explain a client
+            // that is stuck, but not two holders.
             let is_relevant = if is_about_safety(finding) {
                 is_recent(*at, finding, record)
             } else {
@@ -183,7 +187,8 @@ const fn remedy(scenario: &Scenario, finding: &Finding) -> Option<&'static str> 
     }
 }
 
-/// Explains a finding late in a lease by the validity that its client has reported.
+/// Returns a hint if the finding came late in a lease whose client reported a validity without any
+/// safety margin.
 fn overstated_validity(finding: &Finding, plan: &Plan, record: &Record) -> Option<&'static str> {
     // Keys that expire too soon show as a holder without a majority (`Witness`) or as two holders.
     let is_about_keys = matches!(finding.invariant, Invariant::Witness | Invariant::Mutex);
@@ -195,8 +200,8 @@ fn overstated_validity(finding: &Finding, plan: &Plan, record: &Record) -> Optio
         relies_on_whole_ttl(hold, record.ttl) && is_late_in_lease(finding.at, hold, record.ttl)
     })?;
 
-    // A slow client clock prolongs the recorded lease. Such a client may have subtracted the time
-    // of its call correctly, and lack only the margin for drift.
+    // Blame the missing drift margin if the client's clock was slow. That prolongs the recorded
+    // lease, even if the client has correctly subtracted the duration of its call.
     let has_slow_clock = plan.client_rate(acquire.client) < 0;
     Some(if has_slow_clock { NO_DRIFT_MARGIN } else { VALIDITY_FROM_GRANT })
 }

@@ -25,7 +25,8 @@ pub(super) fn describe(finding: &Finding, record: &Record, traffic: &[Event]) ->
         return None;
     }
 
-    // These findings follow from a grant to a second holder, and can name either of the two.
+    // These findings are caused by a grant to a second holder, and can name either holder. So look
+    // for a deletion by whichever holder came first.
     let mut rivals = holders()
         .filter(|it| it.acquire.resource == accused.acquire.resource && it.hold.at <= finding.at);
     rivals.find_map(|rival| {
@@ -65,7 +66,8 @@ impl Holder<'_> {
         let failed = hold.extensions.iter().find(|extension| !extension.has_succeeded())?;
 
         let mut deletions = self.releases_since(failed.asked, traffic);
-        // A later deletion may come from a timer for the end of the validity.
+        // Ignore deletions after `at`, and those close to the end of the validity, which may come
+        // from the client's expiry timer.
         deletions.retain(|it| it.ran_at <= at && it.ran_at + PIPE < hold.max_until());
         deletions.retain(|it| may_have_deleted(it, traffic) && self.has_key_vanished(it));
 
@@ -86,8 +88,8 @@ impl Holder<'_> {
         ))
     }
 
-    /// Returns the releases with this lock's token that the holder has sent since `start`, and that
-    /// ran.
+    /// Returns the releases of this lock that the holder has sent since `start`, leaving out any
+    /// that no node has run.
     fn releases_since(&self, start: Duration, traffic: &[Event]) -> Vec<Release> {
         let mut releases = Vec::new();
         for (index, sent) in traffic.iter().enumerate() {
@@ -129,7 +131,8 @@ impl Holder<'_> {
     }
 }
 
-/// Returns `true` if the reply is consistent with a deletion. Some scripts always return nil.
+/// Returns `true` if the reply to `release` is consistent with a deletion. A rejection counts only
+/// if no release in the run was confirmed, because some scripts always return nil.
 fn may_have_deleted(release: &Release, traffic: &[Event]) -> bool {
     let is_confirmation = |event: &Event| {
         matches!(

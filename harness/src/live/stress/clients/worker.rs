@@ -31,7 +31,7 @@ const REST_MS: Range<u64> = 100..900;
 const WAIT_MS: RangeTo<u64> = ..1_500;
 const CANCEL_AFTER_MS: RangeTo<u64> = ..30;
 const WORK_MS: Range<u64> = 2..60;
-/// Gives the next holder time to get ahead of a late write.
+/// The delay before a late write, which gives the next holder time to access the resource first.
 const LATE_WRITE_DELAY_MS: RangeTo<u64> = ..40;
 
 /// The share of cycles after which a new client replaces the old one.
@@ -252,8 +252,8 @@ impl Worker {
         resource: usize,
         options: &Options,
     ) -> AfterHold {
-        // The judge watches the old guard, which ends here. The judge does not learn of the adopted
-        // guard, because adopting is not a new grant.
+        // End the hold now, because the judge watches the old guard, which ends here. Don't
+        // register the adopted guard: adopting is not a new grant.
         self.shared.judge.end_hold(resource, self.client);
         let Ok(parts) = guard.into_parts() else { return AfterHold::ABANDONED };
         let Ok(guard) = redlatch.adopt(&parts, options) else { return AfterHold::ABANDONED };
@@ -317,7 +317,8 @@ enum Usage {
 
 impl Usage {
     fn draw(rng: &mut Rng, is_renewed: bool) -> Self {
-        // A renewed lock ignores this value, but skipping the draw would change each seed's run.
+        // Draw this even for a renewed lock, which ignores it: skipping the draw would change the
+        // run that each seed generates.
         let percentile = rng.u8(..100);
         if is_renewed {
             return Self::Renewed;
