@@ -81,8 +81,9 @@ pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Failure> {
 
 /// Returns the problems in the report.
 ///
-/// Several nodes on this machine (`is_local`) that all lack persistence count as a test setup. Such
-/// a setup gets one piece of advice instead of a persistence warning for each node.
+/// If there are several nodes, all on this machine (`is_local`) and all without persistence, they
+/// count as a test setup. A test setup gets one piece of advice instead of a persistence warning
+/// for each node.
 fn diagnostics(report: &HealthReport, is_local: bool) -> Vec<Diagnostic<'_>> {
     let is_test_setup = is_local && has_only_volatile_nodes(report);
 

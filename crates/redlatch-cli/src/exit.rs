@@ -37,7 +37,7 @@ pub(crate) enum Exit {
     Lost,
     /// The exit code of the command.
     Command(u8),
-    /// A signal ended the command, or redlatch while it waited for the lock. Redlatch then
+    /// A signal ended the command, or interrupted redlatch's wait for the lock. Redlatch then
     /// terminates with the same signal if it can.
     Signal(u8),
 }
@@ -159,9 +159,9 @@ impl From<Error> for Failure {
         let mut message = error.to_string();
         let Some(votes) = error.votes() else { return Self::new(exit, message) };
 
-        // The library's message includes `votes.reasons()`, the replies of the nodes that did not
-        // accept. Remove that part unless those nodes' errors caused the failure; --verbose lists
-        // all replies.
+        // Shorten the library's message by removing `votes.reasons()`, which lists the replies of
+        // the nodes that did not accept. Keep the list only if error replies caused the failure.
+        // --verbose shows all replies in any case.
         let needs_reasons = votes.has_answered_error() && exit == Exit::NoQuorum;
         if !needs_reasons {
             message = message.replace(&votes.reasons(), "");

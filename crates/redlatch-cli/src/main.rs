@@ -32,7 +32,8 @@ use crate::exit::{Exit, Failure};
 use crate::output::Log;
 
 fn main() -> ExitCode {
-    // Redlatch starts copies of itself to launch and to watch the command.
+    // Check first whether this process is a helper: redlatch starts copies of itself to launch and
+    // to watch the command.
     if let Some(code) = supervisor::act_as_helper() {
         return code;
     }
@@ -96,9 +97,9 @@ fn block_on(task: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, F
 
     let result = runtime.block_on(task);
 
-    // tokio looks up names in `spawn_blocking`, and dropping the runtime waits for such tasks, so a
-    // hung lookup would keep the CLI from exiting. See `Runtime::shutdown_background` in
-    // tokio 1.54.
+    // Shut the runtime down without waiting for its tasks. tokio resolves host names in
+    // `spawn_blocking`, and dropping the runtime waits for such tasks, so a hung DNS lookup would
+    // keep the CLI from exiting. See `Runtime::shutdown_background` in tokio 1.54.
     runtime.shutdown_background();
     result
 }

@@ -9,7 +9,8 @@ use crate::exit::{Exit, Failure};
 
 /// The environment variable that lists this process's [`OuterLock`]s, separated by commas.
 ///
-/// Scripts save their environment without quotes, so the value contains no shell metacharacters.
+/// The value contains no shell metacharacters, because scripts may save their environment without
+/// quoting it.
 pub(crate) const OUTER_LOCKS_VARIABLE: &str = "REDLATCH_OUTER_LOCKS";
 
 /// The namespace of this process's locks. Under a different key prefix or on different nodes, the
@@ -46,14 +47,15 @@ impl Namespace {
 
         for resource in resources {
             let (nodes, key) = (self.nodes, self.key_of(resource));
-            // A job that starts its successor would otherwise add an entry in each generation.
+            // Replace any inherited entry for the same lock. Otherwise the list would grow with
+            // each run of a job that starts its own next run.
             locks.retain(|it| (it.nodes, it.key, it.variant) != (nodes, key, variant));
             locks.push(OuterLock { fence: guard.fence(), nodes, key, variant });
         }
         locks.iter().map(OuterLock::to_string).collect::<Vec<_>>().join(",")
     }
 
-    /// Fails if an acquire's `failure` was caused by nesting.
+    /// Fails if an acquire has failed because an outer redlatch holds the same lock.
     pub(crate) async fn check_failure(
         &self,
         redlatch: &Redlatch,
@@ -74,8 +76,9 @@ impl Namespace {
                 continue;
             };
 
-            // Only a fence shows that two addresses lead to the same server, or that the lock has a
-            // new holder.
+            // Compare the current holder's fence with the outer lock's fence, and fall back on
+            // comparing node addresses. Addresses can mislead: two of them may lead to the same
+            // server, and the lock may have a new holder by now.
             if has_fence(redlatch, name, outer.fence).await.unwrap_or(outer.nodes == self.nodes) {
                 let message = format!(
                     "lock {name} is taken, and this command runs under it; locks are not re-entrant"
@@ -119,8 +122,8 @@ async fn has_fence(redlatch: &Redlatch, resource: &str, fence: Option<u64>) -> O
     let fence = fence?;
     let inspection = redlatch.inspect(resource).await.ok()?;
 
-    // A majority of the nodes stores an exclusive holder's fence. A reader's fence can be lower
-    // than the fences on the nodes.
+    // Compare fences only for an exclusive lock, whose fence is stored on a majority of the nodes.
+    // A reader's fence can be lower than the fences on the nodes.
     let matches_fence =
         |state| matches!(state, NodeState::Held { fence: Some(it), .. } if it == fence);
     let mut states = inspection.nodes.into_iter().filter_map(|node| node.state.ok());

@@ -78,7 +78,7 @@ pub(crate) fn without_passwords(mut text: String) -> String {
     for input in inputs {
         let input = input.to_string_lossy();
         let Some(address) = input.find("://").map(|at| &input[at..]) else { continue };
-        // `redact` treats a space as the end of an address.
+        // Encode spaces first, because `redact` treats a space as the end of an address.
         let word = address.replace(' ', "%20");
         let safe = redlatch::redact(&word);
         if safe != word {
@@ -102,14 +102,14 @@ fn lock_writer() -> MutexGuard<'static, Option<Writer>> {
 }
 
 fn write_line(line: &str) {
-    // There is nowhere to report that standard error is closed.
+    // Ignore a write error: there is nowhere to report that standard error is closed.
     drop(io::stderr().write_all(line.as_bytes()));
 }
 
 /// Moves the writing of messages to a thread, so that logging does not block.
 ///
-/// The command shares standard error and may fill the pipe. Redlatch must still stop the command in
-/// time.
+/// The command shares standard error with redlatch, and may fill the pipe. A blocked write must not
+/// keep redlatch from stopping the command in time.
 pub(crate) fn write_in_background() {
     let mut writer = lock_writer();
     if writer.is_some() {

@@ -39,7 +39,7 @@ pub(crate) async fn declare_fresh(args: DeclareFreshArgs) -> Result<Exit, Failur
     if fresh_count == node_count {
         Ok(Exit::Done)
     } else {
-        // `declare_fresh` does not report which of the two reasons applies.
+        // Name both possible reasons, because `declare_fresh` does not report which one applies.
         let why = "the others were used before, or have failed (see `redlatch doctor`)";
         let message = format!("{fresh_count} of {node_count} nodes are fresh now; {why}");
         Err(Failure::new(Exit::NoQuorum, message))

@@ -23,8 +23,8 @@ const MAX_RECONNECT_TIME: Duration = Duration::from_secs(5);
 
 /// Returns how long to wait for a release after a signal has asked Redlatch to stop.
 pub(crate) fn max_release_wait(settings: &Settings) -> Duration {
-    // Replacing a half-open connection takes a node timeout. The limit keeps slow nodes from using
-    // up the grace period of a service manager.
+    // Add one node timeout, which is the time needed to replace a half-open connection. Cap it, so
+    // that slow nodes do not use up the grace period of a service manager.
     let node_timeout = settings.node_timeout.unwrap_or(MAX_DEFAULT_NODE_TIMEOUT);
     RELEASE_TIME + node_timeout.min(MAX_RECONNECT_TIME)
 }

@@ -41,8 +41,8 @@ pub(crate) const STOP_SIGNALS: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::
 const FORWARD_ONLY: [Signal; 4] = [Signal::USR1, Signal::USR2, Signal::WINCH, Signal::URG];
 /// Job control signals, which redlatch forwards only if there is no terminal.
 ///
-/// With a terminal, Ctrl-Z suspends redlatch along with the command. CONT is last, so that it is
-/// forwarded after any of the other three that is pending at the same time.
+/// With a terminal, Ctrl-Z suspends redlatch along with the command. CONT is listed last, so that
+/// if it is pending together with TSTP, TTIN or TTOU, it is forwarded after them.
 const JOB_CONTROL: [Signal; 4] = [Signal::TSTP, Signal::TTIN, Signal::TTOU, Signal::CONT];
 /// Signals that a terminal sends to the command, and to redlatch too.
 const SENT_BY_TERMINAL: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::WINCH];
@@ -112,8 +112,9 @@ impl Signals {
                 Err(error) if STOP_SIGNALS.contains(&signal) => {
                     return Err(handler_failure(&error));
                 }
-                // The user mode of QEMU before 5.0 fails `sigaction` for `SIGRTMAX` with `EINVAL`
-                // (DynamoRIO/dynamorio#4752), so redlatch could run no command there. Later
+                // Skip any other signal that cannot get a handler. The user mode of QEMU before 5.0
+                // fails `sigaction` for `SIGRTMAX` with `EINVAL` (DynamoRIO/dynamorio#4752), so
+                // treating that as fatal would keep redlatch from running any command there. Later
                 // versions report success for a signal that they cannot map (`do_sigaction` in
                 // `linux-user/signal.c`).
                 Err(_) => {}
@@ -200,8 +201,8 @@ impl Listener {
             return Received { signal, is_from_terminal: false };
         };
 
-        // Several deliveries may be coalesced into one wake-up. The terminal's signals are sent by
-        // the kernel.
+        // Check the sender of every pending delivery, because several may be coalesced into one
+        // wake-up. A signal from the terminal has the kernel as its sender.
         let mut is_from_process = false;
         for origin in origins.pending() {
             // On Linux, a positive `si_code` means that the kernel sent the signal. On other
@@ -213,7 +214,8 @@ impl Listener {
             }
         }
 
-        // A process that repeats the terminal's signal is a wrapper that forwards it.
+        // If a process sends the same signal shortly after the terminal did, assume that the
+        // process is a wrapper forwarding the terminal's signal.
         let repeats_terminal =
             || self.last_from_terminal.is_some_and(|at| at.elapsed() < MAX_DUPLICATE_DELAY);
         Received { signal, is_from_terminal: !is_from_process || repeats_terminal() }
@@ -247,8 +249,9 @@ pub(crate) fn terminate_by(number: u8) {
     let fatal = [Signal::HUP, Signal::INT, Signal::TERM];
     let is_fatal = fatal.iter().any(|signal| signal.as_raw() == number);
 
-    // PID 1 of a container gets no signal for which it has no handler (see `pid_namespaces(7)`).
-    // `emulate_default_handler` of signal-hook 0.4 would then fall back to `abort`.
+    // Don't raise the signal as PID 1 of a container. PID 1 gets no signal for which it has no
+    // handler (see `pid_namespaces(7)`), so `emulate_default_handler` of signal-hook 0.4 would fall
+    // back to `abort`.
     if is_fatal && !getpid().is_init() {
         drop(signal_hook::low_level::emulate_default_handler(number));
     }

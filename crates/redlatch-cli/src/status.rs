@@ -220,7 +220,8 @@ pub(crate) async fn revoke(args: RevokeArgs) -> Result<Exit, Failure> {
         redlatch.revoke(resources).await
     };
     let is_revoked = result.map_err(|error| {
-        // The key holds a string with a ttl, which may be the lock of another library.
+        // Suggest `--foreign` if the key holds a string with a ttl, which may be the lock of
+        // another library.
         if let Error::NotALock { found: Found::ExpiringText, .. } = error {
             return Failure::new(Exit::Data, format!("{error}; if it is one, add --foreign"));
         }

@@ -52,7 +52,8 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Arguments, clap::Error> {
 fn is_deliberate_help_request(args: &[OsString]) -> bool {
     let Some((last, all_but_last)) = args.split_last() else { return true };
 
-    // `-hdb` names a host for `mysql` and `psql`.
+    // `-h` with text attached is not a request for help: for `mysql` and `psql`, `-hdb` names the
+    // host `db`.
     if last != "-h" && last.as_encoded_bytes().starts_with(b"-h") {
         return false;
     }
@@ -79,8 +80,8 @@ fn is_deliberate_help_request(args: &[OsString]) -> bool {
 /// URLs.
 pub(crate) fn describe(mut error: clap::Error, args: &[OsString]) -> String {
     if let Some(tip) = tip(&error, args) {
-        // Clap suggests the most similar flag, such as --node-timeout for --timeout, and includes
-        // that flag in the usage line.
+        // Remove clap's own suggestion, and the usage line that repeats it. Clap suggests the most
+        // similar flag, such as --node-timeout for --timeout.
         error.remove(ContextKind::SuggestedArg);
         error.remove(ContextKind::Usage);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));

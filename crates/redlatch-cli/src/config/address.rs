@@ -26,7 +26,8 @@ pub(super) fn is_local(url: &str) -> bool {
     let Some((scheme, rest)) = url.split_once("://") else { return false };
     let host = host(rest);
 
-    // With sentinels or a cluster, the URL's host need not be the node.
+    // Sentinel and cluster URLs never count as local, because the host in such a URL need not be
+    // the node itself.
     match scheme {
         "unix" | "redis+unix" | "valkey+unix" => true,
         "redis" | "rediss" | "valkey" | "valkeys" => {

@@ -32,7 +32,8 @@ pub(crate) const RESOURCE_VARIABLE: &str = "REDLATCH_RESOURCE";
 /// The default ttl.
 pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(30);
 
-/// The merged settings, which the help texts in `args.rs` explain. `None` or `false` if not set.
+/// The settings from the flags, the environment and the file, merged. The help texts in `args.rs`
+/// explain them. A setting that is not set is `None` or `false`.
 #[derive(Default)]
 pub(crate) struct Settings {
     nodes: Vec<NodeAddress>,
@@ -66,8 +67,8 @@ impl Settings {
         let settings = Self::merge(flags, file)?;
         log.info(settings.origin());
 
-        // Users may expect this variable to work, but redlatch ignores it. Honoring the variable
-        // now would change the keys of running systems that set it, so only warn.
+        // Warn about `REDLATCH_KEY_PREFIX`, which users may expect to work, but which redlatch
+        // ignores. Honoring the variable now would change the keys of running systems that set it.
         let prefix = settings.key_prefix.as_deref().unwrap_or_default();
         if non_empty_env("REDLATCH_KEY_PREFIX").is_some_and(|value| value != prefix) {
             log.warn(format_args!(
@@ -153,7 +154,8 @@ impl Settings {
 
     /// Creates a client, for the subcommands that acquire no lock.
     ///
-    /// It waits for the connections only if the node timeout is long, and for at most that time.
+    /// If the node timeout exceeds the default connect timeout, this also waits for the
+    /// connections, for at most the node timeout.
     pub(crate) async fn connect(&self) -> Result<Redlatch, Failure> {
         let redlatch = self.builder().build()?;
         if let Some(timeout) = self.long_node_timeout() {
@@ -200,7 +202,8 @@ impl Settings {
             // `ask_timeout` limits inspections and health checks.
             builder = builder.connect_timeout(timeout).ask_timeout(timeout);
         }
-        // Releasing a lease takes no options, so the timeout has to be a client default.
+        // Also make the node timeout a default of the client: `Redlatch::release`, which releases a
+        // lease, takes no options.
         if let Some(timeout) = self.node_timeout {
             builder = builder.defaults(|options| options.node_timeout(timeout));
         }
@@ -259,8 +262,9 @@ pub(crate) fn hash(value: impl Hash) -> u64 {
 
 /// Creates the error that explains how to specify the nodes.
 ///
-/// An outer redlatch, which sets `REDLATCH_RESOURCE`, removes `REDLATCH_NODES` from the environment
-/// by default, so that case gets its own hint.
+/// The error has a different hint if this process runs under another redlatch, which
+/// `REDLATCH_RESOURCE` reveals. By default, the outer redlatch removes `REDLATCH_NODES` from its
+/// command's environment.
 fn no_nodes_failure() -> Failure {
     let is_under_redlatch = env::var_os(RESOURCE_VARIABLE).is_some();
     Failure::usage(if is_under_redlatch {

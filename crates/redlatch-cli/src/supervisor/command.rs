@@ -71,7 +71,7 @@ pub(super) fn start(
 /// A process that kills the command and its process group if redlatch dies.
 ///
 /// Linux's parent-death signal is not enough: it does not reach the group, and is cleared when the
-/// command changes its user. Those processes would keep running without the lock. See
+/// command changes its user. In both cases, processes would keep running without the lock. See
 /// `PR_SET_PDEATHSIG` in `prctl(2)`, man-pages 6.03.
 pub(super) struct Watchdog(Child);
 
@@ -139,7 +139,8 @@ fn launch(parent: Pid, program: &OsStr, args: env::ArgsOs) -> io::Error {
 
 /// Passes systemd's sockets and keep-alive timer (`WatchdogSec`) from `parent` on to the command.
 ///
-/// systemd names the one pid that may use them. After exec, the command has this process's pid.
+/// systemd's variables name the one pid that may use them, so this replaces the pid of `parent`
+/// with this process's pid, which the command keeps after exec.
 ///
 /// With the pid of redlatch in `LISTEN_PID`, `sd_listen_fds` would tell the command that it has no
 /// sockets (`sd-daemon.c` of systemd).
@@ -147,7 +148,8 @@ fn inherit_systemd_pids(parent: Pid, command: &mut Command) {
     let names_parent = |variable| env::var(variable).is_ok_and(|pid| pid == parent.to_string());
 
     if names_parent("LISTEN_PID") {
-        // Newer systemd versions also set the optional `LISTEN_PIDFDID`, which names the parent.
+        // Remove the optional `LISTEN_PIDFDID`, which newer systemd versions set, and which
+        // identifies the parent too.
         command.env("LISTEN_PID", getpid().to_string()).env_remove("LISTEN_PIDFDID");
     }
     if names_parent("WATCHDOG_PID") {
@@ -163,10 +165,11 @@ fn run_watchdog(command: Pid) {
     // This blocks until the pipe from redlatch closes.
     drop(io::copy(&mut io::stdin(), &mut io::sink()));
 
-    // The command may have ended long ago, and its pid may belong to another process.
+    // Kill nothing if the pid now belongs to another process: the command may have ended long ago.
     let is_pid_reused = start_time().is_some_and(|start| Some(start) != original_start);
     if !is_pid_reused {
-        // At a terminal, the command has no group of its own, so only the second call reaches it.
+        // Kill both the group and the process. At a terminal, the command has no group of its own,
+        // so only `kill_process` reaches it.
         let _gone = kill_process_group(command, Signal::KILL);
         let _gone = kill_process(command, Signal::KILL);
     }
@@ -177,7 +180,8 @@ fn die_with_parent(parent: Pid) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
 
-    // If the parent ended before the call above, there will be no signal.
+    // Check that the parent is still alive: if it ended before the call above, there will be no
+    // signal.
     if getppid() == Some(parent) { Ok(()) } else { Err(io::Error::other("redlatch has ended")) }
 }
 

@@ -85,8 +85,8 @@ impl Supervisor {
     /// Treats the command as a long-running service, as `redlatch lead` requires.
     pub(crate) fn treat_as_service(&mut self) {
         self.is_service = true;
-        // Without a terminal, HUP is a service manager's request to reload. Hosts that still wait
-        // for the lock get the signal too, and must keep waiting.
+        // Without a terminal, ignore HUP while waiting for the lock. HUP is then a service
+        // manager's request to reload, which standby hosts get too, and they must keep waiting.
         if self.terminal == Terminal::Absent {
             self.signals.ignore_while_waiting(Signal::HUP);
         }
@@ -122,7 +122,8 @@ impl Supervisor {
         guard: &Guard,
         environment: &Environment<'_>,
     ) -> Result<CommandResult, Failure> {
-        // From here on, a full standard error pipe must not keep us from stopping the command.
+        // Log from a background thread from here on, so that a full standard error pipe cannot keep
+        // us from stopping the command.
         output::write_in_background();
 
         let tree = match ProcessTree::start(&self.program.command, environment, self.terminal) {

@@ -79,7 +79,8 @@ impl Process {
 
     /// Parses the content of `/proc/PID/stat`, such as `42 (sleep) S 1 42 42 …`.
     fn parse(stat: &str) -> Option<Self> {
-        // The name may contain any character, including parentheses.
+        // Split at the last `) `, because the name may contain any character, including
+        // parentheses.
         let (pid_and_name, after_name) = stat.rsplit_once(") ")?;
         let (pid, name) = pid_and_name.split_once(" (")?;
         let fields: Vec<&str> = after_name.split_ascii_whitespace().collect();

@@ -27,8 +27,8 @@ const HARMLESS_SIGNALS: [Signal; 3] = [Signal::CONT, Signal::WINCH, Signal::URG]
 /// The signals of one run, reduced to what the three decisions need.
 #[derive(Default)]
 pub(super) struct SignalHistory {
-    /// The best explanation if the command exits now: the latest shutdown signal, or else the
-    /// latest signal that is not harmless.
+    /// The signal that most likely caused the exit, should the command exit now: the latest of
+    /// `SHUTDOWN_SIGNALS`, or else the latest signal that is not in `HARMLESS_SIGNALS`.
     likely_exit_cause: Option<Received>,
     /// The signal that has interrupted the work, which may then be unfinished despite exit code 0.
     interrupted_by: Option<Signal>,
@@ -42,7 +42,8 @@ impl SignalHistory {
             return;
         }
 
-        // These are the first two rows of the table. `record_exit` decides for USR1 and USR2.
+        // A terminating signal always interrupts the work (the first two rows of the module's
+        // table). For USR1 and USR2, `record_exit` decides.
         if terminating_signals().any(|other| other == signal) {
             self.interrupted_by = Some(signal);
         }

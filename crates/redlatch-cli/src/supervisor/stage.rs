@@ -35,14 +35,15 @@ pub(crate) struct Limits {
     pub(super) max_hold: Duration,
     /// The time between SIGTERM and SIGKILL.
     pub(super) grace: Duration,
-    /// How long before the lease ends the command gets SIGTERM.
+    /// The remaining lease time at which the command gets SIGTERM.
     pub(crate) stop_margin: Duration,
 }
 
 impl Limits {
     /// Computes the limits. The grace period comes from the flag, or else from the settings.
     ///
-    /// A user-chosen grace period that exceeds the maximum stop margin ends after the lease does.
+    /// If the user chooses a grace period longer than the maximum stop margin, SIGKILL comes after
+    /// the lease has ended.
     pub(crate) fn new(
         settings: &Settings,
         grace_flag: Option<Duration>,
@@ -101,7 +102,7 @@ impl Stage {
                 sleep_until(kill_at).await;
                 Self::Killed { loss }
             }
-            // Processes of another user may survive SIGKILL, so a loss still has to be noticed.
+            // Keep watching for a loss, because processes of another user may survive SIGKILL.
             Self::Killed { loss: None } => Self::Killed { loss: Some(coming_loss.await) },
             Self::Killed { loss: Some(_) } => pending().await,
         }
@@ -109,9 +110,9 @@ impl Stage {
 
     /// Returns the stage for a running command whose lock is being lost.
     fn after_loss(loss: Loss, guard: &Guard, limits: Limits) -> Self {
-        // An expiry is normally noticed a stop margin ahead, while the guard is still valid. If
-        // redlatch was suspended and missed the margin, another holder may already be running, so
-        // there is no grace period.
+        // Kill without a grace period if the lease has already expired, because another holder may
+        // be running. That happens if redlatch was suspended: normally, it notices an expiry one
+        // stop margin ahead, while the guard is still valid.
         let has_missed_margin =
             loss == Loss::Expired && !limits.stop_margin.is_zero() && !guard.is_valid();
         if has_missed_margin {
@@ -128,9 +129,9 @@ async fn wait_for_coming_loss(guard: &Guard, limits: Limits, held_since: Instant
     loop {
         let time_left = guard.remaining();
         if time_left <= limits.stop_margin {
-            // The time left also drops to zero if the nodes reject a renewal. Only `lost`
-            // distinguishes a rejection from an expiry, but awaiting `lost` would use up the stop
-            // margin.
+            // Poll `lost` once, to distinguish a rejected renewal from a coming expiry: after a
+            // rejection, the time left drops to zero too. Don't await `lost`, which would use up
+            // the stop margin.
             let reported = poll_once(lost.as_mut()).await;
             if reported == Poll::Ready(Loss::Rejected) {
                 return Loss::Rejected;
@@ -149,8 +150,8 @@ async fn wait_for_coming_loss(guard: &Guard, limits: Limits, held_since: Instant
 
 /// Returns why a lease that ends `total_hold` after the grant was not renewed.
 fn expiry_reason(total_hold: Duration, limits: Limits) -> Loss {
-    // At `max_hold`, renewal stops on purpose. Our measurement begins a little after the grant, so
-    // it can fall short of that limit.
+    // Renewal stops on purpose at `max_hold`. Compare with a tolerance: `total_hold` is measured
+    // from a little after the grant, so it can fall short of `max_hold`.
     let tolerance = limits.stop_margin / 2;
     let is_at_limit = total_hold >= limits.max_hold.saturating_sub(tolerance);
     if is_at_limit { Loss::MaxHold } else { Loss::Expired }

@@ -33,8 +33,8 @@ pub(super) struct ProcessTree {
     preexisting: Vec<Process>,
     /// The helper process that kills the command if redlatch dies. `None` if it is not running.
     watchdog: Option<Watchdog>,
-    /// The members that must not get another SIGTERM, besides the members that were signalled with
-    /// their group.
+    /// The members that have already been sent SIGTERM, and must not get another. Members that were
+    /// signalled through their process group need not be listed.
     sent_sigterm: Vec<Target>,
     /// Whether daemons are left out when the members are terminated or killed.
     pub(super) spares_daemons: bool,
@@ -77,11 +77,13 @@ impl ProcessTree {
         environment: &Environment<'_>,
         terminal: Terminal,
     ) -> io::Result<Self> {
-        // A sandbox may refuse this. Then orphans are only found by their process group.
+        // Become a subreaper, so that orphans are reparented to redlatch. If a sandbox refuses
+        // that, orphans are only found by their process group.
         #[cfg(target_os = "linux")]
         let _refused = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
 
-        // Usually there are no children yet, which saves a scan of `/proc`.
+        // Scan `/proc` for preexisting descendants only if redlatch has children. Usually it has
+        // none.
         let preexisting = match Process::current() {
             Some(redlatch) if has_children() => redlatch.descendants(|_| false),
             Some(_) | None => Vec::new(),
@@ -124,7 +126,8 @@ impl ProcessTree {
         let mut has_reaped = false;
         for (pid, status) in reap_children() {
             has_reaped = true;
-            // Once the command is reaped, another child may have its pid.
+            // Keep only the first status with this pid: once the command is reaped, another child
+            // may get the same pid.
             if pid == self.command && self.status.is_none() {
                 self.status = Some(status);
             }
@@ -207,7 +210,8 @@ impl ProcessTree {
         self.signal_group_or_command(Signal::TERM);
         // A suspended process handles TERM only after CONT.
         self.signal_group_or_command(Signal::CONT);
-        // A command without a group of its own would otherwise get a second SIGTERM below.
+        // Record the command as signalled. If it has no group of its own, `terminate_outside_group`
+        // would otherwise send it a second SIGTERM.
         self.sent_sigterm.push(Target::Process(self.command));
 
         self.terminate_outside_group();
@@ -226,12 +230,13 @@ impl ProcessTree {
             let was_signalled = self.was_signalled_with_group(&member, already_signalled)
                 || self.sent_sigterm.contains(&member.target);
 
-            // A nested member gets its SIGTERM from the redlatch above it.
+            // Skip a member that runs under a nested redlatch, which forwards SIGTERM to it.
             if !was_signalled && !member.is_nested {
                 member.signal(Signal::TERM);
                 self.sent_sigterm.push(member.target);
             }
-            // However a member was signalled, it cannot react while it is suspended.
+            // Send CONT to every member, even one that was signalled earlier: a suspended process
+            // cannot react to its signal.
             member.signal(Signal::CONT);
         }
     }
@@ -249,7 +254,7 @@ impl ProcessTree {
         };
 
         let is_in_group = group.is_some() && member.group == group;
-        // The background jobs of a script ignore SIGINT.
+        // SIGINT does not count if the member ignores it, as the background jobs of a script do.
         let has_ignored_signal = signal == Signal::INT && member.ignores_interrupt;
         is_in_group && !has_ignored_signal
     }
@@ -274,7 +279,8 @@ impl ProcessTree {
 }
 
 impl Member {
-    /// Creates a member that represents the processes of a group that the system does not show.
+    /// Creates one member that stands for a whole process group, for when the group's processes
+    /// cannot be listed.
     fn whole_group(group: Pid) -> Self {
         Self {
             target: Target::Group(group),
