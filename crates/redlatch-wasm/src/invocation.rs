@@ -28,7 +28,8 @@ extern "C" {
     fn new() -> Result<WebSocketPair, JsValue>;
 }
 
-/// Exceeds the number of microtasks that run between a reply and the commands that it triggers.
+/// How many microtasks [`end_of_tick`] waits for. This exceeds the number that run between a reply
+/// and the commands that the reply triggers.
 const TICK_STEPS: usize = 8;
 
 /// A function that returns `true` only when called in the invocation that created it.
@@ -64,20 +65,22 @@ impl<T> PerInvocation<T> {
 }
 
 thread_local! {
-    /// Most recent first. Stays empty in a program without sockets.
+    /// The invocations that have connections, most recently used first. Stays empty in a program
+    /// without sockets.
     static RECENT: RefCell<Vec<Rc<Invocation>>> = RefCell::default();
 }
 
 /// An invocation that has connections.
 ///
-/// workerd can only be probed for one invocation at a time, and each miss costs an exception. So
-/// only recent invocations are tried. Whenever a call resumes (after a reply, a timer, or the
-/// application's work), it moves its invocation to the front. A wrong [`Hint`] costs at most a
-/// connection.
+/// Finding the current invocation means calling the [`Mark`] of each candidate in turn, and in
+/// workerd each miss costs an exception. So only recent invocations are tried. Whenever a call
+/// resumes (after a reply, a timer, or the application's work), it moves its invocation to the
+/// front of `RECENT`. A wrong [`Hint`] costs at most an extra connection.
 pub(crate) struct Invocation {
     is_current: Mark,
     recalled_at: Cell<Duration>,
-    /// Type-erased, so that only a program with sockets imports them.
+    /// The invocation's connections. They are type-erased, so that a program without TCP nodes does
+    /// not import the socket API.
     pub(crate) links: RefCell<Vec<Rc<dyn Any>>>,
 }
 
@@ -100,7 +103,8 @@ impl Invocation {
     }
 
     fn find(recent: &[Rc<Self>], previous: Option<&Rc<Self>>) -> Option<Rc<Self>> {
-        // A new client usually belongs to a new request, so a long search would be wasted.
+        // Try fewer candidates if the node has no previous invocation. Its client is then new, and
+        // usually belongs to a new request, so a long search would be wasted.
         let count = if previous.is_some() { WORKER_INVOCATIONS } else { MAX_INVOCATIONS };
         let since = steady().saturating_sub(WORKER_IDLE);
         let others = recent.iter().take(count).skip(1).filter(|it| it.recalled_at.get() >= since);
@@ -119,7 +123,8 @@ impl Invocation {
     }
 }
 
-/// The invocation to which something most likely belongs.
+/// A guess at the invocation that a lock, a node or a timer belongs to. It speeds up the search for
+/// the current invocation.
 #[derive(Default)]
 pub(crate) struct Hint(RefCell<Option<Rc<Invocation>>>);
 
@@ -148,7 +153,8 @@ pub(crate) fn has_isolated_requests() -> bool {
     has("WebSocketPair") || (has("EdgeRuntime") && !has("Deno"))
 }
 
-/// Marks the current invocation. A runtime that does not isolate requests has only one.
+/// Returns a [`Mark`] for the current invocation. If the runtime does not isolate requests, all
+/// code counts as one invocation.
 pub(crate) fn mark() -> Mark {
     if !has_isolated_requests() {
         return Box::new(|| true);
@@ -163,7 +169,8 @@ pub(crate) fn mark() -> Mark {
     if is_current() {
         return Box::new(is_current);
     }
-    // Fall back on the current tick of the event loop, which belongs to one invocation.
+    // If the probe does not work, use a mark that is true only during the current tick of the event
+    // loop. A tick belongs to one invocation.
     let is_this_tick = Rc::new(Cell::new(true));
     let flag = is_this_tick.clone();
     spawn_local(async move {
@@ -185,8 +192,8 @@ pub(crate) fn steady() -> Duration {
     reading(performance_now())
 }
 
-/// Converts a clock reading to a duration. In seconds, a float would round a Unix time, and a timer
-/// could fire a few nanoseconds before the end of a lease.
+/// Converts a clock reading to a duration, by way of whole microseconds. A float in seconds would
+/// round a Unix time, and a timer could then fire a few nanoseconds before the end of a lease.
 pub(crate) fn reading(millis: f64) -> Duration {
     Duration::from_micros((millis * 1e3) as u64)
 }

@@ -35,14 +35,16 @@ impl Drop for Lingering {
     fn drop(&mut self) {
         with_count(|Count { period, locks }| {
             if period.load(Relaxed) == self.period {
-                // A request whose clock lags can begin the same period a second time.
+                // Saturate, because the count may have been reset since this lock was added: a
+                // request whose clock lags can begin the same period a second time.
                 locks.store(locks.load(Relaxed).saturating_sub(1), Relaxed);
             }
         });
     }
 }
 
-/// Only one thread uses it. It has atomics so that it can be a `static`.
+/// The number of lingering locks in the current period. Only one thread uses it; the fields are
+/// atomics so that it can be a `static`.
 struct Count {
     period: AtomicU64,
     locks: AtomicUsize,
@@ -54,7 +56,8 @@ impl Count {
     }
 }
 
-/// On the host, tests run in threads, and must not affect each other.
+/// Calls `access` with the count. The count is thread-local, because on the host, tests run in
+/// threads and must not affect each other.
 #[cfg(feature = "client")]
 fn with_count<T>(access: impl FnOnce(&Count) -> T) -> T {
     thread_local!(static COUNT: Count = const { Count::new() });

@@ -13,11 +13,13 @@ use core::time::Duration;
 use redlatch_core::Retry;
 use redlatch_core::settings::{MAX_POLL_DELAY, MAX_REQUESTS, WAIT};
 
-/// The growth of an unmetered budget for each second of waiting. With half of this, some waiters in
-/// a queue of 20 run out of peeks before their turn.
+/// How many requests an unmetered budget gains for each second of waiting. At half this rate, some
+/// waiters in a queue of 20 have no requests left to poll the lock before their turn.
 const REQUESTS_PER_SECOND: u32 = 8;
-/// The budget stops growing at this wait. A waiter spends its whole budget, so a standby of `lead`,
-/// which waits for hours, would multiply the bill of a provider that charges for each command.
+/// The wait at which the budget stops growing.
+///
+/// A waiter spends its whole budget. Without this cap, a standby of `lead`, which waits for hours,
+/// would multiply the bill from a provider that charges for each command.
 const MAX_GROWING_WAIT: Duration = Duration::from_secs(120);
 /// Keeps sums of requests from overflowing.
 const MAX_EXTRA: u32 = 1 << 30;
@@ -43,8 +45,9 @@ pub(crate) fn extra(
 /// Returns retries that are spread evenly over `wait`, and the maximum number of commands,
 /// including cleanup.
 ///
-/// By default, the attempts use the budget minus the `others` requests that the call needs
-/// elsewhere. A lock with a queue position spends them on peeks instead.
+/// Unless `max_attempts` is set, the attempts use the whole budget, less the `others` requests that
+/// the call needs elsewhere. A waiter with a queue position spends that budget on peeks at the lock
+/// instead of attempts.
 pub(crate) fn spread(
     wait: Duration,
     nodes: u32,
@@ -52,7 +55,7 @@ pub(crate) fn spread(
     others: u32,
     is_metered: bool,
 ) -> (Retry, u32) {
-    // No delays: after a split vote, a single attempt must be retried immediately.
+    // Set no retry delays for a single attempt: after a split vote, it must be retried immediately.
     if wait.is_zero() || max_attempts == Some(NonZeroU32::MIN) {
         return (Retry::never(), MAX_REQUESTS.saturating_sub(others));
     }

@@ -189,7 +189,7 @@ fn a_taken_lock_costs_at_most_40_requests() {
         let world = World::of(nodes);
         let holder = world.client();
         let lock = world.run(holder.acquire("report", 3_600 * SECOND)).unwrap();
-        // The holder registers its node list.
+        // Let the holder finish registering its node list, so that those requests are not counted.
         world.pass(SECOND);
         for node in 0..down {
             world.fault(node, Fault::Down);

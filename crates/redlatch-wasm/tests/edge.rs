@@ -146,7 +146,8 @@ async fn a_node_that_denies_access_says_so_whatever_the_status_is() {
         let mut requests = 0;
         let _fetch = Fetch::with(move |_, _| {
             requests += 1;
-            // After a 403 for `EVALSHA`, `EVAL` may still be allowed.
+            // Allow twice as many requests for a 403: the client follows a refused `EVALSHA` with
+            // `EVAL`, which may still be allowed.
             assert!(requests <= if status == 403 { 12 } else { 6 }, "it is asked again and again");
             (status, answer.to_owned())
         });
@@ -344,8 +345,8 @@ async fn ten_checks_beside_a_hung_node_leave_no_request_open() {
         }
         assert_ne!(open(), 0);
 
-        // The abort takes two consecutive timers. After a stall, a single timer here would fire
-        // between them.
+        // Wait for the abort with two consecutive timers, as the abort itself does. If the event
+        // loop stalled, a single timer here would fire between the abort's two timers.
         let node_timeout =
             js("new Promise((end) => setTimeout(() => setTimeout(end, 50), 1550))").0;
         wasm_bindgen_futures::JsFuture::from(Promise::from(node_timeout)).await.unwrap();
@@ -507,7 +508,7 @@ async fn a_guard_that_is_dropped_outside_a_request_throws_nothing() {
 
     let forbidden = ["setTimeout", "clearTimeout", "AbortController", "fetch"].map(Forbidden::new);
     drop(guard);
-    // The release runs in microtasks.
+    // Let the release run. It needs only microtasks.
     for _ in 0..100 {
         JsFuture::from(Promise::resolve(&JsValue::NULL)).await.unwrap();
     }

@@ -77,7 +77,7 @@ pub(crate) fn source() -> String {
     };
     let mut lines = vec!["// Made by redlatch-glue. Do not edit.".to_owned()];
     let mut constants: Vec<_> = listed.into_iter().chain(renamed).collect();
-    // esbuild inlines only the numbers at the top of a file.
+    // Put the numbers first, because esbuild inlines only the numbers at the top of a file.
     constants.sort_by_key(|(_, value)| value.parse::<i64>().is_err());
     lines.extend(constants.iter().map(|(name, value)| format!("export const {name} = {value};")));
     lines.extend(enums.map(|(name, variants)| {
@@ -92,7 +92,8 @@ trait Literal {
     fn literal(&self) -> String;
 }
 
-/// Our strings are ASCII, so a Rust string literal is also a valid TypeScript literal.
+/// Implements [`Literal`] with Rust's `Debug` format. Our strings are ASCII, so a Rust string
+/// literal is also a valid TypeScript literal.
 macro_rules! as_in_rust {
     ($($type:ty),+) => {$(
         impl Literal for $type {

@@ -1,5 +1,5 @@
-//! `redlatch-glue MODULE FOLDER` does what `wasm-bindgen --target web` does, without a program to
-//! install.
+//! `redlatch-glue MODULE FOLDER` does what `wasm-bindgen --target web` does, so that the
+//! `wasm-bindgen` CLI need not be installed.
 //!
 //! MODULE is a wasm module as cargo built it. FOLDER gets `core_bg.wasm`, `core.js`, `core.d.ts`
 //! and `core_bg.wasm.d.ts`. It also gets `constants.ts`.
@@ -17,8 +17,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     else {
         return Err("usage: redlatch-glue MODULE FOLDER".into());
     };
-    // With the target `bundler`, bundlers cannot remove unused code. The caller passes the module,
-    // because every runtime loads it differently.
+    // Use the target `web`: with the target `bundler`, bundlers cannot remove unused code. Omit the
+    // default module path: every runtime loads a wasm module differently, so the caller passes it
+    // in.
     Bindgen::new()
         .input_path(module)
         .out_name("core")

@@ -264,8 +264,9 @@ impl Guard {
     /// Releases the lock. Returns when a majority of the nodes has confirmed it or cannot be
     /// reached.
     ///
-    /// The client retries unresponsive nodes in the background. If the lock was lost, returns when
-    /// its remaining keys are released, so the request may end in either case.
+    /// The client retries unresponsive nodes in the background. If the lock was lost, this method
+    /// returns once its remaining keys are released. So whether or not the lock was lost, your
+    /// request may end right after this call.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/doctest.rs"));
@@ -289,17 +290,19 @@ impl Guard {
         self.release_or_cancel();
         let Ok(result) = released.await else { return self.lost_after_cleanup().await };
 
-        // A Worker's clock is frozen while the work computes, and then never passes the next timer
+        // If the release took much longer than its timeout, wait for the nodes' replies, because
+        // the request may end when this call returns. This happens in a Worker after a computation:
+        // the clock is frozen while the work computes, and then never passes the next timer
         // (`IoContext::now` in src/workerd/io/io-context.c++, workerd commit 0033f26). So the
-        // release's timeout fires before any node can reply. Wait for the cleanup, because the
-        // request may end when this call returns.
+        // release's timeout fires before any node can reply.
         let now = driver.host.client().now();
         if now.saturating_duration_since(begun) > self.node_timeout() + LATE_TIMER {
             self.view.cleaned_up().await;
         }
 
-        // The release was I/O, so a Worker's clock may only now show that the lease has expired. In
-        // that case, the work finished in time only if a majority still had the key.
+        // Check the lease again: a Worker's clock advances only after I/O such as this release, so
+        // it may only now show that the lease has expired. In that case, the work finished in time
+        // only if a majority still had the key to delete.
         let is_lost = matches!(result, Err(Error::Lost { .. }));
         let may_have_expired = now >= valid_until && !is_lost;
         if may_have_expired && !driver.host.has_deleted_majority() {
@@ -325,13 +328,14 @@ impl Guard {
     /// Runs `work` until it is done, and returns the guard with its output. If the lock is lost,
     /// drops the work immediately, and fails after the releases.
     ///
-    /// `work` is a closure, because each function that takes a future keeps a copy of it.
+    /// `work` is a closure rather than a future to keep the call's future small: each async
+    /// function that takes a future stores its own copy of it.
     pub(super) async fn run<T>(
         self,
         work: impl AsyncFnOnce(LeaseView) -> T,
     ) -> Result<(Self, T), Error> {
-        // The closure may block or panic before it returns a future, so call it as part of the
-        // work.
+        // Call the closure inside the async block, so that `poll_while_held` covers the call too:
+        // the closure may block or panic before it returns a future.
         let output = self.poll_while_held(pin!(async { work(self.view()).await })).await;
         match output {
             Some(output) => Ok((self, output)),
@@ -358,7 +362,7 @@ impl Guard {
         let Either::Right((output, _)) = select(lost, work).await else { return None };
         let output = output?;
 
-        // The work may have blocked the event loop past the lease's end.
+        // Check the lease once more: the work may have blocked the event loop past the lease's end.
         if self.is_valid() { Some(output) } else { None }
     }
 
@@ -381,7 +385,8 @@ impl Guard {
         failure
     }
 
-    /// Returns `None` immediately if the client releases in the background.
+    /// Releases the lock, and returns the result. If the client releases in the background, returns
+    /// `None` immediately.
     async fn release_after_work(self) -> Option<Result<(), Error>> {
         let client = self.view.driver.host.client().clone();
         client.finish(self.release()).await

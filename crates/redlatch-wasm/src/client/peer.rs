@@ -19,11 +19,12 @@ pub(super) struct Peer {
     script_call: Cell<ScriptCall>,
     /// When to probe again for the current scripts, if the node lacks them.
     recheck_at: Cell<Option<Instant>>,
-    /// Whether even a replayed command has lost its connection since the node's last reply.
+    /// Whether the node seems to be down: a command has lost its connection, so has its replay, and
+    /// the node has not replied since. Commands are not replayed while this is set.
     ///
-    /// workerd 1.20260426 says "Network connection lost" for both refused and broken connections
-    /// (`jsg/util.c++`). A node that is down must not double the requests of an invocation, which
-    /// Cloudflare limits: see `requests.rs`.
+    /// The error alone cannot show that a node is down: workerd 1.20260426 says "Network connection
+    /// lost" for both refused and broken connections (`jsg/util.c++`). Replaying every command
+    /// would double the requests of an invocation, which Cloudflare limits: see `requests.rs`.
     is_down: Cell<bool>,
 }
 
@@ -44,7 +45,8 @@ impl Peer {
         self.node.explain_wait(timeout)
     }
 
-    /// Periodically checks whether an operator has loaded the current scripts.
+    /// If the node runs the scripts of an earlier release, periodically checks whether an operator
+    /// has loaded the current scripts.
     pub(super) async fn recheck_scripts(&self, now: Instant) {
         let call = self.script_call.get();
         let due = self.recheck_at.get();
@@ -77,10 +79,10 @@ impl Peer {
 
     /// Like `send`, for a command whose purpose is known.
     ///
-    /// A command is retried on a second connection if the first one broke, because the first may
-    /// have been dead before the command was sent. The lock's own retries need a timer, which never
-    /// fires in a function that is frozen after its response: see `Host::may_leave_keys`. Mirrors
-    /// `peers/retry.ts` in the npm package.
+    /// If the connection breaks, the command is replayed once on a new connection, because the old
+    /// one may have been dead before the command was sent. The lock's own retries are not enough:
+    /// they need a timer, which never fires in a serverless function that is frozen after its
+    /// response (see `Host::may_leave_keys`). Mirrors `peers/retry.ts` in the npm package.
     pub(super) async fn send_for(
         &self,
         purpose: Purpose,
@@ -107,13 +109,15 @@ impl Peer {
     ) -> Result<Value, NodeError> {
         let reply = self.run(purpose, command, timeout).await?;
 
-        // The lock would mistake a missing key for a loss.
+        // Report a release that found no key as successful. The first send may have deleted the
+        // key, and the lock would mistake the missing key for a loss.
         let deleted = |count| Value::Array(vec![Value::Int(count)]);
         if purpose == Purpose::Release && reply == deleted(0) {
             return Ok(deleted(1));
         }
 
-        // `SET NX` also rejects our own token.
+        // If a replayed `SET NX` is rejected, check whether the key holds our own token: the first
+        // send may have set it.
         let [name, key, token, flags @ ..] = command else { return Ok(reply) };
         let is_set_nx = name == b"SET" && flags.iter().any(|it| it == b"NX");
         if !is_set_nx || reply != Value::Nil {

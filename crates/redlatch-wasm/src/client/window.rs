@@ -16,7 +16,8 @@ use super::runtime::Runtime;
 pub(super) struct Window {
     runtime: Rc<dyn Runtime>,
     slots: RefCell<load::Window<Waiter>>,
-    /// The offers since the last sweep.
+    /// The slots that were offered to queued calls since the last sweep. `sweep` takes back any
+    /// that a call has not picked up.
     offers: RefCell<Vec<Offer>>,
     is_sweeping: Cell<bool>,
     /// The replies to the latest attempt that failed in an outage.
@@ -39,7 +40,7 @@ pub(super) type Admission = Result<Slot, Option<Votes>>;
 type Offer = Rc<Cell<Option<load::Slot>>>;
 
 struct Waiter {
-    /// The accumulated outage time at which the call fails.
+    /// During an outage, the call fails once the window's total outage time reaches this value.
     max_outage_time: Duration,
     deadline: Duration,
     offer: Offer,
@@ -94,7 +95,8 @@ impl Window {
         }
         admission.await.unwrap_or(Err(None))?;
 
-        // If the offer was withdrawn, the window temporarily exceeds its limit by one slot.
+        // Take the offered slot. If `sweep` has withdrawn the offer, take a new slot anyway, so
+        // that the window temporarily exceeds its limit by one.
         let now = self.now();
         let mut slot =
             queued.offer.take().unwrap_or_else(|| self.slots.borrow_mut().take(now, lane));
@@ -131,8 +133,9 @@ impl Window {
         while self.is_sweeping.get() {
             self.runtime.sleep(SWEEP_INTERVAL).await;
 
-            // Some futures are not being polled, such as those in a buffered stream whose consumer
-            // waits for another lock. They must not keep their slots.
+            // Take back the slots that were offered but not picked up. Some futures are not being
+            // polled, such as those in a buffered stream whose consumer waits for another lock, and
+            // they must not keep their slots.
             for offer in mem::take(&mut *self.offers.borrow_mut()) {
                 self.withdraw(&offer);
             }
@@ -177,7 +180,8 @@ impl Window {
 impl Drop for Queued<'_> {
     fn drop(&mut self) {
         let was_queued = self.window.slots.borrow_mut().remove(self.ticket).is_some();
-        // A retry also leaves the queue when its timer is replaced.
+        // Count only a first attempt as abandoned by its caller. A retry is also dropped from the
+        // queue when its lock's timer is replaced.
         if was_queued && self.lane == Lane::First {
             self.window.on_abandoned();
         }

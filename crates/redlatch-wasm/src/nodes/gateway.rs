@@ -6,13 +6,15 @@ const MAX_WORDS: usize = 30;
 pub(super) const MIN_SECRET_PART: usize = 8;
 const HIDDEN: &str = "***";
 
-/// Returns the part of a body that explains it and is safe to show. It may be empty.
+/// Returns a short excerpt of a response body for an error message, with secrets hidden. The
+/// excerpt may be empty.
 pub(super) fn excerpt(body: &str, secrets: &[&str]) -> String {
     let body = hide(body, secrets);
     let is_page = body.trim_start().starts_with('<');
     let text = if is_page { title(&body).unwrap_or("a web page") } else { &body };
 
-    // JSON may echo the request, or contain the application's data.
+    // Cut the text off where JSON begins: JSON may echo the request, or contain the application's
+    // data.
     let prose = text.split(['[', '{']).next().unwrap_or_default();
     let shown = |word| if may_be_secret(word, secrets) { HIDDEN } else { word };
     prose.split_whitespace().take(MAX_WORDS).map(shown).collect::<Vec<_>>().join(" ")
@@ -44,7 +46,8 @@ fn title(page: &str) -> Option<&str> {
     page.get(start..)?.split('<').next().filter(|title| !title.is_empty())
 }
 
-/// A gateway may escape a secret, truncate it, or put its own secret into a query string.
+/// Returns `true` if `word` may contain a secret in an altered form. A gateway may escape a secret,
+/// truncate it, or put its own secret into a query string.
 fn may_be_secret(word: &str, secrets: &[&str]) -> bool {
     let mut parts = secrets.iter().flat_map(|secret| secret.as_bytes().windows(MIN_SECRET_PART));
     word.contains(['%', '&', '=', '@', '\\'])

@@ -31,10 +31,11 @@ pub(super) struct Pipeline {
     post: Post,
     waiting: RefCell<VecDeque<Command>>,
     open: Cell<usize>,
-    /// The limit on in-flight requests that applies to a full pipeline.
+    /// How many requests may be in flight while at least `MAX_PIPELINE` commands are waiting.
     max_full: Cell<usize>,
     is_scheduled: Cell<bool>,
-    /// Whether a command of this event loop tick has no time to wait for an in-flight request.
+    /// Whether to ignore the limit on in-flight requests in this event loop tick, because a new
+    /// command's timeout is too short to wait for an earlier request.
     is_urgent: Cell<bool>,
     /// The node's latest round-trip time, from any invocation.
     trip: Rc<Cell<Option<Duration>>>,

@@ -37,7 +37,7 @@ pub(crate) async fn within<T>(timeout: Duration, future: impl Future<Output = T>
 
     let _cleanup = OnDrop(|| {
         clear_timeout(&timer);
-        // The callbacks of a promise are freed only when it settles.
+        // Resolve the promise, because its callbacks are freed only when it settles.
         drop(wake.call0(&JsValue::NULL));
     });
 
@@ -49,13 +49,14 @@ pub(crate) async fn within<T>(timeout: Duration, future: impl Future<Output = T>
 
 /// Calls `wake` after `delay`. Outside of a request, it never does.
 pub(super) fn start_timer(wake: &Function, delay: Duration) -> JsValue {
-    // workerd drops the fraction of a delay, and a deployed Worker's clock advances by exactly the
-    // whole milliseconds. Without rounding up, a lock whose deadline is 0.3 ms away would spin
-    // forever. See `IoContext::setTimeoutImpl` in `io/io-context.c++` of workerd 1.20260426.
+    // Round up to whole milliseconds. workerd drops the fraction of a delay, and a deployed
+    // Worker's clock advances by exactly the whole milliseconds. Without rounding up, a lock whose
+    // deadline is 0.3 ms away would spin forever. See `IoContext::setTimeoutImpl` in
+    // `io/io-context.c++` of workerd 1.20260426.
     let ms = delay.as_nanos().div_ceil(1_000_000);
 
-    // Node.js 20 fires a timer with a longer delay after 1 ms: see `TIMEOUT_MAX` in its
-    // `lib/internal/timers.js`. Waking up at this limit does no harm.
+    // Cap the delay at `i32::MAX` ms. Node.js 20 fires a timer with a longer delay after 1 ms: see
+    // `TIMEOUT_MAX` in its `lib/internal/timers.js`. Waking up early at the cap does no harm.
     let ms = i32::try_from(ms).unwrap_or(i32::MAX);
     set_timeout(wake, ms.unsigned_abs()).unwrap_or_default()
 }
@@ -64,7 +65,8 @@ pub(super) fn clear_timeout(timer: &JsValue) {
     drop(try_clear_timeout(timer));
 }
 
-/// Runs a cleanup even if its future is dropped, as `check` does once a majority has replied.
+/// Runs a closure when it is dropped, so that a cancelled future still cleans up. For example,
+/// `Guard::check` drops its pending queries once a majority has replied.
 pub(super) struct OnDrop<F: Fn()>(pub(super) F);
 
 impl<F: Fn()> Drop for OnDrop<F> {

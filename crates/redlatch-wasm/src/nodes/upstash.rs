@@ -196,9 +196,10 @@ impl Upstash {
         match self.proxy.json(&page)?.dyn_into::<Array>() {
             Ok(replies) if replies.length() as usize == commands.len() => Ok(Some(replies)),
             Ok(_) => Err(NodeError::new("the answer to a pipeline has another length")),
-            // If a database is "temporarily rate-limited", Upstash may refuse a whole pipeline with
-            // the status 200 and a single error. Without this, the call would not show that reason,
-            // and would keep waiting. The status is unconfirmed. For the phrase, see the core's
+            // The body is not an array, so report the error in it, if any. If a database is
+            // "temporarily rate-limited", Upstash may refuse a whole pipeline with a single error
+            // and the status 200 (the status is unconfirmed). A call that did not get this error
+            // would not show the reason, and would keep waiting. For the phrase, see the core's
             // `wire/diagnosis.rs`.
             Err(json) => self.result(&json).and(Err(NodeError::new("unexpected answer"))),
         }

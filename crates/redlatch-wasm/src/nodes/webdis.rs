@@ -76,13 +76,14 @@ impl Node for Webdis {
             crate::engine::check().map_err(|why| NodeError::new(why).denied())?;
             let name = command.first().map(|name| String::from_utf8_lossy(name).into_owned());
             let body: Vec<_> = command.iter().map(|arg| escape(arg)).collect();
-            // Random, not a counter, which a cached response to another client could match.
+            // Give the JSONP callback a random name. With a counter, a cached response to another
+            // client could have the same name.
             let callback = format!("r{:x}", Math::random().to_bits());
             let path = format!("/?callback={callback}");
             let page = proxy.post(&path, &body.join("/"), timeout).await?;
             let is_from_webdis = page.status == 200 && page.text.trim_end().ends_with(");");
             if !is_from_webdis {
-                // This error quotes the response body.
+                // Let `json` build the error, which quotes the response body.
                 proxy.json(&page)?;
             }
             reply(&proxy, &unwrap(&page, &callback)?, &name.unwrap_or_default())
@@ -135,7 +136,8 @@ fn reply(proxy: &Proxy, json: &JsValue, name: &str) -> Result<Value, NodeError> 
     }
 }
 
-/// Encodes without `btoa`, so that a node can be created where there is no JavaScript.
+/// Encodes `bytes` as Base64 without `btoa`, so that a node can be created where there is no
+/// JavaScript.
 fn base64(bytes: &[u8]) -> String {
     const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 

@@ -23,7 +23,8 @@ extern "C" {
     #[wasm_bindgen(method)]
     pub fn step(this: &Steps, kind: i32, after: f64, first: f64, second: f64, third: f64);
 
-    /// `LockLoop` of lock/loop.ts. Its output has the arguments of the commands that follow.
+    /// `LockLoop` of lock/loop.ts. As an `Output`, it receives the encoded arguments for the `send`
+    /// calls that follow.
     #[wasm_bindgen(extends = Output)]
     pub type Loop;
     #[wasm_bindgen(method)]

@@ -51,7 +51,8 @@ impl Core {
     /// Hands an [`Input`] to a lock, with the `number` that some inputs carry.
     pub fn input(&self, lock: usize, input: u32, number: u32) {
         let Some(driver) = self.0.lock(lock) else { return };
-        // An enum-typed argument would add validation code and an error message to the module.
+        // `input` is a plain number, because an enum-typed argument would add validation code and
+        // an error message to the module.
         let is = |kind: Input| input == kind as u32;
         if is(Input::Wake) {
             return driver.wake();
@@ -81,7 +82,8 @@ impl Core {
         let Ok(ttl) = Ttl::new(duration(ttl)) else { return Problem::Ttl as u32 };
         if let Some(driver) = self.0.lock(lock) {
             let now = self.0.now();
-            // A loss is reported as an event.
+            // Ignore the error if the lock is not held: JavaScript learns of the loss from an
+            // event.
             let _not_held = driver.session().extend_for(now, ttl);
             driver.run();
         }
@@ -111,7 +113,8 @@ impl Core {
 
         let remaining = millis(until.saturating_duration_since(now)) as u64;
         if remaining == 0 {
-            // R11: less than a millisecond is left, and JavaScript sees the end now.
+            // R11: end the lease now. Less than a millisecond is left, which JavaScript sees as 0,
+            // and an ended lease must never become valid again.
             driver.session().lose(now, Loss::Expired);
             driver.run();
         }

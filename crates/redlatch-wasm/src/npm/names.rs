@@ -37,9 +37,10 @@ pub enum Op {
     Extend,
     /// Delete the key, if it holds the token.
     Release,
-    /// A release by a client that keeps waiting, or a peek. Each needs its own reply.
+    /// A release by a client that stays in the queue, or a waiter's peek at the lock. Each of these
+    /// commands needs its own reply.
     Wait,
-    /// Put the holder's token into a key that a node has lost.
+    /// Restore the holder's key on a node that has lost it.
     Repair,
 }
 
@@ -189,7 +190,7 @@ pub enum WindowInput {
     Abandoned,
     /// The queue is empty.
     Drained,
-    /// A call has found no slot in use.
+    /// A call has arrived while all slots were free.
     Idle,
 }
 

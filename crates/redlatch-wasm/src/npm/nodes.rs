@@ -39,8 +39,9 @@ impl Core {
     }
 
     /// Returns a bit mask of two nodes that are the same server, or 0. The `answers` are the
-    /// replies to a [`Comparison`] or to `INFO server`. They rule out a duplicate only if
-    /// `are_conclusive`.
+    /// replies to a [`Comparison`] or to `INFO server`.
+    ///
+    /// A result of 0 is remembered only if `are_conclusive` is set.
     pub fn same_server(&self, answers: &[u8], are_conclusive: bool) -> u32 {
         let same = lists::same_server(&texts(answers));
         if are_conclusive || same.is_some() {
@@ -49,8 +50,8 @@ impl Core {
         same.map_or(0, |(one, other)| bit(one) | bit(other))
     }
 
-    /// Returns the [`Failure`] that this error of a node stands for, and outputs advice if the
-    /// error is known: first for our own API, then for the drop-in.
+    /// Returns the [`Failure`] that a node's error stands for. For a known error, also outputs two
+    /// texts of advice: one for our own API, and one for the drop-in replacement of node-redlock.
     pub fn diagnose(&self, output: &Output, error: &[u8]) -> u32 {
         if let Some(advice) = Diagnosis::advice_on(error) {
             let for_drop_in = Diagnosis::of(error).and_then(advice_without_options);
@@ -76,8 +77,8 @@ impl Core {
         Invalid::number(target.wire().map_err(Into::into))
     }
 
-    /// Outputs [`ScriptCall::head`]. JavaScript holds a call as an opaque number, which it only
-    /// compares and passes back.
+    /// Outputs [`ScriptCall::head`]. JavaScript holds a `ScriptCall` as an opaque number, which it
+    /// only compares and passes back.
     pub fn script_head(&self, output: &Output, call: u16, sha1: &[u8]) {
         if let Some([command, script]) = ScriptCall::from_bits(call).head(sha1) {
             write(output, &[command.as_bytes(), script.as_bytes()]);
@@ -108,7 +109,8 @@ impl Core {
         ScriptCall::from_bits(call).remembered().to_bits()
     }
 
-    /// As [`Schedule::poll`]; negative if nothing is due. An event has just read the clock.
+    /// As [`Schedule::poll`]; negative if nothing is due. Uses the cached clock reading, which the
+    /// preceding lock event has just updated.
     pub fn poll_lists(&self, ttl: f64) -> f64 {
         or_negative(self.0.schedule.borrow_mut().poll(self.0.clock.latest(), duration(ttl)))
     }
@@ -140,7 +142,8 @@ impl Core {
             Registration { restart_guard_ms: restart_guard as u64, client, keep: duration(keep) };
         comparison.note_ids(&answers);
         let Some(node) = NodeId::new(node) else { return };
-        // These replace `EVAL` and the script's source.
+        // Output `EVALSHA` and the SHA in place of the first two arguments from `encode`, which are
+        // `EVAL` and the script's source.
         write(output, &[b"EVALSHA", LISTS.sha1.as_bytes()]);
         let mut count = 0;
         comparison.encode(key, node, (!answers.is_empty()).then_some(&own), &mut |arg| {
@@ -172,7 +175,8 @@ impl Core {
     }
 }
 
-/// Replaces advice that names an option. The drop-in has only the settings of node-redlock.
+/// Returns advice for the drop-in replacement of node-redlock, where the usual advice names one of
+/// our options. The drop-in has only the settings of node-redlock.
 #[expect(clippy::wildcard_enum_match_arm, reason = "most advice concerns only the server")]
 const fn advice_without_options(diagnosis: Diagnosis) -> Option<&'static str> {
     match diagnosis {

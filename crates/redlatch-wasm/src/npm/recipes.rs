@@ -52,7 +52,8 @@ impl Core {
     }
 
     /// As [`Marking::next`]. Outputs a `MarkEnd`, or else -1 and the delay and ttl of a round.
-    /// JavaScript keeps the state, so that nothing stays here when its request is cancelled.
+    ///
+    /// JavaScript keeps the state, so that a cancelled request leaks no wasm memory.
     #[expect(clippy::too_many_arguments, reason = "they are the fields of the state")]
     pub fn mark_step(
         &self,
@@ -123,8 +124,10 @@ impl Core {
         search.handle_keys(node, &texts(values))
     }
 
-    /// Outputs [`Search::next`] as a [`StepKind`], a delay, and the number of a permit or the nodes
-    /// to read as a bit mask. The queues follow.
+    /// Outputs [`Search::next`]: a [`StepKind`], a delay, the step's target, and the two entries of
+    /// [`Search::queues`].
+    ///
+    /// The target is the number of the permit to try, or a bit mask of the nodes to read.
     pub fn search_step(&self, steps: &Steps, elapsed: f64) {
         let Some(search) = &mut *self.0.search.borrow_mut() else { return };
         let (kind, after, target) = match search.next(duration(elapsed)) {

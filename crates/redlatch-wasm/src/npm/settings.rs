@@ -36,7 +36,8 @@ pub enum Setting {
     MaxDelay,
     /// The maximum hold time of an automatically renewed lock. If unset, the lock is not renewed.
     MaxHold,
-    /// Set if each command is an HTTP request: how many requests the call makes besides the lock's.
+    /// Set only if each command is an HTTP request. The value is the number of requests that the
+    /// call makes besides the lock's own.
     IsHttp,
     /// 1 for the plain dialect.
     IsPlain,
@@ -48,9 +49,9 @@ pub enum Setting {
     KeyPrefix,
     /// 1 for a reader.
     IsShared,
-    /// 1 for an attempt at a run.
+    /// 1 for a *claim*: the short-lived lock with which `once` competes for a run.
     IsClaim,
-    /// 1 for the lock of a run whose ttl is its `keep`.
+    /// 1 for the lock of the client that has won a run of `once`, if that lock's ttl is `keep`.
     IsWinner,
     /// 1 for a single attempt that is not retried after a split vote.
     IsOnlyAttempt,

@@ -18,7 +18,8 @@ const NANOS_PER_MILLI: f64 = 1e6;
 /// inlining it keeps the module small.
 #[inline(never)]
 pub(super) fn duration(millis: f64) -> Duration {
-    // A float represents a Unix time exactly in microseconds, but not in nanoseconds.
+    // Round to microseconds: a float represents a Unix time exactly in microseconds, but not in
+    // nanoseconds.
     let micros = (millis * 1e3 + 0.5) as u64;
     Duration::from_nanos(micros.saturating_mul(1_000))
 }
@@ -77,8 +78,9 @@ pub(super) fn texts(bytes: &[u8]) -> Vec<Vec<u8>> {
 /// Passes one or more strings to JavaScript.
 #[inline(never)]
 pub(super) fn write(output: &Output, texts: &[&[u8]]) {
-    // The buffer is prefilled with quotes, and an escape takes six bytes. A growing vector needs
-    // more code.
+    // Allocate for the worst case, in which every byte needs a six-byte escape, because a growing
+    // vector would add code to the module. Prefill with `"`, so that the loop can skip over the
+    // quotes around each string.
     let mut json = vec![b'"'; texts.iter().map(|text| 6 * text.len() + 3).sum::<usize>() + 1];
     let mut end = 0;
     for text in texts {

@@ -12,7 +12,7 @@ use redlatch_wasm::{Builder, Error, Options, Redlatch, Runtime, Task};
 use crate::SECOND;
 use crate::world::{Fault, World};
 
-/// The maximum number of resources of one lock.
+/// As many resources as one lock can have.
 const RESOURCES: [&str; 8] = ["{a}0", "{a}1", "{a}2", "{a}3", "{a}4", "{a}5", "{a}6", "{a}7"];
 
 thread_local!(static WARNINGS: RefCell<Vec<String>> = RefCell::default());
@@ -80,7 +80,7 @@ fn only_the_clock_of_a_worker_goes_back() {
     }
 }
 
-/// For the client, a computation of five minutes looks like the last row.
+/// The last row also covers a computation of five minutes, which looks the same to the client.
 #[test]
 fn only_in_a_worker_a_check_asks_a_hung_majority_until_its_lease_or_five_minutes_end() {
     let rows = [(false, 60, 1, true), (true, 60, 59, false), (true, 3_600, 301, true)];
@@ -107,7 +107,8 @@ fn a_check_notices_the_loss_of_any_one_resource() {
                 let redlatch = client_of(&world, builder(&world), is_worker);
                 let guard = world.run(redlatch.acquire(RESOURCES, 3_600 * SECOND)).unwrap();
 
-                // The first key disappears, and the others get another token.
+                // Lose one resource. For `{a}0`, delete its key; for any other, replace the token
+                // in its key.
                 match lost {
                     Some("{a}0") => assert!(world.run(redlatch.revoke_now("{a}0")).unwrap()),
                     Some(name) => assert!(world.run(redlatch.revoke(name)).unwrap()),

@@ -10,7 +10,7 @@ use redlatch_wasm::{LeaseView, Options, Runtime as _};
 use crate::world::{Fault, World};
 
 const TTL: Duration = Duration::from_secs(30);
-/// The state of the last of three nodes.
+/// The faults to apply to the last of three nodes, one in each case.
 const FAULTS: [Fault; 3] = [Fault::None, Fault::Slow(ms(60)), Fault::Silent];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -112,7 +112,8 @@ fn a_wait_that_ends_during_an_attempt_leaves_no_key() {
     }
 }
 
-/// A canary, and the one exception to the contract.
+/// Dropping a guard is the one exception to the rules for how calls end. This test also proves that
+/// the other tests can detect leftover keys.
 #[test]
 fn a_guard_that_is_only_dropped_leaves_its_keys_when_the_request_ends() {
     let world = World::of(3);

@@ -1,4 +1,5 @@
-//! The load map for edge Rust, on connections that reconnect automatically.
+//! Runs the shared load scenarios of `tests/simulation/load_map` against this crate's client, on
+//! connections that reconnect automatically.
 
 #[path = "../../../../tests/simulation/load_map/mod.rs"]
 mod load_map;
@@ -69,8 +70,8 @@ struct Connection {
 }
 
 impl Node for Connection {
-    /// Runs the command immediately. The link keeps commands in order, and no other client can
-    /// observe the difference.
+    /// Runs the command immediately, and delays only its reply. That is safe, because the link
+    /// keeps commands in order, and no other client can observe the difference.
     fn send(
         &self,
         command: Vec<Vec<u8>>,

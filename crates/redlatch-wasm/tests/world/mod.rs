@@ -33,7 +33,8 @@ pub(crate) enum Fault {
     Denied,
     /// Commands that are sent now take this much longer to arrive.
     Slow(Duration),
-    /// All nodes with this fault together handle one command per this interval.
+    /// The nodes with this fault share one bottleneck, which handles one command per interval of
+    /// this length.
     Congested(Duration),
 }
 
@@ -166,7 +167,8 @@ impl World {
                     && let Some(main) = &mut main
                     && let Poll::Ready(output) = main.as_mut().poll(context)
                 {
-                    // The other tasks of this pass are still due.
+                    // Wake all tasks before returning, so that the wake-ups left in `woken` are not
+                    // lost.
                     self.tasks.borrow().keys().for_each(|number| self.waker(*number).wake());
                     return Some(output);
                 }
@@ -274,7 +276,8 @@ impl Runtime for World {
     }
 
     fn random(&self, bytes: &mut [u8]) -> Result<(), String> {
-        // Nodes report a token that begins with eight zeros like a string that is not a token.
+        // Set bit 62, so that the token never begins with eight zeros. Nodes report such a token as
+        // they report a string that is not a token.
         bytes[..8].copy_from_slice(&((seed::first_seed() + self.number()) | 1 << 62).to_be_bytes());
         let end = bytes.len() - 8;
         bytes[end..].copy_from_slice(&(seed::first_seed() + self.number()).to_be_bytes());

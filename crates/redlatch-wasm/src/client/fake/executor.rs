@@ -17,14 +17,16 @@ use crate::client::{Runtime, Task};
 
 /// The wall clock begins in 2027.
 const START: Duration = Duration::from_secs(1_800_000_000);
-/// The nodes reply instantly, so a retry without a delay would keep the clock from advancing.
+/// The minimum duration of a sleep. The nodes reply instantly, so retries without a delay would
+/// keep the clock from advancing.
 const MIN_SLEEP: Duration = Duration::from_millis(1);
 
 #[derive(Default)]
 pub(super) struct Executor {
     time: Rc<Time>,
     tasks: RefCell<FuturesUnordered<Task>>,
-    /// Kept apart from `tasks`, because a task may spawn another.
+    /// Newly spawned tasks. They are kept apart from `tasks`, which is borrowed while a running
+    /// task spawns another.
     spawned: RefCell<Vec<Task>>,
     is_running: Cell<bool>,
     woken: Arc<Flag>,
@@ -101,7 +103,8 @@ impl Runtime for VirtualRuntime {
     }
 
     fn random(&self, bytes: &mut [u8]) -> Result<(), String> {
-        // Every acquire calls this first. On another executor it would hang, because no task runs.
+        // Fail outside `block_on`, where no task runs and an acquire would hang. The check is here
+        // because every acquire calls `random` first.
         if !self.executor.upgrade().is_some_and(|it| it.is_running.get()) {
             return Err("a fake client locks only inside `block_on` of its `Fake`".into());
         }

@@ -54,7 +54,8 @@ impl Redlatch {
             let mut latest = None;
             let elect = self.elect(&role, &options, delay, &mut latest);
             let Some(guard) = unless_stopped(&mut stop, pin!(elect)).await.transpose()? else {
-                // The request may end next, and an attempt may have taken the lock.
+                // Wait until the cancelled acquire has released its keys: an attempt may have taken
+                // the lock, and the request may end when this call returns.
                 if let Some(lock) = latest {
                     lock.cleaned_up().await;
                 }
@@ -77,8 +78,8 @@ impl Redlatch {
         }
     }
 
-    /// Waits for the `delay`, and then until this client is elected. Stores each acquire in
-    /// `latest`.
+    /// Waits for the `delay`, and then until this client is elected. Stores a view of the most
+    /// recent acquire in `latest`, so that the caller can wait for its cleanup.
     async fn elect(
         &self,
         role: &Resources,

@@ -48,7 +48,8 @@ pub(super) async fn mark_done(
         mark.begin(&mut marking, pending).await;
         let end = mark.run(&mut marking, pending, true).await;
 
-        // Wait a little for slower nodes, because nothing keeps the request alive for them.
+        // Without `wait_until`, wait a little for slower nodes, because nothing keeps the request
+        // alive once the caller returns.
         if mark.client.wait_until.is_none() && !pending.is_empty() {
             let rest = pin!(mark.collect(&mut marking, pending, true));
             select(rest, mark.client.runtime.sleep(once::PAUSE)).await;
@@ -86,9 +87,10 @@ struct Mark {
 type Pending = FuturesUnordered<LocalBoxFuture<'static, Option<(NodeId, bool)>>>;
 
 impl Mark {
-    /// Sends the first round. The round does not count if a Worker's clock was frozen during the
-    /// job: its commands then time out immediately, and the job would stay unmarked. See
-    /// `clock.rs`.
+    /// Sends the first round of marks, and collects the replies.
+    ///
+    /// If a Worker's clock was frozen during the job, the round's commands time out immediately
+    /// (see `clock.rs`). Such a round is not counted, or the job would stay unmarked.
     async fn begin(self: &Rc<Self>, marking: &mut Marking, pending: &mut Pending) {
         let Ok(round) = marking.next(Duration::ZERO, true) else { return };
         self.send(pending, round, false);
@@ -169,8 +171,11 @@ impl Mark {
         self.client.now().saturating_duration_since(self.since.get())
     }
 
-    /// Stores the mark on one node. Returns `false` if the node has neither the token nor its mark,
-    /// or for a fill, if it has any key.
+    /// Stores the mark on one node. Returns `false` if the node has neither the lock's token nor
+    /// its mark.
+    ///
+    /// A *fill* (`is_fill`) sets the mark on a node that has no key, and returns `false` if the
+    /// node has any key.
     async fn store(&self, node: usize, ttl_ms: u64, is_fill: bool) -> Result<bool, NodeError> {
         let Self { client, resources, token, timeout, .. } = self;
         let key = [&client.key_prefix, resources.names().next().unwrap_or_default()].concat();
@@ -186,14 +191,16 @@ impl Mark {
             query(&[b"EVALSHA", it.sha1.as_bytes(), b"1", &key, &token.to_hex(), &ttl])
         };
         match run(MARK).await {
-            // The node lacks `MARK`, and the Redis user may not send scripts.
+            // Fall back on `EXTEND`, followed by replacing the token: the node lacks `MARK`, and
+            // the Redis user may not send scripts.
             Err(error) if error.is_denied() => run(EXTEND).await?,
             reply => return Ok(reply?.lend(Replacement::is_accepted)),
         };
 
         let is_stored = client.replace(node, resources, Replacement::done(*token)).await?;
         if is_stored {
-            // The winner's key may outlive `keep`, and an extension does not shorten it.
+            // Set the mark's exact ttl. The lock's key may have had more than `keep` left, and
+            // `EXTEND` never shortens a ttl.
             drop(query(&[b"PEXPIRE", &key, &ttl]).await);
         }
         Ok(is_stored)

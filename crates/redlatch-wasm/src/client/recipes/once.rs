@@ -145,8 +145,9 @@ impl Redlatch {
         let mut contest = Contest::new(inner.now(), inner.quorum, keep.ttl, wait, inner.is_http)
             .with_extra_requests(extra.unwrap_or(0));
 
-        // An attempt that begins after `keep` would find the mark expired, and repeat the job. Use
-        // only half of that margin, because this replica may have started late.
+        // Limit how long an attempt may wait for a slot. An attempt that begins after `keep` would
+        // find the done mark expired, and repeat the job. Allow only half of `keep` plus half of
+        // `wait`, because this replica may have started late.
         let begun_at = inner.runtime.steady();
         let begin_by = begun_at.saturating_add(keep.ttl / 2 + wait.unwrap_or_default() / 2);
 
@@ -192,7 +193,8 @@ impl Redlatch {
         }
     }
 
-    /// Turns a claim into a lock with these options. If that fails, the claim is released.
+    /// Extends a *claim*, the short-lived lock that an attempt acquires, into a lock with these
+    /// options. If that fails, the claim is released.
     async fn prolong(
         &self,
         claim: Guard,

@@ -12,7 +12,8 @@ use crate::client::{Guard, Inner, Redlatch, host::Host};
 use crate::driver::{Driver, Target};
 use crate::nodes::{NodeError, Value};
 
-/// Enough time to release the lock.
+/// The ttl of the lease that `revoke_now` adopts in order to release a revoked lock. It only has to
+/// outlast the release.
 const RELEASE_TTL: Duration = Duration::from_secs(60);
 /// The vote of a node that has no key to revoke.
 const FREE: Vote = Vote::Rejected { remaining: None };
@@ -80,7 +81,8 @@ impl Redlatch {
         self.revoke_keys(resources.into(), true, now).await
     }
 
-    /// Replaces the token on all nodes that have one, and keeps its time to live.
+    /// Replaces the holder's token with a revocation token on all nodes that have a key. Each key
+    /// keeps its ttl.
     async fn revoke_keys(
         &self,
         resources: Resources,
@@ -164,8 +166,8 @@ impl Inner {
         }
     }
 
-    /// Replaces the values of those keys that the `replacement` applies to. Returns `false` if it
-    /// applies to no key.
+    /// On one node, applies the `replacement` to each key of `resources` that it matches. Returns
+    /// `false` if it matches no key.
     pub(super) async fn replace(
         &self,
         node: usize,
@@ -176,7 +178,8 @@ impl Inner {
         for name in resources.names() {
             let key = [&self.key_prefix, name].concat();
             is_replaced |= match self.query(node, replacement.encode(&key, owned)).await {
-                // The node lacks this script, and the Redis user may not send scripts.
+                // Fall back on a read followed by `SET XX`: the node lacks the script, and the
+                // Redis user may not send scripts.
                 Err(error) if error.is_denied() => {
                     let set = [b"SET", &*key, &replacement.token.to_hex(), b"XX", b"KEEPTTL"];
                     replacement.applies_to(&self.inspect_node(node, &self.key(name)?).await?)

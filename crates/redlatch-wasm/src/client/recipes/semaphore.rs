@@ -28,9 +28,9 @@ use crate::nodes::Value;
 ///
 /// Over HTTP, waiters are not served in order. If other clients beat a waiter to a permit a few
 /// times, it makes one last attempt at the end of its wait, which can fail although another permit
-/// is free. Without `MGET`, it tries all permits only at the start and the end of its wait, and one
-/// at least every 5 s. It does not retry the cleanup after a failed attempt, so if an outage begins
-/// just then, that permit can stay taken until its ttl ends.
+/// is free. Without `MGET`, it tries all permits only at the start and the end of its wait, and in
+/// between tries one permit at least every 5 s. It does not retry the cleanup after a failed
+/// attempt, so if an outage begins just then, that permit can stay taken until its ttl ends.
 #[derive(Clone)]
 pub struct Semaphore {
     redlatch: Redlatch,

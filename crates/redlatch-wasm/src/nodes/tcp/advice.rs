@@ -55,8 +55,8 @@ pub(super) fn of_wait(
     Some(text)
 }
 
-/// Lists all likely causes, because workerd 1.20260426 discards the reason why a socket could not
-/// connect, and says only "connection attempt failed" (`api/sockets.c++`).
+/// Builds an error from a socket failure. It lists all likely causes, because workerd 1.20260426
+/// discards the real one, and says only "connection attempt failed" (`api/sockets.c++`).
 pub(super) fn of_socket(server: &Server, has_binding: bool, step: Step, text: &str) -> NodeError {
     let advice: &[&str] = match (step, server.node.needs_tls) {
         (Step::Connection | Step::Auth, _) if has_binding => &[CHECK_BINDING],
@@ -81,7 +81,8 @@ pub(super) fn of_auth(server: &Server, text: &str) -> NodeError {
         advice.push(OMIT_USER);
     }
 
-    // In protected mode, the rest of the reply is a long guide to turning that mode off.
+    // Shorten the error of Redis's protected mode: the rest of it is a long guide to turning that
+    // mode off.
     let text = text.split(" because protected").next().unwrap_or_default();
     let secrets = Vec::from_iter(server.node.secrets());
     let secrets = Vec::from_iter(secrets.iter().map(String::as_str));

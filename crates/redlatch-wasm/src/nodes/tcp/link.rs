@@ -26,8 +26,8 @@ use crate::nodes::{NodeError, Purpose, Value};
 /// connect too often.
 const LAST_BACKOFF: Duration = WORKER_MIN_PAUSE.saturating_mul(4);
 
-/// The minimum time allowed for all handshakes. They continue after a shorter command timeout, for
-/// the next attempt.
+/// The minimum time allowed for all handshakes. If a command times out sooner, the handshakes
+/// continue, so that the next attempt can use the connection.
 const HANDSHAKES: Duration = Duration::from_secs(6);
 const SELECT: &[u8] = b"*2\r\n$6\r\nSELECT\r\n";
 const UNEXPECTED: &str = "unexpected answer; check that the port is that of Redis";
@@ -36,8 +36,9 @@ const UNEXPECTED: &str = "unexpected answer; check that the port is that of Redi
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Takes {
     All,
-    /// A release follows a late acquire on the same connection, so that it cannot overtake the
-    /// acquire.
+    /// Only releases, because the link has *stalled*: a command timed out, and no reply arrived
+    /// meanwhile. A release uses the same connection as its late acquire, so that it cannot
+    /// overtake the acquire.
     Releases,
     Nothing,
 }
@@ -52,7 +53,8 @@ pub(super) struct Link {
     server: Rc<Server>,
     binding: Option<JsValue>,
     socket: Socket,
-    /// The step from which commands are written.
+    /// The first connection step in which commands may be written: `Auth` pipelines them behind the
+    /// authentication, and `Reply` holds them back until it has succeeded.
     writes_from: Step,
     step: Cell<Step>,
     takes: Cell<Takes>,
@@ -61,9 +63,10 @@ pub(super) struct Link {
     has_sent_acquire: Cell<bool>,
     /// The stalled links that this link replaced. Their acquires may still arrive.
     stalled: Vec<Weak<Self>>,
-    /// Whether this link stalled and was replaced, and so stays open for copies of releases.
+    /// Whether this link stalled and was replaced. It then stays open a while longer, so that
+    /// [`Self::copy_release`] can send releases behind its late acquires.
     awaits_copies: Cell<bool>,
-    /// The server's error for an authentication that had commands pipelined behind it.
+    /// The server's error if authentication failed while commands were pipelined behind it.
     refusal: OnceCell<NodeError>,
     /// The commands that await a reply.
     commands: RefCell<VecDeque<Command>>,
@@ -73,7 +76,8 @@ pub(super) struct Link {
     error: OnceCell<NodeError>,
     /// When the link failed to connect, or turned out to lead to the wrong server.
     failed_at: OnceCell<Duration>,
-    /// The reconnect backoff: how long the link stays in use after `failed_at`.
+    /// The reconnect backoff: how long after `failed_at` commands still go to this link, instead of
+    /// opening a new connection.
     backoff: Duration,
 }
 
@@ -89,7 +93,8 @@ impl Link {
             .map_err(|text| {
                 advice::of_socket(&server, binding.is_some(), Step::Connection, &text)
             })?;
-        // After a refused `SELECT`, a command would run in database 0.
+        // If the handshake selects a database, hold commands back until it has succeeded: after a
+        // refused `SELECT`, a pipelined command would run in database 0.
         let has_database = server.handshake().iter().any(|it| it.starts_with(SELECT));
         let awaits_auth = has_database || old.is_some_and(|it| it.next_awaits_auth());
 
@@ -125,8 +130,9 @@ impl Link {
 
     /// Returns `true` if the next link holds its commands back until it has authenticated.
     ///
-    /// After a skipped backoff, links do so until one succeeds. Otherwise each acquire would need a
-    /// release, which skips the backoff too.
+    /// That is the case if this link is replaced before its backoff has ended, and stays so until a
+    /// link connects successfully. Otherwise each new link would send an acquire, which needs a
+    /// release, and that release would skip the backoff again.
     fn next_awaits_auth(&self) -> bool {
         let Some(failed_at) = self.failed_at.get() else { return false };
         steady() < *failed_at + self.backoff || self.writes_from == Step::Reply
@@ -139,8 +145,9 @@ impl Link {
     }
 
     pub(super) fn takes(&self, purpose: Purpose, timeout: Duration) -> bool {
-        // The end of a wait shortens the timeout of its last attempt. During a long backoff, that
-        // attempt would fail although the node has recovered.
+        // Cap the backoff at `LAST_BACKOFF` for the last attempt of a wait, which is recognized by
+        // its shortened timeout. During a long backoff, that attempt would fail although the node
+        // has recovered.
         let is_unreachable = self.error.get().is_some() && self.refusal.get().is_none();
         let is_last_chance = purpose == Purpose::Acquire && timeout < WORKER_HANDSHAKES;
         let max_backoff =
@@ -151,7 +158,9 @@ impl Link {
 
         let is_authenticated = self.step.get() == Step::Reply && self.refusal.get().is_none();
         if self.failed_at.get().is_some() && !is_authenticated {
-            // An acquire may have run, so its release does not wait for the backoff to end.
+            // Keep the failed link during its backoff, except for a release after the connection
+            // has ended. An acquire may have run on this link, so its release gets a new connection
+            // immediately.
             let is_needed = purpose == Purpose::Release && self.has_sent_acquire.get();
             let has_ended = self.error.get().is_some() || self.socket.is_stale();
             return !(is_needed && has_ended);
@@ -164,8 +173,8 @@ impl Link {
         }
     }
 
-    /// Closes the connection once its commands have completed. Returns the stalled links for its
-    /// successor.
+    /// Stops accepting commands, and closes the connection once its pending commands have
+    /// completed. Returns the stalled links that the replacement link has to copy releases to.
     fn retire(self: &Rc<Self>) -> Vec<Weak<Self>> {
         let mut stalled = self.stalled.clone();
         stalled.retain(|link| link.strong_count() > 0);
@@ -178,7 +187,8 @@ impl Link {
         stalled
     }
 
-    /// Writes a release behind the acquires of the stalled links.
+    /// Also sends a release on each stalled link, so that it runs after any acquire that is still
+    /// pending there.
     pub(super) fn copy_release(&self, args: &[Vec<u8>]) {
         for link in self.stalled.iter().filter_map(Weak::upgrade).filter(|it| it.is_served.get()) {
             let (bytes, caller) = (encode(args), oneshot::channel().0);
@@ -220,7 +230,8 @@ impl Link {
             return reply;
         }
 
-        // Handshakes that outlast a short timeout do not mean that the connection has stalled.
+        // Count the link as stalled only if the command was written immediately, and no reply has
+        // arrived since. Handshakes that outlast a short timeout are not a stall.
         let is_stalled = is_ready && self.replies.get() == replies_before;
         if is_stalled && self.takes.get() != Takes::Nothing {
             let awaits_release = purpose != Purpose::Release || self.has_acquirer();
@@ -230,7 +241,7 @@ impl Link {
         Err(self.timeout_error(timeout))
     }
 
-    /// Runs until all commands have completed.
+    /// Connects if necessary, and reads replies until all commands have completed.
     async fn serve(self: Rc<Self>, open_timeout: Duration) {
         if let Err(error) = self.run_commands(open_timeout).await {
             let error = self.error.get_or_init(|| self.refusal.get().cloned().unwrap_or(error));
@@ -254,9 +265,9 @@ impl Link {
             opened.unwrap_or_else(|| Err(self.timeout_error(open_timeout)))?;
         }
 
-        // This read has no timeout, and continues after failed authentication, so that a release
-        // can follow its acquire: a server whose default user needs no password runs commands after
-        // a wrong password.
+        // Read the replies to the authentication, without a timeout. Keep the connection even if
+        // authentication failed, so that a release can follow its acquire: a server whose default
+        // user needs no password still runs commands after a wrong password.
         if self.step.get() == Step::Auth {
             if let Some(refusal) = self.read_refusal().await? {
                 self.refusal.get_or_init(|| refusal);
@@ -286,7 +297,8 @@ impl Link {
 
         let mut handshake = self.server.handshake().concat();
         if handshake.is_empty() {
-            // The reply to `PING` distinguishes a missing password from other errors.
+            // Without credentials, send `PING` as the handshake: its reply distinguishes a missing
+            // password from other errors.
             handshake = encode(&[b"PING".into()]);
         }
         if self.is_writable() {
@@ -345,8 +357,8 @@ impl Link {
         }
     }
 
-    /// After failed authentication, only a release may succeed, or learn that its script is
-    /// missing.
+    /// Converts a reply into the command's result. After failed authentication, every command gets
+    /// the authentication error, except for a release that succeeded or got `NOSCRIPT`.
     fn reply_of(&self, purpose: Purpose, frame: Frame) -> Result<Value, NodeError> {
         let has_failed = matches!(&frame, Frame::Error(text) if !text.starts_with("NOSCRIPT"));
         match self.refusal.get() {

@@ -79,8 +79,8 @@ impl Tcp {
         let link = self.link(&invocation, purpose, timeout)?;
         let reply = link.send(purpose, &command, timeout).await;
 
-        // Send the copy only after the reply: a release that ran after its copy would report a lost
-        // lock.
+        // Copy a release to the stalled links only after its reply has arrived. If the copy ran
+        // first, the original would find no key, and report a lost lock.
         let lacks_script = reply.as_ref().is_err_and(|it| it.text.starts_with("NOSCRIPT"));
         if purpose == Purpose::Release && !lacks_script {
             link.copy_release(&command);
@@ -171,7 +171,8 @@ impl Node for Tcp {
         if self.binding.as_ref().is_some_and(|it| !get(it, "connect").is_function()) {
             return Err("the binding has no method `connect`; pass a VPC or service binding");
         }
-        // A binding that ignored the request for TLS would send the password in the clear.
+        // Reject TLS with a binding: a binding that ignored the request for TLS would send the
+        // password in the clear.
         if self.binding.is_some() && node.needs_tls {
             return Err("a binding carries only plain TCP; use redis:// and a port without TLS");
         }

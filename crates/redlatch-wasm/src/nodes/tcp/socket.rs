@@ -1,8 +1,8 @@
 //! One socket of a Worker.
 //!
-//! When Cloudflare ends an invocation, its futures are never dropped: see `invocation.rs`. So an
-//! idle socket has no future, which would leak with each request. JavaScript alone waits for the
-//! socket's end, and closes it.
+//! No Rust future waits on an idle socket, because it would leak with each request: when Cloudflare
+//! ends an invocation, its futures are never dropped (see `invocation.rs`). Instead, JavaScript
+//! callbacks watch for the end of the connection, and close the socket.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
@@ -67,9 +67,9 @@ impl Socket {
     ) -> Result<Self, String> {
         let handle = if let Some(binding) = binding {
             let connect = get(binding, "connect").unchecked_into::<Function>();
-            // On an RPC stub of workerd 1.20260426, any name is a remote method
-            // (`JSG_WILDCARD_PROPERTY` in `api/worker-rpc.h`). So `connect.call(…)` would ask the
-            // remote object for `call`.
+            // Call `connect` with `Reflect::apply`. On an RPC stub of workerd 1.20260426, any name
+            // is a remote method (`JSG_WILDCARD_PROPERTY` in `api/worker-rpc.h`). So
+            // `connect.call(…)` would ask the remote object for `call`.
             Reflect::apply(&connect, binding, &Array::of1(&address.into()))
         } else {
             let options = Object::new();
@@ -107,7 +107,8 @@ impl Socket {
     pub(super) fn write(&self, bytes: &[u8]) {
         let Some((_, writer)) = self.streams.get() else { return };
 
-        // If a connection cannot be written to, reading fails too, and reports the error.
+        // Ignore the result of the write, with a JavaScript callback that has no effect. If a
+        // connection cannot be written to, reading fails too, and reports the error.
         let ignore = method(&Array::new(), "push");
         if let Ok(written) = writer.write(&bytes.into()) {
             written.then(&ignore, &ignore);
