@@ -14,12 +14,14 @@ use crate::clock::TrueTime;
 use crate::dice::{fate, mix};
 use crate::invariant::Invariant;
 
-/// Separates the random numbers of nonces from the others of the same seed.
+/// The `stream` for drawing nonces, which keeps them independent of the seed's other random
+/// numbers.
 const NONCE_STREAM: u64 = 0x700E;
 /// Selects the attempt's number from `Token::attempt`, whose top bits mark a reader's token.
 const ATTEMPT_MASK: u32 = 0x0FFF_FFFF;
 
-// In the hash, a process is one byte: its kind in the two highest bits, and its number below them.
+// The hash encodes a process as one byte: its kind in the two highest bits, and its number in the
+// remaining bits.
 const NODE: u64 = 64;
 const RESOURCE: u64 = 128;
 const HARNESS: u64 = 255;
@@ -252,7 +254,7 @@ pub enum What {
         /// The new fence number.
         fence: u64,
     },
-    /// A node notifies a waiter, for which it reserves the key.
+    /// A node reserved the key for a waiter, and sent that waiter a notification.
     Calls {
         /// The waiter's token.
         token: TokenName,
@@ -498,8 +500,8 @@ const fn add_event(hash: u64, time: TrueTime, process: Process, what: &What) -> 
     };
     let Encoded { header, payload } = encode(what);
 
-    // Multiplying spreads bits only upwards, so the rotations bring high bits back down. The
-    // process goes into the payload's top byte.
+    // Rotate after multiplying: a multiplication spreads bits only upwards, and the rotation brings
+    // the high bits back down. The process goes into the payload's top byte.
     let mixed_header = (hash ^ header).wrapping_mul(MULTIPLIERS[0]).rotate_left(29);
     let mixed_payload = (payload ^ (process_byte << 56)).wrapping_mul(MULTIPLIERS[1]);
     (mixed_header ^ mixed_payload ^ time).wrapping_mul(MULTIPLIERS[2]).rotate_left(31)
@@ -507,7 +509,7 @@ const fn add_event(hash: u64, time: TrueTime, process: Process, what: &What) -> 
 
 /// Encodes an event. Fields may overlap or lose high bits, which only weakens the hash a little.
 ///
-/// Callers know the variant, so inlining reduces this match to one arm.
+/// Always inlined: callers know the variant, so the match reduces to one arm.
 #[inline(always)]
 const fn encode(what: &What) -> Encoded {
     match *what {

@@ -46,8 +46,8 @@ macro_rules! invariants {
                 }
             }
 
-            /// Returns the invariant's assumptions, besides unique tokens, atomic nodes and one
-            /// list of nodes.
+            /// Returns the invariant's assumptions. Unique tokens, atomic nodes and a single list
+            /// of nodes are always assumed, and are not listed.
             #[must_use]
             pub const fn needs(self) -> &'static [Assumption] {
                 match self {
@@ -58,8 +58,8 @@ macro_rules! invariants {
     };
 }
 
-// This list is closed: programs can match on the enum without a wildcard, so another entry would
-// break them. The order is that of the numbers I1, I2 and so on.
+// Do not add to this list: programs can match on the enum without a wildcard, so a new entry would
+// break them. The entries are in the order of their numbers: I1, I2 and so on.
 invariants! {
     /// I1: each client that believes that it holds the lock is backed, now, by a majority of nodes
     /// that no other client can lock: they have its token in the key, or may not vote.
@@ -142,10 +142,11 @@ invariants! {
 pub enum Assumption {
     /// A node keeps the keys that it acknowledged, or does not vote until they expire.
     Retain,
-    /// Clocks run at rates within the lock's allowance and do not jump to its disadvantage.
+    /// Clocks drift no more than the lock allows for, and never jump in a direction that endangers
+    /// a lease.
     Rate,
-    /// Nodes keep fence numbers until their clocks have passed them, or do not vote until the
-    /// clocks of all nodes have.
+    /// Each node keeps its fence number until its clock has passed that number. A node that loses
+    /// the number does not vote until the clocks of all nodes have passed it.
     OrderedFences,
     /// Nodes keep fence numbers for longer than any lease.
     DurableFences,

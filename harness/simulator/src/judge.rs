@@ -57,7 +57,7 @@ pub struct Tolerance {
     pub overlap: Duration,
 }
 
-/// A client that has not given the lock up. Its lease may have expired.
+/// A client that has not given up the lock. Its lease may have expired.
 struct Holder {
     client: usize,
     fence: Option<u64>,
@@ -117,8 +117,9 @@ impl Lock {
         let mut broken = Vec::new();
 
         if let Some(fence) = fence {
-            // A grant that really came first may be recorded up to `delay` after this grant. So
-            // this grant only counts against other grants once `delay` has passed.
+            // Date this grant `delay` into the future, so that it only counts against other grants
+            // from then on. A grant that really came first may be recorded up to `delay` after this
+            // one.
             let at = now + self.tolerance.delay;
             let grant = Grant { at, client, fence, is_shared: false };
             broken.extend(self.judge_fence(now, &grant, is_lease_valid));
@@ -167,8 +168,8 @@ impl Lock {
         fence: Option<u64>,
         lease: Lease,
     ) -> Option<Broken> {
-        // A lease may query a live client, so time passes between two calls. Read the older lease
-        // first: if the new lease is still valid afterwards, both were valid at the same time.
+        // Read the older lease first. A lease may query a live client, so time passes between the
+        // two calls. If the new lease is still valid afterwards, both were valid at the same time.
         let overlaps = self.holders.iter().map(|other| {
             let other_remaining = (other.lease)(now);
             Overlap { holder: other.client, duration: other_remaining.min(lease(now)) }
@@ -344,7 +345,7 @@ pub(crate) struct Fences {
     writers: BTreeMap<u64, Grant>,
     /// The first reader that was granted each fence.
     readers: BTreeMap<u64, Grant>,
-    /// Lets `largest_before` avoid a scan of all grants.
+    /// The running maximum of the fences, which lets `largest_before` avoid a scan of all grants.
     largest: RunningMax,
 }
 
@@ -364,13 +365,13 @@ impl Fences {
         self.largest.update(grant);
     }
 
-    /// Returns the grant with the largest fence among those before `time`.
+    /// Returns the grant with the largest fence among the grants before `time`.
     pub(crate) fn largest_before(&self, time: Duration) -> Option<Grant> {
         self.largest.before(time)
     }
 
-    /// Forgets the grants before `time`, except the largest. A repeat of a forgotten fence is still
-    /// caught, as out of order.
+    /// Forgets the grants before `time`, except the one with the largest fence. If a forgotten
+    /// fence is granted again, the order checks still catch it.
     fn forget_before(&mut self, time: Duration) {
         let Some(largest) = self.largest_before(time) else { return };
         let is_obsolete = |grant: &Grant| grant.at < time && grant.fence < largest.fence;
@@ -398,7 +399,8 @@ impl Fences {
         Some(self.violation(Invariant::FenceOrder, new, &floor, "before that was asked for"))
     }
 
-    /// Checks that the new holder has a larger fence than its rivals before `cutoff` (I5).
+    /// Checks that the new holder's fence exceeds the fences that its rivals were granted before
+    /// `cutoff` (I5).
     pub(crate) fn judge_holder(&self, new: &Grant, cutoff: Duration) -> Option<Broken> {
         let rival = self.largest_rival(new.is_shared, cutoff)?;
         if new.may_follow(&rival) {
@@ -407,8 +409,8 @@ impl Fences {
         Some(self.violation(Invariant::HoldOrder, new, &rival, "before"))
     }
 
-    /// Returns the rival grant before `cutoff` with the largest fence. The rivals of a reader
-    /// (`is_shared`) are the writers, and a writer's rivals are all clients.
+    /// Returns the grant with the largest fence that a rival received before `cutoff`. The rivals
+    /// of a reader (`is_shared`) are the writers, and a writer's rivals are all clients.
     pub(crate) fn largest_rival(&self, is_shared: bool, cutoff: Duration) -> Option<Grant> {
         if is_shared {
             self.writers.values().rfind(|writer| writer.at < cutoff).copied()
@@ -489,7 +491,8 @@ impl Resource {
         self.accepts(fence).then_some(self.value)
     }
 
-    /// Writes a new value, which is based on the earlier value `read`.
+    /// Writes a new value. `read` is the value that the client read earlier, on which the write is
+    /// based.
     pub fn write(&mut self, fence: Option<u64>, read: u64) -> Access {
         if !self.accepts(fence) {
             return Access::Rejected;

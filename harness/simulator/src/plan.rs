@@ -36,7 +36,8 @@ pub use strategy::{PlanTree, Plans, Shrinker, plans};
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub const VERSION: u32 = 1;
 
-/// The assumptions that a plan's faults may break, which decide the invariants to check.
+/// Determines which assumptions a plan's faults may break, and therefore which invariants are
+/// checked.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
@@ -98,7 +99,7 @@ pub struct Plan {
     /// The seed of every random choice; in JSON a hexadecimal string.
     #[serde(serialize_with = "to_hex", deserialize_with = "from_hex")]
     pub seed: u64,
-    /// The profile, which decides the invariants.
+    /// The profile, which decides which invariants are checked.
     pub profile: Profile,
     /// The parameters of the world.
     pub shape: Shape,

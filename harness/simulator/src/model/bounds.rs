@@ -119,14 +119,14 @@ pub struct Reductions {
     pub nodes: bool,
     /// Clients are interchangeable.
     pub clients: bool,
-    /// A reply without a visible effect is delivered together with the next reply that has a
-    /// visible effect.
+    /// Replies without a visible effect get no step of their own. They are delivered together with
+    /// the next reply that has a visible effect.
     pub lazy: bool,
     /// The model discards the state of a client that has no acquires left and no lease. Only its
     /// pending requests remain.
     pub retire: bool,
-    /// A request that can change no node, and whose reply can change no client, is dropped; so is a
-    /// rejection that the lock ignores.
+    /// The model drops no-op requests, which can change neither a node nor, through their reply, a
+    /// client. It also drops rejections that the lock ignores.
     pub dead: bool,
 }
 
@@ -153,7 +153,8 @@ pub const MODELLED: [Invariant; 8] = [
     Invariant::FenceOrder,
     Invariant::HoldOrder,
     Invariant::NoGhost,
-    // Only the part that needs no time: nodes never reject a client that has no rivals.
+    // The model checks only the untimed part of `Progress`: nodes never reject a client that has no
+    // rivals.
     Invariant::Progress,
     Invariant::Termination,
 ];
@@ -271,7 +272,8 @@ impl Bounds {
         }
 
         let tries = NonZeroU32::new(self.tries[client].into()).ok_or(BoundsError::Empty)?;
-        // The search itself varies clocks and the start of a retry, so drift and delays are zero.
+        // Set drift and retry delays to zero: the search itself varies the clocks and the start of
+        // a retry.
         let drift = Drift::from_ppm(0).ok_or(BoundsError::Empty)?;
         let retry = Retry::attempts(tries)
             .with_free_attempts(0)

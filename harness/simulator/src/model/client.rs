@@ -39,7 +39,7 @@ pub(crate) struct Setup<Client> {
     /// Whether each client may poll for its turn instead of listening for a notification. Only a
     /// client that retries has that choice.
     may_poll: [bool; MAX_CLIENTS],
-    /// The age in nanoseconds from which all instants count as equal.
+    /// The maximum age of an instant, in nanoseconds. All older instants count as equal.
     max_age: u64,
     pub(crate) reductions: Reductions,
 }
@@ -202,8 +202,9 @@ impl<Client: ModelClient> Setup<Client> {
             cancels: bounds.cancels,
             queues: bounds.queues,
             may_poll: bounds.tries.map(|tries| bounds.queues && tries > 1),
-            // Everything older than the ttl has expired, so all older ages count as equal. These
-            // ages differ only in the elapsed time that the lock adds to a later proposal.
+            // Merge all instants that are older than the ttl, since everything that old has
+            // expired. Their exact age only affects the elapsed time that the lock adds to a later
+            // proposal.
             max_age: (u64::from(bounds.validity_ticks) + MARGIN_MS + 1) * TICK_NANOS,
             reductions: bounds.reductions,
         })
@@ -330,7 +331,7 @@ impl<Client: ModelClient> ClientState<Client> {
         }
     }
 
-    /// Returns the client with `reply` in flight for the request at `index`.
+    /// Returns the client's state once the request at `index` has a `reply` in flight.
     pub(crate) fn with_reply(
         &self,
         setup: &Setup<Client>,
@@ -489,14 +490,15 @@ impl<Client: ModelClient> ClientState<Client> {
         next.now += TICK_NANOS;
         let is_due = self.lock.wake_at().is_some_and(|deadline| deadline.as_nanos() <= next.now);
 
-        // The search also tries each later start of a retry, so that timer may always be late.
+        // The timer of a retry may always be late, so that the search tries every later start of
+        // the retry too.
         let may_be_late = setup.time == Time::TimedLate || self.app.stage == Stage::BetweenAttempts;
         let effects = if is_due && may_be_late {
             // The timer stays due, and `Action::Timer` can fire it at any later step.
             Effects::default()
         } else {
-            // A lock tolerates a spurious timeout. The timeout updates the lock's own clock, so
-            // that states do not differ by the time of their last input.
+            // Send a timeout even if none is due, which a lock tolerates. It updates the lock's own
+            // clock, so that states do not differ by the time of their last input.
             next.handle_input(Input::Timeout)
         };
 
@@ -609,8 +611,8 @@ impl<Client: ModelClient> ClientState<Client> {
         self.drop_replies_to(|_| true);
     }
 
-    /// Drops the replies to releases. They matter only if the client will acquire again, or if the
-    /// release has a `position`, with which it also joins a queue.
+    /// Drops the replies to releases, unless they matter. They matter if the client will acquire
+    /// again, or if the release has a `position` and therefore also joins a queue.
     fn drop_release_replies(&mut self) {
         if self.app.acquires_left == 0 {
             self.drop_replies_to(|op| matches!(op, Op::Release { position: None, .. }));
@@ -629,11 +631,12 @@ impl<Client: ModelClient> ClientState<Client> {
         }
     }
 
-    /// Drops the rejections and errors that the lock ignores now, because it will always ignore
-    /// them.
+    /// Drops the rejections and errors that the lock would ignore now. The lock would also ignore
+    /// them at any later time.
     fn drop_ignored_replies(&mut self) {
         let now = Instant::from_nanos(self.now);
-        // A timer that is due would fire in the trials below, and could hide a reply's effect.
+        // Skip this if a timer is due: it would fire in the trials below, and could hide a reply's
+        // effect.
         if self.lock.wake_at().is_some_and(|at| at <= now) {
             return;
         }
@@ -647,7 +650,7 @@ impl<Client: ModelClient> ClientState<Client> {
         self.drop_messages(|message| match message.reply {
             // This is still a request.
             None => false,
-            // The lock may have to undo an acceptance later.
+            // Keep acceptances: the lock may have to undo one later.
             Some(Reply::Accepted { .. }) => false,
             // Try the reply on a copy of the lock, and drop it if nothing happens.
             Some(reply) => {
@@ -665,8 +668,8 @@ impl<Client: ModelClient> ClientState<Client> {
 
     /// Returns the nodes to which the client has prunable requests, but no pending acquire.
     ///
-    /// Without an acquire, the client's key cannot appear on these nodes. So the caller may drop
-    /// the requests if the node has neither that key nor waiters.
+    /// Without a pending acquire, the client's key cannot appear on such a node. So the caller may
+    /// drop the requests if the node has no waiters and does not already have the client's key.
     pub(crate) fn prunable_nodes(&self) -> NodeSet {
         let is_acquire = |message: &Message| matches!(message.op, Op::Acquire { .. });
         self.nodes_with_request(is_prunable).minus(self.nodes_with_request(is_acquire))
@@ -704,7 +707,8 @@ impl<Client: ModelClient> ClientState<Client> {
 
         self.app.hash(&mut canonical);
         self.lock.hash(&mut canonical);
-        // Clients with different proposals are not interchangeable until they have retired.
+        // Include the proposal: clients with different proposals are not interchangeable until they
+        // have retired.
         if let Some(proposals) = setup.proposals
             && self.app.stage != Stage::Retired
         {
@@ -731,7 +735,8 @@ pub(crate) struct ActionResult<Client> {
     pub(crate) effects: Effects,
 }
 
-/// Returns `true` if a message may be dropped (*pruned*) once it would be a no-op on its node.
+/// Returns `true` if a message may be dropped (*pruned*) when executing it would not change its
+/// node.
 const fn is_prunable(message: &Message) -> bool {
     // A release with a position joins a queue, which changes even an empty node.
     if matches!(message.op, Op::Release { position: Some(_), .. }) {

@@ -11,9 +11,9 @@
 //! - An array of 16 bytes is a nonce. It is recorded with its client renamed.
 //! - An array of 16 wider numbers is a *table* of nodes. Each node's list gets that node's entry.
 //!
-//! A method of the core could not replace this, because `ModelClient` promises that a wrapper with
-//! additional fields only needs `Hash`. The tests of this module fail if the dissector misreads a
-//! field.
+//! This cannot be a method in the core instead, because `ModelClient` promises that a wrapper with
+//! additional fields only needs to implement `Hash`. The tests of this module fail if the dissector
+//! misreads a field.
 
 use std::hash::{Hash, Hasher};
 
@@ -26,9 +26,11 @@ const TABLE_LEN: usize = redlatch_core::MAX_NODES;
 /// table, so only the size of the entries distinguishes the two.
 const NONCE_BYTES: usize = TABLE_LEN;
 const WORD_BYTES: usize = size_of::<u64>();
-/// The start of a client's clock. Only instants and `u64::MAX` are this large.
+/// The initial reading of a client's clock. It is so large that any number of this size is an
+/// instant or `u64::MAX`.
 pub(crate) const CLIENT_EPOCH: u64 = 1 << 60;
-/// The start of a node's wall clock. Only instants are this large, because fences stay small.
+/// The initial reading of a node's wall clock. Any number of this size is an instant, because
+/// fences stay small in a model.
 pub(crate) const NODE_EPOCH: u64 = 1 << 44;
 
 /// The parameters for recognizing instants and making them relative to now.
@@ -50,8 +52,8 @@ impl TimeFrame {
             return number;
         }
 
-        // Now maps to `epoch`, so that a relative instant never equals a counter. `now + 3` becomes
-        // `epoch + 3`, and `now - 3` becomes `epoch - 3`.
+        // Map `now` to `epoch`, so that a relative instant never equals a counter. `now + 3`
+        // becomes `epoch + 3`, and `now - 3` becomes `epoch - 3`.
         if number >= self.now {
             self.epoch + (number - self.now)
         } else {
@@ -63,12 +65,12 @@ impl TimeFrame {
 
 /// The meaning of the next write, given the previous writes.
 ///
-/// `Hash` writes the length of an array, and then its entries: in one piece if they are plain
-/// integers, and else one by one.
+/// `Hash` writes the length of an array, and then its entries. Plain integers are written in a
+/// single call, and other entries one by one.
 #[derive(Clone, Copy, Debug)]
 enum Expected {
     AnyField,
-    /// The previous write was the length 16.
+    /// The previous write was the array length 16, so a table or a nonce follows.
     TableOrNonce,
     /// A table is arriving one entry at a time, and the entry for `node` is next.
     TableEntry {
@@ -80,7 +82,8 @@ enum Expected {
 #[derive(Clone, Debug)]
 pub(crate) struct Dissector {
     frame: TimeFrame,
-    /// The new name of each client, by the first byte of its nonce.
+    /// Renumbers the clients: a nonce whose first byte is the client number `c` is recorded with
+    /// `client_names[c]` in that byte.
     client_names: [u8; MAX_CLIENTS],
     /// Whether to skip single bytes, which are node ids.
     skips_node_ids: bool,
@@ -134,7 +137,7 @@ impl Dissector {
             if is_last { Expected::AnyField } else { Expected::TableEntry { node: node + 1 } };
     }
 
-    /// Records a nonce, with the new name of its client.
+    /// Records a nonce, with its client's number replaced according to `client_names`.
     fn push_nonce(&mut self, bytes: &[u8]) {
         let mut nonce = [0; NONCE_BYTES];
         nonce.copy_from_slice(bytes);
@@ -147,7 +150,8 @@ impl Dissector {
     }
 
     fn push_scalar(&mut self, word: u64) {
-        // If a table holds anything but `u64`s, the rest of it is recorded as scalars.
+        // Stop expecting table entries. If a table holds anything but `u64`s, the rest of it is
+        // recorded as scalars.
         self.expected = Expected::AnyField;
         self.scalars.push(word);
     }
@@ -255,7 +259,8 @@ mod tests {
     /// An arbitrary difference between the clocks of twins.
     const CLOCK_SHIFT_NANOS: u64 = 77;
 
-    /// A lock whose nodes are rotated, whose client is renamed and whose clock is moved by `shift`.
+    /// A lock whose nodes are rotated by `shift`. Its client's number and its clock's offset also
+    /// depend on `shift`.
     struct Twin {
         shift: usize,
         now: u64,
@@ -354,7 +359,8 @@ mod tests {
                 }
 
                 let state = (original.lock, original.pending.clone(), field(step));
-                // Locks at different times may rightly share a form, so the key includes the time.
+                // Include the time in the key: locks at different times may legitimately share a
+                // form.
                 let first_with_form =
                     seen.entry((original.now, form)).or_insert_with(|| state.clone());
                 if *first_with_form != state {
@@ -374,12 +380,12 @@ mod tests {
     fn a_field_that_only_looks_like_nodes_or_an_instant_is_noticed() {
         // Any 16-bit number is taken for a set of nodes.
         assert!(check(|step| step as u16).is_err_and(|why| why.starts_with("not symmetric")));
-        // Its high bits are lost, because a model has no nodes with these numbers.
+        // The high bits of such a number are lost, because a model has no nodes with those indices.
         assert!(
             check(|step| (step as u16) << 8).is_err_and(|why| why.starts_with("not told apart"))
         );
 
-        // These are taken for a table of nodes, and for an instant.
+        // An array of 16 numbers is taken for a table of nodes, and a huge number for an instant.
         assert!(check(|step| [step % 2, 0, 0, 0].repeat(4).try_into().unwrap_or([0; 16])).is_err());
         assert!(check(|_| CLIENT_EPOCH).is_err());
     }

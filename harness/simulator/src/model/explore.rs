@@ -284,7 +284,8 @@ impl Worker {
         self.transitions += self.successors.len() as u64;
 
         for to in self.successors.drain(..) {
-            // The comparison only saves a lookup, for steps that change nothing.
+            // Comparing the fingerprints first is only an optimization: it saves a lookup for steps
+            // that change nothing.
             let is_new = to.fingerprint != from.fingerprint
                 && visited.insert(to.fingerprint, from.fingerprint);
             let violated = match to.violated {
@@ -296,7 +297,7 @@ impl Worker {
             };
 
             if let Some(invariant) = violated {
-                // Keep the violation that sorts first, whichever was discovered first.
+                // Keep the violation that sorts first, regardless of the order of discovery.
                 let step = ViolatingStep { invariant, from: from.fingerprint, to: to.fingerprint };
                 if self.violating_step.is_none_or(|kept| step < kept) {
                     self.violating_step = Some(step);

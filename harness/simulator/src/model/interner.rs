@@ -13,7 +13,7 @@ use rustc_hash::FxBuildHasher;
 
 /// Enough shards that a few dozen threads rarely contend.
 const SHARDS: usize = 64;
-/// The number of low hash bits that shard selection skips, because the shard's map uses them.
+/// Shard selection skips this many low bits of the hash, because the shard's own map uses them.
 const SHARD_SHIFT: u32 = 7;
 /// The number of slots in the first segment of the arena. Each further segment doubles in size.
 const FIRST_SEGMENT_LEN: usize = 1 << 10;

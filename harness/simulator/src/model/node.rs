@@ -16,7 +16,7 @@ pub(crate) const LISTENER_POSITION: QueuePosition = QueuePosition::since_millis(
 /// after any command.
 pub(crate) const POLLER_POSITION: QueuePosition = LISTENER_POSITION.of(Waiting::Polls(0));
 
-/// A maximum age that no instant reaches, so that a node's instants are never merged.
+/// A `max_age` so large that a node's instants are never merged for being old.
 const UNLIMITED_AGE: u64 = u64::MAX / 2;
 /// A client outside the model, which held the lock before the search begins.
 pub(crate) const FOREIGN_CLIENT: u8 = u8::MAX;
@@ -65,8 +65,9 @@ impl<Node: ModelNode> NodeState<Node> {
     pub(crate) fn new(cell: Node, fence: u64, waiters: &[Nonce]) -> Self {
         let mut node = Self { cell, clock: NODE_EPOCH, quarantine: 0 };
 
-        // Only a request can set the fence number, so an earlier holder proposes `fence`, and then
-        // loses its key. A `fence` of 0 is not a valid proposal, and leaves the node unchanged.
+        // Only a request can set the fence number, so simulate an earlier holder: acquire with
+        // `fence` as the proposal, and then drop the key. A `fence` of 0 is not a valid proposal,
+        // and leaves the node unchanged.
         if let Ok(proposal) = Proposal::from_unix_micros(fence)
             && let Ok(ttl) = Ttl::from_millis(1)
         {
@@ -76,8 +77,8 @@ impl<Node: ModelNode> NodeState<Node> {
             node.cell.drop_key();
         }
 
-        // A client joins a queue by a release that carries a position. Skipping all notifications
-        // keeps that release from reserving the free key.
+        // Queue each waiter by sending a release that carries a position. Skip all notifications,
+        // so that the release does not reserve the free key.
         for nonce in waiters {
             let join_queue =
                 Op::Release { token: reservation(nonce), position: Some(LISTENER_POSITION) };
@@ -114,7 +115,8 @@ impl<Node: ModelNode> NodeState<Node> {
     pub(crate) fn apply(&self, op: &Op, subscriber: Subscriber) -> Option<(Self, Reply)> {
         let mut next = *self;
         if self.is_quarantined() && matches!(op, Op::Acquire { .. }) {
-            // The node notifies no waiter. `remaining` is arbitrary: the model retries at any time.
+            // A quarantined node notifies no waiter. The value of `remaining` is arbitrary, because
+            // the model retries at any time.
             let reply = Reply::Quarantined { remaining: Duration::from_millis(TICK_MS) };
             return if subscriber == Subscriber::Absent { Some((next, reply)) } else { None };
         }
@@ -126,7 +128,8 @@ impl<Node: ModelNode> NodeState<Node> {
             if is_subscribed { Notified::Delivered } else { Notified::Skipped }
         };
         let reply = match next.cell.apply(self.clock, &request(op), &mut notify) {
-            // The key's remaining ttl does not matter, because the model retries at any time.
+            // Discard the key's remaining ttl. It does not matter, because the model retries at any
+            // time.
             Reply::Rejected { fence, .. } => Reply::Rejected { remaining: None, fence },
             reply @ (Reply::Accepted { .. } | Reply::Unknown | Reply::Quarantined { .. }) => reply,
         };
@@ -138,8 +141,8 @@ impl<Node: ModelNode> NodeState<Node> {
     }
 
     fn key_status(&self) -> KeyStatus {
-        // The worst clock uses up the whole margin for drift. Redis keeps a key through its last
-        // millisecond, hence the 1.
+        // Assume the worst clock, which uses up the whole margin for drift. Add 1 because Redis
+        // keeps a key through its last millisecond.
         let fastest_clock = self.clock + MARGIN_MS + 1;
         match self.owner() {
             None => KeyStatus::Absent,
@@ -157,7 +160,7 @@ impl<Node: ModelNode> NodeState<Node> {
             FOR_GOOD => FOR_GOOD,
             ticks => ticks.saturating_sub(1),
         };
-        // The clock stops short of the key's expiry, so that only `expired` removes the key.
+        // Stop the clock before the key's expiry time, so that only `expired` removes the key.
         if self.key_status() == KeyStatus::Guaranteed {
             next.clock += TICK_MS;
         }

@@ -138,8 +138,8 @@ fn two_waiters() -> Bounds {
 /// Returns a model of one client on one node, to check cleanup: the client is never rejected, every
 /// operation terminates, and no failed attempt leaves a key.
 ///
-/// These checks rule out the reductions that drop messages, and without those reductions, a model
-/// of two nodes has too many states.
+/// The model has only one node because these checks are incompatible with the reductions that drop
+/// messages. Without those reductions, two nodes give too many states.
 fn cleanup() -> Bounds {
     let reductions = Reductions { nodes: true, lazy: true, ..Reductions::NONE };
     Bounds {

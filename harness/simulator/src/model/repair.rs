@@ -123,7 +123,8 @@ struct State {
     tenure: Tenure,
     crashes_left: u8,
     late_left: u8,
-    /// The nodes that a planted bug has repaired since the latest renewal began.
+    /// The nodes that a planted bug has repaired without a probation, since the latest renewal
+    /// began.
     repaired_secretly: NodeSet,
 }
 
@@ -133,7 +134,8 @@ struct Message {
     id: CommandId,
     op: Op,
     reply: Option<Reply>,
-    /// Whether the message outlasts the current tick.
+    /// Whether the message survives the current tick. All other messages are lost when the tick
+    /// ends.
     is_late: bool,
 }
 
@@ -144,7 +146,8 @@ enum Opponent {
     Holding {
         until: u8,
     },
-    /// The revoker is in a pass over the nodes that it reaches.
+    /// The revoker is visiting the nodes that it can reach. `seen` are the nodes visited in this
+    /// pass.
     Revoking {
         reached: NodeSet,
         seen: NodeSet,
@@ -165,8 +168,8 @@ enum Tenure {
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// The holder receives the reply to a message. The node first runs the message, unless it
-    /// already has.
+    /// The holder receives the reply to the message at this index. If the node has not executed the
+    /// message yet, it does so first.
     Deliver(usize),
     /// A node runs a message, and its reply is late.
     Execute(usize),
@@ -413,7 +416,8 @@ impl Search<'_> {
     /// extension.
     fn drain(&mut self, state: &mut State) -> Result<bool, Invariant> {
         if state.lock.lease().is_none() {
-            // Releases are omitted, so that only the repairs in flight can still change a node.
+            // The lease is over. Reset the lock without sending releases, and keep only the repairs
+            // in flight, which can still change a node.
             state.lock = Lock::new(self.config);
             state.messages.retain(|message| message.op.is_repair() && message.reply.is_none());
             return Ok(false);
@@ -444,8 +448,9 @@ impl Search<'_> {
                 }
             }
 
-            // Probation begins when the lock emits the repair, so a planted bug polls the repair
-            // only from the fork. The lock then offers the same repair again after each input.
+            // To skip the probation, poll the repair only from `fork`, a copy of the lock:
+            // probation begins when the lock itself emits the repair. The real lock then offers the
+            // same repair again after each input, so ignore the repeats.
             if op.is_repair() && skips_probation {
                 if state.repaired_secretly.contains(id.node()) {
                     continue;
@@ -461,16 +466,16 @@ impl Search<'_> {
         }
     }
 
-    /// Returns the id of an extension that is sent to `node` now. The id has the round number of
-    /// the acquire, so the reply counts as a promise, but not as a vote.
+    /// Forges the id of an extension that is sent to `node` now. The id has the round number of the
+    /// acquire, so the reply counts as a promise, but not as a vote.
     fn forge_extension(&self, state: &State, node: NodeId) -> Option<CommandId> {
         let mut twin = Lock::adopt(self.config, state.now(), &state.lock.lease()?);
         twin.extend(state.now()).ok()?;
         std::iter::from_fn(|| twin.poll_command()).map(|it| it.id).find(|id| id.node() == node)
     }
 
-    /// Lets the revoker replace the holder's token on `node`. The revoker repeats its pass until it
-    /// finds the token on no node.
+    /// Lets the revoker replace the holder's token on `node`. The revoker repeats its pass over the
+    /// nodes until a whole pass finds no such token.
     fn revoke_on(&self, state: &mut State, node: NodeId) {
         let Opponent::Revoking { reached, mut seen, mut has_found_token } = state.opponent else {
             return;
@@ -607,7 +612,7 @@ impl State {
         });
         for Message { id, op, reply, is_late } in &self.messages {
             let fields = Dissector::without_node_id(frame, CLIENT_NAMES, &(id, op, reply));
-            // A sum, because the order of messages does not matter.
+            // Add the hashes, so that the order of messages does not matter.
             let node = &mut nodes[id.node().index()];
             *node = node.wrapping_add(mix(digest(&fields), u64::from(*is_late)));
         }

@@ -68,8 +68,8 @@ pub(crate) struct Space<Client, Node> {
 pub(crate) struct State {
     pub(crate) nodes: [NodeStateId; MAX_NODES],
     pub(crate) clients: [ClientStateId; MAX_CLIENTS],
-    /// For each client, the number that its fence must exceed, given the grants before its
-    /// `acquire`.
+    /// For each client, the *floor* that the fence of its running `acquire` must exceed. It comes
+    /// from the grants before that `acquire` began.
     fence_floors: [u32; MAX_CLIENTS],
     granted_fences: GrantedFences,
     faults_left: FaultsLeft,
@@ -105,7 +105,8 @@ pub(crate) struct ClientEntry<Client> {
     /// Whether the lock is idle and no message is pending.
     is_quiescent: bool,
     /// The nodes to which the client has pending requests that may be no-ops, such as a release for
-    /// a key that is gone. Empty if the reduction that drops (*prunes*) such requests is off.
+    /// a key that is gone. Empty if the `dead` reduction, which drops (*prunes*) such requests, is
+    /// off.
     prunable_nodes: NodeSet,
     requests: Box<[Request]>,
 
@@ -249,8 +250,8 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         let canonical = client_state.canonical_form(&self.setup);
         let nodes = &canonical.nodes[..self.bounds.nodes];
 
-        // The key joins the client's number, which the canonical form omits, and all lists. The
-        // lengths mark where each node's list ends.
+        // Build the key from the client's number, which the canonical form omits, and all lists of
+        // that form. The lengths mark where each node's list ends.
         let mut key = vec![u64::from(client_state.client)];
         key.extend(nodes.iter().map(|node| node.len() as u64));
         key.extend(nodes.iter().flatten());
@@ -295,7 +296,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
 
     /// Returns the id of a node state. States with the same canonical form share an id.
     fn intern_node(&self, node: NodeState<Node>) -> NodeStateId {
-        // `IDENTITY` renames no client: an entry has to identify the client that owns the lock.
+        // Don't rename clients in the key: an entry has to identify the client that owns the lock.
         let key = node.canonical_form(IDENTITY);
         self.nodes.intern(key.into(), || NodeEntry {
             digests: self.digests_by_permutation(&node),
@@ -319,15 +320,16 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         let faults_left = u32::from_le_bytes([crashes, requests_twice, replies_twice, unknowns]);
         let hash = mix(self.symmetric_hash(state), faults_left.into());
 
-        // The fences granted to writers name no client, so no permutation changes them.
+        // Mix in the writers' fences last: they are not tied to a client, so no permutation changes
+        // them.
         state.granted_fences.of_writers().map(u64::from).fold(hash, mix)
     }
 
     /// Hashes the clients and nodes under each permutation, and returns the least hash. The
     /// *digests* in the entries are precomputed hashes of the clients' and nodes' parts.
     fn symmetric_hash(&self, state: &State) -> u64 {
-        // This runs for every transition, so each entry is looked up only once. Slots beyond the
-        // bounds hold a valid id, and are cut off below.
+        // Look up each entry only once, because this runs for every transition. Slots beyond the
+        // bounds also hold a valid id, and are sliced off below.
         let clients = state.clients.map(|id| self.client(id));
         let nodes = state.nodes.map(|id| self.node(id));
 
@@ -371,7 +373,7 @@ pub(crate) fn fence_to_u32(fence: u64) -> u32 {
     u32::try_from(fence).unwrap_or(u32::MAX)
 }
 
-/// Mixes the client's fields and messages that concern a node into that node's hash, so that they
+/// Mixes into each node's hash the client's fields and messages that concern this node. They then
 /// move with the node when the hashes are sorted.
 fn mix_into_nodes<Client>(node_hashes: &mut [u64], client: &ClientEntry<Client>) {
     for (hash, node_digest) in node_hashes.iter_mut().zip(&client.node_digests) {

@@ -22,13 +22,13 @@ use crate::system::{ModelClient, ModelNode, Request as _};
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub const STEP: TrueTime = 1_000_000;
 
-/// A time that no story reaches. An event has to say when its key, lease or quarantine ends, but in
-/// the model only a later step decides that.
+/// A placeholder for an unknown end time, later than any story. An event has to say when its key,
+/// lease or quarantine ends, but in the model only a later step decides that.
 const AFTER_THE_STORY: TrueTime = STEP * 1_000;
 /// The number of a model's only resource.
 const RESOURCE: u8 = 0;
 
-/// A number that no request has, for an event without a matching entry in the log. An example is an
+/// The request number for an event that has no matching entry in the `RequestLog`. An example is an
 /// error that a client receives before the node has executed the request.
 const UNLINKED: u32 = u32::MAX;
 
@@ -93,7 +93,8 @@ pub(crate) fn build<Client: ModelClient, Node: ModelNode>(
         state = next;
     }
 
-    // The path ends before the violation. Either the last step or its result breaks the invariant.
+    // `path` ends just before the violation, so find the last step. Either that step or the state
+    // after it violates the invariant.
     let last = find_step(space, &state, &mut cache, |next, violated| {
         let violated = violated.or_else(|| space.check_state(next));
         violated == Some(invariant) && space.fingerprint(next) == violating_step.to
@@ -153,7 +154,8 @@ fn describe_violation<Client: ModelClient, Node: ModelNode>(
 
     match (violated, granted) {
         (Invariant::Witness, _) => {
-            // The last step may have granted a lease that has already expired.
+            // Include `granted`: the last step may have granted a lease that has already expired,
+            // and is therefore missing from `holders`.
             let mut grants = holders.into_iter().chain(granted);
             let description = grants.find_map(|grant| describe_if_unbacked(space, state, grant));
             description.unwrap_or_else(|| violated.rule().to_owned())
@@ -510,7 +512,8 @@ impl<'a, Client: ModelClient, Node: ModelNode> Narrator<'a, Client, Node> {
     /// Describes how a client sends a request, unless a copy of it is pending in the story.
     fn describe_sent(&mut self, client: u8, message: &Message) {
         let key = RequestKey::new(client, message);
-        // Two pending copies would be indistinguishable when the node executes one of them.
+        // Don't log a second pending copy: when the node executes one, the two would be
+        // indistinguishable.
         if self.request_log.find(key, Status::Pending).is_some() {
             return;
         }

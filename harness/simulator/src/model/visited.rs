@@ -30,10 +30,10 @@ struct Slot {
 }
 
 impl Visited {
-    /// Creates a table that still has room for all successors of `states_in_progress` states when
-    /// it reports that it has to grow.
+    /// Creates a table. When `needs_to_grow` first returns `true`, the table still has room for all
+    /// successors of `states_in_progress` states.
     pub(crate) fn new(states_in_progress: usize) -> Self {
-        // A table grows when it is half full.
+        // Double the size, because a table grows when it is half full.
         let needed = 2 * states_in_progress * MAX_SUCCESSORS;
         Self::with_slots(needed.max(MIN_SLOTS).next_power_of_two())
     }
@@ -118,14 +118,16 @@ impl Visited {
 
     /// Returns the probe sequence for `state`: all slots, beginning with its home slot.
     fn probe(&self, state: u64) -> impl Iterator<Item = &Slot> {
-        // The number of slots is a power of two, and fingerprints are mixed already.
+        // Use the low bits as the index: the number of slots is a power of two, and fingerprints
+        // are already well mixed.
         let first = state as usize & (self.slots.len() - 1);
         let (before, after) = self.slots.split_at(first);
         after.iter().chain(before)
     }
 }
 
-/// Maps the fingerprint that marks empty slots to 1. This affects one state in 2^64.
+/// Maps a fingerprint of `EMPTY` to 1, so that it is not mistaken for an empty slot. This affects
+/// one state in 2^64.
 const fn non_empty(state: u64) -> u64 {
     if state == EMPTY { 1 } else { state }
 }

@@ -1,8 +1,8 @@
 //! Checks that the faults of a plan stay within the assumptions of its profile.
 //!
-//! This module also decides whether fences must stay in order under a plan. A fence comes from a
-//! number that nodes store and from the wall clock, so a node may lose its fence number if the
-//! restart guard keeps the node from voting until the clocks have caught up.
+//! This module also decides whether fences must stay in order under a plan. A fence is derived from
+//! the wall clock and from a number that nodes store. So a node can safely lose its fence number,
+//! provided that the restart guard keeps it from voting until the clocks have passed that number.
 //!
 //! | profile | Do majorities overlap, and are clocks bounded? | May nodes lose data? |
 //! | --- | --- | --- |
@@ -17,17 +17,17 @@ use crate::plan::{Fault, FaultKind, Keep, Plan, PlanError, Profile, Shape, Targe
 /// The error that a node tolerates in a client's clock.
 const TOLERATED_CLOCK_ERROR_MS: u64 = 250;
 const ROUNDING_MS: u64 = 1;
-/// Clocks alone order the fences of two grants that are further apart than this plus the skew
-/// between nodes. Each of the two fences may be off.
+/// If two grants are further apart than this gap plus the skew between nodes, the clocks alone keep
+/// their fences in order. The error counts twice, because both fences may be off.
 pub(crate) const CLOCK_ORDER_GAP_MS: u64 = 2 * (TOLERATED_CLOCK_ERROR_MS + ROUNDING_MS);
-/// Like `CLOCK_ORDER_GAP_MS`, for a reader after a node has gone back to older data. It is a second
-/// longer, because a reader's fence uses the time in whole seconds.
+/// Like `CLOCK_ORDER_GAP_MS`, but for a reader after a node has rolled back to older data. This gap
+/// is one second longer, because a reader's fence uses the time in whole seconds.
 pub(super) const READER_CLOCK_ORDER_GAP_MS: u64 = CLOCK_ORDER_GAP_MS + 1_000;
 
 /// How long nodes keep fence numbers, in milliseconds.
 pub(crate) const FENCE_RETENTION_MS: u64 = Dialect::FENCE_RETENTION.as_secs() * 1_000;
-/// Clock jumps that add up to this, half the retention, may make a fence number expire while it
-/// still matters.
+/// Half of the fence retention. If clock jumps add up to this much, a fence number may expire while
+/// it still matters.
 const FENCE_EXPIRING_JUMP_US: u64 = FENCE_RETENTION_MS * 1_000 / 2;
 
 /// Returns an error that names the first assumption that `plan` breaks.
@@ -47,7 +47,7 @@ pub(super) fn check(plan: &Plan) -> Result<(), PlanError> {
     Ok(())
 }
 
-/// Checks that clients of an older release lack at most one node. If they lacked more, their
+/// Checks that clients of an older release know all nodes except at most one. Otherwise their
 /// majority and a newer client's majority could be disjoint.
 fn check_majorities_overlap(plan: &Plan) -> Result<(), PlanError> {
     if plan.shape.older.is_some_and(|older| older.nodes + 1 < plan.shape.nodes) {
@@ -76,8 +76,8 @@ fn check_clocks_are_bounded(plan: &Plan) -> Result<(), PlanError> {
     Ok(())
 }
 
-/// Checks that no node votes right after it has lost keys. The restart guard ensures that, except
-/// after an eviction, which it does not notice.
+/// Checks that no node votes right after it has lost keys. The restart guard prevents such votes,
+/// but it does not notice an eviction.
 fn check_data_loss_is_guarded(plan: &Plan) -> Result<(), PlanError> {
     let Plan { profile, shape, faults, .. } = plan;
     for fault in faults.iter().filter(|fault| loses_node_data(fault)) {
@@ -153,8 +153,9 @@ pub(super) fn forgets_fences(plan: &Plan) -> bool {
 /// Returns `true` if fences stay in order even if nodes lose data: the restart guard must keep an
 /// affected node from voting until the clocks of all nodes have passed the lost fence numbers.
 ///
-/// `order_gap_ms` is the time that this takes if all nodes' clocks agree. With a gap of 502 ms, a
-/// skew of ±30 ms, and 1% of drift over 2 s of faults, the guard must exceed 502 + 60 + 20 ms.
+/// `order_gap_ms` is how long the clocks need to pass those numbers if they all agree. For example,
+/// with a gap of 502 ms, a skew of ±30 ms, and 1% of drift over 2 s of faults, the guard must
+/// exceed 502 + 60 + 20 ms.
 pub(super) fn is_guard_long_enough(plan: &Plan, order_gap_ms: u64) -> bool {
     let Plan { profile, shape, .. } = plan;
     let Some(guard_ms) = shape.restart_guard_ms else { return false };

@@ -17,8 +17,8 @@ const ENDLESS_ATTEMPTS: u32 = 1_000;
 const MIN_NODE_TIMEOUT_MS: u32 = 2;
 /// The drift of clocks in the asynchronous profile, which is far beyond any lock's allowance.
 const ASYNCHRONOUS_RATE_PPM: u32 = 300_000;
-/// A restart guard with this extra length can also keep fences in order: it gives the clocks, from
-/// which fences are derived, time to pass the fence numbers that a node has lost.
+/// Extra length for a restart guard that should also keep fences in order. Fences are derived from
+/// the clocks, and this gives the clocks time to pass the fence numbers that a node has lost.
 const FENCE_ORDER_GUARD_MS: u32 = 1_000;
 
 const DAY_US: u64 = DAY_MS as u64 * 1_000;
@@ -30,8 +30,8 @@ const FAULTY_RATE_FACTOR: i64 = 3;
 const MAX_FAULT_TTLS: u64 = 3;
 /// The smallest delay of a slow or reordering link.
 const MIN_DELAY_US: u64 = 100;
-/// If a fault would start after the period with faults, it is moved into this leading percentage of
-/// the period.
+/// A fault that would start after the horizon is moved into the first 90% of the period with
+/// faults.
 const LATEST_START_PERCENT: u64 = 90;
 const ALL_NODES_MASK: u64 = (1 << MAX_NODES) - 1;
 const ALL_CLIENTS_MASK: u64 = (1 << MAX_CLIENTS) - 1;
@@ -69,8 +69,8 @@ pub(super) fn draw(plan: &mut Plan, seed: u64, profile: Profile, sizes: Sizes) {
     plan.profile = profile;
     plan.shape = draw_shape(dice, profile, sizes);
 
-    // A second generator, from the inverted seed, so that these draws do not shift the draws from
-    // `dice`.
+    // Use a second generator, seeded with the inverted seed, so that these draws do not change the
+    // sequence of `dice`.
     let feature_dice = &mut Dice::new(!seed ^ profile as u64);
     plan.shape.queues = feature_dice.chance(600);
     if feature_dice.chance(200) {
@@ -148,7 +148,8 @@ fn draw_shape(dice: &mut Dice, profile: Profile, sizes: Sizes) -> Shape {
     let drift_ppm = dice.pick(&[10_000, 10_000, 0, 2_000, 50_000]);
 
     let restart_guard_ms = draw_restart_guard_ms(dice, profile, ttl_ms);
-    // Outside the synchronous profile, there is little to check without fences.
+    // Nearly always use fences outside the synchronous profile, where there is little to check
+    // without them.
     let fenced = dice.chance(if profile == Profile::Synchronous { 700 } else { 950 });
 
     let delay_min_ms = dice.pick(&[1, 2, 10]);
@@ -212,7 +213,8 @@ fn draw_restart_guard_ms(dice: &mut Dice, profile: Profile, ttl_ms: u32) -> Opti
     Some(dice.pick(&[ttl_ms, ttl_ms * 2, ttl_ms * 2 + FENCE_ORDER_GUARD_MS]))
 }
 
-/// Draws the accesses whose fences the resource checks. Without fences, the draw goes unused.
+/// Draws which accesses the resource checks for their fence. Without fences, the result is always
+/// `Unfenced`, but a number is still drawn.
 fn draw_resource_mode(dice: &mut Dice, fenced: bool) -> ResourceMode {
     use ResourceMode::{FencedReadsAndWrites, FencedWrites, Unfenced};
 
@@ -233,7 +235,8 @@ fn draw_work(dice: &mut Dice, ttl_ms: u32) -> Work {
     }
 }
 
-/// Draws the settings of clients that are not upgraded yet: maybe a node fewer, or a shorter ttl.
+/// Draws the settings of clients that are not upgraded yet. They may know one node fewer, or use a
+/// shorter ttl.
 fn draw_older_release(dice: &mut Dice, shape: &Shape) -> Older {
     let missing_nodes = dice.between(0, 1) as u8;
     // The older release has the same node timeout, so keep its ttl at least that long.
@@ -255,7 +258,8 @@ fn draw_network(dice: &mut Dice, latency_us: u32, ttl_ms: u32) -> Network {
     }
 }
 
-/// Returns the maximum drift of one clock. Two clocks share the lock's allowance, `drift_ppm`.
+/// Returns the maximum drift of one clock. Within the assumptions, that is half of the lock's
+/// allowance `drift_ppm`, because two clocks can drift in opposite directions.
 fn max_rate_ppm(drift_ppm: u32, profile: Profile) -> u32 {
     match profile {
         Profile::Synchronous | Profile::Lossy => drift_ppm / 2,
@@ -313,7 +317,8 @@ fn draw_fault(dice: &mut Dice, plan: &Plan, kind: Kind) -> Option<Fault> {
     let duration_us = draw_duration_us(dice, plan);
     let at_us = draw_start_us(dice, plan);
 
-    // An instant fault also draws a duration, to keep the order of the draws.
+    // An instantaneous fault discards the duration. It is drawn anyway, to keep the order of the
+    // draws.
     let for_us = if fault_kind.is_instant() { 0 } else { duration_us };
     Some(Fault { at_us, for_us, target, kind: fault_kind })
 }
@@ -374,7 +379,7 @@ fn draw_details(dice: &mut Dice, plan: &Plan, kind: Kind) -> Option<(Target, Fau
     })
 }
 
-/// Draws one target of each sort, whichever of them the fault will use.
+/// Draws one target of each sort, including the targets that the fault will not use.
 fn draw_targets(dice: &mut Dice, plan: &Plan) -> Targets {
     let node_index = draw_index(dice, plan.shape.nodes);
     let client_index = draw_index(dice, plan.shape.clients);
@@ -409,7 +414,8 @@ fn draw_crash(dice: &mut Dice, plan: &Plan, targets: Targets) -> (Target, FaultK
 
 fn draw_data_loss(dice: &mut Dice, profile: Profile) -> FaultKind {
     if profile == Profile::Synchronous {
-        // This profile relies on the restart guard, which does not notice an eviction.
+        // No `Evict` here: this profile relies on the restart guard, which does not notice an
+        // eviction.
         dice.pick(&[FaultKind::Flush, FaultKind::Failover])
     } else {
         dice.pick(&[FaultKind::Flush, FaultKind::Failover, FaultKind::Evict])

@@ -147,8 +147,8 @@ pub enum FaultKind {
     },
     /// The clock stops, but the process keeps running.
     Freeze,
-    /// A client's wall clock, which it proposes as a fence, is off. A real client has this clock
-    /// for the whole run.
+    /// A client's wall clock, from which it derives its proposed fence, is off. For a real client,
+    /// the offset lasts for the whole run.
     WallSkew {
         /// The offset in microseconds; negative if the clock is behind.
         by_us: i64,
@@ -208,7 +208,8 @@ pub enum Effect {
     Stops,
     /// The fault is instantaneous.
     Moment,
-    /// The target is affected until the fault ends: a link stays slow, a crashed process down.
+    /// The target stays affected until the fault ends: a link stays slow, or a crashed process
+    /// stays down.
     Lasts,
 }
 

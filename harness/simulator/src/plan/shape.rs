@@ -67,7 +67,7 @@ pub struct Shape {
     pub network: Network,
     /// The workload.
     pub work: Work,
-    /// The old settings of clients with odd numbers, while a new release is rolled out.
+    /// The old settings, which odd-numbered clients still use while a new release is rolled out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub older: Option<Older>,
 }
@@ -82,7 +82,7 @@ pub struct Older {
     pub ttl_ms: u32,
 }
 
-/// The numbers of nodes and clients, where they are fixed instead of drawn.
+/// Optionally fixes the numbers of nodes and clients, which are otherwise drawn at random.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct Sizes {
@@ -295,8 +295,8 @@ impl Shape {
             check_range("older.nodes", older.nodes.into(), self.nodes.into())?;
         }
 
-        // The core must accept both the current settings and any older settings, which client 1
-        // has.
+        // Check both the current settings and any older settings. Client 1 has the older ones, if
+        // they exist.
         self.config()?;
         self.of_client(1).config()?;
         Ok(())

@@ -14,7 +14,8 @@ pub(crate) fn simpler(plan: &Plan) -> Vec<Plan> {
     candidates
 }
 
-/// Adds plans that omit all faults, each half, each quarter, and so on down to single faults.
+/// Adds plans with fewer faults: without any, without each half, without each quarter, and so on
+/// down to single faults.
 fn fewer_faults(plan: &Plan, candidates: &mut Vec<Plan>) {
     let count = plan.faults.len();
     let mut chunk = count;

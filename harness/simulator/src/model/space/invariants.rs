@@ -17,8 +17,9 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         self.bounds.invariants.contains(&invariant)
     }
 
-    /// Updates the fences in `state` with the `effects` of an input to `client`, or fails with the
-    /// invariant that they violate. `state` already has the client as it is after that input.
+    /// Updates the fences in `state` with the `effects` of an input to `client`, or returns the
+    /// invariant that the effects violate. `state` must already contain the client's state after
+    /// that input.
     pub(super) fn apply_effects(
         &self,
         state: &mut State,
@@ -32,7 +33,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         }
 
         // The *floor* is the number that the acquire's fence must exceed. Clear it once the acquire
-        // is over, or it would keep equal states apart.
+        // is over, or it would make otherwise equal states differ.
         let floor = state.fence_floors[client];
         if !self.client(state.clients[client]).state.is_acquiring() {
             state.fence_floors[client] = NO_FENCE;
@@ -59,7 +60,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
 
         let Some(fence) = lease.fence else { return Ok(()) };
         let fence = fence_to_u32(fence.get());
-        // A grant uses up the floor, even if a faulty lock keeps acquiring.
+        // Clear the floor at a grant, even if a faulty lock keeps acquiring.
         state.fence_floors[client] = NO_FENCE;
 
         if let Some(violated) = self.check_fence(state, &lease.token, fence, floor) {
@@ -146,7 +147,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     pub(super) fn fence_floor(&self, state: &State, client: usize) -> u32 {
         let granted = &state.granted_fences;
         if self.is_reader[client] {
-            // One less, so that the reader may repeat that fence.
+            // Subtract 1, so that a new reader may get the same fence as earlier readers.
             let below_readers = granted.largest_of_readers().saturating_sub(1);
             granted.largest_of_writers().max(below_readers)
         } else {
@@ -188,7 +189,8 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
         }
     }
 
-    /// Returns `true` if another grant has overtaken the fence of a lease that is still held.
+    /// Returns `true` if a later grant has overtaken the fence of `belief`, a lease that is still
+    /// held.
     fn has_stale_fence(&self, state: &State, belief: Belief) -> bool {
         let is_writer = !belief.token.is_shared();
         if is_writer {
@@ -246,7 +248,8 @@ impl GrantedFences {
     }
 
     fn add_writer_fence(&mut self, fence: u32) {
-        // The last slot is unused, unless a client got more grants than it requested.
+        // Overwrite the last slot and sort. That slot is unused, unless a client got more grants
+        // than it requested.
         self.writers[MAX_GRANTS - 1] = fence;
         self.writers.sort_unstable_by(|a, b| b.cmp(a));
     }

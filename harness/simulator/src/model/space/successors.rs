@@ -119,7 +119,8 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
 
         for &subscriber in subscribers {
             let key = ExecutionKey { node_state, op_id: request.op_id, subscriber };
-            // If the node does not reach this waiter, it reaches no later waiter either.
+            // Stop if the node does not get as far as notifying this waiter: it notifies no later
+            // waiter either.
             let Some(execution) = self.execute(key, cache) else { break };
 
             if subscriber != Subscriber::Absent {
@@ -192,7 +193,8 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
     /// Drops requests that can change neither their client nor their node, so that they do not
     /// multiply the states. An example is a release that expects no reply, for a key that is gone.
     ///
-    /// `prunable_nodes` already covers the client's side, so only the node is left to check.
+    /// `prunable_nodes` lists the nodes whose requests cannot change the client, so this only
+    /// checks whether they can change the node.
     fn prune(&self, mut state: State) -> State {
         for client in 0..self.bounds.clients {
             for node_id in self.client(state.clients[client]).prunable_nodes {
@@ -217,7 +219,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
             for ActionResult { action, next, effects } in entry.state.actions(&self.setup) {
                 let next = self.intern_client(next);
 
-                // Different orders of replies often have the same result.
+                // Skip duplicates: different orders of replies often have the same result.
                 let is_known =
                     actions.iter().any(|known| known.next == next && known.effects == effects);
                 if !is_known {
@@ -279,7 +281,7 @@ impl<Client: ModelClient, Node: ModelNode> Space<Client, Node> {
 
     fn node_after_crash(&self, entry: &NodeEntry<Node>) -> NodeStateId {
         *entry.after_crash.get_or_init(|| {
-            // An untimed model has no ticks, so a quarantine would never end.
+            // Skip the quarantine in an untimed model: without ticks, it would never end.
             let quarantine_ticks = if self.is_timed { self.bounds.quarantine_ticks } else { 0 };
             self.intern_node(entry.state.crashed(self.bounds.keep, quarantine_ticks))
         })
