@@ -22,7 +22,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
     /// Returns the bytes of the next frame, or `None` at the end of the stream. Cancel safe.
     pub(crate) async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         loop {
-            // The parser advances only this temporary slice, so we drain the buffer ourselves.
+            // `resp::frame` advances only the temporary slice that it is given, so remove the frame
+            // from `buffer` here.
             if let Some(frame) = resp::frame(&mut self.buffer.as_slice())? {
                 let length = frame.len();
                 return Ok(Some(self.buffer.drain(..length).collect()));

@@ -13,8 +13,8 @@ const BACKLOG: u32 = 511;
 /// While a server is down, the kernel could give its port to another listener or to an outgoing
 /// connection. On Linux, a socket that is bound but not listening prevents that. A server with
 /// `SO_REUSEADDR`, such as Redis, can still listen on the port; until it does, connections are
-/// refused. On other systems that socket would block the server, so the port is chosen but not
-/// reserved.
+/// refused. On other systems, the bound socket would keep the server from listening, so the port is
+/// chosen but not reserved.
 #[derive(Debug)]
 pub struct Port {
     addr: SocketAddr,

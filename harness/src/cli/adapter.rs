@@ -164,7 +164,7 @@ fn check_adapter(args: &Check) -> Result<Verdict, Error> {
     }
 
     let mut servers = args.servers.clone();
-    // Declared in the outer scope, because these servers stop when they are dropped.
+    // Declare `started_servers` outside the `if`, because the servers stop when it is dropped.
     let started_servers;
     if servers.is_empty() {
         started_servers = Processes::new().without_clocks().start(DEFAULT_SERVERS)?;

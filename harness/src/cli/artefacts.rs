@@ -31,8 +31,9 @@ impl OutputPaths {
 
     /// Checks that artefacts can be written, so that a bad path fails before the runs start.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        // Tries the nearest folder that exists, because a run that passes must not create a folder.
-        // The last ancestor of a relative path is empty, and means the current folder.
+        // Test the nearest ancestor of `--out` that exists, because a run that passes must not
+        // create a folder. The last ancestor of a relative path is empty, and means the current
+        // folder.
         let exists = |path: &&Path| path.as_os_str().is_empty() || path.exists();
         let existing = self.out.ancestors().find(exists).unwrap_or(&self.out);
 
@@ -57,7 +58,7 @@ impl OutputPaths {
 
     /// Writes the artefacts of `case` into the folder `name`, without printing their location.
     pub(crate) fn write_quietly(&self, name: &str, case: &Case) -> Result<Files, Error> {
-        // A case that names no Git commit gets the current one.
+        // If the case has no Git commit, fill in the current commit.
         let case = Case { commit: case.commit.clone().or_else(commit), ..case.clone() };
         let folder = self.folder(name);
         let files = report::write(&folder, &case)
@@ -88,7 +89,7 @@ pub(crate) fn conclusion(outcomes: &[Outcome], fallback_command: Option<String>)
         say!("{command}");
     }
 
-    // The worst result decides. Without any result, nothing is proven.
+    // The worst result decides the verdict. If there are no results, the verdict is `Unknown`.
     results.into_iter().map(Verdict::of).max().unwrap_or(Verdict::Unknown)
 }
 
@@ -121,7 +122,8 @@ pub(crate) fn slug(name: &str) -> String {
 
 /// Builds a report case from the steps by which the model checker reached a violation.
 pub(crate) fn case_from_trace(story: &Story, nodes: usize, clients: usize, replay: &str) -> Case {
-    // A trace has no clock, so its history puts the steps `STEP` apart. The violation comes last.
+    // The model checker has no clock, so its history spaces the steps `STEP` apart. Put the
+    // violation at the end.
     let time = story.steps.len() as u64 * STEP;
     let violation =
         Violation { invariant: story.invariant, time, client: None, story: story.end.clone() };

@@ -25,7 +25,8 @@ pub(crate) const COMMAND_FAILS: &str = "command fails";
 /// The failure name if the user's command is stopped at its timeout.
 pub(crate) const COMMAND_HANGS: &str = "command hangs";
 pub(crate) const TWO_HOLDERS: &str = Harm::TwoHolders.headline();
-/// Two symptoms of the same bug, which a baseline treats as equal.
+/// The two failures that mean broken mutual exclusion. They are symptoms of the same bug, so a
+/// baseline that accepts one also accepts the other.
 ///
 /// Which symptom appears depends on whether another client tries to acquire at that moment.
 const EXCLUSION_FAILURES: [&str; 2] = [TWO_HOLDERS, Harm::NoMajority.headline()];
@@ -70,11 +71,12 @@ impl Baseline {
             .any(|entry| entry.scenario == scenario && is_same_failure(entry.failure, failure))
     }
 
-    /// Returns whether a new failure counts immediately. Other failures count only if reruns fail
-    /// too.
+    /// Returns whether `failure` is *critical*: if the baseline does not accept it, it counts
+    /// immediately. Other new failures count only if reruns fail too.
     ///
-    /// A user's command that fails or hangs is critical. So is broken mutual exclusion, unless the
-    /// baseline accepts it in some scenario, which makes it a known weakness of the client.
+    /// A failure or a hang of the user's command is always critical. Broken mutual exclusion is
+    /// critical unless the baseline accepts it in some scenario, which makes it a known weakness of
+    /// the client.
     pub(crate) fn is_critical(&self, failure: &str) -> bool {
         if [COMMAND_FAILS, COMMAND_HANGS].contains(&failure) {
             return true;
@@ -85,7 +87,8 @@ impl Baseline {
         EXCLUSION_FAILURES.contains(&failure) && !is_accepted_anywhere
     }
 
-    /// Returns the entries whose scenarios were run without the accepted failure.
+    /// Returns the entries that may no longer be needed: their scenario had a conclusive run, and
+    /// their failure never happened.
     pub(crate) fn obsolete_entries(&self, tally: &Tally) -> BTreeSet<Accepted> {
         self.entries().filter(|entry| tally.is_obsolete(*entry)).collect()
     }

@@ -73,7 +73,7 @@ fn replay_command(bug: &PlantedBug) -> String {
     format!("redlatch-harness bugs {} --stories", bug.id)
 }
 
-/// Passes a bug if the search for it has ended as expected.
+/// Returns `Valid` if the search for the planted bug had the expected result, and else `Violated`.
 fn judge(row: &Row) -> CaseResult {
     if row.is_as_expected() {
         return CaseResult::Valid;

@@ -1,7 +1,7 @@
 //! The closing lines of a report: each distinct finding once, the worst first.
 //!
-//! One bug usually shows in many runs, so findings of the same `Kind` share a line, with the first
-//! story as an example:
+//! One bug usually shows in many runs, so findings of the same `Kind` share a line. The description
+//! (*story*) of the first such finding follows as an example:
 //!
 //! ```text
 //! failure   hangs, in: node-hung, two-hung
@@ -51,7 +51,8 @@ pub(crate) enum Severity {
     Excused,
     /// A problem that the client does not claim to prevent.
     Warning,
-    /// A problem that no client with the same abilities can prevent.
+    /// A known limitation: any client that lacks the same abilities, such as fencing, has this
+    /// problem too.
     Expected,
     /// The harness could not judge something.
     Untested,
@@ -72,7 +73,8 @@ impl Findings {
         seen.scenarios.insert(scenario.to_owned());
     }
 
-    /// Returns the line of each finding, and an example of it.
+    /// Returns the report line for each kind of finding, with the story of its first occurrence, if
+    /// it has one.
     pub(crate) fn lines(&self) -> impl Iterator<Item = (String, Option<&str>)> {
         self.by_kind.iter().map(|(Kind { severity, title, .. }, seen)| {
             let scenarios = Vec::from_iter(seen.scenarios.iter().cloned()).join(", ");
@@ -128,7 +130,8 @@ impl Entry {
 impl Severity {
     /// Returns the label that starts a finding's line.
     ///
-    /// Labels differ from verdicts such as `passed`, so that scripts can count runs by verdict.
+    /// No label equals a verdict such as `passed`, so scripts that count runs by their verdict do
+    /// not count these lines too.
     const fn label(self) -> &'static str {
         match self {
             Self::Failure => "failure",

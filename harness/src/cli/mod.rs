@@ -106,7 +106,8 @@ enum Command {
     Scorecard(scorecard::Args),
 }
 
-/// Returns the second list of commands for `--help`. Clap has only one heading for them.
+/// Lists the hidden commands for `--help`, under a second heading. Clap supports only one heading
+/// for subcommands, so this list is formatted by hand.
 fn internal_commands_help() -> String {
     let all = Command::augment_subcommands(clap::Command::default());
     let header = all.get_styles().get_header();
@@ -218,7 +219,7 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<(), Error> {
 
 /// Checks that a file can be written, without creating or changing it. Creates its folder.
 pub(crate) fn check_writable(path: &Path) -> Result<(), Error> {
-    // The parent of a bare file name is empty, which `.` turns into the current folder.
+    // Prefix the parent with `.`, because the parent of a bare file name is an empty path.
     let folder = Path::new(".").join(path.parent().unwrap_or(path));
     let opened = if path.exists() {
         fs::File::options().append(true).open(path)

@@ -70,7 +70,7 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     args.output.conclude("model", junit_cases)
 }
 
-/// Returns the model named `only`, or else those whose name contains it.
+/// Returns the model named `only`, or else the models whose name contains `only`.
 fn select<'a>(models: &'a [Bounds], only: Option<&str>) -> Vec<&'a Bounds> {
     let Some(text) = only else { return models.iter().collect() };
 
@@ -141,7 +141,8 @@ fn replay_command(args: &Args, name: &str) -> String {
     format!("redlatch-harness model{nightly}{shared} --only '{name}'")
 }
 
-/// Passes a model only if it has no violation, and was explored completely.
+/// Returns the verdict on a model. It passes only if it has no violation, and was explored
+/// completely.
 fn judge(args: &Args, outcome: &model::Outcome) -> CaseResult {
     if let Some(story) = &outcome.violation {
         return CaseResult::Violated {

@@ -104,9 +104,10 @@ impl Nodes {
 
         match run::introduce(&*self.backend()?, self.count(), adapter) {
             Ok((_greeting, limits)) => Ok(limits),
-            // Fail now: every run would hang too, or blame a client whose limits are unknown.
+            // If `init` hangs, fail now. Each run would either hang as well, or go ahead without
+            // knowing the client's limits and blame the client unfairly.
             Err(RunError::Adapter(error @ AdapterError::Hung { .. })) => Err(error.into()),
-            // If the client does not start, its first run reports the cause.
+            // Ignore other errors. If the client cannot start, its first run reports the cause.
             Err(_) => Ok(Limits::default()),
         }
     }
@@ -181,7 +182,8 @@ impl Nodes {
             info.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()))
         };
 
-        // Valkey also reports a `redis_version`, for compatibility.
+        // Check `valkey_version` first, because Valkey also reports a `redis_version` for
+        // compatibility.
         Ok(match (field("valkey_version:"), field("redis_version:")) {
             (Some(version), _) => format!("Valkey {version}"),
             (None, Some(version)) => format!("Redis {version}"),

@@ -65,7 +65,8 @@ impl Search {
         reporter.finish()
     }
 
-    /// Returns the run of the simplest plan that has one of the same failures.
+    /// Shrinks the plan of `failed`. Returns the run of the simplest plan that reproduces at least
+    /// one of the original failures.
     fn shrink(
         &self,
         runner: &dyn Runner,
@@ -123,7 +124,8 @@ fn reproduce(
     Ok(reproduced)
 }
 
-/// Runs the plans, and returns the first run to shrink. Reports all other runs.
+/// Runs the plans, and returns the first run that failed, so that the caller can shrink it. Reports
+/// all other runs.
 fn first_failure(
     runner: &dyn Runner,
     reporter: &mut Reporter<'_>,

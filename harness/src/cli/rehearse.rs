@@ -158,7 +158,8 @@ fn parse_outage(text: &str) -> Result<Duration, String> {
     Ok(length)
 }
 
-/// Lists the keys that the harness identified as locks, so that the user can check its guess.
+/// Lists the keys that the harness identified as locks, so that the user can check whether it
+/// guessed right.
 fn describe_locks(locks: &BTreeSet<String>) -> String {
     let name = |key: &String| format!(" `{}`", key.replace('`', "'").escape_debug());
     let names: String = locks.iter().take(MAX_LISTED_KEYS).map(name).collect();
@@ -298,8 +299,8 @@ impl Runner for CommandRunner<'_> {
         Ok(())
     }
 
-    /// Draws the plan again. The fallbacks are not expected, as `old` was drawn with the same
-    /// settings.
+    /// Draws the plan of the same scenario with `seed`. It falls back to `old` on an error, which
+    /// should not happen, because `old` was drawn with the same settings.
     fn with_seed(&self, old: &Plan, seed: u64) -> Plan {
         let Some(scenario) = Scenario::named(&old.scenario) else { return old.clone() };
         draw_plan(self.args, scenario, seed).unwrap_or_else(|_| old.clone())
@@ -307,7 +308,8 @@ impl Runner for CommandRunner<'_> {
 }
 
 impl<'a> CommandRunner<'a> {
-    /// Creates a runner. It catches signals, so that it can stop the command's children first.
+    /// Creates a runner, and installs signal handlers, so that the harness can stop the command's
+    /// children before it exits.
     fn new(args: &'a Args) -> Result<Self, Error> {
         let is_cancelled = Arc::default();
         for signal in [SIGINT, SIGTERM, SIGHUP] {
@@ -333,7 +335,8 @@ impl<'a> CommandRunner<'a> {
         let caption = description.timeline_caption(&plan.scenario, &rehearsed.output);
         let artefacts = Artefacts {
             folder: format!("rehearse-{}-{:#x}", plan.scenario, plan.seed),
-            // The timeline shows `proven` as its headline, whether or not the run passed.
+            // Put the caption in `proven`, even if the run failed: the timeline always shows that
+            // field as its headline.
             case: Case { replay: replay.clone(), proven: Some(caption), ..rehearsed.case },
         };
 
@@ -374,7 +377,8 @@ impl<'a> CommandRunner<'a> {
         if let Some(ttl) = args.times.scale(&args.nodes).ttl() {
             line.duration("--ttl", ttl);
         }
-        // `--outage` is an error for a scenario that has no outage.
+        // Add `--outage` only if this plan has an outage. Otherwise `rehearse` would reject the
+        // flag.
         if args.outage_length().is_some()
             && let Some(length) = rehearsal::outage(plan)
         {
@@ -391,7 +395,7 @@ impl<'a> CommandRunner<'a> {
     }
 }
 
-/// The texts about one run.
+/// The prose that explains a run's result to the user, on the terminal and in the timeline.
 struct Description {
     /// How the command ended, and what happened to its locks.
     story: String,
@@ -399,7 +403,8 @@ struct Description {
     is_uneventful: bool,
     /// For a run that passed, what it does and does not prove.
     caveats: Option<String>,
-    /// For a run that passed, a short entry for each gap in the test.
+    /// For a run that passed, one entry for each thing that it did not test, such as "No second
+    /// holder came".
     untested: Vec<Entry>,
 }
 
@@ -455,7 +460,7 @@ fn announce(plan: &Plan) {
 /// Returns the names of a run's failures, such as "command hangs".
 fn failures(rehearsed: &Rehearsed) -> Vec<&'static str> {
     let mut failures = Vec::new();
-    // A command that never reached a node is misconfigured, so its exit status says nothing.
+    // Ignore the exit status of a command that never reached a node: it is misconfigured.
     if rehearsed.has_used_nodes {
         match rehearsed.status {
             // The harness stopped the command at `--timeout`.
@@ -465,7 +470,8 @@ fn failures(rehearsed: &Rehearsed) -> Vec<&'static str> {
         }
     }
 
-    // Some faults cause two holders with any lock. They count only if the lock's code is to blame.
+    // Count two holders as a failure only if the lock's code is to blame. Some faults cause two
+    // holders with any lock.
     if rehearsed.is_lock_bug {
         failures.push(TWO_HOLDERS);
     }
@@ -474,8 +480,9 @@ fn failures(rehearsed: &Rehearsed) -> Vec<&'static str> {
 
 /// Returns the verdict on a run. `exit` says how its command ended, and `replay` repeats it.
 ///
-/// A run fails if the command fails or hangs, or if its lock admits two holders. Otherwise it
-/// passes, provided that the fault affected one of its locks. If not, the run is inconclusive.
+/// A run fails if the command fails or hangs, or if a bug in its lock admits two holders. Otherwise
+/// it passes if the fault affected one of the command's locks, and is inconclusive if the fault
+/// affected none.
 fn judge(plan: &Plan, rehearsed: &Rehearsed, exit: &str, replay: &str) -> CaseResult {
     let unknown = |why| CaseResult::Unknown { why: format!("{exit}, but {why}") };
     if !rehearsed.has_used_nodes {
@@ -505,7 +512,8 @@ fn why_inconclusive(plan: &Plan, rehearsed: &Rehearsed) -> Option<&'static str> 
     let took_no_lock = rehearsed.keys.is_empty();
     let hit_the_only_node = has_fault_fired(rehearsed) && plan.shape.nodes == 1;
     let fault_missed = !has_fault_fired(rehearsed) && !plan.faults.is_empty();
-    // Without `--lock`, the harness guesses which keys are locks.
+    // Without `--lock`, the harness guesses which keys are locks, so the fault may have hit a key
+    // that is not a lock.
     let fault_hit_wrong_key = rehearsed.has_missed_likeliest_locks;
 
     if took_no_lock && hit_the_only_node {
@@ -521,18 +529,20 @@ fn why_inconclusive(plan: &Plan, rehearsed: &Rehearsed) -> Option<&'static str> 
     }
 }
 
-/// Returns whether the fault took effect. It repeats in rounds for as long as the command runs.
+/// Returns whether the fault took effect at least once. The fault is repeated in *rounds* for as
+/// long as the command runs.
 const fn has_fault_fired(rehearsed: &Rehearsed) -> bool {
     rehearsed.rounds > 0
 }
 
 /// Describes in a few sentences how the command ended, and what happened to its locks.
 fn describe_verdict(plan: &Plan, rehearsed: &Rehearsed, result: &CaseResult, exit: &str) -> String {
-    // `judge` begins each `why` with `exit`, so both openings say how the command ended.
+    // Open with how the command ended. For an inconclusive run, use `why`: `judge` has already put
+    // `exit` at its start.
     let opening = if let CaseResult::Unknown { why } = result { why.as_str() } else { exit };
     let mut sentences = vec![format!("{opening}.")];
 
-    // For a run that passed, the caveats already give the length of the outage.
+    // Give the length of the outage, unless the run passed: then the caveats already give it.
     if has_fault_fired(rehearsed) && *result != CaseResult::Valid {
         sentences.extend(rehearsal::outage(plan).map(describe_outage_length));
     }
@@ -541,7 +551,8 @@ fn describe_verdict(plan: &Plan, rehearsed: &Rehearsed, result: &CaseResult, exi
     sentences.extend(first_affected_lock);
     sentences.extend(rehearsed.overlap.clone());
 
-    // A second holder may be why the command has failed. For a pass, the caveats mention it.
+    // If the command failed and the harness may have missed a second holder, say so, because that
+    // holder could be the cause. For a run that passed, the caveats say this instead.
     let has_failed = Verdict::of(result) == Verdict::Violation;
     if has_failed
         && rehearsed.overlap.is_none()
@@ -551,7 +562,7 @@ fn describe_verdict(plan: &Plan, rehearsed: &Rehearsed, result: &CaseResult, exi
         sentences.push(format!("{UNKNOWN_HOLDERS}. {why}"));
     }
 
-    // The timeline calls the resources r0, r1 and so on.
+    // Add a legend, because the timeline shows the keys only as r0, r1 and so on.
     for (index, key) in rehearsed.keys.iter().enumerate() {
         sentences.push(format!("r{index} is {key:?}."));
     }
@@ -610,7 +621,8 @@ impl PassedRun<'_> {
         if sentences.is_empty() { None } else { Some(sentences.join(" ")) }
     }
 
-    /// Returns a short entry for each gap in the test, for the closing lines of the report.
+    /// Returns one entry for each thing that the run did not test, for the closing lines of the
+    /// report.
     fn untested(&self) -> Vec<Entry> {
         let mut gaps = Vec::new();
 
@@ -705,7 +717,8 @@ mod tests {
                 time_since_fault,
             };
             let caveats = passed.explanation();
-            // The text says what was "not" shown exactly if the report lists a gap.
+            // The explanation must contain the word "not" if and only if the report lists something
+            // as untested.
             let has_gaps = !passed.untested().is_empty();
             assert_eq!(
                 has_gaps,

@@ -1,7 +1,8 @@
 //! The `replay` command: repeats one run, and records its full history.
 //!
-//! It takes a seed of the simulator, or the folder that a failed run has left. There, `plan.json`
-//! has the run's workload and faults, and `replay.txt` has a command line that repeats it.
+//! It takes a seed of the simulator, or the folder that a failed run has written. In that folder,
+//! `plan.json` has the run's workload and faults, and `replay.txt` has a command line that repeats
+//! the run.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -60,11 +61,11 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
 fn run_folder(args: &Args, folder: &Path) -> Result<Verdict, Error> {
     let plan_file = folder.join(PLAN_FILE);
     let command_file = folder.join(COMMAND_FILE);
-    // A folder may have only a plan, which then runs without saved flags.
+    // Treat a missing `replay.txt` as empty. The plan then runs without saved flags.
     let saved_command = fs::read_to_string(&command_file).unwrap_or_default();
 
     if plan_file.exists() && !needs_original_subcommand(&saved_command) {
-        // A flag counts whether it was saved with the run, or is given now.
+        // Enable each flag if it is given now, or was saved with the run.
         let subject = Subject {
             native: args.subject.native || saved_command.contains(" --native"),
             shared: args.subject.shared || saved_command.contains(" --shared"),
@@ -80,7 +81,8 @@ fn run_folder(args: &Args, folder: &Path) -> Result<Verdict, Error> {
     run_saved_command(read(&command_file, parse)?, folder)
 }
 
-/// Returns whether only the subcommand that saved a plan can run it.
+/// Returns whether the saved plan has to be run by the subcommand that saved it, rather than
+/// directly in the simulator.
 ///
 /// A plan from `live` has another format. A plan from `bugs` fails only with its planted bug.
 fn needs_original_subcommand(saved_command: &str) -> bool {
@@ -129,7 +131,8 @@ fn run_plan(args: &Args, subject: Subject, plan: &Plan, command: &str) -> Result
     let name = format!("replay-{}-{:#x}", plan.profile, plan.seed);
     let Some(violation) = outcome.violation else {
         args.output.write(&name, &Case::of_run(plan, &history, "sim", command))?;
-        // Only a pass needs this check: a shrunk counterexample may keep a fault without a target.
+        // Check the targets only after a pass. A plan that fails may have been shrunk, which can
+        // leave a fault whose node or client no longer exists.
         check_targets(plan)?;
         say!("everything holds");
         return Ok(Verdict::Valid);
@@ -142,7 +145,8 @@ fn run_plan(args: &Args, subject: Subject, plan: &Plan, command: &str) -> Result
     Ok(Verdict::Violation)
 }
 
-/// Fails if a fault names a node or a client that does not exist, which the simulator ignores.
+/// Returns an error if a fault targets a node or a client that does not exist. The simulator would
+/// silently ignore such a fault.
 fn check_targets(plan: &Plan) -> Result<(), Error> {
     let (nodes, clients) = (plan.shape.nodes, plan.shape.clients);
     for fault in &plan.faults {

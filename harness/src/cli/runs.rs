@@ -1,7 +1,7 @@
 //! The parts that the commands `live` and `rehearse` share to run plans and report the results.
 //!
-//! A command lists its plans in a `Schedule`, and implements `Runner` to execute them. Each yields
-//! a `FinishedRun`, which the `Reporter` prints and adds to the reports.
+//! A command lists its plans in a `Schedule`, and implements `Runner` to execute them. Each plan
+//! yields a `FinishedRun`, which the `Reporter` prints and adds to the reports.
 
 mod excerpt;
 mod reporter;
@@ -21,8 +21,8 @@ use super::{Error, Verdict, read};
 
 /// How many times each scenario runs when a baseline is written.
 ///
-/// Most new failures count only if they happen three times in a row. That is unlikely for a failure
-/// that five runs have missed.
+/// With a baseline, most new failures count only if they happen three times in a row. A failure
+/// that did not appear in any of five runs is unlikely to do that.
 const BASELINE_ROUNDS: u64 = 5;
 
 const END_OF_OUTPUT: &str = "The end of the command's output:";
@@ -57,13 +57,14 @@ pub(crate) trait Runner {
     /// Returns the plan of the same scenario with another seed.
     fn with_seed(&self, plan: &Plan, seed: u64) -> Plan;
 
-    /// Returns the error of a client that has not started in any run so far.
+    /// Returns the client's startup error, if the client has not started in any run so far.
     fn start_error(&self) -> Option<String> {
         None
     }
 }
 
-/// Returns the last line of a job whose client did not start.
+/// Creates the error with which a command ends if its client did not start. It is the last line of
+/// the output.
 pub(crate) fn not_started(error: &str) -> Error {
     format!("{NOT_STARTED}: {}", gist(error)).into()
 }
@@ -191,14 +192,15 @@ impl FinishedRun {
     fn findings_to_report(&self) -> Vec<Entry> {
         let mut entries = self.findings.clone();
         for Entry { kind, .. } in &mut entries {
-            // The title of a failure's entry is the name that it has in `failures`.
+            // Look up the entry by its title, which equals the failure's name in `failures`.
             let still_counts = self.failures.contains(&kind.title.as_str());
             if kind.severity == Severity::Failure && !still_counts {
                 kind.severity = Severity::Excused;
             }
         }
 
-        // `rehearse` reports only the names of failures, without findings.
+        // Create entries from the names in `failures`, because `rehearse` produces no findings for
+        // a failed run.
         if entries.is_empty() {
             entries.extend(self.failures.iter().map(|name| Entry::new(Severity::Failure, name)));
         }
@@ -208,11 +210,11 @@ impl FinishedRun {
         entries
     }
 
-    /// Returns `true` if the run has only findings that any client with the same abilities would
-    /// have.
+    /// Returns `true` if the run's worst findings are known limitations, which any client with the
+    /// same abilities would show.
     ///
-    /// An example is a late write without fencing tokens. The console omits such a run, so this is
-    /// `false` if there are `lines` to print.
+    /// An example is a late write without fencing tokens. The console omits such runs, so this
+    /// returns `false` if the run has `lines` that must be printed.
     fn has_only_expected_findings(&self) -> bool {
         // `Severity` sorts the worst first.
         let worst = self.findings.iter().map(|entry| entry.kind.severity).min();
@@ -225,7 +227,8 @@ impl FinishedRun {
             CaseResult::Valid => self.caveats.clone().unwrap_or_default(),
             CaseResult::Skipped { why } | CaseResult::Unknown { why } => why.clone(),
             CaseResult::Violated { story, .. } => {
-                // `story` may be about an excused failure, so prefer one that still counts.
+                // Prefer the story of a failure that still counts, because `story` may describe an
+                // excused failure.
                 let unexcused = self.stories.iter().find(|(name, _)| self.failures.contains(name));
                 let story = unexcused.map_or(story, |(_, story)| story);
                 format!("{}: {story}", self.failures.join(", "))
@@ -233,7 +236,7 @@ impl FinishedRun {
         }
     }
 
-    /// Returns the result with the end of the output, for the JUnit report.
+    /// Returns `result` for the JUnit report, with the end of the command's output appended.
     fn result_with_output(&self) -> CaseResult {
         let output = match excerpt::end_of(&self.output).as_str() {
             "" => String::new(),
@@ -242,7 +245,8 @@ impl FinishedRun {
 
         let mut result = self.result.clone();
         match &mut result {
-            // The report ends with `replay`, which is the only field whose line breaks it keeps.
+            // Append the output to `replay`. That field comes last in the report, and is the only
+            // field whose line breaks are preserved.
             CaseResult::Violated { replay, .. } => {
                 *replay = excerpt::without_passwords(replay) + &output;
             }

@@ -94,7 +94,8 @@ struct Client {
     limits: Limits,
 }
 
-/// Runs the command. Clients that fail are the table's content, so they do not fail the command.
+/// Runs the command. A client that fails a scenario does not fail the command: that result is just
+/// an entry in the table.
 pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     if let Some(path) = &args.from {
         write_card(args, &read(path, from_json)?)?;
@@ -226,7 +227,7 @@ fn empty_cell(args: &Args, adapter: &AdapterCommand, scenario: &Scenario) -> Cel
 
 struct ScheduledJob {
     job: Job,
-    /// The flags of the job's server.
+    /// The flags that select the server program on which the job runs.
     nodes: Nodes,
 }
 
@@ -238,7 +239,7 @@ struct Schedule<'a> {
     args: &'a Args,
     /// The clients under test, in the order of the scorecard's columns.
     clients: &'a [Client],
-    /// The main server (`--server`), followed by those of `--more-servers`. Never empty.
+    /// The main server (`--server`), followed by the servers in `--more-servers`. Never empty.
     servers: Vec<Server>,
     sizes: Sizes,
 }
@@ -308,8 +309,8 @@ impl<'a> Schedule<'a> {
         cells
     }
 
-    /// Returns `preferred` if it supports the scenario, or else the main server if that supports
-    /// it.
+    /// Returns `preferred` if it supports the scenario, and else falls back to the main server.
+    /// Returns `None` if neither supports the scenario.
     fn choose_server<'s>(
         &'s self,
         preferred: &'s Server,
@@ -320,7 +321,9 @@ impl<'a> Schedule<'a> {
     }
 
     fn can_run(&self, server: &Server, scenario: &Scenario) -> bool {
-        // A finding needs two runs, so a cell must not mix real clock jumps with emulated ones.
+        // If the main server can really shift its clock, run clock jumps only on servers that can
+        // too. A finding counts only if two runs show it, so the runs of a cell must not mix real
+        // jumps with emulated ones.
         let plan = || scenario.plan(self.args.seed, self.sizes);
         let has_jump = || plan().faults.iter().any(|it| matches!(it.kind, FaultKind::Jump { .. }));
         let has_clock = |server: &Server| server.abilities.contains(&Ability::ClockShift);
@@ -329,7 +332,8 @@ impl<'a> Schedule<'a> {
         scenario.is_possible(&server.abilities, self.sizes.nodes) && !(lacks_clock && has_jump())
     }
 
-    /// Creates one run of a cell. It gets its own `Setup`, by which `Table` recognises it later.
+    /// Creates one run of a cell. Each job gets a separate `Arc<Setup>`, because `nodes_of` later
+    /// identifies the job by that pointer.
     fn job(
         &self,
         server: &Server,
@@ -354,7 +358,7 @@ struct Table<'a> {
     card: Scorecard,
     /// For each cell with a timeline, how many distinct findings that timeline shows.
     findings_in_timeline: HashMap<Position, usize>,
-    /// The first failure to write a timeline. It does not stop the runs.
+    /// The first error from writing a timeline. Such an error does not stop the runs.
     write_error: Option<Error>,
 }
 
@@ -461,7 +465,8 @@ impl<'a> Table<'a> {
         let name = slug(&column.adapter);
         let folder = self.args.artefacts.join(format!("{name}-{}", run.plan.scenario));
 
-        // The command has to repeat this run, not the first of the cell.
+        // Update the cell's replay command, so that it repeats the run in this timeline rather than
+        // the cell's first run.
         let cell = &mut column.cells[position.row];
         cell.replay = replay_command(self.args, nodes, &run.plan, run.scale, &column.adapter);
 
@@ -475,15 +480,16 @@ impl<'a> Table<'a> {
     }
 }
 
-/// Returns the server of `job`, which is a clone of one of `jobs`.
+/// Returns the server flags that `job` was scheduled with. `job` is a clone of an entry in `jobs`.
 ///
-/// Each scheduled job has its own `Arc<Setup>`, so that pointer leads back to the original.
+/// Each scheduled job has its own `Arc<Setup>`, so comparing the pointers finds the original entry.
 fn nodes_of<'a>(job: &Job, jobs: &'a [ScheduledJob]) -> Option<&'a Nodes> {
     let scheduled = jobs.iter().find(|other| Arc::ptr_eq(&other.job.setup, &job.setup));
     scheduled.map(|scheduled| &scheduled.nodes)
 }
 
-/// Stores how the client described itself in its hello, and adds up its lost locks.
+/// Copies the client's name and capabilities into its column, and adds this run's lost locks to the
+/// column's totals.
 fn update_client_details(column: &mut Column, run: &Judged) {
     column.title.clone_from(&run.hello.name);
     column.caps.clone_from(&run.hello.abilities);
@@ -517,10 +523,11 @@ fn print_result(job: &Job, result: &str) {
     say!("{:<18}{:<22}{result}", job.setup.adapter.name, job.plan.scenario);
 }
 
-/// Returns a run's observations other than its `failures`, as descriptions by headline.
+/// Returns the *remarks* on a run: notable events that are not among its `failures`. The map leads
+/// from each headline to a description.
 ///
-/// If fencing tokens make two holders harmless, they are neither a violation nor a warning. The
-/// table must still show them.
+/// If fencing tokens make an overlap of two holders harmless, the overlap is neither a violation
+/// nor a warning. The table must still show it.
 fn collect_remarks<'a>(run: &'a Judged, failures: &[&str]) -> BTreeMap<&'static str, &'a str> {
     let mut remarks = BTreeMap::new();
     for finding in run.findings.iter().map(|found| &found.finding) {
@@ -554,7 +561,8 @@ impl Format {
     }
 }
 
-/// Rejects an unknown extension in `--out` before the runs, whose results would be lost.
+/// Rejects an unknown file extension in `--out`. This is checked before the runs, because their
+/// results would be lost otherwise.
 fn check_formats(args: &Args) -> Result<(), Error> {
     for path in &args.out {
         Format::of(path)?;

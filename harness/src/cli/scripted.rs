@@ -9,7 +9,8 @@ use super::adapter::runtime;
 use super::client::Client;
 use super::{Error, Verdict};
 
-/// The id of the argument that names a wrapper.
+/// The id of the argument that names a *wrapper*: a program that runs a command under a lock, such
+/// as `redlatch run`.
 const WRAPPER: &str = "WRAPPER";
 
 #[derive(Debug)]

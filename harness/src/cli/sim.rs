@@ -75,7 +75,8 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
     args.output.conclude("sim", outcomes)
 }
 
-/// The system under test, if it is not the state machine with exclusive locks.
+/// The flags that select the code to simulate. Without them, the state machine runs alone, with
+/// exclusive locks.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Subject {
     /// Runs the client for Rust with its tasks and connections, instead of the state machine alone
@@ -206,7 +207,7 @@ fn run_until_conclusive(args: &Args, profile: Profile) -> Result<(Report, Durati
             return Ok((report, cpu_time() - began));
         }
 
-        // The lower bound lets `--seeds 0` grow too.
+        // Clamp to at least 1, because doubling would never grow `--seeds 0`.
         seeds = seeds.saturating_mul(2).clamp(1, max_seeds);
     }
 }
@@ -261,7 +262,7 @@ fn format_row(report: &Report) -> String {
 
 /// Describes the grants and faults per second of CPU time.
 ///
-/// These say more than the speed relative to real time, which idle clients would inflate.
+/// These rates say more than the speed relative to real time, which idle clients would inflate.
 fn format_rates(report: &Report, cpu: Duration) -> String {
     let faults = report.struck.values().sum();
     let per_second = |count: u64| count as f64 / cpu.as_secs_f64();

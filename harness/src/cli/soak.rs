@@ -1,7 +1,7 @@
 //! The `soak` command: tests Redlatch for hours with new seeds, and reports what that covered.
 //!
-//! The time is divided into *rounds*. Each runs every *check*: the simulator, the scenarios on real
-//! servers, and the stress test. The report is rewritten after each round.
+//! The time is divided into *rounds*. Each round runs every *check*: the simulator, the scenarios
+//! on real servers, and the stress test. The report is rewritten after each round.
 
 mod page;
 
@@ -154,7 +154,8 @@ pub(crate) fn run(args: &Args) -> Result<Verdict, Error> {
         totals.run_scenarios(args, &setups, Instant::now() + live_time);
         let stress_result = totals.run_stress_test(live_time);
 
-        // The page shows this round even if the stress test could not run.
+        // Write the page before returning an error from the stress test, so that the page still
+        // shows this round.
         totals.end_round(start.elapsed());
         write(&args.out, &page::markdown(&totals, commit.as_deref()))?;
         stress_result?;
@@ -195,8 +196,8 @@ fn shuffled_jobs(setups: &[Arc<Setup>]) -> Vec<Job> {
     }
 
     fastrand::shuffle(&mut jobs);
-    // Only `calm` checks the clients' Redis commands. It goes first, so that even a short soak runs
-    // it.
+    // Move `calm` to the front, so that even a short soak runs it. No other scenario checks the
+    // clients' Redis commands.
     jobs.sort_by_key(|job| job.plan.scenario != "calm"); // `false` sorts first
     jobs
 }
@@ -212,7 +213,8 @@ impl Totals {
         }
     }
 
-    /// Returns the name of each check whose runs have all proved nothing, and the reason.
+    /// Returns the name of each check that has had only inconclusive runs, with the reason for the
+    /// latest one.
     fn unknown_checks(&self) -> impl Iterator<Item = (&String, &String)> {
         let without_runs = self.checks.iter().filter(|(_, check)| check.runs == 0);
         without_runs.filter_map(|(name, check)| Some((name, check.doubt.as_ref()?)))
@@ -267,7 +269,7 @@ impl Totals {
             });
         }
 
-        // The clients ran interleaved, so each has had an equal share of the time.
+        // Split the elapsed time evenly between the clients, because their runs were interleaved.
         let wall_time = start.elapsed() / setups.len().max(1) as u32;
         for setup in setups {
             self.totals_of(&scenario_check_name(&setup.adapter.name)).wall_time += wall_time;
@@ -307,7 +309,7 @@ impl Totals {
         let case = run.case(replay.build());
 
         let folder = PathBuf::from("target/redlatch-harness").join(live::folder_name(run));
-        // A timeline that cannot be written must not end hours of testing.
+        // Ignore a write error: a missing timeline must not end hours of testing.
         drop(report::write(&folder, &case));
         self.record_failure(found.to_string(), case.replay);
     }

@@ -17,7 +17,8 @@ use super::{LOCK, TTL};
 
 /// A client holds every 16th lock for too long.
 const PAUSE_EVERY: u32 = 16;
-/// The first client pauses during its second hold, and each further client four locks later.
+/// The grant during which client 0 first pauses: its second. Each further client starts
+/// `PAUSE_STAGGER` grants later.
 const FIRST_PAUSE: u32 = 2;
 const PAUSE_STAGGER: u32 = 4;
 /// How much longer than the ttl a pause lasts.
@@ -73,13 +74,14 @@ pub(crate) async fn compete(
 
         let end = if guard.is_valid() { What::Release } else { What::Lost { token: token_name } };
         recorder.record_end_of_hold(client, end);
-        // If the release fails, the lock expires.
+        // Ignore a failed release: the lock then simply expires.
         drop(guard.release().await);
         sleep(Duration::from_millis(rng.u64(REST_MS))).await;
     }
 }
 
-/// Returns whether a client that has had this many grants pauses during the latest one.
+/// Returns whether `client` should pause during its current hold. `grants` counts its grants so
+/// far, including the current one.
 fn is_pause_due(client: u8, grants: u32) -> bool {
     let first_pause = FIRST_PAUSE + PAUSE_STAGGER * u32::from(client);
     grants % PAUSE_EVERY == first_pause

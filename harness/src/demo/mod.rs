@@ -48,7 +48,8 @@ const FAULT_MS: Range<u64> = 150..300;
 /// The time between two faults. It is below the ttl, so the previous fault's node may still be
 /// recovering.
 const FAULT_GAP: Duration = TTL.checked_div(2).expect("not zero");
-/// How long the final acquire waits. Old keys have to expire, and restarted nodes to vote again.
+/// How long the final acquire waits. This leaves time for old keys to expire, and for restarted
+/// nodes to vote again.
 const RECOVERY_WAIT: Duration = TTL.saturating_mul(4);
 /// The interval at which the keys on the nodes are recorded.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -162,8 +163,8 @@ async fn run_workload(
     recorder: &Arc<Recorder>,
 ) -> Result<(), Error> {
     let clients = (0..CLIENTS).map(|_| build_client(cluster)).collect::<Result<Vec<_>, _>>()?;
-    // New nodes look as if they had lost their data, and would not vote at first. This call
-    // marks them as new on the nodes themselves, so it serves all clients.
+    // Mark the nodes as new. Otherwise they look as if they had lost their data, and do not vote at
+    // first. The mark is stored on the nodes, so one call serves all clients.
     clients[0].declare_fresh().await;
 
     let stop_at = Instant::now() + RUN_DURATION;
@@ -234,7 +235,7 @@ async fn fail_nodes(
 
     let mut index = 0;
     while Instant::now() < stop_at && !recorder.has_two_holders() {
-        // Never the same node twice in a row.
+        // Pick a random node other than the previous one.
         index = (index + rng.u8(1..NODES)) % NODES;
         let node = &cluster[usize::from(index)];
         let kind = kinds[rng.usize(..kinds.len())];

@@ -31,9 +31,11 @@ const RESOURCE: u8 = 0;
 const NO_FENCE: u64 = 0;
 /// The placeholder in the history for the value of a rejected read.
 const NO_VALUE: u64 = 0;
-/// The attempt that we assume for a grant whose key is already gone from all nodes.
+/// The attempt number to assume if a grant's token cannot be read, because its key is already gone
+/// from all nodes.
 const FIRST_ATTEMPT: u32 = 1;
-/// An estimate of how long a restarted node may not vote. The real end is recorded when it comes.
+/// An estimate of how long a restarted node is quarantined, and so cannot vote. The real end is
+/// recorded when the quarantine is over.
 const ESTIMATED_QUARANTINE_NANOS: u64 = 2 * TTL.as_nanos() as u64;
 
 type Nonce = [u8; 16];
@@ -61,9 +63,11 @@ pub(crate) struct Recorder {
 
 struct State {
     events: Vec<Event>,
-    /// These become events only at the end, because a key's owner is unknown until its grant.
+    /// Changes of the lock's key. They are converted to events only at the end of the run, because
+    /// the owner of a token is unknown until its acquire is granted.
     key_changes: Vec<KeyChange>,
-    /// The calls that got the lock. `history` looks up here which client has set a key.
+    /// The calls that got the lock, by nonce. `history` uses this map to find out which client set
+    /// a key.
     granted_calls: HashMap<Nonce, AcquireCall>,
     last_observations: [Observation; NODES as usize],
     judge: Judge,
@@ -194,7 +198,8 @@ impl Recorder {
     /// Records that a client is about to request the lock.
     pub(crate) fn record_acquire(&self, call: AcquireCall) {
         let mut state = self.state();
-        // This only records the request. The client itself sends it to the nodes.
+        // `ask` only tells the judge about the request. The client itself sends the request to the
+        // nodes.
         state.judge.ask(self.started.elapsed(), call.client.into());
 
         let what = What::Acquire { resource: RESOURCE, acquire: call.number };
@@ -210,7 +215,8 @@ impl Recorder {
 
     /// Records and checks a grant. Returns the name of its token in the history.
     pub(crate) fn record_grant(&self, call: AcquireCall, lease: &LeaseView) -> TokenName {
-        // A `LeaseView` does not reveal its token, but a majority of the nodes has just stored it.
+        // Read the token from the nodes, because a `LeaseView` does not reveal it. A majority of
+        // the nodes has just stored it.
         let stored_token = self.most_common_token();
 
         let mut state = self.state();
@@ -235,8 +241,8 @@ impl Recorder {
     /// Checks that no other client holds the lock, and that the fence has grown.
     fn judge_grant(&self, state: &mut State, client: u8, lease: &LeaseView) {
         let now = self.started.elapsed();
-        // The judge calls this later, to learn whether the client still holds the lock. The lease
-        // reads its own clock, so it does not need the judge's time.
+        // The judge calls `remaining` later, to learn whether the client still holds the lock. The
+        // closure ignores the judge's time, because the lease reads its own clock.
         let kept_lease = lease.clone();
         let remaining = Box::new(move |_judge_time| kept_lease.remaining());
 
@@ -273,7 +279,8 @@ impl Recorder {
         read
     }
 
-    /// Increments the protected resource. If it has changed since `value_read`, an update is lost.
+    /// Increments the protected resource. If the resource accepts the write, but has changed since
+    /// the client read `value_read`, an update is lost.
     pub(crate) fn write(&self, client: u8, lease: &LeaseView, value_read: u64) {
         let mut state = self.state();
         let access = state.resource.write(lease.fence(), value_read);
@@ -317,8 +324,8 @@ impl Recorder {
                 });
             }
             if is_quarantined != before.is_quarantined {
-                // The history has no event for the end of a quarantine, so we shorten the
-                // quarantine to end now.
+                // When a quarantine ends, record it again with `until` set to now. The history has
+                // no separate event for the end of a quarantine.
                 let until = if is_quarantined { now + ESTIMATED_QUARANTINE_NANOS } else { now };
                 self.record(&mut state, Process::Node(node), What::Quarantined { until });
             }

@@ -90,7 +90,8 @@ impl Cluster {
 
     /// Calls `look` with a snapshot of all nodes. No node runs a command meanwhile.
     pub fn look<T>(&self, look: impl FnOnce(&[Snapshot<'_>]) -> T) -> T {
-        // These are mutex guards, which block each node until this function returns.
+        // Lock every node's `Machine`. The mutex guards block the nodes until this function
+        // returns.
         let machines: Vec<_> = self.iter().map(Node::machine).collect();
         let snapshots: Vec<Snapshot<'_>> =
             machines.iter().map(|machine| machine.snapshot()).collect();

@@ -79,7 +79,8 @@ impl Node {
         let mut machine = self.machine();
         if machine.state != State::Down {
             machine.state = state;
-            // Blocked commands check the new state, and wait again if the node still hangs.
+            // Wake the blocked commands. Each checks the new state, and waits again if the node
+            // still hangs.
             self.shared.resumed.notify_waiters();
         }
     }

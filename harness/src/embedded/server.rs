@@ -38,14 +38,15 @@ impl Server {
     pub(super) fn start(address: SocketAddr, shared: Arc<Shared>) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let listener = {
-            // A tokio listener registers with the current runtime.
+            // Enter the new runtime, because a tokio listener registers with the current one.
             let _context = runtime.enter();
             listen_when_free(address)
         };
         let listener = match listener {
             Ok(listener) => listener,
             Err(error) => {
-                // Dropping the runtime would panic if the caller is async.
+                // Shut the runtime down in the background. Dropping it would panic if the caller is
+                // async.
                 runtime.shutdown_background();
                 return Err(error);
             }
@@ -71,7 +72,7 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.stop = None;
         if let Some(thread) = self.thread.take() {
-            // If the thread panicked, the panic was already printed.
+            // Ignore the result: if the thread panicked, the panic was already printed.
             drop(thread.join());
         }
     }
@@ -147,8 +148,8 @@ async fn execute_commands(
         }
 
         let Ok(args) = resp::arguments(&command) else { return };
-        // `SUBSCRIBE` stores this sender. It is a weak sender, so that it does not keep the
-        // connection open.
+        // Pass a weak sender. `SUBSCRIBE` stores it, and a strong sender would keep the connection
+        // open.
         let outbox = replies.downgrade();
         let Some(reply) = execute_when_resumed(&shared, &args, &outbox).await else { continue };
         if replies.send(reply).is_err() {

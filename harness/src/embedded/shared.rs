@@ -17,7 +17,8 @@ pub(super) const NANOS_PER_MILLI: u64 = 1_000_000;
 const NANOS_PER_MICRO: u64 = 1_000;
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
-/// How many leading hex digits of a nonce identify the client, and so name its channel.
+/// How many leading hex digits of a nonce identify the client. These digits are also part of the
+/// name of the client's notification channel.
 const CHANNEL_DIGITS: usize = 16;
 /// The length of a nonce in hex.
 const NONCE_DIGITS: usize = 32;
@@ -145,8 +146,8 @@ impl Machine {
 
     /// Copies `data` to `disk` if a new second has begun. Must be called before each change.
     ///
-    /// This replaces a timer: until its first change in a second, `data` is still what a timer
-    /// would have saved when that second began.
+    /// Syncing lazily has the same effect as a timer. Until its first change in a given second,
+    /// `data` is still what a timer would have saved at the start of that second.
     pub(super) fn sync_disk(&mut self) {
         let second = self.started.elapsed().as_secs();
         if second != self.last_sync_second {
@@ -252,7 +253,8 @@ fn notify_waiter(
     nonce: &[u8; 16],
     is_mute: bool,
 ) -> Notified {
-    // This reserves nothing. It builds a token only for its hex form, which begins with the nonce.
+    // Get the nonce in hex. `reservation` reserves nothing here: it only builds a token, whose hex
+    // form begins with the nonce.
     let hex = redlatch_node::reservation(nonce).to_hex();
     let channel = [b"redlatch:notify:", &hex[..CHANNEL_DIGITS]].concat();
     let payload = Value::Bytes(hex[..NONCE_DIGITS].to_vec());
@@ -265,7 +267,7 @@ fn notify_waiter(
     for subscription in subscriptions.iter().filter(|candidate| candidate.channel == channel) {
         notified = Notified::Delivered;
         if !is_mute && let Some(outbox) = subscription.outbox.upgrade() {
-            // The client may have just disconnected.
+            // Ignore a send error: the client may have just disconnected.
             drop(outbox.send(message.clone()));
         }
     }

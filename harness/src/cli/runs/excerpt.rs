@@ -1,4 +1,4 @@
-//! Selects the parts of long texts that explain a run, and that reports may show.
+//! Prepares long output for reports: keeps the parts that explain a run, and redacts passwords.
 
 use redlatch_harness::live::text::shorten;
 
@@ -15,9 +15,11 @@ pub(super) fn end_of(output: &str) -> String {
     last_lines(&lines, MAX_BYTES).join("\n")
 }
 
-/// Returns an error in one line: its first line, and the end of the output that it quotes.
+/// Condenses a multi-line error into one line: the error's first line, followed by the end of the
+/// program output that the error quotes.
 ///
-/// It omits indented lines, because most languages indent a stack trace, but not its message.
+/// Indented lines are dropped, unless there are no others. Most languages indent the frames of a
+/// stack trace, but not its message.
 pub(super) fn gist(error: &str) -> String {
     let mut lines = error.lines().filter(|line| !line.trim().is_empty());
     let first = lines.next().unwrap_or_default();
@@ -43,7 +45,8 @@ pub(super) fn without_passwords(command: &str) -> String {
     shorten(&command.split_inclusive(char::is_whitespace).map(hide).collect::<String>(), MAX_BYTES)
 }
 
-/// Returns the last lines that fit, but at least one, after `…` if there are more.
+/// Returns the last lines that fit into `MAX_LINES` and `max_bytes`, and always at least one line.
+/// If earlier lines were dropped, the result begins with `…`.
 fn last_lines<'a>(lines: &[&'a str], max_bytes: usize) -> Vec<&'a str> {
     let mut kept = Vec::new();
     let mut bytes = 0;

@@ -17,8 +17,8 @@ use super::{Artefacts, FinishedRun, LeftOut, NOT_STARTED, Reports, Runner, not_s
 use crate::cli::baseline::{Accepted, Baseline, TWO_HOLDERS, Tally};
 use crate::cli::{Error, Verdict, artefacts, check_writable, progress, write};
 
-/// Added to a failed run's seed, one for each rerun. They are large, because the regular rounds
-/// already use the next few seeds.
+/// The offsets that are added to a failed run's seed, one for each rerun. They are large, because
+/// the regular rounds already use the next few seeds.
 const RERUN_SEED_OFFSETS: [u64; 2] = [1 << 16, 2 << 16];
 
 /// The index of the original run, which `confirm` lists before its reruns.
@@ -34,9 +34,9 @@ pub(crate) struct Reporter<'a> {
     baseline: Baseline,
     /// How often each failure occurred, including those that the baseline accepts.
     tally: Tally,
-    /// The last failure to write a file. It does not stop the runs.
+    /// The latest error from writing a file. Such an error does not stop the runs.
     write_error: Option<Error>,
-    /// The error of a client that has not started in any run.
+    /// The client's startup error, if the client has not started in any run.
     start_error: Option<String>,
 }
 
@@ -132,8 +132,8 @@ impl<'a> Reporter<'a> {
 
         for original in unconfirmed {
             let run = confirm(&self.baseline, runner, original)?;
-            // `report_unconfirmed` added the interim results in this order, so this run's result is
-            // the oldest.
+            // Remove this run's interim result. It is the oldest one, because `report_unconfirmed`
+            // added the results in the order of `unconfirmed`.
             self.results.remove_oldest_unconfirmed();
             on_verdict(self, run);
         }
@@ -151,8 +151,8 @@ impl<'a> Reporter<'a> {
         self.defer_error(self.write_interim_junit());
     }
 
-    /// Ends the reports. Runs are still pending if the client cannot start, or the time budget is
-    /// spent.
+    /// Writes the final reports, and returns the command's verdict. Runs that are still pending
+    /// were skipped, because the client could not start or the time budget was spent.
     pub(crate) fn finish(self) -> Result<Verdict, Error> {
         let why_pending =
             if self.start_error.is_some() { NOT_STARTED } else { "the time was over" };
@@ -164,7 +164,8 @@ impl<'a> Reporter<'a> {
         self.conclude("a plan has failed")
     }
 
-    /// Adds a run to the tally, or records that its setup failed, which forbids writing a baseline.
+    /// Adds a run to the tally. If the run's setup failed, sets `has_broken_setup` instead, so that
+    /// no baseline is written.
     fn tally_run(&mut self, run: &FinishedRun) {
         if run.has_broken_setup {
             self.results.has_broken_setup = true;
@@ -193,14 +194,16 @@ impl<'a> Reporter<'a> {
         }
 
         let written = if run.has_only_expected_findings() {
-            // The console omits such runs, so a printed path would seem to belong to another run.
+            // Don't print the path. The console omits this run, so the path would seem to belong to
+            // another run.
             self.flags.output.write_quietly(folder, case)
         } else {
             self.console.bar.suspend(|| self.flags.output.write(folder, case))
         };
         let files = self.defer_error(written)?;
 
-        // The folder's JUnit file now has the verdict of `case`, which ignores the baseline.
+        // Overwrite the folder's JUnit file. It was just written with the verdict of `case`, which
+        // ignores the baseline.
         let suite = self.results.suite_of_run(run, &files);
         self.defer_error(write(&files.junit, &junit(&suite)));
         Some(files)
@@ -234,7 +237,8 @@ impl<'a> Reporter<'a> {
 
         match self.write_error {
             None => Ok(verdict),
-            // An `Err` would exit with the code for "unknown", and hide the violation.
+            // Print the write error instead of returning it. An `Err` would exit with the code for
+            // "unknown", and hide the violation.
             Some(error) if verdict == Verdict::Violation => {
                 eprintln!("redlatch-harness: {error}");
                 Ok(verdict)
@@ -341,7 +345,8 @@ pub(super) struct Results {
     /// The finished runs as the JUnit report shows them, with the output of the runs that did not
     /// pass.
     detailed: Vec<TestCase>,
-    /// The failures of pending runs that count only if they happen again, the oldest first.
+    /// The new failures that are waiting for their reruns, the oldest first. Each counts only if it
+    /// happens again, so its run is still pending.
     unconfirmed: VecDeque<TestCase>,
     /// An extra test case for each run that did not fail, although a lock had two holders.
     overlaps: Vec<TestCase>,
@@ -440,10 +445,11 @@ impl Results {
         };
 
         let mut case = TestCase::of(record, files);
-        // Replace the record's verdict, which does not know whether a failure was excused.
+        // Replace the verdict from `record`, which does not take excused failures into account.
         case.told = run.result_with_output();
         if self.subcommand == "live" {
-            // CI tracks a test by name, and the default name includes the library's version.
+            // Name the case after its scenario. CI tracks a test by its name, and the default name
+            // would change with the library's version.
             case.name.clone_from(&run.plan.scenario);
         }
         case
@@ -451,7 +457,7 @@ impl Results {
 
     /// Returns an extra test case if a lock had two holders, although the run did not fail.
     ///
-    /// It counts as skipped, because a case that passed cannot carry a message.
+    /// The case is marked as skipped, because a JUnit case that passed cannot carry a message.
     fn overlap_case(&self, run: &FinishedRun) -> Option<TestCase> {
         let why = run.unmentioned_overlap()?.to_owned();
         let name = format!("{}: {TWO_HOLDERS}", run.plan.scenario);
@@ -477,7 +483,7 @@ fn remove_accepted_failures(baseline: &Baseline, mut run: FinishedRun) -> Finish
     }
 
     run.failures.retain(|name| !baseline.accepts(&scenario, name));
-    // Unlike `names`, this list no longer has the accepted failures.
+    // Call `baseline_names` again: unlike `names`, the result no longer has the accepted failures.
     let missing_entries: Vec<_> =
         run.baseline_names().iter().map(|name| format!("`{scenario}: {name}`")).collect();
     run.lines.push(format!("the baseline does not have {}", missing_entries.join(", ")));
@@ -511,14 +517,15 @@ fn confirm(
         runs.push(remove_accepted_failures(baseline, run))
     })?;
 
-    // The problem is confirmed if no run passed. A real failure says more than an inconclusive run.
+    // The problem is confirmed if none of the three runs passed. Report a run that failed if there
+    // is one, because it says more than an inconclusive run.
     let is_confirmed = runs.iter().all(|run| Verdict::of(&run.result) != Verdict::Valid);
     if is_confirmed {
         let first_failed = runs.iter().position(|run| !run.failures.is_empty());
         return Ok(runs.swap_remove(first_failed.unwrap_or(ORIGINAL)));
     }
 
-    // A rerun may have found something that needs no confirmation.
+    // If a rerun had a critical failure, report that rerun: such a failure needs no confirmation.
     if let Some(index) = runs.iter().position(|run| has_critical_failure(baseline, run)) {
         return Ok(runs.swap_remove(index));
     }
@@ -561,7 +568,8 @@ impl Console {
             None => lines.next().unwrap_or_default(),
         };
 
-        // Known limits of the client, such as a lack of fencing, are listed once at the end.
+        // Omit a run that shows only known limitations of the client, such as a lack of fencing.
+        // These limitations are listed once, at the end.
         if !run.has_only_expected_findings() {
             self.say(&format!("{:<8}{:<21} {headline}", verdict_label(result), plan.scenario));
         }

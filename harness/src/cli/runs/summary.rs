@@ -1,8 +1,8 @@
 //! Summarizes all runs of `live` or `rehearse`: the distinct problems, notes and totals.
 //!
-//! They are printed as the closing lines of the output. `--summary` also writes them as Markdown,
-//! which CI systems show on the page of a job. That report adds a table of the verdicts, and a
-//! section for each scenario that did not pass.
+//! The summary is printed as the closing lines of the output. `--summary` also writes it as
+//! Markdown, which CI systems show on the page of a job. The Markdown report adds a table of the
+//! verdicts, and a section for each scenario that did not pass.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -63,8 +63,8 @@ impl Summary {
         self.add_section(run);
     }
 
-    /// Describes a run that did not pass, unless its scenario already has a section for an equally
-    /// bad run.
+    /// Adds a section for a run that did not pass, unless its scenario already has a section for a
+    /// run that is at least as bad.
     fn add_section(&mut self, run: &FinishedRun) {
         let scenario = &run.plan.scenario;
         let verdict = Verdict::of(&run.result);
@@ -132,7 +132,8 @@ impl Summary {
             format!("### redlatch-harness {}\n\n{}\n\n", results.subcommand, results.totals());
 
         for (finding, example) in self.findings.lines() {
-            // Markdown drops the spaces that set the label apart on a terminal.
+            // Make the label bold, because Markdown collapses the spaces that set it apart on a
+            // terminal.
             let (label, title) = finding.split_once(' ').unwrap_or((&finding, ""));
             let _ = write!(text, "- **{label}** {}", escape(title.trim_start()));
             if let Some(example) = example {
@@ -166,7 +167,7 @@ fn describe(run: &FinishedRun) -> String {
     }
 
     for line in &run.lines {
-        // Any further lines quote the stderr of a client.
+        // The first line is the finding. Any further lines quote the stderr of a client.
         let (finding, quoted) = line.split_once('\n').unwrap_or((line, ""));
         let _ = writeln!(text, "- {}\n", escape(finding));
         if !quoted.trim().is_empty() {

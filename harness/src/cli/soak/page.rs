@@ -94,7 +94,7 @@ fn write_near_misses(totals: &Totals, out: &mut String) {
 }
 
 fn write_rounds(rounds: &[Round], out: &mut String) {
-    // Counts from the end, so that the last round is always shown.
+    // Step backwards from the last round, so that it is always shown.
     let step = rounds.len().div_ceil(MAX_ROWS).max(1);
     let mut shown: Vec<_> = rounds.iter().rev().step_by(step).collect();
     shown.reverse();
