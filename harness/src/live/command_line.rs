@@ -9,7 +9,7 @@ use super::plan::Plan;
 use super::scale::Scale;
 use super::secrets::hide_secrets;
 
-/// The source from which `live` reloads a plan.
+/// Where a replay command gets its plan from.
 #[derive(Clone, Copy, Debug)]
 pub enum Source<'a> {
     /// The plan is regenerated from its scenario and its seed.
@@ -78,7 +78,8 @@ impl CommandLine {
     /// Appends `--` and the user's own command, quoted. No flag can follow it.
     pub fn user_command(&mut self, command: &[String]) {
         self.arg("--");
-        // The user's shell may have expanded `$DB_PASSWORD` in an argument.
+        // Hide secrets, because the user's shell may have expanded a variable such as
+        // `$DB_PASSWORD` into an argument.
         self.arguments.extend(command.iter().map(|argument| quote(hide_secrets(argument))));
     }
 
@@ -90,6 +91,6 @@ impl CommandLine {
 
 /// Quotes an argument for a shell.
 pub fn quote(word: impl AsRef<OsStr>) -> String {
-    // Only a NUL byte cannot be quoted, and no argument has one.
+    // `try_quote` fails only on a NUL byte, which no command-line argument contains.
     shlex::try_quote(&word.as_ref().to_string_lossy()).unwrap_or_default().into_owned()
 }

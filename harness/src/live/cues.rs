@@ -25,7 +25,8 @@ use crate::plan::FaultKind;
 /// How long client 0 and the faults wait for each other's signals.
 pub(super) const SIGNAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a fault waits for the grant. Before the grant, client 0 itself has to wait for signals.
+/// How long a fault waits for the grant. This is longer than `SIGNAL_TIMEOUT`, because client 0
+/// first has to wait for signals itself.
 const GRANT_TIMEOUT: Duration = SIGNAL_TIMEOUT.saturating_mul(2);
 
 /// The state of the cued acquire, which the workers and the faults share.
@@ -40,7 +41,7 @@ pub(super) struct Cues {
     /// Whether some fault waits for the grant, so that client 0 has to retry a failed acquire.
     is_grant_needed: bool,
 
-    // The signals, in the order of the steps above.
+    // The signals, in the order of the steps in the module documentation.
     has_fault_phase_begun: AtomicBool,
     is_acquire_announced: watch::Sender<bool>,
     faults_begun: watch::Sender<usize>,
@@ -112,8 +113,8 @@ impl Cues {
         self.end_reservation();
     }
 
-    /// Signals that the cued acquire has failed. If a fault needs a grant, the reservation stays,
-    /// which makes client 0's next acquire a cued one too.
+    /// Signals that the cued acquire has failed. If a fault needs a grant, the resource stays
+    /// reserved, so client 0's next acquire is cued again.
     pub(super) fn announce_failure(&self) {
         if !self.is_grant_needed {
             self.end_reservation();

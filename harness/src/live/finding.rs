@@ -194,7 +194,8 @@ impl Finding {
     }
 }
 
-/// A finding, with the details for which the stable public `Finding` has no field.
+/// A `Finding` with additional details. They are kept here, because `Finding` is part of the stable
+/// public API.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Found {
@@ -203,11 +204,12 @@ pub struct Found {
     /// Keeps different bugs with the same harm apart.
     pub cause: Option<Cause>,
     pub(super) excuse: Excuse,
-    /// Whether a correct client can look the same, so that this is at most a warning.
+    /// Whether a correct client could cause the same finding. If so, the finding is at most a
+    /// warning.
     pub(super) is_only_suspected: bool,
-    /// Sentences on its likely cause.
+    /// Sentences about the likely cause of the finding.
     pub(super) hints: Vec<String>,
-    /// Sentences on the faults of its run, which a summary of many runs leaves out.
+    /// Sentences about the faults of the run. A summary of many runs leaves them out.
     pub(super) details: Vec<String>,
 }
 
@@ -225,8 +227,8 @@ pub enum Blame {
 
 /// The shortest stall that can explain a finding. Later variants are harder to excuse.
 ///
-/// It depends on the evidence, not on the harm. A stall explains a key that is still there, but not
-/// a ttl that a server has reported.
+/// The excuse depends on the evidence, not on the harm. For example, a stall can explain why a key
+/// still exists, but not why a server reports too long a ttl for it.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Excuse {
@@ -253,7 +255,7 @@ pub enum Cause {
 }
 
 impl Found {
-    /// Creates a violation.
+    /// Wraps `finding`, with `Blame::Violation` as its initial blame.
     #[must_use]
     pub const fn new(finding: Finding, excuse: Excuse) -> Self {
         Self {
@@ -269,7 +271,8 @@ impl Found {
 
     #[must_use]
     pub fn caused_by(self, cause: Cause) -> Self {
-        // A client that crashes breaks every rule, so the rule does not identify the bug.
+        // Don't record a cause for a crash. A client that crashes breaks every rule, so the rule
+        // does not identify the bug.
         Self { cause: Some(cause).filter(|_| self.harm() != Harm::Crash), ..self }
     }
 
@@ -310,7 +313,8 @@ impl fmt::Display for Found {
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Skipped {
-    /// A sentence without its full stop. Reports group by it.
+    /// The check that was skipped, as a sentence without its full stop. Reports group skipped
+    /// checks by this title.
     pub title: String,
     pub reason: Option<String>,
 }

@@ -31,7 +31,7 @@ impl Host {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
 
-        // Neither channel carries a message. The signal is that its sender is dropped.
+        // Neither channel ever carries a message. Each one signals by having its sender dropped.
         let (stop, stop_receiver) = oneshot::channel::<()>();
         let (ended_sender, ended) = mpsc::channel::<()>();
 
@@ -46,7 +46,8 @@ impl Host {
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        // Dropping its handle detaches the task. It ends with the thread at the latest.
+        // Detach the task by dropping its `JoinHandle`. The task ends with the thread at the
+        // latest.
         drop(self.handle.spawn(task));
     }
 

@@ -33,8 +33,8 @@ pub(super) const FOREIGN_VALUE: &str = "the-key-of-another-program";
 
 /// The commands that count as lock commands if the lock keys are unknown.
 const LOCK_COMMANDS: [&str; 3] = ["SET", "EVAL", "EVALSHA"];
-/// Commands by which some clients check a key before they lock it. A fault that hits only one
-/// command has to skip these, or it would miss the write that follows.
+/// The commands with which some clients read a key before they lock it. A fault that hits only one
+/// command has to skip these reads, or it would miss the write that follows.
 const READ_COMMANDS: [&str; 7] = ["GET", "EXISTS", "TTL", "PTTL", "WATCH", "HGET", "HEXISTS"];
 
 const MILLION: i128 = 1_000_000;
@@ -103,7 +103,7 @@ impl FaultContext {
         !self.orders.is_empty()
     }
 
-    /// Returns a predicate for lock commands, which are those that may write a lock's key.
+    /// Returns a predicate that matches *lock commands*: commands that may write a lock's key.
     fn lock_command_predicate(&self) -> impl Fn(&Command) -> bool + Send + use<> {
         let keys: Vec<Vec<u8>> = self.keys.iter().map(|key| key.as_bytes().to_vec()).collect();
         let filter = self.filter.clone();
@@ -119,7 +119,8 @@ impl FaultContext {
     }
 }
 
-/// Returns `true` if `command` may write one of `keys`. If the keys are unknown, its name decides.
+/// Returns `true` if `command` may write one of `keys`. If `keys` is empty, only the command's name
+/// is checked, against `LOCK_COMMANDS`.
 fn may_write_lock_key(command: &Command, keys: &[Vec<u8>]) -> bool {
     if keys.is_empty() {
         return LOCK_COMMANDS.iter().any(|name| command.is(name));
@@ -143,8 +144,8 @@ pub(super) fn has_fired(faults: &[Fault], records: &[FaultRecord]) -> bool {
     has_evidence || faults.iter().any(shows_only_in_command_log)
 }
 
-/// Returns for each clock jump in `events` whether it has moved a clock, and not only shifted
-/// expiries.
+/// Yields one value for each clock jump in `events`: `true` if the jump really moved a clock, and
+/// `false` if it only shifted the expiry of keys.
 pub(super) fn jumps(faults: &[Fault], events: &[Event]) -> impl Iterator<Item = bool> {
     let ends = events.iter().filter(|event| {
         let What::FaultEnded { fault } = event.what else { return false };
@@ -191,13 +192,14 @@ async fn inject_when_due(context: Arc<FaultContext>, index: u16, fault: Fault) -
     }
     sleep(Duration::from_millis(fault.at_ms.into())).await;
 
-    // A client has its faked wall clock from the moment it starts.
+    // Date a wall clock skew from the start of the run, because a client's wall clock is faked from
+    // the moment it starts.
     let is_skew = matches!(fault.kind, FaultKind::WallSkew { .. });
     let began = if is_skew { Duration::ZERO } else { context.recorder.now() };
     let injection = Injection::new(&context, index, fault);
     let result = injection.run().await;
-    // Lasting faults have announced themselves already. This covers instantaneous and failed
-    // faults.
+    // Announce the fault here in case it was instantaneous or has failed. A fault with a duration
+    // has already announced itself.
     injection.announce_in_effect();
     let ended = context.recorder.now();
     let has_moved_clocks = injection.has_moved_clocks.into_inner();

@@ -1,13 +1,14 @@
-//! Finds violations in a [`Record`].
+//! Checks a [`Record`], and reports each safety, cleanup or liveness problem as a [`Finding`].
 //!
 //! The judge runs after a run has ended. It checks safety (`safety`), that no keys are left behind
 //! (`keys`), and that the clients make progress (`liveness`). Whether a finding counts against the
 //! client depends on the scenario, and is decided later.
 //!
 //! The judge is conservative: any delay that a busy machine may have caused counts in the client's
-//! favour. Clients report to the harness through a pipe, so a grant lasts from when the harness
-//! read it until [`PIPE`] before its reported end. A key counts only while the node certainly
-//! stored it. Intervals shorter than [`SHORTEST`] are ignored.
+//! favour. Clients report to the harness through a pipe, which adds a delay. So a lock counts as
+//! held only from when the harness read the grant, until [`PIPE`] before the reported end of its
+//! validity. A key counts only while the node certainly stored it. Intervals shorter than
+//! [`SHORTEST`] are ignored.
 
 mod claims;
 mod grant;
@@ -87,7 +88,8 @@ pub fn judge(record: &Record) -> Judgement {
 
 /// Returns the findings of all rules, in order of time.
 pub(super) fn find_all(record: &ScaledRecord<'_>) -> Vec<Found> {
-    // The safety rules use only times that no delay can have distorted.
+    // No stall excuses a safety finding, because the safety rules use only times that no delay can
+    // have distorted.
     let certain = |finding| Found::new(finding, Excuse::Never);
     let mut findings: Vec<_> = safety::judge(record).into_iter().map(certain).collect();
 
@@ -97,7 +99,8 @@ pub(super) fn find_all(record: &ScaledRecord<'_>) -> Vec<Found> {
     findings
 }
 
-/// Returns the kinds of findings that a stall may have hidden, and that `found` lacks.
+/// Returns the findings that a stall may have hidden. Findings whose harm already occurs in `found`
+/// are left out.
 pub(super) fn excused_by_stalls(record: &ScaledRecord<'_>, found: &[Finding]) -> Vec<Finding> {
     if record.stalls.is_empty() {
         return Vec::new();
@@ -108,7 +111,8 @@ pub(super) fn excused_by_stalls(record: &ScaledRecord<'_>, found: &[Finding]) ->
     let hidden = find_all(&record.for_other(&without_stalls));
     let mut suspected: Vec<_> = hidden.into_iter().map(|found| found.finding).collect();
 
-    // A stall can also shorten or delay a fault, which ignoring the stall does not undo.
+    // Also apply the looser forms of two rules. A stall can shorten or delay the fault itself, and
+    // judging without the stalls does not make up for that.
     suspected.extend(liveness::suspect_blocked_call(record));
     suspected.extend(progress::suspect_failing_extensions(record));
 

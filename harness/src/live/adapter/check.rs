@@ -31,7 +31,7 @@ pub struct Point {
     pub rule: &'static str,
     /// Whether the adapter follows the rule.
     pub mark: Mark,
-    /// The observation and its remedy, if any.
+    /// What the test observed, and how to fix it. Empty if there is nothing to report.
     pub details: String,
 }
 
@@ -64,7 +64,7 @@ pub async fn check(
         // A release has to delete its key on every node.
         max_leftover_keys: 0,
         nodes: Nodes::connect(servers)?,
-        // The test of `start` fills this in with the client's description of itself.
+        // The test of the rule `start` stores the client's reply to `init` here.
         hello: None,
         short_ttl: Duration::from_millis(SHORT_TTL_MS.into()),
     };
@@ -95,7 +95,7 @@ fn to_point(rule: &Rule, result: RuleResult) -> Result<Point, CheckError> {
     let (mark, details) = match result {
         Ok(Outcome::Passed) => (Mark::Ok, String::new()),
         Ok(Outcome::Note(text)) => (Mark::Note, text),
-        // This command judges the adapter, so a bug of its library is only a note.
+        // Report a bug in the library only as a note, because this command judges the adapter.
         Ok(Outcome::LibraryBug(_, _, text) | Outcome::SuspectedBug(_, text)) => (Mark::Note, text),
         Err(RuleError::Fatal(error)) => return Err(error),
         Err(error) => match error.advice() {

@@ -1,6 +1,7 @@
 //! Reads `adapter.toml`, which says how to start a client and install its dependencies.
 //!
-//! Each bundled adapter has one in `harness/adapters`. Users give a command line instead.
+//! Each bundled adapter in `harness/adapters` has such a file. For their own adapters, users give a
+//! command line instead.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -149,7 +150,8 @@ impl AdapterCommand {
         let target = root.join("target/adapters").join(&name);
         let harness = env::current_exe().unwrap_or_else(|_| "redlatch-harness".into());
 
-        // A manifest names paths by placeholders, since they differ from machine to machine.
+        // Expand the placeholders that a manifest uses for paths, which differ from machine to
+        // machine.
         let expand = |text: &String| {
             text.replace("{here}", &folder.to_string_lossy())
                 .replace("{root}", &root.to_string_lossy())
@@ -201,7 +203,7 @@ impl AdapterCommand {
             self.run(argv)?;
         }
 
-        // A copy of the pinned files lets `is_done` notice when their versions change.
+        // Save a copy of the pinned files, so that `is_done` notices when their versions change.
         let receipt = install.read_pinned().map_err(io)?;
         fs::write(install.receipt_path(), receipt).map_err(io)
     }
@@ -264,7 +266,7 @@ impl Install {
         Ok(files.concat())
     }
 
-    /// Returns `true` if the last installation has used the pinned files in their current state.
+    /// Returns `true` if the pinned files have not changed since the last installation.
     fn is_done(&self) -> bool {
         match (self.read_pinned(), fs::read(self.receipt_path())) {
             (Ok(pinned), Ok(installed)) => pinned == installed,

@@ -144,7 +144,8 @@ impl Connector for DefaultTransport {
 impl<T: Transport + FromStr<Err: Display>> Connector for T {
     fn add_node(builder: Builder, url: &str) -> Result<Builder, Failure> {
         let transport: T = url.parse().map_err(|error| Failure::new("other", error))?;
-        // The name appears in errors, and the URL may have a password.
+        // Strip the credentials from the URL: `name` appears in errors, and must not reveal a
+        // password.
         let name = url.rsplit_once('@').map_or(url, |(_, host)| host);
         Ok(builder.transport(name, transport))
     }

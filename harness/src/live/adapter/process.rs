@@ -63,7 +63,8 @@ struct Outstanding {
 pub struct Answer<T> {
     /// The time just before the request was written.
     pub sent: Instant,
-    /// When the reply was read. It describes the state a moment earlier.
+    /// When the harness read the reply. The reply describes the client's state a moment before this
+    /// time.
     pub read: Instant,
     /// The outcome.
     pub outcome: Result<T, Failure>,
@@ -272,7 +273,7 @@ impl Adapter {
         mut self,
         patience: Duration,
     ) -> Result<ExitStatus, AdapterError> {
-        // Without a sender, the thread that writes the requests ends and drops the pipe.
+        // Drop the sender. The thread that writes the requests then ends, which closes the pipe.
         self.pipes.requests = None;
         let hung = AdapterError::Hung { what: "the end of its stdin", after: patience };
         self.wait_for_exit(patience).await.ok_or(hung)
@@ -337,14 +338,15 @@ impl Adapter {
         line.push('\n');
 
         self.outstanding = Some(Outstanding { id, what, sent: Instant::now() });
-        // The queue fills up only if the process has stopped reading.
+        // Treat a full queue as a hang: it fills up only if the process has stopped reading.
         if let Some(requests) = &self.pipes.requests
             && let Err(TrySendError::Full(_)) = requests.try_send(line)
         {
             return Err(AdapterError::Hung { what, after: Duration::ZERO });
         }
 
-        // Keep reading even if the process has closed its stdin: its earlier output may say why.
+        // Wait for a reply even if the process has closed its stdin: its earlier output may say
+        // why.
         self.wait_for_reply(parse, patience).await
     }
 
@@ -354,7 +356,8 @@ impl Adapter {
         parse: impl FnOnce(Fields) -> Result<T, Flaw>,
         patience: Duration,
     ) -> Result<Answer<T>, AdapterError> {
-        // Only a misplaced call of `overdue` finds no request. That case has no dedicated error.
+        // No request is outstanding only if `overdue` was called at the wrong time. Return `Busy`,
+        // because that misuse has no dedicated error.
         let Some(Outstanding { id, what, sent }) = self.outstanding else {
             return Err(AdapterError::Busy);
         };
@@ -385,7 +388,8 @@ impl Adapter {
     async fn exit_error(&mut self) -> AdapterError {
         let status = self.wait_for_exit(EXIT_TIMEOUT).await;
 
-        // The thread that reads stderr drops its reference once it has read the last output.
+        // Wait briefly for the rest of stderr. The thread that reads it drops its `Arc` once it has
+        // read everything.
         let until = Instant::now() + STDERR_TIMEOUT;
         while Arc::strong_count(&self.pipes.stderr) > 1 && Instant::now() < until {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -410,7 +414,8 @@ impl Adapter {
 
 impl Drop for Adapter {
     fn drop(&mut self) {
-        // A killed client with a faked wall clock cannot remove the files of libfaketime.
+        // Kill the client, and then remove libfaketime's shared memory files. A client with a faked
+        // wall clock cannot remove them itself when it is killed.
         self.process.kill();
         forget_shared_memory(self.process.id());
     }
@@ -429,7 +434,8 @@ fn invalid_reply(reply: &Reply, flaw: Flaw) -> AdapterError {
 const MAX_LINE: u64 = 64 * 1024;
 /// The maximum number of characters that an error quotes from an invalid line.
 const MAX_QUOTE: usize = 200;
-/// The maximum number of unread lines. Beyond it, the process gets backpressure.
+/// The maximum number of lines queued in each direction. If that many replies are unread, the
+/// harness stops reading the process's stdout, which applies backpressure.
 const MAX_QUEUED_LINES: usize = 64;
 /// The maximum number of unread `lost` events. A client holds only a few locks at a time.
 const MAX_LOSSES: usize = 1024;
@@ -438,7 +444,7 @@ const MAX_LOSSES: usize = 1024;
 /// timestamped on arrival and a paused process never blocks the harness.
 #[derive(Debug)]
 struct Pipes {
-    /// The lines for stdin. Setting this to `None` closes it.
+    /// Sends lines to the process's stdin. Setting this to `None` closes stdin.
     requests: Option<SyncSender<String>>,
     replies: mpsc::Receiver<Result<Reply, InvalidLine>>,
     losses: mpsc::Receiver<Loss>,
@@ -495,7 +501,7 @@ fn write_stdin(mut stdin: impl Write, requests: Receiver<String>) -> io::Result<
     Ok(())
 }
 
-/// Sorts the lines of stdout into replies and losses, until it ends or `Pipes` is dropped.
+/// Routes each line of stdout to `replies` or `losses`, until stdout ends or `Pipes` is dropped.
 fn read_stdout(
     stdout: impl Read,
     replies: &mpsc::Sender<Result<Reply, InvalidLine>>,
@@ -520,8 +526,8 @@ fn read_stdout(
                 if losses.try_send(Loss { handle, read: read_at }).is_ok() {
                     continue;
                 }
-                // Blocking on the full channel would delay the replies, so fail the next request
-                // instead.
+                // `losses` is full. Waiting for room would delay the replies, so queue an error
+                // instead, which fails the next request.
                 Err(invalid(format!("more than {MAX_LOSSES} lost events that nobody waits for")))
             }
             Err(flaw) => Err(invalid(flaw)),
@@ -533,7 +539,8 @@ fn read_stdout(
     }
 }
 
-/// Parses a line with its newline, which is missing if reading stopped at `MAX_LINE` or at the end.
+/// Parses a line, including its newline. The newline is missing if reading stopped at `MAX_LINE` or
+/// at the end of stdout, and that is an error.
 fn parse_line(bytes: &[u8]) -> Result<Line, Flaw> {
     let Some(line) = bytes.strip_suffix(b"\n") else {
         return Err(match u64::try_from(bytes.len()) {
@@ -580,7 +587,8 @@ impl StderrTail {
             let now = Instant::now();
             tail.extend(bytes[..length].iter().map(|byte| (now, *byte)));
 
-            // Drop whole words, because `redact` would not recognize the rest of a URL or a token.
+            // Drop whole words from the front. If a URL or a token were cut in two, `redact` would
+            // not recognize the remaining part.
             while tail.len() > MAX_STDERR_BYTES {
                 match tail.iter().position(|(_, byte)| byte.is_ascii_whitespace()) {
                     Some(end_of_word) => drop(tail.drain(..=end_of_word)),

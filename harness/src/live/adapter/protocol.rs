@@ -27,7 +27,7 @@ pub struct Init {
     pub options: Options,
 }
 
-/// The lock settings of a run. A client ignores those that it does not support.
+/// The lock settings of a run. A client ignores any setting that it does not support.
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(not(all_promised), doc(hidden))]
 pub struct Options {
@@ -245,7 +245,7 @@ impl From<&Options> for OptionsLine {
     }
 }
 
-/// Converts a duration to whole milliseconds. The harness uses none that would overflow.
+/// Converts a duration to whole milliseconds. No duration that the harness uses would overflow.
 pub(super) fn to_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -281,7 +281,7 @@ pub(super) struct Fields {
     fence: Option<u64>,
     error: Option<String>,
     kind: Option<FailureKind>,
-    /// Older adapters send this field with each failure.
+    /// Accepted but ignored, because older adapters send this field with each failure.
     #[serde(rename = "definite")]
     _definite: Option<bool>,
 }
@@ -297,7 +297,7 @@ impl Line {
                 "not a JSON object: stdout is for the protocol alone, print to stderr".into()
             );
         }
-        // serde's errors quote the value that they reject.
+        // Redact the error, because serde's errors quote the rejected value.
         let fields: Fields =
             serde_json::from_str(line).map_err(|error| redact(&error.to_string()))?;
 
@@ -361,7 +361,8 @@ impl Fields {
         Ok(Grant { handle, valid, fence: self.fence })
     }
 
-    /// Returns the validity. It is capped, because a library's subtraction may have wrapped around.
+    /// Returns the reported validity, capped at `VALID_MAX_MS`. A library whose subtraction has
+    /// wrapped around can report a huge value.
     pub(super) fn valid(&self) -> Result<Duration, Flaw> {
         let ms = self.valid_ms.ok_or("the reply has `valid_ms`, how long the lock is good for")?;
         if !ms.is_finite() || ms < 0.0 {

@@ -5,7 +5,8 @@ use crate::live::text::{shorten, without_ansi};
 
 /// Lock tokens and API tokens are at least this long, so shorter words are kept.
 const MIN_TOKEN: usize = 16;
-/// The maximum length of a numeric suffix in a part of a name.
+/// The maximum length of the numeric suffix that each part of a snake-case name may have, such as
+/// the `3` in `test_checkout_s3`.
 const MAX_SUFFIX: usize = 4;
 /// The length at which `redlatch::redact` cuts a line, even in the middle of a word.
 const MAX_LINE_CHARS: usize = 1_000;
@@ -24,7 +25,8 @@ pub fn redact(text: &str) -> String {
 }
 
 fn redact_line(line: &str) -> String {
-    // An ANSI color code could split a secret, so that it would not be recognized.
+    // Strip ANSI color codes first. A code in the middle of a secret would keep the secret from
+    // being recognized.
     let line = without_ansi(line);
     // Redact known secrets before applying the heuristics, which could hide only a part of a
     // secret.
@@ -38,14 +40,17 @@ fn redact_line(line: &str) -> String {
     shorten(&safe, safe.chars().count().saturating_sub(1))
 }
 
-/// Returns a name that no other run uses, and that [`redact`] leaves readable: its random part has
-/// no letter, and remains a separate word if text is appended.
+/// Returns a name that no other run uses, and that [`redact`] does not mistake for a token.
+///
+/// The random part has only digits. The dot after it keeps it a separate word, even if the caller
+/// appends text to the name.
 pub(crate) fn unique_name(label: &str) -> String {
     let (_, random) = uuid::Uuid::new_v4().as_u64_pair();
     format!("{random}.{label}")
 }
 
-/// Replaces each run of letters, digits and `signs` that is a secret.
+/// Replaces each word for which `is_secret` returns `true`. A word is a run of at least `MIN_TOKEN`
+/// letters, digits and characters from `signs`.
 fn hide(text: &str, signs: &str, is_secret: fn(&str) -> bool) -> String {
     let is_word_char = |c: char| c.is_ascii_alphanumeric() || signs.contains(c);
 
@@ -62,7 +67,8 @@ fn hide(text: &str, signs: &str, is_secret: fn(&str) -> bool) -> String {
     redacted
 }
 
-/// Only the padding distinguishes base64 that contains a `/` from a path.
+/// Returns `true` if `word` has mixed case and ends with base64 padding. Without the padding,
+/// base64 that contains a `/` would look like a path.
 fn is_padded_base64(word: &str) -> bool {
     word.ends_with('=')
         && word.contains(|c: char| c.is_ascii_uppercase())

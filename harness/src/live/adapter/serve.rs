@@ -35,17 +35,18 @@ pub trait Client: Sized {
         false
     }
 
-    /// Returns the unit of its ttls: 1000 for whole seconds.
+    /// Returns the granularity of the client's ttls, in milliseconds: 1000 for whole seconds.
     fn ttl_step_ms() -> u32 {
         1
     }
 
-    /// Returns `true` if `acquire` renews a lock in the background if [`Events::wants_renewal`].
+    /// Returns `true` if the client supports background renewal. `acquire` must then renew a lock
+    /// whenever [`Events::wants_renewal`] returns `true`.
     fn can_renew() -> bool {
         false
     }
 
-    /// Returns its abilities, if they are not always the same.
+    /// Returns the client's abilities. Override this if they are not always the same as `CAPS`.
     fn caps() -> Vec<&'static str> {
         Self::CAPS.to_vec()
     }
@@ -307,8 +308,8 @@ fn grant_reply(handle: &str, valid: Duration, fence: Option<u64>) -> Value {
     reply
 }
 
-/// Returns the reply to `init`. An older harness rejects the fields for limits, so defaults are
-/// left out.
+/// Returns the reply to `init`. `one_server` and `ttl_step_ms` are omitted if they have their
+/// default values, because an older harness rejects these fields.
 fn hello<C: Client>() -> Value {
     let mut hello = json!({ "name": C::NAME, "caps": C::caps(), "key": C::KEY });
     if C::uses_one_server() {
@@ -342,7 +343,8 @@ fn to_ms(duration: Duration) -> f64 {
 
 fn write_line(line: &Value) {
     let mut out = io::stdout().lock();
-    // The write fails if the harness has exited, which the end of stdin also signals.
+    // Ignore a write error. It means that the harness has exited, and the end of stdin then ends
+    // this process.
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
 

@@ -156,7 +156,7 @@ impl<'a> Injection<'a> {
         joined.unwrap_or_else(|error| Err(injection_error(&name, &error)))
     }
 
-    /// Kills one node after the other, and restarts each with the data that `keep` leaves it.
+    /// Kills and restarts the nodes, one after the other. `keep` selects which data survives.
     async fn crash_nodes(&self, keep: Keep) -> Result<Evidence, NodeError> {
         let mut evidence = Evidence::new();
         for &node in &self.nodes {
@@ -168,7 +168,8 @@ impl<'a> Injection<'a> {
     /// Kills and restarts one node. Returns no evidence if a power loss has preserved the first
     /// key.
     async fn crash_node(&self, node: usize, keep: Keep) -> Result<Option<String>, NodeError> {
-        // Only a power loss (`Keep::Synced`) makes it uncertain whether the key survives.
+        // Read the key beforehand only for a power loss (`Keep::Synced`). In the other cases, it is
+        // already known whether the key survives.
         let value_before = match keep {
             // Ignore errors, because another fault may have stopped the node already.
             Keep::Synced => self.dump_first_key(node).await.unwrap_or_default(),
@@ -180,7 +181,8 @@ impl<'a> Injection<'a> {
         self.sustain().await;
         self.on_node(node, move |server| server.start(keep)).await?;
 
-        // Compare the values, because the next client may have set its own key by now.
+        // Compare the values instead of just checking that the key exists, because the next client
+        // may have set its own key by now.
         let value_after = self.dump_first_key(node).await?;
         let key_survived = value_after.is_some() && value_after == value_before;
 
@@ -217,14 +219,15 @@ impl<'a> Injection<'a> {
         let replica = self.context.nodes.len() - 1;
         self.stop_replication(replica).await?;
         if self.context.controls_clients() {
-            // The replica may still have the previous holder's key. That would keep a second
-            // client out, and so hide the lost lock. A user's application does not wait for this
-            // fault, so its key may belong to a current holder, and has to stay.
+            // Delete the key on the replica, which may still store the previous holder's key. That
+            // would keep a second client out, and so hide the lost lock. Don't do this in a
+            // rehearsal: a user's application does not wait for this fault, so the key may belong
+            // to a current holder.
             let key = self.context.first_key();
             self.on_node(replica, move |server| server.command(&["DEL", &key])).await?;
         }
 
-        // Client 0 has deferred its acquire until this signal.
+        // Let client 0 go ahead with its acquire, which has been waiting for this signal.
         self.context.cues.announce_fault_begun();
         let is_granted = self.context.cues.wait_for_grant().await;
         if !is_granted {
@@ -255,7 +258,8 @@ impl<'a> Injection<'a> {
                 self.on_node(node, |server| server.flush_scripts()).await?;
                 flushes += 1;
             }
-            // This loop takes the place of `sustain`. Only the first announcement matters.
+            // Announce the fault here, because this loop replaces `sustain`. Announcements after
+            // the first have no effect.
             self.announce_in_effect();
             sleep(SCRIPT_FLUSH_INTERVAL).await;
         }
@@ -311,7 +315,8 @@ impl<'a> Injection<'a> {
         self.on_node(node, move |server| server.query_in(database, &["DUMP", &key])).await
     }
 
-    /// Deletes all keys. That has an effect if the locks' database had any.
+    /// Deletes all keys. The flush counts as evidence only if the database of the locks was not
+    /// empty.
     async fn flush(&self) -> Result<Evidence, NodeError> {
         let database = self.context.database;
 
@@ -329,7 +334,8 @@ impl<'a> Injection<'a> {
 
         self.remove_keys("evicted keys", move |server, key| {
             let never_expires = server.query_in::<i64>(database, &["PTTL", key])? == NO_EXPIRY;
-            // `volatile-ttl` spares all keys without an expiry, even if the lock key is one.
+            // Use `allkeys-lru` if the lock key has no expiry, because `volatile-ttl` never evicts
+            // such a key.
             let policy = if never_expires { "allkeys-lru" } else { "volatile-ttl" };
             server.evict_by(policy, database, &[key])
         })
@@ -375,7 +381,7 @@ impl<'a> Injection<'a> {
             }
         }
 
-        // Client 0 has deferred its acquire until this signal.
+        // Let client 0 go ahead with its acquire, which has been waiting for this signal.
         cues.announce_fault_begun();
         let is_granted = cues.wait_for_grant().await;
 
@@ -488,8 +494,9 @@ impl<'a> Injection<'a> {
             rules.push(link.inject(next_lock_command, fault));
         }
 
-        // The command cannot come while its sender waits for these rules. So wake both possible
-        // waiters: a rehearsal of a user's application, and client 0 of a scenario.
+        // The lock command cannot arrive while its sender is still waiting for this fault to begin.
+        // So notify both possible senders: a rehearsal of a user's application, and client 0 of a
+        // scenario.
         self.announce_in_effect();
         self.context.cues.announce_fault_begun();
         rules
@@ -525,7 +532,8 @@ impl<'a> Injection<'a> {
         result.map_err(|error| injection_error(name, &error))
     }
 
-    /// Only waits, because the clients got their faked wall clocks when they started.
+    /// Waits out a `WallSkew` fault. There is nothing to inject, because the clients got their
+    /// faked wall clocks when they started.
     async fn keep_wall_clocks(&self) -> Evidence {
         self.sustain().await;
         self.clients.iter().map(|client| format!("c{client} had a false wall clock")).collect()

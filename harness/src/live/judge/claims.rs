@@ -69,7 +69,7 @@ struct HeldLock<'a> {
 }
 
 impl<'a> HeldLock<'a> {
-    /// Returns the grant of the acquire, followed by those of the successful extensions.
+    /// Returns the grant of the acquire, followed by the grant of each successful extension.
     fn grants(&self) -> Vec<Grant> {
         let mut grants = vec![Grant::of_acquire(self.acquire, self.hold)];
         grants.extend(self.hold.extensions.iter().filter_map(Grant::of_extension));
@@ -80,7 +80,8 @@ impl<'a> HeldLock<'a> {
     fn join_leases(&self) -> Vec<Claim<'a>> {
         let Self { record, acquire, hold } = *self;
         let grants = self.grants();
-        // A gap of this length may be nothing but the delay of an extension's report.
+        // Bridge short gaps between leases: such a gap may be just the delay of an extension's
+        // report.
         let max_gap = record.report_delay();
 
         let mut claims: Vec<Claim<'a>> = Vec::new();
@@ -107,7 +108,8 @@ impl<'a> HeldLock<'a> {
             None => Origin::Acquire,
             // The previous lease may still have been valid.
             Some(expiry) if decided_at <= expiry + self.record.report_delay() => Origin::Extension,
-            // The keys outlasted that lease, so no other client can have had the lock in between.
+            // The previous lease had ended, but a majority kept the key, so no other client can
+            // have had the lock in between.
             Some(_) if self.has_majority_kept_key(grant.reported_at) => Origin::Extension,
             Some(_) => Origin::LateExtension,
         }
@@ -118,8 +120,8 @@ impl<'a> HeldLock<'a> {
         keepers.count() >= self.record.majority()
     }
 
-    /// Returns `true` if `node` got this lock's key, and had it whenever it was observed between
-    /// the first grant and `until`.
+    /// Returns `true` if `node` stored this acquire's key, and every observation between the first
+    /// grant and `until` still showed that key.
     fn has_node_kept_key(&self, node: usize, until: Duration) -> bool {
         let Self { record, acquire, hold } = *self;
         let observed = || record.key_states(node).filter(|kept| kept.resource == acquire.resource);
@@ -130,7 +132,8 @@ impl<'a> HeldLock<'a> {
         observed().any(is_own_key) && observed_meanwhile.all(is_own_key)
     }
 
-    /// Returns when the client may first have stopped relying on the lock, apart from its expiry.
+    /// Returns the earliest time at which the client may have stopped relying on the lock because
+    /// of a release, a kill or a reported loss. The expiry of the lease is not considered here.
     fn abandoned_at(&self) -> Option<Duration> {
         let mut ends: Vec<Duration> = Vec::new();
         ends.extend(self.hold.given_up);
@@ -150,9 +153,9 @@ impl<'a> HeldLock<'a> {
         let earliest = reported_at.saturating_sub(self.record.report_delay());
         let suspension = self.record.suspended_time(self.acquire.client, earliest..reported_at);
 
-        // An undisturbed report of a normal expiry is taken at face value. Backdating it would cut
-        // off the end of the lease, which is where a client shows that it relies on the lock after
-        // its keys expire.
+        // Don't backdate the report if the lease had simply expired and the client was not
+        // suspended. Backdating would cut off the end of the lease, and that is the part which
+        // shows whether a client still relies on the lock after its keys have expired.
         if suspension.is_zero() && self.has_expired_by(reported_at + SHORTEST) {
             return reported_at;
         }

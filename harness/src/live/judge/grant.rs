@@ -56,7 +56,8 @@ impl Grant {
         self.valid_until.min(majority_at + validity)
     }
 
-    /// Returns the part of the lease that remains, however late the harness read the report.
+    /// Returns the interval in which the lease was certainly valid for the client, however late the
+    /// harness read the report.
     pub(super) fn certain_lease(self, record: &ScaledRecord<'_>, client: usize) -> Range<Duration> {
         if self.majority_at.is_some() {
             return self.reported_at..self.earliest_end();

@@ -44,7 +44,8 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
         let Some(finding) = judge_key(record, &joined) else { continue };
         let is_new = reported.insert((finding.problem, finding.client));
         if is_new {
-            // A stall can delay the command that sets a key, or make a deletion time out.
+            // A short stall can excuse this finding: it can delay the command that sets a key, or
+            // make a deletion time out.
             findings.push(Found::new(finding, Excuse::ShortStall));
         }
     }
@@ -123,7 +124,8 @@ impl LockKey<'_> {
             return None;
         }
 
-        // The message has to name a time at which the node stored the key.
+        // Report no earlier than `first_seen_at`, because the message has to name a time at which
+        // the node stored the key.
         Some(self.finding(Problem::KeyBeyondTtl, deadline.max(self.first_seen_at)))
     }
 
@@ -134,7 +136,8 @@ impl LockKey<'_> {
         }
 
         let deadline = self.cleanup_deadline();
-        // The harness knows the times of a client only up to the delay of its reports.
+        // Allow for `report_delay`, because the harness learns a client's times only from its
+        // delayed reports.
         if self.last_seen_at <= deadline + self.record.report_delay() {
             return None;
         }
@@ -149,7 +152,9 @@ impl LockKey<'_> {
 
     /// Returns the deadline for the client to delete the key.
     fn cleanup_deadline(&self) -> Duration {
-        // The client cannot delete the key before it exists, nor while its process does not run.
+        // Start the clock no earlier than when the key appeared, and add any time for which the
+        // client was suspended. The client cannot delete the key before it exists, or while its
+        // process is not running.
         let start = self.unused_since().max(self.first_seen_at);
         let deadline = start + self.record.scale.of(CLEAN_UP);
         deadline + self.record.suspended_time(self.acquire.client, start..deadline)
@@ -159,7 +164,8 @@ impl LockKey<'_> {
     fn may_be_left_to_expire(&self) -> bool {
         // A fault such as a restart with old data can bring back a key that the client did delete.
         let may_have_reappeared = self.record.restored.contains(&self.node);
-        // A client need not watch for the effects of its delayed commands for more than a ttl.
+        // Excuse a key that a delayed command set more than a ttl after the client was done. A
+        // client need not keep cleaning up for that long.
         let appeared_after_ttl = self.first_seen_at > self.completion.at + self.record.ttl;
 
         may_have_reappeared || appeared_after_ttl || !self.completion.could_clean_up
@@ -189,17 +195,18 @@ impl LockKey<'_> {
         Finding { invariant: Invariant::NoGhost, problem, at, client: Some(client), story }
     }
 
-    /// Returns `true` if a prompt cleanup would have found no key yet. This only adds a hint to the
-    /// message.
+    /// Returns `true` if the key was set so late that a prompt cleanup would have missed it. The
+    /// result only adds a hint to the message.
     fn was_set_after_cleanup(&self) -> bool {
-        // Neither time is before the key was set, so the earlier one is the better estimate.
+        // `last_command_at` and `first_seen_at` are both upper bounds on when the key was set, so
+        // take the smaller.
         let set_at = self.last_command_at.min(self.first_seen_at);
         set_at > self.completion.at + self.record.scale.of(CLEAN_UP)
     }
 }
 
-/// Checks that a reservation for `client` expired in time, counted from the end of the faults at
-/// the earliest.
+/// Checks that a reservation for `client` expired in time. Its lifetime is counted from when it
+/// appeared or from the end of the faults, whichever is later.
 ///
 /// A *reservation* is a key that keeps a released lock for the next waiter. No client has to delete
 /// it, but it has to expire if the waiter does not take the lock.
@@ -235,9 +242,10 @@ fn max_reservation_lifetime(record: &ScaledRecord<'_>) -> Duration {
     RESERVATION_TTL.mul_f64(slowdown.max(1.0))
 }
 
-/// Returns `true` if `next` may be a new reservation, although it looks the same as `previous`. The
-/// record names only the client of a reservation, and does not show the key between the two
-/// observations.
+/// Returns `true` if `next` may be a new reservation, although it looks the same as `previous`.
+///
+/// The record identifies a reservation only by its client, and does not show what happened to the
+/// key between the two observations.
 fn may_be_renewed(record: &ScaledRecord<'_>, previous: &Kept, next: &Kept) -> bool {
     let Content::Reserved { client } = next.content else { return false };
 
@@ -275,7 +283,8 @@ struct Completion {
 }
 
 impl Completion {
-    /// Uses the client's report or its death, whichever came first, and else a timeout.
+    /// Returns the completion of `acquire`: the client's report or the client's death, whichever
+    /// came first. If there was neither, falls back to `timed_out_at`.
     fn of(record: &ScaledRecord<'_>, acquire: &Acquire) -> Self {
         match (Self::reported(acquire), record.killed(acquire.client)) {
             (Some(reported), None) => reported,
@@ -301,8 +310,10 @@ impl Completion {
     }
 }
 
-/// Returns when an acquire without a report counts as complete: its lock, if any, has expired, and
-/// the harness has stopped waiting for any call that hangs.
+/// Returns the completion time for an acquire whose end the client never reported.
+///
+/// By then its lock, if any, has expired, and the harness has stopped waiting for any call that
+/// hangs.
 fn timed_out_at(acquire: &Acquire) -> Duration {
     let End::Granted(hold) = &acquire.end else { return acquire.ended_at() };
 

@@ -13,7 +13,7 @@ use crate::check::Invariant;
 use crate::live::adapter::{Ability, FailureKind};
 use crate::live::record::{Acquire, End, Hold, Kept};
 
-/// Adds the violations of all liveness rules to `findings`.
+/// Adds the findings of all liveness rules to `findings`.
 pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
     for acquire in &record.acquires {
         findings.extend(find_hung_call(acquire).map(|it| Found::new(it, Excuse::LongStall)));
@@ -21,7 +21,7 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
     }
 
     progress::judge(record, findings);
-    // A stall causes timeouts, which are clear errors.
+    // No stall excuses an unclear error: a stall causes timeouts, and a timeout is a clear error.
     findings.extend(find_unclear_error(record).map(|it| Found::new(it, Excuse::Never)));
     findings.extend(find_blocked_call(record).map(|it| Found::new(it, Excuse::LongStall)));
 }
@@ -49,15 +49,16 @@ pub(super) fn classify_report(record: &ScaledRecord<'_>, client: usize, hold: &H
         // The application kept using the lock, so the report was due by the deadline.
         Some(reported_at) if is_required && reported_at <= deadline => LossReport::InTime,
         _ if is_required => LossReport::LateOrMissing,
-        // The application had stopped using the lock by then, perhaps because of this report. So
-        // the client gets the credit.
+        // The application had stopped using the lock before the deadline, perhaps because of this
+        // report. So count the report as in time.
         Some(reported_at) if reported_at > expiry => LossReport::InTime,
         _ => LossReport::NotRequired,
     }
 }
 
-/// Like `find_blocked_call`, but also accepts an outage that was too short only because of stalls.
-/// Its finding does not count against the client: it shows that the run may have missed a problem.
+/// Like `find_blocked_call`, but also applies if the outage was too short only because of stalls.
+///
+/// The finding does not count against the client. It shows that the run may have missed a problem.
 pub(super) fn suspect_blocked_call(record: &ScaledRecord<'_>) -> Option<Finding> {
     let outage = record.outage.as_ref()?;
 
@@ -99,7 +100,7 @@ fn find_hung_call(acquire: &Acquire) -> Option<Finding> {
     })
 }
 
-/// Finds a report for this acquire's lock that was late, missing or false.
+/// Checks whether the loss of this acquire's lock was reported late, never or falsely.
 ///
 /// Some clients notify the application when it loses a lock. That report has to come soon after the
 /// lease ends, and must not come while the lock is still safely held. The deadlines allow for
@@ -115,7 +116,8 @@ fn find_wrong_report(record: &ScaledRecord<'_>, acquire: &Acquire) -> Option<Fou
     if classify_report(record, acquire.client, hold) == LossReport::LateOrMissing {
         return Some(Found::new(late_report(record, acquire, hold), Excuse::ShortStall));
     }
-    // A stall can only make a report later.
+    // No stall excuses a false report: such a report comes too early, and a stall can only delay
+    // it.
     find_false_report(record, acquire, hold).map(|it| Found::new(it, Excuse::Never))
 }
 
@@ -126,7 +128,8 @@ fn grace_period(record: &ScaledRecord<'_>) -> Duration {
 
 /// Returns the deadline for `client` to report the loss of a lease that ends at `expiry`.
 fn report_deadline(record: &ScaledRecord<'_>, client: usize, expiry: Duration) -> Duration {
-    // The harness learned of the lease with a delay, so it may end sooner for the client.
+    // The lease may end up to `report_delay` sooner for the client, because the harness read its
+    // grant with a delay.
     let earliest_expiry = expiry.saturating_sub(record.report_delay());
 
     let mut deadline = expiry + grace_period(record);
@@ -207,15 +210,17 @@ fn find_false_report(record: &ScaledRecord<'_>, acquire: &Acquire, hold: &Hold) 
     })
 }
 
-/// Returns `true` if the holder may have written `key` again after `grant`, as a *repair* of a node
-/// that had rejected that extension.
+/// Returns `true` if `key` may come from a *repair*: `grant` is an extension that this node
+/// rejected, and the holder then wrote the key again.
 ///
-/// The holder is right not to count this node until it has accepted another extension, because a
-/// delayed repair can land after another client has held the lock.
+/// The holder is right not to count a repaired node until that node has accepted another extension,
+/// because a delayed repair can land after another client has held the lock.
 fn may_be_repaired(record: &ScaledRecord<'_>, acquire: &Acquire, grant: Grant, key: &Kept) -> bool {
     let is_extension = grant.requested_at > acquire.asked;
 
-    // The key's state is unknown from the extension to the next poll, which may follow the repair.
+    // Look for a missing key both in the last observation before the extension and in the
+    // observations since. The key's state is unknown between the extension and the next poll, and
+    // the repair may come before that poll.
     let states = record.key_states(key.node).filter(|it| it.resource == acquire.resource);
     let (before, since): (Vec<_>, Vec<_>) = states
         .filter(|it| it.during.start <= key.during.start)
@@ -232,8 +237,8 @@ fn latest_grant(acquire: &Acquire, hold: &Hold, time: Duration) -> Grant {
     latest.unwrap_or(Grant::of_acquire(acquire, hold))
 }
 
-/// Checks that at least half of the errors name the outage. If not, reports the first unclear
-/// error.
+/// Checks that at least half of the errors during an outage indicate the outage. If not, reports
+/// the first unclear error.
 ///
 /// An application that reads "locked by another client" assumes that the work is being done
 /// elsewhere. So during an outage, an error has to say that nodes are unavailable or timed out.
@@ -247,7 +252,8 @@ fn find_unclear_error(record: &ScaledRecord<'_>) -> Option<Finding> {
         match kind {
             FailureKind::Unavailable | FailureKind::Timeout => clear_count += 1,
             FailureKind::Contended | FailureKind::Lost | FailureKind::Other => {
-                // After the outage, another client may really have the lock.
+                // Count the error only if it came during the outage. Afterwards, another client may
+                // really have the lock.
                 if outage.contains(at) {
                     unclear_errors.push(unclear_error(acquire.client, *at, text));
                 }
@@ -278,10 +284,10 @@ fn unclear_error(client: usize, at: Duration, message: &str) -> Finding {
 
 /// Finds a call that blocked throughout an outage that was long enough for it to time out.
 ///
-/// Calls have to time out then, instead of blocking until the nodes are back. Near either end of
-/// the outage, a call may still end because a majority replied. In the *silence* between, it can
-/// only end by timing out. So a client breaks the rule if a call was pending when the silence
-/// began, and no call ended during the silence.
+/// During an outage, calls have to time out instead of blocking until the nodes are back. Near
+/// either end of the outage, a call may still end because a majority replied. The *silence* is the
+/// part in between, where a call can only end by timing out. So a client breaks the rule if a call
+/// was pending when the silence began, and no call ended during the silence.
 ///
 /// ```text
 /// outage          |--------------------------------------|
@@ -291,7 +297,8 @@ fn unclear_error(client: usize, at: Duration, message: &str) -> Finding {
 fn find_blocked_call(record: &ScaledRecord<'_>) -> Option<Finding> {
     let outage = record.outage.as_ref()?;
 
-    // The client's timers may not have run during a stall.
+    // Subtract the stalls from the outage, because the client's timers may not have run during a
+    // stall.
     let length = outage.end.saturating_sub(outage.start);
     let running_time = length.saturating_sub(record.long_stall_time(outage.clone()));
     if running_time < min_outage_length(record) {
@@ -300,8 +307,8 @@ fn find_blocked_call(record: &ScaledRecord<'_>) -> Option<Finding> {
     find_call_spanning_silence(record, outage)
 }
 
-/// Returns how long an outage has to last, for a client with timeouts to time out in its silence
-/// (see `find_blocked_call`).
+/// Returns the shortest outage that `find_blocked_call` judges. It is long enough for a client with
+/// timeouts to time out during the silence.
 fn min_outage_length(record: &ScaledRecord<'_>) -> Duration {
     drain_time(record) + record.scale.of(HANG_TOLERANCE)
 }
@@ -382,7 +389,7 @@ impl Call {
     }
 }
 
-/// Lists the calls of all clients. Calls that never returned are left to the rule in `liveness`.
+/// Lists the calls of all clients that have returned. `find_hung_call` reports calls that hung.
 fn finished_calls(record: &ScaledRecord<'_>) -> Vec<Call> {
     let mut calls = Vec::new();
     for Acquire { client, asked, end, .. } in &record.acquires {

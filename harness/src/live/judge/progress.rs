@@ -1,8 +1,9 @@
 //! The judge's rules for progress: clients get and extend locks whenever enough nodes work.
 //!
-//! That is checked twice in a run. The *progress window* is the interval in which faults were
-//! active, but left a majority of nodes healthy. After the faults, each client has to acquire each
-//! free lock, which is recorded as a `Demand`.
+//! Progress is checked twice in a run. First, locks must be granted in the *progress window*: the
+//! interval in which faults were active, but left a majority of nodes healthy. Second, after the
+//! faults, each client has to acquire each free lock. Each of these final acquires is recorded as a
+//! `Demand`.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -11,17 +12,20 @@ use super::{Excuse, Finding, Found, Harm, Problem, ScaledRecord, ms};
 use crate::check::Invariant;
 use crate::live::record::{Acquire, Demand, End};
 
-/// The number of failed extensions that a finding needs. Fewer may all time out by chance.
+/// The minimum number of failed extensions for a finding. A smaller number may all have timed out
+/// by chance.
 const MIN_FAILED_EXTENSIONS: usize = 3;
-/// If a client has this many needless failures for each call that succeeds, its successes are luck.
+/// The number of needless failures per successful call from which the successes count as mere luck.
+/// An acquire fails needlessly if its lock is free.
 const FAILURES_PER_LUCKY_CALL: usize = 8;
-/// An acquire that has waited half a ttl for a free lock without success counts as this many
-/// failures, because a waiting client makes few calls.
+/// How many failures an acquire counts as if it waited at least half a ttl for a free lock, and
+/// still failed. It gets extra weight, because a waiting client makes few calls.
 const FAILURES_PER_VAIN_WAIT: usize = 3;
 
-/// Adds the violations of the rules for progress to `findings`.
+/// Adds the findings of the progress rules to `findings`.
 pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
-    // Stalls can make any call time out, however often it is repeated.
+    // A short stall can excuse all of these findings, because stalls can make any call time out,
+    // however often it is repeated.
     let found = |finding| Found::new(finding, Excuse::ShortStall);
     findings.extend(record.demands.iter().filter_map(find_failed_recovery).map(found));
 
@@ -31,7 +35,8 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
         findings.extend(find_no_grant(record, window).map(found));
         findings.extend(find_failing_extensions(record, window).map(found));
 
-        // Other faults may rightly keep one client from the lock, while the rest make progress.
+        // Look for lucky successes only if whole nodes have failed. Other faults may rightly keep
+        // one client from the lock, while the rest make progress.
         if record.has_failed_nodes {
             let luck = find_lucky_grants(record, window).or(find_lucky_extensions(record, window));
             findings.extend(luck.map(found).map(Found::only_suspected));
@@ -39,20 +44,23 @@ pub(super) fn judge(record: &ScaledRecord<'_>, findings: &mut Vec<Found>) {
     }
 }
 
-/// Returns `true` if the machine stalled for at most a twentieth of `window`.
+/// Returns `true` if long stalls took up at most a twentieth of `window`. Only stalls longer than
+/// the scaled `MIN_STALL` count.
 fn ran_smoothly(record: &ScaledRecord<'_>, window: &Range<Duration>) -> bool {
     let length = window.end - window.start;
     record.long_stall_time(window.clone()) <= length / 20
 }
 
-/// Applies a looser form of `find_failing_extensions` after a stall: most extensions failed.
+/// Returns a finding if the machine stalled and most extensions failed. This is a looser form of
+/// `find_failing_extensions`.
 ///
 /// A stall can leave too few extensions for the strict rule, or let some succeed before the fault
 /// began. This finding does not count against the client, but makes the run inconclusive.
 pub(super) fn suspect_failing_extensions(record: &ScaledRecord<'_>) -> Option<Finding> {
     let window = record.progress_window()?;
 
-    // The fault is injected shortly before the window, and a stall may have delayed it.
+    // Also look for stalls shortly before the window. The fault is injected then, and a stall may
+    // have delayed it.
     let injection_time = record.ttl / 4;
     let before_fault = window.start.saturating_sub(injection_time);
     let has_stalled = !record.long_stall_time(before_fault..window.end).is_zero();
@@ -124,11 +132,12 @@ fn find_no_grant(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<
     })
 }
 
-/// Finds a client whose acquires nearly all fail while one node has failed, although the lock is
+/// Returns a finding if nearly all acquires failed during a node failure, although their lock was
 /// free.
 ///
 /// The kinds of the errors do not matter, because some clients report a contended lock as an error.
-/// Keys of failed attempts can starve a correct client too, so this is only a suspicion.
+/// The finding is only a warning, because keys that failed attempts have left can starve a correct
+/// client too.
 fn find_lucky_grants(record: &ScaledRecord<'_>, window: &Range<Duration>) -> Option<Finding> {
     let ended = || record.acquires.iter().filter(|acquire| window.contains(&acquire.ended_at()));
     let grants = ended().filter(|acquire| matches!(acquire.end, End::Granted(_))).count();
@@ -169,7 +178,8 @@ fn find_lucky_extensions(record: &ScaledRecord<'_>, window: &Range<Duration>) ->
     Some(Finding::new(Harm::NoLock, window.end, None, story))
 }
 
-/// Without any success, the failures are left to the rules that report violations.
+/// Returns `true` if some calls succeeded, but so few that they count as luck. If none succeeded,
+/// `find_no_grant` or `find_failing_extensions` judges the failures instead.
 const fn is_luck(succeeded: usize, failed: usize) -> bool {
     succeeded > 0 && failed >= succeeded * FAILURES_PER_LUCKY_CALL
 }
@@ -226,12 +236,14 @@ struct ExtensionCounts {
 
 /// Counts the extensions in `window`, leaving out those that had a good reason to fail.
 fn count_extensions(record: &ScaledRecord<'_>, window: &Range<Duration>) -> ExtensionCounts {
-    // A client that waits for hung nodes may run out of validity, and then rightly fails.
+    // Ignore failures near the end of the lease. A client that waits for hung nodes may run out of
+    // validity, and is then right to fail.
     let min_validity_left = record.ttl / 4;
 
     let mut counts = ExtensionCounts::default();
     for (acquire, hold) in record.holds() {
-        // An earlier grant may depend on a node that has since failed.
+        // Skip locks that were requested before the window: their majority may include a node that
+        // has since failed.
         if acquire.asked < window.start {
             continue;
         }

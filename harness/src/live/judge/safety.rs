@@ -14,10 +14,10 @@ use crate::history::{Event, Process, What};
 use crate::judge::{Access, Backing, Broken, Lease, Lock, Tolerance, judge_backers};
 use crate::live::record::{Acquire, Content, Hold, Kept, history_index};
 
-/// The time within which the polls of a node see a key that a command has set.
+/// The maximum delay between a command that sets a key and the first poll that sees the key.
 const MAX_POLL_DELAY: Duration = Duration::from_millis(50);
 
-/// Returns the violations of all safety rules.
+/// Returns the findings of all safety rules.
 pub(super) fn judge(record: &ScaledRecord<'_>) -> Vec<Finding> {
     let claims = all_claims(record);
     let mut findings = Vec::new();
@@ -36,7 +36,8 @@ pub(super) fn judge(record: &ScaledRecord<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Finds an acquire or an extension that the client reported as a success after it had expired.
+/// Finds an acquire or an extension that the client reported as a success, although its validity
+/// had already ended.
 fn find_expired_grant(
     record: &ScaledRecord<'_>,
     acquire: &Acquire,
@@ -69,7 +70,7 @@ fn was_expired(record: &ScaledRecord<'_>, client: usize, grant: Grant) -> bool {
     // If the majority replied sooner, the validity may have run out after the library returned.
     let took_whole_ttl = majority_at >= grant.requested_at + record.ttl;
 
-    // It may also have run out while the client was paused or the machine stalled.
+    // The validity may also have run out while the client was paused or the machine stalled.
     let long_suspension = record.ttl / 4;
     let suspension = record.suspended_time(client, majority_at..grant.reported_at);
 
@@ -161,8 +162,8 @@ fn classify(record: &ScaledRecord<'_>, kept: &Kept, holder: usize) -> Backing {
         Content::Key { client, .. } if client == holder => Backing::Backs,
         // No client can get the vote: the node grants no locks for a while after a restart.
         Content::Withheld => Backing::Backs,
-        // No client can get the vote: the key blocks the node, but no client has set it with an
-        // acquire.
+        // No client can get the vote: a fault has brought back an old key, which blocks the node
+        // without giving its vote to a rival's acquire.
         Content::Key { .. } if is_restored(record, kept) => Backing::Backs,
         // The vote went to another owner: a rival, the next waiter, or another program.
         Content::Key { .. } | Content::Reserved { .. } | Content::Foreign => Backing::OtherKey,
@@ -198,9 +199,9 @@ enum Step<'a> {
 /// Replays the history of one lock. Finds overlapping holders, wrong fencing tokens, lost updates
 /// and late extensions.
 ///
-/// The rules are in `Lock`, a checker that gets the clients' actions, and returns the invariants
-/// that they break. As a client's lease, the checker gets only the claim. A claim ends at the
-/// release, so the history needs no step for a release.
+/// The rules are in the checker `Lock`, which is fed the clients' actions and returns the
+/// invariants that they break. The checker is given a client's claim in place of its full lease. A
+/// claim already ends at the release, so the history needs no step for a release.
 fn replay_lock(record: &ScaledRecord<'_>, resource: usize, claims: &[Claim<'_>]) -> Vec<Finding> {
     let tolerance = Tolerance { delay: record.report_delay(), overlap: SHORTEST };
     let mut checker = Lock::new(resource, tolerance);
@@ -214,14 +215,16 @@ fn replay_lock(record: &ScaledRecord<'_>, resource: usize, claims: &[Claim<'_>])
                 checker.ask(at, acquire.client);
             }
             Step::Granted(acquire, hold) => {
-                // A very short hold has no claim, but its fence still has to be judged.
+                // If the hold was too short to have a claim, use an expired lease, so that its
+                // fence is still judged.
                 let lease = initial_claim(claims, acquire).map_or_else(expired_lease, to_lease);
                 for broken in checker.grant(at, acquire.client, hold.fence, lease) {
                     findings.push(violation(at, acquire.client, broken));
                 }
             }
             Step::Extended(claim) => {
-                // A late extension is correct if the client's own keys still existed.
+                // Report a late extension only if the keys show their owners. Otherwise the
+                // client's own keys may still have existed, and the extension would be correct.
                 if claim.origin == Origin::LateExtension && record.knows_owners {
                     findings.push(late_extension(claim.acquire, at));
                 }
@@ -276,7 +279,8 @@ fn initial_claim<'a>(claims: &'a [Claim<'a>], acquire: &Acquire) -> Option<&'a C
     own_claims.find(|claim| claim.origin == Origin::Acquire)
 }
 
-/// Converts a claim for the checker: a function that returns the validity left.
+/// Converts a claim into the checker's `Lease`: a function that returns the validity left at a
+/// given time.
 fn to_lease(claim: &Claim<'_>) -> Lease {
     let during = claim.during.clone();
     Box::new(move |now| if during.contains(&now) { during.end - now } else { Duration::ZERO })
@@ -304,7 +308,8 @@ fn judge_access(checker: &Lock, at: Duration, event: &Event) -> Option<Finding> 
     // A rejection is a violation only if the client still relied on its lock.
     let broken = checker.judge_access(at, client, fence, access)?;
 
-    // No lock can prevent a late write without a fencing token, so that is a lesser problem.
+    // Downgrade a lost update without a fencing token to `LateWrite`, because no lock can prevent
+    // such a write.
     let mut finding = violation(at, client, broken);
     if access == Access::LostUpdate && fence.is_none() {
         finding.problem = Problem::LateWrite;

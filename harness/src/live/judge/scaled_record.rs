@@ -30,13 +30,13 @@ impl<'a> ScaledRecord<'a> {
         Self { record, scale, knows_owners: true, has_failed_nodes: false, kills }
     }
 
-    /// Applies these settings to a changed copy of the record.
+    /// Wraps `record`, a modified copy of this record, with the same scale and flags.
     pub(super) fn for_other<'b>(&self, record: &'b Record) -> ScaledRecord<'b> {
         let Self { scale, knows_owners, has_failed_nodes, .. } = *self;
         ScaledRecord { knows_owners, has_failed_nodes, ..ScaledRecord::new(record, scale) }
     }
 
-    /// As [`Record::killed`], for a client that has an acquire.
+    /// Like [`Record::killed`], but cached. `client` must have an acquire in the record.
     pub(super) fn killed(&self, client: usize) -> Option<Duration> {
         self.kills[client]
     }

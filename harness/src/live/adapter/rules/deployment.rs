@@ -25,14 +25,15 @@ use crate::live::finding::{Excuse, Harm};
 use crate::live::node::{Backend, Node, Processes};
 use crate::live::proxy::{Fault, Link, Match, Then};
 
-/// Long enough for a busy machine, but shorter than the harness's timeout for a call.
+/// The client's timeout for one node. It is long enough for a busy machine, but shorter than the
+/// harness's timeout for a call.
 const NODE_TIMEOUT: Duration = PATIENCE.checked_div(2).expect("the divisor is not zero");
 const TTL: Duration = Duration::from_secs(30);
 
 /// Configures one client with servers 0 to 2, and another with servers 2 to 4.
 ///
-/// Each can reach a majority of its own list without the other, so both may get the lock. A client
-/// passes if it notices the misconfiguration on the shared server.
+/// Each client can get a majority of its own list without the other's servers, so both may get the
+/// lock. A client passes if it notices the misconfiguration on the shared server.
 pub(crate) async fn different_lists(adapter: &AdapterCommand) -> RuleResult {
     let shared_server = NODES - 1;
     let servers = Processes::new().without_clocks().start(shared_server + NODES)?;
@@ -109,7 +110,8 @@ fn failed_call(call: &str, failure: impl Display) -> Outcome {
 async fn forget_connections(links: &[Link]) {
     sleep(IDLE).await;
     for link in links {
-        // A link numbers its connections from 1 upwards, so future ones get numbers above `newest`.
+        // Match only the connections that exist now. A link numbers its connections from 1 upwards,
+        // so later connections get numbers above `newest`.
         let commands = link.log().commands;
         let newest = commands.iter().map(|command| command.connection).max().unwrap_or(0);
         let on_existing_connections =
@@ -158,7 +160,8 @@ pub(crate) async fn mixed_answers(adapter: &AdapterCommand) -> RuleResult {
     is_replaying.store(true, Ordering::Relaxed);
     let outcome = second.try_acquire(RESOURCE, TTL, Duration::ZERO).await?.outcome;
     if outcome.is_err() {
-        // A client that discards the replayed responses rightly reports `unavailable`.
+        // Any error passes, even `unavailable`, which is correct for a client that discards the
+        // replayed responses. But c1 must have reached a proxy, or nothing was tested.
         if !has_replayed.load(Ordering::Relaxed) {
             return Err(RuleError::Skipped("c1 failed before it reached a proxy".to_owned()));
         }
@@ -253,7 +256,8 @@ struct Request {
 async fn read_request(stream: &mut TcpStream) -> io::Result<Request> {
     let mut reader = BufReader::new(stream.take(MAX_REQUEST_BYTES));
     let mut head = String::new();
-    // Append lines to `head` up to the empty one. `read_line` returns the length of each.
+    // Read lines into `head` until the empty line that ends the headers. `read_line` returns the
+    // length of the line that it has read.
     while reader.read_line(&mut head).await? > "\r\n".len() {}
 
     let length = content_length(&head).unwrap_or(0);

@@ -17,12 +17,14 @@ use crate::live::node::{Backend, Node, Processes, ask};
 use crate::live::proxy::Link;
 use crate::plan::Direction;
 
-/// The base ttl of renewed locks. Some libraries renew no lock that is shorter than a second.
+/// The base ttl of renewed locks. Some libraries do not renew a lock whose ttl is below a second.
 pub(crate) const TTL: Duration = Duration::from_secs(3);
 
-/// Makes a release fail: moves the lock's key (`KEYS[1]`) aside to `KEYS[2]`, and puts a list in
-/// its place, so that reading the token is an error. Breaking the connection would not work,
-/// because many Redis clients send the command again.
+/// A script that makes a release fail.
+///
+/// It renames the lock's key (`KEYS[1]`) to `KEYS[2]`, and puts a list in its place, so that
+/// reading the token is an error. Breaking the connection would not work, because many Redis
+/// clients resend the command.
 const HIDE_KEY: &str = "if redis.call('EXISTS', KEYS[1]) == 1 then
     redis.call('RENAME', KEYS[1], KEYS[2])
     redis.call('RPUSH', KEYS[1], 'hidden')
@@ -73,7 +75,8 @@ impl Renewal<'_> {
             return Ok(Outcome::SuspectedBug(Harm::LossLate, symptom.to_owned()));
         }
 
-        // The keys of another holder must not expire while the holder under test has time to react.
+        // Give the other holder's keys a long ttl, so that they do not expire while the holder
+        // under test still has time to react.
         let rival_ttl = reaction_time * 2;
         for (node, link) in nodes.iter().zip(&links).take(loss.affected_nodes(nodes.len())) {
             loss.inject(&**node, link, &key, rival_ttl)?;
@@ -104,12 +107,14 @@ impl Renewal<'_> {
         let (mut holder, _links, handle) = self.start_holder().await?;
         let key = holder.hello.key_of(&self.resource);
 
-        // The last step relies on keys that expire within a ttl unless they are renewed.
+        // Skip the test unless the keys expire within a ttl. The last step assumes that any key
+        // which lives longer has been renewed.
         if !self.has_expiring_key(&key)? {
             return Err(RuleError::Skipped("the keys of c0 do not have their ttl".to_owned()));
         }
 
-        // The keys are back before the first renewal is due, even if the release retries.
+        // Limit how long the keys stay hidden, so that they are back before the first renewal is
+        // due, even if the release keeps retrying.
         let max_hidden_time = self.ttl / 6;
         self.run_on_nodes(HIDE_KEY, &key)?;
         let mut releasing = pin!(holder.adapter.release(&handle, self.ttl + PATIENCE));
@@ -122,7 +127,7 @@ impl Renewal<'_> {
             Err(_still_retrying) => releasing.await?,
         };
 
-        // A key that outlives its ttl has been renewed.
+        // Wait for more than a ttl. If a key still exists then, the client has renewed it.
         sleep(self.max_reaction_time()).await;
         if !self.has_expiring_key(&key)? {
             return Ok(Outcome::Passed);
@@ -144,7 +149,7 @@ impl Renewal<'_> {
         let links = nodes.iter().map(|node| Link::alone(&node.url(), node.addr()));
         let links = links.collect::<Result<Vec<_>, _>>()?;
 
-        // 400 ms for the base ttl, so that a renewal times out long before the lock expires.
+        // Make a renewal time out long before the lock expires: after 400 ms with the base ttl.
         let node_timeout = ttl * 2 / 15;
         let options =
             Options { max_ttl: ttl, node_timeout: Some(node_timeout), ..Options::default() };
@@ -155,7 +160,8 @@ impl Renewal<'_> {
         let reply_timeout = max_wait + PATIENCE;
         let reply = holder.adapter.acquire_renewed(resource, ttl, max_wait, reply_timeout).await?;
 
-        // An unknown op and an exception in the library have the same kind of failure.
+        // Treat any failure as "unsupported". An unknown op and an exception in the library have
+        // the same `kind`, so the harness cannot tell them apart.
         let grant = reply.outcome.map_err(|failure| RuleError::Unsupported(failure.to_string()))?;
         if !self.has_key(&holder.hello.key_of(resource)) {
             return Err(RuleError::NoKey("no node has the `key` that the reply to init names"));
@@ -169,7 +175,7 @@ impl Renewal<'_> {
         self.ttl + busy_machine_margin
     }
 
-    /// Returns `true` if any node has the key. An unresponsive node may have it.
+    /// Returns `true` if any node has the key. A node that does not reply counts as having it.
     fn has_key(&self, key: &str) -> bool {
         self.nodes.iter().any(|node| node.query(&["EXISTS", key]).unwrap_or(true))
     }

@@ -18,10 +18,14 @@ use crate::live::finding::{Excuse, Harm};
 use crate::live::proxy::{Fault, Link, Match, Rule};
 
 impl Trial<'_> {
-    /// Holds back the grant of a free lock until the call fails, and delivers it when the client
-    /// has requested a lock that another client holds.
+    /// Tests whether a stale reply can grant a lock that another client holds.
+    ///
+    /// First the client requests a free lock, and the proxies hold back the grants until that call
+    /// fails. Then the client requests the other client's lock, and the proxies deliver the old
+    /// grants.
     pub(super) async fn test_stale_reply(&mut self) -> RuleResult {
-        // Other rules run concurrently on `servers`, so the fault needs separate links.
+        // Put separate links in front of the servers, so that the fault does not affect the other
+        // rules that run concurrently on `servers`.
         let links: Result<Vec<_>, _> = self.servers.iter().map(|url| link_to(url)).collect();
         let links = links?;
         let (mut holder, mut client) =
@@ -45,7 +49,8 @@ impl Trial<'_> {
         );
         let mut outcome = while_in_flight?;
         if outcome.is_err() {
-            // That call may have timed out too, which leaves the stale reply to the next call.
+            // Try once more. The previous call may have timed out too, and then the stale reply
+            // goes to this call.
             outcome = try_once(&mut client, &taken).await?;
         }
         if outcome.is_ok() {
@@ -55,7 +60,7 @@ impl Trial<'_> {
             return Ok(Outcome::LibraryBug(Harm::TwoHolders, Excuse::Never, seen.to_owned()));
         }
 
-        // A release that fails breaks another rule.
+        // Ignore a failed release, which is the subject of another rule.
         holder.try_release(&held.handle).await?;
         require_conclusive("acquire", &outcome)?;
         Ok(Outcome::Passed)
@@ -64,7 +69,8 @@ impl Trial<'_> {
     /// Starts a client whose node timeout, if it has that setting, ends well within `max_hold`.
     async fn start_client_behind(&self, links: &[Link]) -> Result<Client, RuleError> {
         let urls: Vec<_> = links.iter().map(Link::url).collect();
-        // A client may query five nodes in sequence, and then again to clean up.
+        // Leave room for more than ten timeouts in a row: a client may query five nodes in
+        // sequence, and then query them again to clean up.
         let node_timeout = Some(self.max_hold() / 12);
         let options = Options { max_ttl: LONG_TTL, node_timeout, ..Options::default() };
         let client =
@@ -84,7 +90,8 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Requests a free lock while replies are held. A client that reconnects may still get it.
+    /// Requests a free lock while the proxies hold back the replies. Either outcome is fine,
+    /// because a client that reconnects may still get the lock.
     async fn abandon_acquire(&self, client: &mut Client) -> Result<(), RuleError> {
         // The ttl is short, because many clients derive their timeout from it.
         let (free, ttl) = (fresh_resource(), self.short_ttl);
@@ -101,13 +108,16 @@ impl Trial<'_> {
     /// Delivers the held replies once another command is in flight behind them. If they came any
     /// earlier, a connection pool would notice the unread data, and discard the connection.
     async fn release_after_next_command(&self, hold: &Rule) {
-        // No command follows if the client has reconnected, or waits for the pending reply first.
+        // Wait for the next command only for a limited time. None comes if the client has
+        // reconnected, or if it waits for the pending reply first.
         let _ = timeout(self.max_hold() / 4, hold.wait_struck(hold.struck() + 1)).await;
         hold.release();
     }
 
-    /// Returns how long a call may take to time out. A longer time tests more clients, but delays
-    /// each run of a client without a timeout.
+    /// Returns how long the test waits for a call to time out while its replies are held.
+    ///
+    /// A longer wait would cover clients with longer timeouts, but would delay each run of a client
+    /// that has no timeout.
     fn max_hold(&self) -> Duration {
         self.reply_timeout / 2
     }
@@ -123,7 +133,8 @@ fn link_to(url: &str) -> Result<Link, RuleError> {
 fn tcp_address(url: &str) -> Option<SocketAddr> {
     let server = url.into_connection_info().ok()?;
     let ConnectionAddr::Tcp(host, port) = server.addr() else { return None };
-    // `localhost` may resolve to `::1` first, while the server listens only on IPv4.
+    // Prefer an IPv4 address. `localhost` may resolve to `::1` first, while the server listens only
+    // on IPv4.
     (host.as_str(), *port).to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6)
 }
 
@@ -141,7 +152,8 @@ async fn try_once(
     Ok(reply.outcome)
 }
 
-/// Only a grant breaks this rule. The scenarios report a client that hangs or crashes in a fault.
+/// Turns an error into a skipped test, because only a wrong grant breaks this rule. A client that
+/// hangs or crashes during a fault is reported by the scenarios.
 fn untested(error: impl Into<RuleError>) -> RuleError {
     RuleError::Skipped(error.into().to_string())
 }

@@ -29,10 +29,12 @@ pub(super) const MEDIUM_TTL: Duration = Duration::from_secs(30);
 pub(crate) const SHORT_TTL_MS: u32 = 500;
 /// Enough time for a command to reach all nodes, or for a waiting client to retry.
 pub(super) const SHORT_WAIT: Duration = Duration::from_millis(300);
-/// The polling interval. Each poll blocks the rules that run concurrently with this one.
+/// The interval between polls of a key. It is not shorter, because each poll blocks the tests that
+/// run concurrently.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// `adapter check` judges the adapter and `calm` its library, so a result says which is at fault.
+/// The result of testing one rule. It says whether the adapter or its library is at fault, because
+/// `adapter check` judges the adapter, whereas `calm` judges the library.
 pub(crate) type RuleResult = Result<Outcome, RuleError>;
 
 /// The outcome of a test in which the adapter followed the protocol.
@@ -52,13 +54,15 @@ pub(crate) enum RuleError {
     /// The rule is broken. `bug` is `None` if only the adapter can be the cause.
     #[error("{seen}")]
     Broken { seen: String, advice: &'static str, bug: Option<(Harm, Excuse)> },
-    /// The lock is stored under another key than this declared one.
+    /// The nodes do not store the lock under the key that the adapter has declared. Contains the
+    /// declared key.
     #[error("no node has the key {0}")]
     WrongKey(String),
     /// The test could not set up the situation that it needs.
     #[error("{0}")]
     Skipped(String),
-    /// The deciding call was `unavailable` or timed out, which a busy machine can cause.
+    /// The call that decides the test failed with `unavailable` or timed out. A busy machine can
+    /// cause that.
     #[error(
         "{op} failed with an error that says nothing about the lock: {failure}. If the library \
          can tell that the nodes rejected it, use the kind `contended` or `lost`"
@@ -108,11 +112,12 @@ impl RuleError {
         })
     }
 
-    /// Returns the harm and its excuse, if the library may have caused this error.
+    /// If the library may have caused this error, returns the harm, and the shortest stall that
+    /// could explain it instead.
     pub(crate) fn bug(&self) -> Option<(Harm, Excuse)> {
         match self {
             Self::Broken { bug, .. } => *bug,
-            // A slow start says nothing about the library.
+            // Exclude `init`: a slow start does not show a bug in the library.
             Self::Adapter(AdapterError::Hung { what, .. }) if *what != "init" => {
                 Some((Harm::Hang, Excuse::LongStall))
             }
@@ -160,8 +165,8 @@ pub(super) fn client_bug(
     RuleError::Broken { seen: seen.into(), advice, bug: Some((harm, excuse)) }
 }
 
-/// Returns `Inconclusive` if `op` was `unavailable` or timed out. Such a failure shows neither that
-/// the lock is gone, nor that the library would have noticed.
+/// Returns `Inconclusive` if `op` failed with `unavailable` or timed out. Such a failure does not
+/// show that the lock is gone, or that the library would notice if it were.
 pub(super) fn require_conclusive<T>(
     op: &'static str,
     outcome: &Result<T, Failure>,
@@ -340,8 +345,8 @@ type Reply<T> = Result<Answer<T>, AdapterError>;
 
 /// One process of the adapter.
 ///
-/// Most requests only set up a situation, so their failure breaks the rule. The `try_…` methods
-/// leave the outcome to the test.
+/// `acquire` and `release` are for setting up a test, so they report a failure as a broken rule.
+/// The `try_…` methods return the outcome, and let the test judge it.
 pub(super) struct Client {
     pub(super) adapter: Adapter,
     /// The reply to `init`, in which the client describes itself.
@@ -410,7 +415,7 @@ impl Client {
             if let Ok(grant) = reply.outcome {
                 return Ok(grant);
             }
-            // The attempt may have left keys.
+            // Wait until any keys that the failed attempt has left have expired.
             tokio::time::sleep(ttl + SHORT_WAIT).await;
         }
         // Only the failure of the last attempt breaks the rule.
@@ -445,7 +450,8 @@ impl Client {
         }
     }
 
-    /// Sends one more request, whose error has the exit status and the stderr of the process.
+    /// Returns the error for a client whose stdout has closed. It sends one more request, because
+    /// the error of that request has the exit status and the stderr of the process.
     pub(super) async fn explain_closed_stdout(&mut self) -> RuleError {
         match self.adapter.send_unknown_op(self.reply_timeout).await {
             Err(error) => error.into(),
@@ -526,7 +532,7 @@ impl Nodes {
         for (index, url) in self.urls.iter().enumerate() {
             let mut cursor = "0".to_owned();
             loop {
-                // `KEYS` would block a server that has other data.
+                // Use `SCAN`, because `KEYS` would block a server that also stores other data.
                 let scan = ["SCAN", &cursor, "MATCH", &pattern, "COUNT", "10000"];
                 let (next, keys): (String, Vec<Vec<u8>>) =
                     ask(url.as_str(), &scan, SERVER_TIMEOUT).map_err(|error| (index, error))?;

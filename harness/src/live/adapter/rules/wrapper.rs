@@ -32,7 +32,8 @@ const ORPHAN_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Checks that a lock is held until a command's orphaned child has exited.
 ///
-/// The command leaves its child behind once by exiting early, and once because of SIGTERM.
+/// The test runs twice. First the command leaves its child behind by exiting early, and then by
+/// being stopped with SIGTERM.
 ///
 /// The command is appended to `wrapper`, which finds the servers in `REDLATCH_NODES`.
 pub(crate) fn orphans(wrapper: &[String]) -> RuleResult {
@@ -119,7 +120,8 @@ pub(crate) fn readers(reader: &[String]) -> RuleResult {
     let began = Instant::now();
     let _first = start(reader, "first")?;
     scripts.wait_for("first", "first reader")?;
-    // A wrapper that is still starting would look like one that waits for the lock.
+    // Add the measured startup time, because a wrapper that is still starting looks the same as one
+    // that waits for the lock.
     let watch_time = began.elapsed() + WATCH_TIME;
     scripts.nodes[0].kill()?;
     let _second = start(reader, "second")?;
@@ -195,7 +197,7 @@ impl Scripts {
         self.exists(file)
     }
 
-    /// Waits for a command to create `file`. On a timeout, the error refers to it as `name`.
+    /// Waits for a command to create `file`. On a timeout, the error calls that command `name`.
     fn wait_for(&self, file: &str, name: &str) -> Result<(), RuleError> {
         if !self.appears_within(file, PATIENCE) {
             return Err(RuleError::Skipped(format!("the program did not run the {name}")));

@@ -34,8 +34,9 @@ impl Injection<'_> {
             evidence.push(format!("n{node}'s clock was {offset_ms:+} ms off"));
         }
 
-        // Nothing needs injecting for a client: it was configured at startup to let its clock
-        // drift. If it cannot, the harness emulates the drift in its leases.
+        // For clients, only add the evidence. Each targeted client was configured at startup to let
+        // its clock drift. If a client cannot do that, the harness emulates the drift in the
+        // client's leases.
         if self.context.controls_clients() {
             let percent = f64::from(ppm) / PPM_PER_PERCENT;
             for client in &self.clients {
@@ -45,8 +46,11 @@ impl Injection<'_> {
         Ok(evidence)
     }
 
-    /// Sets the clocks ahead for the rest of the run, or else shifts the expiry of all keys. The
-    /// first key counts as dropped if it existed at that moment.
+    /// Makes the nodes' clocks jump.
+    ///
+    /// Where possible, a clock is set ahead for the rest of the run. Otherwise the jump is emulated
+    /// by shifting the expiry of all keys. If the first key existed at the time of the jump, the
+    /// evidence reports it as dropped.
     pub(super) async fn jump_clocks(&self, by_us: i64) -> Result<Evidence, NodeError> {
         let database = self.context.database;
         let by_ms = by_us / 1_000;
@@ -55,7 +59,8 @@ impl Injection<'_> {
         let mut have_all_moved = !self.nodes.is_empty();
         for &node in &self.nodes {
             let key = self.context.first_key();
-            // The judge does not allow for fences from a clock that was set back.
+            // Move a real clock only forwards. The judge does not allow for fences that come from a
+            // clock that was set back.
             let may_move = by_ms > 0 && self.may_move_clock(node);
             let jump = self.on_node(node, move |server| {
                 let had_key: bool = server.query_in(database, &["EXISTS", &key])?;
@@ -79,13 +84,14 @@ impl Injection<'_> {
 
     /// Returns `true` if this jump may set the clock of `node`.
     fn may_move_clock(&self, node: usize) -> bool {
-        // A user's application keeps using its servers, and may compare their time with its own.
+        // Never move a clock in a rehearsal. A user's application keeps using its servers, and may
+        // compare their time with its own.
         if !self.context.controls_clients() {
             return false;
         }
 
-        // Two faults would overwrite each other's setting. Only handwritten plans contain two such
-        // faults.
+        // Move the clock only if this is the node's only clock fault, because two faults would
+        // overwrite each other's setting. Only handwritten plans contain two such faults.
         let clock_faults = self.context.faults.iter().filter(|fault| {
             let sets_clock = matches!(fault.kind, FaultKind::Jump { .. } | FaultKind::Rate { .. });
             sets_clock && fault.target.is_node(node)
@@ -101,7 +107,8 @@ fn advance_clock(server: &dyn Node, by_ms: i64) -> Result<bool, NodeError> {
     let before = server.clock()?;
     server.set_clock(offset_ms + by_ms, NORMAL_RATE_PPM)?;
 
-    // Half is enough, because the measured offset can fall short by a round trip.
+    // Require only half of the jump to show in `TIME`, because the measured offset can fall short
+    // by a round trip.
     Ok(server.clock()? >= before + Duration::from_millis(by_ms.unsigned_abs()) / 2)
 }
 
@@ -136,8 +143,8 @@ fn measure_offset_ms(server: &dyn Node) -> Result<i64, NodeError> {
     // `clamp` below would panic if this machine's clock had just been set back.
     let after = local_time_ms().max(before);
 
-    // The node read its clock at some time between `before` and `after`, so only the distance from
-    // that interval is certain to be an offset.
+    // The node read its clock at some time between `before` and `after`. So count only the distance
+    // of `server_time` from that interval as an offset.
     Ok(server_time - server_time.clamp(before, after))
 }
 
