@@ -67,7 +67,8 @@ impl Guard {
         if let Event::Lost { loss, .. } = event {
             return Err(loss.into());
         }
-        // If all replies keep arriving late, they keep the lock alive, and no other event follows.
+        // Fail on `AtRisk` instead of waiting on: if all replies keep arriving late, they keep the
+        // lock alive, and no other event follows.
         if let Event::AtRisk { .. } = event {
             return Err("too few nodes have extended the lock in time".into());
         }
@@ -215,7 +216,8 @@ impl State {
     /// Wakes only the threads whose locks have a result. Waking all would starve the transport.
     fn wake_waiters(&mut self) {
         while let Some((lock, event)) = self.endpoint.poll_event() {
-            // The failure of an earlier extension is not the result of a release.
+            // Do not wake a thread that waits for a release with the `AtRisk` event of an earlier
+            // extension.
             let is_past = matches!(event, Event::AtRisk { .. }) && self.endpoint.is_releasing(lock);
             let is_result = !is_past && !matches!(event, Event::Retrying { .. });
             if is_result && let Some(waiter) = self.waiters.remove(&lock) {
@@ -248,7 +250,7 @@ fn talk(to: &str, tls: bool, outgoing: Outgoing, receive: impl Fn(&[u8])) -> Res
     let writer = Arc::clone(&stream);
     thread::spawn(move || {
         let _ = outgoing.iter().try_for_each(|bytes| (&*writer).write_all(&bytes));
-        // This also ends the loop below.
+        // Shutting down both directions also ends the read loop below.
         writer.shutdown(Shutdown::Both)
     });
 
@@ -265,8 +267,9 @@ fn random_bytes() -> io::Result<[u8; 16]> {
     std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes).map(|()| bytes)
 }
 
-/// Reads a monotonic clock that counts suspended time. `std::time::Instant` does not on these
-/// systems: after a laptop wakes up, a lease would look valid although another client has the lock.
+/// Reads a monotonic clock that counts suspended time. `std::time::Instant` does not count it on
+/// these systems: after a laptop wakes up, a lease would look valid although another client has the
+/// lock.
 ///
 /// If you can add a dependency, `rustix::time::clock_gettime` does this without `unsafe`.
 #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]

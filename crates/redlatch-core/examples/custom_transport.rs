@@ -73,7 +73,8 @@ impl Guard {
 
     fn begin_release(&self) -> Option<oneshot::Receiver<Event>> {
         self.driver.with(|state| {
-            // An acquire that was dropped before its first attempt gets no event.
+            // Remove the waiter here: an acquire that was dropped before its first attempt gets no
+            // event, so `wake_waiters` would never remove it.
             state.waiters.remove(&self.lock);
             state.endpoint.release(now(), self.lock);
             state.endpoint.is_releasing(self.lock).then(|| state.next_result(self.lock))
@@ -150,8 +151,8 @@ impl Driver {
         while Arc::strong_count(&self) > 1 || !self.state().endpoint.is_over() {
             let time_to_sleep = self.turn(&mut open);
             let _ = timeout(time_to_sleep, self.changed.notified()).await;
-            // With steady input that wait returns immediately, which would starve the connection
-            // tasks.
+            // Yield to the connection tasks. With steady input, `notified` is always ready, so this
+            // loop would otherwise starve them.
             tokio::task::yield_now().await;
         }
     }

@@ -188,7 +188,8 @@ impl State {
 
 struct Node {
     url: String,
-    /// The endpoint bounds this queue.
+    /// The requests for the workers. The channel is unbounded, but the endpoint limits how many
+    /// requests it sends to a node.
     requests: Mutex<mpsc::Receiver<Request>>,
     /// Idle connections, used LIFO, so that a lightly loaded service keeps reusing one connection.
     idle: Mutex<Vec<Connection>>,
@@ -234,14 +235,16 @@ impl Node {
 
     /// The transport, with a minimal pool. Replace it with your pool or your HTTP client.
     fn ask(&self, request: &Request) -> RedisResult<Vec<i64>> {
-        // A late reply helps to clean up, but dead connections must not block the workers for long.
+        // Wait up to four node timeouts. A late reply helps to clean up, but dead connections must
+        // not block the workers for long.
         let limit = request.timeout.saturating_mul(4);
 
         self.idle().retain(|it| now().saturating_duration_since(it.used_at) < MAX_IDLE);
         let idle = self.idle().pop();
         if let Some(connection) = idle {
             match self.ask_on(connection, request, limit) {
-                // The server closed the idle connection, for example in a restart.
+                // The server has closed the idle connection, for example in a restart. Retry below
+                // on a new connection.
                 Err(error) if error.is_connection_dropped() && !error.is_timeout() => {}
                 answer => return answer,
             }
@@ -273,7 +276,7 @@ impl Node {
             None => true,
         });
         match is_useless {
-            // The other idle connections lead to the same server.
+            // Drop the other idle connections too, because they lead to the same server.
             true => self.idle().clear(),
             false => self.idle().push(connection),
         }

@@ -92,10 +92,10 @@ pub(crate) enum Kind {
     Acquire,
     Seal,
     Extend,
-    /// Has the round number of the renewal that caused it.
+    /// A repair (R22). It has the round number of the renewal that caused it.
     Repair,
     Release,
-    /// Sent by a session; a lock never sees it.
+    /// A query for a poller's standing. Only a session sends it; a lock never sees it.
     Peek,
 }
 

@@ -30,7 +30,8 @@ pub struct Config {
     renewal: Option<Renewal>,
     node_timeout_nanos: u64,
     min_validity_nanos: u64,
-    /// Extended keys outlive their ttl by this much. The lease does not count it.
+    /// Extra time that an extension adds to the keys' ttl on the nodes. It does not count towards
+    /// the lease's validity.
     surplus_ms: u32,
     is_shared: bool,
 }
@@ -170,8 +171,8 @@ impl Config {
         Ttl::from_millis(ttl.millis() + u64::from(self.surplus_ms)).unwrap_or(ttl)
     }
 
-    /// Returns the time after sending from which a grant would leave less than the minimum validity
-    /// (R2).
+    /// Returns how long an attempt may take. A later grant would leave less than the minimum
+    /// validity (R2).
     pub(crate) const fn grant_limit_nanos(&self) -> u64 {
         self.validity_nanos().saturating_sub(self.min_validity_nanos)
     }

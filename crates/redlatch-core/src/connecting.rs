@@ -12,8 +12,10 @@ pub const CHECK_NETWORK: &str =
     "check the host and the port, and that no firewall or private network is in between";
 pub const TRY_TLS: &str = "if it expects TLS, use rediss://";
 pub const TRY_WITHOUT_TLS: &str = "for a server without TLS, use redis://";
-/// The likely causes if the peer closes the connection during the TLS handshake. A server without
-/// TLS does not reply to the handshake instead.
+/// The hint if the peer closes the connection during the TLS handshake.
+///
+/// It does not suggest a server without TLS, because such a server leaves the handshake without a
+/// reply instead of closing the connection.
 pub const CLOSED_HANDSHAKE: &str =
     "the server may be full (`maxclients`), or a proxy may have no server behind it";
 /// A hint that is appended to the name of a TLS parameter.
@@ -31,7 +33,7 @@ pub const WORKER_CLUSTER: &str =
 // An open TCP socket keeps a Durable Object from being evicted. See "Outbound connections keep
 // Durable Objects alive" in Cloudflare's changelog of June 19, 2026.
 pub const WORKER_IDLE: Duration = Duration::from_secs(6);
-/// The idle timeout while a renewal or a release is still to come.
+/// A Worker's idle timeout for a connection that still has a renewal or a release to send.
 pub const WORKER_HELD_IDLE: Duration = Duration::from_secs(60);
 /// How many invocations with connections a Worker distinguishes without a hint. Each adds about 20
 /// µs to the first command of another invocation.
@@ -40,7 +42,7 @@ pub const WORKER_INVOCATIONS: usize = 64;
 /// failed connection on, because each connection may count as a subrequest.
 pub const WORKER_MIN_PAUSE: Duration = Duration::from_millis(100);
 pub const WORKER_MAX_PAUSE: Duration = Duration::from_secs(2);
-/// The handshakes with a distant server can take this long.
+/// The time that a Worker allows for the handshakes with a distant server.
 pub const WORKER_HANDSHAKES: Duration = Duration::from_secs(1);
 pub const WORKER_SHORT_TIMEOUT: &str =
     "if the server is far away, raise the node timeout, which is a third of a short ttl";

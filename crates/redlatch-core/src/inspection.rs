@@ -17,8 +17,8 @@ pub const RECORD_HOLDER: &str =
 /// node from one that was restarted or flushed.
 pub const QUARANTINE_TEXT: &str =
     "the restart guard quarantines nodes that are new or may have lost data";
-/// Explains a missing quorum although enough nodes have replied. A Worker's clock is frozen while
-/// it computes, so on a Worker the next reply only seems late.
+/// The message for an attempt that had no quorum although enough nodes have replied. A Worker's
+/// clock is frozen while it computes, so on a Worker the next reply only seems late.
 pub const LATE_TEXT: &str =
     "the answers came after the node timeout, because the nodes were slow or the program was busy";
 
@@ -137,9 +137,10 @@ impl Replacement {
 
     /// Narrows this replacement to the writer in `sighting`. Returns `None` if it shows no writer.
     ///
-    /// The writer's repair can land on a node that was free, and pass probation before the other
-    /// nodes are revoked (R22). So a revocation sends this replacement to the nodes that had no
-    /// key, until none accepts. Any other token on those nodes belongs to a later attempt.
+    /// This closes a race with repairs (R22). The writer's repair can land on a node that had no
+    /// key, and pass probation before the other nodes are revoked. So a revocation keeps sending
+    /// the narrowed replacement to the nodes that had no key, until none accepts it. It leaves
+    /// other tokens on those nodes alone, because they belong to a later attempt.
     #[doc(hidden)]
     #[must_use]
     pub fn of_writer(self, sighting: &Sighting) -> Option<Self> {
@@ -176,8 +177,8 @@ impl Replacement {
     }
 }
 
-/// Returns `true` if only late replies can explain why an attempt on this many `nodes` had no
-/// quorum.
+/// Returns `true` if late replies are the only explanation for an attempt without a quorum: of its
+/// `nodes`, none has `failed`, or a majority has `accepted` after all.
 #[must_use]
 pub const fn is_late(nodes: usize, accepted: usize, failed: usize) -> bool {
     failed == 0 || accepted > nodes / 2

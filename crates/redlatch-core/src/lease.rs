@@ -298,9 +298,10 @@ impl Ttl {
     /// released API, so only an opaque field can carry a new flag. The bit is above [`Ttl::LIMIT`].
     const REPAIR: u64 = 1 << 48;
 
-    /// The longest time to live, 100 years. Instants are nanoseconds in 64 bits.
+    /// The longest time to live, 100 years. It is bounded because instants are 64-bit nanoseconds.
     pub const LIMIT: Self = Self(36_525 * Self::MAX.0);
-    /// 24 h. Not the [limit](Self::LIMIT): programs use it as a ttl and as a restart guard.
+    /// A ttl of 24 h. Despite its name, this is not the [limit](Self::LIMIT): programs use this
+    /// value as a ttl and as a restart guard.
     pub const MAX: Self = Self(24 * 60 * 60 * 1000);
 
     /// Creates a time to live of `duration`.
@@ -408,8 +409,8 @@ impl Drift {
         Duration::from_nanos(self.margin_nanos(ttl))
     }
 
-    /// Milliseconds times parts per million are nanoseconds, so nothing is rounded, and the largest
-    /// product, 1.6e18, does not overflow.
+    /// Returns the margin in nanoseconds. Milliseconds times parts per million are nanoseconds, so
+    /// nothing is rounded. The largest product, 1.6e18, does not overflow.
     const fn margin_nanos(self, ttl: Ttl) -> u64 {
         ttl.millis() * self.parts_per_million as u64 + Self::GRANULARITY_NANOS
     }

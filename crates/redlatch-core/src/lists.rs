@@ -4,8 +4,9 @@
 //! [evaluates](Comparison::judge) the replies. A second round then registers its list. [`Schedule`]
 //! decides when to do this.
 //!
-//! A registered list must not refuse or delay a lock. To a client, "two of my three servers
-//! restarted empty" looks like "two of my three servers are not those of the others".
+//! A registered list must not refuse or delay a lock, because a conflict may be a false alarm. A
+//! client cannot tell "two of my three servers restarted empty" from "two of my three servers are
+//! not the ones that other clients use".
 
 use core::time::Duration;
 
@@ -24,18 +25,22 @@ const MARGIN: (Duration, Duration) = (Duration::from_secs(120), Duration::from_s
 /// Caps the ttl that a registration covers. Otherwise the doctor would report a list long after its
 /// client has gone.
 const MAX_TTL: Duration = Duration::from_secs(24 * 3_600);
-/// Nodes report whole seconds, and a client's two rounds may be several seconds apart.
+/// The tolerance when a node id's age is compared with a list's age. Nodes report whole seconds,
+/// and a client's two rounds may be several seconds apart.
 const SLACK_MS: u64 = 5_000;
-/// A real `run_id` is longer than this. AWS ElastiCache Serverless 7.1 reports `run_id:0`. Two such
-/// nodes would look like one server that is listed twice, and no lock would be granted. See its
-/// `INFO` in `elasticache-serverless/serverless-redis-cluster/README.md` of
-/// ksmin23/my-aws-cdk-examples, commit 8bca725.
+/// A `run_id` counts as a server id only if it has more digits than this.
+///
+/// AWS ElastiCache Serverless 7.1 reports `run_id:0`. Two such nodes would look like one server
+/// that is listed twice, and no lock would be granted. See its `INFO` in
+/// `elasticache-serverless/serverless-redis-cluster/README.md` of ksmin23/my-aws-cdk-examples,
+/// commit 8bca725.
 const MIN_ID_DIGITS: usize = 8;
 
 /// When a client registers its list.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Schedule {
-    /// For locks that end later than this, the list has to be registered again.
+    /// The time that the current registration covers. A lock that ends later needs a new
+    /// registration.
     covers: Instant,
 }
 
@@ -57,7 +62,8 @@ impl Schedule {
         })
     }
 
-    /// Records the end of a comparison. If most nodes missed it, it is retried with the next lock.
+    /// Records the end of a comparison. If the list was not registered, because most nodes missed
+    /// the comparison, the next lock retries it.
     pub const fn finish(&mut self, is_registered: bool) {
         if !is_registered {
             self.covers = Instant::ZERO;
@@ -217,7 +223,9 @@ impl Comparison {
                 unknown += 1;
                 continue;
             };
-            // A node that has lost its data since the list was written may have another id.
+            // If the node got its id after the list was written, it may have lost its data, and the
+            // list may have its old id. So also look for the id that our name for the node would
+            // give it.
             let is_young = self.ages[node.index()] <= list.age.saturating_add(SLACK_MS);
             let former = if is_young { self.proposed[node.index()] } else { id };
             if ids.clone().any(|theirs| theirs == id || theirs == former) {
@@ -226,8 +234,9 @@ impl Comparison {
                 young += 1;
             }
         }
-        // If both clients use the same names, a node that lost its data was recognised above. A
-        // majority of new ids is not attributed to data loss either.
+        // Count young nodes as possibly shared, because data loss may explain their unknown ids.
+        // There are two exceptions. If both clients use the same names, the loop above has already
+        // recognised such nodes. And if a majority has new ids, we do not assume data loss.
         let has_same_names = list.is_by_names && self.has_named(common);
         if !has_same_names && young < self.quorum.majority() {
             unknown += young;

@@ -7,8 +7,8 @@
 //!
 //! 1. An attempt keeps its slot until a majority has replied or timed out. A cancelled attempt
 //!    keeps it for its release too: see [`SlotUse`].
-//! 2. The queue is FIFO. While callers abandon it, the newest call goes first, for a bounded time.
-//!    Calls for one lock keep their order.
+//! 2. The queue is FIFO. While callers cancel queued calls, the newest call goes first, for a
+//!    bounded time. Calls for one lock keep their order.
 //! 3. The number of slots follows the link's queueing delay.
 //! 4. Renewals and releases need no slot. In an outage, only a few attempts probe the nodes, and a
 //!    queued call fails when the outage has used up its wait.
@@ -82,8 +82,8 @@ pub const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 pub const OVERLOADED: &str =
     "this client is overloaded, and could not begin the call in time; start fewer calls at once";
 
-/// How many locks without an owner may wait for late replies and retry releases on unresponsive
-/// nodes.
+/// How many locks may still be cleaning up after their callers are done with them. Such a lock
+/// waits for late replies, and retries releases on unresponsive nodes.
 #[doc(hidden)]
 pub const MAX_LINGERING: usize = 4_096;
 
@@ -97,16 +97,20 @@ pub const MAX_PIPELINE_KIB: usize = 1_024;
 
 /// The maximum number of commands in one request.
 pub const MAX_PIPELINE: usize = 64;
-/// The maximum number of in-flight requests to a node with pipelines. With only one, a lost request
-/// would block all commands, and a slow node would not get its release before the worker is frozen.
+/// The maximum number of pipeline requests in flight to one node.
+///
+/// With only one, a lost request would block all commands, and a slow node would not get its
+/// release before the worker is frozen.
 pub const MAX_OPEN_REQUESTS: usize = 2;
 /// A command waits for an in-flight request only if its timeout leaves room for this many round
 /// trips, at the node's latest round-trip time.
 pub const WAITING_TRIPS: u32 = 3;
 /// The assumed round-trip time of a node that has not responded yet.
 pub const ASSUMED_TRIP: Duration = Duration::from_millis(200);
-/// Outside of Workers, each response to a full pipeline allows one more full pipeline, up to this
-/// many in-flight requests. Thousands of locks could not be renewed in time otherwise.
+/// How many requests may be in flight while full pipelines are waiting, outside of Workers.
+///
+/// Each response to a full pipeline allows one more full pipeline, up to this limit. Thousands of
+/// locks could not be renewed in time otherwise.
 pub const MAX_FULL_REQUESTS: usize = 32;
 /// The HTTP statuses with which a proxy responds to an unknown path.
 pub const NO_PIPELINE_STATUSES: [u16; 5] = [400, 403, 404, 405, 501];

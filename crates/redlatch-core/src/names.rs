@@ -24,11 +24,13 @@ pub const PERMIT_COUNT: &str = "permits";
 
 /// Replaces a token's attempt number if the key is reserved for the waiter with this nonce (R18).
 pub const RESERVED_MARK: &str = "00000000";
-/// Readers hold the lock (R19). The nonce consists of the digit `f`.
+/// Replaces a token's attempt number while readers hold the lock (R19). That token's nonce consists
+/// of the digit `f`.
 pub const READERS_MARK: &str = "fffffffd";
-/// The client with this nonce has finished a job that runs once.
+/// Replaces a token's attempt number once the client with this nonce has finished a job that runs
+/// once.
 pub const DONE_MARK: &str = "fffffffe";
-/// An operator has revoked the lock.
+/// Replaces a token's attempt number if an operator has revoked the lock.
 pub const REVOKED_MARK: &str = "ffffffff";
 /// The first digit of the attempt in a reader's own token.
 pub const READER_DIGIT: &str = "e";
@@ -46,8 +48,8 @@ pub const CALL_CHANNEL: &str = "redlatch:call:";
 pub const RESERVATION_MS: u64 = 500;
 /// How long a queue is kept after the last waiter joined it.
 pub const QUEUE_MS: u64 = 60_000;
-/// The longest time after a waiter's release for which a poller keeps its queue position and a
-/// writer keeps new readers out (R18, R19).
+/// The longest time for which a poller keeps its queue position, and a waiting writer keeps new
+/// readers out. It counts from the release with which the waiter joined (R18, R19).
 pub const PLACE_MS: u64 = 6_000;
 /// By how much a proposed fence may differ from the node's time (R15).
 pub const PROPOSAL_TOLERANCE_US: u64 = 250_000;
@@ -126,17 +128,20 @@ pub(crate) const CONSTANTS: &[(&str, Constant)] = {
         ("LISTENS", Text(&[LISTENS])),
         ("POLLS", Text(&[POLLS])),
         ("LEAVES", Text(&[LEAVES])),
-        // The kinds of members of a queue, by score. Released scripts know only the first: a
-        // listener's nonce, whose score is the ms when it began to wait, plus this for a reader.
+        // The kinds of members of a queue, in order of score. The first kind is a listener's nonce,
+        // the only kind that the scripts of earlier releases know. Its score is the time in ms at
+        // which it began to wait, plus `READER_SCORE` for a reader.
         ("READER_SCORE", Code("0.5")),
-        // Says that a writer waits for readers. Its score is `WANTED_SCORE` plus its end in ms.
+        // A member that shows that a writer is waiting for readers. Its score is `WANTED_SCORE`
+        // plus the time in ms at which it expires.
         ("WANTED", Text(b"?")),
         ("WANTED_SCORE", Text(b"1e15")),
-        // Each poller's nonce with this prefix. Its score is a listener's plus `POLLER_SCORE`.
+        // A poller is this prefix followed by its nonce. Its score is what it would be for a
+        // listener, plus `POLLER_SCORE`.
         ("POLLER", Text(POLLER)),
         ("POLLER_SCORE", Number(POLLER_SCORE)),
-        // Each poller's nonce with this prefix. Its score is `DEADLINE_SCORE` plus the time in ms
-        // at which its position lapses.
+        // A poller's deadline is this prefix followed by its nonce. Its score is `DEADLINE_SCORE`
+        // plus the time in ms at which the poller's position expires.
         ("DEADLINE", Text(b"~")),
         ("DEADLINE_SCORE", Text(b"3e15")),
         ("LAST_SCORE", Text(b"4e15")),

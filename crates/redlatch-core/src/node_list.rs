@@ -28,7 +28,8 @@ pub struct NodeList {
     /// This list's digest, or `None` if the client neither marks its tokens nor checks other
     /// clients' tokens.
     own: Option<Digest>,
-    /// 0 once a node has replied.
+    /// How long the client's first acquire waits for the remaining nodes; 0 once any node has
+    /// replied.
     first_wait_nanos: u64,
     others: [Other; MAX_OTHERS],
     warning: Option<OtherList>,
@@ -51,7 +52,8 @@ pub struct OtherList {
 
 /// How many other lists a client remembers. A further list evicts the least recently seen.
 const MAX_OTHERS: usize = 4;
-/// How long a list is remembered. During that time, locks wait for its nodes, which may be distant.
+/// How long another client's list is remembered. During that time, grants wait for the nodes that
+/// reported the list, even if they are distant.
 const MEMORY_NANOS: u64 = nanos(Duration::from_secs(3_600));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -214,8 +216,8 @@ impl Digest {
     fn of_list<'a>(quorum: Quorum, addresses: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
         let (mut sum, mut count) = (0_u64, 0);
         for address in addresses.filter(|address| !address.is_empty()) {
-            // A sum does not depend on the order. Hashes of similar addresses have similar sums,
-            // unless they are hashed again.
+            // Add the hashes up, so that the order of the addresses does not matter. Hash each
+            // address twice, because single hashes of similar addresses have similar sums.
             sum = sum.wrapping_add(fingerprint(&fingerprint(address).to_le_bytes()));
             count += 1;
         }

@@ -94,8 +94,9 @@ pub(crate) struct Notifications {
     /// Nodes whose latest release put this waiter into their queue. Each needs another release to
     /// remove the waiter.
     sent_to: NodeSet,
-    /// The previous attempt was triggered by notifications and still failed, so further
-    /// notifications do not end this wait. They can therefore never keep a waiter spinning.
+    /// Set if the previous attempt was triggered by notifications and still failed. Further
+    /// notifications then do not trigger the next attempt, so they can never keep a waiter
+    /// spinning.
     is_ignored: bool,
 }
 
@@ -117,8 +118,8 @@ impl Notifications {
         *self = Self { is_ignored: self.is_our_turn(quorum), sent_to: self.sent_to, ..Self::NEW };
     }
 
-    /// Records that the attempt failed. Only nodes that rejected it can have notified this waiter
-    /// since.
+    /// Records that the attempt failed, and keeps only the notifications from nodes that rejected
+    /// it. No other node can have reserved the key for this waiter since.
     pub(crate) const fn on_failed(&mut self, tally: &Tally) {
         self.notified = self.notified.intersection(tally.rejected);
     }

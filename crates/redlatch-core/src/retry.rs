@@ -41,13 +41,14 @@ enum First {
 
 /// The lowest initial ceiling for delays, so that they grow even if the minimum delay is zero.
 const CEILING_MIN_NANOS: u64 = 1_000_000;
-/// A queued waiter retries at least this often, because a queue that no waiter joins expires after
-/// a minute.
+/// The longest delay between a queued waiter's retries. It has to retry, because a queue expires a
+/// minute after the last waiter joined it.
 const QUEUED_MAX_NANOS: u64 = 30_000_000_000;
 /// How many times longer a queued waiter sleeps. It retries only in case a notification is lost.
 const QUEUED_FACTOR: u64 = 5;
-/// How long before the end of a wait the last of a few attempts begins. With less, a distant node
-/// has no time to connect and reply. With more, fewer outages are over before that attempt.
+/// How long before the end of the wait the last attempt begins, if a call makes only a few
+/// attempts. A shorter margin leaves a distant node no time to connect and reply. A longer margin
+/// makes it less likely that an outage is over by then.
 pub(crate) const LAST_ATTEMPT_NANOS: u64 = 500_000_000;
 
 impl Retry {
@@ -231,8 +232,9 @@ impl Retry {
         (at < wait_deadline).then_some(at)
     }
 
-    /// Postpones `retry_at` for a waiter that a majority has queued: to the upper half of a longer
-    /// delay, or to when the holder's keys expire.
+    /// Postpones `retry_at` for a waiter that a majority has queued. The new delay is a random one
+    /// in the upper half of `QUEUED_FACTOR` times the maximum delay, or shorter if the holder's
+    /// keys expire sooner.
     pub(crate) fn queued_at(
         &self,
         now: Instant,
@@ -260,7 +262,8 @@ impl Retry {
 }
 
 /// Returns the retry delay. If a majority can be free before the waiter's `own` delay ends, picks a
-/// random time in between: not before a retry is useful, and not together with all other waiters.
+/// random time between `useful` and `own`. An earlier retry would fail, and the jitter keeps the
+/// waiters from all retrying together.
 fn useful_delay(own: u64, jitter: u64, useful: Option<Duration>) -> u64 {
     match useful.map(nanos) {
         Some(useful) if useful < own => useful + share(own - useful, jitter),
@@ -276,7 +279,8 @@ const fn share(whole: u64, jitter: u64) -> u64 {
 /// Hashes a token to 64 well-mixed bits. The nonce is random and the attempt is a counter, so this
 /// is as good as a generator that is seeded with the nonce, and needs no state.
 fn jitter(token: &Token) -> u64 {
-    // Not `from_be_bytes`, which takes 30 operations on a 32-bit machine without a byte swap.
+    // Fold the bytes by hand: `from_be_bytes` takes 30 operations on a 32-bit machine without a
+    // byte swap instruction.
     let halves = token.nonce().as_chunks::<8>().0.iter().fold(0, |mixed, half| {
         split_mix(mixed ^ half.iter().fold(0, |half, byte| half << 8 | u64::from(*byte)))
     });

@@ -79,7 +79,8 @@ pub fn check_ttl(dialect: Dialect, ttl: Ttl) -> Result<(), Refusal> {
     if is_above { Err(ABOVE_GUARD) } else { Ok(()) }
 }
 
-/// Renews a lock for up to `max_hold`. Rejects zero, which users may mistake for "no limit".
+/// Returns a policy that renews a lock for up to `max_hold`. Rejects zero, which users may mistake
+/// for "no limit".
 pub fn renewal(max_hold: Duration) -> Result<Renewal, Refusal> {
     if max_hold.is_zero() {
         return Err("the longest hold must be at least 1 ms");

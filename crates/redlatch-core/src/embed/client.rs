@@ -9,7 +9,7 @@ use super::endpoint::is_of_extension;
 use super::{Action, ConnectionId, Endpoint, Error, LockId, Request, RequestId};
 use crate::{Config, Event, Instant, Lease, Loss, Ttl};
 
-/// Events are optional, so a driver may never take them.
+/// The capacity of the event queue. It is bounded, because a driver may never take the events.
 const MAX_EVENTS: usize = 16;
 
 /// One lock on one resource, with its own connections. For more than one, use an [`Endpoint`].

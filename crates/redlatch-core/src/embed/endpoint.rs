@@ -56,8 +56,9 @@ const OVERTIME: Duration = Duration::from_secs(1);
 /// A request transport must reconnect itself. A release then waits only if the server replies, as
 /// with `LOADING`. After a transport error, the release fails and is retried in the background.
 ///
-/// If a restart has lost the key, the release can report that loss only if the connection failed
-/// before the reply to `AUTH` or `SELECT`: otherwise an earlier try may have deleted the key.
+/// Suppose that a restart has lost the key, and broken the connection. The release can report that
+/// loss only if the connection failed before the reply to `AUTH` or `SELECT`. If it failed later,
+/// an earlier try of the release may have deleted the key.
 pub struct Endpoint {
     nodes: Vec<Node>,
     quorum: Quorum,
@@ -67,7 +68,7 @@ pub struct Endpoint {
     clock: NodeClock,
     /// The latest instant seen.
     now: Instant,
-    /// Both of the driver's clocks at the latest acquire.
+    /// The monotonic time and the Unix time that the driver passed to the latest acquire.
     wall: (Instant, Duration),
     /// The latest id of a lock or a request; 0 before the first lock.
     last_id: u64,
@@ -422,12 +423,14 @@ impl Endpoint {
             session.release(now).inspect(|()| note_cold(session, cold))
         })?;
         let outcome = self.outcome(lock);
-        // Only a lock that was still held ends later, with `Event::Released`.
+        // Mark the lock as ended now, unless it was still held. A held lock ends later, with
+        // `Event::Released`.
         if begun.is_err() || !matches!(outcome, Some(Ok(_))) {
             self.ended.insert(lock);
         }
 
-        // A lost lock gets no `Event::Released` that would wake the next local waiter.
+        // Wake the next local waiter here if the lock was lost. `Event::Released` normally does
+        // that, but a lost lock gets no such event.
         if let Some(entry) = self.locks.get(&lock)
             && entry.session.loss().is_some()
         {
@@ -480,7 +483,7 @@ impl Endpoint {
         session: Session<Failure>,
         random: [u8; 16],
     ) -> Result<LockId, Error> {
-        // A prefix must not turn an empty name into a valid one.
+        // Leave the prefix off an empty name, so that the check below rejects it.
         let prefix = if resource.is_empty() { "" } else { &self.key_prefix };
         let key = [prefix, resource].concat();
         self.check(&key, session.config())?;
@@ -553,7 +556,8 @@ impl Endpoint {
     fn drain(&mut self, lock: LockId) {
         let Some(mut entry) = self.locks.remove(&lock) else { return };
         loop {
-            // R12: releases of a lost lock would let another client in while the application works.
+            // R12: hold back the releases of a lost lock until the application calls `release`.
+            // They would let another client in while the application is still working.
             if !entry.awaits_release()
                 && let Some(command) = entry.session.poll_command()
             {
@@ -626,7 +630,8 @@ impl Endpoint {
 
     /// Reports what is due for a lock that is held, such as its loss.
     fn catch_up(&mut self, now: Instant, lock: LockId) {
-        // Skip a lost lock: its releases would get their deadlines now, long before they are sent.
+        // Skip a lost lock. Its releases are held back, and a timeout would start their deadlines
+        // now, long before they are sent.
         if self.lease(lock).is_some() {
             self.input(now, lock, Session::handle_timeout);
         }

@@ -95,13 +95,15 @@ impl Error {
         }
         message.extend(advice.into_iter().flat_map(|it| ["; ", advice_for(it)]));
 
-        // An exhausted quota ends the wait too, but clears without a change of settings.
+        // Do not report a suspension, such as an exhausted quota, as a denial. It ends the wait
+        // too, but clears without a change of settings.
         let is_denied = session.is_denied() && !is_suspended;
         Self { message, cause: Some(cause), is_denied }
     }
 }
 
-/// An endpoint has no plain dialect, and no cluster client.
+/// Returns the advice for a diagnosis, without suggesting the plain dialect or a cluster client. An
+/// endpoint has neither.
 fn advice_for(diagnosis: Diagnosis) -> &'static str {
     if diagnosis == Diagnosis::OldServer {
         "fences need Redis 6.2 or later: upgrade the server"
@@ -127,7 +129,7 @@ impl fmt::Display for Error {
     }
 }
 
-/// Prints only the message, because a `main` that returns an error prints this.
+/// Prints only the message, because this is what users see if `main` returns the error.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
@@ -148,9 +150,10 @@ impl Failure {
     }
 
     pub(super) fn new(error: &str, nodes: &[Node]) -> Self {
-        // Redis quotes the arguments of a command that it does not know, and cuts them at 128 bytes
-        // (`commandCheckExistence` in `server.c` of Redis 7.0.15). So an error can have a part of a
-        // token.
+        // Drop quoted arguments, and mask long runs of hexadecimal digits. Redis quotes the
+        // arguments of a command that it does not know, and cuts them at 128 bytes
+        // (`commandCheckExistence` in `server.c` of Redis 7.0.15). So an error can contain part of
+        // a token.
         let head = error.split(", with args").next().unwrap_or_default();
         let passwords = nodes.iter().flat_map(Node::secrets);
         let head = passwords.fold(String::from(head), |text, it| text.replace(&it, "***"));
@@ -162,7 +165,7 @@ impl Failure {
             if word.len() - rest.len() < MIN_SECRET_DIGITS { ["", word] } else { ["***", rest] }
         });
 
-        // Dropping a control character could join the halves of a secret.
+        // Replace control characters with spaces. Dropping them could join the halves of a secret.
         let printable = |it: char| if it.is_control() { ' ' } else { it };
         let text = words.flat_map(str::chars).map(printable).take(MAX_QUOTED_CHARS);
         Self { text: text.collect(), diagnosis: Diagnosis::of(error.as_bytes()) }

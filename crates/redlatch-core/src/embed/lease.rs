@@ -83,7 +83,8 @@ impl LeaseText {
             resources,
             token: lease.token,
             fence: lease.fence.map(Fence::get),
-            // The next owner trusts a lease for at most its ttl, which `extend_for` may exceed.
+            // Raise the ttl to the remaining validity, which can be longer after `extend_for`. The
+            // next owner trusts a lease for at most its ttl.
             ttl_ms: ttl.millis().max(left.as_millis() as u64),
             valid_until_ms: wall.saturating_add(left).as_millis().try_into().unwrap_or(0),
         }

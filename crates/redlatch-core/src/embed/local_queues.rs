@@ -1,5 +1,7 @@
-//! An endpoint's local queue of waiters for each key. Only the first waiter contacts the nodes:
-//! hundreds of pollers would each sleep through the reservation that a release makes for them.
+//! An endpoint's local queue of waiters for each key.
+//!
+//! Only the first waiter contacts the nodes. If hundreds of waiters polled, each would be asleep
+//! during the reservation that a release makes for it.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -13,7 +15,7 @@ pub(super) struct LocalQueues {
 
 #[derive(Default)]
 struct LocalQueue {
-    /// Ids grow, so this is the order of arrival.
+    /// The waiters in order of arrival, because lock ids increase.
     waiters: BTreeSet<LockId>,
     /// Whether the latest attempt for this key found the lock held, or acquired it.
     is_held: bool,

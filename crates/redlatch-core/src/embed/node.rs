@@ -43,7 +43,8 @@ impl Server {
         let (authority, path) = split(rest, '/');
         let query = Vec::from_iter(query.split_terminator('&').map(|pair| split(pair, '=')));
 
-        // An `@` after the authority means that the apparent host is part of a password.
+        // Reject a stray `@` after the authority: it means that the apparent host is really part of
+        // an unencoded password.
         let is_name =
             |key: &str| key.len() > 3 && key.chars().all(|it| it.is_alphabetic() || it == '_');
         let has_password_in_query = query.iter().any(|(key, value)| {
@@ -106,7 +107,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Errors identify a node by its position, because its URL may contain a password.
+    /// Parses the URLs of all nodes. Errors identify a node by its position, because its URL may
+    /// contain a password.
     pub(super) fn parse_all<'a>(urls: impl Iterator<Item = &'a str>) -> Result<Vec<Self>, String> {
         let mut nodes: Vec<Self> = Vec::new();
         for (place, url) in (1..).zip(urls) {
@@ -146,7 +148,8 @@ impl Node {
         let (address, mut database) =
             rest.split_once('/').filter(has_database).unwrap_or((rest, ""));
 
-        // The other clients take the first `db`, and the path if that is empty.
+        // Work out which database the other Redlatch clients would choose, to reject an ambiguous
+        // URL below. They take the first `db` option, or the path if that option is empty.
         let first = query.split('&').find_map(|option| option.strip_prefix("db="));
         let of_others = first.filter(|it| !it.is_empty()).unwrap_or(database);
         for option in query.split('&').filter(|it| !it.is_empty()) {
@@ -249,7 +252,7 @@ fn normalized(address: &str) -> Result<String, &'static str> {
     Ok(format!("[{ip}]:{port}"))
 }
 
-/// A number in the query overrides the one in the path.
+/// Returns the URL's database. A number in the query overrides a number in the path.
 fn database_of(path: &str, query: &[(&str, &str)]) -> Result<u32, &'static str> {
     let number = |text| number_of(text).map_err(|_| "the database must be a number");
     let parameter = |name| query.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
@@ -268,8 +271,8 @@ fn number_of(database: &str) -> Result<u32, &'static str> {
     digits.parse().map_err(|_| "has a database that is not a number")
 }
 
-/// An unknown scheme may be another client's name for TLS, so credentials are not sent in clear
-/// text.
+/// Returns `true` if `scheme` requires TLS. An unknown scheme may be another client's name for TLS,
+/// so it requires TLS if there are credentials, which must not be sent in clear text.
 fn needs_tls(scheme: &str, has_credentials: bool) -> bool {
     scheme.split('+').any(|word| match word {
         "" | "redis" | "valkey" | "tcp" | "unix" => false,
@@ -278,7 +281,8 @@ fn needs_tls(scheme: &str, has_credentials: bool) -> bool {
     })
 }
 
-/// Errors show the address, so it must not be a fragment of mistyped credentials.
+/// Returns `true` if `text` looks like an address. Errors show the address, so this check keeps
+/// fragments of mistyped credentials out of them.
 fn is_address(text: &str) -> bool {
     let host = text.split('/').next().unwrap_or_default();
     let port = host.rsplit(']').next().and_then(|it| it.split_once(':'));

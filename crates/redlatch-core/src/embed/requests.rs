@@ -12,8 +12,8 @@ use crate::{Command, CommandId, Instant, NodeId, NodeSet, Op, Quorum};
 
 /// A request that is overdue for this long is forgotten.
 pub(super) const MAX_LATE: Duration = Duration::from_secs(30);
-/// A node counts as behind at this many overdue requests. The first limit applies if the other
-/// nodes form a majority, the second if the node is needed for one.
+/// How many overdue requests make a node count as behind. `MAX_OVERDUE` applies if the other nodes
+/// form a majority, and `MAX_OVERDUE_IF_NEEDED` if a majority needs this node.
 const MAX_OVERDUE: usize = 64;
 const MAX_OVERDUE_IF_NEEDED: usize = 1_024;
 
@@ -47,7 +47,7 @@ pub(super) struct Pending {
     /// For how long a late reply is useful.
     pub(super) late: Duration,
     pub(super) is_reminder: bool,
-    /// An identical release that was not sent, and shares this one's reply.
+    /// An identical release that was not sent, and will be completed with this request's reply.
     pub(super) merged: Option<CommandId>,
 }
 
@@ -83,7 +83,7 @@ struct NodeRequests {
     has_failed: bool,
     /// How many of the pending requests are releases.
     releases: usize,
-    /// One node timeout after the node's latest reply.
+    /// Until when the node counts as healthy: one node timeout after its latest reply.
     healthy_until: Option<Instant>,
     /// The latest request that has carried the source of each script, by the script's SHA.
     sources: BTreeMap<Vec<u8>, RequestId>,
@@ -160,12 +160,14 @@ impl Requests {
     /// overdue. Returns `false` if `command` has to be sent.
     ///
     /// The session repeats a release if a node accepts the acquire after the release was sent (R6).
-    /// The slowest node would thus get half again as many commands, and fall further behind.
+    /// Without merging, the slowest node would get three commands per lock instead of two, and fall
+    /// further behind.
     pub(super) fn merge(&mut self, now: Instant, id: RequestId, command: &Command) -> bool {
         let node = &mut self.nodes[command.id.node().index()];
         let Some(first) = node.pending.get_mut(&id.0) else { return false };
 
-        // The release of a later attempt may have deleted only an earlier attempt's key.
+        // Merge only the first attempt's release. A later attempt's release may report a deletion
+        // although it deleted only an earlier attempt's key.
         let is_first_release =
             matches!(command.op, Op::Release { token, position: None } if token.attempt() == 1);
         let can_share =
@@ -176,12 +178,12 @@ impl Requests {
         is_first_release && can_share
     }
 
-    /// Returns `true` if the request `failed`, which got `NOSCRIPT`, has to be sent with the source
-    /// of its script, as the request `next`. If a later request has carried the source, the SHA
-    /// suffices.
+    /// Decides whether the request `failed`, which got `NOSCRIPT`, has to be retried with its
+    /// script's source. If so, records that the retry `next` carries the source. If a request after
+    /// `failed` has already carried it, the SHA suffices.
     ///
-    /// After a restart, all requests in flight get `NOSCRIPT`. With a source in each, they would
-    /// fill a narrow link for seconds.
+    /// After a restart, all requests in flight get `NOSCRIPT`. If each retry carried the source,
+    /// they would fill a low-bandwidth link for seconds.
     pub(super) fn claim_source(
         &mut self,
         node: NodeId,
@@ -197,12 +199,12 @@ impl Requests {
         is_needed
     }
 
-    /// Returns `true` if the same command is still in flight as request `id`, in a backlog that is
-    /// draining.
+    /// Returns `true` if request `id` is the same operation as `command`, and is merely waiting in
+    /// a backlog that the node is working off.
     pub(super) fn is_in_flight(&self, now: Instant, id: RequestId, command: &Command) -> bool {
         let node = &self.nodes[command.id.node().index()];
         let is_same = node.pending.get(&id.0).is_some_and(|it| it.command.op == command.op);
-        // A request that a later one has overtaken may be lost.
+        // Do not rely on a request if a later request already has its reply: it may have been lost.
         is_same && id.0 > node.newest_replied && node.has_backlog(now)
     }
 
@@ -241,8 +243,10 @@ impl NodeRequests {
         Some(now) < self.healthy_until && self.has_overdue(now, 1)
     }
 
-    /// Ignores requests older than the newest one with a reply: they indicate a dead connection,
-    /// not an unresponsive node.
+    /// Returns `true` if at least `count` requests are overdue.
+    ///
+    /// Requests from before `newest_replied` do not count: they indicate a dead connection, not an
+    /// unresponsive node.
     fn has_overdue(&self, now: Instant, count: usize) -> bool {
         let open = self.pending.range(self.newest_replied..);
         open.take_while(|(_, it)| it.due() <= now).nth(count - 1).is_some()

@@ -61,7 +61,8 @@ impl Parser {
         let is_in_string = self.missing_bytes > 0;
         let frame = if is_in_string { self.push_to_string(byte) } else { self.push_to_line(byte) }?;
 
-        // The application may have a large value under the name of a lock.
+        // Turn an oversized reply into an error, and keep the connection usable: the lock's key may
+        // simply hold a large application value.
         let is_too_long = self.is_too_long() && frame != Frame::Invalid;
         self.length = 0;
         Some(if is_too_long { Frame::Error("the reply is too long".into()) } else { frame })

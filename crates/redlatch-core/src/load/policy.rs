@@ -11,9 +11,10 @@ use crate::time::{Instant, nanos};
 /// shorter than a round trip, a call could go stale before the next slots come free.
 pub const FRESH: Duration = Duration::from_millis(1000);
 
-/// How many calls may overtake for each call that was abandoned. With fewer, the queue returns to
-/// FIFO before the backlog of a hang has drained at 90 % load, and callers time out again. With
-/// many more, a single cancellation delays a whole burst.
+/// How many calls may overtake the queue for each call that its caller has cancelled.
+///
+/// With fewer, at 90 % load the queue returns to FIFO before the backlog from a hang has drained,
+/// and callers time out again. With many more, a single cancellation delays a whole burst.
 const OVERTAKES_PER_ABANDONED: u32 = 64;
 
 /// The size up to which a new window doubles. Beyond it, doubling could make hundreds of attempts
@@ -83,13 +84,13 @@ pub struct Policy {
     smoothed_nanos: u64,
     /// The lowest `smoothed_nanos` since the link was last nearly empty.
     base_nanos: u64,
-    /// Set once more attempts than the initial window have succeeded with a base latency above half
-    /// the node timeout. The base alone would not show distance: a very slow transport has an
-    /// equally high base.
+    /// Whether the link has a long round trip. Set once the base latency exceeds half the node
+    /// timeout, and an attempt has succeeded with more attempts in flight than the initial window
+    /// allows. A high base latency alone could also mean a very slow transport.
     is_distant: bool,
     /// Set while each reply is slower than the target.
     slow_since: Option<Instant>,
-    /// When the newest attempt that got its replies was sent.
+    /// The latest send time of any attempt to which a majority has replied.
     newest_replied: Instant,
     /// When the commands of the latest outage will have drained from the link.
     settled_at: Instant,
@@ -97,8 +98,8 @@ pub struct Policy {
     outage: Option<Outage>,
     /// Whether the latest outage ended before it was confirmed.
     was_spurious: bool,
-    /// Set for one node timeout after an attempt has failed although a later attempt got its
-    /// replies.
+    /// Until when a partial outage is assumed. If an attempt fails although a later attempt got its
+    /// replies, this is set to one node timeout from then.
     partial_outage_until: Option<Instant>,
     /// The total length of the confirmed outages before `outage`.
     past_outage_nanos: u64,
@@ -109,7 +110,8 @@ pub struct Policy {
 #[derive(Clone, Copy, Debug)]
 struct Outage {
     began_at: Instant,
-    /// One failure proves nothing, because a stalled process misses all its deadlines.
+    /// When the outage counts as confirmed, unless a reply arrives first. One failure proves
+    /// nothing, because a stalled process misses all its deadlines.
     confirmed_at: Instant,
     /// When the latest failure becomes too old to say anything about the nodes.
     stale_at: Instant,
@@ -165,10 +167,11 @@ impl Policy {
         let [first, retries] = used;
         let is_free = first + retries < self.limit();
         match lane {
-            // Retries may be stuck until their timeout, so they cannot keep all slots.
+            // Let first attempts use half of the limit even if the window is full. Retries may be
+            // stuck until their timeout, and must not block all slots.
             Lane::First => is_free || first < self.limit() / 2,
-            // Without this cap, the retries for a hung shard behind a proxy would pile up on that
-            // shard.
+            // Cap the retries during a partial outage. Otherwise, if one shard behind a proxy
+            // hangs, the retries would pile up on that shard.
             Lane::Retry if self.partial_outage_until.is_some() => {
                 is_free && retries < self.link.bounds().initial
             }
@@ -186,7 +189,8 @@ impl Policy {
         is_queued: [bool; 2],
         may_overtake: bool,
     ) -> Option<Next> {
-        // On a distant link, slots come free in waves. A new call may borrow one between two waves.
+        // Let an overtaking call exceed the limit by a sixteenth. On a distant link, slots come
+        // free in waves, and the call would otherwise have to wait for the next wave.
         let may_borrow = used[0] + used[1] < self.limit() + self.limit() / 16;
         if may_overtake && self.is_lifo() && (may_borrow || self.has_room(Lane::First, used)) {
             self.overtakes -= 1;
@@ -231,12 +235,14 @@ impl Policy {
     }
 
     fn measure(&mut self, now: Instant, sample: Sample, latency: u64) {
-        // The first attempt of a burst replaces what an earlier burst has measured.
+        // Average over at most as many samples as there were attempts in flight. So the first
+        // attempt of a burst replaces what an earlier burst has measured.
         let weight = if self.smoothed_nanos == 0 { 1 } else { sample.in_flight.clamp(1, 8).into() };
         self.smoothed_nanos = self.smoothed_nanos - self.smoothed_nanos / weight + latency / weight;
 
-        // The base rises if the network itself has become slower. That is evident with few attempts
-        // in flight, or if a smaller window has not helped for longer than any stall lasts.
+        // Raise the base latency only if the network itself has become slower. There are two signs
+        // of that: latency is high with few attempts in flight, or a smaller window has not helped
+        // for longer than any stall lasts.
         let Bounds { probes, min, initial, .. } = self.link.bounds();
         let few = min.max(probes.min(self.size / 2));
         let is_link_empty = sample.in_flight <= few && sample.sent_at >= self.settled_at;
@@ -253,31 +259,35 @@ impl Policy {
     fn resize(&mut self, now: Instant, sample: Sample, latency: u64, is_limited: bool) {
         let Bounds { min, initial, max, .. } = self.link.bounds();
 
-        // The smoothed latency lags, so it counts only if this sample agrees with it.
+        // The smoothed latency lags, so resize only if it and this sample are on the same side of
+        // the target.
         let (base, target) = (self.base_nanos, self.target_nanos(sample.node_timeout));
         let lower = latency.min(self.smoothed_nanos);
         let upper = latency.max(self.smoothed_nanos);
         self.slow_since = (lower > target).then(|| self.slow_since.unwrap_or(now));
 
         if lower > target {
-            // Close to the timeout, jitter alone exceeds the target. It must not empty the window.
+            // If the base latency is close to the timeout, shrink no further than the initial size.
+            // Jitter alone then exceeds the target, and must not empty the window.
             let floor = if base > nanos(sample.node_timeout) / 3 * 2 { initial } else { min };
             if self.size > floor.max(fitting_size(sample, target, lower)) {
                 self.size -= 1;
             }
             self.threshold -= 1;
         } else if upper <= target && is_limited {
-            // The fitting size is rounded down, so with `<` a small window would never grow.
+            // Compare with `<=`: the fitting size is rounded down, so with `<` a small window would
+            // never grow.
             if self.size < self.threshold || self.size <= fitting_size(sample, target, upper) {
                 self.size = max.min(self.size + 1);
             }
         } else if upper <= base + (target - base) / 4 {
-            // Keep free slots beyond those that have proved harmless. Behind a proxy that shards,
-            // calls for a hung shard would otherwise fill the window.
+            // Latency is low, so keep `initial` slots free beyond the number that was in flight.
+            // Behind a proxy that shards, calls for a hung shard would otherwise fill the window.
             self.size = self.size.max(sample.in_flight + initial).min(max);
         }
 
-        // On a distant link, a small window grows by only a few slots a second.
+        // On a distant link, keep the slow-start threshold at the initial size or above. Without
+        // slow start, a small window there grows by only a few slots a second.
         let floor = if self.is_distant { initial } else { min };
         self.threshold = self.threshold.max(self.size).max(floor);
     }
@@ -285,14 +295,16 @@ impl Policy {
     /// Records that an attempt has failed because too few nodes replied: see
     /// [`is_outage`](super::is_outage).
     pub fn on_failure(&mut self, now: Instant, sample: Sample) {
-        // A later attempt got its replies, so only this attempt's key or request was affected.
+        // If a later attempt got its replies, the outage is only partial: it affects only this
+        // attempt's key or request.
         let later = now.saturating_add(sample.node_timeout);
         if sample.sent_at < self.newest_replied {
             self.partial_outage_until = Some(later);
             return;
         }
 
-        // On a nearby link, a probe restores the limit so quickly that throttling costs little.
+        // Throttle immediately, unless the link is distant and the previous outage was spurious. On
+        // a nearby link, a probe restores the limit so quickly that throttling costs little.
         let new = Outage {
             began_at: sample.sent_at,
             confirmed_at: later,
@@ -314,7 +326,8 @@ impl Policy {
     /// probe remains, and the outage is confirmed up to ten timeouts later.
     pub fn on_late_reply(&mut self, now: Instant, node_timeout: Duration) {
         let Some(outage) = &mut self.outage else { return };
-        // Before a hang, replies are fast. Before congestion, their latency approaches the timeout.
+        // Tell congestion from a hang by the latency before the outage. Before a hang, replies are
+        // fast. Before congestion, their latency approaches the timeout.
         outage.is_congested = self.smoothed_nanos > self.base_nanos.midpoint(nanos(node_timeout));
 
         if now < outage.confirmed_at {
@@ -333,7 +346,8 @@ impl Policy {
 
     fn end_outage(&mut self, now: Instant) {
         self.was_spurious = !self.is_outage(now);
-        // A full window sent in one burst would queue on the link until its attempts time out.
+        // After a confirmed outage, shrink the window by up to half. A full window sent in one
+        // burst would queue on the link until its attempts time out.
         if !self.was_spurious {
             self.size = self.size.min(self.link.bounds().initial).max(self.size / 2);
         }
@@ -366,10 +380,10 @@ impl Policy {
     fn target_nanos(&self, node_timeout: Duration) -> u64 {
         let (base, timeout) = (self.base_nanos, nanos(node_timeout));
 
-        // Most of the time until the timeout stays in reserve, because the size overshoots for a
-        // round trip. If the target used a third of that time, queueing on a link with 300 ms of
-        // latency would delay proposals so much that the nodes replace them, and each fence would
-        // need a seal.
+        // Let queueing use at most a quarter of the time between the base latency and the timeout.
+        // The rest stays in reserve, because the size overshoots for a round trip. A third would be
+        // too much: on a link with 300 ms of latency, proposals would arrive so late that the nodes
+        // replace them, and each fence would need a seal.
         let reserve_limit = timeout.saturating_sub(base) / 4;
         base.saturating_add((timeout / 8).max(base / 2).min(reserve_limit))
     }
@@ -402,8 +416,9 @@ impl Link {
 /// Returns how long newer calls may overtake a queued call with this `wait`: three quarters of the
 /// wait, so that the rest remains for the call's attempts.
 ///
-/// A wait counts as at least 10 s, or callers with a short wait and a deadline would keep the queue
-/// FIFO. It counts as at most 40 s, because only the oldest call of a lane is checked.
+/// The wait is clamped to between 10 s and 40 s. Without the lower bound, callers with a short wait
+/// and a deadline would keep the queue FIFO. The upper bound is needed because only the oldest call
+/// of each lane is checked against its limit.
 #[must_use]
 pub fn max_overtaken(wait: Duration) -> Duration {
     const SECOND: u64 = 1_000_000_000;

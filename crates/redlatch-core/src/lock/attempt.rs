@@ -83,8 +83,8 @@ impl Attempt {
         self.round.tally
     }
 
-    /// Returns the promise of every acceptance of this attempt. All its commands count as sent at
-    /// the same instant (R1).
+    /// Returns until when each node that accepts this attempt promises the key. The time is the
+    /// same for all nodes, because all the commands count as sent at the same instant (R1).
     pub(crate) const fn valid_until(&self, config: &Config) -> Instant {
         self.round.sent.plus_nanos(config.validity_nanos())
     }
@@ -278,7 +278,8 @@ impl Attempt {
         let (accepted, open) = if pending.is_empty() {
             (self.sealing.registered(holding, self.sealing.mark), self.sealing.open())
         } else {
-            // A node that has not replied may report a fence that the other nodes can be sealed to.
+            // Count all nodes that have the token: a pending node may still report a fence that
+            // they can be sealed to.
             (holding, pending)
         };
         let possible = accepted.union(open);
@@ -390,8 +391,9 @@ impl Sealing {
         *reported = fence.map_or(0, Fence::get).max(*reported);
     }
 
-    /// Returns a round number that identifies the current mark. The mark only rises, and two marks
-    /// with equal low bits are more than an hour of proposals apart.
+    /// Returns the round number for seals to the current `mark`: its low 32 bits. They are unique
+    /// enough, because the mark only rises, and fences with equal low bits are proposed more than
+    /// an hour apart.
     const fn round(&self) -> u32 {
         self.mark as u32
     }

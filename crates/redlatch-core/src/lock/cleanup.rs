@@ -76,8 +76,8 @@ impl Cleanup {
         cleanup
     }
 
-    /// Lets a release that finds no key on these nodes count only once they have replied to their
-    /// repair.
+    /// Sets the nodes that have a repair in flight. If a release finds no key on such a node, the
+    /// node counts as released only once it has replied to the repair.
     pub(crate) const fn after_repairs(self, repairing: NodeSet) -> Self {
         Self { repairing, ..self }
     }

@@ -211,10 +211,11 @@ impl Hold {
             config.quorum().nodes().minus(self.sent_to).union(self.on_probation());
         self.extension = Extension::Running(round);
 
-        // Readers do not repair: a waiting writer rejects them, and their acquire raises the fence.
+        // Only writers repair. A reader's repair would be rejected by a waiting writer, and a
+        // reader's acquire raises the fence.
         if config.renewal().is_some() && !self.token.is_shared() {
-            // The timer also retries the application's long extension. That is not a renewal,
-            // because a hand-over may follow it.
+            // The timer also starts retries of an `extend_for` with a longer ttl. Do not count such
+            // a retry as a renewal, which would trigger repairs: a hand-over may follow it.
             let is_renewal = is_due && self.wanted_ttl(config) == config.ttl();
             self.repairs.on_extension(now, number, is_renewal);
         }
@@ -276,8 +277,8 @@ impl Hold {
             // R1: each acceptance is a promise that counts from when its command was sent, even if
             // it is late or belongs to an earlier round.
             (Kind::Acquire | Kind::Extend, Reply::Accepted { .. }) => {
-                // A command sent before the node's rejection does not prove that it has the key
-                // now.
+                // After a node has rejected an extension, ignore its acceptances of commands that
+                // were sent before the rejection. They do not prove that it has the key now.
                 if !self.rejected.contains(id.node) || id.sent >= self.promises.of(id.node) {
                     self.rejected.remove(id.node);
 

@@ -18,7 +18,8 @@ use crate::time::Instant;
 /// The repairs of one lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Repairs {
-    /// The nodes that were sent a repair, and neither promise nor vote yet. Always a minority.
+    /// The nodes that were sent a repair, and whose replies do not count as promises or votes yet.
+    /// Always a minority.
     on_probation: NodeSet,
     /// The nodes on probation that have replied that they have the token.
     restored: NodeSet,
@@ -81,7 +82,8 @@ impl Repairs {
     }
 
     pub(super) fn on_reply(&mut self, id: &CommandId, reply: &Reply) {
-        // R7: an earlier acceptance may be from before the node lost the key.
+        // R7: ignore replies from earlier rounds. Such an acceptance may date from before the node
+        // lost the key.
         let Some(latest) = self.latest.as_mut().filter(|it| it.round == id.round) else { return };
         let node = id.node;
 
@@ -91,7 +93,8 @@ impl Repairs {
                 latest.candidates.remove(node);
                 self.restored.remove(node);
             }
-            // This also restores a node whose reply to the repair was lost.
+            // An accepted extension also shows that the node has the token, so it restores a node
+            // whose reply to the repair was lost.
             (Kind::Extend, Reply::Accepted { .. }) if !latest.rejected.contains(node) => {
                 if self.on_probation.contains(node) {
                     latest.accepted.insert(node);

@@ -6,10 +6,12 @@ use super::Failure;
 
 /// How long a candidate waits in the queues of the nodes before it joins them again.
 pub const CAMPAIGN: Duration = Duration::from_secs(3_600);
-/// The pause after a term or a campaign. With some options, both end immediately.
+/// The pause after a term as leader or after a campaign. It prevents a busy loop, because with some
+/// options both end immediately.
 pub const SHORT_PAUSE: Duration = Duration::from_millis(250);
 const LONG_BACKOFF: Duration = Duration::from_secs(1);
-/// A server that has just started may not have its users yet, and a client that fetches its
+/// How many times a candidate may be denied access before `lead` fails. A denial can be transient:
+/// a server that has just started may not have its users yet, and a client that fetches its
 /// password may get a new one.
 const MAX_DENIALS: u32 = 6;
 

@@ -20,7 +20,7 @@ const MAX_OVER_HTTP: Duration = Duration::from_secs(25);
 /// The backoff after the first round. It doubles with each round.
 const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 
-/// Follows the name of a job whose mark is [unconfirmed](MarkEnd::Unconfirmed).
+/// The message that follows the job's name if its mark is [unconfirmed](MarkEnd::Unconfirmed).
 pub const NOT_MARKED: &str = "has run, but too few nodes have confirmed that it is done; other clients may take it for running, and run it again when its lock expires";
 
 /// The progress of one mark.
@@ -29,7 +29,8 @@ pub struct Marking {
     pub quorum: Quorum,
     /// How long the nodes remember the run, from the end of the job.
     pub keep: Duration,
-    /// The validity left when the job ended. After that time, there may be no token to replace.
+    /// How long the lease was still valid when the job ended. After that time, the key may have
+    /// expired, leaving no token for the mark to replace.
     pub validity: Duration,
     pub is_http: bool,
     pub rounds: u32,
@@ -45,12 +46,12 @@ pub struct Marking {
 pub struct MarkRound {
     pub after: Duration,
     pub nodes: NodeSet,
-    /// The ttl of the mark. A late mark gets a shorter ttl, or it would skip the next scheduled
-    /// run.
+    /// The ttl of the mark. It shrinks by the time since the job ended, or a late mark would
+    /// outlive `keep` and make replicas skip the next scheduled run.
     pub ttl_ms: u64,
 }
 
-/// The reason why no round follows.
+/// Why the driver stops sending the mark.
 #[repr(u32)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MarkEnd {
@@ -58,8 +59,8 @@ pub enum MarkEnd {
     Stored,
     /// The lock was lost before the job ended.
     Lost,
-    /// Too few nodes have confirmed the mark. A driver whose caller has waited reports that, and
-    /// keeps retrying in the background.
+    /// Too few nodes have confirmed the mark. If the caller has been waiting, the driver reports
+    /// this to the caller, and keeps retrying in the background.
     Unconfirmed,
 }
 
@@ -85,7 +86,8 @@ impl Marking {
         }
 
         let limit = match (is_awaited, self.is_http) {
-            // With a long timeout, the first round can spend all that time on a dead connection.
+            // Always allow a second round. With a long node timeout, the first round can spend all
+            // of `MAX_AWAITED` on a dead connection.
             (true, false) if self.rounds < 2 => u64::MAX,
             (true, _) => nanos(MAX_AWAITED),
             (false, true) => nanos(MAX_OVER_HTTP),
@@ -117,9 +119,11 @@ impl Marking {
         MarkRound { after: Duration::ZERO, nodes, ttl_ms: self.ttl_ms(nanos(elapsed)) }
     }
 
-    /// Returns `true` if the replies rule out that the lock was lost. Earlier fills could make a
-    /// majority for a job whose keys are gone. Waiting for a majority of marks would be too late if
-    /// one of the winner's nodes hangs.
+    /// Returns `true` if the driver may fill the nodes that have rejected the mark.
+    ///
+    /// It may do so once the replies rule out that the lock was lost. Filling earlier could create
+    /// a majority of marks for a job whose keys are gone. But always waiting for a majority of
+    /// marks would be too late if one of the winner's nodes hangs.
     #[must_use]
     pub fn may_fill(&self, is_round_over: bool) -> bool {
         let has_majority = self.stored.union(self.rejected).len() >= self.quorum.majority();
@@ -149,7 +153,8 @@ impl Marking {
             return Some(MarkEnd::Stored);
         }
 
-        // Only the first round proves a loss. Later, the key may have expired after the job ended.
+        // Report a loss only in the first round. In later rounds, the key may simply have expired
+        // after the job ended.
         let failure = if self.rounds > 1 { MarkEnd::Unconfirmed } else { MarkEnd::Lost };
         (self.quorum.nodes().minus(self.rejected).len() < majority).then_some(failure)
     }

@@ -10,7 +10,7 @@ pub mod semaphore;
 use crate::settings::Refusal;
 use crate::wire::Diagnosis;
 
-/// A shared lock would let every client in.
+/// The refusal to make a permit or a job's lock shared, which would let every client in.
 pub const NOT_SHARED: Refusal = "a permit, or a job that runs once, cannot be shared";
 
 /// Phrases in a quota error. A transport uses them to distinguish that error from a missing path.

@@ -43,12 +43,13 @@ pub const LAST_EXTENSION: Duration = Duration::from_secs(2);
 pub const PAUSE: Duration = Duration::from_millis(250);
 /// The longest delay while the run is being decided, which takes a few round trips.
 const MAX_UNDECIDED_DELAY: Duration = Duration::from_secs(1);
-/// The number of requests at the end of the budget that are spread over the rest of the wait.
+/// Once only this many requests are left in the budget, they are spread over the rest of the wait.
 const SPREAD_REQUESTS: u32 = 4;
 /// The rounds that a winner needs: acquire, extend and mark, plus one retry.
 const WINNER_ROUNDS: u32 = 4;
 
-/// With a longer wait, the nodes could forget the run while a replica is still waiting for it.
+/// The refusal of a wait that is not shorter than `keep`. The nodes could forget the run while a
+/// replica is still waiting for it.
 pub const WAIT_TOO_LONG: Refusal =
     "the wait must be shorter than the time for which the nodes remember the run";
 
@@ -74,7 +75,8 @@ pub fn lock_ttl(
             "`keep` (`--once`) is longer than the restart guard (`restartGuard`); shorten it, or \
              set `recoverAfter` (`recover_after`, `--recover-after`)",
         ),
-        // With a shorter ttl, a winner's key would look like a claim just before its renewal.
+        // Require twice the longest claim. With a shorter ttl, a winner's key would look like a
+        // claim just before its renewal.
         Some(time) if nanos(time) < 2 * nanos(MAX_CLAIM) || !is_guarded => Err(
             "`recoverAfter` (`recover_after`, `--recover-after`) must be at least 10 s, and at \
              most the restart guard",
@@ -175,7 +177,8 @@ pub struct Contest {
     keep_nanos: u64,
     /// The end of the wait that the application requested.
     wait_deadline: Instant,
-    /// The contest's deadline during an outage, and when the contest last observed an outage.
+    /// When the contest times out if the nodes are unavailable. `outage_at` is when it last found
+    /// them unavailable.
     outage_until: Instant,
     outage_at: Instant,
     /// When the first and the latest attempt failed.
@@ -187,7 +190,8 @@ pub struct Contest {
     failed_claim: Option<u64>,
     /// How long after the wait the contest continues while it has no winner.
     grace_nanos: u64,
-    /// A mark on a minority has expired during the contest, so a free key proves nothing.
+    /// Set if a node's "done" mark has expired during the contest. The job may then have run
+    /// already, so a free key no longer proves that it has not.
     is_forgotten: bool,
     /// The number of requests that are neither spent nor reserved.
     spare_requests: u32,
@@ -305,7 +309,8 @@ impl Contest {
         let remaining = sighting.key.remaining.map_or(0, nanos);
         let outlasts_claim = content == Content::Lock && remaining > claim_nanos(self.keep_nanos);
         let owner = sighting.token.map_or(0, owner_of);
-        // The node may have extended our claim, and only its reply was lost.
+        // Do not mistake our own failed claim for a winner: the node may have extended it, and only
+        // the reply was lost.
         let is_ours = self.failed_claim == Some(owner);
         let is_won = (outlasts_claim && !is_ours) || content == Content::Done;
         let key = Key { content, is_won, owner };
@@ -313,7 +318,7 @@ impl Contest {
         let before = mem::replace(&mut self.keys[node.index()], key);
         self.is_forgotten |= before.content == Content::Done && content == Content::Free;
         if before != key && self.known.contains(node) {
-            // The keys of the other nodes have probably changed in the same way.
+            // Read the other nodes again: their keys have probably changed in the same way.
             self.outdated = self.quorum.nodes();
             self.outdated.remove(node);
         }
@@ -351,7 +356,8 @@ impl Contest {
             (Evidence::Done, _) => return Step::Done,
             (_, Failure::Suspended | Failure::Denied | Failure::Invalid) => return Step::Fail,
             (Evidence::Running(_) | Evidence::Blocked, _) => {}
-            // After another attempt, a Worker might lack the requests to mark the job as done.
+            // Make no further attempt: afterwards, a Worker might lack the requests to mark the job
+            // as done.
             _ if self.failed_claim.is_some() && self.spare_requests == 0 => return Step::Fail,
             (Evidence::Free | Evidence::Unclear, Failure::Outage) => {
                 if now >= self.outage_until {
@@ -366,7 +372,8 @@ impl Contest {
                     // Allow time for these claims to expire, and for the next ones.
                     self.grace_nanos = 2 * nanos(MAX_CLAIM);
                 }
-                // The key of a winner that has died looks like a claim for its last 5 s.
+                // Poll claims less often if no spare requests are left. The key of a winner that
+                // has died looks like a claim for its last 5 s.
                 let is_costly = self.spare_requests == 0 && evidence != Evidence::Free;
                 max_delay =
                     if is_costly { nanos(MAX_CLAIM) / 2 } else { nanos(MAX_UNDECIDED_DELAY) };
@@ -381,12 +388,14 @@ impl Contest {
         }
 
         let left = until.nanos_since(now);
-        // Only competing replicas need jitter. Replicas that poll a winner save requests instead.
+        // Use no jitter while polling a running winner: only competing replicas need it, and the
+        // full delay saves requests.
         let random = if matches!(evidence, Evidence::Running(_)) { 0 } else { random };
         let delay = self.delay_nanos(left, max_delay, random);
 
-        // Infrequent reads would miss the end of an outage. So the last read that can still lead to
-        // an attempt is sent shortly before the end of the wait, and to all nodes.
+        // During an outage, send a last read to all nodes shortly before the wait ends, while there
+        // is still time for an attempt. With few requests left, the reads are otherwise so far
+        // apart that they could miss the end of the outage.
         let is_outage = (evidence, failure) == (Evidence::Unclear, Failure::Outage);
         if is_outage
             && self.spare_requests <= SPREAD_REQUESTS
@@ -396,7 +405,8 @@ impl Contest {
             return self.look(until_last, self.quorum.nodes());
         }
 
-        // Without claims, our own attempt looks like a winner if its replies were lost.
+        // With a `keep` too short for claims, the apparent winner may be our own attempt, whose
+        // replies were lost in the outage.
         let may_be_ours = failure == Failure::Outage && self.keep_nanos < nanos(MIN_KEEP);
         let candidates = match evidence {
             Evidence::Running(_) if left == 0 && may_be_ours => return Step::Fail,
@@ -435,7 +445,8 @@ impl Contest {
     fn look(&mut self, after_nanos: u64, nodes: NodeSet) -> Step {
         self.spend(nodes.len());
         if self.failed_claim.is_some() {
-            // Meanwhile, the claim's session retries its release.
+            // Also pay for one round of releases, which the failed claim's session retries in the
+            // meantime.
             self.spend(self.quorum.nodes().len());
         }
 
@@ -447,11 +458,14 @@ impl Contest {
         self.spare_requests = self.spare_requests.saturating_sub(requests as u32);
     }
 
-    /// Returns when a contest without a winner ends: after the wait and an outage, so that the
-    /// losers of a race do not fail, but before the nodes could have forgotten a winner.
+    /// Returns when a contest without a winner ends.
+    ///
+    /// The contest gets a grace period after the wait and after any outage, so that the losers of a
+    /// race do not fail. But it always ends before the nodes could have forgotten a winner.
     fn decide_by(&self) -> Instant {
         let from = self.wait_deadline.max(self.first_failure).max(self.outage_at);
-        // An outage can also start after an attempt was rejected. Then only reads observe it.
+        // Last at least until `outage_until`. An outage that starts after an attempt was rejected
+        // is seen only by reads, so it does not move `outage_at`.
         let grace_ends_at = from.plus_nanos(self.grace_nanos).max(self.outage_until);
         grace_ends_at.min(self.first_failure.plus_nanos(self.keep_nanos))
     }
@@ -461,7 +475,7 @@ impl Contest {
         let is_scarce = self.spare_requests <= SPREAD_REQUESTS;
         let even = if is_scarce { left / u64::from(self.spare_requests.max(1)) } else { 0 };
 
-        // The longest delay needs jitter too, or replicas that save requests would stay in
+        // Apply the jitter to `max_delay` too, or replicas that are short of requests would stay in
         // lockstep.
         let jitter = u64::from(random) * (nanos(PAUSE) / 512);
         even.max(nanos(PAUSE) - jitter).min(max_delay - jitter).min(left)
@@ -477,7 +491,8 @@ impl Contest {
             let key = self.keys[node.index()];
             let is_same = |other: &NodeId| {
                 let other = self.keys[other.index()];
-                // Marks of different owners agree: an earlier winner may have died while marking.
+                // Count any two "done" marks as agreeing, even with different owners: an earlier
+                // winner may have died while it was marking the job.
                 let are_done = other.content == Content::Done && key.content == Content::Done;
                 let has_same_winner = other.is_won && other.owner == key.owner;
                 has_same_winner || are_done

@@ -38,8 +38,10 @@ pub const COUNT_RETENTION: Duration = Duration::from_secs(86_400);
 pub const SEARCHES_PER_PERMIT: usize = 4;
 pub const EXTRA_SEARCHES: usize = 16;
 
-/// The next thing for the driver of a [`Search`] to do. Meanwhile it waits in the
-/// [queues](Search::queues). The first grant ends the search, and a second one is released.
+/// The next action for the driver of a [`Search`].
+///
+/// While the driver carries it out, the call also waits in the [queues](Search::queues). The first
+/// permit that is granted ends the search. If a second is granted too, the driver releases it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Make one attempt at the permit with this number.
@@ -88,8 +90,8 @@ enum Phase {
 /// How the call learns which permits are free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Strategy {
-    /// A read shows them. Each read justifies only one attempt, because all waiters see the same
-    /// permits.
+    /// The call reads the permits' keys. It makes only one attempt after each read, because all
+    /// waiters see the same free permits.
     Reads,
     /// No node has replied to the read: the user may not send `MGET`, a cluster has refused it, or
     /// the nodes are unavailable. The call tries each permit.
@@ -130,15 +132,16 @@ impl Search {
         self
     }
 
-    /// Returns `true` if the default budget allowed no more polling when the last pause began.
+    /// Returns `true` if the default request budget left no room for further polling when the final
+    /// pause began.
     #[doc(hidden)]
     #[must_use]
     pub const fn has_spent_budget(&self) -> bool {
         self.waiting.is_spent()
     }
 
-    /// Returns the maximum number of HTTP requests for an attempt, which sends to each node and
-    /// releases once. If it `is_granted`, it gets the rest of the budget, to retry its release.
+    /// Returns the maximum number of HTTP requests for an attempt: one acquire and one release for
+    /// each node. An attempt that `is_granted` gets the rest of the budget, to retry its release.
     #[must_use]
     pub fn max_requests(&self, is_granted: bool) -> u32 {
         self.waiting.max_requests(is_granted)
@@ -179,7 +182,7 @@ impl Search {
         if self.is_hopeless(elapsed) {
             return Step::Fail;
         }
-        // In an outage, another permit would fail too.
+        // Do not try another permit during an outage: that attempt would fail too.
         if self.failure != Failure::Contended {
             return self.schedule_read(elapsed);
         }
@@ -207,27 +210,29 @@ impl Search {
         let all = self.quorum.nodes();
         if !self.replied.is_empty() {
             self.strategy = Strategy::Reads;
-            // Any outage is over.
+            // A node has replied, so any outage is over.
             self.failure = Failure::Contended;
         } else if sent_to == all || self.strategy == Strategy::RoundRobin {
             self.go_on_blind();
         } else {
-            // Only one node was read, and the fault may be local to that node.
+            // Only one node was read, and the fault may be local to that node, so read all nodes.
             return self.read(0, all);
         }
 
-        // Without a read, only an attempt can show that an earlier outage is over.
+        // Fail only if the latest failed attempt is recent. The outage may have ended since an
+        // older one, and if reads do not work, only a new attempt can show that.
         let is_recent = elapsed.saturating_sub(self.failed_at_nanos) <= nanos(MAX_POLL_DELAY);
         if is_recent && self.is_hopeless(elapsed) {
             return Step::Fail;
         }
-        // The permits for which it has queued get a last attempt too.
+        // At the end of the wait, leave the queues, so that their permits get a last attempt too.
         if self.is_ending {
             self.queues = [0; 2];
         }
 
-        // The last read can cost more than its reserve, and a call that cannot read has only its
-        // attempts.
+        // Attempt regardless of the budget in two cases: after the last read, which may have cost
+        // more than was reserved for it, and if the call cannot read, so that attempts are its only
+        // way to find a permit.
         let is_only_chance = self.is_ending || self.strategy != Strategy::Reads;
         let ignores_budget = is_only_chance && self.failure == Failure::Contended;
         let tries = ignores_budget || self.waiting.can_afford_attempt();
@@ -250,7 +255,7 @@ impl Search {
 
     fn is_hopeless(&self, elapsed: u64) -> bool {
         match self.failure {
-            // Even after the wait, the call reads once more.
+            // Contention is never hopeless: the call reads once more even if its wait is over.
             Failure::Contended => false,
             Failure::Outage => elapsed >= self.wait_nanos,
             Failure::Suspended | Failure::Denied | Failure::Invalid => true,

@@ -26,8 +26,8 @@ impl Budget {
         }
 
         if id.kind == Kind::Release {
-            // Only a newer token resets `sent_to`. An older token is released only after a single
-            // node's late acceptance.
+            // Reset `sent_to` only for a newer token. An older token is released again only on a
+            // single node, after that node has accepted it late.
             if self.released.is_none_or(|released| released.attempt() < id.token.attempt()) {
                 self.released = Some(id.token);
                 self.sent_to = NodeSet::EMPTY;
@@ -51,7 +51,8 @@ impl Budget {
         }
     }
 
-    /// Stops treating the next release to each node as a duplicate, because its arguments differ.
+    /// Allows one more release to each node. Call this when the next release has different
+    /// arguments, and so is no duplicate.
     pub(crate) const fn forget_releases(&mut self) {
         self.sent_to = NodeSet::EMPTY;
     }

@@ -17,15 +17,18 @@ pub(super) struct Deletions {
 }
 
 impl Deletions {
-    /// Nodes `on_probation` count as missing, because a repaired key does not show that the lock
-    /// was held throughout (R22).
+    /// Starts tracking the release of a lease that ends at `valid_until`. Nodes `on_probation`
+    /// count as missing, because a repaired key does not show that the lock was held throughout
+    /// (R22).
     pub(super) const fn before(valid_until: Instant, on_probation: NodeSet) -> Self {
         let in_flight = [0; MAX_NODES];
         Self { valid_until, in_flight, deleted: NodeSet::EMPTY, missing: on_probation }
     }
 
-    /// Records that a release was sent. Of two concurrent releases, one always finds no key, so
-    /// they prove nothing unless the session `waits_for_both`.
+    /// Records that a release was sent.
+    ///
+    /// If two releases to a node are in flight, one of them always finds no key. So the node is no
+    /// evidence of a loss, unless the session waits for both replies (`waits_for_both`).
     pub(super) const fn note_sent(&mut self, node: NodeId, waits_for_both: bool) {
         let in_flight = &mut self.in_flight[node.index()];
         *in_flight = in_flight.saturating_add(1);

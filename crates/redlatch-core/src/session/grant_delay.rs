@@ -5,7 +5,7 @@ use crate::node_list::Digest;
 use crate::quorum::NodeSet;
 use crate::time::Instant;
 
-/// The replies that the attempts of one acquire wait for after reaching a majority.
+/// Decides how long an attempt waits for further replies after it has reached a majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct GrantDelay {
     /// Nodes that have reported a conflicting list. They get the full node timeout.

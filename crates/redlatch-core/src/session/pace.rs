@@ -24,12 +24,13 @@ use crate::time::Instant;
 const MILLI: u64 = 1_000_000;
 /// The first waiter peeks at least this often, so that it finds its reservation of 500 ms.
 const MAX_DELAY_NANOS: u64 = 400 * MILLI;
-/// How long a queue counts as moving after it has advanced. The waiter ahead may need its whole
-/// reservation, and then time for its work.
+/// How long a queue counts as moving after it has advanced. It allows for the waiter ahead to use
+/// its whole reservation, and then to do its work.
 const MAX_MOVING_NANOS: u64 = 1_200 * MILLI;
 /// With more peeks than this in its budget, a poller spends some to correct its estimates.
 const AMPLE_PEEKS: u32 = 15;
-/// With ample peeks, how far a pause may exceed the time that the fastest turns would take.
+/// A cap on pauses if peeks are ample: how much longer a pause may be than the time that the
+/// waiters ahead would need at their fastest.
 const MAX_AMPLE_DELAY_NANOS: u64 = 50 * MILLI;
 /// With this many peeks or fewer, a poller spaces them out.
 const SCARCE_PEEKS: u32 = 13;
@@ -42,7 +43,8 @@ const MIN_LIMITED_TURN_NANOS: u64 = 20 * MILLI;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Pace {
     pub(crate) round_trip_nanos: u64,
-    /// The lowest number of waiters ahead seen so far. Nodes may be one turn apart.
+    /// The lowest number of waiters ahead seen so far. The minimum is kept because one node may lag
+    /// a turn behind another.
     fewest_ahead: u32,
     /// When `fewest_ahead` last changed.
     moved_at: Instant,
@@ -52,8 +54,8 @@ pub(crate) struct Pace {
     moves_until: Instant,
     /// The estimated time per holder, from the latest turns.
     turn_nanos: u64,
-    /// A reader is admitted together with the readers ahead of it, so its turn can be near however
-    /// long the queue is.
+    /// Whether the poller is a reader. A reader is admitted together with the readers ahead of it,
+    /// so its turn can be near however long the queue is.
     is_reader: bool,
 }
 
@@ -88,15 +90,17 @@ impl Pace {
     pub(crate) fn observe(&mut self, now: Instant, ahead: u32, is_reserved: bool) -> bool {
         let is_first_report = self.fewest_ahead == u32::MAX;
         let has_moved = ahead < self.fewest_ahead && !is_first_report;
-        // Trust only the first report: a holder with a short ttl always looks like a reservation.
+        // Take a reservation as a sign of movement only in the first report: a holder with a short
+        // ttl always looks like a reservation.
         let is_moving = has_moved || (is_reserved && is_first_report);
         if is_moving {
             self.moves_until = now.plus_nanos(MAX_MOVING_NANOS);
         }
 
         if has_moved {
-            // The first estimate adds a turn for the first holder, which may be unusually slow. An
-            // underestimate costs a peek, but an overestimate leaves the lock unused.
+            // For the first estimate, divide by one extra turn, because the first holder may be
+            // unusually slow. Erring low is cheaper: an underestimate costs a peek, but an
+            // overestimate leaves the lock unused.
             let turns = u64::from(self.fewest_ahead - ahead);
             self.turn_nanos = match self.turn_nanos {
                 0 => now.nanos_since(self.observed_at) / (turns + 1),
@@ -104,7 +108,8 @@ impl Pace {
             };
         }
 
-        // Accept a higher count too: waiters that start together reach a node in any order.
+        // Also accept a count that has grown by more than one: waiters that start together reach a
+        // node in any order.
         if ahead < self.fewest_ahead || ahead - self.fewest_ahead > 1 {
             self.fewest_ahead = ahead;
             self.moved_at = now;
@@ -147,21 +152,24 @@ impl Pace {
         let delay = (turn / 4).saturating_mul(2 * ahead + 1).min(MAX_DELAY_NANOS + quickest);
         let Some(peeks) = peeks else { return delay.max(MIN_DELAY_NANOS) };
 
-        // While many waiters arrive, turns and round trips are unusually slow, and a waiter that
-        // sleeps too long delays all others. So the time waited at most triples between two peeks.
+        // Cap the pause further if peeks are ample, so that the time waited at most triples between
+        // two peeks. While many waiters arrive, turns and round trips are unusually slow, and a
+        // waiter that sleeps too long delays all others.
         let soonest = quickest.max(ahead * MIN_LIMITED_TURN_NANOS) + MAX_AMPLE_DELAY_NANOS;
         let cautious = soonest.min(waited_nanos.saturating_mul(2).max(MAX_DELAY_NANOS));
         let is_ample = peeks > AMPLE_PEEKS && !self.is_reader;
         let delay = if is_ample { delay.min(cautious) } else { delay };
 
-        // The longer a holder has kept the lock, the more likely it keeps it for the whole wait.
-        // The peeks are then spread evenly, followed by the last attempt.
+        // The pause that spreads the peeks and the last attempt evenly over the rest of the wait.
+        // Pauses grow towards it while the queue stands still: the longer a holder has kept the
+        // lock, the more likely it keeps it for the whole wait.
         let even = rest_nanos / (u64::from(peeks) + 1);
 
         // The minimum pause for which the peeks last the whole wait, if each pause triples.
         let least = rest_nanos / 3_u64.saturating_pow(peeks);
         let least = if self.is_imminent(now) { least.min(MAX_DELAY_NANOS) } else { least };
-        // Even with short round trips, the poller must not spend its last peeks within one turn.
+        // Space out scarce peeks. With short round trips, the poller could otherwise spend them all
+        // within one turn.
         let least = if peeks > SCARCE_PEEKS {
             least
         } else {

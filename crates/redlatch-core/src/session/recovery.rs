@@ -5,9 +5,9 @@
 //!   of the release.
 //! - A node is *cold* if it needs a new connection, or its connection may have died while idle. If
 //!   a release or a single-attempt acquire times out on cold nodes, its verdict is withheld for a
-//!   grace period, the *overtime*. If a majority replies to the release in that period, the release
-//!   is confirmed, or the acquire makes a second attempt, which the keys of the first attempt can
-//!   no longer reject.
+//!   grace period, the *overtime*. A release is confirmed if a majority replies in that period. An
+//!   acquire waits for a majority to reply to the release that undoes its attempt, and then makes a
+//!   second attempt. By then, the keys of the first attempt can no longer reject the second.
 
 use core::mem;
 use core::time::Duration;
@@ -19,10 +19,11 @@ use crate::event::{Cause, Event, Released};
 use crate::quorum::{NodeId, NodeSet};
 use crate::time::{Instant, nanos};
 
-/// The interval between reminders while the application waits, and after it has its result.
+/// The fixed intervals between reminders: one while the application waits for the release, and one
+/// after the application has its result.
 const AWAITED_INTERVAL_NANOS: u64 = 50_000_000;
 const BACKGROUND_INTERVAL_NANOS: u64 = 1_000_000_000;
-/// The overtime for a node that becomes available just before its timeout.
+/// The overtime that an unavailable node gets, in case it comes back just before its timeout.
 const RETURN_OVERTIME: Duration = Duration::from_secs(1);
 
 /// A retry of a release that is needed to free a majority. See [`Session::reminder`].
@@ -49,8 +50,9 @@ pub enum Execution {
 /// The recovery state of one acquire, or of the release of one lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Recovery {
-    /// When the application released its lease. Failed attempts get no reminders after their
-    /// verdict, because there can be any number of failed attempts.
+    /// When the application released its lease; `None` for an acquire. So a failed attempt gets no
+    /// reminders after its verdict, which matters because there can be any number of failed
+    /// attempts.
     released_at: Option<Instant>,
     /// The nodes that get a reminder at `remind_at`.
     unavailable: NodeSet,
@@ -147,7 +149,8 @@ impl<E> Session<E> {
             return self.handle_failure(now, id, error, false);
         }
 
-        // The lock sees no reply, so this node gets as much time as an unresponsive node.
+        // Do not pass the failure to the lock. It keeps waiting for a reply, so this node gets as
+        // much time as an unresponsive node.
         self.in_flight = self.in_flight.saturating_sub(1);
         self.lock.handle_timeout(now);
         self.responses.begin(self.now);
@@ -160,7 +163,8 @@ impl<E> Session<E> {
 
         let mut at = now.plus_nanos(AWAITED_INTERVAL_NANOS);
         if !self.is_awaited() {
-            // Rounded, so that the reminders of many locks share one connection attempt.
+            // Round the time down, so that the reminders of many locks coincide and share one
+            // connection attempt.
             let due = id.sent.plus_nanos(BACKGROUND_INTERVAL_NANOS).as_nanos();
             at = at.max(Instant::from_nanos(due - due % AWAITED_INTERVAL_NANOS));
         }
@@ -213,7 +217,8 @@ impl<E> Session<E> {
             (Stage::Acquiring, Event::Failed { cause: Cause::NoQuorum, tally }) if may_retry => {
                 self.recovery.cold = cold.union(tally.accepted);
                 self.recovery.cleared = NodeSet::EMPTY;
-                // The first release follows the acquire, on the connection that may be dead.
+                // Schedule a reminder, because the first release goes out behind the acquire, on
+                // the same connection, which may be dead.
                 self.recovery.remind(cold, self.now.plus_nanos(AWAITED_INTERVAL_NANOS));
             }
             (Stage::Releasing(_), Event::Released(Released::Unconfirmed { .. })) => {}

@@ -68,8 +68,9 @@ pub(crate) struct Responses<E> {
     by_node: [Response<E>; MAX_NODES],
     /// The nodes whose entry belongs to the latest question, and not to an earlier try.
     current: NodeSet,
-    /// The nodes that have sent any reply since the try that was due at `replied_by`. Tries can
-    /// follow each other so quickly that a hung node never misses the latest try's deadline.
+    /// The nodes that have sent any reply since an earlier try began; `replied_by` is that try's
+    /// deadline. This detects a hung node even if tries follow each other so quickly that the
+    /// latest try never reaches its deadline.
     replied: NodeSet,
     replied_by: Instant,
 }
@@ -89,7 +90,8 @@ impl<E> Responses<E> {
         self.next = Some((question, due));
     }
 
-    /// Ignores the latest `expect`, because the event of the current question is still to come.
+    /// Discards the question from the latest `expect`, because the event for the current question
+    /// has not been reported yet.
     pub(crate) const fn keep_question(&mut self) {
         self.next = None;
     }
@@ -105,7 +107,8 @@ impl<E> Responses<E> {
                 if self.is_hung(node, now) {
                     self.by_node[node.index()] = Response::Overdue;
                 } else if matches!(self.by_node[node.index()], Response::Accepted) {
-                    // An earlier attempt's acceptance would not explain why this one fails.
+                    // Forget an earlier attempt's acceptance: it would not explain why this attempt
+                    // fails.
                     self.by_node[node.index()] = Response::Pending;
                 }
             }
@@ -121,8 +124,8 @@ impl<E> Responses<E> {
         self.due = due;
     }
 
-    /// Records a response. If the command `is_cut_short`, its failure does not replace an earlier
-    /// failure.
+    /// Records a response. `is_cut_short` means that the wait ended before the command completed.
+    /// The failure of such a command does not replace an earlier failure.
     pub(crate) fn note(&mut self, id: &CommandId, response: Response<E>, is_cut_short: bool) {
         let is_current = self.question == Some(id.question());
         let is_late = self.is_about(&id.question()) && !self.current.contains(id.node);

@@ -40,21 +40,22 @@ pub(crate) struct Waiter {
     started_micros: Option<u64>,
     /// Whether this waiter, rather than the driver, has set the lock's queue position.
     pub(crate) has_set_position: bool,
-    /// Whether the position is final. If it differed among the nodes, each node could choose a
-    /// different waiter.
+    /// Whether the queue position is final. It must be the same on all nodes, or each node could
+    /// choose a different waiter.
     has_position: bool,
     /// Nodes whose notifications the driver receives.
     listening: NodeSet,
     /// When the latest releases that join the queues were sent; `None` while not queued.
     joined_at: Option<Instant>,
-    /// The nodes that replied to those releases with a standing. `turn` has the nodes that reported
-    /// `Turn`.
+    /// The nodes that have replied to the joining releases with a standing. `turn` has the nodes
+    /// that reported `Turn`.
     placed: NodeSet,
     turn: NodeSet,
     /// Nodes to peek at. A node is excluded until it replies to its latest peek.
     watched: NodeSet,
-    /// Nodes that have replied to a peek with `Turn` or `Join`. A node that lacks the holder's key
-    /// would keep raising this false alarm.
+    /// Nodes that have replied to a peek with `Turn` or `Join`. Other nodes are preferred for
+    /// peeks, because a node that lacks the holder's key would keep giving these replies as a false
+    /// alarm.
     suspect: NodeSet,
     /// The round-robin cursor: the next peek goes to the first eligible node from this index on.
     cursor: u8,
@@ -100,8 +101,11 @@ impl Waiter {
         }
     }
 
-    /// Handles a rejection before the lock does, and sets the lock's queue position from the median
-    /// of the nodes' clocks. The arrival time would not work, because it differs between nodes.
+    /// Sets the lock's queue position on a rejection. Call this before the lock handles the
+    /// rejection.
+    ///
+    /// The position is the start of the wait according to the median of the nodes' clocks. Each
+    /// node's own time of arrival would not work, because it differs between nodes.
     pub(crate) fn on_rejected(
         &mut self,
         now: Instant,
@@ -142,7 +146,8 @@ impl Waiter {
                     && self.joined_at.is_none()
                 {
                     if !self.can_join(lock, budget) {
-                        // The budget does not allow joining the queue and leaving it again.
+                        // Stay out of the queue: the budget does not cover joining it and leaving
+                        // it again.
                         *position = position.of(Waiting::Leaves);
                         command.id.joins = false;
                         return;
@@ -160,8 +165,8 @@ impl Waiter {
                 if lock.queued_wait().is_none() && self.stop() {
                     budget.forget_releases();
                 }
-                // R19: without `Leaves`, nodes would infer from a second attempt that the writer is
-                // waiting.
+                // R19: tell the node explicitly that this writer `Leaves`. Otherwise the node would
+                // infer from a second attempt that the writer is still waiting.
                 if token.attempt() > 1 && !token.is_shared() {
                     *position = Some(QueuePosition::since_millis(0).of(Waiting::Leaves));
                 }
@@ -183,7 +188,8 @@ impl Waiter {
         standing: Standing,
     ) {
         let Some(wait) = lock.queued_wait() else { return };
-        // A reply from before the latest join describes a queue entry that may be gone.
+        // Ignore a reply to a command from before the latest join: it describes a queue entry that
+        // may be gone.
         let is_stale = wait.token != id.token || self.joined_at.is_none_or(|at| id.sent < at);
         if is_stale || self.has_turn {
             return;
@@ -237,8 +243,8 @@ impl Waiter {
 
         let will_peek = self.peek_at < Instant::MAX;
         let is_behind_others = self.placed.len() >= majority && self.turn.len() < majority;
-        // Peeks also find a free key, so they replace timed attempts, unless the application relies
-        // on the timing of its attempts.
+        // Postpone the timed attempts, because peeks also find a free key. Keep them if the
+        // application relies on the timing of its attempts.
         let may_put_off = !lock.config().retry().is_counted() && (will_peek || has_end(lock));
         if is_behind_others && may_put_off {
             lock.set_retry_at(if will_peek { Instant::MAX } else { self.last_attempt_at(lock) });
@@ -380,8 +386,9 @@ impl Waiter {
         self.peek_at = if peeks == Some(0) { Instant::MAX } else { at };
     }
 
-    /// Returns when a listener retries after a reservation has rejected it. If the reservation
-    /// expires unused, no release follows that would notify the listener.
+    /// Returns when a listener should retry if a reservation for another waiter has rejected its
+    /// attempt. If that reservation expires unused, no release follows, so the listener would not
+    /// be notified.
     fn after_reservation(&self, lock: &Lock, wait: &QueuedWait) -> Option<Instant> {
         let free_in = nanos(wait.free_in?);
         // Jitter keeps the listeners from all retrying at the same time.
@@ -427,7 +434,8 @@ impl Waiter {
     fn peeks(&self, now: Instant, lock: &Lock, budget: &Budget) -> Option<u32> {
         let nodes = lock.config().quorum().nodes().len();
         if self.pace.is_imminent(now) {
-            // The turn is near, so also spend the commands kept for renewing the position.
+            // Our turn is near, so also spend the commands that were set aside for renewing the
+            // queue entry.
             return budget.spare(nodes);
         }
 
@@ -461,8 +469,9 @@ impl Waiter {
 fn place_millis(rest_nanos: u64) -> u16 {
     let millis = (rest_nanos / MILLI + 1).min(PLACE_MS);
 
-    // A reservation overwrites a poller's deadline. If the value is unchanged, the script concludes
-    // that the queue entry is gone, and the reservation cannot move to an earlier waiter.
+    // Avoid a value of exactly `RESERVATION_MS`. A reservation overwrites a poller's deadline, and
+    // if that leaves the deadline unchanged, the script concludes that the queue entry is gone. The
+    // reservation could then not move to an earlier waiter.
     let millis = if millis == RESERVATION_MS { millis + 1 } else { millis };
     millis as u16
 }

@@ -9,11 +9,12 @@ use crate::lease::Token;
 use crate::names::{LEAVES, LISTENS, OUTSIDE, POLLS};
 use crate::queue::{QueuePosition, Waiting};
 
-/// `EVALSHA`, SHA, number of keys; lock keys and fence or queue keys, marker and quarantine; seven
-/// arguments.
+/// The most parts that a command can have: `EVALSHA`, the SHA and the number of keys; two keys for
+/// each resource (its lock key, and its fence or queue key); the restart guard's marker and
+/// quarantine keys; and seven arguments.
 const MAX_ARGS: usize = 3 + 2 * Keys::MAX + 2 + 7;
 
-/// Numbers of one digit need no buffer.
+/// Single-digit numbers borrow their text from here, so they need no room in the buffer.
 static DIGITS: [u8; 10] = *b"0123456789";
 
 /// One Redis command: its name and arguments, in order. `Debug` hides them: a token is among them.
@@ -205,7 +206,8 @@ impl<'a> Writer<'_, 'a> {
         Some(part)
     }
 
-    /// No command has more than `MAX_ARGS` parts, by the limits of [`Keys`].
+    /// Appends a part. It always fits, because the limits of [`Keys`] keep every command within
+    /// `MAX_ARGS` parts.
     fn push(&mut self, part: &'a [u8]) {
         debug_assert!(self.args.len < MAX_ARGS);
         if let Some(place) = self.args.parts.get_mut(self.args.len) {

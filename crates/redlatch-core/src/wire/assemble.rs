@@ -9,15 +9,18 @@
 //! | other comments | nothing |
 //! | spaces and line breaks | one space where Lua needs it |
 //!
-//! Keys are words that are replaced, and not variables, because Alibaba Cloud accepts only scripts
-//! that pass `KEYS[1]` literally: see the comment above `ACQUIRE_SEVERAL` in `script.rs`. A mistake
-//! in a source is a compile error.
+//! Scripts name their keys with such words in capitals rather than with Lua variables, because
+//! Alibaba Cloud accepts only scripts that pass `KEYS[1]` literally: see the comment above
+//! `ACQUIRE_SEVERAL` in `script.rs`. A mistake in a source is a compile error.
 //!
-//! A part lists the variables and functions of the including file that it reads, and those that it
-//! sets: by assignment, or by defining them for that file. `NAME?` is read only by code that a
-//! script can switch off. `assemble/variables.rs` checks the lists. It runs with the tests, because
-//! evaluating it as a constant would slow down every build of this crate. The lists leave out the
-//! variables of words in capitals, such as `clock` in `--@ NOW clock()`: the script provides them.
+//! A part declares the variables and functions that it shares with the file that includes it.
+//! `--@reads` lists what it reads, and `--@sets` lists what it assigns or defines for that file.
+//! `NAME?` is read only by code that a script can switch off. The lists leave out variables that
+//! occur only in the code of a word in capitals, such as `clock` in `--@ NOW clock()`: the script
+//! provides them.
+//!
+//! `assemble/variables.rs` checks the lists. It runs with the tests, because evaluating it as a
+//! constant would slow down every build of this crate.
 
 #[cfg(test)]
 mod variables;
@@ -68,8 +71,9 @@ macro_rules! short_names {
     };
 }
 
-// Edge workers carry the scripts in their bundles. A name that is not listed stays as it is, so a
-// short name has one letter or begins with a capital.
+// Shorten the names, because edge workers carry the scripts in their bundles. A name that is not
+// listed here stays as it is. To avoid a clash with such a name, each short name is a single letter
+// or begins with a capital.
 short_names! {
     b"held" a, b"waiter" b, b"fence" c, b"now" d, b"i" e, b"left" f, b"count" g, b"nonce" h,
     b"pollers" i, b"since" j, b"range" k, b"polls" l, b"channel" m, b"readers" n, b"score" o,
@@ -91,7 +95,7 @@ short_names! {
 /// The maximum length of an assembled script.
 pub(super) const MAX_LEN: usize = 16 * 1024;
 
-/// Returns the script of `source`, and its length.
+/// Assembles `source`. Returns a zero-padded buffer with the script, and the script's length.
 pub(super) const fn assemble(source: &'static [u8]) -> ([u8; MAX_LEN], usize) {
     let words = definitions(source);
     let mut script = Script { words, text: [0; _], len: 0, last: b' ', has_gap: false };
@@ -102,7 +106,8 @@ pub(super) const fn assemble(source: &'static [u8]) -> ([u8; MAX_LEN], usize) {
 type Definitions<'a> = [(&'a str, &'a [u8]); 32];
 
 struct Script {
-    /// Read once, because searching the source for each word adds seconds to the build.
+    /// The script's `--@ WORD CODE` definitions. They are parsed once, because searching the source
+    /// for each word adds seconds to the build.
     words: Definitions<'static>,
     text: [u8; MAX_LEN],
     len: usize,

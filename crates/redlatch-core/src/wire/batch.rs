@@ -1,10 +1,13 @@
 //! One script for the commands of several locks. A node spends much of its time on starting
 //! scripts, and on reading their arguments.
 //!
-//! A batch is `EVALSHA BATCH`, the number of keys, the keys of each command, a word with the kind
-//! of each command, and the arguments of each that vary. Its keys have different slots, so only a
-//! standalone server may get one. A batch with one key and no command returns the `run_id` of the
-//! server that has this key, if that is standalone. This reveals a proxy that shards.
+//! A batch consists of `EVALSHA BATCH`, the number of keys, the keys of all commands, a word with
+//! one letter for each command's kind, and the variable arguments of all commands. Its keys are in
+//! different slots, so only a standalone server may get a batch.
+//!
+//! A batch with one key and no command is a *shard check*. It returns the `run_id` of the server
+//! that has this key, if that server is standalone. Different ids for different keys reveal a proxy
+//! that shards.
 
 use core::time::Duration;
 
@@ -12,17 +15,19 @@ use super::script::{ACQUIRE, BATCHES, EXTEND, RELEASE, Script};
 use crate::command::{Op, Reply};
 use crate::names::{ACCEPTED, REJECTED};
 
-/// The most commands in a batch. Without waiters, they take a node less than half a millisecond.
+/// The maximum number of commands in a batch. If their locks have no waiters, a node runs that many
+/// in less than half a millisecond.
 pub const MAX_LEN: usize = 64;
-/// Fewer commands gain little, and would lose a round trip whenever one of them has to be resent
-/// alone.
+/// The minimum number of commands in a batch. A smaller batch gains little, and still costs an
+/// extra round trip whenever one of its commands has to be resent alone.
 pub const MIN_LEN: usize = 4;
 /// The error codes that mean that the script has not started. After any other error, a part of the
 /// batch may have run.
 pub const REFUSALS: &[&str] = &["NOSCRIPT", "NOPERM", "CROSSSLOT", "BUSY", "LOADING", "MASTERDOWN"];
-/// How many keys must lead to the same server before it gets a batch. That many samples miss a
-/// shard with a tenth of all keys once in 850 times, and one with a third of them practically
-/// never.
+/// How many sample keys must all lead to the same server before that server gets a batch.
+///
+/// The samples miss a shard that has a tenth of all keys once in 850 times. They practically never
+/// miss a shard that has a third of all keys.
 pub const SHARD_SAMPLES: u64 = 64;
 /// The initial backoff after a shard check has failed. It doubles each time. The server may be
 /// busy, or lack the script until an operator loads it.
@@ -49,8 +54,8 @@ pub struct Kind {
 const ANY: &[u8] = b"";
 const UNGUARDED: &[&[u8]] = &[ANY, ANY, b"1", ANY, ANY, b"0", b"1"];
 
-/// An acquire without a fence, with one, and with a restart guard; a release that joins no queue;
-/// an extension.
+/// The commands that can be batched: an acquire without a fence, a fenced acquire, an acquire with
+/// a restart guard, a release that joins no queue, and an extension.
 pub const KINDS: [Kind; 5] = [
     Kind { letter: b'u', script: &ACQUIRE, keys: 1, args: UNGUARDED },
     Kind { letter: b'f', script: &ACQUIRE, keys: 2, args: UNGUARDED },
@@ -59,7 +64,7 @@ pub const KINDS: [Kind; 5] = [
     Kind { letter: b'e', script: &EXTEND, keys: 1, args: &[ANY, ANY] },
 ];
 
-/// `EVALSHA`, the SHA, and the number of keys.
+/// The number of arguments before the keys: `EVALSHA`, the SHA, and the number of keys.
 const HEAD: usize = 3;
 
 impl Kind {

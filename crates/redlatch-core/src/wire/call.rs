@@ -2,7 +2,7 @@
 
 use super::script::{RELEASE, VERSIONS, Versions};
 
-/// A way to call a script, and the ways that have failed for one command.
+/// Tracks how one command calls its script, and which ways of calling it have already failed.
 ///
 /// Encode the command in [`Form::Sha1`](super::Form::Sha1), and replace its first two arguments by
 /// [`head`](Self::head). If the node replies with an error, call [`after`](Self::after). Once a way
@@ -23,11 +23,11 @@ use super::script::{RELEASE, VERSIONS, Versions};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ScriptCall {
     way: u8,
-    /// A bit for each way, and [`NO_HASHES`].
+    /// One bit for each way that has failed, plus the flag [`NO_HASHES`].
     failed: u8,
 }
 
-/// The reason why no fallback is left to try.
+/// The error when a script cannot be called in any other way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ScriptFailure {
     /// The node has no version of the script, and the user may not send it. That stays so until an
@@ -35,18 +35,20 @@ pub enum ScriptFailure {
     Missing,
     /// The user may run no script, neither with `EVALSHA` nor with `EVAL`.
     Forbidden,
-    /// The error is about something else.
+    /// The error has nothing to do with how the script was called.
     Other,
 }
 
 const HASH: u8 = 0;
 const SOURCE: u8 = 1;
-/// The way that uses the latest release's SHA. The ways for earlier releases follow.
+/// The way that calls the script of the latest Redlatch release by its SHA. Higher numbers stand
+/// for earlier releases.
 const RELEASED: u8 = 2;
 /// The node does not allow `EVALSHA`.
 const NO_HASHES: u8 = 1 << 7;
 
-// A way that shared its bit with `NO_HASHES` would make a missing script look forbidden.
+// Check that each way has its own bit in `failed`, below `NO_HASHES`. If a way shared that bit, a
+// missing script would be reported as forbidden.
 const _: () = {
     let mut scripts = VERSIONS;
     while let [script, rest @ ..] = scripts {
@@ -101,7 +103,8 @@ impl ScriptCall {
         } else if !is_missing(error) {
             return Err(ScriptFailure::Other);
         }
-        // After a released script is missing, try older ones before the current one.
+        // If the script of an earlier release was missing, try even older releases first, and only
+        // then wrap around to the current script.
         let first = if way >= RELEASED { way } else { HASH };
         let is_open =
             |way: &u8| failed >> way & 1 == 0 && (*way == SOURCE || failed & NO_HASHES == 0);
@@ -142,7 +145,8 @@ impl ScriptCall {
         Self { way, failed }
     }
 
-    /// Returns the way that applies to `script`, because not every release changed every script.
+    /// Maps this call's way to one that exists for `script`. Not every release changed every
+    /// script, so scripts have different numbers of versions.
     fn way_for(self, script: &Versions) -> u8 {
         if self.is_released() && (script.released.is_empty() || self.way < first_released(script)) {
             HASH
@@ -167,9 +171,9 @@ fn find(sha1: &[u8]) -> Option<&'static Versions> {
 
 /// Returns `true` if the node lacks the script.
 ///
-/// redis-rs 1.8 prints the name of its `ServerErrorKind` in place of the code (`Display` in its
-/// `errors/server_error.rs`), so a driver that passes on the error's text would otherwise never
-/// send a script.
+/// Also matches `NoScript`, because redis-rs 1.8 prints the name of its `ServerErrorKind` in place
+/// of the code (`Display` in its `errors/server_error.rs`). Otherwise a driver that passes on this
+/// text would never send a script's source.
 fn is_missing(error: &[u8]) -> bool {
     contains(error, b"NOSCRIPT") || contains(error, b"NoScript")
 }
@@ -177,9 +181,9 @@ fn is_missing(error: &[u8]) -> bool {
 /// Returns `true` if the user may not run the command, or the server or its proxy does not have it.
 /// A missing permission for a key does not count.
 fn is_forbidden(error: &[u8]) -> bool {
-    // Webdis responds with a status alone: see `SIGNS` in `diagnosis.rs`. A proxy may name the
-    // command that it lacks in other words than "unknown command", and would then never get `EVAL`.
-    // It is unconfirmed which proxy does so.
+    // Match a bare "HTTP 403", which is all that Webdis sends: see `SIGNS` in `diagnosis.rs`. Also
+    // match any error that names `EVALSHA`. A proxy that lacks the command may not say "unknown
+    // command", and we would then never fall back to `EVAL`. It is unconfirmed which proxy does so.
     const SIGNS: [&[u8]; 4] = [b"unknown command", b"HTTP 403", b"EVALSHA", b"evalsha"];
     (contains(error, b"NOPERM") || contains(error, b"NoPerm:")) && contains(error, b"command")
         || !is_missing(error) && SIGNS.iter().any(|sign| contains(error, sign))

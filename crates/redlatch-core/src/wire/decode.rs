@@ -190,7 +190,7 @@ fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
         *place = int;
     }
     match (op, &*ints) {
-        // The fence counts only if the acquire had a proposal.
+        // Ignore the reported fence, because this acquire did not propose one.
         (Op::Acquire { proposal: None, .. }, [ACCEPTED, _] | [ACCEPTED, _, _, _]) => {
             Some(Reply::Accepted { fence: None })
         }
@@ -215,8 +215,6 @@ fn decode_script(op: &Op, items: &[Value<'_>]) -> Option<Reply> {
 }
 
 /// Returns the node's wall-clock time from its reply to an acquire, in milliseconds since 1970.
-/// 1970. It does so when another client has the lock, or when the proposed fence is not near its
-/// own time. See [`NodeClock`](crate::NodeClock).
 ///
 /// A node reports its time when another client has the lock, or when the proposed fence is far from
 /// that time. See [`NodeClock`](crate::NodeClock). Pass only the reply to an acquire: the reply to

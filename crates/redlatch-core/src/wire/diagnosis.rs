@@ -48,9 +48,9 @@ pub enum Diagnosis {
 
 /// Phrases that identify an error; the first match wins.
 ///
-/// The code at the start is not enough. Redis 6.2 puts `ERR Error running script` before an error
-/// within a script (`scripting.c` of 6.2.14). Proxies and client libraries add prefixes too, and
-/// some replace the code.
+/// Matching the error code at the start of the message is not enough. Redis 6.2 puts
+/// `ERR Error running script` before an error within a script (`scripting.c` of 6.2.14). Proxies
+/// and client libraries add prefixes too, and some replace the code.
 const SIGNS: &[(&str, Diagnosis)] = {
     use Diagnosis::*;
     &[
@@ -63,30 +63,34 @@ const SIGNS: &[(&str, Diagnosis)] = {
         ("ACL failure", ScriptRefused),
         ("command is not allowed from", ScriptRefused),
         ("command called from", ScriptRefused),
-        // Upstash's daily, monthly and storage limits, which a call would otherwise try to wait
-        // out. Per-second limits are transient. See `max_daily_request_limit`, `max_requests_limit`
-        // and `db_capacity_quota_exceeded` in `redis/troubleshooting` of upstash/docs.
+        // Upstash's daily, monthly and storage limits. Without these phrases, a call would keep
+        // retrying until its wait ends. Per-second limits are transient, so they are not listed.
+        // See `max_daily_request_limit`, `max_requests_limit` and `db_capacity_quota_exceeded` in
+        // `redis/troubleshooting` of upstash/docs.
         ("request limit exceeded", Quota),
         ("requests limit exceeded", Quota),
         ("quota exceeded", Quota),
-        // Upstash, as quoted in AmoabaKelvin/ishortn.ink#223 (July 2025). It is unconfirmed that
-        // this means its spending limit.
+        // An Upstash error, as quoted in AmoabaKelvin/ishortn.ink#223 (July 2025). We take it to
+        // mean that the spending limit was reached, which is unconfirmed.
         ("temporarily rate-limited", Quota),
         ("NOAUTH", Login),
         ("WRONGPASS", Login),
         ("Authentication required", Login),
-        // Some servers reject authentication with the code `ERR`, so a call would retry as in an
-        // outage. These two phrases and "Client sent AUTH" are in twemproxy 0.5.0 (`nc_redis.c`),
-        // Envoy (`redis_proxy/proxy_filter.cc`, commit 022e700) and Kvrocks (`cmd_server.cc`,
-        // commit 0057cb2). They are unconfirmed for services that are built on Redis 5.
+        // Some servers reject authentication with the generic code `ERR`. Match their text, or a
+        // call would retry as in an outage. These two phrases and "Client sent AUTH" are in
+        // twemproxy 0.5.0 (`nc_redis.c`), Envoy (`redis_proxy/proxy_filter.cc`, commit 022e700) and
+        // Kvrocks (`cmd_server.cc`, commit 0057cb2). They are unconfirmed for services that are
+        // built on Redis 5.
         ("invalid password", Login),
         ("Invalid password", Login),
-        // Clients hide the password in an error, even if it is the word "password".
+        // The next three phrases avoid the word "password". Clients redact the password from an
+        // error, even if the password is that very word.
         ("invalid username", Login),
         ("Client sent AUTH", Login),
         ("called without any", Login),
         ("but no password is set", Login),
-        // Of our commands, only `AUTH USER PASSWORD` gets this, from a server without users.
+        // A server without ACL users replies this to `AUTH USER PASSWORD`. None of our other
+        // commands gets this error.
         ("wrong number of arguments", Login),
         // Before authentication, Redis rejects a command of more than 10 arguments with a protocol
         // error, not with `NOAUTH` (redis/redis#9588; redis/node-redis#2286 quotes Redis 7.0.4).
@@ -105,8 +109,8 @@ const SIGNS: &[(&str, Diagnosis)] = {
         // A replica that has no link to its primary.
         ("MASTERDOWN", ReadOnly),
         ("stale replica", ReadOnly),
-        // redis-rs 1.8 prints the name of its `ServerErrorKind` in place of these codes (`Display`
-        // in its `errors/server_error.rs`), so these errors would get no diagnosis.
+        // Match redis-rs's spelling of the codes too. Version 1.8 prints the name of its
+        // `ServerErrorKind` in place of the code (`Display` in its `errors/server_error.rs`).
         ("NoPerm:", Rights),
         ("Moved:", Cluster),
         ("Ask:", Cluster),
@@ -121,17 +125,19 @@ const SIGNS: &[(&str, Diagnosis)] = {
         ("max number of clients", TooManyClients),
         ("WRONGTYPE", WrongType),
         ("HTTP 403:", Gateway),
-        // Webdis refuses a command that its ACL forbids with this status and no error of Redis
-        // (`CMD_ACL_FAIL` in `src/worker.c`, commit 0a27fc7). A 403 with a text matches above.
+        // Webdis refuses a command that its ACL forbids with a bare 403, without a Redis error
+        // (`CMD_ACL_FAIL` in `src/worker.c`, commit 0a27fc7). A 403 that has a text matches the
+        // previous entry instead.
         ("HTTP 403", Rights),
         ("DB index", Database),
         ("SELECT is not allowed", Database),
         // Upstash's reply to `SELECT`, according to its users. tbphp/gpt-load#124 (August 2025)
         // quotes the error, without naming the service.
         ("Only 0th database", Database),
-        // The npm package's words for any other error of `SELECT`.
+        // The npm package's message for any other failure of `SELECT`.
         ("cannot select database", Database),
-        // `SET` has had `PXAT` only since Redis 6.2 (`t_string.c`), and its error names no option.
+        // `SET` has had `PXAT` only since Redis 6.2 (`t_string.c`). An older server replies with
+        // this error, which does not name the unknown option.
         ("ERR syntax error", OldServer),
     ]
 };
@@ -141,7 +147,8 @@ impl Diagnosis {
     #[must_use]
     pub fn of(error: &[u8]) -> Option<Self> {
         let (_, diagnosis) = SIGNS.iter().find(|(sign, _)| has_words(error, sign.as_bytes()))?;
-        // A cluster client follows `MOVED` and `ASK`, so its error has another cause.
+        // Do not advise a cluster client if the error mentions redirections. It then comes from a
+        // cluster client, which follows `MOVED` and `ASK`, and has another cause.
         let is_followed = *diagnosis == Self::Cluster && contains(error, b"redirections");
         (!is_followed).then_some(*diagnosis)
     }
@@ -240,8 +247,8 @@ pub fn is_passing(error: &[u8]) -> bool {
     matches!(Diagnosis::of(error), Some(Loading | ReadOnly | NoReplicas | Busy | Cluster))
 }
 
-/// The codes, besides a replica's errors, after which a new connection to the same address can
-/// help: it may lead to the new primary, and it authenticates again.
+/// Error codes after which the client should reconnect to the same address, as it does after a
+/// replica's errors. A new connection may reach the new primary, and it authenticates again.
 #[doc(hidden)]
 pub const STALE_CONNECTION: &[&str] = &["MOVED", "REDIRECT", "CLUSTERDOWN", "NOREPLICAS", "NOAUTH"];
 

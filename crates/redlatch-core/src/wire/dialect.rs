@@ -61,8 +61,9 @@ impl Compare {
     /// Returns the best method that a server supports, from its reply to `INFO server`.
     #[must_use]
     pub fn of_server(info: &[u8]) -> Self {
-        // Valkey reports a `redis_version` as well, frozen at 7.2 (`REDIS_VERSION` in `version.h`
-        // of Valkey 8.0). Going by that field, we would never use Valkey's own commands.
+        // Check `valkey_version` first. Valkey also reports a `redis_version`, frozen at 7.2
+        // (`REDIS_VERSION` in `version.h` of Valkey 8.0). Going by that field, we would never use
+        // Valkey's own commands.
         if version(info, b"valkey_version:") >= Some((9, 0)) {
             Self::Delifeq
         } else if version(info, b"redis_version:") >= Some((8, 4)) {

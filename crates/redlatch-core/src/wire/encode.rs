@@ -82,11 +82,13 @@ impl<'a> Wire<'a> {
     /// Returns the size of a buffer that is large enough for every command.
     #[must_use]
     pub fn buffer_len(&self) -> usize {
-        /// A token, six numbers of at most 20 digits, and the braces and prefixes of fence keys.
+        /// Room for a token, six numbers of at most 20 digits, and the braces and prefixes of the
+        /// fence keys.
         const FIXED: usize = Token::HEX_LEN + 6 * 20 + Keys::MAX * 17;
         let guard = 2 * (QUARANTINE.len() + 1 + self.application.len());
         let names = self.keys.names();
-        // A lock on one name may be shared, and then has three further keys with that name.
+        // Reserve room for three copies of a single name: the lock may be shared, and then its
+        // fence, queue and readers keys each contain the name.
         let copies = if names.len() == 1 { 3 } else { 1 };
         FIXED + guard + copies * names.iter().map(|name| name.len()).sum::<usize>()
     }
@@ -143,7 +145,8 @@ impl<'a> Wire<'a> {
             Op::Acquire { token, ttl, proposal } => {
                 let fenced = if proposal.is_some() { names } else { &[] };
                 let guard: &[_] = if restart_guard.is_some() { &[MARKER, QUARANTINE] } else { &[] };
-                // Repeat the key in place of the fence: the script expects the guard in KEYS[3].
+                // An unfenced lock on one key has no fence key, so pass the lock's key twice: the
+                // script expects the restart guard's keys from `KEYS[3]` on.
                 let is_short = n == 1 && proposal.is_none() && restart_guard.is_some();
                 let names = if is_short { &[names[0], names[0]] } else { names };
                 let script = pick(&ACQUIRE, &ACQUIRE_SEVERAL);
@@ -151,8 +154,9 @@ impl<'a> Wire<'a> {
                 guard.iter().for_each(|key| w.guard_key(key, self.application));
                 w.token(&token);
                 let number = proposal.map_or(0, |proposal| proposal.fence().get());
-                // A repair has no fence, so an expiry of 0 is free to mark it. Released scripts
-                // ignore the mark, and run it as an acquire.
+                // Flag a repair by sending a fence expiry of 0. A repair has no fence, so it does
+                // not otherwise need this argument. The scripts of earlier releases ignore the
+                // flag, and run the repair as an acquire.
                 let expiry_ms = (number / 1_000 + retention_ms).max(1);
                 let expiry_ms = if op.is_repair() { 0 } else { expiry_ms };
                 let guard_ms = restart_guard.map_or(0, Ttl::millis);
@@ -309,9 +313,11 @@ impl<'a> Wire<'a> {
         self.encode_read(!is_plain, true, form, buffer)
     }
 
-    /// As [`encode_inspect`](Self::encode_inspect), but the reply has the token even in the plain
-    /// dialect, if that uses scripts. It has the fence only if the caller `wants_fence`, so
-    /// unfenced users need no ACL permission for the fence key.
+    /// As [`encode_inspect`](Self::encode_inspect), but the reply includes the token even in the
+    /// plain dialect, provided that it compares tokens with scripts.
+    ///
+    /// The reply includes the fence only if `wants_fence` is set, so unfenced users need no ACL
+    /// permission for the fence key.
     #[doc(hidden)]
     pub fn encode_look<'b>(
         &self,
@@ -340,7 +346,8 @@ impl<'a> Wire<'a> {
             if !has_scripts {
                 return w.all(&[b"PTTL", names[0]]);
             }
-            // A name that is illegal for a fence key can still be locked, and so inspected.
+            // Leave out the fence keys if a name cannot have one. Such a name can still be locked,
+            // so it must be possible to inspect it.
             let has_fence = wants_fence && self.keys.check_fence_keys().is_ok();
             let script = if names.len() == 1 { &INSPECT } else { &INSPECT_SEVERAL };
             w.script(script, form, names, (FENCE, if has_fence { names } else { &[] }), 0);
@@ -373,7 +380,8 @@ impl<'a> Wire<'a> {
     }
 }
 
-/// A hundred years: Redis rejects an expiry that does not fit into its numbers.
+/// The cap on the fence retention, a hundred years. Redis rejects an expiry that overflows its
+/// integers.
 // The command would fail with "invalid expire time": see `t_string.c` of Redis 7.0.15.
 const MAX_RETENTION_MS: u64 = 100 * 365 * 24 * 60 * 60 * 1000;
 
@@ -395,7 +403,8 @@ pub fn encode_declare_fresh<'a>(
     })
 }
 
-/// Returns the position if the waiter is a listener. Released scripts queue no other waiters.
+/// Returns the waiter's arrival time if it is a listener. The scripts of earlier releases queue
+/// only listeners.
 fn listens_since(position: QueuePosition) -> Option<u64> {
     matches!(position.waiting(), None | Some(Waiting::Listens(_))).then_some(position.as_millis())
 }

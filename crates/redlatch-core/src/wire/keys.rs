@@ -190,7 +190,7 @@ pub enum KeysError {
         /// The first name's slot.
         first: u16,
     },
-    /// A fence is wanted, and there is no key for its number in the slot of this name.
+    /// A fence was requested, but this name cannot have a fence key in its own slot.
     FenceSlot {
         /// Its place, from 0.
         index: usize,

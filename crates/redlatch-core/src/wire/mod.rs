@@ -64,8 +64,8 @@ pub use script::{
     SCRIPTS, SEAL, SEAL_SEVERAL, SHARED, Script, VERSIONS, Versions, all_scripts,
 };
 
-/// The key in which a node with a restart guard keeps the `run_id` that it last replied under. The
-/// application's name, if any, is appended after a colon.
+/// The key in which the restart guard stores the node's last known `run_id`. The application's
+/// name, if any, is appended after a colon.
 pub const MARKER: &[u8] = b"redlatch:run_id";
 /// The key that keeps a node with a restart guard from voting while the key exists. The
 /// application's name, if any, is appended after a colon.

@@ -18,13 +18,15 @@ macro_rules! script {
         const SOURCE: &[u8] = include_bytes!(concat!("lua/", $file));
         const PADDED: ([u8; MAX_LEN], usize) = assemble(SOURCE);
         const BYTES: [u8; PADDED.1] = *PADDED.0.first_chunk().expect("the script fits");
-        // A constant would be evaluated again for each crate that uses it, which takes seconds.
+        // Keep the source in a `static`. A `const` would be evaluated again for each crate that
+        // uses it, which takes seconds.
         static TEXT: &str = utf8(&BYTES);
         Script { text: TEXT, sha1: $sha1 }
     }};
 }
 
-/// The script of a release. Nodes know it by its SHA, so its source never changes.
+/// A script as an earlier Redlatch release shipped it. Nodes know it by its SHA, so its source must
+/// never change.
 macro_rules! released {
     ($file:literal, $sha1:literal) => {
         Script { text: include_str!(concat!("lua/released/", $file)), sha1: $sha1 }
@@ -57,11 +59,11 @@ pub const RELEASE: Script = script!("release.lua", "46981448638edf8db03bc43d5494
 /// Reads who holds a key, and its remaining ttl.
 pub const INSPECT: Script = script!("inspect.lua", "888cd407dda2f2514783f4e99b1043937023bb96");
 
-// The same for several keys. Clusters of Alibaba Cloud reject a script that computes which key it
-// uses, with "bad lua script for redis cluster … KEYS should not be in expression"
-// (redisson/redisson#4221, April 2022), unless their `script_check_enable` is off
-// (<https://help.aliyun.com/document_detail/92942.html>). So a lock on one key has scripts of its
-// own. They are also faster.
+// The next five scripts are the same operations for several keys. They compute which key to use,
+// and clusters of Alibaba Cloud reject such a script with "bad lua script for redis cluster … KEYS
+// should not be in expression" (redisson/redisson#4221, April 2022), unless their
+// `script_check_enable` is off (<https://help.aliyun.com/document_detail/92942.html>). So a lock on
+// one key uses the separate scripts above, which are also faster.
 
 /// [`ACQUIRE`] for several keys.
 pub const ACQUIRE_SEVERAL: Script =
@@ -85,11 +87,11 @@ pub const PEEK: Script = script!("peek.lua", "94a0c9058a18c4c61eecb19ad3f57a8a70
 /// Every command of a reader (R19).
 pub const SHARED: Script = script!("shared.lua", "fb717ae213b05b1d2acfbae385a0ccee7ef730c7");
 
-/// Replaces the value of a lock, to revoke it or to note that its job is done.
+/// Replaces the value of a lock's key, either to revoke the lock or to mark its job as done.
 #[doc(hidden)]
 pub const REPLACE: Script = script!("replace.lua", "195ef54a5e5b5cf92008436135af54eba3fea670");
 
-/// Notes that a job is done, for a given time.
+/// Marks a job as done, and keeps that mark for a given time.
 #[doc(hidden)]
 pub const MARK: Script = script!("mark.lua", "9c731ed56b86abcd674466c0bfb23c59a547de6b");
 
@@ -101,7 +103,7 @@ pub const BATCH: Script = script!("batch.lua", "901d7e3d87e8b614cbab0829a90a6fe1
 pub const DECLARE_FRESH: Script =
     script!("declare_fresh.lua", "e3e3cbbc1552e0f7b166a0304f396de47602318b");
 
-/// Reads the lists of nodes that clients have, and registers one: see [`crate::lists`].
+/// Reads the node lists that clients have registered, and registers one: see [`crate::lists`].
 pub const LISTS: Script = script!("lists.lua", "82d3cf7503a6afb967b8b934912a25b5b277f367");
 
 /// [`RELEASE`] as commit 45a02a2 has it.
@@ -116,13 +118,15 @@ pub(super) const BATCHES: [Script; 3] = [
     released!("d5ddf26/batch.lua", "61b4ef292f6d1b523be1af0e3e0acec116695ff4"),
 ];
 
-/// A script, and those of earlier releases that take the same arguments.
+/// The current version of a script, and its versions in earlier Redlatch releases. All of them take
+/// the same arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]
 pub struct Versions {
     pub name: &'static str,
     pub current: Script,
-    /// How many of the latest sets of released scripts have the current source.
+    /// The number of released script sets, counting back from the newest, in which this script
+    /// already had its current source.
     pub unchanged_in: u8,
     /// The SHAs of the other versions, newest first. Edge workers need not carry their sources.
     pub released: &'static [&'static str],

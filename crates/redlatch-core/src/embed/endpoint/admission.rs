@@ -7,9 +7,9 @@
 //!                  for its key                    ▲────────────────────────┘
 //! ```
 //!
-//! Each key has a local queue of waiters. A call with an attempt limit skips it, because the call
-//! may have no timeout that would end its time there. For the same reason, its retries do not wait
-//! for the end of an outage.
+//! Each key has a local queue of waiters. A call with an attempt limit skips this queue, because
+//! such a call may have no timeout, and could then wait there for ever. For the same reason, its
+//! retries do not wait for the end of an outage.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -25,14 +25,16 @@ use crate::{Cause, Config, Event, Instant, Proposal, Session, Tally};
 pub(super) struct Admission {
     local_queues: LocalQueues,
     pub(super) window: Window<LockId>,
-    /// The locks that are queued in the window, and those that have one of its slots.
+    /// The tickets of the locks that are queued for a slot. `slots` has the locks that hold a slot.
     tickets: BTreeMap<LockId, Ticket>,
     slots: BTreeMap<LockId, Slot>,
-    /// The earliest time of the next sweep for queued calls whose wait an outage has used up.
+    /// When `sweep` may next run. During an outage, it fails the queued calls that have no waiting
+    /// time left.
     sweep_at: Instant,
-    /// The locks that the window has admitted, which have yet to use their slot.
+    /// Locks that have been admitted, but have not begun their attempt yet.
     admitted: VecDeque<LockId>,
-    /// The first waiters for keys that this endpoint has just released.
+    /// Locks to notify: each is the first local waiter for a key that this endpoint has just
+    /// released.
     woken: VecDeque<LockId>,
 }
 
@@ -48,9 +50,9 @@ pub(super) struct Call {
 enum Place {
     /// Behind another waiter for its key.
     InLocalQueue,
-    /// Queued for a slot. Only an outage uses up the call's wait here, so that a burst slows down
-    /// instead of failing. The call fails at `until`: as overloaded, or because it has a hard
-    /// deadline.
+    /// Queued for a slot. Only an outage uses up the call's wait here, so that a burst slows calls
+    /// down instead of failing them. If the call is still queued at `until`, it fails, either
+    /// because the client is overloaded or because the call has a hard deadline.
     BeforeWindow { wait: Duration, outages_before: Duration, until: Instant },
 }
 
@@ -91,7 +93,9 @@ impl Admission {
                 self.tickets.contains_key(&lock).then(|| entry.session.wait_deadline())
             }
             None => {
-                // The lock was woken for a reservation, which is too short to wait for a slot.
+                // Leave the queue for a slot, if the lock is still in it. A reservation has woken
+                // the lock and started its attempt without a slot, because a reservation is too
+                // short to wait for one.
                 self.dequeue(lock);
                 None
             }
@@ -301,8 +305,11 @@ impl Endpoint {
         }
     }
 
-    /// Fails the queued calls whose wait the outage has used up. Otherwise their timeouts would add
-    /// up. The `witness` is an attempt that has just failed because of the outage.
+    /// Fails the queued calls that have no waiting time left because of the outage. Otherwise each
+    /// would need a slot to time out in, and their timeouts would add up.
+    ///
+    /// `witness` is an attempt that has just failed because of the outage. Its errors explain the
+    /// failures.
     fn sweep(&mut self, witness: &Entry) {
         for lock in self.admission.tickets.keys().copied().collect::<Vec<_>>() {
             let Some(entry) = self.locks.get(&lock) else { continue };
@@ -316,7 +323,8 @@ impl Endpoint {
                 continue;
             };
 
-            // The nodes may be fast enough for a call that gives them more time.
+            // Spare calls with a longer node timeout than the witness: the nodes may be fast enough
+            // for them.
             let is_affected = config.node_timeout() <= witness.session.config().node_timeout();
             let wait_left = self.admission.wait_left(self.now, call, time_of_attempts(config));
             if is_affected && wait_left.is_zero() {
@@ -351,7 +359,8 @@ impl Endpoint {
             let Some(entry) = self.locks.get_mut(&lock) else { return };
             let was_waiting = entry.session.is_waiting();
             entry.session.handle_notification(self.now, node);
-            // Further notifications would count for the attempt after this one.
+            // Stop once the attempt has begun. Further notifications would count for the attempt
+            // after it.
             let has_begun = was_waiting && !entry.session.is_waiting();
 
             self.drain(lock);
@@ -382,7 +391,8 @@ impl Endpoint {
             entry.session.handle_timeout(self.now);
         }
 
-        // A peek keeps its slot too, because thousands of them would swamp a slow transport.
+        // Keep the slot if anything was sent, even just a peek: thousands of peeks would swamp a
+        // slow transport.
         let last_id = self.last_id;
         self.drain(lock);
         let has_sent = self.last_id != last_id;
@@ -398,7 +408,9 @@ impl Endpoint {
     }
 }
 
-/// Readers can hold the lock together, and a call with an attempt limit has to make those attempts.
+/// Returns `true` if a call queues for a slot directly, instead of waiting behind other local calls
+/// for its key. Readers can hold the lock together, and a call with an attempt limit has to make
+/// its own attempts.
 const fn skips_local_queue(config: &Config) -> bool {
     config.is_shared() || !config.retry().can_wait() || config.retry().is_counted()
 }

@@ -81,7 +81,8 @@ impl Permits {
             return None;
         }
 
-        // If this call does not get the permit, another call has taken it.
+        // Mark the permit as changing hands: either this call gets it, or another call has just
+        // taken it.
         self.permits[at].state = State::Moving;
         Some(at + 1)
     }

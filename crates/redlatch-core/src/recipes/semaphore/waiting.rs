@@ -11,10 +11,11 @@ use crate::time::nanos;
 const MILLI: u64 = 1_000_000;
 /// A wait of up to this time stays within [`MAX_REQUESTS`].
 const SHORT_WAIT_NANOS: u64 = 30_000 * MILLI;
-/// The maximum backoff with a lifted budget, so that a free permit does not stay unused.
+/// The maximum backoff once the application has raised the request budget, so that a free permit
+/// does not stay unused.
 const MAX_BACKOFF_NANOS: u64 = 1_000 * MILLI;
-/// The minimum stay in each of the two queues, in reads. The second queue covers the case that all
-/// jobs are long.
+/// How many reads a call stays in each of its two queues before it may move. The longer stay in the
+/// second queue is for the case that all jobs are long.
 const READS_BEFORE_LEAVING: [u32; 2] = [2, 8];
 
 #[derive(Clone, Debug)]
@@ -43,7 +44,8 @@ pub(super) struct Budget {
     has_overdraft: bool,
     /// Whether the call is exempt from the default budget.
     is_lifted: bool,
-    /// Whether the call could no longer afford a read when it started to use its reserve.
+    /// Whether the spare requests no longer covered a read and an attempt when the call began to
+    /// use the requests reserved for its last read and attempt.
     is_spent: bool,
     /// The round-robin offset, so that calls start their reads at different nodes.
     first_index: usize,
@@ -56,9 +58,9 @@ impl Waiting {
             return Self::InQueues { stays_until: READS_BEFORE_LEAVING };
         }
 
-        // The first attempt takes two rounds, the last read one request, and a winner three rounds:
-        // its acquire, its release, and a seal or a second release. Without pipelines, the
-        // comparison of the number of permits takes one more.
+        // Reserve two rounds for the first attempt, one request for the last read, and three rounds
+        // for winning: the acquire, the release, and a seal or a second release. Without pipelines,
+        // reserve one more round to check that the nodes agree on the number of permits.
         let round = quorum.nodes().len() as u32;
         let reserved = 1 + round * if link == Link::Pipelines { 5 } else { 6 };
         let usual = MAX_REQUESTS.saturating_sub(reserved).max(3 * round);
@@ -84,14 +86,15 @@ impl Waiting {
             return elapsed.clamp(250 * MILLI, 1_000 * MILLI) / 1_024 * (768 + jitter);
         };
 
-        // A read is useless without the requests for an attempt. Half of the remaining requests are
-        // left for attempts that lose a race.
+        // Count the reads that the call can afford. Set aside one attempt, without which a read is
+        // useless, and half of the remaining requests for attempts that lose a race.
         let reads = budget.spare.saturating_sub(2 * budget.round).div_ceil(2);
         if reads == 0 {
             return if budget.has_overdraft { nanos(MAX_POLL_DELAY) } else { left };
         }
 
-        // Exponential backoff that starts with this delay lasts until the end of the wait.
+        // The shortest delay with which `reads` reads last until the end of the wait, if each delay
+        // doubles.
         let least = left / ((1 << reads.min(32)) - 1);
         let backoff =
             if budget.is_lifted { MAX_BACKOFF_NANOS.min(elapsed / 2) } else { elapsed / 2 };
@@ -125,7 +128,8 @@ impl Waiting {
             let may_leave = state == State::Stuck && reads >= *stays_until;
             if may_leave && let Some(permit) = permits.take_best(State::Moving, *queues) {
                 queues[index] = permit;
-                // Each stay is longer, or the call could leave every queue just before its turn.
+                // Stay longer after each move, or the call could leave every queue just before its
+                // turn.
                 *stays_until = reads.saturating_mul(2);
             }
         }
@@ -173,7 +177,7 @@ impl Waiting {
         }
     }
 
-    /// Frees the requests for the last read and attempt.
+    /// Makes the requests that were reserved for the last read and attempt available.
     pub(super) const fn use_reserve(&mut self) {
         if let Self::Polls(budget) = self {
             budget.is_spent = budget.spare <= 2 * budget.round;
@@ -181,8 +185,8 @@ impl Waiting {
         }
     }
 
-    /// Records a failed read. An outage spends the budget quickly, and a call with a long wait must
-    /// not sleep through the rest of that wait.
+    /// Records a failed read, and lets a call with a long wait exceed its budget. An outage spends
+    /// the budget quickly, and the call must not sleep through the rest of that wait.
     pub(super) const fn note_failed_read(&mut self, wait_nanos: u64) {
         if wait_nanos > SHORT_WAIT_NANOS {
             self.allow_overdraft();

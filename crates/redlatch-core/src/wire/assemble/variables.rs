@@ -1,4 +1,5 @@
-//! Checks that each part lists exactly the variables that it shares, and that each script has them.
+//! Checks that the `--@reads` and `--@sets` lines of each Lua part name exactly the variables that
+//! it shares, and that each script provides these variables.
 
 extern crate std;
 
@@ -18,10 +19,11 @@ type Names<'a> = BTreeSet<&'a str>;
 /// The variables of one file.
 #[derive(Default)]
 struct Variables<'a> {
-    /// The locals of each open block, and whether the file may use them. It may not use those that
-    /// an included part has defined without listing them.
+    /// The locals of each open block, each with whether this file may use it. A local is off limits
+    /// if an included part defines it without listing it in `--@sets`.
     blocks: Vec<BTreeMap<&'a str, bool>>,
-    /// The variables of the including file that this one reads, and those that it assigns.
+    /// The variables that this file reads from the file that includes it. `assigns` has the
+    /// variables that it assigns there.
     reads: Names<'a>,
     assigns: Names<'a>,
 }
@@ -52,7 +54,8 @@ impl<'a> Variables<'a> {
     }
 
     fn add_line(&mut self, mut tokens: &[&'a str]) -> Result<(), String> {
-        // The names after `local` and `for` are not yet visible in the expressions that follow.
+        // Define the names after `local` and `for` only later, because they are not yet visible in
+        // the expressions that follow.
         let mut pending = Vec::new();
         while let [token, rest @ ..] = tokens {
             tokens = rest;
@@ -94,7 +97,8 @@ impl<'a> Variables<'a> {
     }
 }
 
-/// Compares the lists of a file with its code. A whole script has no lists.
+/// Checks the `--@reads` and `--@sets` lines of a file against its code. A whole script has no such
+/// lines.
 fn check(source: &str) -> Result<(), String> {
     let Variables { blocks, reads, assigns } = Variables::of(source)?;
     let listed_reads = listed(source, "--@reads ").into_iter().map(|it| it.trim_end_matches('?'));
@@ -106,7 +110,8 @@ fn check(source: &str) -> Result<(), String> {
     if assigns == sets { Ok(()) } else { Err(format!("it assigns {assigns:?} outside")) }
 }
 
-/// Returns `source` with the parts that it includes, and with the code of the words of `script`.
+/// Returns `source` with its includes expanded, and with each word that `script` defines
+/// (`--@ WORD CODE`) replaced by its code.
 fn expand(script: &str, source: &str) -> String {
     let defined = definitions(script.as_bytes());
     let code = |word| find(&defined, word).copied().unwrap_or(word);
@@ -172,7 +177,8 @@ fn each_file_lists_the_variables_that_it_shares() {
         let source = fs::read_to_string(&path).expect("a source");
         assert_eq!(check(&source), Ok(()), "{}", path.display());
         if path.parent() == Some(folder.as_ref()) {
-            // A writer's release never reaches this call in standing.lua.
+            // Declare a dummy `may_read`. `standing.lua` calls it, but a writer's release never
+            // reaches that call.
             let unused = if path.ends_with("release.lua") { "local may_read" } else { "" };
             let script = format!("{unused}\n{}", expand(&source, &source));
             assert_eq!(check(&script), Ok(()), "{} as a whole", path.display());
