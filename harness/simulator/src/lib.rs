@@ -55,7 +55,8 @@
 //! - The *restart guard* puts a node that may have lost keys into *quarantine*, where it does not
 //!   vote until those keys would have expired.
 
-// Without `doc`, the list of promises would lack the harness's re-exports of the hidden modules.
+// Hide these modules only under `cfg(doc)`. If they were always hidden, the harness's re-exports of
+// them would be missing from the list of promised API items (`tests/promises/rust_api.py`).
 #[cfg(feature = "bugs")]
 #[cfg_attr(all(doc, not(all_promised)), doc(hidden))]
 pub mod bugs;

@@ -135,7 +135,8 @@ impl Offsets {
         let lead_up_bytes = bytes / 4 * LEAD_UP_QUARTERS;
         let lead_up_first = self.event_at(self.bytes_before(index).saturating_sub(lead_up_bytes));
 
-        // The *tail* is the window that ends with the history. Starting later would waste bytes.
+        // Start no later than the *tail*, the window that ends with the last event. A later start
+        // would leave part of `bytes` unused.
         let last_before_tail = self.event_at(self.total_bytes().saturating_sub(bytes));
         self.window_from(lead_up_first.min(last_before_tail + 1), bytes)
     }
@@ -156,7 +157,8 @@ enum Topic {
         resource: u8,
     },
     Quarantine,
-    /// Separate from `Restart`: even after a restart, the page needs the crash to end a lease.
+    /// A separate topic from `Restart`, so that a restart does not supersede the crash. The page
+    /// needs the crash event to end a lease.
     Crash,
     Restart,
     Hang,

@@ -43,7 +43,8 @@ pub(super) fn json(case: &Case, max_bytes: usize) -> String {
     let history = case.history.to_json_lines();
     let lines: Vec<&str> = history.lines().collect();
 
-    // The metadata has two counts from the excerpt, so estimate its size with an empty excerpt.
+    // Estimate the metadata's size with an empty excerpt: the metadata contains two counts from the
+    // real excerpt, which is not selected yet.
     let available_bytes = max_bytes.saturating_sub(metadata(case, &Excerpt::default()).len());
     let event_sizes = lines.iter().map(|line| line.len() + EVENT_SEPARATOR.len());
     let excerpt = Excerpt::select(case, event_sizes, available_bytes);

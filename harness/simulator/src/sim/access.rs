@@ -1,8 +1,9 @@
 //! A holder's use of the resource, the register that the lock protects.
 //!
 //! A holder reads the value and then writes, so two concurrent holders can lose an update. One such
-//! `Access` takes up to four trips, each a `Step`. The resource may reject a read or a write whose
-//! fence is older than one that it has seen.
+//! `Access` takes up to four one-way *trips*, each a `Step`: the read, the write, and their
+//! responses. The resource may reject a read or a write whose fence is older than one that it has
+//! seen.
 //!
 //! Applications are usually *careful*, and check their lock between the read and the write. In some
 //! plans they are *careless*: they pause after the read, and then write without a check.
@@ -46,9 +47,10 @@ enum Step {
 /// A failure on a trip that even a careful application cannot prevent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AccessFault {
-    /// The trip stalls, as in a GC pause or a stuck proxy. A write that follows it is unchecked.
+    /// The trip stalls, as in a GC pause or a stuck proxy. If a write follows, the client sends it
+    /// without checking its lock.
     Stall,
-    /// The trip is on time, but a write that follows it is unchecked.
+    /// The trip is on time, but if a write follows, the client sends it without checking its lock.
     SkippedCheck,
 }
 
@@ -109,13 +111,15 @@ impl<S: System> World<'_, S> {
     fn careless_pause(&self, access: &Access) -> u64 {
         let worker = &self.clients[usize::from(access.client)].worker;
         match access.step {
-            // Half of the time between two actions of a holder, to end before the next one.
+            // Pause for half of the interval between the worker's steps, so that the pause ends
+            // before the next step.
             Step::ReadResponse { .. } => worker.step_interval().map_or(0, |interval| interval / 2),
             Step::Read | Step::Write { .. } | Step::WriteResponse => 0,
         }
     }
 
-    /// Handles the end of a trip. A read or write takes effect whatever has happened to its sender.
+    /// Handles the end of a trip. A read or write takes effect even if its sender has paused or
+    /// crashed since.
     pub(super) fn access_arrives(&mut self, access: Access) {
         match access.step {
             Step::Read => self.serve_read(access),
@@ -156,7 +160,7 @@ impl<S: System> World<'_, S> {
         let checked_fence = self.fence_to_check(&access);
         let register = &mut self.registers[resource];
 
-        // `read` also raises the resource's fence. A shared holder must not do that, because it
+        // Use `is_current` for a shared holder. `read` would also raise the resource's fence, which
         // would lock other readers out.
         let accepted = if token.is_shared() {
             register.is_current(checked_fence)

@@ -115,7 +115,8 @@ impl Report {
         self.events += outcome.events;
         self.grants += outcome.grants;
         self.simulated += u128::from(outcome.time);
-        // A sum does not depend on the order in which the threads finish their runs.
+        // Add the hashes, so that the result does not depend on the order in which the threads
+        // finish their runs.
         self.hash = self.hash.wrapping_add(mix(outcome.hash ^ seed));
 
         for fault in outcome.struck {
@@ -215,7 +216,8 @@ impl Campaign {
             let end = (start + CHUNK).min(self.seeds);
             for offset in start..end {
                 let seed = self.first.wrapping_add(offset);
-                // Seeds below a failure still run, so that the lowest failing seed is always found.
+                // Skip only the seeds above a failure. Lower seeds still run, so that the lowest
+                // failing seed is always found.
                 let is_past_failure = offset > shared.lowest_failure.load(Ordering::Relaxed);
                 if is_past_failure || self.is_out_of_time(shared) {
                     break;

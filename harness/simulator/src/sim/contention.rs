@@ -56,7 +56,8 @@ pub struct Workers {
     pub queues: bool,
     /// How many of five nodes receive requests and never reply.
     pub hung: usize,
-    /// How far the clock of the second of the workers' two hosts is behind, in milliseconds.
+    /// Workers run on two hosts. This is how far the second host's clock is behind, in
+    /// milliseconds.
     pub behind: u64,
     /// Whether hosts correct their clocks with the times that nodes report.
     pub corrects_clocks: bool,
@@ -149,7 +150,8 @@ struct Worker {
     acquires: u64,
 }
 
-/// The lock of one acquire. After its release, it runs until its cleanup is done.
+/// The `Lock` of one acquire. After the release, the `Lock` keeps running until its cleanup is
+/// done.
 #[derive(Debug)]
 struct Acquisition {
     worker: usize,
@@ -169,8 +171,8 @@ struct Simulation {
     config: Config,
     seed: u64,
     nodes: [Cell<QUEUE_CAPACITY>; NODES],
-    /// Each host's estimate of the nodes' clocks. Queue positions are timestamps, so without it, a
-    /// host whose clock is behind would jump the queue.
+    /// Each host's estimate of the nodes' clocks. Queue positions are timestamps, so without this
+    /// correction, a host whose clock is behind would jump the queue.
     node_clocks: [NodeClock; HOSTS],
     acquisitions: Vec<Acquisition>,
     workers: Vec<Worker>,
@@ -336,7 +338,8 @@ impl Simulation {
         }
     }
 
-    /// Updates a host's estimate of a node's clock, which was read half-way through the round trip.
+    /// Updates a host's estimate of a node's clock, assuming that the node read its clock half-way
+    /// through the round trip.
     fn observe_node_time(&mut self, worker: usize, command: CommandId, node_time: u64) {
         let half_way = self.schedule.now().midpoint(command.sent().as_nanos());
         let host_time = self.host_clock_us(worker, half_way);
@@ -358,7 +361,8 @@ impl Simulation {
         // A node that reserves the key for a waiter calls the closure with that waiter's nonce.
         let reply = self.nodes[node.index()].apply(wall_ms, &op, &mut |nonce| {
             notified = acquisitions.iter().rposition(|acquisition| acquisition.nonce == *nonce);
-            // All hosts are subscribed, and drop notifications for locks that are gone.
+            // Always report a delivery: all hosts are subscribed, and a host just drops
+            // notifications for locks that are gone.
             Notified::Delivered
         });
 
@@ -384,7 +388,8 @@ impl Simulation {
         let Acquisition { lock, timer, .. } = &mut self.acquisitions[id];
         // A lock stores at most one event, so this needs no loop.
         let event = lock.poll_event();
-        // Timers cannot be cancelled. A stale timer still fires, which a lock tolerates.
+        // Add a timer only if it is earlier than the current one. Timers cannot be cancelled, so a
+        // stale timer still fires, which a lock tolerates.
         if let Some(at) = lock.poll_timeout().map(Instant::as_nanos)
             && at < *timer
         {

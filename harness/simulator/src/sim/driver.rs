@@ -2,7 +2,8 @@
 //!
 //! The lock under test is a state machine without I/O. `call_lock` gives it one input. Then
 //! `handle_lock_output` sends its requests, and passes its events to the application in `worker`.
-//! The checker sees all of it, including the client's belief.
+//! The checker sees all of this, and also the client's *belief*: the lease that it believes it
+//! holds.
 
 use redlatch_core::{Event, Instant, Lease};
 
@@ -78,7 +79,7 @@ impl<S: System> World<'_, S> {
         self.set_timer(client);
     }
 
-    /// Tracks whether a notification has triggered an attempt. This only serves the coverage.
+    /// Tracks whether a notification has triggered an attempt. This is only used for coverage.
     fn record_notification_coverage(
         &mut self,
         client: usize,
@@ -95,7 +96,8 @@ impl<S: System> World<'_, S> {
                 process.notified_attempt = Some(attempt.token());
             }
             (Handled::Notification, None) => self.checker.cover(Situation::NotifiedInVain),
-            // An attempt with another cause has replaced the attempt that a notification triggered.
+            // The new attempt was not triggered by a notification, so forget the previous one that
+            // was.
             (_, Some(_)) => process.notified_attempt = None,
             (_, None) => {}
         }
@@ -155,7 +157,8 @@ impl<S: System> World<'_, S> {
                 self.move_belief_end(client, lease);
             }
         } else if events.iter().any(|event| matches!(event, Event::Granted(_))) {
-            // Only a grant begins a belief: that is how the application learns of a lease.
+            // Begin a belief only at a grant, because the application learns of a lease only from
+            // `Event::Granted`.
             self.begin_belief(client, lease);
         }
     }

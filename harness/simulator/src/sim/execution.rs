@@ -37,8 +37,8 @@ struct ScriptFaults {
 impl<S: System> World<'_, S> {
     /// Runs `request`, and checks what it has changed.
     ///
-    /// The request travels back with the reply, so the node writes its *hints* into the request:
-    /// the node's time, and the client's queue position.
+    /// The request travels back with the reply, so the node writes its *hints* (its own time, and
+    /// the client's queue position) into the request.
     pub(super) fn execute(
         &mut self,
         client: usize,
@@ -134,8 +134,8 @@ impl<S: System> World<'_, S> {
         reply
     }
 
-    /// Records the key's reservation, so that the next request can detect whether it expired
-    /// unused.
+    /// Records the reservation that the key now holds, if any, so that the next request can detect
+    /// whether it expired unused.
     fn track_reservation(&mut self, node: usize, resource: usize, before: &Snapshot<S::Node>) {
         let now = self.now();
         let server = &mut self.cluster.nodes[node];
@@ -161,15 +161,16 @@ impl<S: System> World<'_, S> {
             self.checker.check_fence_fall(&self.cluster, resource, now);
         }
 
-        // A holder can lose its majority only if an existing key is deleted or shortened. A
-        // quarantined node is rechecked when its quarantine ends.
+        // Recheck only if there was a key: a holder can lose its majority only if an existing key
+        // is deleted or shortened. A quarantined node is rechecked separately, when its quarantine
+        // ends.
         if before.owner.is_some() {
             self.recheck_holders(resource);
         }
     }
 
-    /// Rechecks all holders if the script has begun a quarantine, which changes the restart guard.
-    /// The node protects the holders only until the quarantine ends.
+    /// Rechecks all holders if the script has begun a quarantine, which shows as a change of
+    /// `guard`. A quarantined node backs the holders only until its quarantine ends.
     fn check_guard_change(&mut self, node: usize, before: &Snapshot<S::Node>) {
         let has_quarantine_begun = self.cluster.nodes[node].data.guard != before.guard;
         if has_quarantine_begun {
@@ -193,7 +194,8 @@ impl<S: System> World<'_, S> {
     pub(super) fn note_cell(&mut self, node: usize, resource: usize) {
         let server = &self.cluster.nodes[node];
         let owner = server.data.cells[resource].owner(server.wall(self.now()));
-        // Finding the expiry is slow, and only a recorded history shows it.
+        // Compute the expiry only if the history is recording: the search is slow, and nothing else
+        // uses the result.
         let until = match owner {
             Some(owner) if self.history.is_recording() => {
                 server.key_expires_at(resource, &owner, self.now())

@@ -80,7 +80,7 @@ pub fn check_only<S: System>(
     let outcome = World::run(system, plan, checked).map_err(Failure::Plan)?;
     let Some(violation) = outcome.violation else { return Ok(outcome) };
 
-    // The first run has kept only the hash of its history.
+    // Replay the plan to get its events: the first run kept only the hash of its history.
     let (_, history) = replay(plan, system, checked).map_err(Failure::Plan)?;
     let plan = plan.clone();
     Err(Failure::Violated(Box::new(Counterexample { plan, violation, history })))

@@ -71,7 +71,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Records what a fault interrupts, because a fault in an idle world tests little.
+    /// Records for the coverage what `fault` interrupts, because a fault in an idle world tests
+    /// little.
     fn record_fault_coverage(&mut self, fault: &Fault) {
         if self.is_in_transit(Asked::Extend) {
             self.checker.cover(Situation::ExtensionHit);
@@ -163,8 +164,9 @@ impl<S: System> World<'_, S> {
     /// Moves a node's clock forward, or back if `by_us` is negative.
     fn jump_node_clock(&mut self, node: usize, by_us: i64) {
         let now = self.now();
-        // Fencing tokens derive from clocks. To judge their order, the checker has to know the
-        // latest time that any node has shown, and whether a clock goes back.
+        // Tell the checker before the jump. Fencing tokens derive from clocks, so to judge their
+        // order, the checker has to know the latest time that any node has shown, and whether a
+        // clock goes back.
         self.checker.note_node_clocks(&self.cluster, now);
         if by_us < 0 {
             self.checker.node_clock_goes_back();
@@ -214,7 +216,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Kills a client's process. The new `incarnation` makes it ignore replies to the old process.
+    /// Kills a client's process. Incrementing `incarnation` makes the client ignore replies to the
+    /// old process.
     fn crash_client(&mut self, client: usize) {
         if self.lease_end(client).is_some() {
             self.checker.cover(Situation::HolderCrashed);
@@ -278,8 +281,8 @@ impl<S: System> World<'_, S> {
         faults.filter_map(|fault| drift_ppm_of(&fault.kind)).last()
     }
 
-    /// Sets a node's clock rate from the active faults, and records the clock in the history. After
-    /// a new rate or a jump, keys expire at other times, so it also rechecks the holders.
+    /// Sets a node's clock rate from the active faults, and records the clock in the history. Also
+    /// rechecks the holders, because a new rate or a jump changes when keys expire.
     fn update_node_clock(&mut self, node: usize) {
         let now = self.now();
         let faulty_ppm = self.active_drift_ppm(|target| target.is_node(node));

@@ -19,7 +19,7 @@ use crate::system::{Node, System};
 const MAX_PAUSE_TTLS: u64 = 4;
 /// The reply to `PTTL` for a key that does not expire.
 const NO_EXPIRY: i64 = -1;
-/// The fence number in every reply. The check is only about the holder.
+/// The fence number in every reply. Its value does not matter, because only the holder is checked.
 const NO_FENCE: i64 = 0;
 
 /// The latest inspection. Only one inspection runs at a time.

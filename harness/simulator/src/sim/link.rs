@@ -5,9 +5,9 @@
 //! apply to all links, and an `Impairment` is what the active faults do to one link.
 //!
 //! Each message has its own random bits. They are a hash of the seed and the message's *identity*,
-//! such as "the first release that client 1 sends to node 2 in its third acquire". Unlike a running
-//! number, this does not depend on other clients, so the message keeps its delay when the shrinker
-//! simplifies a failing plan.
+//! such as "the first release that client 1 sends to node 2 in its third acquire". Unlike a global
+//! sequence number, the identity does not depend on other clients. So the message keeps its delay
+//! when the shrinker simplifies a failing plan.
 
 use redlatch_core::Token;
 
@@ -36,17 +36,17 @@ pub(super) struct Link {
     pub(super) impairment: Impairment,
     /// The arrival time of the latest message, for each connection and each `Trip`.
     last_arrivals: [[TrueTime; 2]; CONNECTIONS_PER_LINK],
-    /// The token of the last release that the node ran, to detect if the matching acquire arrives
-    /// later.
+    /// The token of the last release that the node ran. Used to detect an acquire that arrives
+    /// after its own release.
     pub(super) released: Option<Token>,
-    /// The token of the last acquire that the node may have accepted after the client stopped
-    /// waiting for the reply.
+    /// The token of the latest abandoned acquire: the client stopped waiting for the reply, but the
+    /// node may have accepted the acquire.
     pub(super) abandoned_acquire: Option<Token>,
 }
 
 impl Link {
-    /// Records and returns when a message arrives. That is at `earliest`, unless it has to wait for
-    /// the previous message on its connection and in its direction.
+    /// Records and returns a message's arrival time. That is `earliest`, unless the message has to
+    /// wait for the previous one in the same direction on its connection.
     pub(super) fn arrive_in_order(
         &mut self,
         connection: u32,
@@ -69,7 +69,7 @@ pub(super) struct Impairment {
     pub(super) replies_cut_until: TrueTime,
     /// The delay that is added to each message, in nanoseconds.
     pub(super) extra_delay: u64,
-    /// The limit of a further, random delay, by which messages overtake each other.
+    /// The maximum of an additional random delay, which lets messages overtake each other.
     pub(super) max_jitter: u64,
     pub(super) loss_permille: u16,
     pub(super) duplicate_permille: u16,
@@ -139,7 +139,8 @@ impl<S: System> World<'_, S> {
         let choices = TripChoices::new(random);
         let mut delay = choices.latency.around(settings.latency) + impairment.extra_delay;
 
-        // Without connections, a lost message is gone. With them, it is resent, as by TCP.
+        // Without connections, a lost message is gone. With connections, it is retransmitted, as by
+        // TCP.
         let is_loss_final = !settings.environment.has_connections;
         let loss_permille = settings.network.loss_permille.max(impairment.loss_permille);
         if choices.is_lost.chance(loss_permille) {
@@ -183,7 +184,8 @@ impl<S: System> World<'_, S> {
             return false;
         }
 
-        // Use the part that `TripChoices` leaves over, from the first trip of copy 0.
+        // Use the one part that `TripChoices` leaves unused, taken from the bits of the original
+        // request's trip to the node.
         let original = 0;
         let [.., for_duplicate] =
             identity.trip_bits(self.settings.seed, original, Trip::ToNode).split();
@@ -236,8 +238,8 @@ impl Identity {
         }
     }
 
-    /// Identifies a node's `ordinal`th notification to a client. The topic, a tag in the highest
-    /// byte, keeps its bits independent of the bits of requests.
+    /// Identifies a node's `ordinal`th notification to a client. `topic::NOTIFICATION`, a tag in
+    /// the highest byte, keeps its random bits independent of any request's.
     pub(super) fn of_notification(client: usize, node: usize, ordinal: u32) -> Self {
         let link = client as u64 | (node as u64) << NODE_SHIFT;
         Self { stream: topic::NOTIFICATION | link, index: ordinal.into() }

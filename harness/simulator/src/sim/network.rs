@@ -247,7 +247,8 @@ impl<S: System> World<'_, S> {
                 false
             }
         });
-        // A client may discard a response, such as a duplicate, or one on a closed connection.
+        // A client may discard a response, such as a duplicate or a response on a closed
+        // connection.
         let is_taken = self.clients[client].lock.got_reply();
 
         let answer = Answer {
@@ -281,8 +282,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Handles a reply that came after the client had stopped waiting. The client cannot know about
-    /// a key that its request has set, so the cleanup checks must excuse that key.
+    /// Exempts a key from the cleanup checks if the reply to its acquire came after the client had
+    /// stopped waiting. The client cannot know that its request has set that key.
     fn excuse_unknown_key(&mut self, client: usize, answer: &Answer) {
         let may_have_key = answer.asked == Asked::Acquire && answer.answered != Answered::Rejected;
         // Only a client with connections is excused, because closing a connection loses its

@@ -99,8 +99,8 @@ impl<N: Node> SimNode<N> {
 
     /// Writes the data to the simulated disk if a sync is due.
     ///
-    /// No timer does this. Call it before changing the data, which is then still as it was when the
-    /// sync became due.
+    /// No timer triggers a sync. Instead, call this before each change to the data: until that
+    /// change, the data is still what it was when the sync became due.
     pub(crate) fn sync_to_disk_if_due(&mut self, now: TrueTime) {
         if now >= self.next_sync {
             self.synced = self.data;
@@ -137,8 +137,9 @@ impl<N: Node> SimNode<N> {
             ScriptRun::AbortsHalfWay => {
                 let had_owner = cell.owner(wall).is_some();
                 let _ = cell.apply(wall, request, notify);
-                // A cell cannot stop half-way, so undo the last write: an acquire keeps its fence
-                // number, but not its new key. Other requests take full effect.
+                // `apply` always runs to the end, so emulate the abort by undoing the last write:
+                // an acquire keeps its fence number, but loses its new key. Other requests take
+                // full effect.
                 if request.asked() == Asked::Acquire && !had_owner {
                     cell.drop_key();
                 }
@@ -192,7 +193,7 @@ impl<N: Node> SimNode<N> {
         self.is_down() || self.data.guard.is_quarantined(self.wall(at), self.run_id)
     }
 
-    /// Returns when the key of `owner` expires if no command changes it. This takes a search,
+    /// Returns when the key of `owner` expires if no command changes it. This uses a binary search,
     /// because a [`Node`] need not report expiry times.
     pub(crate) fn key_expires_at(&self, resource: usize, owner: &Token, now: TrueTime) -> TrueTime {
         let cell = &self.data.cells[resource];
@@ -207,7 +208,7 @@ impl<N: Node> SimNode<N> {
 
     /// Returns the true time at which the quarantine ends.
     pub(crate) fn quarantined_until(&self) -> TrueTime {
-        // The guard names the last millisecond of the quarantine, hence the 1.
+        // Add 1, because the guard returns the last millisecond that is still in the quarantine.
         self.clock.when((self.data.guard.quarantined_until() + 1) * MILLISECOND)
     }
 }
@@ -239,7 +240,7 @@ impl<N> Cluster<N> {
 impl<N: Node> Cluster<N> {
     /// Returns the median of the nodes' clocks.
     pub(super) fn median_wall(&self, now: TrueTime) -> WallMillis {
-        // The unused entries sort last.
+        // Pad with `MAX`, so that the unused entries sort last.
         let mut walls = [WallMillis::MAX; MAX_NODES];
         for (wall, node) in walls.iter_mut().zip(&self.nodes) {
             *wall = node.wall(now);

@@ -31,7 +31,8 @@ pub(super) struct SimClient<L> {
     /// The skew of the wall clock, in microseconds.
     pub(super) wall_skew_us: i64,
 
-    /// The number of crashes so far, which identifies messages for an earlier process.
+    /// The number of crashes so far. Messages carry it, so that messages for an earlier process can
+    /// be recognized.
     pub(super) incarnation: u16,
     /// The number of active faults that keep the process down.
     pub(super) active_crashes: u8,
@@ -41,7 +42,7 @@ pub(super) struct SimClient<L> {
     pub(super) acquires: u32,
     /// The number of acquires that began before the faults ended.
     pub(super) acquires_before_recovery: u32,
-    /// The number of acquires before the last restart. Their notifications are lost.
+    /// The number of acquires before the last restart. Notifications for these acquires are lost.
     pub(super) acquires_before_restart: u32,
     /// The token of the latest attempt, if a notification triggered it.
     pub(super) notified_attempt: Option<Token>,
@@ -130,8 +131,9 @@ impl<S: System> World<'_, S> {
     // The timer wakes a client when its lock's timeout or its worker's next step is due.
     //
     // Each client has one timer, for the earlier of the two deadlines. The schedule cannot cancel
-    // an event, so an earlier timer is added beside the old timer, which is then ignored. If the
-    // deadline has moved later, the timer fires spuriously and is rearmed.
+    // an event. So if the deadline moves earlier, a second event is added, and the old one is
+    // ignored when it fires. If the deadline moves later, the timer fires spuriously and is
+    // rearmed.
 
     /// Schedules the client's next timer, unless an earlier timer is already scheduled.
     pub(super) fn set_timer(&mut self, client: usize) {
@@ -148,7 +150,7 @@ impl<S: System> World<'_, S> {
     pub(super) fn timer_fires(&mut self, client: usize) {
         let now = self.now();
         let process = &mut self.clients[client];
-        // Another timer has replaced this one.
+        // Ignore a stale event: another timer has replaced this one.
         if process.timer.fires_at != now {
             return;
         }
@@ -164,8 +166,8 @@ impl<S: System> World<'_, S> {
         }
         self.events += 1;
 
-        // A process that wakes up late may do its own work before it polls its lock's timers.
-        // Alternate between the two orders.
+        // Alternate the order of the worker's step and the lock's timeout: a process that wakes up
+        // late may do its own work before it polls its lock's timers.
         let works_first = process.acquires.is_multiple_of(2);
         if works_first {
             self.step_worker_if_due(client);

@@ -61,7 +61,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Moves on from a stage that the run has passed. The arms are in the order of the stages.
+    /// Leaves a stage that the run has passed, and begins the next one. The match arms are in the
+    /// order of the stages.
     fn finish_stage(&mut self) {
         self.check_cleanup();
         match self.stage {
@@ -87,8 +88,8 @@ impl<S: System> World<'_, S> {
             // These stages only let time pass: for the faults, or for keys and queues to expire.
             Stage::Chaos | Stage::Settle | Stage::SettleQueues => self.finish_stage(),
 
-            // The plan lets winners starve other clients, so the starved clients get more time
-            // without the winners.
+            // Under this plan, the clients that get the lock may starve the others. Give the
+            // starved clients more time, without competition from the winners.
             Stage::Contend if self.settings.limits.may_starve && self.is_any_client_granted() => {
                 self.continue_as(Stage::ContendStarved);
             }
@@ -132,7 +133,8 @@ impl<S: System> World<'_, S> {
 
         self.enter_stage(Stage::Contend);
         for client in 0..self.clients.len() {
-            // At most one call applies: the first to a holder, the second to a resting client.
+            // At most one of these calls has an effect: `release_now` on a holder, or `acquire_now`
+            // on a resting client.
             self.release_now(client);
             self.acquire_now(client);
         }
@@ -152,13 +154,14 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Lets one client acquire, which the seed selects.
+    /// Lets a single client acquire. The seed selects that client.
     fn begin_lone(&mut self) {
         self.enter_stage(Stage::Lone);
         self.acquire_now(self.settings.seed as usize % self.clients.len());
     }
 
-    /// Hangs some nodes, and lets one client acquire: the successor of the client in `begin_lone`.
+    /// Hangs some nodes, and lets a single client acquire: the next one after the client that
+    /// `begin_lone` chose.
     fn begin_hung(&mut self) {
         self.enter_stage(Stage::Hung);
 
@@ -167,7 +170,8 @@ impl<S: System> World<'_, S> {
         self.acquire_now(seed.wrapping_add(1) % self.clients.len());
     }
 
-    /// Moves on to `Lockstep`, or skips it if the plan allows no tie that the lock could break.
+    /// Moves on to `Lockstep`. Skips that stage if no tie can occur under the plan, or if the lock
+    /// could not break one.
     fn end_hung(&mut self) {
         // Resume the hung nodes, so that they receive the release.
         for node in &mut self.cluster.nodes {
@@ -182,7 +186,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// Hangs as many nodes as are a minority in every client's list. The seed selects them.
+    /// Hangs the largest number of nodes that is still a minority in every client's node list. The
+    /// seed selects the nodes.
     fn hang_minority(&mut self, seed: usize) {
         // Clients with even and with odd numbers may have different lists.
         let list_len = |client| self.settings.config(client).quorum().nodes().len();
@@ -208,7 +213,8 @@ impl<S: System> World<'_, S> {
     /// Counts a grant as progress in the current stage, if its acquire began after the faults.
     pub(super) fn record_progress(&mut self, client: usize) {
         let winner = &self.clients[client];
-        // An acquire that began during the faults may have skipped nodes that have since recovered.
+        // Don't count an acquire that began during the faults: it may have skipped nodes that have
+        // since recovered.
         if winner.acquires > winner.acquires_before_recovery {
             self.progress.is_granted[client] = true;
         }
@@ -278,7 +284,7 @@ impl<S: System> World<'_, S> {
     fn is_lockstep_possible(&self) -> bool {
         let nodes = self.cluster.nodes.len();
         let rivals = self.rivals();
-        // Each rival is the first at an equal share of the nodes.
+        // Each rival reaches an equal share of the nodes first, and gets their votes.
         let most_votes = nodes.div_ceil(rivals);
         let majority = nodes / 2 + 1;
         let can_tie = rivals > 1 && most_votes < majority;
@@ -375,7 +381,8 @@ impl<S: System> World<'_, S> {
         }
     }
 
-    /// A client cannot know about a key if the reply came after it had stopped waiting.
+    /// Returns `true` if this key may remain on `node`. A client cannot know about a key if the
+    /// reply came after it had stopped waiting.
     fn is_excused(&self, node: usize, token: Token) -> bool {
         let client = usize::from(TokenName::of(&token).client);
         self.links.get(client).is_some_and(|links| links[node].abandoned_acquire == Some(token))
@@ -401,7 +408,7 @@ impl<S: System> World<'_, S> {
 #[derive(Clone, Copy, Debug)]
 enum Keys {
     All,
-    /// The keys of acquires that began after the faults had ended, so that no release was lost.
-    /// Reservations, which a node writes for its next waiter, may remain.
+    /// The keys of acquires that began after the faults had ended, when no release can have been
+    /// lost. Reservations, which a node writes for its next waiter, may remain.
     SinceRecovery,
 }

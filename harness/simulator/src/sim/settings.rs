@@ -17,7 +17,8 @@ use crate::system::{Environment, System};
 const RESERVATION: u64 = RESERVATION_MS * MILLISECOND;
 /// How long clients may take to reconnect after all faults have ended, in nanoseconds.
 const RECONNECT_TIME: u64 = 3 * SECOND;
-/// The maximum number of crashed clients' waiters in one queue. Each wastes one reservation.
+/// The maximum number of queue entries that crashed clients can leave in one queue. Each such entry
+/// wastes one reservation.
 const MAX_CRASHED_WAITERS: u64 = 8;
 /// A queued waiter's longest retry delay, as a multiple of the configured maximum.
 const QUEUED_DELAY_FACTOR: u64 = 5;
@@ -25,18 +26,21 @@ const QUEUED_DELAY_FACTOR: u64 = 5;
 const RECOVERY_RETRIES: u64 = 60;
 /// The safety factor on the time that keys and messages need to disappear.
 const LEFTOVER_MARGIN: u64 = 4;
-/// Keeps the longest retry delay from overflowing.
+/// The maximum number of times that `delay_spread` doubles the retry delay, which prevents an
+/// overflow.
 const MAX_DOUBLINGS: u32 = 16;
-/// For how many ttls keys may remain after the faults, as late requests can still set them.
+/// The number of ttls for which keys may remain after the faults, because late requests can still
+/// set them.
 const LEFTOVER_KEY_TTLS: u64 = 4;
 /// The commands that one attempt may send to each node: acquire, seal and release.
 const COMMANDS_PER_ATTEMPT: u32 = 3;
-/// By how many round trips retry delays must be able to differ, to break a tie.
+/// To break a tie, two retry delays must be able to differ by this many round trips.
 const TIE_BREAK_ROUND_TRIPS: u64 = 4;
 
-/// The variants repeat after this many seeds.
+/// The length of a *cycle*: consecutive seeds select different `Variant`s, which repeat after this
+/// many seeds.
 const SEEDS_PER_CYCLE: u64 = 4;
-/// In the last of every so many cycles, runs with pollers have no listener.
+/// In one of this many cycles, a run with pollers makes every client poll, so that none listens.
 const CYCLES_PER_ALL_POLL: u64 = 8;
 /// The maximum number of commands per acquire, for clients that have a budget.
 const COMMAND_BUDGET: u32 = 40;
@@ -122,7 +126,8 @@ impl Settings {
     }
 }
 
-/// The time that a lock gets to recover, and the demands that it cannot meet under a plan.
+/// How long a lock may take to recover under a plan, and which demands for progress it cannot be
+/// expected to meet.
 ///
 /// In the recovery, each client must get the lock within a time limit. The limit only has to
 /// distinguish a slow lock from a stuck lock, so it is a generous sum of everything that can delay
@@ -135,7 +140,8 @@ pub(super) struct Limits {
     pub(super) max_blocked_time: u64,
     /// The total delay that faults can still cause after they have ended.
     pub(super) lingering_delay: u64,
-    /// Whether the lock tries often enough, and at times that differ enough, to break a tie.
+    /// Whether the lock retries often enough, and with enough variation in its delays, to break a
+    /// tie.
     pub(super) can_break_ties: bool,
     /// Whether a client may never get a busy lock, because it always stops waiting before its turn.
     pub(super) may_starve: bool,
@@ -213,7 +219,8 @@ fn lingering_delay_of(fault: &Fault) -> u64 {
 /// Returns `true` if a client of a correct lock may never get its turn while other clients keep
 /// acquiring.
 fn may_starve(plan: &Plan, environment: Environment, waiting: &Waiting) -> bool {
-    // Pollers that save commands take their turns late, which can outlast a few attempts.
+    // Pollers with a budget save commands, and therefore take their turns late. That delay can
+    // outlast a few attempts.
     let turns_are_late = waiting.has_pollers() && waiting.budget.is_some();
     turns_are_late || !are_positions_fair(plan, environment, waiting)
 }
@@ -223,11 +230,12 @@ fn may_starve(plan: &Plan, environment: Environment, waiting: &Waiting) -> bool 
 fn are_positions_fair(plan: &Plan, environment: Environment, waiting: &Waiting) -> bool {
     let clients_choose_positions = environment.has_connections || waiting.has_pollers();
     if !clients_choose_positions {
-        // The simulator assigns them.
+        // The simulator assigns all positions itself, from one source.
         return true;
     }
 
-    // Each client uses the median of its own nodes' clocks.
+    // Each client uses the median of its own nodes' clocks. Clients with different node lists only
+    // get similar medians if the clocks stay within the drift allowance.
     let is_drift_allowed = plan.shape.clocks.rate_ppm <= plan.shape.drift_ppm;
     let medians_agree = plan.has_one_node_list() || is_drift_allowed;
     clocks_agree(plan) && medians_agree
@@ -258,7 +266,7 @@ fn delay_spread(shape: &Shape, retries: u32) -> u64 {
     longest_ms.saturating_sub(delay_min_ms.into()) * MILLISECOND
 }
 
-/// The additions of a run to the default way of waiting.
+/// The features that a run adds to the default way of waiting.
 #[derive(Clone, Copy)]
 enum Variant {
     Nothing,
@@ -329,9 +337,11 @@ impl Waiting {
     }
 }
 
-/// Selects a random set of clients, and sometimes all of them.
+/// Selects the clients that poll: a random subset, or sometimes all of them. Returns `None` if the
+/// run cannot have pollers.
 fn draw_poller_mask(plan: &Plan) -> Option<u64> {
-    // With wrong clocks, a poller could starve even if the lock is correct.
+    // Use no pollers if the clocks disagree: a poller could then starve even if the lock is
+    // correct.
     if !clocks_agree(plan) {
         return None;
     }

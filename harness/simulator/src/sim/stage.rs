@@ -13,7 +13,8 @@ use crate::sim::settings::Settings;
 pub(super) const LOCKSTEP_ATTEMPTS: u32 = 400;
 /// The extra time for the last keys to expire.
 const SETTLE_MARGIN: u64 = 10 * MILLISECOND;
-/// The factor on the lifetime of anything that a node stores, because its clock may be slow.
+/// The lifetime of anything that a node stores is multiplied by this factor, because the node's
+/// clock may be slow.
 const SLOW_CLOCK_FACTOR: u64 = 2;
 /// In `Contend`, a worker pauses for up to this many round trips plus a fraction of the ttl, so
 /// that the other workers can get the lock.
@@ -44,7 +45,7 @@ pub(super) enum Stage {
     LoneRelease,
     /// One client acquires a free lock while a minority of nodes hangs.
     Hung,
-    /// All clients acquire at the same time, and each is first at some nodes.
+    /// All clients acquire at the same time, and each reaches some nodes before the others do.
     Lockstep,
     /// All clients must become idle again.
     FinalDrain,
@@ -53,7 +54,8 @@ pub(super) enum Stage {
 }
 
 impl Stage {
-    /// Returns the stage's number in the history, which does not show continuations.
+    /// Returns the stage's number in the history. A stage that continues another one shares its
+    /// number.
     pub(super) const fn number(self) -> u8 {
         match self {
             Self::Chaos => 0,

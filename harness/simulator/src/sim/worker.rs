@@ -17,13 +17,15 @@ use crate::system::{Client, Input, System};
 
 /// A worker takes fewer steps than this while it holds a lock.
 const MAX_STEPS: u64 = 4;
-/// In one of this many steps, a worker checks its old deadline before it learns of an extension.
+/// In one of this many steps, a worker checks a stale deadline, as if it had not learnt of the
+/// latest extension yet.
 const STALE_DEADLINE_ONE_IN: u64 = 4;
-/// A cancellation comes within this many round trips plus a fraction of the ttl, so that it can
-/// interrupt both the first attempt and an early retry.
+/// A worker cancels an acquire within this many round trips plus a fraction of the ttl. That range
+/// lets a cancellation interrupt either the first attempt or an early retry.
 const CANCEL_ROUND_TRIPS: u64 = 4;
 const CANCEL_TTL_DIVISOR: u64 = 10;
-/// After the faults, at least this many holds fit into a ttl, so that each client soon has a turn.
+/// After the faults, a worker holds the lock for at most the ttl divided by this, so that each
+/// client soon has a turn.
 const BRIEF_HOLDS_PER_TTL: u64 = 20;
 
 /// The state of a worker.
@@ -83,7 +85,7 @@ struct Hold {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Job {
     steps: u8,
-    /// The time before each step and before the ending, in nanoseconds.
+    /// The time in nanoseconds before each step, and between the last step and the `ending`.
     step_interval: u64,
     ending: Ending,
 }
@@ -189,12 +191,14 @@ impl<S: System> World<'_, S> {
 
         let process = &mut self.clients[client];
         let current_deadline = process.lock.lease().map(|lease| lease.valid_until.as_nanos());
-        // An application may miss an extension, and abandon a lease that the lock still holds.
+        // Sometimes use the previous deadline: an application may miss an extension, and abandon a
+        // lease that the lock still holds.
         let is_stale = for_stale_deadline.one_in(STALE_DEADLINE_ONE_IN);
         let deadline = if is_stale { hold.previous_deadline } else { current_deadline };
         let has_lease_ended = process.clock.read(now) >= deadline.unwrap_or(NEVER);
 
-        // Plan the next step first, because the lock's events may replace it with a rest.
+        // Schedule the next step first, because the lock's events below may replace that step with
+        // a rest.
         hold.steps_done += 1;
         hold.previous_deadline = current_deadline;
         process.worker.keep_holding(hold, now);
@@ -240,7 +244,7 @@ impl<S: System> World<'_, S> {
         self.pass_to_lock(client, Input::Acquire { nonce, proposal, position });
     }
 
-    /// For some acquires, schedules a step that cancels them unless they have ended by then.
+    /// For some acquires, schedules a step that cancels the acquire if it is still running by then.
     fn maybe_schedule_cancellation(&mut self, client: usize) {
         let settings = &self.settings;
         let [.., for_cancel, for_delay] = self.bits_of_latest_acquire(client).split();
@@ -262,7 +266,8 @@ impl<S: System> World<'_, S> {
         Proposal::from_unix_micros(wall_us).ok()
     }
 
-    /// Returns the position of a new waiter. Real clients also take it from the nodes' clocks.
+    /// Returns the queue position of a new waiter: the median of the nodes' clocks. Real clients
+    /// also derive their position from the nodes' clocks.
     fn queue_position(&self) -> Option<QueuePosition> {
         if !self.settings.queues {
             return None;
@@ -302,7 +307,8 @@ impl<S: System> World<'_, S> {
                 self.record_failed_attempt();
                 self.begin_rest(client);
             }
-            // `driver` records extensions, because a lease can also change without this event.
+            // Nothing to do here: `driver` records extensions itself, because a lease can also
+            // change without this event.
             Event::Extended(_) => {}
             Event::AtRisk { .. } => self.note_client(client, What::AtRisk),
             Event::Lost { lease, .. } => {
@@ -355,7 +361,8 @@ impl<S: System> World<'_, S> {
 
         Job {
             steps: steps as u8,
-            // One more interval passes between the last step and the ending.
+            // Divide by `steps + 1`, because one more interval passes between the last step and the
+            // ending.
             step_interval: hold_time / (steps + 1),
             ending: if lapses { Ending::LetExpire } else { Ending::Release },
         }

@@ -1,9 +1,9 @@
 //! One deterministic world: clients, nodes, links and resources under one plan, in virtual time.
 //!
 //! This file has the state of a run and its event loop, [`World::step`]. The sibling modules add
-//! the methods that handle each kind of event. They record what happens in the history (`note`),
-//! and report it to the checker. Neither affects the lock. A run injects faults up to the plan's
-//! horizon, and then goes through the stages in `recovery`.
+//! the methods that handle each kind of event. These methods record what happens in the history
+//! (`note`), and report it to the checker. Neither the history nor the checker affects the lock. A
+//! run injects faults up to the plan's horizon, and then goes through the stages in `recovery`.
 
 use crate::check::{Checker, Coverage, Invariants, Nodes, Violation};
 use crate::clock::{Clock, MICROSECOND, SECOND, TrueTime};
@@ -32,8 +32,8 @@ pub(super) const EPOCH: u64 = 1_790_000_000_000_000_000;
 const CLIENT_EPOCH: u64 = 1_000_000_000_000_000;
 /// The maximum difference between the initial clock readings of clients, in nanoseconds.
 const CLIENT_EPOCH_SPREAD: u64 = 1_000 * SECOND;
-/// Keeps the random draws for a node and for the client with the same number independent. In each
-/// topic, one of the two roles adds it; it does not matter which.
+/// Keeps the random draws for node i independent of the draws for client i. In each `topic`, either
+/// the node or the client adds this salt to its number; it does not matter which.
 const ROLE_SALT: u64 = 0x100;
 
 /// Tags that keep random draws for different purposes independent; see `RandomBits::new`.
@@ -79,7 +79,8 @@ pub(super) enum Due<R> {
     Inspection(InspectionStep),
     /// A timer of a client's lock or worker fires.
     Timer(usize),
-    /// The keys that back this client's lease are expected to have expired.
+    /// The keys that back this client's lease are expected to have expired, so check its backing
+    /// again.
     Recheck(usize),
     /// A fault of the plan begins.
     FaultBegins(usize),
@@ -384,15 +385,15 @@ pub(super) const fn clock_reading(clock: &Clock, now: TrueTime, ppm: i64) -> Wha
     What::Clock { ahead, ppm: ppm as i32 }
 }
 
-/// Draws a clock's error, between −`max` and `max`. Bugs show at the two extremes, so each extreme
-/// has a probability of 5 in 16.
+/// Draws a clock's error, between −`max` and `max`. Bugs tend to show at the two extremes, so each
+/// extreme is favoured, with a probability of 5 in 16.
 fn draw_clock_error(random: RandomBits, max: i64) -> i64 {
     let [.., for_extreme] = random.split();
     match for_extreme.below(16) {
         0..=4 => max,
         5..=9 => -max,
         _ => {
-            // Scale 16 other bits to the whole range.
+            // Otherwise pick uniformly: scale 16 other random bits to the whole range.
             let fraction = i64::from((random.as_u64() >> 8) as u16);
             let choices = 2 * max + 1;
             fraction * choices / (1 << u16::BITS) - max

@@ -61,7 +61,7 @@ pub struct SessionClient {
     now: Instant,
     /// The unfinished sessions, oldest first.
     sessions: Vec<ActiveSession>,
-    /// Whether the application holds the lock, or waits for an event.
+    /// Whether the application holds the lock, or waits for the result of an acquire or a release.
     is_busy: bool,
     /// Whether a session got the latest reply.
     got_reply: bool,
@@ -86,7 +86,8 @@ struct ActiveSession {
     /// The random bytes that identify the acquire in tokens and notifications.
     nonce: Nonce,
     session: PlantedSession,
-    /// In-flight commands. A proxy may replay a command, but its client gets only one reply.
+    /// The ids of the in-flight commands. The first reply removes an id, so the session gets only
+    /// one reply even if a proxy replays the command.
     pending: Vec<CommandId>,
     wake_at: Option<Instant>,
 }
@@ -97,8 +98,8 @@ impl SessionClient {
             config: *config,
             bug,
             max_commands: u32::MAX,
-            // A checked list writes its own mark into each nonce. That would overwrite the bytes by
-            // which the simulator recognizes the client.
+            // Use an unchecked list. A checked list writes its own mark into each nonce, which
+            // would overwrite the bytes that identify the client to the simulator.
             node_list: NodeList::unchecked(config.quorum()),
             wait_mode: WaitMode::AssignedPosition,
             now: Instant::ZERO,
@@ -120,7 +121,8 @@ impl SessionClient {
             Input::Acquire { nonce, proposal, position } => {
                 Some(self.start_session(nonce, proposal, position))
             }
-            // These two calls fail only if the lease has just expired, which an event reports too.
+            // Ignore errors: `extend` and `release` fail only if the lease has just expired, and an
+            // event reports that too.
             Input::Extend => {
                 self.deliver_to_latest(|session, now| session.extend(now).unwrap_or(()))
             }
@@ -133,7 +135,7 @@ impl SessionClient {
                 recipient
             }
             Input::Notification { node, nonce } => self.deliver_notification(node, nonce),
-            // `run_sessions` checks the timers after every input.
+            // Nothing to deliver: `run_sessions` checks the timers after every input.
             Input::Timeout => None,
         }
     }
@@ -218,7 +220,8 @@ impl SessionClient {
         self.sessions.iter_mut().position(|active| active.remove_pending(id))
     }
 
-    /// Collects the outputs of an input's recipient, and of other sessions whose timers are due.
+    /// Collects the outputs of the session that received the input (`recipient`), and of any other
+    /// session whose timer is due.
     fn run_sessions(&mut self, recipient: Option<usize>, out: &mut Outbox<CoreRequest>) {
         for index in 0..self.sessions.len() {
             let is_due = self.sessions[index].wake_at.is_some_and(|at| at <= self.now);
@@ -285,7 +288,8 @@ impl ActiveSession {
     }
 }
 
-// A method that returns `true` tells the checker that this client has the optional feature.
+// Several of these methods return `true` to tell the checker that this client supports the optional
+// feature.
 impl Client for SessionClient {
     type Request = CoreRequest;
 
@@ -356,7 +360,7 @@ pub(crate) enum SessionBug {
     /// No bug in this layer.
     #[default]
     None,
-    /// A session is over as soon as its lock is idle.
+    /// The driver drops a session as soon as its lock is idle, without waiting for late replies.
     EndsWhenIdle,
     /// A node's acceptance in one round also counts in the next, until the node replies again.
     EarlierAnswers,
@@ -452,7 +456,8 @@ impl PlantedSession {
         count_votes(&self.session, NodeSet::EMPTY)
     }
 
-    /// Returns `event` as the application gets it. Two bugs act when an acquire fails.
+    /// Returns `event` as the application gets it. The bugs `OneDenial` and `CostlyReleases` act
+    /// here, when an acquire fails.
     fn prepare_event(&mut self, mut event: Event) -> Event {
         if let Event::Failed { cause, .. } = &mut event {
             // `OneDenial` abandons the acquire by cancelling it, so replace the cause `Cancelled`.

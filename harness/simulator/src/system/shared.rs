@@ -11,7 +11,8 @@ use crate::system::{CoreRequest, Node, Request, System};
 
 /// The maximum number of readers that a node stores for one resource.
 const MAX_READERS: usize = 12;
-/// Two readers for each writer, so that readers overlap even among three clients.
+/// One in this many clients is a writer. With two readers for each writer, readers overlap even
+/// among three clients.
 const CLIENTS_PER_WRITER: usize = 3;
 /// A time before any key expires.
 const START_OF_TIME: WallMillis = 0;
@@ -76,7 +77,7 @@ pub(crate) enum SharedBug {
 pub struct SharedCell {
     /// The key, the fence number and the queue of waiters.
     cell: Cell,
-    /// The list of readers, which counts only while the key has their marker.
+    /// The list of readers. It is valid only while the key contains `Token::READERS`.
     readers: Readers<MAX_READERS>,
     bug: Option<SharedBug>,
 }
@@ -105,7 +106,7 @@ impl SharedCell {
             SharedBug::FirstReaderSetsExpiry => is_from_reader && has_readers && is_acquire,
             SharedBug::EachReaderRaises => is_from_reader && has_readers && wants_fence,
             SharedBug::FenceOfItsOwn => is_from_reader,
-            // There has to be an earlier fence to reuse.
+            // Trigger only if there is an earlier fence to reuse.
             SharedBug::FenceOfWriter => is_from_reader && wants_fence && self.cell.fence > 0,
             SharedBug::PollDeletes => request.is_poll(),
         }
@@ -158,9 +159,10 @@ impl SharedCell {
 
     /// Empties the list of readers after their key has been deleted.
     ///
-    /// Replacing `readers` would also erase its record of their latest fence, which Redis keeps.
-    /// But the script empties just the list whenever a reader's command finds no key. So this sends
-    /// a seal (a request to raise the fence), which the script then rejects without other effects.
+    /// This sends a seal (a request to raise the fence) as one of the readers. Whenever a reader's
+    /// command finds no key, the script empties the list, and it rejects the seal without other
+    /// effects. Simply replacing `readers` would also erase the readers' latest fence, which Redis
+    /// keeps.
     fn clear_readers(&mut self) {
         let Some(reader) = self.readers.iter(START_OF_TIME).next() else { return };
         let Some(any_fence) = Fence::new(1) else { return };
@@ -196,8 +198,8 @@ impl Node for SharedCell {
             return self.cell.owner(now);
         }
 
-        // The list also has reservations for waiters. Their tokens are not shared, so any real
-        // reader sorts after them.
+        // Prefer real readers: the list also holds reservations for waiters. Their tokens are not
+        // shared, so they sort before any real reader.
         let readers = self.readers.iter(now);
         let last = readers.max_by_key(|reader| (reader.token.is_shared(), reader.expires_at))?;
         Some(last.token)

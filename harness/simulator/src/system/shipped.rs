@@ -128,7 +128,8 @@ impl CoreClient {
     /// Passes an input to the lock. The caller must then drain the lock.
     pub(crate) fn feed(&mut self, now: Instant, input: Input<CoreRequest>) {
         let lock = &mut self.lock;
-        // A call fails only if the lease has just expired, which the lock also reports as an event.
+        // Ignore errors: a call fails only if the lease has just expired, which the lock also
+        // reports as an event.
         match input {
             Input::Acquire { nonce, proposal, position } => {
                 self.nonce = nonce;
